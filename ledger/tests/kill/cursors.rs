@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 
 use crate::child::{Since, run_child, say};
 use crate::process::{Process, answer, read_all};
-use crate::temp_dir::TempDir;
 use bytes::Bytes;
 use folio_ledger::storage::Seed;
 use folio_ledger::{Callbacks, CursorOptions, Done, Kept, LedgerOptions, ManagedCursor, Position};
+use folio_test_support::TempDir;
 
 /// Where the child is to write, and the number of its first entry, by these names in its environment.
 const CHILD: &str = "FOLIO_KILL_CHILD";

@@ -10,5 +10,3 @@ mod managed;
 #[path = "../common/process.rs"]
 mod process;
 mod store;
-#[path = "../common/temp_dir.rs"]
-mod temp_dir;

@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 
 use crate::child::{Since, run_child, say};
 use crate::process::{Process, answer, read_all};
-use crate::temp_dir::TempDir;
 use bytes::Bytes;
 use folio_ledger::storage::Seed;
 use folio_ledger::{LedgerOptions, ManagedLedger, Position, Promise, wait};
+use folio_test_support::TempDir;
 
 /// Where the child is to write, by this name in its environment.
 const CHILD: &str = "FOLIO_KILL_CHILD";

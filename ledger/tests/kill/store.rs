@@ -9,13 +9,13 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use crate::child::{self, Since, say};
-use crate::temp_dir::TempDir;
 use bytes::Bytes;
 use folio_ledger::storage::conformance::ask;
 use folio_ledger::storage::layer::{Directory, Hold, Mode, RealDirectory, RealFile, RealLock, StoreFile};
 use folio_ledger::storage::{
     Append, Done, FileOptions, FileStorage, LogStorage, OpenReport, ReadLimits, Seed, StoreError,
 };
+use folio_test_support::TempDir;
 
 const ALL: ReadLimits = ReadLimits { entries: usize::MAX, bytes: usize::MAX };
 /// Where the child is to write, how many segments the disk has room for, and which round it is, by these names in its

@@ -20,8 +20,6 @@ mod roll;
 #[cfg(not(tsan))]
 mod stuck;
 #[cfg(not(tsan))]
-#[path = "../common/temp_dir.rs"]
-mod temp_dir;
 #[cfg(not(tsan))]
 mod threads;
 mod trim;

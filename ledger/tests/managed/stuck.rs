@@ -9,8 +9,8 @@ use folio_ledger::{
 };
 
 use crate::process::Process;
-use crate::temp_dir::TempDir;
 use crate::world::{Fault, KEY, NAME, Op, World, ask, at, broken, cursor, kept, small};
+use folio_test_support::TempDir;
 
 const MINUTE: Duration = Duration::from_secs(60);
 

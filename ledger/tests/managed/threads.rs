@@ -5,10 +5,10 @@ use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use crate::process::Process;
-use crate::temp_dir::TempDir;
 use bytes::Bytes;
 use folio_ledger::storage::{METADATA_FILE, MemoryMetadata, MemoryStorage, RedbMetadata, RedbOptions};
 use folio_ledger::{Callbacks, Done, Handover, LedgerOptions, ManagedLedger, Position, Promise, Wait, wait};
+use folio_test_support::TempDir;
 
 fn tiny() -> LedgerOptions {
     LedgerOptions { max_entries_per_ledger: 1, min_roll_age: Duration::ZERO, ..LedgerOptions::default() }

@@ -1,7 +1,6 @@
 //! The store in files: what it makes of damage, and of a tail that was being written.
 
 use crate::support::{append, batch, create, holds, last, open, payload, read, read_only, small, stepped};
-use crate::temp_dir::TempDir;
 use folio_ledger::Position;
 use folio_ledger::storage::conformance::ask;
 use folio_ledger::storage::layer::{Directory, Mode, RealDirectory, SimDirectory, StoreFile};
@@ -9,6 +8,7 @@ use folio_ledger::storage::{
     Append, Done, Durability, FileOptions, FileStorage, LogStorage, OpenError, ReadLimits, Seed, Stepper,
     StoreError,
 };
+use folio_test_support::TempDir;
 
 #[test]
 fn a_newer_format_is_refused_with_both_versions() {

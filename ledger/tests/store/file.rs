@@ -1,12 +1,12 @@
 //! The store in files: what it keeps, how it gathers what is asked, and where it looks for entries.
 
 use crate::support::{append, batch, create, holds, last, open, read, small, stepped};
-use crate::temp_dir::TempDir;
 use bytes::Bytes;
 use folio_ledger::storage::conformance::{self, ask};
 use folio_ledger::storage::layer::{Directory, Op, RealDirectory, SimDirectory};
 use folio_ledger::storage::{Append, Done, Durability, FileOptions, FileStorage, LogStorage, StoreError};
 use folio_sync::Arc;
+use folio_test_support::TempDir;
 use std::cell::RefCell;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;

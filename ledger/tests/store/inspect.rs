@@ -7,7 +7,6 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::process::{Process, answer};
-use crate::temp_dir::TempDir;
 use bytes::Bytes;
 use folio_ledger::storage::conformance::ask;
 use folio_ledger::storage::layer::{Directory, RealDirectory, SimDirectory};
@@ -16,6 +15,7 @@ use folio_ledger::storage::{
     OpenError, RedbMetadata, RedbOptions, Seed, inspect_log,
 };
 use folio_ledger::{Callbacks, CursorOptions, LedgerOptions, Position, Properties, inspect};
+use folio_test_support::TempDir;
 
 fn options() -> FileOptions {
     FileOptions { segment_bytes: 32 * 1024, ..FileOptions::default() }

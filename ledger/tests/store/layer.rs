@@ -2,9 +2,9 @@
 
 use std::io::ErrorKind;
 
-use crate::temp_dir::TempDir;
 use folio_ledger::storage::Seed;
 use folio_ledger::storage::layer::{Directory, Hold, Mode, Op, RealDirectory, SimDirectory, StoreFile};
+use folio_test_support::TempDir;
 
 fn behaves<D: Directory>(directory: &D) {
     assert_eq!(directory.open("a", Mode::Write).err().unwrap().kind(), ErrorKind::NotFound);

@@ -29,5 +29,3 @@ mod process;
 mod redb;
 mod reuse;
 mod support;
-#[path = "../common/temp_dir.rs"]
-mod temp_dir;

@@ -224,7 +224,7 @@ fn child() {
 #[cfg(not(tsan))]
 #[test]
 fn a_process_with_few_open_files_has_a_store_of_many_segments() {
-    let temp = crate::temp_dir::TempDir::new("open-files");
+    let temp = folio_test_support::TempDir::new("open-files");
     let me = std::env::current_exe().unwrap();
     let script = "ulimit -n 24; exec \"$0\" --exact open_files::child --nocapture --test-threads=1";
     let output = std::process::Command::new("sh")

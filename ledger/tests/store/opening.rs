@@ -1,13 +1,13 @@
 //! Opening a store in files: one at a time, in a folder of its own, with options that make sense.
 
 use crate::support::{append, batch, create, holds, open, read_only, small};
-use crate::temp_dir::TempDir;
 use folio_ledger::storage::conformance::ask;
 use folio_ledger::storage::layer::{Directory, RealDirectory, SimDirectory};
 use folio_ledger::storage::{
     Durability, FileOptions, FileStorage, LogStorage, METADATA_FILE, OpenError, RedbMetadata, RedbOptions,
     StoreError,
 };
+use folio_test_support::TempDir;
 
 #[test]
 fn a_directory_has_one_store_at_a_time_and_readers_only_without_one() {

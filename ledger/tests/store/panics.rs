@@ -1,7 +1,6 @@
 //! Payloads whose destructors panic: whatever a store is asked, it answers, and goes on.
 
 use crate::support::{batch, open, small};
-use crate::temp_dir::TempDir;
 use bytes::Bytes;
 use folio_ledger::storage::conformance::ask;
 use folio_ledger::storage::layer::SimDirectory;
@@ -9,6 +8,7 @@ use folio_ledger::storage::{
     Append, Change, Durability, Expected, FileOptions, LogStorage, MemoryMetadata, MemoryStorage,
     MetadataStore, RedbMetadata, RedbOptions, StoreError,
 };
+use folio_test_support::TempDir;
 
 /// Panics when the last who has it lets go.
 struct Bomb;

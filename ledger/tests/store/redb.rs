@@ -6,12 +6,12 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::mpsc;
 
-use crate::temp_dir::TempDir;
 use bytes::Bytes;
 use folio_ledger::storage::conformance::{self, ask};
 use folio_ledger::storage::{
     Change, Expected, MetadataStore, OpenError, RedbMetadata, RedbOptions, Seed, StoreError, Versioned,
 };
+use folio_test_support::TempDir;
 
 fn open(temp: &TempDir) -> Result<RedbMetadata, OpenError> {
     RedbMetadata::open(temp.path().join("metadata.redb"), &RedbOptions::default())

@@ -1,10 +1,10 @@
 //! Cursors in a file of redb that is damaged.
 
 use super::process::Process;
-use crate::temp_dir::TempDir;
 use folio_ledger::storage::{METADATA_FILE, MemoryStorage, RedbMetadata, RedbOptions};
 use folio_ledger::{CursorError, CursorOptions, Properties};
 use folio_sync::Arc;
+use folio_test_support::TempDir;
 
 /// A cursor whose value is damaged on the disk is told as such, and repaired; the ledger and its other values are as they were.
 #[test]

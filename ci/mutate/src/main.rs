@@ -1,0 +1,97 @@
+//! Applies the mutants in `ci/mutants` and checks that tests catch them. Run it through `ci/mutants.sh`.
+#![forbid(unsafe_code)]
+#![allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "this tool is not model-checked")]
+
+mod edit;
+mod run;
+mod sandbox;
+mod table;
+
+use std::num::NonZeroU32;
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use table::Mutant;
+
+type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
+
+const USAGE: &str = "usage: ci/mutants.sh [--check | --changed REVISION | PREFIX...]
+
+  (no argument)       run all mutants
+  --check             only check that every mutant applies
+  --changed REVISION  run the mutants of the source files that differ from REVISION
+  PREFIX...           run the mutants whose name (cache/page_) or file (cache/src/page) starts with PREFIX
+
+MUTANTS_JOBS sets the number of parallel builds (default 2), MUTANTS_SECONDS a test's timeout (default 300).";
+
+fn main() -> ExitCode {
+    let arguments: Vec<_> = std::env::args().skip(1).collect();
+    match execute(&arguments.iter().map(String::as_str).collect::<Vec<_>>()) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("mutants: FAILED: {error}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn execute(arguments: &[&str]) -> Result<()> {
+    if matches!(arguments, ["--help" | "-h"]) {
+        println!("{USAGE}");
+        return Ok(());
+    }
+    let mut mutants = table::load()?;
+    let stale = mutants.iter().filter_map(|mutant| {
+        let error = mutant.check().err()?;
+        Some(format!("{} does not apply to {}: {error}", mutant.name, mutant.file))
+    });
+    fail_on(&stale.collect::<Vec<_>>())?;
+    println!("mutants: all {} apply", mutants.len());
+    if arguments == ["--check"] {
+        return Ok(());
+    }
+    select(&mut mutants, arguments)?;
+    let count = mutants.len();
+    let directory = PathBuf::from(std::env::var_os("MUTANTS_DIR").unwrap_or_else(|| "target-mutants".into()));
+    let failures =
+        run::run_all(mutants, &directory, setting("MUTANTS_JOBS", 2)?, setting("MUTANTS_SECONDS", 300)?)?;
+    println!("mutants: {} of {count} caught", count - failures.len());
+    fail_on(&failures)
+}
+
+/// Keeps the mutants that the command line selects.
+fn select(mutants: &mut Vec<Mutant>, arguments: &[&str]) -> Result<()> {
+    match arguments {
+        [] => {}
+        ["--changed", revision] => {
+            let changed =
+                sandbox::stdout_of("git", &["diff", "--name-only", "--end-of-options", revision, "--"])?;
+            let added = sandbox::stdout_of("git", &["ls-files", "--others", "--exclude-standard"])?;
+            mutants.retain(|mutant| changed.lines().chain(added.lines()).any(|file| file == mutant.file));
+        }
+        prefixes => {
+            let matches = |mutant: &Mutant, prefix: &str| {
+                mutant.name.starts_with(prefix) || mutant.file.starts_with(prefix)
+            };
+            if let Some(unknown) =
+                prefixes.iter().find(|prefix| !mutants.iter().any(|mutant| matches(mutant, prefix)))
+            {
+                return Err(format!("no mutant matches `{unknown}`\n\n{USAGE}").into());
+            }
+            mutants.retain(|mutant| prefixes.iter().any(|prefix| matches(mutant, prefix)));
+        }
+    }
+    Ok(())
+}
+
+fn setting(variable: &str, default: u32) -> Result<u32> {
+    let Ok(text) = std::env::var(variable) else { return Ok(default) };
+    Ok(text
+        .parse()
+        .map(NonZeroU32::get)
+        .map_err(|_| format!("{variable} must be a number greater than 0, not `{text}`"))?)
+}
+
+fn fail_on(failures: &[String]) -> Result<()> {
+    if failures.is_empty() { Ok(()) } else { Err(failures.join("\nmutants: FAILED: ").into()) }
+}
