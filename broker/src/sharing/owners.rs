@@ -71,7 +71,7 @@ impl Owners {
             self.ring.insert(*place);
             if self.first_at(place.0) == Some(*place) {
                 for range in self.span(place.0) {
-                    self.give(range, Some(seat), &mut losers);
+                    losers.extend(self.assign(&range, Some(seat)));
                 }
             }
         }
@@ -83,18 +83,17 @@ impl Owners {
     /// A consumer has these hashes from now on, which are nobody's.
     pub(crate) fn choose(&mut self, seat: Seat, hashes: &[RangeInclusive<u16>]) {
         for range in hashes {
-            self.give(range.clone(), Some(seat), &mut BTreeSet::new());
+            self.assign(range, Some(seat));
         }
         self.shares.insert(seat, Share::Chosen(hashes.to_vec()));
     }
 
     /// A consumer is gone: its hashes are others', or nobody's.
     pub(crate) fn leave(&mut self, seat: Seat) {
-        let mut nobody = BTreeSet::new();
         match self.shares.remove(&seat) {
             Some(Share::Chosen(hashes)) => {
                 for range in hashes {
-                    self.give(range, None, &mut nobody);
+                    self.assign(&range, None);
                 }
             }
             Some(Share::Ring { name, number, places }) => {
@@ -111,7 +110,7 @@ impl Owners {
                     let heir = self.ring.range((place.0, 0, 0)..).next().or_else(|| self.ring.first());
                     let heir = heir.map(|(.., seat)| *seat);
                     for range in spans.into_iter().filter(|_| was_first) {
-                        self.give(range, heir, &mut nobody);
+                        self.assign(&range, heir);
                     }
                 }
             }
@@ -134,15 +133,11 @@ impl Owners {
         }
     }
 
-    fn give(&mut self, hashes: RangeInclusive<u16>, to: Option<Seat>, losers: &mut BTreeSet<Seat>) {
-        let to = to.map_or(0, |seat| seat + 1);
-        let mut last = to;
-        for hash in hashes {
-            let before = std::mem::replace(&mut self.table[usize::from(hash)], to);
-            if before != last && before != 0 {
-                losers.insert(before - 1);
-            }
-            last = before;
-        }
+    /// Assigns a range of hashes that all have the same owner, and returns that previous owner.
+    fn assign(&mut self, hashes: &RangeInclusive<u16>, to: Option<Seat>) -> Option<Seat> {
+        let slots = self.table.get_mut(usize::from(*hashes.start())..=usize::from(*hashes.end()))?;
+        let previous = slots.first()?.checked_sub(1);
+        slots.fill(to.map_or(0, |seat| seat + 1));
+        previous
     }
 }

@@ -247,3 +247,46 @@ fn one_key_goes_on() {
     }
     assert_eq!(done, (0..200).collect::<Vec<_>>());
 }
+
+/// Rebuilding the hash ring for every reconnect starves delivery under churn. The namesake makes a
+/// rebuild visible: the reconnected consumer would get the ring points that the namesake vacated.
+#[test]
+fn reconnect_within_one_dispatcher_step_moves_no_keys() {
+    let mut scene = Scene::new(Policy::Inline, |_| ());
+    let [namesake, before, other] = ["worker", "worker", "other"].map(|name| scene.join(name, 1_000));
+    drop(namesake);
+    scene.send(KEYS);
+    let unacked = before.0.entries();
+    assert!(!unacked.is_empty() && !other.0.entries().is_empty());
+
+    drop(before);
+    let after = scene.join("worker", 1_000);
+    assert_eq!((after.0.entries(), other.0.entries()), (unacked, vec![]));
+}
+
+/// Each update has two reconnects, two departures and two arrivals, with entries queued and in flight.
+#[test]
+fn simultaneous_membership_changes_keep_each_key_in_order() {
+    const MESSAGES: u64 = 1_000;
+    let mut scene = Scene::new(Policy::Inline, |_| ());
+    let stable = scene.join("stable", 0);
+    scene.send(MESSAGES);
+    let mut acked = Vec::new();
+    for round in 0..100 {
+        let names = ["a".to_owned(), format!("b{round}"), "c".to_owned(), format!("d{round}")];
+        let consumers = names.map(|name| join(&scene.subscription, &name, 20));
+        stable.1.flow(10);
+        scene.house.run();
+        // The departing consumers leave half of their messages unacknowledged.
+        for ((received, handle), limit) in consumers.iter().zip([10; 4]).chain([(&stable, usize::MAX)]) {
+            let mut positions = received.positions();
+            positions.truncate(limit);
+            handle.acknowledge(&positions).unwrap();
+            acked.extend(positions.iter().map(|position| position.entry.cast_unsigned()));
+        }
+    }
+    for key in 0..KEYS {
+        let has_key = |entry: &u64| entry % KEYS == key;
+        assert!(acked.iter().copied().filter(has_key).eq((0..MESSAGES).filter(has_key)), "key {key}");
+    }
+}

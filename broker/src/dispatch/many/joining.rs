@@ -1,6 +1,6 @@
 //! Who joins and leaves.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 
 use folio_sync::Arc;
 
@@ -38,10 +38,7 @@ impl Many {
         if matches!(reads.options.kind, Kind::KeyShared(by) if by.is_ordered) {
             self.count_holders();
         }
-        self.leave(&gone);
-        for member in joined {
-            self.join(reads, member);
-        }
+        self.update_members(reads, &gone, joined);
         self.free_barred();
         self.find_draining();
         for member in joined {
@@ -84,15 +81,96 @@ impl Many {
         self.count(reads);
     }
 
-    pub(super) fn join(&mut self, reads: &Reads, member: &Arc<Member>) {
-        let next = Seat::try_from(self.places.len()).ok().filter(|seat| *seat < Seat::MAX);
-        let Some(seat) = self.free.pop().or(next) else { return };
+    /// Applies all departures and arrivals together. `gone` must be sorted.
+    ///
+    /// Nothing is delivered during an update, and a slow update lets more changes accumulate for the
+    /// next one. To keep churn from starving delivery, queued entries are rerouted once per update
+    /// rather than once per consumer, and a reconnect leaves the hash ring unchanged.
+    fn update_members(&mut self, reads: &Reads, gone: &[Seat], joined: &[Arc<Member>]) {
+        if gone.is_empty() && joined.is_empty() {
+            return;
+        }
+        let uses_ring = matches!(reads.options.kind, Kind::KeyShared(by) if !by.is_sticky);
+        let departed: Vec<_> =
+            gone.iter().filter_map(|&seat| Some((seat, self.remove_consumer(seat)?))).collect();
+        if !departed.is_empty() {
+            self.rota.keep(|seat| self.places[usize::from(seat)].is_some());
+        }
+        // Pending acks refer to seats, so they are taken before any seat is reused.
+        let mut displaced = self.take_pending_acks(gone);
+
+        let mut by_name = HashMap::<_, Vec<_>>::new();
+        for member in joined.iter().filter(|_| uses_ring) {
+            by_name.entry(&*member.options.name).or_default().push(member);
+        }
+        for (seat, mut place) in departed {
+            if let Some(member) = by_name.get_mut(&*place.outlet.member.options.name).and_then(Vec::pop) {
+                self.add_consumer(seat, member, place.lane);
+            } else {
+                if let Some(owners) = &mut self.owners {
+                    owners.leave(seat);
+                }
+                self.free.push(seat);
+                displaced.extend(place.lane.take());
+            }
+        }
+
+        let mut previous_owners = BTreeSet::new();
+        for member in joined.iter().filter(|member| member.seat().is_none()) {
+            let next = Seat::try_from(self.places.len()).ok().filter(|seat| *seat < Seat::MAX);
+            let Some(seat) = self.free.pop().or(next) else { break };
+            self.add_consumer(seat, member, Lane::default());
+            match &mut self.owners {
+                Some(owners) if uses_ring => previous_owners.extend(owners.join(seat, &member.options.name)),
+                Some(owners) => owners.choose(seat, &member.options.hashes),
+                None => {}
+            }
+        }
+        self.reroute(displaced, &previous_owners);
+    }
+
+    /// Routes `displaced`, and the queued entries whose hash has a new owner.
+    fn reroute(&mut self, mut displaced: Vec<Waiting>, previous_owners: &BTreeSet<Seat>) {
+        if let Some(owners) = &self.owners {
+            for &seat in previous_owners {
+                let Some(Some(place)) = self.places.get_mut(usize::from(seat)) else { continue };
+                displaced
+                    .extend(place.lane.extract(|waiting| owners.owner(waiting.facts.hash) != Some(seat)));
+            }
+            displaced.extend(self.common.take());
+        }
+        // An entry that was removed may have blocked the head of its queue.
+        for &seat in previous_owners {
+            self.wake(seat);
+        }
+        for waiting in displaced {
+            self.route(waiting);
+        }
+    }
+
+    /// Returns the unacknowledged entries of removed consumers, counted as waiting but not yet routed.
+    fn take_pending_acks(&mut self, seats: &[Seat]) -> Vec<Waiting> {
+        let mut entries = Vec::new();
+        for position in self.pending.of(seats) {
+            if let Some((seat, facts)) = self.pending.settle(position) {
+                self.unacked -= u64::from(facts.messages);
+                self.release(seat, facts.hash);
+                let waiting = Waiting { position, facts, payload: None, was_given: true };
+                self.note(&waiting);
+                entries.push(waiting);
+            }
+        }
+        entries
+    }
+
+    /// Adds a consumer at a vacant seat, with `lane` as its queue. Does not assign hashes.
+    fn add_consumer(&mut self, seat: Seat, member: &Arc<Member>, lane: Lane) {
         member.sit(Some(seat));
         let mut outlet = Outlet::new(Arc::clone(member));
         self.permits += outlet.take_permits();
         let place = Place {
             outlet,
-            lane: Lane::default(),
+            lane,
             out: Vec::new(),
             redeliveries: Vec::new(),
             used: 0,
@@ -106,58 +184,12 @@ impl Many {
         }
         self.consumers += 1;
         self.wake(seat);
-        let Some(owners) = &mut self.owners else { return };
-        let (mut moved, mut losers) = (Vec::new(), BTreeSet::new());
-        if let Kind::KeyShared(by) = reads.options.kind
-            && by.is_sticky
-        {
-            owners.choose(seat, &member.options.hashes);
-        } else {
-            losers = owners.join(seat, &member.options.name);
-        }
-        for loser in &losers {
-            let Some(Some(place)) = self.places.get_mut(usize::from(*loser)) else { continue };
-            moved.extend(place.lane.extract(|waiting| owners.owner(waiting.facts.hash) != Some(*loser)));
-        }
-        // What is first there now may have waited for what is not there any more.
-        for loser in losers {
-            self.wake(loser);
-        }
-        moved.extend(self.common.take());
-        for waiting in moved {
-            self.route(waiting);
-        }
     }
 
-    /// Consumers have left, which are in order: what they have not acknowledged, and what waits for them, goes to others.
-    pub(super) fn leave(&mut self, seats: &[Seat]) {
-        if seats.is_empty() {
-            return;
-        }
-        // First of all, since nothing may be routed to one of them any more.
-        let places: Vec<_> = seats.iter().filter_map(|seat| self.stand_up(*seat)).collect();
-        let all = &self.places;
-        self.rota.keep(|seat| all[usize::from(seat)].is_some());
-        for position in self.pending.of(seats) {
-            if let Some((seat, facts)) = self.pending.settle(position) {
-                self.unacked -= u64::from(facts.messages);
-                self.release(seat, facts.hash);
-                self.keep(Waiting { position, facts, payload: None, was_given: true });
-            }
-        }
-        for mut place in places {
-            place.lane.take().into_iter().for_each(|waiting| self.route(waiting));
-        }
-    }
-
-    /// The place that was a consumer's.
-    fn stand_up(&mut self, seat: Seat) -> Option<Place> {
-        if let Some(owners) = &mut self.owners {
-            owners.leave(seat);
-        }
+    /// Removes a consumer and returns its state. Its seat stays reserved and keeps its hashes.
+    fn remove_consumer(&mut self, seat: Seat) -> Option<Place> {
         let place = self.places.get_mut(usize::from(seat)).and_then(Option::take)?;
         place.outlet.member.sit(None);
-        self.free.push(seat);
         self.consumers -= 1;
         self.permits -= place.outlet.permits;
         self.full -= usize::from(place.is_full);
