@@ -58,6 +58,7 @@ consumers:
   threads: 1
 
 # Some consumers leave and come back under the same names, so often; 0 for never.
+# A restart that is due while an Exclusive or Failover subscription has no active consumer is skipped, and so is the next.
 restarts:
   everySeconds: 0.0
   fraction: 0.1

@@ -142,6 +142,15 @@ impl Audience {
         self.next = (from + some) % count;
     }
 
+    /// Returns whether an Exclusive or Failover subscription is waiting for a consumer to become active.
+    pub(crate) fn awaits_takeover(&self) -> bool {
+        let has_active = |subscription: &Subscription| {
+            subscription.statistics().consumers.iter().any(|consumer| consumer.is_active)
+        };
+        self.around.settings.consumers.sharing.gives_all_to_one()
+            && !self.subscriptions.iter().flatten().all(has_active)
+    }
+
     /// Has those come back who have left.
     pub(crate) fn return_to_seats(&mut self) -> Result<(), RunError> {
         if self.leaving == 0 {

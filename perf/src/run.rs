@@ -89,6 +89,8 @@ struct Play<'a> {
     watched: Arc<Watched>,
     began: Instant,
     restarted: Instant,
+    /// A takeover was in progress when the last restart was due.
+    awaited_takeover: bool,
     ending: Ending,
     /// The longest time in which nobody could look.
     stood_still: Duration,
@@ -146,6 +148,7 @@ impl<'a> Play<'a> {
             watched,
             began: now,
             restarted: now,
+            awaited_takeover: false,
             ending,
             stood_still: Duration::ZERO,
         })
@@ -338,7 +341,12 @@ impl<'a> Play<'a> {
             && self.restarted.elapsed() >= restarts.every
         {
             self.restarted = Instant::now();
-            self.audience.restart(restarts);
+            // Restarts that keep their rhythm through a takeover delay can hit every new active consumer
+            // before it receives anything.
+            let was_waiting = std::mem::replace(&mut self.awaited_takeover, self.audience.awaits_takeover());
+            if !was_waiting && !self.awaited_takeover {
+                self.audience.restart(restarts);
+            }
         }
         self.audience.return_to_seats()
     }
