@@ -117,8 +117,10 @@ fn a_log_whose_writer_was_killed_is_opened_and_deleted() {
     let path = folder.to_str().expect("the path is text");
     let output = folio_benches(&["open-large", "--dir", path, "--gib", "0"]);
     let text = stdout(&output);
-    assert_eq!(output.status.code(), Some(0), "{}", String::from_utf8_lossy(&output.stderr));
     let rows: Vec<&str> = text.lines().filter(|line| line.starts_with("0 GiB")).collect();
-    assert!(rows.len() == 2 && rows.iter().all(|row| row.contains("met")), "{text}");
+    assert_eq!(rows.len(), 2, "{text}{}", String::from_utf8_lossy(&output.stderr));
+    // The time depends on the machine; the exit code must agree with the reported result.
+    let is_met = rows.iter().all(|row| row.contains("met"));
+    assert_eq!(output.status.code(), Some(i32::from(!is_met)), "{text}");
     std::fs::remove_dir(&folder).expect("nothing is left in it");
 }

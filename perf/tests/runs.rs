@@ -34,6 +34,17 @@ fn correct(name: &str, settings: &[&str]) -> Report {
     report
 }
 
+/// Repeats a correct run with twice the messages until it lasts long enough for `is_seen`.
+#[track_caller]
+fn correct_until(name: &str, settings: &[&str], messages: u64, is_seen: fn(&Report) -> bool) -> Report {
+    (0..6)
+        .map(|doublings| {
+            correct(name, &[settings, &[&format!("messages={}", messages << doublings)]].concat())
+        })
+        .find(is_seen)
+        .unwrap_or_else(|| panic!("{settings:?}: the expected event never happened"))
+}
+
 #[test]
 fn each_switch_is_correct() {
     for name in BOTH {
@@ -66,8 +77,10 @@ fn each_switch_is_correct() {
 #[test]
 fn small_ledgers_are_correct_and_go() {
     for storage in ["broker.storage=memory", "broker.storage=written", "broker.storage=synced"] {
-        let (made, trimmed) = correct(KEY_SHARED, &[storage, "broker.ledgerEntries=1000"]).ledgers;
-        assert!(made >= 20 && trimmed > 0 && trimmed < made, "{storage}: {trimmed} of {made} are gone");
+        let settings = [storage, "broker.ledgerEntries=1000"];
+        let (made, trimmed) =
+            correct_until(KEY_SHARED, &settings, 20_000, |report| report.ledgers.1 > 0).ledgers;
+        assert!(made >= 20 && trimmed < made, "{storage}: {trimmed} of {made} are gone");
     }
 }
 
@@ -206,14 +219,13 @@ fn warm_up_rounds_are_verified_and_not_measured() {
 /// 12.2: consumers leave and come back under the same names amid it all; what they had acknowledged does not come again.
 #[test]
 fn consumers_that_restart_lose_nothing() {
-    let often = ["restarts.everySeconds=0.03", "restarts.fraction=0.3", "messages=100000"];
+    let often = ["restarts.everySeconds=0.03", "restarts.fraction=0.3"];
     let shared = ["consumers.kind=shared", "consumers.count=20", "consumers.receiveQueue=1000"];
     let failover = ["consumers.kind=failover", "consumers.count=3"];
     for (name, more) in
         [(KEY_SHARED, &[][..]), (KEY_SHARED, &shared), (EXCLUSIVE, &failover), (EXCLUSIVE, &[])]
     {
-        let report = correct(name, &[&often[..], more].concat());
-        assert!(report.restarts > 0, "{report}");
+        correct_until(name, &[&often[..], more].concat(), 100_000, |report| report.restarts > 0);
     }
 }
 

@@ -143,6 +143,14 @@ fn sides_are_compared_in_turns() {
     std::fs::remove_dir_all(&folder).unwrap();
 }
 
+/// Sends SIGINT with the shell's builtin, because minimal systems have no `kill` program.
+#[cfg(unix)]
+fn interrupt(child: &std::process::Child) {
+    assert!(
+        Command::new("sh").arg("-c").arg(format!("kill -INT {}", child.id())).status().unwrap().success()
+    );
+}
+
 #[test]
 #[cfg(unix)]
 fn a_run_that_is_interrupted_reports_what_was_done() {
@@ -155,7 +163,7 @@ fn a_run_that_is_interrupted_reports_what_was_done() {
         std::thread::sleep(Duration::from_millis(5));
     }
     std::thread::sleep(Duration::from_millis(700));
-    assert!(Command::new("kill").args(["-INT", &child.id().to_string()]).status().unwrap().success());
+    interrupt(&child);
     let output = child.wait_with_output().unwrap();
     let out = String::from_utf8(output.stdout).unwrap();
     assert_eq!(output.status.code(), Some(1), "{out}");
@@ -173,7 +181,7 @@ fn a_comparison_that_is_interrupted_says_so() {
     let mut child = command.spawn().unwrap();
     let mut told = BufReader::new(child.stderr.take().unwrap()).lines();
     assert!(told.next().unwrap().unwrap().starts_with("  1 of 100: topics=1: "));
-    assert!(Command::new("kill").args(["-INT", &child.id().to_string()]).status().unwrap().success());
+    interrupt(&child);
     let last = told.last().unwrap().unwrap();
     assert!(last.starts_with("Stopped early, in round ") && last.ends_with(" of 100."), "{last}");
     assert_eq!(child.wait().unwrap().code(), Some(1));

@@ -73,7 +73,8 @@ fn producers_beside_failures_and_closes_have_each_message_there_once() {
                 if is_done.load(Ordering::Acquire) {
                     break;
                 }
-                thread::sleep(Duration::from_millis(5));
+                // Faults become less frequent, so that a slow machine still makes progress.
+                thread::sleep(Duration::from_millis(5 + round as u64 / 50));
                 shelf.fail_appends(round % 5, [StoreError::Full]);
                 if round % 10 == 9 {
                     told(|done| broker.unload("orders", done), || ()).unwrap();

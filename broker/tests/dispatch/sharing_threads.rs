@@ -70,8 +70,9 @@ impl Office {
     }
 
     fn unload(&self) {
-        while !self.is_over.load(Ordering::Acquire) {
-            thread::sleep(Duration::from_millis(7));
+        for round in (0..u64::MAX).take_while(|_| !self.is_over.load(Ordering::Acquire)) {
+            // Unloads become less frequent, so that a slow machine still makes progress.
+            thread::sleep(Duration::from_millis(7 + round / 20));
             told(|done| self.broker.unload("orders", done), || ()).unwrap();
         }
     }

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use folio_test_support::{count, env_number};
+
 /// How often each kind of thing happened.
 pub(crate) type Counts = BTreeMap<&'static str, u64>;
 
@@ -25,14 +27,18 @@ impl Random {
     }
 }
 
-/// Runs `FOLIO_SEED` alone, or `FOLIO_SEEDS` of them, or `usual`; from `usual` on, each of `kinds` has happened 50 times or more.
-pub(crate) fn run_seeds(usual: u64, kinds: &[&str], run: fn(u64) -> Counts) {
-    let from_environment = |name: &str| std::env::var(name).ok().map(|value| value.parse::<u64>().unwrap());
-    let seeds = match from_environment("FOLIO_SEED") {
+/// Runs the seed in `FOLIO_SEED`, or else the first `FOLIO_SEEDS` seeds.
+///
+/// A long run has `long` seeds and must see each of `kinds` 50 times. A quick run must see each once.
+pub(crate) fn run_seeds(long: u64, kinds: &[&str], run: fn(u64) -> Counts) {
+    let quick = long / 4;
+    let seeds = match env_number::<u64>("FOLIO_SEED") {
         Some(seed) => seed..seed + 1,
-        None => 0..from_environment("FOLIO_SEEDS").unwrap_or(usual),
+        None => 0..count("FOLIO_SEEDS", quick, long),
     };
-    let (mut counts, is_all) = (Counts::new(), seeds.end - seeds.start >= usual);
+    let total = seeds.end - seeds.start;
+    let floor = if total >= long { 50 } else { u64::from(total >= quick) };
+    let mut counts = Counts::new();
     for seed in seeds {
         let run = std::panic::catch_unwind(|| run(seed));
         let run = run.unwrap_or_else(|_| panic!("replay it with FOLIO_SEED={seed}"));
@@ -41,7 +47,7 @@ pub(crate) fn run_seeds(usual: u64, kinds: &[&str], run: fn(u64) -> Counts) {
         }
     }
     println!("{counts:?}");
-    for kind in kinds.iter().filter(|_| is_all) {
-        assert!(counts.get(kind).is_some_and(|count| *count >= 50), "too few: {kind}");
+    for kind in kinds {
+        assert!(counts.get(kind).copied().unwrap_or(0) >= floor, "too few: {kind}");
     }
 }

@@ -404,7 +404,7 @@ fn evicts_as_a_queue_of_entries(turns: Vec<Turn>, max_requeues: u32, extend: boo
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 400, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: folio_test_support::count("PROPTEST_CASES", 100, 400), ..ProptestConfig::default() })]
 
     /// I10, I11, I13, I14, I15, I17: every step of a random history does what a plain map says.
     #[test]

@@ -3,7 +3,6 @@
 
 use std::path::Path;
 use std::sync::mpsc;
-use std::time::Duration;
 
 use folio_executor::OrderedExecutor;
 use folio_ledger::storage::layer::RealDirectory;
@@ -14,6 +13,7 @@ use folio_ledger::{
     AppendSink, CacheOptions, Done, Entry, FactoryParts, LedgerFactory, LedgerOptions, ManagedCursor,
     ManagedLedger, Promise, Promises, Unanswered, Wait,
 };
+use folio_test_support::HANG_TIMEOUT;
 
 pub(crate) struct Process {
     pub(crate) pool: OrderedExecutor,
@@ -26,7 +26,7 @@ pub(crate) fn answer<T: Send + 'static, E: Unanswered + Send + 'static>(
 ) -> Result<T, E> {
     let (tell, told) = mpsc::channel();
     ask(Done::new(move |answer| tell.send(answer).unwrap()));
-    told.recv_timeout(Duration::from_secs(30)).expect("it is told")
+    told.recv_timeout(HANG_TIMEOUT).expect("it is told")
 }
 
 /// Reads all that there is.

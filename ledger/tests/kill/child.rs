@@ -6,11 +6,23 @@ use std::process::{Command, Stdio};
 use std::sync::mpsc;
 use std::time::Duration;
 
+use folio_test_support::HANG_TIMEOUT;
+
 /// Says something to whoever has started this process.
 pub(crate) fn say(line: &str) {
     let mut out = io::stdout().lock();
     // Whoever listened may be gone.
     drop(writeln!(out, "{line}").and_then(|()| out.flush()));
+}
+
+/// Returns whether to run another round after `rounds` of them.
+///
+/// How far a child gets before it is killed depends on the machine. A test therefore runs `kills`
+/// rounds, and then continues until `is_covered` says that it has seen the situations it needs.
+#[track_caller]
+pub(crate) fn needs_round(rounds: usize, kills: usize, is_covered: bool) -> bool {
+    assert!(is_covered || rounds < 500 + 10 * kills, "coverage was not reached in {rounds} rounds");
+    rounds < kills || !is_covered
 }
 
 /// When a child is killed.
@@ -52,7 +64,7 @@ pub(crate) fn run_child<S: Default + Send + 'static>(
     });
     if let Since::Answer = since {
         // It has ended, or is killed too late: that shows in what it said.
-        let _answered = begins.recv_timeout(Duration::from_secs(20));
+        let _answered = begins.recv_timeout(HANG_TIMEOUT);
     }
     std::thread::sleep(after);
     child.kill().unwrap();

@@ -3,20 +3,18 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::mpsc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use crate::child::{Since, run_child, say};
+use crate::child::{Since, needs_round, run_child, say};
 use crate::process::{Process, answer, read_all};
 use bytes::Bytes;
 use folio_ledger::storage::Seed;
 use folio_ledger::{Callbacks, CursorOptions, Done, Kept, LedgerOptions, ManagedCursor, Position};
-use folio_test_support::TempDir;
+use folio_test_support::{TempDir, count};
 
 /// Where the child is to write, and the number of its first entry, by these names in its environment.
 const CHILD: &str = "FOLIO_KILL_CHILD";
 const FIRST: &str = "FOLIO_KILL_FIRST";
-/// Less is tried where the disk is slow.
-const MOST: Duration = Duration::from_secs(20);
 /// How many entries a child leaves, here and there in what it has read.
 const LEFT: usize = 200;
 /// The numbers that one child may give.
@@ -117,20 +115,17 @@ fn hear(heard: &mut Heard, line: &str) -> bool {
     what == "="
 }
 
-/// I59, bug 46, G47: with deletions in any order, rolls and trims on their way. With `FOLIO_KILLS` in the environment as many as that says, however long they take.
+/// I59, bug 46, G47: with deletions in any order, rolls and trims on their way. `FOLIO_KILLS` sets the number of kills.
 #[test]
 fn a_process_that_is_killed_reads_no_entry_again_that_was_kept_as_deleted_and_misses_none() {
-    let asked: Option<usize> = std::env::var("FOLIO_KILLS").ok().map(|kills| kills.parse().unwrap());
+    let kills = count("FOLIO_KILLS", 12, 60);
     let temp = TempDir::new("cursors-kill");
-    let (began, mut seed) = (Instant::now(), Seed::new(10));
+    let mut seed = Seed::new(10);
     // What was there after the child before.
     let mut before = BTreeSet::new();
     let (mut rounds, mut kept, mut again, mut trims, mut earliest) = (0, 0, 0, 0, 0);
-    for round in 0..asked.unwrap_or(60) {
-        // On a slow disk each of them takes longer.
-        if asked.is_none() && began.elapsed() > MOST && rounds >= 10 && again > 0 && trims > rounds / 4 {
-            break;
-        }
+    while needs_round(rounds, kills, kept >= 100 * kills && again > 0 && trims > kills / 4) {
+        let round = rounds;
         let first = (round as u64 * EACH).to_string();
         let environment = [(CHILD, temp.path().as_os_str()), (FIRST, first.as_ref())];
         let heard: Heard = run_child(
@@ -168,9 +163,4 @@ fn a_process_that_is_killed_reads_no_entry_again_that_was_kept_as_deleted_and_mi
         running.shut();
     }
     println!("{rounds} rounds, {kept} deletions kept, {again} not yet; ledgers had gone {trims} times");
-    assert!(rounds >= 10 && kept >= 100 * rounds, "{rounds} rounds, {kept} deletions kept");
-    assert!(
-        again > 0 && trims > rounds / 4,
-        "{again} deletions were not kept, ledgers had gone {trims} times"
-    );
 }

@@ -2,9 +2,9 @@
 
 use std::collections::VecDeque;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use crate::child::{Since, run_child, say};
+use crate::child::{Since, needs_round, run_child, say};
 use crate::process::{Process, answer, read_all};
 use bytes::Bytes;
 use folio_ledger::storage::Seed;
@@ -14,8 +14,6 @@ use folio_test_support::TempDir;
 /// Where the child is to write, by this name in its environment.
 const CHILD: &str = "FOLIO_KILL_CHILD";
 const NAMES: [&str; 2] = ["orders", "bills"];
-/// Less is tried where the disk is slow.
-const MOST: Duration = Duration::from_secs(40);
 /// How many appends are on their way at a time.
 const WINDOW: usize = 8;
 /// After so many rounds the ledgers are read as a whole, deleted, and begun anew: so a round takes no longer than those
@@ -116,22 +114,15 @@ fn hear(answered: &mut [u64; 2], line: &str) -> bool {
     name.is_some()
 }
 
-/// 1.15, I40: with appends and rolls on their way. With `FOLIO_KILLS` in the environment as many as that says, however long they take.
+/// 1.15, I40: with appends and rolls on their way. `FOLIO_KILLS` sets the number of kills.
 #[test]
 fn a_process_that_is_killed_has_all_that_it_was_answered_in_order_and_once() {
-    let asked: Option<usize> = std::env::var("FOLIO_KILLS").ok().map(|kills| kills.parse().unwrap());
+    let kills = folio_test_support::count("FOLIO_KILLS", 12, 100);
     let temp = TempDir::new("managed-kill");
-    let (began, mut seed) = (Instant::now(), Seed::new(9));
+    let mut seed = Seed::new(9);
     let (mut known, mut rounds, mut grew) = ([NOTHING; 2], 0, 0);
     let (mut entries, mut ledgers) = (0, 0);
-    for round in 0..asked.unwrap_or(100) {
-        // On a slow disk each of them takes longer.
-        if asked.is_none() && began.elapsed() > MOST && rounds >= 10 && grew >= 10 {
-            break;
-        }
-        if round > 0 && round % LIFE == 0 {
-            ledgers += end(temp.path(), &mut known);
-        }
+    while needs_round(rounds, kills, grew >= 10 && ledgers > rounds as u64) {
         let after = Duration::from_millis(seed.below(240));
         let answered =
             run_child("managed::child", &[(CHILD, temp.path().as_os_str())], hear, Since::Answer, after);
@@ -153,9 +144,9 @@ fn a_process_that_is_killed_has_all_that_it_was_answered_in_order_and_once() {
             entries += more;
         }
         running.shut();
+        if rounds.is_multiple_of(LIFE) || rounds >= kills {
+            ledgers += end(temp.path(), &mut known);
+        }
     }
-    ledgers += end(temp.path(), &mut known);
     println!("{rounds} rounds, {grew} times a ledger grew, {ledgers} ledgers, {entries} entries");
-    assert!(rounds >= 10 && grew >= 10, "{rounds} rounds, {grew}");
-    assert!(ledgers > rounds, "{ledgers} ledgers: there were no rolls");
 }

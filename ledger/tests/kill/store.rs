@@ -15,7 +15,7 @@ use folio_ledger::storage::layer::{Directory, Hold, Mode, RealDirectory, RealFil
 use folio_ledger::storage::{
     Append, Done, FileOptions, FileStorage, LogStorage, OpenReport, ReadLimits, Seed, StoreError,
 };
-use folio_test_support::TempDir;
+use folio_test_support::{TempDir, count};
 
 const ALL: ReadLimits = ReadLimits { entries: usize::MAX, bytes: usize::MAX };
 /// Where the child is to write, how many segments the disk has room for, and which round it is, by these names in its
@@ -229,15 +229,14 @@ fn run_child(path: &Path, round: usize, room: usize, since: Since, after: Durati
 /// Nothing that was answered is lost, nothing is there twice, and the order is kept, however often the process is killed.
 #[test]
 fn a_process_that_is_killed_loses_nothing_that_it_was_answered() {
-    let full = kill_rounds(100, |_| AMPLE);
+    let full = kill_rounds(100, 0, |_| AMPLE);
     assert_eq!(full, 0);
 }
 
 /// The same where the disk is full most of the time, and has a little more room now and then.
 #[test]
 fn a_process_that_is_killed_on_a_full_disk_loses_nothing_either() {
-    let full = kill_rounds(100, |round| 2 + round % LIFE / 4 + round / 25);
-    assert!(full > 5, "it was full {full} times");
+    kill_rounds(100, 6, |round| 2 + round % LIFE / 4 + round / 25);
 }
 
 /// Reads all that is known to be there.
@@ -253,17 +252,19 @@ fn holds(store: &FileStorage, known: &BTreeMap<i64, i64>) {
     }
 }
 
-/// Kills so many children, and checks after each what is new, and the whole log before its ledgers are deleted and in
-/// the end; how often they found the disk full.
+/// Kills children and checks the new entries after each kill, and the whole log before deleting ledgers.
 ///
-/// With `FOLIO_KILLS` in the environment as many as that says.
-fn kill_rounds(most: usize, room: impl Fn(usize) -> usize) -> u64 {
-    let asked: Option<usize> = std::env::var("FOLIO_KILLS").ok().map(|kills| kills.parse().unwrap());
+/// A long run has `long` kills; `FOLIO_KILLS` overrides that. The disk must be full `min_full` times.
+/// Returns how often it was.
+fn kill_rounds(long: usize, min_full: u64, room: impl Fn(usize) -> usize) -> u64 {
+    let kills = count("FOLIO_KILLS", long / 5, long);
     let temp = TempDir::new("kill");
     let mut seed = Seed::new(5);
     let (mut known, mut rounds, mut cuts, mut grew) = (BTreeMap::<i64, i64>::new(), 0, 0, 0);
     let (mut full, mut entries, mut deleted) = (0, 0, BTreeSet::new());
-    for round in 0..asked.unwrap_or(most) {
+    // On a full disk, most rounds append nothing.
+    while child::needs_round(rounds, kills, grew > kills / 20 && full >= min_full) {
+        let round = rounds;
         if round > 0 && round % LIFE == 0 {
             let (store, _) = open(temp.path(), room(round));
             holds(&store, &known);
@@ -296,7 +297,7 @@ fn kill_rounds(most: usize, room: impl Fn(usize) -> usize) -> u64 {
             }
             let expected: Vec<_> = (was..there).map(|entry| payload(ledger, entry)).collect();
             assert_eq!(read, expected, "ledger {ledger}");
-            grew += i32::from(more > 0);
+            grew += usize::from(more > 0);
             entries += there - was;
             known.insert(ledger, there);
         }
@@ -310,8 +311,6 @@ fn kill_rounds(most: usize, room: impl Fn(usize) -> usize) -> u64 {
         "{rounds} rounds, {cuts} tails cut, {grew} times a ledger grew, {entries} entries, {} ledgers deleted, {full} times full",
         deleted.len()
     );
-    // On a full disk most are refused.
-    assert!(grew > rounds / 20, "{rounds} rounds, {grew}");
     holds(&open(temp.path(), room(0)).0, &known);
     full
 }

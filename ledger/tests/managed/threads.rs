@@ -8,7 +8,7 @@ use crate::process::Process;
 use bytes::Bytes;
 use folio_ledger::storage::{METADATA_FILE, MemoryMetadata, MemoryStorage, RedbMetadata, RedbOptions};
 use folio_ledger::{Callbacks, Done, Handover, LedgerOptions, ManagedLedger, Position, Promise, Wait, wait};
-use folio_test_support::TempDir;
+use folio_test_support::{HANG_TIMEOUT, TempDir, quick_or_long};
 
 fn tiny() -> LedgerOptions {
     LedgerOptions { max_entries_per_ledger: 1, min_roll_age: Duration::ZERO, ..LedgerOptions::default() }
@@ -29,18 +29,17 @@ fn append_while(what: impl Fn(&ManagedLedger<Promise>) + Copy + Send + 'static) 
             })
         })
         .collect();
-    let end = Instant::now() + Duration::from_secs(4);
-    let mut gets_on = Instant::now();
-    while Instant::now() < end {
+    let is_stuck = (0..quick_or_long(1_000, 20_000)).any(|_| {
         drop(ledger.append_future(Bytes::from_static(b"x")));
-        while 64 < ledger.queued() && gets_on.elapsed() < Duration::from_secs(10) {
+        let started = Instant::now();
+        while ledger.queued() > 64 {
+            if started.elapsed() > HANG_TIMEOUT {
+                return true;
+            }
             std::thread::yield_now();
         }
-        if ledger.queued() <= 64 {
-            gets_on = Instant::now();
-        }
-    }
-    let is_stuck = gets_on.elapsed() > Duration::from_secs(8);
+        false
+    });
     ends.store(true, Ordering::Relaxed);
     let results: Vec<_> = threads.into_iter().map(std::thread::JoinHandle::join).collect();
     drop(ledger);
@@ -102,7 +101,7 @@ fn all_is_told_once(round: u64, handover: Handover) {
                         Wait::More => {
                             let (tell, told) = mpsc::channel();
                             cursor.read(7, Vec::new(), move |read| tell.send(read).unwrap());
-                            let read = told.recv_timeout(Duration::from_secs(20)).expect("it is told");
+                            let read = told.recv_timeout(HANG_TIMEOUT).expect("it is told");
                             if read.is_err() {
                                 return;
                             }
@@ -124,7 +123,7 @@ fn all_is_told_once(round: u64, handover: Handover) {
         3 => world.factory.shutdown(done),
         _ => ledger.flush(move || done.tell(Ok(()))),
     }
-    ended.recv_timeout(Duration::from_secs(30)).expect("the end is told");
+    ended.recv_timeout(HANG_TIMEOUT).expect("the end is told");
     for thread in appenders {
         thread.join().unwrap();
     }
@@ -134,7 +133,7 @@ fn all_is_told_once(round: u64, handover: Handover) {
     world.shut();
     drop(cursor);
     assert_eq!(asked.load(Ordering::Relaxed), told.load(Ordering::Relaxed), "round {round}");
-    let until = Instant::now() + Duration::from_secs(5);
+    let until = Instant::now() + HANG_TIMEOUT;
     while Arc::strong_count(&kept.0) > 1 {
         assert!(Instant::now() < until, "round {round}: {} have the store", Arc::strong_count(&kept.0));
         std::thread::yield_now();
@@ -143,11 +142,7 @@ fn all_is_told_once(round: u64, handover: Handover) {
 
 #[test]
 fn all_is_told_once_and_let_go_of() {
-    let until = Instant::now() + Duration::from_secs(15);
-    for round in 0..2_000 {
-        if Instant::now() > until {
-            break;
-        }
+    for round in 0..quick_or_long(30, 2_000) {
         let handover = if round % 2 == 0 { Handover::default() } else { Handover::Single };
         all_is_told_once(round, handover);
     }
@@ -156,7 +151,7 @@ fn all_is_told_once_and_let_go_of() {
 /// A worker that is joined first leaves nobody waiting.
 #[test]
 fn the_workers_are_shut_first() {
-    for round in 0..40_u64 {
+    for round in (0..40_u64).step_by(quick_or_long(4, 1)) {
         let world = Process::new(MemoryStorage::new(), MemoryMetadata::new(), tiny());
         let ledger = Arc::new(world.open("orders"));
         let appender = {
@@ -172,11 +167,11 @@ fn the_workers_are_shut_first() {
         let cursor = ledger.cursor(Position::EARLIEST, || ());
         let (tell, told) = mpsc::channel();
         cursor.read(10, Vec::new(), move |read| drop(tell.send(read)));
-        let _error = told.recv_timeout(Duration::from_secs(10)).expect("the read is told");
+        let _error = told.recv_timeout(HANG_TIMEOUT).expect("the read is told");
         drop(ledger);
         let (tell, told) = mpsc::channel();
         factory.shutdown(Done::new(move |shut| tell.send(shut).unwrap()));
-        let _shut = told.recv_timeout(Duration::from_secs(10)).expect("it is told");
+        let _shut = told.recv_timeout(HANG_TIMEOUT).expect("it is told");
         drop(pool.join());
         for future in futures {
             let mut future = std::pin::pin!(future);
@@ -193,7 +188,7 @@ fn a_small_full_disk() {
     let most = 1 << 20;
     for round in 0..3 {
         let store = MemoryStorage::with_max_bytes(most);
-        let until = Instant::now() + Duration::from_secs(20);
+        let until = Instant::now() + HANG_TIMEOUT;
         // Its own thread may still be letting go of it.
         let metadata = loop {
             match RedbMetadata::open(dir.path().join(METADATA_FILE), &RedbOptions::default()) {
@@ -214,15 +209,13 @@ fn a_small_full_disk() {
                 let tell = tell.clone();
                 std::thread::spawn(move || tell.send(wait(future)).unwrap());
             }
-            (0..count)
-                .filter(|_| told.recv_timeout(Duration::from_secs(30)).expect("it is told").is_ok())
-                .count()
+            (0..count).filter(|_| told.recv_timeout(HANG_TIMEOUT).expect("it is told").is_ok()).count()
         };
         let first = put(300);
         assert!(first < 300, "it is full");
         assert!(ledger.entries_between(Position::EARLIEST, Position::LATEST) > 0);
         cursor.clear_backlog().unwrap();
-        let until = Instant::now() + Duration::from_secs(20);
+        let until = Instant::now() + HANG_TIMEOUT;
         let mut more = 0;
         while more == 0 {
             if ledger.state() == folio_ledger::LedgerState::WriteFailed {

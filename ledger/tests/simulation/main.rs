@@ -36,12 +36,14 @@ mod told;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use folio_test_support::{count, env_number, quick_or_long};
+
 use self::counts::Counts;
 use self::run::Run;
 
 /// How many managed ledgers there are.
 const NAMES: usize = 3;
-/// How many seeds are run unless the environment says otherwise.
+/// The number of seeds in a long run. The coverage floors apply from this number on.
 const SEEDS: u64 = 2_000;
 
 fn name_of(number: usize) -> &'static str {
@@ -63,16 +65,12 @@ fn cursor_number(name: &str) -> usize {
     (0..CURSORS).find(|&number| cursor_name(number) == name).expect("a name of this test")
 }
 
-fn from_environment(name: &str) -> Option<u64> {
-    std::env::var(name).ok().map(|number| number.parse().expect("a number"))
-}
-
 /// Runs these seeds on two threads, up to the first that fails.
 fn simulate(seeds: std::ops::Range<u64>) -> Counts {
     let next = AtomicU64::new(seeds.start);
     let (all, failed) = (Mutex::new(Counts::default()), AtomicU64::new(0));
     // To know how many seeds find a fault.
-    let goes_on = from_environment("FOLIO_GO_ON").is_some();
+    let goes_on = env_number::<u64>("FOLIO_GO_ON").is_some();
     std::thread::scope(|scope| {
         for _ in 0..2 {
             scope.spawn(|| {
@@ -104,16 +102,16 @@ fn simulate(seeds: std::ops::Range<u64>) -> Counts {
 /// I24, I25, I26, I33, I38, I40, I42, I43, I44, I45, I46, I47, I48, I49, I50, I51, I53, I55, I56, I57, I59, I60, I61, I62, bug 45, bug 50, bug 52, bug 53: whatever the schedule and the faults are.
 #[test]
 fn acknowledged_appends_are_there_in_order_once_and_everything_is_given_back() {
-    if let Some(seed) = from_environment("FOLIO_SEED") {
+    if let Some(seed) = env_number::<u64>("FOLIO_SEED") {
         let mut run = Run::new(seed);
-        run.talks = from_environment("FOLIO_TALK").is_some();
+        run.talks = env_number::<u64>("FOLIO_TALK").is_some();
         let (counts, trace) = run.all();
         counts.print();
         println!("seed {seed}: trace {trace:016x}");
         return;
     }
-    let first = from_environment("FOLIO_FIRST_SEED").unwrap_or(0);
-    let seeds = from_environment("FOLIO_SEEDS").unwrap_or(if cfg!(tsan) { 20 } else { SEEDS });
+    let first = env_number::<u64>("FOLIO_FIRST_SEED").unwrap_or(0);
+    let seeds = count("FOLIO_SEEDS", 150, SEEDS);
     let counts = simulate(first..first + seeds);
     if seeds >= SEEDS {
         counts.check(seeds);
@@ -123,7 +121,7 @@ fn acknowledged_appends_are_there_in_order_once_and_everything_is_given_back() {
 /// A seed does the same each time, on any thread.
 #[test]
 fn a_seed_replays_exactly() {
-    for seed in 0..20 {
+    for seed in 0..quick_or_long(5, 20) {
         let (_, here) = Run::new(seed).all();
         let (_, there) = std::thread::spawn(move || Run::new(seed).all()).join().unwrap();
         assert_eq!(here, there, "seed {seed}");

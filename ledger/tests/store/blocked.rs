@@ -91,8 +91,8 @@ fn reads_do_not_wait_behind_writes() {
             append(&store, 1, next, 10);
             next += 10;
         }
-        // Whatever is made ahead is made.
-        std::thread::sleep(Duration::from_millis(20));
+        // Unlike an append, a creation completes only after all earlier appends are written.
+        ask(|done| store.create("barrier", 100, 1, done)).wait().unwrap();
         let held = directory.gate.lock();
         let asked = ask(|done| store.append(batch(1, 1, next, 1), done));
         let others: Vec<_> = (0..3).map(|n| ask(|done| store.create("g", 2 + n, 1, done))).collect();

@@ -12,6 +12,7 @@ use folio_ledger::storage::{
     Append, Appended, Durability, FileOptions, FileStorage, LedgerInfo, LogStorage, OpenError, ReadLimits,
     Seed, Stepper, StoreError, inspect_log,
 };
+use folio_test_support::count;
 
 const ALL: ReadLimits = ReadLimits { entries: usize::MAX, bytes: usize::MAX };
 
@@ -464,13 +465,13 @@ impl std::ops::AddAssign for Counts {
     }
 }
 
-/// Histories of so many seeds, or of as many as `FOLIO_SEEDS` says, on two threads.
+/// Runs `seeds` histories in a long run and a tenth of them by default. `FOLIO_SEEDS` overrides both.
 ///
 /// What the counts are to be at least is said for each 200 seeds.
 fn histories(seeds: u64, durability: Durability, floors: impl Fn(&Counts) -> Vec<(u64, u64)>) {
-    let asked = std::env::var("FOLIO_SEEDS").ok().map(|seeds| seeds.parse().unwrap());
-    // A sanitizer takes its time.
-    let seeds = asked.unwrap_or(if cfg!(tsan) { 10 } else { seeds });
+    // ThreadSanitizer is too slow for more.
+    let seeds =
+        if cfg!(tsan) { count("FOLIO_SEEDS", 10, 10) } else { count("FOLIO_SEEDS", seeds / 10, seeds) };
     let began = Instant::now();
     let stop = AtomicBool::new(false);
     let half = |from| {

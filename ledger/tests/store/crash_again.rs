@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use folio_ledger::storage::conformance::ask;
 use folio_ledger::storage::layer::SimDirectory;
 use folio_ledger::storage::{Append, Done, FileOptions, FileStorage, LogStorage, Seed};
+use folio_test_support::count;
 
 /// One entry; all are the same, and their records take as much as a creation and a recovery together: so what was written once fits behind what is written later.
 fn one(ledger: i64, epoch: u64, first: i64) -> Append {
@@ -68,7 +69,7 @@ fn owners(number: u64, ledgers: i64) {
 /// What was never answered and lay behind the end of the log after one crash is not there after a later one.
 #[test]
 fn what_one_crash_left_behind_the_end_does_not_come_back_in_another() {
-    let seeds = if cfg!(any(tsan, asan)) { 20 } else { 250 };
+    let seeds = if cfg!(any(tsan, asan)) { 20 } else { count("FOLIO_SEEDS", 25, 250) };
     for number in 0..seeds {
         owners(number, 1);
         owners(number, 2);

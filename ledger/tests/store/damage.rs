@@ -8,7 +8,7 @@ use folio_ledger::storage::{
     Append, Done, Durability, FileOptions, FileStorage, LogStorage, OpenError, ReadLimits, Seed, Stepper,
     StoreError,
 };
-use folio_test_support::TempDir;
+use folio_test_support::{TempDir, quick_or_long};
 
 #[test]
 fn a_newer_format_is_refused_with_both_versions() {
@@ -480,7 +480,8 @@ fn damage_stays_damage_however_often_the_store_is_opened() {
         directory.kill();
     }
     // Shut, and opened again as the power goes.
-    for (seed, after) in (0..100).flat_map(|seed| (0..14).map(move |after| (seed, after))) {
+    for (seed, after) in (0..quick_or_long(10, 100)).flat_map(|seed| (0..14).map(move |after| (seed, after)))
+    {
         let directory = SimDirectory::new();
         let (store, mut stepper) = stepped(&directory);
         write(&store, &mut stepper);

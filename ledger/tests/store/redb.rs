@@ -11,7 +11,7 @@ use folio_ledger::storage::conformance::{self, ask};
 use folio_ledger::storage::{
     Change, Expected, MetadataStore, OpenError, RedbMetadata, RedbOptions, Seed, StoreError, Versioned,
 };
-use folio_test_support::TempDir;
+use folio_test_support::{TempDir, count};
 
 fn open(temp: &TempDir) -> Result<RedbMetadata, OpenError> {
     RedbMetadata::open(temp.path().join("metadata.redb"), &RedbOptions::default())
@@ -260,8 +260,7 @@ fn flips(from: u64, to: u64) -> BTreeMap<String, u64> {
 /// With `FOLIO_FLIPS` in the environment as many as that says.
 #[test]
 fn a_damaged_file_gives_errors_and_no_wrong_values() {
-    let asked = std::env::var("FOLIO_FLIPS").ok().map(|flips| flips.parse().unwrap());
-    let count: u64 = asked.unwrap_or(300);
+    let count: u64 = count("FOLIO_FLIPS", 100, 300);
     let other = std::thread::spawn(move || flips(count / 2, count));
     let mut counts = flips(0, count / 2);
     for (came, times) in other.join().unwrap() {

@@ -14,7 +14,7 @@ use std::sync::mpsc::{self, Sender};
 use std::time::{Duration, SystemTime};
 
 use folio_sync::test_util::{ManualClock, watch_for_blocking};
-use folio_sync::time::{Clock, Instant, SystemClock};
+use folio_sync::time::{Clock, Instant};
 use folio_sync::timers::{ThreadTimers, Timers};
 use folio_sync::{Arc, Job, RejectReason, SharedJob, unwind};
 
@@ -66,7 +66,8 @@ fn one_thread_starts_with_the_first_timer_and_ends_with_the_shutdown() {
 
 #[test]
 fn jobs_run_when_due_in_the_order_of_their_moments() {
-    let clock = Arc::new(SystemClock::new());
+    // Time stands still while the timers are set, so their order does not depend on how long that takes.
+    let clock = Arc::new(ManualClock::new());
     let timers = ThreadTimers::builder().clock(clock.clone()).build();
     let (tell, told) = mpsc::channel();
     let began = clock.now();
@@ -77,7 +78,12 @@ fn jobs_run_when_due_in_the_order_of_their_moments() {
             .once(delay, Job::new(move || tell.send((number, clock.now().since(began) >= delay)).unwrap()))
             .unwrap();
     }
-    let order: Vec<_> = (0..4).map(|_| told.recv().unwrap()).collect();
+    let order = [3, 0, 3, 3].map(|millis| {
+        // Gives a timer that would fire early the chance to do so.
+        std::thread::sleep(5 * SOON);
+        clock.advance(Duration::from_millis(millis));
+        told.recv().unwrap()
+    });
     assert_eq!(order, [(2, true), (4, true), (3, true), (1, true)]);
 }
 

@@ -440,8 +440,8 @@ fn a_flipped_bit_of_any_field_is_told_or_harmless() {
         assert!(files.len() > 1, "{of} in {files:?}");
     }
     let places = Arc::new(chosen(all));
-    // A sanitizer takes its time.
-    let every = if cfg!(tsan) { 61 } else { 1 };
+    // A long run flips every bit, a quick run at least one per byte. ThreadSanitizer is too slow for that.
+    let every = if cfg!(tsan) { 61 } else { folio_test_support::quick_or_long(7, 1) };
     let threads: Vec<_> = (0..2)
         .map(|half| {
             let (whole, truth, places) = (whole.clone(), Arc::clone(&truth), Arc::clone(&places));
