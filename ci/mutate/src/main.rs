@@ -46,6 +46,7 @@ fn execute(arguments: &[&str]) -> Result<()> {
         Some(format!("{} does not apply to {}: {error}", mutant.name, mutant.file))
     });
     fail_on(&stale.collect::<Vec<_>>())?;
+    fail_on(&table::missing_tests(&mutants)?)?;
     println!("mutants: all {} apply", mutants.len());
     if arguments == ["--check"] {
         return Ok(());

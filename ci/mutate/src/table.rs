@@ -1,12 +1,13 @@
 //! The mutant tables, `ci/mutants/<crate>.toml`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::fs;
 
 use serde::Deserialize;
 
 use crate::Result;
 use crate::edit::replace_once;
+use crate::sandbox::stdout_of;
 
 const TABLES: &str = "ci/mutants";
 
@@ -66,6 +67,16 @@ impl Mutant {
         }
         self.apply(&fs::read_to_string(&self.file)?).map(drop)
     }
+}
+
+/// Returns a line for each mutant whose test function is not in the sources, without building them.
+pub(crate) fn missing_tests(mutants: &[Mutant]) -> Result<Vec<String>> {
+    let found =
+        stdout_of("git", &["grep", "--untracked", "--no-color", "-hoE", "fn [a-z0-9_]+", "--", "*.rs"])?;
+    let functions: HashSet<_> = found.split_whitespace().collect();
+    let exists = |test: &str| test.rsplit("::").next().is_some_and(|name| functions.contains(name));
+    let missing = mutants.iter().filter(|mutant| !exists(&mutant.test));
+    Ok(missing.map(|mutant| format!("{}: the test {} does not exist", mutant.name, mutant.test)).collect())
 }
 
 /// Reads all tables and returns their mutants, sorted by name.
