@@ -61,6 +61,9 @@ impl Sandbox {
         };
         if suite.loom {
             command.env("RUSTFLAGS", "--cfg loom").args(["--profile=loom", "--no-default-features"]);
+            // Mutants fail early, so optimizing the mutated crate costs more time than it saves.
+            command
+                .args(["--config=profile.loom.opt-level=0", "--config=profile.loom.package.'*'.opt-level=3"]);
             command.args(["--features", &self.loom_features(&suite.package)]);
         } else {
             command.arg("--all-features");
