@@ -6,12 +6,14 @@ mod edit;
 mod run;
 mod sandbox;
 mod table;
+mod workspace;
 
 use std::num::NonZeroU32;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use table::Mutant;
+use workspace::{Workspace, stdout_of};
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
@@ -19,7 +21,7 @@ const USAGE: &str = "usage: ci/mutants.sh [--check | --changed REVISION | PREFIX
 
   (no argument)       run all mutants
   --check             only check that every mutant applies
-  --changed REVISION  run the mutants of the source files that differ from REVISION
+  --changed REVISION  run the mutants whose source file, test file or table entry differs from REVISION
   PREFIX...           run the mutants whose name (cache/page_) or file (cache/src/page) starts with PREFIX
 
 MUTANTS_JOBS sets the number of parallel builds (default 2), MUTANTS_SECONDS a test's timeout (default 300).";
@@ -41,34 +43,45 @@ fn execute(arguments: &[&str]) -> Result<()> {
         return Ok(());
     }
     let mut mutants = table::load()?;
+    let workspace = Workspace::load()?;
     let stale = mutants.iter().filter_map(|mutant| {
-        let error = mutant.check().err()?;
+        let error = mutant.check(&workspace).err()?;
         Some(format!("{} does not apply to {}: {error}", mutant.name, mutant.file))
     });
     fail_on(&stale.collect::<Vec<_>>())?;
-    fail_on(&table::missing_tests(&mutants)?)?;
     println!("mutants: all {} apply", mutants.len());
     if arguments == ["--check"] {
         return Ok(());
     }
-    select(&mut mutants, arguments)?;
+    select(&workspace, &mut mutants, arguments)?;
     let count = mutants.len();
+    println!("mutants: {count} selected");
     let directory = PathBuf::from(std::env::var_os("MUTANTS_DIR").unwrap_or_else(|| "target-mutants".into()));
-    let failures =
-        run::run_all(mutants, &directory, setting("MUTANTS_JOBS", 2)?, setting("MUTANTS_SECONDS", 300)?)?;
+    let failures = run::run_all(
+        &workspace,
+        mutants,
+        &directory,
+        setting("MUTANTS_JOBS", 2)?,
+        setting("MUTANTS_SECONDS", 300)?,
+    )?;
     println!("mutants: {} of {count} caught", count - failures.len());
     fail_on(&failures)
 }
 
 /// Keeps the mutants that the command line selects.
-fn select(mutants: &mut Vec<Mutant>, arguments: &[&str]) -> Result<()> {
+fn select(workspace: &Workspace, mutants: &mut Vec<Mutant>, arguments: &[&str]) -> Result<()> {
     match arguments {
         [] => {}
         ["--changed", revision] => {
-            let changed =
-                sandbox::stdout_of("git", &["diff", "--name-only", "--end-of-options", revision, "--"])?;
-            let added = sandbox::stdout_of("git", &["ls-files", "--others", "--exclude-standard"])?;
-            mutants.retain(|mutant| changed.lines().chain(added.lines()).any(|file| file == mutant.file));
+            let changed = stdout_of("git", &["diff", "--name-only", "--end-of-options", revision, "--"])?;
+            let added = stdout_of("git", &["ls-files", "--others", "--exclude-standard"])?;
+            let is_changed = |file: &str| changed.lines().chain(added.lines()).any(|other| other == file);
+            let before = table::load_at(revision)?;
+            mutants.retain(|mutant| {
+                !before.contains(mutant)
+                    || is_changed(&mutant.file)
+                    || mutant.test_file(workspace).is_some_and(is_changed)
+            });
         }
         prefixes => {
             let matches = |mutant: &Mutant, prefix: &str| {

@@ -9,14 +9,16 @@ use std::{fs, thread};
 use crate::Result;
 use crate::sandbox::{Output, Sandbox};
 use crate::table::Mutant;
+use crate::workspace::Workspace;
 
-/// The hang timeout of a build, or of a run without a mutant.
-const BUILD_SECONDS: u32 = 1800;
+/// The hang timeout of a suite's tests on unchanged code.
+const CLEAN_SECONDS: u32 = 1800;
 /// The exit code of `timeout` when the time is up.
 const TIMED_OUT: i32 = 124;
 
 /// Runs `mutants` on `jobs` threads and returns a line for each one that was not caught.
 pub(crate) fn run_all(
+    workspace: &Workspace,
     mut mutants: Vec<Mutant>,
     directory: &Path,
     jobs: u32,
@@ -28,7 +30,7 @@ pub(crate) fn run_all(
     groups.sort_by_key(|group| std::cmp::Reverse(group.len()));
     let next = AtomicUsize::new(0);
     let work = |job: u32| -> Result<Vec<String>> {
-        let sandbox = Sandbox::create(&directory.join(job.to_string()))?;
+        let sandbox = Sandbox::create(workspace, &directory.join(job.to_string()))?;
         let mut failures = Vec::new();
         while let Some(group) = groups.get(next.fetch_add(1, Ordering::Relaxed)) {
             failures.extend(run_group(&sandbox, group, seconds)?);
@@ -47,11 +49,11 @@ pub(crate) fn run_all(
 }
 
 /// Runs the mutants of one suite, after checking that their tests pass on unchanged code.
-fn run_group(sandbox: &Sandbox, group: &[Mutant], seconds: u32) -> Result<Vec<String>> {
+fn run_group(sandbox: &Sandbox<'_>, group: &[Mutant], seconds: u32) -> Result<Vec<String>> {
     let tests: BTreeSet<_> = group.iter().map(|mutant| mutant.test.as_str()).collect();
     let mut arguments = vec!["--", "--exact", "--test-threads=1"];
     arguments.extend(&tests);
-    let clean = sandbox.cargo_test(&group[0].suite, BUILD_SECONDS, &arguments)?;
+    let clean = sandbox.cargo_test(&group[0].suite, CLEAN_SECONDS, &arguments)?;
     if clean.code != Some(0) || !clean.log.contains(&format!("test result: ok. {} passed", tests.len())) {
         println!("{}\nexpected these tests to pass: {tests:?}", tail(&clean.log));
         let failure = |mutant: &Mutant| format!("{}: its clean run does not pass", mutant.name);
@@ -72,11 +74,11 @@ fn run_group(sandbox: &Sandbox, group: &[Mutant], seconds: u32) -> Result<Vec<St
 }
 
 /// Returns why the mutant was not caught, if it was not, and the output. Restores the mutated file.
-fn run_one(sandbox: &Sandbox, mutant: &Mutant, seconds: u32) -> Result<(Option<&'static str>, String)> {
+fn run_one(sandbox: &Sandbox<'_>, mutant: &Mutant, seconds: u32) -> Result<(Option<&'static str>, String)> {
     let path = sandbox.path(&mutant.file);
     let original = fs::read_to_string(&path)?;
     fs::write(&path, mutant.apply(&original)?)?;
-    let build = sandbox.cargo_test(&mutant.suite, BUILD_SECONDS, &["--no-run"])?;
+    let build = sandbox.cargo_test(&mutant.suite, seconds, &["--no-run"])?;
     let result = if build.code == Some(0) {
         let arguments = ["--", "--exact", &mutant.test, "--test-threads=1", "--nocapture"];
         let output = sandbox.cargo_test(&mutant.suite, seconds, &arguments)?;

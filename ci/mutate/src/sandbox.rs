@@ -4,15 +4,13 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use serde_json::Value;
-
 use crate::Result;
 use crate::table::Suite;
+use crate::workspace::{Workspace, stdout_of};
 
-pub(crate) struct Sandbox {
+pub(crate) struct Sandbox<'a> {
     directory: PathBuf,
-    /// The output of `cargo metadata`.
-    metadata: Value,
+    workspace: &'a Workspace,
     _lock: File,
 }
 
@@ -22,9 +20,9 @@ pub(crate) struct Output {
     pub(crate) log: String,
 }
 
-impl Sandbox {
+impl<'a> Sandbox<'a> {
     /// Copies the working tree, including uncommitted changes. Builds of dependencies are reused.
-    pub(crate) fn create(directory: &Path) -> Result<Self> {
+    pub(crate) fn create(workspace: &'a Workspace, directory: &Path) -> Result<Self> {
         fs::create_dir_all(directory)?;
         let lock = File::create(directory.join("lock"))?;
         lock.try_lock()
@@ -41,9 +39,7 @@ impl Sandbox {
             // mutated build from an earlier run.
             fs::write(copy, fs::read(file)?)?;
         }
-        let metadata =
-            serde_json::from_str(&stdout_of("cargo", &["metadata", "--no-deps", "--format-version=1"])?)?;
-        Ok(Self { directory: directory.canonicalize()?, metadata, _lock: lock })
+        Ok(Self { directory: directory.canonicalize()?, workspace, _lock: lock })
     }
 
     /// Returns the path of the copy of `file`.
@@ -51,10 +47,12 @@ impl Sandbox {
         self.directory.join("tree").join(file)
     }
 
-    /// Runs `cargo test` for `suite`, and stops it after `seconds`.
+    /// Runs `cargo test` for `suite`, and stops the test binary after `seconds`.
     pub(crate) fn cargo_test(&self, suite: &Suite, seconds: u32, arguments: &[&str]) -> Result<Output> {
-        let mut command = Command::new("timeout");
-        command.args(["--kill-after=10", &seconds.to_string(), "cargo", "test", "-p", &suite.package]);
+        let mut command = Command::new("cargo");
+        // With `--foreground`, the test stays in this process group, where Ctrl-C reaches it.
+        let runner = format!("target.'cfg(all())'.runner='timeout --foreground --kill-after=10 {seconds}'");
+        command.args(["test", "--config", &runner, "-p", &suite.package]);
         match suite.target.as_str() {
             "lib" => command.arg("--lib"),
             target => command.args(["--test", target]),
@@ -64,7 +62,7 @@ impl Sandbox {
             // Mutants fail early, so optimizing the mutated crate costs more time than it saves.
             command
                 .args(["--config=profile.loom.opt-level=0", "--config=profile.loom.package.'*'.opt-level=3"]);
-            command.args(["--features", &self.loom_features(&suite.package)]);
+            command.args(["--features", &self.workspace.loom_features(&suite.package)]);
         } else {
             command.arg("--all-features");
         }
@@ -77,29 +75,7 @@ impl Sandbox {
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log)
-            .status()
-            .map_err(|error| format!("cannot run `timeout`: {error}"))?;
+            .status()?;
         Ok(Output { code: status.code(), log: String::from_utf8_lossy(&fs::read(log_path)?).into_owned() })
     }
-
-    /// Returns the features of `package`, except for the thread pools that loom cannot model.
-    fn loom_features(&self, package: &str) -> String {
-        let packages = self.metadata["packages"].as_array().into_iter().flatten();
-        let features: Vec<_> = packages
-            .filter(|found| found["name"] == package)
-            .filter_map(|found| found["features"].as_object())
-            .flat_map(|features| features.keys().map(String::as_str))
-            .filter(|feature| !["default", "rayon", "tokio"].contains(feature))
-            .collect();
-        features.join(",")
-    }
-}
-
-/// Runs a program and returns its standard output.
-pub(crate) fn stdout_of(program: &str, arguments: &[&str]) -> Result<String> {
-    let output = Command::new(program).args(arguments).stderr(Stdio::inherit()).output()?;
-    if !output.status.success() {
-        return Err(format!("`{program} {}` failed", arguments.join(" ")).into());
-    }
-    Ok(String::from_utf8(output.stdout)?)
 }
