@@ -63,13 +63,15 @@ fn everything_at_once_and_then_the_end() {
     const STEPS: i64 = 15_000;
     const VALUES: usize = 62_000;
     const BUDGET: u64 = 20_000;
-    for round in 0..3 {
+    for round in 0..4 {
         let (worker, running) = Worker::start();
         let timers = Arc::new(ThreadTimers::new());
         let clock = Arc::new(SystemClock::new());
         let mut options = CacheOptions::default();
         options.budget = BUDGET;
-        options.ttl = Duration::from_millis(1);
+        // Slow writers cannot fill the budget before their entries expire, so one round has no expiry.
+        let expires = round < 3;
+        options.ttl = if expires { Duration::from_millis(1) } else { Duration::from_secs(3_600) };
         options.pass_interval = Duration::from_millis(1);
         options.reads.budget = 1_000;
         options.reads.timeout = Some(Duration::from_millis(1));
@@ -116,7 +118,7 @@ fn everything_at_once_and_then_the_end() {
         });
         until("a tick was seen", || manager.snapshot().passes > 0);
         let snapshot = manager.snapshot();
-        assert!(snapshot.pressed.entries > 0, "{snapshot:?}");
+        assert!(expires || snapshot.pressed.entries > 0, "{snapshot:?}");
         let left = manager.cache();
         let mut inserter = left.inserter();
         let races = thread::spawn(move || {

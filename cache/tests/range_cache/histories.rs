@@ -129,7 +129,7 @@ fn are_linearizable(mix: Mix) {
         rejects_a_busy_insert_without_reason(&page);
     }
     let (start, mut overlapped, mut noted, mut busy, mut seed) = (Wall::now(), 0, 0, 0, 0);
-    while (overlapped < 10_000 || seed < 4) && start.elapsed() < 5 * LONG {
+    while (overlapped < 10_000 || busy == 0 || seed < 4) && start.elapsed() < 5 * LONG {
         let history = history(mix, seed, EACH);
         for page in pages(&history) {
             assert_eq!(check(&page), Ok(()));

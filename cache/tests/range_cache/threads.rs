@@ -233,6 +233,7 @@ fn every_kind_of_removal_at_once() {
                     taken.fetch_add(100 - refused.len() as u64, Ordering::Relaxed);
                     drop(scene.cache.get((ledger, first)));
                 }
+                crate::common::until("an entry is removed", || gone.load(Ordering::Relaxed) > 0);
             });
         }
         while writers.are_busy() {

@@ -19,12 +19,13 @@ const WINDOW: usize = 8;
 /// After so many rounds the ledgers are read as a whole, deleted, and begun anew: so a round takes no longer than those
 /// before.
 const LIFE: usize = 50;
+const ENTRIES_PER_LEDGER: u64 = 100;
 
 /// A process over the files of a folder.
 fn process(path: &Path) -> Process {
     let options = LedgerOptions {
         // A store of small segments has room for some thousand ledgers.
-        max_entries_per_ledger: 100,
+        max_entries_per_ledger: ENTRIES_PER_LEDGER,
         min_roll_age: Duration::ZERO,
         retention_time: None,
         retention_bytes: None,
@@ -114,6 +115,10 @@ fn hear(answered: &mut [u64; 2], line: &str) -> bool {
     name.is_some()
 }
 
+fn hear_rollover(answered: &mut [u64; 2], line: &str) -> bool {
+    hear(answered, line) && answered.iter().any(|&count| count > ENTRIES_PER_LEDGER)
+}
+
 /// 1.15, I40: with appends and rolls on their way. `FOLIO_KILLS` sets the number of kills.
 #[test]
 fn a_process_that_is_killed_has_all_that_it_was_answered_in_order_and_once() {
@@ -121,9 +126,11 @@ fn a_process_that_is_killed_has_all_that_it_was_answered_in_order_and_once() {
     let temp = TempDir::new("managed-kill");
     let mut seed = Seed::new(9);
     let (mut known, mut rounds, mut grew) = ([NOTHING; 2], 0, 0);
-    let (mut entries, mut ledgers) = (0, 0);
-    while needs_round(rounds, kills, grew >= 10 && ledgers > rounds as u64) {
+    let (mut entries, mut ledgers, mut rollovers) = (0, 0, 0);
+    while needs_round(rounds, kills, grew >= 10 && rollovers > 0) {
         let after = Duration::from_millis(seed.below(240));
+        // Every fourth child fills a ledger before its time starts, however slow the disk is.
+        let hear = if rounds % 4 == 3 { hear_rollover } else { hear };
         let answered =
             run_child("managed::child", &[(CHILD, temp.path().as_os_str())], hear, Since::Answer, after);
         rounds += 1;
@@ -141,6 +148,8 @@ fn a_process_that_is_killed_has_all_that_it_was_answered_in_order_and_once() {
                 "{name}: {more} more than {was}, {answered} were answered"
             );
             grew += u64::from(answered > 0);
+            // Each child starts a new ledger, so the last one has fewer entries only after a rollover.
+            rollovers += u64::from(known.next.entry.cast_unsigned() < more && more > ENTRIES_PER_LEDGER);
             entries += more;
         }
         running.shut();

@@ -15,7 +15,7 @@ use folio_ledger::storage::layer::{Directory, Hold, Mode, RealDirectory, RealFil
 use folio_ledger::storage::{
     Append, Done, FileOptions, FileStorage, LogStorage, OpenReport, ReadLimits, Seed, StoreError,
 };
-use folio_test_support::{TempDir, count};
+use folio_test_support::{TempDir, count, quick_or_long};
 
 const ALL: ReadLimits = ReadLimits { entries: usize::MAX, bytes: usize::MAX };
 /// Where the child is to write, how many segments the disk has room for, and which round it is, by these names in its
@@ -26,7 +26,9 @@ const ROUND: &str = "FOLIO_KILL_ROUND";
 const LEDGERS: i64 = 3;
 /// After so many rounds the ledgers are deleted and others begun: so segments are used again, and a round takes no
 /// longer than those before.
-const LIFE: usize = 50;
+fn life() -> usize {
+    quick_or_long(10, 50)
+}
 
 /// More segments than any disk here is filled with.
 const AMPLE: usize = 1_000_000;
@@ -111,7 +113,7 @@ impl StoreFile for TightFile {
 
 /// The ledgers that are written in a round.
 fn ledgers(round: usize) -> Range<i64> {
-    let first = i64::try_from(round / LIFE).unwrap() * LEDGERS;
+    let first = i64::try_from(round / life()).unwrap() * LEDGERS;
     first..first + LEDGERS
 }
 
@@ -236,7 +238,7 @@ fn a_process_that_is_killed_loses_nothing_that_it_was_answered() {
 /// The same where the disk is full most of the time, and has a little more room now and then.
 #[test]
 fn a_process_that_is_killed_on_a_full_disk_loses_nothing_either() {
-    kill_rounds(100, 6, |round| 2 + round % LIFE / 4 + round / 25);
+    kill_rounds(100, 6, |round| 2 + round % life() / 4 + round / 25);
 }
 
 /// Reads all that is known to be there.
@@ -265,8 +267,10 @@ fn kill_rounds(long: usize, min_full: u64, room: impl Fn(usize) -> usize) -> u64
     // On a full disk, most rounds append nothing.
     while child::needs_round(rounds, kills, grew > kills / 20 && full >= min_full) {
         let round = rounds;
-        if round > 0 && round % LIFE == 0 {
-            let (store, _) = open(temp.path(), room(round));
+        // Extra rounds get no extra room, so that the disk still fills up.
+        let room = room(if round < kills || full >= min_full { round } else { 0 });
+        if round > 0 && round.is_multiple_of(life()) {
+            let (store, _) = open(temp.path(), room);
             holds(&store, &known);
             for ledger in std::mem::take(&mut known).into_keys() {
                 ask(|done| store.delete(ledger, 1, done)).wait().unwrap();
@@ -276,10 +280,10 @@ fn kill_rounds(long: usize, min_full: u64, room: impl Fn(usize) -> usize) -> u64
         // One in eight is killed as it starts.
         let (since, most) = if seed.happens(125) { (Since::Start, 100_000) } else { (Since::Answer, 60_000) };
         let after = seed.below(most);
-        let said = run_child(temp.path(), round, room(round), since, Duration::from_micros(after));
+        let said = run_child(temp.path(), round, room, since, Duration::from_micros(after));
         full += said.full;
         rounds += 1;
-        let (store, report) = open(temp.path(), room(round));
+        let (store, report) = open(temp.path(), room);
         cuts += i32::from(report.cut.is_some());
         for ledger in ledgers(round) {
             let was = known.get(&ledger).copied().unwrap_or(0);

@@ -230,7 +230,13 @@ fn what_was_submitted_before_another_submission_began_runs_before_it() {
             .unwrap();
         producers(PRODUCERS, |producer| {
             for task in producer * TASKS..(producer + 1) * TASKS {
-                recorder.submit(task, || executor.submit(task).unwrap());
+                recorder.submit(task, || {
+                    // Makes submissions overlap even on one processor.
+                    if task % 500 == 0 {
+                        std::thread::yield_now();
+                    }
+                    executor.submit(task).unwrap();
+                });
             }
         });
         executor.flush().wait().unwrap();

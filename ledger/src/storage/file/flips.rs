@@ -440,7 +440,7 @@ fn a_flipped_bit_of_any_field_is_told_or_harmless() {
         assert!(files.len() > 1, "{of} in {files:?}");
     }
     let places = Arc::new(chosen(all));
-    // A long run flips every bit, a quick run at least one per byte. ThreadSanitizer is too slow for that.
+    // A stride of 7 still flips a bit in each byte. ThreadSanitizer is too slow for that.
     let every = if cfg!(tsan) { 61 } else { folio_test_support::quick_or_long(7, 1) };
     let threads: Vec<_> = (0..2)
         .map(|half| {
