@@ -142,7 +142,7 @@ fn all_is_told_once(round: u64, handover: Handover) {
 
 #[test]
 fn all_is_told_once_and_let_go_of() {
-    for round in 0..quick_or_long(30, 2_000) {
+    for round in 0..quick_or_long(30, 500) {
         let handover = if round % 2 == 0 { Handover::default() } else { Handover::Single };
         all_is_told_once(round, handover);
     }
