@@ -100,7 +100,10 @@ fn why_not_caught(output: &Output) -> Option<&'static str> {
         Some("NOT CAUGHT")
     } else if log.contains("exceeded maximum number of branches") || log.contains("executions see nothing") {
         Some("reached a limit of the model checker")
-    } else if log.contains("signal: 11") || !log.contains("panicked at") {
+    } else if log.contains("signal: 11")
+        || log.contains("overflowed its stack")
+        || !log.contains("panicked at")
+    {
         Some("crashed without a report")
     } else {
         None
@@ -125,6 +128,10 @@ mod tests {
         assert_eq!(verdict(0, "running 0 tests"), Some("did not run its test"));
         assert_eq!(verdict(101, "running 1 test\n(signal: 6)"), Some("crashed without a report"));
         assert_eq!(verdict(101, &format!("{panic}(signal: 11)")), Some("crashed without a report"));
+        assert_eq!(
+            verdict(101, &format!("{panic}has overflowed its stack")),
+            Some("crashed without a report")
+        );
         let capped = format!("{panic}Model exceeded maximum number of branches");
         assert_eq!(verdict(101, &capped), Some("reached a limit of the model checker"));
     }

@@ -62,6 +62,8 @@ impl<'a> Sandbox<'a> {
             // Mutants fail early, so optimizing the mutated crate costs more time than it saves.
             command
                 .args(["--config=profile.loom.opt-level=0", "--config=profile.loom.package.'*'.opt-level=3"]);
+            // Unoptimized, the ledger's models overflow loom's small stacks.
+            command.arg("--config=profile.loom.package.folio-ledger.opt-level=1");
             command.args(["--features", &self.workspace.loom_features(&suite.package)]);
         } else {
             command.arg("--all-features");

@@ -130,3 +130,10 @@ fn entries_beyond_four_billion_are_as_others() {
     assert_eq!(acks.delete_before(far - 1), (far - 11).cast_unsigned());
     assert_eq!((acks.first_left(), acks.ahead(), acks.chunks().len()), (far + 2, 0, 0));
 }
+
+#[test]
+fn run_just_after_the_first_unacked_entry_leaves_it_unacked() {
+    let mut acks = Acks::new(10);
+    assert_eq!(acks.delete_run(11, 3, &segment(11)), 3);
+    assert_eq!((acks.first_left(), acks.next_left(11)), (10, 14));
+}

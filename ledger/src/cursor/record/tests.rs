@@ -139,3 +139,13 @@ fn what_is_damaged_is_no_panic() {
         let _refused_or_not = restores(&flipped);
     }
 }
+
+#[test]
+fn acks_of_a_trimmed_ledger_are_not_applied_to_the_next() {
+    let (stored, _) = encode_deleted(acks(0, [7, 100_009]), usize::MAX);
+    let trimmed = Segments::new([Arc::new(Segment::open(5, 100_000))]);
+    let mut restored = Acks::new(100_000);
+    assert!(restore_deleted(&mut restored, &trimmed, END, &stored));
+    let acked: Vec<_> = (100_000..100_020).filter(|&offset| restored.is_deleted(offset)).collect();
+    assert_eq!(acked, [100_009]);
+}
