@@ -5,7 +5,7 @@
 //! queued before.
 //!
 //! *Retention is bounded.* An entry with expected reads is kept for at most `max_requeues` rounds more, and one that was looked up for one more each time;
-//! a pass ends after `max_requeues` + 1 rounds.
+//! a pass ends after `max_requeues` + 1 rounds. The first round is extended to finish pages that an earlier pass left partly walked.
 //!
 //! *Progress.* Leaving a key is lock-free. One evictor works at a time; another caller returns at once. No destructor runs while the queue is held: it may
 //! evict, or never return.

@@ -59,6 +59,8 @@ impl<V> Shared<V> {
         self.adopt(&mut fifo);
         self.sweep(&mut fifo);
         let mut evicted = Evicted::default();
+        // The keys at the front of the queue that this pass has not visited yet.
+        let mut unvisited = fifo.0.len();
         for _round in 0..=self.budget.max_requeues() {
             let mut idle = true;
             let mut keys = fifo.0.len();
@@ -67,7 +69,9 @@ impl<V> Shared<V> {
                 if matches!(goal, Goal::Weight(weight) if evicted.weight >= weight) {
                     return Ok(evicted);
                 }
-                let Some(queued) = fifo.0.pop_front() else { break };
+                let Some(mut queued) = fifo.0.pop_front() else { break };
+                let is_inherited = unvisited > 0;
+                unvisited = unvisited.saturating_sub(1);
                 let Some(core) = self.core(queued.key.cache) else {
                     self.forget();
                     continue;
@@ -89,8 +93,14 @@ impl<V> Shared<V> {
                 evicted.entries += removed.entries;
                 evicted.weight = evicted.weight.saturating_add(removed.weight);
                 idle &= removed.entries == 0 && !requeued;
+                if is_inherited && queued.until < PAGE_SLOTS {
+                    // An earlier pass walked the slots after `until`, and they may have been filled since.
+                    // Treating the whole page as the unwalked first part queues it for this round.
+                    queued.from = PAGE_SLOTS;
+                }
                 if self.queue_again(&mut fifo, &core, &page, queued, goal, resume) {
-                    keys += 1;
+                    // A key that went to the back is reached only if the round covers the whole queue.
+                    keys = if is_inherited && resume.is_none() { fifo.0.len() } else { keys + 1 };
                 }
                 if left.mask() | out.mask() != 0 {
                     // No destructor runs while this is the evictor: it may evict, and may never return.

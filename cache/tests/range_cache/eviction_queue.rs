@@ -406,3 +406,42 @@ fn an_empty_queue_has_nothing_to_give() {
     assert_eq!(evicted(queue.evict_weight(u64::MAX, EVER).unwrap()), (0, 0));
     assert_eq!((queue.keys(), queue.pages(), queue.charged_weight(), queue.refused()), (0, 0, 0, 0));
 }
+
+/// Two passes leave only the first slot of the page to be walked; the third must still see the others.
+#[test]
+fn eviction_by_weight_finds_entries_inserted_into_a_partly_walked_page() {
+    for max_requeues in [0, 3] {
+        let scene = Scene::with(options(max_requeues, false), 10);
+        // Keeps the page in the queue while it is empty.
+        let mut inserter = scene.cache.inserter();
+        let mut insert =
+            |entry| assert!(inserter.insert((1, entry), scene.value((1, entry), 1), 0, at(1)).is_ok());
+        insert(0);
+        insert(1);
+        assert_eq!(scene.evict_weight(1, 2), (1, 1));
+        assert_eq!(scene.evict_weight(1, 2), (1, 1));
+        insert(5);
+        assert_eq!(scene.evict_weight(1, 2), (1, 1), "max_requeues {max_requeues}");
+        drop(inserter);
+        scene.end();
+    }
+}
+
+/// The partly walked page is queued again after an empty page, which must not use up its turn.
+#[test]
+fn eviction_by_weight_returns_to_a_partly_walked_page_after_an_empty_one() {
+    let scene = Scene::with(options(0, false), 10);
+    let mut inserters = [scene.cache.inserter(), scene.cache.inserter()];
+    let mut insert = |by: usize, entry| {
+        assert!(inserters[by].insert((1, entry), scene.value((1, entry), 1), 0, at(1)).is_ok())
+    };
+    insert(0, 0);
+    insert(0, 1);
+    insert(1, 64);
+    assert_eq!(scene.evict_weight(1, 2), (1, 1));
+    assert_eq!(scene.evict_weight(1, 2), (1, 1));
+    insert(0, 5);
+    assert_eq!(scene.evict_weight(2, 2), (2, 2));
+    drop(inserters);
+    scene.end();
+}
