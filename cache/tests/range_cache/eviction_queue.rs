@@ -433,7 +433,7 @@ fn eviction_by_weight_returns_to_a_partly_walked_page_after_an_empty_one() {
     let scene = Scene::with(options(0, false), 10);
     let mut inserters = [scene.cache.inserter(), scene.cache.inserter()];
     let mut insert = |by: usize, entry| {
-        assert!(inserters[by].insert((1, entry), scene.value((1, entry), 1), 0, at(1)).is_ok())
+        assert!(inserters[by].insert((1, entry), scene.value((1, entry), 1), 0, at(1)).is_ok());
     };
     insert(0, 0);
     insert(0, 1);
