@@ -190,16 +190,17 @@ fn deliveries_and_newcomers_against_removal() {
     const ROUNDS: usize = 10_000;
     let marked = AtomicU64::new(0);
     let run = || {
-        let scene = Scene::with(options(5, false), 2 * ROUNDS);
+        let scene = Scene::with(options(5, false), 3 * ROUNDS);
         scene.tally.let_others_run();
         threads(4, |thread| {
             let mut random = Random::new(thread);
             for _ in 0..ROUNDS {
                 let position = (1, random.entry(4));
                 match thread {
-                    0 | 1 => drop(scene.cache.insert(position, scene.value(position, 1), 1_000_000, at(1))),
                     2 => _ = scene.cache.remove_range(position..=position),
-                    _ => _ = marked.fetch_add(u64::from(scene.cache.mark_read(position)), Ordering::Relaxed),
+                    3 if scene.cache.mark_read(position) => _ = marked.fetch_add(1, Ordering::Relaxed),
+                    // Thread 3 inserts after a miss, so it finds entries even if no other thread is running.
+                    _ => drop(scene.cache.insert(position, scene.value(position, 1), 1_000_000, at(1))),
                 }
                 if let Some(count) = scene.cache.expected_reads(position) {
                     assert!((1_000_000 - 10_000..=1_000_000).contains(&count), "{count}");
