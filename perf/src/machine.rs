@@ -13,6 +13,13 @@ const LEAST_FREE: u64 = 256 << 20;
 const OTHERS: f64 = 0.05;
 
 /// Processor time of the process so far.
+#[cfg(windows)]
+pub(crate) fn cpu_time() -> Duration {
+    cpu_time::ProcessTime::now().as_duration()
+}
+
+/// Processor time of the process so far.
+#[cfg(unix)]
 pub(crate) fn cpu_time() -> Duration {
     let time = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
     Duration::new(u64::try_from(time.tv_sec).unwrap_or(0), u32::try_from(time.tv_nsec).unwrap_or(0))
@@ -25,8 +32,9 @@ pub(crate) fn cpu_by_thread() -> BTreeMap<String, Duration> {
     for thread in threads.flatten() {
         let text = read_to_string(thread.path().join("stat")).unwrap_or_default();
         if let Some((name, ticks)) = thread_ticks(&text) {
-            let time = Duration::from_secs(ticks)
-                / u32::try_from(rustix::param::clock_ticks_per_second()).unwrap_or(100);
+            let time = Duration::from_secs(ticks);
+            #[cfg(unix)]
+            let time = time / u32::try_from(rustix::param::clock_ticks_per_second()).unwrap_or(100);
             *all.entry(name.to_owned()).or_default() += time;
         }
     }

@@ -1,27 +1,18 @@
 //! The files of a store: what it needs of a directory, and the real one.
 
+pub(super) mod platform;
 #[cfg(feature = "test-util")]
 mod sim;
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use folio_sync::thread;
 
-#[cfg(target_os = "linux")]
-use rustix::{
-    fs::{FallocateFlags, fallocate},
-    io::{Errno, retry_on_intr},
-};
 #[cfg(feature = "test-util")]
 pub use sim::{Crash, Op, SimDirectory};
-
-/// What a system says when a process has as many open files as it may, and when all processes have: the same numbers on every Unix.
-const TOO_MANY: i32 = 24;
-const TOO_MANY_OF_ALL: i32 = 23;
 
 /// Tries for a lock, for half a second while somebody holds it: a program that any thread starts has all locks of this process until it runs, and a store that was
 /// dropped may have its lock for a moment.
@@ -40,7 +31,7 @@ pub(crate) fn while_held<T>(mut attempt: impl FnMut() -> T, is_held: impl Fn(&T)
 
 /// Whether a file is not opened because too many are open.
 pub(crate) fn is_too_many_files(error: &io::Error) -> bool {
-    matches!(error.raw_os_error(), Some(TOO_MANY | TOO_MANY_OF_ALL))
+    error.raw_os_error().is_some_and(|code| platform::TOO_MANY_FILES.contains(&code))
 }
 
 /// Refuses what is there and is no file: whoever opens a pipe may wait for ever, and a folder can be locked.
@@ -198,7 +189,7 @@ impl Directory for RealDirectory {
     }
 
     fn sync(&self) -> io::Result<()> {
-        File::open(&self.0)?.sync_all()
+        platform::sync_directory(&self.0)
     }
 
     fn lock(&self, name: &str, how: Hold) -> io::Result<RealLock> {
@@ -236,11 +227,11 @@ const ZEROS: usize = 1 << 20;
 
 impl StoreFile for RealFile {
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.0.write_all_at(bytes, offset)
+        platform::write_all_at(&self.0, bytes, offset)
     }
 
     fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<()> {
-        self.0.read_exact_at(into, offset)
+        platform::read_exact_at(&self.0, into, offset)
     }
 
     fn sync(&self) -> io::Result<()> {
@@ -249,16 +240,14 @@ impl StoreFile for RealFile {
 
     fn preallocate(&self, bytes: u64) -> io::Result<()> {
         #[cfg(target_os = "linux")]
-        match retry_on_intr(|| fallocate(&self.0, FallocateFlags::empty(), 0, bytes)) {
-            // The file system has no such thing.
-            Err(Errno::OPNOTSUPP | Errno::NOSYS) => {}
-            done => return Ok(done?),
+        if platform::allocate(&self.0, bytes)? {
+            return Ok(());
         }
         let zeros = vec![0; ZEROS];
         let mut offset = 0;
         while offset < bytes {
             let some = usize::try_from(bytes - offset).map_or(ZEROS, |rest| rest.min(ZEROS));
-            self.0.write_all_at(&zeros[..some], offset)?;
+            platform::write_all_at(&self.0, &zeros[..some], offset)?;
             offset += some as u64;
             // In parts, so that the syncs of others need not wait for all of it.
             if offset.is_multiple_of(8 * ZEROS as u64) {

@@ -9,7 +9,8 @@ use std::io::{self, ErrorKind};
 use folio_sync::{Arc, Mutex};
 use inode::Inode;
 
-use super::{Directory, Hold, Mode, StoreFile, TOO_MANY};
+use super::platform::TOO_MANY_FILES;
+use super::{Directory, Hold, Mode, StoreFile};
 use crate::storage::faulty::Seed;
 
 /// A kind of operation on a [`SimDirectory`].
@@ -243,7 +244,7 @@ impl Directory for SimDirectory {
         let boot = sim.boot;
         sim.step(Op::Open, boot)?;
         if sim.may_open.is_some_and(|most| sim.open >= most) {
-            return Err(io::Error::from_raw_os_error(TOO_MANY));
+            return Err(io::Error::from_raw_os_error(TOO_MANY_FILES[0]));
         }
         let file = if mode == Mode::Create {
             sim.files.push(Inode::default());

@@ -231,7 +231,7 @@ fn a_file_whose_making_was_cut_off_is_made_anew() {
     ask(|done| store.commit(vec![change], done)).wait().unwrap();
     drop(store);
     // One that has something is damaged without them, and left as it is.
-    std::os::unix::fs::FileExt::write_all_at(&open_file(), &[0; 16], 0).unwrap();
+    crate::storage::layer::platform::write_all_at(&open_file(), &[0; 16], 0).unwrap();
     let damaged = std::fs::read(&path).unwrap();
     let refused = RedbMetadata::open(&path, &RedbOptions::default()).unwrap_err();
     assert!(matches!(refused, OpenError::Damaged(_)), "{refused}");

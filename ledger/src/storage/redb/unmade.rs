@@ -5,8 +5,9 @@
 
 use std::fs::{File, OpenOptions};
 use std::io;
-use std::os::unix::fs::FileExt;
 use std::path::Path;
+
+use crate::storage::layer::platform::read_exact_at;
 
 /// What redb writes last.
 const MAGIC: usize = 9;
@@ -22,12 +23,12 @@ pub(super) fn is_unmade(file: &File) -> io::Result<bool> {
     if len < MAGIC as u64 || len > MOST {
         return Ok(false);
     }
-    file.read_exact_at(&mut first, 0)?;
+    read_exact_at(file, &mut first, 0)?;
     if first != [0; MAGIC] {
         return Ok(false);
     }
     let mut rest = vec![0; usize::try_from(len).map_or(0, |len| len.saturating_sub(HEADER))];
-    file.read_exact_at(&mut rest, HEADER as u64)?;
+    read_exact_at(file, &mut rest, HEADER as u64)?;
     Ok(rest.iter().all(|&byte| byte == 0))
 }
 
