@@ -53,6 +53,7 @@ impl TopicError {
                     | LedgerOpenError::NotFound
                     | LedgerOpenError::Shut
                     | LedgerOpenError::Damaged
+                    | LedgerOpenError::Mismatch(_)
                     | LedgerOpenError::Version { .. }
             ),
             Self::Cursor(error) => matches!(error, CursorError::Damaged { .. }),
@@ -147,8 +148,8 @@ pub(crate) struct Shared {
     /// Locked for a look.
     pub(crate) roster: Mutex<Roster>,
     pub(crate) seats: Seats,
-    /// The number of the ledger that was made as it was opened: no other opening has it.
-    pub(crate) opened_at: i64,
+    /// The ledger number that was reserved for this opening. It makes generated producer names unique.
+    pub(crate) opened_at: u64,
     pub(crate) counts: Counts,
     /// Locked for a look.
     pub(crate) subscriptions: Mutex<Subscriptions>,
@@ -234,7 +235,7 @@ impl Topic {
             },
             roster: Mutex::new(Roster::new(&ledger)),
             seats,
-            opened_at: ledger.valid_from(Position::LATEST).ledger,
+            opened_at: ledger.epoch() - 1,
             counts: Counts::default(),
             subscriptions: Mutex::default(),
             executor: around.dispatchers.find(ledger.name()),

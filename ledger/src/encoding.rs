@@ -54,11 +54,15 @@ pub(crate) fn text(from: &mut &[u8]) -> Option<String> {
     String::from_utf8(text.to_vec()).ok()
 }
 
+pub(crate) fn put_text(out: &mut Vec<u8>, text: &str) {
+    put(out, text.len() as u64);
+    out.extend_from_slice(text.as_bytes());
+}
+
 pub(crate) fn put_properties(out: &mut Vec<u8>, properties: &Properties) {
     put(out, properties.len() as u64);
     for text in properties.iter().flat_map(|(name, value)| [name, value]) {
-        put(out, text.len() as u64);
-        out.extend_from_slice(text.as_bytes());
+        put_text(out, text);
     }
 }
 

@@ -202,6 +202,53 @@ pub enum LedgerOpenError {
     Storage(StoreError),
     /// The worker is shut.
     Unanswered,
+    /// The log and the metadata do not belong together. No entry was deleted.
+    Mismatch(Mismatch),
+}
+
+/// How a log and a metadata store fail to match.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Mismatch {
+    /// The log has been used, but the metadata is new or predates the pairing.
+    MissingMetadata,
+    /// The metadata has been used, but the log is new or predates the pairing.
+    MissingLog,
+    /// The metadata belongs to another log.
+    ForeignMetadata,
+    /// The log has a ledger with entries that the metadata does not know.
+    OlderMetadata {
+        /// The name of the managed ledger.
+        name: String,
+        /// The first such ledger.
+        ledger: i64,
+    },
+}
+
+impl fmt::Display for Mismatch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::MissingMetadata => {
+                f.write_str("the log's metadata is missing, or was replaced by an empty or older copy")
+            }
+            Self::MissingLog => {
+                f.write_str("the metadata's log is missing, or was replaced by an empty or older copy")
+            }
+            Self::ForeignMetadata => f.write_str("the metadata belongs to another store"),
+            Self::OlderMetadata { name, ledger } => write!(
+                f,
+                "the metadata is older than the log: it does not list ledger {ledger} of {name:?}, which holds entries"
+            ),
+        }
+    }
+}
+
+impl std::error::Error for Mismatch {}
+
+impl From<Mismatch> for LedgerOpenError {
+    fn from(mismatch: Mismatch) -> Self {
+        Self::Mismatch(mismatch)
+    }
 }
 
 impl From<StoreError> for LedgerOpenError {
@@ -232,6 +279,9 @@ impl fmt::Display for LedgerOpenError {
             Self::Damaged => f.write_str("what is kept of the ledger is damaged"),
             Self::Version { found, known } => {
                 write!(f, "what is kept of the ledger is of format {found}; {known} is the newest known here")
+            }
+            Self::Mismatch(mismatch) => {
+                write!(f, "{mismatch}; restore the matching files, or run `folio repair`")
             }
             Self::Contended => f.write_str("another owner opens the ledger at the same time"),
             Self::Storage(error) => error.fmt(f),

@@ -37,7 +37,7 @@
 //! | read | [`ManagedLedger::open_cursor`] for a cursor that survives restarts, [`ManagedLedger::cursor`] for one that does not; [`ManagedCursor::read_or_wait`], [`ReadBounds`], [`Entry`] |
 //! | delete | [`ManagedCursor::mark_delete`], [`ManagedCursor::delete`], [`ManagedCursor::flush`] |
 //! | go to another place | [`ManagedCursor::seek`], [`reset`](ManagedCursor::reset), [`find`](ManagedCursor::find), [`scan`](ManagedCursor::scan) |
-//! | look at a store that nobody has open | [`inspect()`] |
+//! | check or repair a closed store | [`inspect()`], [`repair()`] |
 //!
 //! # Callbacks, futures and threads
 //!
@@ -52,6 +52,8 @@
 
 mod adds;
 mod append;
+#[cfg(not(any(loom, shuttle)))]
+mod catalog;
 mod cursor;
 mod done;
 mod encoding;
@@ -64,6 +66,8 @@ mod managed;
 mod models;
 mod position;
 mod reads;
+#[cfg(not(any(loom, shuttle)))]
+mod repair;
 pub mod storage;
 mod tail;
 #[cfg(not(any(loom, shuttle)))]
@@ -76,7 +80,7 @@ pub use cursor::{
     ScanError, ScanOptions, ScanOutcome,
 };
 pub use done::{Done, Unanswered};
-pub use error::{AppendError, LedgerError, LedgerOpenError, ReadError};
+pub use error::{AppendError, LedgerError, LedgerOpenError, Mismatch, ReadError};
 pub use folio_cache::{CacheManager, CacheOptions, CacheOptionsError};
 pub use folio_completer::Policy;
 pub use future::{Answer, AppendFuture, Promise, Promises, ask};
@@ -87,6 +91,8 @@ pub use managed::{
     LedgerStatistics, MAX_NAME_BYTES, ManagedLedger, Properties, Workers,
 };
 pub use position::{Entry, Position};
+#[cfg(not(any(loom, shuttle)))]
+pub use repair::{RepairError, RepairReport, release_rescued, repair};
 pub use tail::Wait;
 #[cfg(not(any(loom, shuttle)))]
 pub use wait::wait;

@@ -6,8 +6,7 @@ use folio_sync::Arc;
 
 use crate::storage::{Done, LogStorage, ReadLimits, StoreError};
 
-/// How many bytes of payload one read of a store brings at most, unless its first entry alone has more. Whoever asks knows only what entries have on average, and of what
-/// an owner wrote who died not even that.
+/// How many bytes of payload one read of a store brings at most, unless its first entry alone has more. The caller knows only the average entry size.
 const MOST_BYTES: usize = 5 << 20;
 
 /// Reads what the cache does not have.

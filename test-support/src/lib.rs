@@ -12,3 +12,17 @@ pub use temp_dir::TempDir;
 
 /// How long a test waits for an event before it reports a hang.
 pub const HANG_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Polls `condition` until it holds.
+///
+/// # Panics
+/// Panics with `what` after [`HANG_TIMEOUT`].
+#[track_caller]
+#[allow(clippy::disallowed_methods, reason = "it waits for real threads")]
+pub fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
+    let start = std::time::Instant::now();
+    while !condition() {
+        assert!(start.elapsed() < HANG_TIMEOUT, "timed out waiting until {what}");
+        std::thread::sleep(Duration::from_millis(2));
+    }
+}

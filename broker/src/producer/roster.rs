@@ -374,6 +374,10 @@ impl Shared {
             contained(drained);
         }
         if is_mended {
+            // No publish is in flight. On a full disk the deduplication cursor must not hold back trimming.
+            if let Some(dedup) = &this.dedup {
+                dedup.keep(this.ledger.last_confirmed().next());
+            }
             let topic = Arc::clone(this);
             this.ledger.ready(Done::new(move |state| Self::mended(&topic, &state)));
         } else {

@@ -10,8 +10,10 @@
     reason = "tests run on the standard library only, and a failed unwrap fails the test"
 )]
 
+mod compacted;
 mod contents;
 mod node;
+mod upgrade;
 mod verify;
 mod write;
 

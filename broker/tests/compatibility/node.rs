@@ -8,7 +8,7 @@ use folio_broker::{Broker, BrokerOptions, BrokerParts, Deduplication, Topic};
 use folio_executor::OrderedExecutor;
 use folio_ledger::storage::layer::RealDirectory;
 use folio_ledger::storage::{FileOptions, FileStorage, LogStorage, METADATA_FILE, RedbMetadata, RedbOptions};
-use folio_ledger::{CacheOptions, CursorOptions, ManagedCursor};
+use folio_ledger::{CacheOptions, CursorOptions, LedgerError, ManagedCursor};
 
 use crate::contents::{Acks, BATCHES, ENTRIES_PER_LEDGER, LARGE_CURSOR};
 
@@ -54,8 +54,13 @@ impl Node {
 
     /// Shuts the broker down and releases its files.
     pub(crate) fn close(self) {
-        wait(ask(|done| self.broker.shutdown(done))).unwrap();
+        self.try_close().unwrap();
+    }
+
+    pub(crate) fn try_close(self) -> Result<(), LedgerError> {
+        let closed = wait(ask(|done| self.broker.shutdown(done)));
         drop(self.broker);
         let _unrun = self.pool.join();
+        closed
     }
 }

@@ -16,10 +16,7 @@ use folio_test_support::TempDir;
 /// Log format 3, metadata format 1.
 #[test]
 fn stores_written_by_4b95d9c_open_whole() {
-    let directory = TempDir::new("compatibility");
-    let file = std::fs::File::open(archive_path("4b95d9c")).unwrap();
-    tar::Archive::new(flate2::read::GzDecoder::new(file)).unpack(directory.path()).unwrap();
-    verify_all(directory.path());
+    verify_all(unpack("4b95d9c").path());
 }
 
 /// Keeps the writer working for the next format version.
@@ -28,10 +25,18 @@ fn stores_written_by_this_build_open_whole() {
     let directory = TempDir::new("compatibility");
     crate::write::write_all(directory.path());
     verify_all(directory.path());
+    crate::compacted::verify(directory.path());
 }
 
 pub(crate) fn archive_path(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/compatibility/stores/{name}.tar.gz"))
+}
+
+pub(crate) fn unpack(name: &str) -> TempDir {
+    let directory = TempDir::new("compatibility");
+    let file = std::fs::File::open(archive_path(name)).unwrap();
+    tar::Archive::new(flate2::read::GzDecoder::new(file)).unpack(directory.path()).unwrap();
+    directory
 }
 
 fn verify_all(root: &Path) {
@@ -39,20 +44,23 @@ fn verify_all(root: &Path) {
         println!("verifying the {shutdown:?} store");
         let path = root.join(shutdown.directory());
         verify_files(&path, shutdown);
-
-        let node = Node::open(&path, open_log(&path));
-        verify_backlogs(&node);
-        verify_deduplication_and_append(&node);
-        node.close();
-
-        // Reading after a second open also checks what recovery or a migration wrote.
-        let node = Node::open(&path, open_log(&path));
-        verify_orders(&node);
-        verify_batches(&node);
-        node.close();
-        let inspection = folio_ledger::inspect(&path).unwrap();
-        assert!(inspection.is_sound(), "{inspection}");
+        verify_contents(&path);
     }
+}
+
+pub(crate) fn verify_contents(path: &Path) {
+    let node = Node::open(path, open_log(path));
+    verify_backlogs(&node);
+    verify_deduplication_and_append(&node);
+    node.close();
+
+    // Reading after a second open also checks what recovery or a migration wrote.
+    let node = Node::open(path, open_log(path));
+    verify_orders(&node);
+    verify_batches(&node);
+    node.close();
+    let inspection = folio_ledger::inspect(path).unwrap();
+    assert!(inspection.is_sound() && inspection.store_id.is_some(), "{inspection}");
 }
 
 /// Checks that the store is undamaged and in the state that `shutdown` describes.

@@ -10,7 +10,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use folio_broker::client::{Consumer, Producer, ProducerSettings, ask, wait};
 use folio_broker::{Access, ProducerOptions, Publish, PublishError, Published, Receipts};
-use folio_ledger::storage::{Append, Appended, Capabilities, Done, LedgerInfo, LogStorage, ReadLimits};
+use folio_ledger::storage::{
+    Append, Appended, Capabilities, Done, LedgerInfo, LogStorage, LogSummary, ReadLimits,
+};
 use folio_sync::time::Instant;
 use folio_wire::{BatchMessage, Entry, Metadata};
 
@@ -39,8 +41,9 @@ pub(crate) fn write_stores() {
     archive.into_inner().unwrap().finish().unwrap();
 }
 
-/// Writes one store for each [`Shutdown`] under `root`, each from a child process.
+/// Writes the compacted store under `root`, and one store for each [`Shutdown`] from a child process.
 pub(crate) fn write_all(root: &Path) {
+    crate::compacted::write(root);
     for shutdown in Shutdown::ALL {
         let mut child = Command::new(std::env::current_exe().unwrap())
             .args(["--exact", "write::child", "--ignored", "--nocapture"])
@@ -192,5 +195,13 @@ impl<L: LogStorage> LogStorage for DeleteLimiter<L> {
 
     fn list(&self, group: &str, done: Done<Vec<LedgerInfo>>) {
         self.log.list(group, done);
+    }
+
+    fn summary(&self, done: Done<Option<LogSummary>>) {
+        self.log.summary(done);
+    }
+
+    fn pair(&self, store_id: u64, done: Done<u64>) {
+        self.log.pair(store_id, done);
     }
 }

@@ -27,11 +27,11 @@ use crate::tail::{Tail, Wait};
 pub(crate) use self::acks::Acks;
 pub(crate) use self::image::Image;
 pub(crate) use self::marks::{Deleted, Keeping, Marks, Phase};
-#[cfg(not(any(loom, shuttle)))]
-pub(crate) use self::record::count_deleted;
 pub(crate) use self::record::{
     Head, VERSION, check_properties, fence_of, key_of, keys_of, parse_key, restore_deleted,
 };
+#[cfg(not(any(loom, shuttle)))]
+pub(crate) use self::record::{count_deleted, renumber_deleted};
 use self::wait::Waiting;
 
 pub use self::error::CursorError;

@@ -173,11 +173,7 @@ pub(crate) fn encode_deleted(acks: Acks, most: usize) -> (Bytes, u64) {
         let begin = parts.len();
         let mut ends = Vec::with_capacity(partly.len());
         for (offset, Part { position, left }) in partly {
-            for number in [position.ledger.cast_unsigned(), position.entry.cast_unsigned(), left.len() as u64]
-            {
-                put(&mut parts, number);
-            }
-            parts.extend(left.iter().flat_map(|word| word.to_le_bytes()));
+            put_part(&mut parts, position, &left);
             ends.push((offset, parts.len()));
         }
         // What is behind the first that was left out is left out, too.
@@ -204,17 +200,60 @@ pub(crate) fn encode_deleted(acks: Acks, most: usize) -> (Bytes, u64) {
             continue;
         }
         bitmaps += 1;
-        for number in [chunk.ledger.cast_unsigned(), chunk.high.into(), deleted.serialized_size() as u64] {
-            put(&mut out, number);
-        }
-        deleted.serialize_into(&mut out).expect("memory takes what is written to it");
+        put_bitmap(&mut out, chunk.ledger, chunk.high, deleted);
     }
-    let mut all = Vec::with_capacity(out.len() + parts.len() + NUMBERS);
-    put(&mut all, bitmaps);
-    all.append(&mut out);
-    put(&mut all, count);
-    all.append(&mut parts);
-    (all.into(), left_out)
+    (join_sections([(bitmaps, out), (count, parts)]), left_out)
+}
+
+fn put_bitmap(out: &mut Vec<u8>, ledger: i64, high: u32, bitmap: &RoaringBitmap) {
+    for number in [ledger.cast_unsigned(), high.into(), bitmap.serialized_size() as u64] {
+        put(out, number);
+    }
+    bitmap.serialize_into(out).expect("writing to a vector cannot fail");
+}
+
+fn put_part(out: &mut Vec<u8>, position: Position, left: &[u64]) {
+    for number in [position.ledger.cast_unsigned(), position.entry.cast_unsigned(), left.len() as u64] {
+        put(out, number);
+    }
+    out.extend(left.iter().flat_map(|word| word.to_le_bytes()));
+}
+
+/// Joins the encoded bitmaps and the encoded partly acknowledged entries, each preceded by their count.
+fn join_sections(sections: [(u64, Vec<u8>); 2]) -> Bytes {
+    let mut all = Vec::with_capacity(sections[0].1.len() + sections[1].1.len() + NUMBERS);
+    for (count, mut section) in sections {
+        put(&mut all, count);
+        all.append(&mut section);
+    }
+    all.into()
+}
+
+/// Re-encodes valid acknowledgements with the entry numbers that `renumber` returns. `None` drops an entry.
+#[cfg(not(any(loom, shuttle)))]
+pub(crate) fn renumber_deleted(kept: &[u8], renumber: impl Fn(Position) -> Option<i64>) -> Bytes {
+    let mut ledgers = std::collections::BTreeMap::<i64, roaring::RoaringTreemap>::new();
+    let (mut bitmaps, mut parts) = ((0, Vec::new()), (0, Vec::new()));
+    read_deleted(kept, |deleted| match deleted {
+        Deleted::Entries(ledger, high, entries) => {
+            let old =
+                entries.iter().map(|low| Position { ledger, entry: i64::from(high) << 32 | i64::from(low) });
+            ledgers.entry(ledger).or_default().extend(old.filter_map(&renumber).map(i64::cast_unsigned));
+        }
+        Deleted::Part(position, left) => {
+            if let Some(entry) = renumber(position) {
+                parts.0 += 1;
+                put_part(&mut parts.1, Position { entry, ..position }, &left);
+            }
+        }
+    });
+    for (ledger, entries) in ledgers {
+        for (high, bitmap) in entries.bitmaps() {
+            bitmaps.0 += 1;
+            put_bitmap(&mut bitmaps.1, ledger, high, bitmap);
+        }
+    }
+    join_sections([bitmaps, parts])
 }
 
 /// What is deleted behind a mark, as it is kept.

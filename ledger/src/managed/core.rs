@@ -27,6 +27,8 @@ use crate::storage::{LogStorage, MetadataStore};
 pub(crate) enum Ask {
     /// To look whether something can be trimmed.
     Trim,
+    /// To roll the current ledger once it is consumed, because the store is full.
+    Reclaim,
     /// To write what a durable cursor has changed.
     Save(Arc<Marks>),
 }
@@ -34,7 +36,8 @@ pub(crate) enum Ask {
 pub(crate) type Asks = dyn Fn(Ask) + Send + Sync;
 
 pub(crate) struct Core {
-    pub(crate) name: String,
+    pub(crate) name: Box<str>,
+    pub(crate) epoch: u64,
     pub(crate) log: Arc<dyn LogStorage>,
     pub(crate) metadata: Arc<dyn MetadataStore>,
     /// It lives as long as the ledger does.

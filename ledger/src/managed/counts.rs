@@ -54,8 +54,12 @@ counts! {
     ledgers: Count,
     /// Entries that there are.
     entries: Count,
-    /// Bytes of payload that there are, as far as is known: what a ledger had got before its owner died is not.
+    /// The total payload size of the stored entries.
     bytes: Count,
+    /// Entries that [`repair`](crate::repair()) rescued and that are neither consumed nor released yet.
+    rescued_entries: Count,
+    /// Ledgers with entries that an earlier release left unlisted. They are kept, but cannot be read.
+    unlisted_ledgers: Count,
     /// Times that what a durable cursor has deleted was written.
     cursor_writes: Count,
     /// Times that it was not; it is tried again.

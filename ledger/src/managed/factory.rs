@@ -2,22 +2,26 @@
 
 use std::collections::HashMap;
 use std::fmt;
+use std::time::Duration;
 
 use bytes::Bytes;
 use folio_cache::CacheManager;
 #[cfg(not(any(loom, shuttle)))]
 use folio_cache::{CacheOptions, CacheOptionsError};
 use folio_executor::OrderedExecutor;
+use folio_sync::time::Instant;
 use folio_sync::timers::Timers;
 use folio_sync::{Arc, Mutex, SerialExecutor, arc_dyn};
 #[cfg(not(any(loom, shuttle)))]
 use folio_sync::{time::SystemClock, timers::ThreadTimers};
 
 use super::MAX_NAME_BYTES;
+use super::core::{Ask, Core};
 use super::ids::LedgerIds;
 use super::ledger::ManagedLedger;
 use super::open::{Opening, Surroundings};
 use super::options::{ConfigError, LedgerOptions};
+use super::pairing::PairingCheck;
 use crate::append::{AppendSink, contained};
 use crate::done::Done;
 use crate::error::{LedgerError, LedgerOpenError};
@@ -120,22 +124,25 @@ pub(super) type Closer = dyn Fn(Done<(), LedgerError>) + Send + Sync;
 /// What the factory knows of a name.
 enum Known {
     Opening,
-    Open(Arc<Closer>),
+    Open(Arc<Closer>, Arc<Core>),
 }
 
 #[derive(Default)]
 struct Names {
-    known: HashMap<String, Known>,
+    known: HashMap<Box<str>, Known>,
     is_shut: bool,
     /// Who waits until all are closed.
     waiting: Vec<Done<(), LedgerError>>,
     /// Why one of them was not closed well.
     failure: Option<LedgerError>,
+    /// When all open ledgers were last asked to reclaim space.
+    reclaimed_at: Option<Instant>,
 }
 
 struct Shared {
     parts: FactoryParts,
     ids: LedgerIds,
+    pairing: PairingCheck,
     defaults: Mutex<Arc<LedgerOptions>>,
     names: Mutex<Names>,
 }
@@ -180,7 +187,7 @@ impl LedgerFactory {
         defaults.validate()?;
         let ids = LedgerIds::new(Arc::clone(&parts.metadata), Arc::clone(&parts.timers));
         let (defaults, names) = (Mutex::new(Arc::new(defaults)), Mutex::default());
-        Ok(Self(Arc::new(Shared { parts, ids, defaults, names })))
+        Ok(Self(Arc::new(Shared { parts, ids, pairing: PairingCheck::default(), defaults, names })))
     }
 
     /// Opens ledgers with these options from now on; those that are open keep theirs.
@@ -201,6 +208,9 @@ impl LedgerFactory {
     /// Opens a managed ledger with the options of the factory; `sink` hears what becomes of its appends, `done` has it, or hears why there is none.
     ///
     /// Whoever had it open before, in whatever process, is fenced by that.
+    ///
+    /// The first opening checks that the log and the metadata belong together, and pairs them if they are new.
+    /// If they do not, every opening fails with [`LedgerOpenError::Mismatch`].
     ///
     /// What is there goes now if no [cursor with a name](ManagedLedger::open_cursor) needs it and it is not to be [retained](LedgerOptions::retention_time). By default nothing is: to find
     /// entries again make such a cursor before the first of them, or set `retention_time` and `retention_bytes` to none.
@@ -243,7 +253,7 @@ impl LedgerFactory {
             worker: workers.0(name),
         };
         let sink = arc_dyn!(sink => dyn AppendSink<T>);
-        Opening::new(around, name.to_owned(), options, sink, registered, done).begin();
+        Opening::new(around, name.to_owned(), options, sink, registered, done).begin(self.0.pairing.clone());
     }
 
     fn register(&self, name: &str) -> Result<Registered, LedgerOpenError> {
@@ -254,8 +264,31 @@ impl LedgerFactory {
         if names.known.contains_key(name) {
             return Err(LedgerOpenError::AlreadyOpen);
         }
-        names.known.insert(name.to_owned(), Known::Opening);
-        Ok(Registered { factory: self.clone(), name: name.to_owned(), is_left: Mutex::new(false) })
+        names.known.insert(name.into(), Known::Opening);
+        Ok(Registered { factory: self.clone(), name: name.into(), is_left: Mutex::new(false) })
+    }
+
+    pub(super) fn ids(&self) -> &LedgerIds {
+        &self.0.ids
+    }
+
+    /// Asks `requester`, which found the store full, to reclaim space. Asks the others at most once a second.
+    pub(super) fn reclaim_space(&self, requester: &Core, now: Instant) {
+        let mut names = self.0.names.lock();
+        if names.reclaimed_at.is_some_and(|at| now.since(at) < Duration::from_secs(1)) {
+            drop(names);
+            return requester.ask(Ask::Reclaim);
+        }
+        names.reclaimed_at = Some(now);
+        let open =
+            |known: &Known| if let Known::Open(_, core) = known { Some(Arc::clone(core)) } else { None };
+        let mut all: Vec<_> = names.known.values().filter_map(open).collect();
+        drop(names);
+        // A fixed order keeps simulations reproducible.
+        all.sort_unstable_by_key(|core| core.epoch);
+        for core in all {
+            core.ask(Ask::Reclaim);
+        }
     }
 
     /// How many managed ledgers are open, or being opened.
@@ -275,7 +308,9 @@ impl LedgerFactory {
         let closers: Vec<_> = names
             .known
             .values()
-            .filter_map(|known| if let Known::Open(closer) = known { Some(Arc::clone(closer)) } else { None })
+            .filter_map(
+                |known| if let Known::Open(closer, _) = known { Some(Arc::clone(closer)) } else { None },
+            )
             .collect();
         drop(names);
         for closer in closers {
@@ -313,19 +348,19 @@ impl fmt::Debug for LedgerFactory {
 /// A name that nobody else opens meanwhile, until this is dropped.
 pub(super) struct Registered {
     factory: LedgerFactory,
-    name: String,
+    name: Box<str>,
     is_left: Mutex<bool>,
 }
 
 impl Registered {
-    pub(super) fn ids(&self) -> LedgerIds {
-        self.factory.0.ids.clone()
+    pub(super) fn factory(&self) -> LedgerFactory {
+        self.factory.clone()
     }
 
     /// It is open, and closed by this; at once if the factory has been shut.
-    pub(super) fn closes_by(&self, closer: &Arc<Closer>) {
+    pub(super) fn closes_by(&self, closer: &Arc<Closer>, core: &Arc<Core>) {
         let mut names = self.factory.0.names.lock();
-        names.known.insert(self.name.clone(), Known::Open(Arc::clone(closer)));
+        names.known.insert(self.name.clone(), Known::Open(Arc::clone(closer), Arc::clone(core)));
         let is_shut = names.is_shut;
         drop(names);
         if is_shut {

@@ -10,7 +10,7 @@ use crate::append::contained;
 use crate::storage::{Change, Done, Expected, MetadataStore, StoreError, Versioned};
 
 /// Under which the first number is kept that nobody has.
-const KEY: &str = "next-ledger";
+pub(crate) const NEXT_LEDGER_KEY: &str = "next-ledger";
 /// What is said of a value there that cannot be read.
 const NO_NUMBER: &str = "the number of the next ledger is none";
 /// No ledger has a greater number: what says so is damaged. Were one given behind it, soon there would be none left for anybody.
@@ -34,6 +34,8 @@ pub(crate) struct LedgerIds {
 struct Block {
     /// The next number, and the one after the last.
     numbers: (i64, i64),
+    /// No block starts below this number.
+    floor: i64,
     /// Whether a block is being asked for.
     is_asked: bool,
     /// The number of the last question.
@@ -72,6 +74,11 @@ impl Block {
 impl LedgerIds {
     pub(crate) fn new(metadata: Arc<dyn MetadataStore>, timers: Arc<dyn Timers>) -> Self {
         Self { metadata, timers, block: Arc::new(Mutex::new(Block::default())) }
+    }
+
+    /// Skips the numbers below `floor`. Must be called before the first [`reserve`](Self::reserve).
+    pub(crate) fn start_at(&self, floor: i64) {
+        self.block.lock().floor = floor.min(MOST);
     }
 
     /// A number that no ledger has, greater than this one. If the store takes longer than `most` it is asked once more.
@@ -138,13 +145,15 @@ impl LedgerIds {
             };
             ids.write(expected, next, (question, tries));
         });
-        contained(|| self.metadata.get(KEY, found));
+        contained(|| self.metadata.get(NEXT_LEDGER_KEY, found));
     }
 
     fn write(&self, expected: Expected, next: i64, (question, tries): (u64, u32)) {
         let ids = self.clone();
-        let above = self.block.lock().waiting.iter().map(|(above, ..)| *above).max().unwrap_or(-1);
-        let first = next.max(above + 1);
+        let block = self.block.lock();
+        let above = block.waiting.iter().map(|(above, ..)| *above).max().unwrap_or(-1);
+        let first = next.max(above + 1).max(block.floor);
+        drop(block);
         let end = first + BLOCK;
         let value = Some(Bytes::copy_from_slice(&end.to_le_bytes()));
         let written = Done::new(move |written: Result<Vec<_>, StoreError>| match written {
@@ -153,7 +162,7 @@ impl LedgerIds {
             Err(StoreError::Conflict { .. }) if tries < MOST_TRIES => ids.fill(question, tries + 1),
             Err(error) => ids.filled(question, &Err(error)),
         });
-        let change = Change { key: KEY.to_owned(), expected, value };
+        let change = Change { key: NEXT_LEDGER_KEY.to_owned(), expected, value };
         contained(|| self.metadata.commit(vec![change], written));
     }
 

@@ -51,7 +51,7 @@ impl<T: Send + 'static> ManagedLedger<T> {
         let ledger = Self { adds: Arc::new(adds), core, registered: Arc::new(registered) };
         ledger.post(Owner::began);
         let closes = ledger.closes();
-        ledger.registered.closes_by(&arc_dyn!(move |done| closes.close(done) => Closer));
+        ledger.registered.closes_by(&arc_dyn!(move |done| closes.close(done) => Closer), &ledger.core);
         ledger
     }
 
@@ -193,6 +193,19 @@ impl<T: Send + 'static> ManagedLedger<T> {
         self.core.ask(Ask::Trim);
     }
 
+    /// Makes the entries that [`repair`](crate::repair()) rescued subject to normal trimming.
+    ///
+    /// Until then nothing is trimmed from this managed ledger. The entries are also released when a durable
+    /// cursor has consumed them. Succeeds if there are none.
+    pub fn release_rescued(&self, done: Done<(), LedgerError>) {
+        self.post(|owner, turn| owner.release_rescued(turn, done));
+    }
+
+    /// Returns this owner's epoch. No other opening of any managed ledger on these stores has the same one.
+    pub fn epoch(&self) -> u64 {
+        self.core.epoch
+    }
+
     /// Says that all is done that was to be after a failure, so that appends may be tried again; `done` hears the state.
     ///
     /// When no ledger could be made, all appends fail from then on until this: whoever must keep an order sees to it first that
@@ -238,13 +251,12 @@ impl<T: Send + 'static> ManagedLedger<T> {
         u64::try_from(end - first).unwrap_or(0)
     }
 
-    /// How many bytes of payload there are from this position on: those of its own ledger by the average of that, and as far as they are
-    /// [known](LedgerStatistics::bytes).
+    /// How many bytes of payload there are from this position on: those of its own ledger by the average of that.
     pub fn bytes_from(&self, position: Position) -> u64 {
         let segments = self.core.segments.lock();
         let confirmed = self.core.confirmed();
         let first = segments.offset(position);
-        let bytes = segments.iter().map(|segment| {
+        let bytes = segments.iter().rev().take_while(|segment| segment.end() > first).map(|segment| {
             let end = segment.end().min(confirmed);
             let [all, left] =
                 [segment.base, first.max(segment.base)].map(|from| u64::try_from(end - from).unwrap_or(0));

@@ -202,7 +202,8 @@ impl<T: Send + 'static> Line<T> {
             entries: 0,
             generation: 0,
             spare: Vec::new(),
-            events: VecDeque::new(),
+            // An idle managed ledger only ever gets its first event.
+            events: VecDeque::with_capacity(1),
         }
     }
 

@@ -7,21 +7,30 @@ mod factory;
 mod ids;
 mod ledger;
 mod line;
+mod list;
 mod load;
 mod open;
 mod opened;
 mod options;
 mod owner;
+mod pairing;
 mod record;
 mod segment;
 mod state;
+mod stores;
+mod task;
 
 pub(crate) use self::core::{Ask, Core, Cursors};
 pub(crate) use self::counts::Count;
 pub(crate) use self::line::{Batch, Desk};
-#[cfg(not(any(loom, shuttle)))]
-pub(crate) use self::record::{Record, Unreadable};
 pub(crate) use self::segment::{Segment, Segments};
+#[cfg(not(any(loom, shuttle)))]
+pub(crate) use self::{
+    ids::NEXT_LEDGER_KEY,
+    list::{LedgerList, Listed, PAGE_PREFIX},
+    pairing::{PAIRING_KEY, Pairing},
+    record::{Record, Rescued, Unreadable},
+};
 
 pub use counts::LedgerStatistics;
 pub use cursors::{CursorInfo, CursorOptions};
@@ -41,18 +50,17 @@ use crate::append::contained;
 pub const MAX_NAME_BYTES: usize = 500;
 
 /// Under which the metadata store has what it keeps of a managed ledger.
-fn key_of(name: &str) -> String {
+pub(crate) fn key_of(name: &str) -> String {
     format!("ledgers/{name}")
 }
 
 /// The name of the managed ledger that has this key.
-#[cfg(not(any(loom, shuttle)))]
 pub(crate) fn name_of(key: &str) -> Option<&str> {
     key.strip_prefix("ledgers/")
 }
 
 /// The time of day, in milliseconds since 1970; at least 1.
-fn wall_millis(clock: &dyn Clock) -> u64 {
+pub(crate) fn wall_millis(clock: &dyn Clock) -> u64 {
     let mut wall = UNIX_EPOCH;
     contained(|| wall = clock.wall());
     let since = wall.duration_since(UNIX_EPOCH).unwrap_or_default();

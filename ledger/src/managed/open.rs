@@ -2,10 +2,11 @@
 //!
 //! | step | what is left if it fails |
 //! |---|---|
+//! | once per factory, the stores are [checked and paired](super::pairing) | a pairing that the next opening resumes |
 //! | what is kept is read, and written again with a greater epoch | all as it was, or an epoch that nobody has |
 //! | the last ledger is recovered with that epoch: nothing more comes to it | as above |
-//! | the group's ledgers are listed: those that the list does not have were made, or deleted, by an owner that died | as above |
-//! | another ledger is made, if the list has room for it | one that the list does not have |
+//! | the group's ledgers are listed: an unlisted one is deleted only if it is empty or recorded as garbage | as above |
+//! | another ledger is made, if the store has room for it | one that the list does not have |
 //! | the list is written with both | as above |
 //! | what is kept of the cursors is read, and [written again](super::load) | as above, or all is done |
 //!
@@ -20,13 +21,16 @@ use folio_sync::{Arc, Job, Mutex, SerialExecutor};
 
 use super::ids::LedgerIds;
 use super::ledger::ManagedLedger;
+use super::list::Listed;
 use super::options::LedgerOptions;
-use super::record::{Listed, Record, Unreadable, VERSION};
-use super::{factory, key_of, wall_millis};
+use super::pairing::{PairingCheck, keep_unlisted};
+use super::record::Record;
+use super::stores::Stores;
+use super::{factory, task, wall_millis};
 use crate::append::{AppendSink, contained};
 use crate::done::Done;
 use crate::error::LedgerOpenError;
-use crate::storage::{self, Change, Expected, LedgerInfo, LogStorage, MetadataStore, StoreError, Versioned};
+use crate::storage::{self, Change, Expected, LedgerInfo, LogStorage, MetadataStore, StoreError};
 
 /// What a managed ledger works with.
 #[derive(Clone)]
@@ -48,8 +52,12 @@ pub(super) struct Opening<T: Send + 'static> {
     pub(super) asker: Asker<T>,
     pub(super) record: Record,
     pub(super) version: u64,
-    /// Ledgers that the list does not have.
+    /// Unlisted ledgers that are deleted.
     pub(super) left_over: Vec<i64>,
+    /// Unlisted ledgers that are kept.
+    pub(super) unlisted: Vec<i64>,
+    /// Deletes the pages of a deleted predecessor, with the first write of the new record.
+    page_deletions: Vec<Change>,
     /// A ledger that is left out as it is empty: what is written may still have it.
     empty: Option<i64>,
     /// The ledger that was made.
@@ -130,6 +138,8 @@ impl<T: Send + 'static> Opening<T> {
             record,
             version: 0,
             left_over: Vec::new(),
+            unlisted: Vec::new(),
+            page_deletions: Vec::new(),
             empty: None,
             made: None,
             number: -1,
@@ -177,26 +187,46 @@ impl<T: Send + 'static> Opening<T> {
         refuse(&self.asker.asked, error);
     }
 
-    pub(super) fn begin(self: Step<T>) {
-        let key = key_of(&self.name);
-        self.then(|around, done| around.metadata.get(&key, done), Self::found);
+    /// Runs several store calls, then goes on with their result on the ledger's worker.
+    fn then_all<A: Send + 'static, F: Future<Output = Result<A, LedgerOpenError>> + Send + 'static>(
+        self: Step<T>,
+        calls: impl FnOnce(Stores) -> F,
+        next: impl FnOnce(Step<T>, A) + Send + 'static,
+    ) {
+        let calls =
+            calls(Stores { log: Arc::clone(&self.around.log), metadata: Arc::clone(&self.around.metadata) });
+        self.then(
+            |_, done| task::spawn(async move { done.tell(Ok(calls.await)) }),
+            |opening, result| match result {
+                Ok(result) => next(opening, result),
+                Err(error) => opening.failed(error),
+            },
+        );
     }
 
-    fn found(mut self: Step<T>, found: Option<Versioned>) {
-        let expected = match found {
-            None if !self.options.create => return self.failed(LedgerOpenError::NotFound),
-            None => Expected::Absent,
-            Some(kept) => {
-                self.record = match Record::decode(&kept.value) {
-                    Ok(record) => record,
-                    Err(Unreadable::Damaged) => return self.failed(LedgerOpenError::Damaged),
-                    Err(Unreadable::Version(found)) => {
-                        return self.failed(LedgerOpenError::Version { found, known: VERSION });
-                    }
-                };
-                Expected::Version(kept.version)
+    pub(super) fn begin(self: Step<T>, pairing: PairingCheck) {
+        let (name, options, ids) = (self.name.clone(), Arc::clone(&self.options), self.around.ids.clone());
+        let clock = Arc::clone(self.around.cache.clock());
+        let read = |stores: Stores| async move {
+            let unlisted_below = pairing.passed(&stores, &ids, clock.now(), options.metadata_timeout).await?;
+            let (mut record, expected) = match stores.record(&name).await? {
+                None if !options.create => return Err(LedgerOpenError::NotFound),
+                None => (Record::default(), Expected::Absent),
+                Some((record, version)) => (record, Expected::Version(version)),
+            };
+            record.unlisted_below = record.unlisted_below.max(unlisted_below);
+            if !record.is_deleted {
+                stores.restore_sizes(&mut record).await;
+            } else if options.create {
+                stores.finish_deletion(&name, &record).await?;
             }
+            Ok((record, expected))
         };
+        self.then_all(read, Self::found);
+    }
+
+    fn found(mut self: Step<T>, (record, expected): (Record, Expected)) {
+        self.record = record;
         if self.record.is_deleted && !self.options.create {
             return self.failed(LedgerOpenError::NotFound);
         }
@@ -209,8 +239,9 @@ impl<T: Send + 'static> Opening<T> {
 
     /// It was not deleted to the end: that is done now, and there is a new one.
     pub(super) fn begin_anew(mut self: Step<T>, expected: Expected) {
-        let Record { epoch, change, .. } = self.record;
-        self.record = Record { epoch, change, ..Record::default() };
+        let Record { id, epoch, change, unlisted_below, .. } = self.record;
+        self.page_deletions = self.record.ledgers.delete_all_pages(id).collect();
+        self.record = Record { epoch, change, unlisted_below, ..Record::default() };
         self.begin_epoch(epoch, expected);
     }
 
@@ -238,9 +269,12 @@ impl<T: Send + 'static> Opening<T> {
     /// Writes the record.
     fn write(mut self: Step<T>, expected: Expected, next: fn(Step<T>)) {
         self.record.change += 1;
-        let change = Change { key: key_of(&self.name), expected, value: Some(self.record.encode()) };
+        let pages = self.record.seal_pages();
+        let mut changes = vec![self.record.to_change(&self.name, expected)];
+        changes.extend(pages);
+        changes.append(&mut self.page_deletions);
         self.then_any(
-            |around, done| around.metadata.commit(vec![change], done),
+            |around, done| around.metadata.commit(changes, done),
             move |mut opening, versions: Result<Vec<Option<u64>>, _>| {
                 let version = versions.map(|versions| versions.first().copied().flatten());
                 match version.and_then(|version| version.ok_or(StoreError::Dropped)) {
@@ -269,22 +303,26 @@ impl<T: Send + 'static> Opening<T> {
         let open = self.record.ledgers.last().filter(|listed| listed.closed_at == 0);
         let Some(&Listed { ledger, .. }) = open else { return self.look_for_left_over() };
         let epoch = self.record.epoch;
-        self.then_any(move |around, done| around.log.recover(ledger, epoch, done), Self::recovered);
+        self.then_all(|stores| async move { Ok(stores.recover(ledger, epoch).await) }, Self::recovered);
     }
 
-    fn recovered(mut self: Step<T>, last: Result<i64, StoreError>) {
+    fn recovered(mut self: Step<T>, recovered: Result<(i64, u64), StoreError>) {
         let closed_at = wall_millis(&**self.around.cache.clock());
-        match last {
-            Ok(entry) if entry >= 0 => {
-                if let Some(listed) = self.record.ledgers.last_mut() {
-                    (listed.entries, listed.closed_at) = (entry + 1, closed_at);
-                }
-            }
-            // Empty, or lost: whatever was in it, the others are there.
-            Ok(_) | Err(StoreError::NoSuchLedger(_)) => {
-                self.empty = self.record.ledgers.pop().map(|listed| listed.ledger);
+        let (entries, bytes) = match recovered {
+            Ok(size) => size,
+            // The other ledgers can still be read.
+            Err(StoreError::NoSuchLedger(_)) => {
+                #[cfg(not(any(loom, shuttle)))]
+                tracing::error!(
+                    name = self.name,
+                    "the newest ledger is missing from the log; any entries in it are lost"
+                );
+                (0, 0)
             }
             Err(error) => return self.refused(error),
+        };
+        if let Some(listed) = self.record.ledgers.tail.last_mut() {
+            *listed = Listed { entries, bytes, closed_at, ..*listed };
         }
         self.look_for_left_over();
     }
@@ -307,29 +345,49 @@ impl<T: Send + 'static> Opening<T> {
         let name = self.name.clone();
         self.then(
             move |around, done| around.log.list(&name, done),
-            |mut opening, there: Vec<LedgerInfo>| {
-                let is_listed = |info: &LedgerInfo| {
-                    opening.record.ledgers.iter().any(|listed| listed.ledger == info.ledger)
-                };
-                let unlisted: Vec<_> =
-                    there.iter().filter(|info| !is_listed(info)).map(|info| info.ledger).collect();
-                opening.left_over = unlisted;
-                opening.make_ledger();
+            |mut opening, mut unlisted: Vec<LedgerInfo>| {
+                let Record { ledgers, garbage, .. } = &mut opening.record;
+                unlisted.retain(|info| ledgers.find(info.ledger).is_none());
+                *garbage = unlisted
+                    .iter()
+                    .map(|info| info.ledger)
+                    .filter(|ledger| garbage.contains(ledger))
+                    .collect();
+                if unlisted.len() == garbage.len() {
+                    return opening.classify(&unlisted);
+                }
+                // If the record has changed, the others may belong to a later owner, even one with a smaller
+                // epoch: the managed ledger can have been deleted and created again.
+                let (name, version) = (opening.name.clone(), opening.version);
+                opening.then_all(
+                    |stores| async move { stores.check_version(&name, version).await },
+                    move |opening, ()| opening.classify(&unlisted),
+                );
             },
         );
+    }
+
+    /// Decides which unlisted ledgers are deleted: only recorded garbage, and empty ledgers of fenced owners.
+    fn classify(mut self: Step<T>, unlisted: &[LedgerInfo]) {
+        let is_garbage = |info: &&LedgerInfo| info.last < 0 || self.record.garbage.contains(&info.ledger);
+        let (garbage, kept): (Vec<LedgerInfo>, _) = unlisted.iter().partition(is_garbage);
+        for info in &kept {
+            if let Err(mismatch) = keep_unlisted(&self.name, info.ledger, self.record.unlisted_below) {
+                return self.failed(mismatch.into());
+            }
+        }
+        [self.left_over, self.unlisted] =
+            [garbage, kept].map(|infos| infos.iter().map(|info| info.ledger).collect());
+        self.record.unlisted_below = self.unlisted.iter().max().map_or(0, |ledger| ledger + 1);
+        self.make_ledger();
     }
 
     fn make_ledger(self: Step<T>) {
         if self.record.terminated.is_some() {
             return self.load_cursors();
         }
-        if !self.record.has_room() {
-            // It can be read, and trimmed. The next ledger is made when something is appended.
-            let expected = Expected::Version(self.version);
-            return self.write(expected, Self::load_cursors);
-        }
         let last = self.record.ledgers.iter().map(|listed| listed.ledger);
-        let above = last.chain(self.left_over.iter().copied()).max().unwrap_or(-1);
+        let above = last.chain(self.left_over.iter().chain(&self.unlisted).copied()).max().unwrap_or(-1);
         if self.number > above {
             let number = self.number;
             return self.make(number);
@@ -343,13 +401,27 @@ impl<T: Send + 'static> Opening<T> {
         self.then_any(
             move |around, done| around.log.create(&name, ledger, epoch, done),
             move |mut opening, created| {
-                if let Err(error) = created {
-                    return opening.refused(error);
+                match created {
+                    Ok(()) => {
+                        opening.made = Some(ledger);
+                        // Not recorded as garbage: if the log is an older copy, the real ledger has entries.
+                        let empty = opening.record.ledgers.tail.pop_if(|last| last.entries == 0);
+                        opening.empty = empty.map(|listed| listed.ledger);
+                        opening.left_over.extend(opening.empty);
+                        // Most have no other for long.
+                        opening.record.ledgers.tail.reserve_exact(1);
+                        opening.record.ledgers.tail.push(Listed {
+                            ledger,
+                            entries: 0,
+                            bytes: 0,
+                            closed_at: 0,
+                        });
+                    }
+                    // It can still be consumed and deleted, which frees space. The first append creates a ledger.
+                    Err(StoreError::Full | StoreError::TooManyLedgers)
+                        if opening.record.ledgers.last().is_some() => {}
+                    Err(error) => return opening.refused(error),
                 }
-                opening.made = Some(ledger);
-                // Most have no other for long.
-                opening.record.ledgers.reserve_exact(1);
-                opening.record.ledgers.push(Listed { ledger, entries: 0, bytes: 0, closed_at: 0 });
                 let expected = Expected::Version(opening.version);
                 opening.write(expected, Self::load_cursors);
             },

@@ -9,11 +9,12 @@ use super::core::{Ask, Asks, Core, Cursors};
 use super::counts::Counts;
 use super::ledger::ManagedLedger;
 use super::line::Desk;
+use super::list::Listed;
 use super::load::Durable;
 use super::open::{Opening, Step, Surroundings};
 use super::options::LedgerOptions;
 use super::owner::{Owner, Retries, delete_ledger};
-use super::record::{Listed, Record};
+use super::record::Record;
 use super::segment::{Segment, Segments};
 use super::state::LedgerState;
 use crate::adds::Adds;
@@ -38,17 +39,27 @@ impl<T: Send + 'static> Opening<T> {
     pub(super) fn finish(self: Step<T>, segments: Segments, durable: Durable) {
         // One that has had its time leaves what it has made to the next.
         let Some((registered, done)) = self.asker.take() else { return };
-        let Self { around, name, options, sink, record, version, left_over, made, .. } = *self;
+        let Self { around, name, options, sink, record, version, left_over, unlisted, made, .. } = *self;
         let epoch = record.epoch;
         let core = Arc::new(build(around, name, &options, &record, (segments, durable)));
         core.counts.created_ledgers.add(made.is_some().into());
+        core.counts.unlisted_ledgers.set(unlisted.len() as u64);
         let left_out = core.cursors.lock().durable.values().map(|marks| marks.left_out()).sum();
         core.counts.left_out_entries.add(left_out);
         let stop = Stop::new(options.stop_after_failure);
         let refuse = Refuse { sink: Arc::clone(&sink), clock: Arc::clone(&core.clock), stop: stop.clone() };
         let (handover, max_queued) = (options.handover, options.max_queued);
         let worker = Arc::clone(&core.worker);
-        let owner = Owner::new(Arc::clone(&core), (sink, stop), registered.ids(), options, (record, version));
+        let owner = Owner::new(
+            Arc::clone(&core),
+            (sink, stop),
+            registered.factory(),
+            options,
+            (record, version),
+            unlisted,
+        );
+        // The statistics are correct as soon as the caller has the ledger.
+        owner.count_ledgers();
         let desk = Desk::new(owner, Arc::clone(&worker), max_queued);
         let asked = desk.clone();
         let adds = Adds::new(handover, max_queued, Arc::clone(&worker), desk, refuse);
@@ -66,6 +77,7 @@ impl<T: Send + 'static> Opening<T> {
                     owner.trim(turn);
                 });
             }
+            Ask::Reclaim => asked.post(&*worker, Owner::reclaim),
             Ask::Save(marks) => asked.post(&*worker, move |owner, turn| owner.save(turn, marks)),
         };
         *core.asks.lock() = Some(folio_sync::arc_dyn!(asks => Asks));
@@ -95,7 +107,8 @@ fn build(
         _ => LedgerState::ClosedLedger,
     };
     let core = Core {
-        name,
+        name: name.into(),
+        epoch: record.epoch,
         log,
         metadata,
         cache,

@@ -27,6 +27,9 @@ pub struct LedgerOptions {
     /// A ledger with so many bytes of payload is full; 2 GiB by default, and not 0. The last entry may go beyond it.
     pub max_bytes_per_ledger: u64,
     /// A full ledger is not closed before it is so old; 10 minutes by default, 0 for at once. Meanwhile it goes on to grow.
+    ///
+    /// Two cases close a ledger sooner: it is consumed and the store is full, or it alone exceeds both 16 MiB and
+    /// a `retention_bytes` greater than 0. A consumed ledger of 16 MiB that is not retained counts as full.
     pub min_roll_age: Duration,
     /// A ledger that has entries is closed when it is so old, or up to 5 % older, so that not all are at once; the age of one that is empty then counts anew. 4 hours by default. Not less than `min_roll_age`, and not 0.
     pub max_roll_age: Duration,

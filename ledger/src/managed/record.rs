@@ -10,30 +10,33 @@
 //! | 1, 2 numbers | 1 if it is terminated; then the ledger and the entry of its end, plus one |
 //! | number, texts | how many properties; the name and the value of each |
 //! | number, 4 numbers each | how many ledgers; the number's distance from the one before, entries, bytes, and when it was closed |
+//! | 4 numbers | the first stored [page](super::list), the range of pages in use, and how many ledgers of the first are trimmed |
+//! | number, numbers | how many garbage ledgers; each one's distance from the one before |
+//! | number | `unlisted_below` |
+//! | 1, 2 numbers, texts | 1 if rescued entries are held; then their last ledger, how many consumers, and their names |
 //!
-//! The ledger that is open has no entries, no bytes and no time here.
+//! Version 1 ends after the ledgers. The ledger that is open has no entries, no bytes and no time here.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use crate::encoding::{flag, number, properties, put, put_properties, signed};
+use super::key_of;
+use super::list::LedgerList;
+use crate::encoding::{flag, number, properties, put, put_properties, put_text, signed, text};
 use crate::position::Position;
-use crate::storage::MAX_VALUE_BYTES;
+use crate::storage::{Change, Expected, MAX_VALUE_BYTES, StoreError};
 
 /// The version that is written.
-pub(crate) const VERSION: u8 = 1;
+pub(crate) const VERSION: u8 = 2;
 
-/// How many bytes a record with a new ledger may have: what is left is for the end of that, and for greater epochs, so that it can always be opened.
-pub(crate) const MOST_BYTES: usize = MAX_VALUE_BYTES - 128;
-
-/// How many bytes a new ledger takes at most.
-const NEW_BYTES: usize = 16;
+/// The maximum encoded size of the properties. The rest of a value is reserved for the other fields.
+const MAX_PROPERTY_BYTES: usize = MAX_VALUE_BYTES - 1_024;
 
 /// Names and their values.
 pub type Properties = BTreeMap<String, String>;
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Record {
     pub(crate) epoch: u64,
     /// The epoch of its first owner, which no other managed ledger ever has, not even one of the same name.
@@ -42,17 +45,21 @@ pub(crate) struct Record {
     pub(crate) is_deleted: bool,
     pub(crate) terminated: Option<Position>,
     pub(crate) properties: Properties,
-    pub(crate) ledgers: Vec<Listed>,
+    pub(crate) ledgers: LedgerList,
+    /// Ledgers that were removed from the list and may still be in the log. Apart from `is_deleted`, this is the
+    /// only evidence on which a ledger with entries is deleted.
+    pub(crate) garbage: BTreeSet<i64>,
+    /// Unlisted ledgers below this number may have been left by a release that did not record `garbage`.
+    pub(crate) unlisted_below: i64,
+    pub(crate) rescued: Option<Box<Rescued>>,
 }
 
-/// A ledger in the list.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Listed {
-    pub(crate) ledger: i64,
-    pub(crate) entries: i64,
-    pub(crate) bytes: u64,
-    /// In milliseconds since 1970; 0 while it is open.
-    pub(crate) closed_at: u64,
+/// Protects the entries that `repair` rescued from trimming.
+#[derive(Clone, Debug)]
+pub(crate) struct Rescued {
+    pub(crate) last_ledger: i64,
+    /// The durable cursors that end the protection by acknowledging all of `last_ledger`.
+    pub(crate) consumers: Vec<String>,
 }
 
 /// Why a value is none.
@@ -63,9 +70,43 @@ pub(crate) enum Unreadable {
 }
 
 impl Record {
-    /// Whether there is room for another ledger.
-    pub(crate) fn has_room(&self) -> bool {
-        self.encode().len() + NEW_BYTES <= MOST_BYTES
+    /// Returns `true` if the ledger is listed or recorded as garbage.
+    pub(crate) fn knows(&self, ledger: i64) -> bool {
+        self.garbage.contains(&ledger) || self.ledgers.find(ledger).is_some()
+    }
+
+    /// Moves the last ledger to the garbage if it has no acknowledged entries.
+    pub(crate) fn discard_empty_last(&mut self) {
+        self.garbage.extend(self.ledgers.tail.pop_if(|last| last.entries == 0).map(|empty| empty.ledger));
+    }
+
+    /// Adds a consumer of the rescued entries, unless the record has no space for its name.
+    pub(crate) fn add_rescued_consumer(&mut self, name: String) {
+        let fits = self.encode().len() + name.len() < MAX_PROPERTY_BYTES;
+        if let Some(rescued) = self.rescued.as_mut().filter(|_| fits) {
+            rescued.consumers.push(name);
+        }
+    }
+
+    /// Fails if the properties leave too little space for the other fields.
+    pub(crate) fn check_properties(&self) -> Result<(), StoreError> {
+        let mut encoded = Vec::new();
+        put_properties(&mut encoded, &self.properties);
+        let names = self.rescued.iter().flat_map(|rescued| &rescued.consumers);
+        let most = MAX_PROPERTY_BYTES.saturating_sub(names.map(|name| name.len() + 2).sum());
+        if encoded.len() > most { Err(StoreError::TooLarge { bytes: encoded.len(), most }) } else { Ok(()) }
+    }
+
+    /// Moves older ledgers to pages so that the record fits in a value. Returns the writes to commit with it.
+    pub(crate) fn seal_pages(&mut self) -> Vec<Change> {
+        let has_text = !self.properties.is_empty() || self.rescued.is_some();
+        let is_large = has_text && self.encode().len() > MAX_PROPERTY_BYTES;
+        self.ledgers.seal_pages(self.id, is_large)
+    }
+
+    /// Returns the change that stores this record under `name`.
+    pub(crate) fn to_change(&self, name: &str, expected: Expected) -> Change {
+        Change { key: key_of(name), expected, value: Some(self.encode()) }
     }
 
     pub(crate) fn encode(&self) -> Bytes {
@@ -80,27 +121,35 @@ impl Record {
             put(&mut out, (end.entry + 1).cast_unsigned());
         }
         put_properties(&mut out, &self.properties);
-        put(&mut out, self.ledgers.len() as u64);
+        self.ledgers.encode(&mut out);
+        put(&mut out, self.garbage.len() as u64);
         let mut before = 0;
-        for listed in &self.ledgers {
-            put(&mut out, (listed.ledger - before).cast_unsigned());
-            before = listed.ledger;
-            put(&mut out, listed.entries.cast_unsigned());
-            put(&mut out, listed.bytes);
-            put(&mut out, listed.closed_at);
+        for &ledger in &self.garbage {
+            put(&mut out, (ledger - std::mem::replace(&mut before, ledger)).cast_unsigned());
         }
-        out.into()
+        put(&mut out, self.unlisted_below.cast_unsigned());
+        out.push(self.rescued.is_some().into());
+        if let Some(rescued) = &self.rescued {
+            put(&mut out, rescued.last_ledger.cast_unsigned());
+            put(&mut out, rescued.consumers.len() as u64);
+            for name in &rescued.consumers {
+                put_text(&mut out, name);
+            }
+        }
+        // An in-memory store keeps the value, so it should have no spare capacity.
+        out.into_boxed_slice().into()
     }
 
+    /// Decodes a record. Its list is incomplete until the [pages are loaded](LedgerList::load_pages).
     pub(crate) fn decode(value: &[u8]) -> Result<Self, Unreadable> {
         match value.split_first() {
-            Some((&VERSION, rest)) => Self::read(rest).ok_or(Unreadable::Damaged),
+            Some((&version @ 1..=VERSION, rest)) => Self::read(version, rest).ok_or(Unreadable::Damaged),
             Some((&version, _)) => Err(Unreadable::Version(version)),
             None => Err(Unreadable::Damaged),
         }
     }
 
-    fn read(mut rest: &[u8]) -> Option<Self> {
+    fn read(version: u8, mut rest: &[u8]) -> Option<Self> {
         let from = &mut rest;
         let mut record =
             Self { epoch: number(from)?, id: number(from)?, change: number(from)?, ..Self::default() };
@@ -110,15 +159,20 @@ impl Record {
             record.terminated = Some(Position { ledger: ledger - 1, entry: entry - 1 });
         }
         record.properties = properties(from)?;
-        let mut before: i64 = 0;
+        record.ledgers = LedgerList::decode(from, version > 1)?;
+        if version == 1 {
+            return rest.is_empty().then_some(Self { unlisted_below: i64::MAX, ..record });
+        }
+        let mut ledger: i64 = 0;
         for _ in 0..number(from)? {
-            let ledger = before.checked_add(signed(from)?)?;
-            if ledger <= before && !record.ledgers.is_empty() {
-                return None;
-            }
-            before = ledger;
-            let (entries, bytes, closed_at) = (signed(from)?, number(from)?, number(from)?);
-            record.ledgers.push(Listed { ledger, entries, bytes, closed_at });
+            ledger = ledger.checked_add(signed(from)?)?;
+            record.garbage.insert(ledger);
+        }
+        record.unlisted_below = signed(from)?;
+        if flag(from)? {
+            let last_ledger = signed(from)?;
+            let consumers = (0..number(from)?).map(|_| text(from)).collect::<Option<_>>()?;
+            record.rescued = Some(Box::new(Rescued { last_ledger, consumers }));
         }
         rest.is_empty().then_some(record)
     }
@@ -127,6 +181,7 @@ impl Record {
 #[cfg(all(test, not(any(loom, shuttle))))]
 mod tests {
     use super::*;
+    use crate::managed::Listed;
 
     fn full() -> Record {
         let listed = |ledger, entries, bytes, closed_at| Listed { ledger, entries, bytes, closed_at };
@@ -137,14 +192,21 @@ mod tests {
             is_deleted: false,
             terminated: Some(Position { ledger: 900, entry: -1 }),
             properties: [("a".to_owned(), "ä".to_owned()), (String::new(), "b".repeat(200))].into(),
-            ledgers: vec![listed(0, 1, 2, 3), listed(7, 50_000, 1 << 40, 1 << 41), listed(900, 0, 0, 0)],
+            ledgers: LedgerList::new(vec![
+                listed(0, 1, 2, 3),
+                listed(7, 50_000, 1 << 40, 1 << 41),
+                listed(900, 0, 0, 0),
+            ]),
+            garbage: [3, 800].into(),
+            unlisted_below: 2,
+            rescued: Some(Box::new(Rescued { last_ledger: 7, consumers: vec!["billing".to_owned()] })),
         }
     }
 
     #[test]
     fn what_was_written_is_read() {
         for record in [Record::default(), Record { is_deleted: true, ..Record::default() }, full()] {
-            assert_eq!(Record::decode(&record.encode()), Ok(record));
+            assert_eq!(format!("{:?}", Record::decode(&record.encode())), format!("Ok({record:?})"));
         }
     }
 
@@ -152,12 +214,12 @@ mod tests {
     fn what_is_cut_off_or_goes_on_is_damaged_and_another_version_is_named() {
         let value = full().encode();
         for end in 0..value.len() {
-            assert_eq!(Record::decode(&value[..end]), Err(Unreadable::Damaged), "{end} bytes");
+            assert_eq!(Record::decode(&value[..end]).map(drop), Err(Unreadable::Damaged), "{end} bytes");
         }
         let longer = [&value[..], &[0]].concat();
-        assert_eq!(Record::decode(&longer), Err(Unreadable::Damaged));
+        assert_eq!(Record::decode(&longer).map(drop), Err(Unreadable::Damaged));
         let newer = [&[VERSION + 1], &value[1..]].concat();
-        assert_eq!(Record::decode(&newer), Err(Unreadable::Version(VERSION + 1)));
+        assert_eq!(Record::decode(&newer).map(drop), Err(Unreadable::Version(VERSION + 1)));
     }
 
     /// Whatever the bytes are, they are a record or refused.
@@ -174,7 +236,7 @@ mod tests {
     #[test]
     fn a_list_that_goes_back_is_damaged() {
         let mut record = full();
-        record.ledgers[1].ledger = 0;
-        assert_eq!(Record::decode(&record.encode()), Err(Unreadable::Damaged));
+        record.ledgers.tail[1].ledger = 0;
+        assert_eq!(Record::decode(&record.encode()).map(drop), Err(Unreadable::Damaged));
     }
 }

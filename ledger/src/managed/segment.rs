@@ -91,59 +91,73 @@ impl Segment {
 
 /// All of them, in order; there is always one.
 #[derive(Debug)]
-pub(crate) struct Segments(VecDeque<Arc<Segment>>);
+pub(crate) struct Segments {
+    all: VecDeque<Arc<Segment>>,
+    /// The total size of all ledgers but the last, which may still grow.
+    bytes_before_last: u64,
+}
 
 impl Segments {
     pub(crate) fn new(segments: impl IntoIterator<Item = Arc<Segment>>) -> Self {
-        Self(segments.into_iter().collect())
+        let all: VecDeque<_> = segments.into_iter().collect();
+        Self { bytes_before_last: all.iter().rev().skip(1).map(|segment| segment.bytes()).sum(), all }
     }
 
-    pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = &Arc<Segment>> {
-        self.0.iter()
+    /// Returns the total payload size.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes_before_last + self.last().bytes()
+    }
+
+    pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = &Arc<Segment>> {
+        self.all.iter()
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.0.len()
+        self.all.len()
     }
 
     pub(crate) fn first(&self) -> &Arc<Segment> {
-        self.0.front().expect("a managed ledger has a ledger")
+        self.all.front().expect("a managed ledger has a ledger")
     }
 
     pub(crate) fn last(&self) -> &Arc<Segment> {
-        self.0.back().expect("a managed ledger has a ledger")
+        self.all.back().expect("a managed ledger has a ledger")
     }
 
     /// Puts a new one behind the last, which goes if it has no entries.
     pub(crate) fn push(&mut self, segment: Arc<Segment>) -> Option<Arc<Segment>> {
-        let is_empty = self.0.back().is_some_and(|last| last.end() == last.base);
-        let gone = if is_empty { self.0.pop_back() } else { None };
-        self.0.push_back(segment);
+        let is_empty = self.all.back().is_some_and(|last| last.end() == last.base);
+        self.bytes_before_last = self.bytes();
+        let gone = if is_empty { self.all.pop_back() } else { None };
+        self.all.push_back(segment);
         gone
     }
 
     /// Takes the last one away if it has no entries and is not the only one.
     pub(crate) fn leave_empty_last(&mut self) -> Option<Arc<Segment>> {
         let is_empty = self.len() > 1 && self.last().end() == self.last().base;
-        if is_empty { self.0.pop_back() } else { None }
+        let gone = is_empty.then(|| self.all.pop_back())?;
+        self.bytes_before_last -= self.last().bytes();
+        gone
     }
 
     /// Takes the first ones away, but never the last.
     pub(crate) fn take_first(&mut self, count: usize) -> Vec<Arc<Segment>> {
-        let count = count.min(self.0.len() - 1);
-        self.0.drain(..count).collect()
+        let count = count.min(self.all.len() - 1);
+        self.bytes_before_last -= self.all.range(..count).map(|segment| segment.bytes()).sum::<u64>();
+        self.all.drain(..count).collect()
     }
 
     /// The ledger that an offset is in, the first or the last one for what is before or behind all.
     pub(crate) fn of(&self, offset: i64) -> &Arc<Segment> {
-        let behind = self.0.partition_point(|segment| segment.base <= offset);
-        self.0.get(behind.saturating_sub(1)).unwrap_or_else(|| self.last())
+        let behind = self.all.partition_point(|segment| segment.base <= offset);
+        self.all.get(behind.saturating_sub(1)).unwrap_or_else(|| self.last())
     }
 
     /// The offset of a position, or of the first entry behind it that there is or will be.
     pub(crate) fn offset(&self, position: Position) -> i64 {
-        let at = self.0.partition_point(|segment| segment.ledger < position.ledger);
-        match self.0.get(at) {
+        let at = self.all.partition_point(|segment| segment.ledger < position.ledger);
+        match self.all.get(at) {
             Some(segment) if segment.ledger == position.ledger => {
                 segment.base.saturating_add(position.entry.max(0)).min(segment.end())
             }
@@ -154,8 +168,8 @@ impl Segments {
 
     /// The ledger of this number.
     pub(crate) fn with_ledger(&self, ledger: i64) -> Option<&Arc<Segment>> {
-        let at = self.0.binary_search_by_key(&ledger, |segment| segment.ledger).ok()?;
-        self.0.get(at)
+        let at = self.all.binary_search_by_key(&ledger, |segment| segment.ledger).ok()?;
+        self.all.get(at)
     }
 
     /// Whether a ledger is not there though a later one is: it was trimmed, or is lost.

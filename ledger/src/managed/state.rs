@@ -25,7 +25,7 @@ pub enum LedgerState {
     Opened,
     /// The last ledger takes no more; what was sent is being settled, then it is closed.
     ClosingLedger,
-    /// No ledger is open. The next is made at once; or when something is appended, after a failure, and if the list had no room for another one as it was opened.
+    /// No ledger is open. The next is made at once; or when something is appended, after a failure, and if the store had no room for another one as it was opened.
     ClosedLedger,
     /// The next ledger is being made. Appends wait for it.
     CreatingLedger,

@@ -136,7 +136,8 @@ impl fmt::Display for Damage {
             write!(f, "entry {position} is damaged: ")?;
         }
         if let Some(key) = &self.key {
-            write!(f, "the value of {key} is damaged: ")?;
+            // A damaged key can contain control characters.
+            write!(f, "the value of {} is damaged: ", key.escape_debug())?;
         }
         let file = if self.file.is_empty() { "a file that is not there" } else { &self.file };
         write!(f, "{} in {file} at {}", self.what, self.offset)

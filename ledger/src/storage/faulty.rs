@@ -200,6 +200,11 @@ impl LogStorage for FaultyStorage {
         let list = now(|done| self.inner.list(group, done));
         self.answer(done, list);
     }
+
+    fn payload_bytes(&self, ledger: i64, done: Done<Option<u64>>) {
+        let bytes = now(|done| self.inner.payload_bytes(ledger, done));
+        self.answer(done, bytes);
+    }
 }
 
 /// The answer of a store that answers before it returns.

@@ -126,6 +126,14 @@ impl<T> Inbox<T> {
         }
     }
 
+    /// Like [`take`](Self::take), but waits at most `timeout` and may take nothing.
+    pub(crate) fn take_within(&self, into: &mut Vec<T>, timeout: Duration) -> bool {
+        self.take_now(into);
+        self.linger(into, timeout, |taken| !taken.is_empty());
+        let state = self.state.lock();
+        !(into.is_empty() && state.closed && state.items.is_empty())
+    }
+
     /// Takes what comes within this time, too: until it is enough, or nobody else may come. `is_enough` sees all that was taken, each once.
     pub(crate) fn linger(&self, into: &mut Vec<T>, most: Duration, mut is_enough: impl FnMut(&[T]) -> bool) {
         let clock = SystemClock::new();

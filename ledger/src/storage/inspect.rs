@@ -36,6 +36,12 @@ pub struct Inspection {
     pub managed: Vec<ManagedReport>,
     /// Keys in the metadata of what belongs to nothing that can be read: cursors without their managed ledger, and pieces without their cursor.
     pub strays: Vec<String>,
+    /// The id that the log shares with its metadata, once the two are paired.
+    pub store_id: Option<u64>,
+    /// Ledgers that hold entries but are unknown to the metadata. They are kept, and `repair` makes them readable.
+    pub unlisted: Vec<i64>,
+    /// Descriptions of the ways in which the log and the metadata disagree.
+    pub mismatches: Vec<String>,
 }
 
 /// What a ledger has.
@@ -53,9 +59,9 @@ pub struct LedgerReport {
 }
 
 impl Inspection {
-    /// Whether nothing is damaged.
+    /// Returns `true` if nothing is damaged and the metadata matches the log.
     pub fn is_sound(&self) -> bool {
-        self.damages().next().is_none()
+        self.damages().next().is_none() && self.mismatches.is_empty()
     }
 
     /// All damages, those of the metadata, too.
@@ -93,12 +99,14 @@ impl Inspection {
             format!("{{\"values\":{},\"bytes\":{}}}", metadata.values, metadata.bytes)
         });
         format!(
-            "{{\"sound\":{},\"segments\":{},\"records\":{},\"ledgers\":[{}],\"cut\":{cut},\"metadata\":{metadata},\"managed\":[{}],\"strays\":[{}],\"damages\":[{}]}}\n",
+            "{{\"sound\":{},\"segments\":{},\"records\":{},\"ledgers\":[{}],\"cut\":{cut},\"metadata\":{metadata},\"managed\":[{}],\"unlisted\":[{}],\"mismatches\":[{}],\"strays\":[{}],\"damages\":[{}]}}\n",
             self.is_sound(),
             self.segments,
             self.records,
             join(ledgers),
             join(self.managed.iter().map(ManagedReport::to_json)),
+            join(self.unlisted.iter().map(i64::to_string)),
+            join(self.mismatches.iter().map(|mismatch| text(mismatch))),
             join(self.strays.iter().map(|key| text(key))),
             join(damages)
         )
@@ -148,6 +156,12 @@ impl fmt::Display for Inspection {
         for key in &self.strays {
             writeln!(f, "{key} belongs to nothing that can be read")?;
         }
+        for ledger in &self.unlisted {
+            writeln!(
+                f,
+                "ledger {ledger} holds entries but is not listed in the metadata; `folio repair` makes it readable"
+            )?;
+        }
         if let Some(cut) = &self.cut {
             writeln!(
                 f,
@@ -157,6 +171,9 @@ impl fmt::Display for Inspection {
         }
         for damage in self.damages() {
             writeln!(f, "DAMAGED: {damage}")?;
+        }
+        for mismatch in &self.mismatches {
+            writeln!(f, "DAMAGED: {mismatch}")?;
         }
         f.write_str(if self.is_sound() { "sound" } else { "DAMAGED" })
     }
@@ -174,7 +191,7 @@ pub fn inspect_log<D: Directory>(directory: D) -> Result<Inspection, OpenError> 
     let ledgers = std::mem::take(&mut records.ledgers).into_values();
     let ledgers =
         ledgers.map(|Tally { group, info, entries, bytes, .. }| LedgerReport { group, info, entries, bytes });
-    let (ledgers, count) = (ledgers.collect(), records.count);
+    let (ledgers, count, store_id) = (ledgers.collect(), records.count, records.store_id);
     let mut damages: Vec<_> = records.damages().collect();
     // Most was found by the records, too.
     let is_known = |other: &Damage| {
@@ -185,7 +202,7 @@ pub fn inspect_log<D: Directory>(directory: D) -> Result<Inspection, OpenError> 
     };
     let more: Vec<_> = others.into_iter().filter(|other| !is_known(other)).collect();
     damages.extend(more);
-    Ok(Inspection { ledgers, segments, records: count, cut, damages, ..Inspection::default() })
+    Ok(Inspection { ledgers, segments, records: count, cut, damages, store_id, ..Inspection::default() })
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use folio_sync::Arc;
 
 use super::done::Done;
+use super::error::StoreError;
 
 /// Keeps the entries of many ledgers.
 ///
@@ -15,7 +16,7 @@ use super::done::Done;
 /// created it, and entries are numbered from 0 on without gaps.
 ///
 /// Calls do not block for long and answer by their [`Done`], once, on any thread, perhaps before they return. What they refuse without a change says
-/// so; [`StoreError::Failed`](super::StoreError::Failed) and [`Dropped`](super::StoreError::Dropped) leave open what was done. The appends of one ledger are answered in the order
+/// so; [`StoreError::Failed`] and [`Dropped`](super::StoreError::Dropped) leave open what was done. The appends of one ledger are answered in the order
 /// in which they were asked, but for those that are refused at once, as [`Busy`](super::StoreError::Busy) or for what they are; these and anything else may overtake.
 ///
 /// A ledger's number is never used again, except after its deletion was answered.
@@ -51,6 +52,27 @@ pub trait LogStorage: Send + Sync + 'static {
 
     /// The ledgers of a group, by number.
     fn list(&self, group: &str, done: Done<Vec<LedgerInfo>>);
+
+    /// Returns the total payload size of a ledger's confirmed entries, or `None` if the store does not know it.
+    ///
+    /// Recovery uses this to restore the size of a ledger that was open at a crash. The default returns
+    /// `None`, and the size is then estimated from the ledger's first entries.
+    fn payload_bytes(&self, _ledger: i64, done: Done<Option<u64>>) {
+        done.tell(Ok(None));
+    }
+
+    /// Returns the store id and all groups, or `None` if the store does not support pairing (the default).
+    ///
+    /// A factory uses this to detect missing, older or foreign metadata before it opens any managed ledger.
+    /// A store that returns `Some` must also implement [`pair`](Self::pair).
+    fn summary(&self, done: Done<Option<LogSummary>>) {
+        done.tell(Ok(None));
+    }
+
+    /// Durably sets the store id unless one is already set, and returns the id that the store now has.
+    fn pair(&self, _store_id: u64, done: Done<u64>) {
+        done.tell(Err(StoreError::Invalid("the log store does not support pairing")));
+    }
 }
 
 impl<S: LogStorage + ?Sized> LogStorage for Arc<S> {
@@ -88,6 +110,35 @@ impl<S: LogStorage + ?Sized> LogStorage for Arc<S> {
 
     fn list(&self, group: &str, done: Done<Vec<LedgerInfo>>) {
         (**self).list(group, done);
+    }
+
+    fn payload_bytes(&self, ledger: i64, done: Done<Option<u64>>) {
+        (**self).payload_bytes(ledger, done);
+    }
+
+    fn summary(&self, done: Done<Option<LogSummary>>) {
+        (**self).summary(done);
+    }
+
+    fn pair(&self, store_id: u64, done: Done<u64>) {
+        (**self).pair(store_id, done);
+    }
+}
+
+/// The result of [`LogStorage::summary`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LogSummary {
+    /// The id that the log shares with its metadata, or `None` before it is [paired](LogStorage::pair).
+    pub store_id: Option<u64>,
+    /// The names of all groups that have a ledger.
+    pub groups: Vec<String>,
+}
+
+impl LogSummary {
+    /// Creates a summary, for implementations of [`LogStorage`].
+    pub const fn new(store_id: Option<u64>, groups: Vec<String>) -> Self {
+        Self { store_id, groups }
     }
 }
 

@@ -192,6 +192,14 @@ impl LogStorage for MemoryStorage {
         let list = self.ledgers.lock().table.list(group);
         done.tell(Ok(list));
     }
+
+    fn payload_bytes(&self, ledger: i64, done: Done<Option<u64>>) {
+        let ledgers = self.ledgers.lock();
+        let entries = ledgers.entries.get(&ledger).into_iter().flat_map(|entries| entries.from(0));
+        let bytes = ledgers.table.row(ledger).map(|_| Some(entries.map(|entry| entry.len() as u64).sum()));
+        drop(ledgers);
+        done.tell(bytes);
+    }
 }
 
 /// Keeps small values in memory; every call is answered before it returns.

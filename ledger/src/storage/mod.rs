@@ -41,8 +41,12 @@ pub use file::Stepper;
 #[cfg(not(any(loom, shuttle)))]
 pub use file::{Cut, FileOptions, FileStorage, OpenError, OpenReport};
 #[cfg(not(any(loom, shuttle)))]
+pub(crate) use file::{Salvage, is_ignored};
+#[cfg(not(any(loom, shuttle)))]
 pub use inspect::{CursorReport, Inspection, LedgerReport, METADATA_FILE, ManagedReport, inspect_log};
-pub use log::{Append, Appended, Capabilities, Durability, FenceScope, LedgerInfo, LogStorage, ReadLimits};
+pub use log::{
+    Append, Appended, Capabilities, Durability, FenceScope, LedgerInfo, LogStorage, LogSummary, ReadLimits,
+};
 pub use memory::{MemoryMetadata, MemoryStorage};
 pub use metadata::{Change, Expected, MAX_KEY_BYTES, MAX_VALUE_BYTES, MetadataStore, Versioned};
 pub(crate) use table::ENTRY_OVERHEAD;

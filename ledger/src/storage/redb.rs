@@ -2,8 +2,8 @@
 //!
 //! # Guarantees
 //! A commit that was answered is there after a loss of power. Each value carries its key's and version's checksum, so that whatever the file has
-//! become, a wrong value is not given out. A panic inside redb, which a damaged file may cause, becomes an error; an abort would not. A value whose key is damaged may be
-//! missed by [`get`](MetadataStore::get) as if it were not there; [`check`](RedbMetadata::check) tells. [`list`](MetadataStore::list) names damaged values as others, so that who reads them is
+//! become, a wrong value is not given out. A panic inside redb, which a damaged file may cause, becomes an error; an abort would not. Opening fails if
+//! a key is damaged. [`list`](MetadataStore::list) names damaged values as others, so that who reads them is
 //! told, and a change that expects [`Any`](super::Expected::Any) value replaces one. How often each of these came is in `docs/redb-damage.md`.
 //!
 //! # Protocol
@@ -14,6 +14,8 @@
 //! A full disk refuses commits, nothing else; they go on when there is room. Any other write that fails is final: nothing more is taken until the store is opened
 //! again. After each failure redb neither writes nor reads until its file is opened again, which is done here: reads wait for as long as it repairs the file.
 
+mod format;
+mod headroom;
 mod overlay;
 mod problem;
 #[cfg(all(test, not(any(tsan, asan))))]
@@ -21,38 +23,35 @@ mod tests;
 mod unmade;
 
 use std::fmt;
+use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use folio_sync::atomic::{AtomicBool, Ordering};
 use folio_sync::thread::{self, JoinHandle, ThreadId};
 use folio_sync::{Arc, Mutex, unwind};
+pub(crate) use format::value_damage;
+use format::{
+    KEYS, STORE, VALUES, VERSION, are_keys_intact, begin_write, damage, decode, encode, inspect, key_digest,
+    known_format, prepare,
+};
+use headroom::Headroom;
 use overlay::Overlay;
 use problem::{Problem, guard};
-use redb::{
-    Builder, Database, DatabaseError, ReadOnlyTable, ReadableDatabase, ReadableTable, Table, TableDefinition,
-    TableError,
-};
+use redb::{Builder, Database, DatabaseError, ReadOnlyTable, ReadableDatabase, ReadableTable, Table};
 
 use super::done::Done;
 use super::error::{Damage, StoreError};
-use super::file::OpenError;
+use super::file::{OpenError, peek_store_id};
 use super::inbox::{Bounds, Inbox};
+use super::inspect::METADATA_FILE;
+use super::layer::platform::read_exact_at;
 use super::layer::{Directory, RealDirectory, refuse_others, while_held};
 use super::metadata::{Change, Expected, MetadataStore, Versioned, check};
 use crate::append::release;
 
-const VALUES: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("values");
-const STORE: TableDefinition<'_, &str, u64> = TableDefinition::new("store");
-/// The last version that was given out.
-const VERSION: &str = "version";
-const FORMAT: &str = "format";
-/// The version of the format of what we keep in redb.
-const SUPPORTED: u32 = 1;
 /// What is said of a file with nothing in it.
-const NOTHING: &str = "a first start was cut off, or all is lost; opening makes it anew: there is nothing";
-/// Before the value: its version, and the checksum.
-const HEADER: usize = 12;
+const NOTHING: &str = "the first start was interrupted, or the file was emptied: there is no data";
 
 /// How a [`RedbMetadata`] is opened.
 #[derive(Clone, Debug)]
@@ -110,6 +109,13 @@ impl Commit {
     }
 }
 
+/// The values of the `STORE` table during a transaction.
+struct Totals {
+    version: u64,
+    keys: u64,
+    has_new_key: bool,
+}
+
 /// What one commit came to.
 type Made = Result<Vec<Option<u64>>, StoreError>;
 
@@ -123,20 +129,34 @@ pub struct MetadataReport {
     pub bytes: u64,
     /// What is damaged.
     pub damages: Vec<Damage>,
+    /// Whether no key is lost, so that `damages` names every lost value.
+    pub(crate) are_keys_intact: bool,
 }
 
 impl RedbMetadata {
-    /// Opens the file, or makes it. One that was not shut is repaired and checked as a whole.
+    /// Opens the file, or makes it. All keys are checked, and after a crash the whole file.
     ///
     /// Its folder must be there. In that of a [`FileStorage`](super::FileStorage) it is to be called [`METADATA_FILE`](super::METADATA_FILE).
     ///
     /// # Errors
-    /// When it is open elsewhere, of another format, or damaged; when the system says so.
+    /// When it is open elsewhere, of another format, or damaged; when the system says so. With
+    /// [`OpenError::MetadataMissing`] if `METADATA_FILE` is missing or empty in the folder of a paired log.
     pub fn open(path: impl Into<PathBuf>, options: &RedbOptions) -> Result<Self, OpenError> {
         let path = path.into();
         let (file, cache_bytes, place) = (name(&path), options.cache_bytes, path.display().to_string());
         let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
         let folder = RealDirectory::new(folder);
+        let is_empty = match path.metadata() {
+            Ok(found) => {
+                found.is_file()
+                    && (found.len() == 0
+                        || File::open(&path).and_then(|file| unmade::is_unmade(&file)).unwrap_or(false))
+            }
+            Err(error) => error.kind() == std::io::ErrorKind::NotFound,
+        };
+        if is_empty && file == METADATA_FILE && peek_store_id(folder.clone()).is_some() {
+            return Err(OpenError::MetadataMissing { path: place });
+        }
         let started = Self::start(file, &folder, options, Box::new(move || open(&path, cache_bytes)));
         started.map_err(|error| error.at(place))
     }
@@ -153,14 +173,14 @@ impl RedbMetadata {
         let (mut database, repaired) = open()?;
         // The file may be new: redb syncs what is in it, but not its name.
         folder.sync()?;
-        known_format(&database, &file)?;
-        if repaired {
+        known_format(&mut database, &file)?;
+        if repaired || !are_keys_intact(&database) {
             let report = inspect(&mut database, &file, |_, _| ());
             if !report.damages.is_empty() {
                 return Err(OpenError::Damaged(report.damages));
             }
+            guard(|| prepare(&database)).map_err(|problem| problem.opening(&file))?;
         }
-        guard(|| prepare(&database)).map_err(|problem| problem.opening(&file))?;
         let bounds = Bounds { items: options.max_queued, weight: options.max_queued_bytes };
         let database = Mutex::new(Opened { database: Some(Arc::new(database)), number: 0 });
         let shared =
@@ -173,8 +193,8 @@ impl RedbMetadata {
 
     /// Checks a file as a whole: redb's own structure, and every value. Writes nothing.
     ///
-    /// A file with nothing in it is told as damaged, though [`open`](Self::open) makes it anew: a first start that was
-    /// cut off leaves one, and so does whoever empties one that had values.
+    /// A file with nothing in it is reported as damaged: an interrupted first start cannot be distinguished
+    /// from a file that was emptied.
     ///
     /// # Memory
     /// What redb would write to repair a file that was not shut is kept in memory.
@@ -209,7 +229,7 @@ impl RedbMetadata {
             let damages = vec![damage(&name(&path), NOTHING)];
             return Ok(MetadataReport { damages, ..MetadataReport::default() });
         }
-        known_format(&database, &name(&path)).map_err(here)?;
+        known_format(&mut database, &name(&path)).map_err(here)?;
         Ok(inspect(&mut database, &name(&path), see))
     }
 }
@@ -222,7 +242,17 @@ fn open(path: &Path, cache_bytes: usize) -> Result<(Database, bool), OpenError> 
     refuse_others(path)?;
     // What else is wrong with the file redb says.
     drop(unmade::clear(path));
-    open_by(&name(path), cache_bytes, |builder| builder.create(path))
+    let crashed = was_left_open(path).unwrap_or(false);
+    let opened =
+        open_by(&name(path), cache_bytes, |builder| builder.create_with_backend(Headroom::open(path)?));
+    opened.map(|(database, repaired)| (database, repaired || crashed))
+}
+
+/// Reads the "recovery required" flag of redb's header. With a recorded allocator state, redb does not report it.
+fn was_left_open(path: &Path) -> std::io::Result<bool> {
+    let mut flags = [0];
+    read_exact_at(&File::open(path)?, &mut flags, 9)?;
+    Ok(flags[0] & 2 != 0)
 }
 
 /// Opens the database by this; whether it had to be repaired.
@@ -247,94 +277,6 @@ fn open_by(
     let database = opened.map_err(|problem| problem.opening(file))?;
     // Relaxed: as above.
     Ok((database, repaired.load(Ordering::Relaxed)))
-}
-
-/// Refuses what is of another format; whatever else is wrong is found by whoever reads it.
-fn known_format(database: &Database, file: &str) -> Result<(), OpenError> {
-    let found = guard(|| {
-        let found = database.begin_read()?.open_table(STORE)?.get(FORMAT)?;
-        Ok(found.map(|found| found.value()))
-    });
-    match found {
-        Ok(Some(found)) if found != u64::from(SUPPORTED) => Err(Problem::Format(found).opening(file)),
-        _ => Ok(()),
-    }
-}
-
-/// Sees to the format and the tables.
-fn prepare(database: &Database) -> Result<(), Problem> {
-    let write = database.begin_write()?;
-    {
-        let mut store = write.open_table(STORE)?;
-        let found = store.get(FORMAT)?.map(|found| found.value());
-        match found {
-            Some(found) if found == u64::from(SUPPORTED) => {}
-            Some(found) => return Err(Problem::Format(found)),
-            None => drop(store.insert(FORMAT, u64::from(SUPPORTED))?),
-        }
-        write.open_table(VALUES)?;
-    }
-    write.commit()?;
-    Ok(())
-}
-
-fn inspect(database: &mut Database, file: &str, mut see: impl FnMut(&str, Option<Bytes>)) -> MetadataReport {
-    let mut report = MetadataReport::default();
-    let sound = guard(|| Ok(database.check_integrity()?));
-    let read = guard(|| {
-        let read = database.begin_read()?;
-        let values = match read.open_table(VALUES) {
-            Err(TableError::TableDoesNotExist(_)) => return Ok(()),
-            values => values?,
-        };
-        for pair in values.range::<&str>(..)? {
-            let (key, value) = pair?;
-            report.values += 1;
-            report.bytes += value.value().len() as u64;
-            let decoded = decode(key.value(), value.value()).map(|value| value.value);
-            if decoded.is_none() {
-                report.damages.push(value_damage(file, key.value().to_owned(), "the checksum is wrong"));
-            }
-            see(key.value(), decoded);
-        }
-        Ok(())
-    });
-    match sound {
-        Ok(true) => {}
-        Ok(false) => report.damages.push(damage(file, "redb found its structure damaged")),
-        Err(problem) => report.damages.push(damage(file, problem.words())),
-    }
-    if let Err(problem) = read {
-        report.damages.push(damage(file, problem.words()));
-    }
-    report
-}
-
-fn damage(file: &str, what: &'static str) -> Damage {
-    Damage { position: None, key: None, file: file.to_owned(), offset: 0, what }
-}
-
-/// What is wrong with the value of a key.
-pub(crate) fn value_damage(file: &str, key: String, what: &'static str) -> Damage {
-    Damage { key: Some(key), ..damage(file, what) }
-}
-
-fn checksum(key: &str, version: u64, value: &[u8]) -> u32 {
-    let crc = crc32c::crc32c(&(key.len() as u64).to_le_bytes());
-    let crc = crc32c::crc32c_append(crc, key.as_bytes());
-    crc32c::crc32c_append(crc32c::crc32c_append(crc, &version.to_le_bytes()), value)
-}
-
-fn encode(key: &str, version: u64, value: &[u8]) -> Vec<u8> {
-    [&version.to_le_bytes()[..], &checksum(key, version, value).to_le_bytes(), value].concat()
-}
-
-fn decode(key: &str, stored: &[u8]) -> Option<Versioned> {
-    let (header, value) = stored.split_at_checked(HEADER)?;
-    let version = u64::from_le_bytes(header[..8].try_into().ok()?);
-    let crc = u32::from_le_bytes(header[8..].try_into().ok()?);
-    let right = crc == checksum(key, version, value);
-    right.then(|| Versioned { version, value: Bytes::copy_from_slice(value) })
 }
 
 impl Shared {
@@ -405,24 +347,30 @@ impl Shared {
         let (database, number) = self.database()?;
         // The last version, before and after.
         let mut versions = (0, 0);
+        let mut has_new_key = false;
         let made = guard(|| {
             let database = database;
-            let write = database.begin_write()?;
+            let write = begin_write(&database)?;
             let mut answers = Vec::with_capacity(commits.len());
             {
                 let mut values = write.open_table(VALUES)?;
                 let mut store = write.open_table(STORE)?;
                 let before = store.get(VERSION)?.map_or(0, |version| version.value());
-                let mut version = before;
+                let keys = store.get(KEYS)?.map_or(0, |keys| keys.value());
+                let mut totals = Totals { version: before, keys, has_new_key };
                 for commit in commits {
-                    answers.push(self.make_one(&commit.changes, &mut values, &mut version)?);
+                    answers.push(self.make_one(&commit.changes, &mut values, &mut totals)?);
                 }
-                store.insert(VERSION, version)?;
-                versions = (before, version);
+                store.insert(VERSION, totals.version)?;
+                store.insert(KEYS, totals.keys)?;
+                (versions, has_new_key) = ((before, totals.version), totals.has_new_key);
             }
             write.commit()?;
             Ok(answers)
         });
+        if made.is_ok() && has_new_key {
+            self.commit_again();
+        }
         made.map_err(|problem| {
             self.close(number);
             // A disk may say only in the end that it is full: what is there after all has failed to be synced.
@@ -439,11 +387,21 @@ impl Shared {
         })
     }
 
+    /// Makes redb's previous commit equal to its current one.
+    ///
+    /// A single header bit without a checksum selects between the two. If it flips, a new cursor must not vanish.
+    fn commit_again(&self) {
+        let Ok((database, number)) = self.database() else { return };
+        if guard(move || Ok(begin_write(&database)?.commit()?)).is_err() {
+            self.close(number);
+        }
+    }
+
     fn make_one(
         &self,
         changes: &[Change],
         values: &mut Table<'_, &'static str, &'static [u8]>,
-        version: &mut u64,
+        Totals { version, keys, has_new_key }: &mut Totals,
     ) -> Result<Made, Problem> {
         for change in changes {
             let found = match values.get(change.key.as_str())? {
@@ -464,10 +422,14 @@ impl Shared {
             // Also for what is deleted: so each change can be seen by it.
             *version += 1;
             if let Some(value) = value {
-                values.insert(key.as_str(), &encode(key, *version, value)[..])?;
+                if values.insert(key.as_str(), &encode(key, *version, value)[..])?.is_none() {
+                    (*keys, *has_new_key) = (keys.wrapping_add(key_digest(key)), true);
+                }
                 versions.push(Some(*version));
             } else {
-                values.remove(key.as_str())?;
+                if values.remove(key.as_str())?.is_some() {
+                    *keys = keys.wrapping_sub(key_digest(key));
+                }
                 versions.push(None);
             }
         }

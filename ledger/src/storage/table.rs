@@ -1,6 +1,6 @@
 //! Which ledgers there are, and who may do what with them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use super::error::StoreError;
 use super::log::{Append, Capabilities, LedgerInfo};
@@ -34,7 +34,7 @@ pub(crate) struct Group {
     /// The newest owner's.
     pub(crate) epoch: u64,
     /// Its ledgers, in order; it goes with the last one.
-    pub(crate) ledgers: Vec<i64>,
+    pub(crate) ledgers: VecDeque<i64>,
 }
 
 impl Group {
@@ -63,6 +63,8 @@ pub(crate) struct Table {
     pub(crate) groups: BTreeMap<String, Group>,
     /// How long the names of all groups are.
     pub(crate) name_bytes: usize,
+    /// The id shared with the metadata, once the log is paired.
+    pub(crate) store_id: Option<u64>,
 }
 
 impl Table {
@@ -193,7 +195,9 @@ impl Table {
     pub(crate) fn delete(&mut self, ledger: i64) {
         let Some(row) = self.ledgers.remove(&ledger) else { return };
         if let Some(group) = self.groups.get_mut(&row.group) {
-            group.ledgers.retain(|of| *of != ledger);
+            if let Ok(at) = group.ledgers.binary_search(&ledger) {
+                group.ledgers.remove(at);
+            }
             if group.ledgers.is_empty() {
                 self.name_bytes -= row.group.len();
                 self.groups.remove(&row.group);

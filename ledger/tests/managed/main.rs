@@ -9,6 +9,8 @@ mod append;
 mod cursors;
 mod end;
 #[cfg(not(tsan))]
+mod long_list;
+#[cfg(not(tsan))]
 mod nested;
 mod open;
 mod panics;
@@ -17,12 +19,13 @@ mod panics;
 mod process;
 mod read;
 mod roll;
+mod space;
 #[cfg(not(tsan))]
 mod stuck;
-#[cfg(not(tsan))]
 #[cfg(not(tsan))]
 mod threads;
 mod trim;
 #[cfg(not(tsan))]
 mod truth;
+mod unlisted;
 mod world;

@@ -132,35 +132,19 @@ fn openings_that_fail_do_not_pile_up_ledgers() {
     }
 }
 
-/// 1.15: a list that has no room for another ledger can be read, and trimmed; then entries are appended again.
 #[test]
-fn a_full_list_can_still_be_opened() {
+fn reopening_with_the_largest_properties_never_stops_appends() {
     let world = World::new();
     let ledger = world.small();
-    let properties = [("name".to_owned(), "x".repeat(63 * 1024 - 60))].into();
+    let properties = [("name".to_owned(), "x".repeat(63 * 1024 - 10))].into();
     assert_eq!(world.ask(|done| ledger.set_properties(properties, done)).once(), Ok(()));
-    world.append(&ledger, 0..1);
     drop(ledger);
     world.worker.run_all();
-    drop(world.heard.take());
-    let (mut there, mut failed) = (1, 0);
-    while failed < 3 {
-        let ledger = world.small();
-        assert_eq!(i64::try_from(world.all(&ledger).len()), Ok(there));
-        world.append(&ledger, there..there + 1);
-        match &world.heard.take()[..] {
-            [(_, Ok(_))] if failed == 0 => there += 1,
-            [(_, Err(AppendError::Storage(StoreError::Failed(_))))] => failed += 1,
-            told => panic!("{told:?} after {there} ledgers"),
-        }
-        assert!(there < 400, "there is room for ever");
-        assert_eq!(world.ask(|done| ledger.close(done)).once(), Ok(()));
+    for entry in 0..200 {
+        world.append(&world.small(), entry..entry + 1);
+        world.worker.run_all();
     }
-    assert_eq!(i64::try_from(world.stores.ledgers(NAME).len()), Ok(there));
-    // What is kept no longer makes room.
-    let ledger = world.open(LedgerOptions { retention_time: Some(Duration::ZERO), ..small() });
-    world.append(&ledger, there..there + 1);
-    assert_eq!((world.heard.positions().len(), ledger.state()), (1, LedgerState::Opened));
+    assert!(world.all(&world.small()).into_iter().map(|(_, entry)| entry).eq(0..200));
 }
 
 /// I52: A store that drops what it is asked fails the opening, and does not let it wait.
@@ -300,8 +284,8 @@ fn bad_names_options_and_formats_are_told() {
         assert_eq!(world.factory.set_defaults(options.clone()), Err(error));
         assert_eq!(world.try_open(options).once().map(drop), Err(LedgerOpenError::Config(error)));
     }
-    world.stores.keep(KEY, b"\x02whatever comes");
-    let newer = LedgerOpenError::Version { found: 2, known: 1 };
+    world.stores.keep(KEY, b"\x03whatever comes");
+    let newer = LedgerOpenError::Version { found: 3, known: 2 };
     assert_eq!(world.try_open(kept()).once().map(drop), Err(newer));
     world.stores.keep(KEY, b"\x01");
     assert_eq!(world.try_open(none).once().map(drop), Err(LedgerOpenError::Damaged));

@@ -20,12 +20,13 @@ pub(crate) struct List {
     pub(crate) end: Option<Position>,
     pub(crate) properties: Properties,
     pub(crate) ledgers: Vec<Listed>,
+    pub(crate) garbage: Vec<i64>,
 }
 
 impl List {
     pub(crate) fn read(value: &[u8]) -> Self {
         let mut from = Reader(value);
-        assert_eq!(from.byte(), 1, "the version of the format");
+        assert_eq!(from.byte(), 2, "the version of the format");
         let mut list = Self { epoch: from.number(), ..Self::default() };
         let _change;
         (list.id, _change) = (from.number(), from.number());
@@ -43,6 +44,13 @@ impl List {
             let closed = from.number() != 0;
             list.ledgers.push(Listed { ledger, entries, closed });
         }
+        assert_eq!([0; 4].map(|_| from.number()), [0; 4], "no list here is long enough for pages");
+        let mut ledger = 0;
+        for _ in 0..from.number() {
+            ledger += from.signed();
+            list.garbage.push(ledger);
+        }
+        assert_eq!((from.number(), from.byte()), (0, 0), "no ledger is unlisted or rescued");
         assert!(from.0.is_empty(), "the record has bytes behind its end");
         list
     }

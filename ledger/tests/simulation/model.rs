@@ -169,7 +169,10 @@ impl Model {
 
     /// Nothing goes from the store that the list has, but when all of it goes.
     pub(crate) fn gone(&mut self, ledger: i64) {
-        self.stored.remove(&ledger);
+        let is_empty = self.stored.remove(&ledger).is_none_or(|entries| entries.is_empty());
+        let mut lists = self.logs.iter().filter_map(|log| log.list.as_ref());
+        let is_known = lists.any(|list| list.garbage.contains(&ledger) || list.find(ledger).is_some());
+        assert!(is_empty || is_known, "ledger {ledger} is deleted without durable evidence");
         for log in &self.logs {
             let is_listed =
                 log.list.as_ref().is_some_and(|list| !list.is_deleted && list.find(ledger).is_some());

@@ -1,29 +1,45 @@
 //! A disk that does not answer: who waits for it, and who does not.
 
 use std::io;
+use std::sync::mpsc;
 use std::time::Duration;
 
-use crate::support::{append, batch, create, holds, open, payload, read, small};
+use crate::support::{ALL, append, batch, create, delete, holds, open, payload, read, segments, small};
 use folio_ledger::storage::conformance::ask;
-use folio_ledger::storage::layer::{Directory, Hold, Mode, SimDirectory, StoreFile};
-use folio_ledger::storage::{Durability, FileOptions, LogStorage};
+use folio_ledger::storage::layer::{Directory, Hold, Mode, Op, SimDirectory, StoreFile};
+use folio_ledger::storage::{Durability, FileOptions, LogStorage, ReadLimits};
 use folio_sync::{Arc, Mutex};
+use folio_test_support::{HANG_TIMEOUT, wait_until};
+
+/// If set, the next read waits until the sender is dropped.
+type NextRead = Arc<Mutex<Option<mpsc::Receiver<()>>>>;
 
 /// Held by a test while no write and no sync is to end.
 #[derive(Clone)]
 struct Blocked {
     sim: SimDirectory,
     gate: Arc<Mutex<()>>,
+    next_read: NextRead,
 }
 
 struct BlockedFile {
     file: <SimDirectory as Directory>::File,
     gate: Arc<Mutex<()>>,
+    next_read: NextRead,
 }
 
 impl Blocked {
     fn new() -> Self {
-        Self { sim: SimDirectory::new(), gate: Arc::default() }
+        Self { sim: SimDirectory::new(), gate: Arc::default(), next_read: Arc::default() }
+    }
+
+    /// Calls `start` and waits until its file read blocks. Dropping the sender resumes the read.
+    fn block_read<T>(&self, start: impl FnOnce() -> T) -> (T, mpsc::Sender<()>) {
+        let (sender, receiver) = mpsc::channel();
+        *self.next_read.lock() = Some(receiver);
+        let started = start();
+        wait_until("the read starts", || self.next_read.lock().is_none());
+        (started, sender)
     }
 }
 
@@ -32,7 +48,11 @@ impl Directory for Blocked {
     type Lock = <SimDirectory as Directory>::Lock;
 
     fn open(&self, name: &str, mode: Mode) -> io::Result<BlockedFile> {
-        self.sim.open(name, mode).map(|file| BlockedFile { file, gate: Arc::clone(&self.gate) })
+        self.sim.open(name, mode).map(|file| BlockedFile {
+            file,
+            gate: Arc::clone(&self.gate),
+            next_read: Arc::clone(&self.next_read),
+        })
     }
 
     fn list(&self) -> io::Result<Vec<String>> {
@@ -60,6 +80,10 @@ impl StoreFile for BlockedFile {
     }
 
     fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<()> {
+        let blocker = self.next_read.lock().take();
+        if let Some(blocker) = blocker {
+            assert_eq!(blocker.recv_timeout(HANG_TIMEOUT), Err(mpsc::RecvTimeoutError::Disconnected));
+        }
         self.file.read_at(offset, into)
     }
 
@@ -87,7 +111,7 @@ fn reads_do_not_wait_behind_writes() {
         create(&store, 1);
         let mut next = 0;
         // Over more segments than may be open.
-        while directory.list().unwrap().iter().filter(|name| name.starts_with("segment-")).count() < 8 {
+        while segments(&directory) < 8 {
             append(&store, 1, next, 10);
             next += 10;
         }
@@ -111,4 +135,53 @@ fn reads_do_not_wait_behind_writes() {
             answer.wait().unwrap();
         }
     }
+}
+
+#[test]
+fn blocked_read_holds_up_neither_its_caller_nor_other_reads() {
+    let directory = Blocked::new();
+    let store = open(&directory, small());
+    create(&store, 1);
+    append(&store, 1, 0, 3);
+    let (blocked, resume) = directory.block_read(|| ask(|done| store.read(1, 0, ALL, done)));
+    create(&store, 2);
+    append(&store, 2, 0, 5);
+    holds(&store, 2, 5);
+    assert_eq!(blocked.now(), None);
+    drop(resume);
+    assert_eq!(blocked.wait().unwrap(), batch(1, 1, 0, 3).entries);
+}
+
+#[test]
+fn read_follows_entries_whose_segment_was_compacted_and_reused() {
+    let directory = Blocked::new();
+    let store = open(&directory, small());
+    (1..4).for_each(|ledger| create(&store, ledger));
+    append(&store, 1, 0, 3);
+    (0..20).for_each(|round| append(&store, 2, round * 10, 10));
+    let (blocked, resume) = directory.block_read(|| ask(|done| store.read(1, 0, ALL, done)));
+    directory.sim.set_room(Some(directory.sim.used() + 4096));
+    delete(&store, 2);
+    let mut next = 0;
+    wait_until("the first segment is overwritten", || {
+        next += 5 * i64::from(ask(|done| store.append(batch(3, 1, next, 5), done)).wait().is_ok());
+        !directory.sim.bytes("segment-00000000").windows(5).any(|window| window == b"1:0 -")
+    });
+    drop(resume);
+    assert_eq!(blocked.wait().unwrap(), batch(1, 1, 0, 3).entries);
+}
+
+#[test]
+fn sequential_reads_are_served_from_read_ahead() {
+    let directory = SimDirectory::new();
+    let store = open(&directory, FileOptions { segment_bytes: 8 << 20, ..small() });
+    create(&store, 1);
+    (0..200).for_each(|round| append(&store, 1, round * 100, 100));
+    let before = directory.count(Op::Read);
+    for first in (0..20_000).step_by(40) {
+        let entries = ask(|done| store.read(1, first, ReadLimits { entries: 40, ..ALL }, done)).wait();
+        assert_eq!(entries.unwrap(), batch(1, 1, first, 40).entries);
+    }
+    let reads = directory.count(Op::Read) - before;
+    assert!(reads <= 12, "{reads} file reads for 500 reads of 2 MiB in total");
 }

@@ -53,6 +53,8 @@ struct Counts {
     recovered: u64,
     reopened_alike: u64,
     reused: u64,
+    compactions: u64,
+    removed: u64,
     /// Answered in memory, and not known to be written at a crash.
     forgotten: u64,
 }
@@ -350,6 +352,8 @@ impl Run {
                 }
             }
             assert_eq!(read, all, "ledger {ledger}");
+            let bytes = all.iter().map(|entry| entry.len() as u64).sum();
+            assert_eq!(ask(|done| store.payload_bytes(*ledger, done)).wait(), Ok(Some(bytes)));
             assert!(info.closed || !model.closed, "ledger {ledger} is open again");
             assert!(!info.closed || model.closed || model.maybe_closed, "ledger {ledger} was never closed");
             (model.sure, model.closed, model.maybe_closed) = (all, info.closed, false);
@@ -403,6 +407,9 @@ impl Run {
         let failed = self.counts.failed;
         self.store.as_mut().unwrap().1.step();
         self.take(asked);
+        for _ in 0..self.below(3) {
+            self.counts.compactions += u64::from(self.store.as_mut().unwrap().1.compact());
+        }
         let behind = self.options.durability == Durability::Memory && self.is_failed();
         if behind {
             self.forget();
@@ -443,6 +450,7 @@ fn run(seed: u64, durability: Durability, rounds: usize) -> Counts {
         bytes.get(17..20).unwrap_or_default().iter().rfold(0, |count, &byte| count << 8 | usize::from(byte))
     };
     let newest = names.iter().map(count).max().unwrap();
+    run.counts.removed = run.directory.count(Op::Remove);
     run.counts.reused = u64::from(newest > names.len());
     run.counts
 }
@@ -461,6 +469,8 @@ impl std::ops::AddAssign for Counts {
         self.recovered += other.recovered;
         self.reopened_alike += other.reopened_alike;
         self.reused += other.reused;
+        self.compactions += other.compactions;
+        self.removed += other.removed;
         self.forgotten += other.forgotten;
     }
 }
@@ -522,6 +532,8 @@ fn what_was_synced_survives_a_loss_of_power() {
             (counts.recovered, 200),
             (counts.reopened_alike, 200),
             (counts.reused, 20),
+            (counts.compactions, 500),
+            (counts.removed, 200),
         ]
     });
 }

@@ -23,8 +23,8 @@ fn a_newer_format_is_refused_with_both_versions() {
     directory.put("segment-00000000", bytes);
     for options in [small(), read_only()] {
         let error = FileStorage::open(directory.clone(), options).unwrap_err();
-        assert!(matches!(error, OpenError::Format { found: 9, supported: 3, .. }), "{error}");
-        assert_eq!(error.to_string(), "the directory is of format 9; this program knows format 3");
+        assert!(matches!(error, OpenError::Format { found: 9, supported: 4, .. }), "{error}");
+        assert_eq!(error.to_string(), "the directory is of format 9; this program knows format 4");
     }
 }
 

@@ -58,13 +58,13 @@ fn a_segment_that_could_not_be_made_ahead_is_made_when_there_is_room() {
     create(&store, 1);
     let before = directory.count(Op::Preallocate);
     directory.set_room(Some(directory.used()));
-    // Past the half of the segment, where the next one is asked for, and not to its end.
-    (0..80).for_each(|n| append(&store, 1, n, 1));
+    // Far enough for the next segment to be requested, but not needed.
+    (0..55).for_each(|n| append(&store, 1, n, 1));
     while directory.count(Op::Preallocate) == before {
         thread::yield_now();
     }
     directory.set_room(None);
-    (80..650).for_each(|n| append(&store, 1, n, 1));
+    (55..650).for_each(|n| append(&store, 1, n, 1));
     assert!(directory.count(Op::Preallocate) > before + 1);
     holds(&store, 1, 650);
 }

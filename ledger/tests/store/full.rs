@@ -77,8 +77,8 @@ fn a_segment_that_finds_no_room_as_it_begins_begins_later() {
     let made = ask(|done| store.create("g", 1, 1, done));
     stepper.step();
     made.wait().unwrap();
-    let (before, mut count) = (twin.count(Op::Preallocate), 0);
-    while twin.count(Op::Preallocate) == before {
+    let mut count = 0;
+    while twin.bytes("index-00000000").is_empty() {
         step!(store, stepper, batch(1, 1, count, 1)).unwrap();
         count += 1;
     }

@@ -235,11 +235,11 @@ fn metadata_without_anything_in_them_are_not_called_sound() {
         std::fs::write(&path, vec![0; bytes]).unwrap();
         let report = inspect(temp.path()).unwrap();
         assert!(!report.is_sound() && !report.ledgers.is_empty(), "{bytes}: {report}");
-        let says = "opening makes it anew: there is nothing in metadata.redb";
+        let says = "there is no data in metadata.redb";
         assert!(report.to_string().contains(says), "{bytes}: {report}");
         assert_eq!(std::fs::metadata(&path).unwrap().len(), bytes as u64);
-        drop(RedbMetadata::open(&path, &RedbOptions::default()).unwrap());
-        assert!(inspect(temp.path()).unwrap().is_sound());
+        let opened = RedbMetadata::open(&path, &RedbOptions::default());
+        assert!(matches!(opened, Err(OpenError::MetadataMissing { .. })), "{bytes}: {opened:?}");
     }
 }
 

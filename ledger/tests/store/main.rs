@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
 mod blocked;
+mod compaction;
 // Thousands of histories; they run no unsafe code.
 #[cfg(not(asan))]
 mod crash;

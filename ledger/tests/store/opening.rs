@@ -105,3 +105,13 @@ fn options_that_make_no_sense_are_refused() {
     refused(FileOptions { max_queued: 0, ..small() });
     refused(FileOptions { max_open_files: 3, ..small() });
 }
+
+#[test]
+fn folder_with_only_system_or_hidden_files_counts_as_empty() {
+    let temp = TempDir::new("almost-empty");
+    std::fs::create_dir(temp.path().join("lost+found")).unwrap();
+    std::fs::write(temp.path().join(".gitkeep"), "").unwrap();
+    let (_, report) = FileStorage::open(RealDirectory::new(temp.path()), small()).unwrap();
+    assert_eq!(report.ledgers, 0);
+    assert!(temp.path().join(".gitkeep").exists());
+}

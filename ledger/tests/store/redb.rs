@@ -43,6 +43,8 @@ fn filled(temp: &TempDir, count: usize) -> Vec<u64> {
     let store = open(temp).unwrap();
     let changes = (0..count).map(|n| put(&format!("key {n:05}"), Expected::Absent, value(n))).collect();
     let versions = ask(|done| store.commit(changes, done)).wait().unwrap();
+    // A copy of an open file is what a crash leaves.
+    fs::copy(temp.path().join("metadata.redb"), temp.path().join("crashed.redb")).unwrap();
     versions.into_iter().map(Option::unwrap).collect()
 }
 
@@ -115,9 +117,9 @@ fn a_newer_format_is_refused_with_both_versions() {
     write.commit().unwrap();
     drop(database);
     for error in [open(&temp).unwrap_err(), RedbMetadata::check(&path).unwrap_err()] {
-        assert!(matches!(error, OpenError::Format { found: 9, supported: 1, .. }), "{error}");
+        assert!(matches!(error, OpenError::Format { found: 9, supported: 2, .. }), "{error}");
         assert!(
-            error.to_string().ends_with("metadata.redb is of format 9; this program knows format 1"),
+            error.to_string().ends_with("metadata.redb is of format 9; this program knows format 2"),
             "{error}"
         );
     }
@@ -146,10 +148,10 @@ const CHILD: &str = "FOLIO_REDB_CHILD";
 const ROUNDS: &str = "FOLIO_REDB_ROUNDS";
 const VALUES: usize = 300;
 
-/// What a flipped bit came to, in words; where nothing says so, a value is lost in silence at most.
+/// Names what detected the damage.
 fn fate(words: &str) -> &'static str {
     match words {
-        "the checksum of a value is wrong" => "our checksum",
+        "the checksum of a value is wrong" | "the checksum is wrong" => "our checksum",
         "redb panicked" => "a panic of redb",
         _ => "redb",
     }
@@ -175,11 +177,11 @@ fn try_flip(whole: &[u8], versions: &[u64], path: &Path, round: u64) -> String {
         Err(OpenError::Io { .. }) => return "at open, by redb".into(),
         Err(other) => panic!("{other}"),
     };
-    let (mut told, mut missing) = (None, 0);
+    let mut told = None;
     for (n, &version) in versions.iter().enumerate() {
         match ask(|done| store.get(&format!("key {n:05}"), done)).wait() {
             Ok(Some(got)) => assert_eq!(got, Versioned { version, value: value(n) }, "WRONG"),
-            Ok(None) => missing += 1,
+            Ok(None) => panic!("key {n} is silently missing"),
             Err(StoreError::Damaged(damage)) => told = told.or(Some(fate(damage.what))),
             Err(StoreError::ReadFailed(_)) => told = told.or(Some("redb")),
             Err(other) => panic!("{other}"),
@@ -194,17 +196,13 @@ fn try_flip(whole: &[u8], versions: &[u64], path: &Path, round: u64) -> String {
         Ok(report) => report.damages.first().map_or("its count", |damage| fate(damage.what)),
         Err(_) => "redb",
     };
-    match (told, missing, sound) {
-        (_, _, true) => {
-            assert!(
-                told.is_none() && missing == 0 && listed.is_ok(),
-                "the check is content, and should not be"
-            );
+    match (told, sound) {
+        (_, true) => {
+            assert!(told.is_none() && listed.is_ok(), "the check is content, and should not be");
             "harmless".into()
         }
-        (Some(who), _, false) => format!("at a read, by {who}"),
-        (None, 0, false) => format!("by the check alone, by {checked}"),
-        (None, _, false) => format!("as missing, and by the check, by {checked}"),
+        (Some(who), false) => format!("at a read, by {who}"),
+        (None, false) => format!("by the check alone, by {checked}"),
     }
 }
 
@@ -216,11 +214,13 @@ fn child() {
     let (from, to) = rounds.split_once('-').unwrap();
     let temp = TempDir::new("redb-child");
     let versions = filled(&temp, VALUES);
-    let whole = fs::read(temp.path().join("metadata.redb")).unwrap();
+    let [closed, crashed] =
+        ["metadata.redb", "crashed.redb"].map(|name| fs::read(temp.path().join(name)).unwrap());
     let path = Path::new(&folder).join("metadata.redb");
-    for round in from.parse().unwrap()..to.parse().unwrap() {
+    for round in from.parse::<u64>().unwrap()..to.parse().unwrap() {
         println!("begin {round}");
-        println!("end {}", try_flip(&whole, &versions, &path, round));
+        let (state, whole) = if round % 2 == 0 { ("closed", &closed) } else { ("crashed", &crashed) };
+        println!("end {state}: {}", try_flip(whole, &versions, &path, round));
     }
 }
 
@@ -268,6 +268,7 @@ fn a_damaged_file_gives_errors_and_no_wrong_values() {
     }
     assert_eq!(counts.values().sum::<u64>(), count, "each flip came to something: {counts:?}");
     println!("{count} flipped bits: {counts:#?}");
-    let harmless = counts.get("harmless").copied().unwrap_or(0);
+    let harmless: u64 =
+        counts.iter().filter(|(came, _)| came.ends_with("harmless")).map(|(_, times)| times).sum();
     assert!(count - harmless > count / 6, "{counts:?}");
 }

@@ -70,3 +70,8 @@ pub(crate) fn stepped(directory: &SimDirectory) -> (FileStorage<SimDirectory>, S
     let (store, stepper, _) = FileStorage::open_stepped(directory.clone(), small()).unwrap();
     (store, stepper)
 }
+
+/// Returns the number of segment files.
+pub(crate) fn segments(directory: &impl Directory) -> usize {
+    directory.list().unwrap().iter().filter(|name| name.starts_with("segment-")).count()
+}

@@ -4,9 +4,12 @@ use folio_turn::Turn;
 
 use super::Owner;
 use super::cursors::CursorChange;
+use super::delete::collect_garbage;
 use crate::done::Done;
 use crate::error::LedgerError;
-use crate::managed::record::{Listed, Properties, Record};
+use crate::managed::list::Listed;
+use crate::managed::record::{Properties, Record};
+use crate::storage;
 
 /// What is to be changed.
 pub(super) enum Change {
@@ -18,6 +21,8 @@ pub(super) enum Change {
     /// The first ledgers go.
     Trim,
     Properties(Properties, Done<(), LedgerError>),
+    /// Rescued entries become subject to trimming.
+    ReleaseRescued(Done<(), LedgerError>),
     /// There is another durable cursor, or one less.
     Cursor(CursorChange),
     /// There is an end.
@@ -43,54 +48,53 @@ impl<T: Send + 'static> Owner<T> {
         }
     }
 
-    /// What a change makes of the value; none if there is nothing to change.
-    pub(super) fn record_after(&mut self, turn: &Turn<Self>, change: &Change) -> Option<Record> {
+    /// Returns the record after a change and the page changes to commit with it, or `None` if nothing changes.
+    pub(super) fn record_after(
+        &mut self,
+        turn: &Turn<Self>,
+        change: &Change,
+    ) -> Option<(Record, Vec<storage::Change>)> {
+        collect_garbage(&self.core, &mut self.register.record.garbage);
         let mut record = Record { change: self.register.tried, ..self.register.record.clone() };
+        let mut pages = record.ledgers.delete_trimmed_pages(record.id);
         match change {
             Change::Roll { ledger, .. } => {
-                record.ledgers = self.listed(true);
-                record.ledgers.push(Listed { ledger: *ledger, entries: 0, bytes: 0, closed_at: 0 });
+                self.close_last(&mut record);
+                record.discard_empty_last();
+                record.ledgers.tail.push(Listed { ledger: *ledger, entries: 0, bytes: 0, closed_at: 0 });
             }
             Change::Trim => {
                 let count = self.plan_trim(turn)?;
-                record.ledgers.drain(..count);
+                record.garbage.extend(record.ledgers.iter().take(count).map(|listed| listed.ledger));
+                record.ledgers.trim(count);
             }
             Change::Properties(properties, _) => record.properties.clone_from(properties),
-            // It is written so that no owner before this one has it done.
-            Change::Cursor(_) => {}
+            Change::ReleaseRescued(_) => record.rescued = None,
+            // The record is written even if it is unchanged, so that a fenced owner cannot change cursors.
+            Change::Cursor(change) => self.update_rescued_consumers(&mut record, change),
             Change::Terminate => {
-                record.ledgers = self.listed(true);
-                if record.ledgers.is_empty() {
-                    let (ledger, closed_at) = (self.rolling.segment.ledger, self.register.written_at);
-                    record.ledgers.push(Listed { ledger, entries: 0, bytes: 0, closed_at });
+                self.close_last(&mut record);
+                if record.ledgers.iter().nth(1).is_some() {
+                    record.discard_empty_last();
                 }
                 record.terminated = Some(self.core.last_confirmed());
             }
-            Change::Close => record.ledgers = self.listed(true),
-            Change::Delete => {
-                record.ledgers = self.listed(false);
-                record.is_deleted = true;
+            Change::Close => {
+                self.close_last(&mut record);
+                record.discard_empty_last();
             }
+            Change::Delete => record.is_deleted = true,
         }
-        Some(record)
+        pages.extend(record.seal_pages());
+        Some((record, pages))
     }
 
-    /// The list as it is; or with the last one closed, and left out if it is empty.
-    fn listed(&self, closes: bool) -> Vec<Listed> {
-        let segments = self.core.segments.lock();
-        let mut listed: Vec<_> = segments
-            .iter()
-            .map(|segment| {
-                let (ledger, closed_at) = (segment.ledger, segment.closed_at());
-                if closed_at == 0 && !closes {
-                    return Listed { ledger, entries: 0, bytes: 0, closed_at };
-                }
-                let entries = segment.end().min(self.confirmed) - segment.base;
-                let closed_at = if closed_at == 0 { self.register.written_at } else { closed_at };
-                Listed { ledger, entries, bytes: segment.bytes(), closed_at }
-            })
-            .collect();
-        listed.pop_if(|last| closes && last.entries == 0);
-        listed
+    /// Lists the open ledger as closed after its last confirmed entry.
+    fn close_last(&self, record: &mut Record) {
+        if let Some(last) = record.ledgers.tail.last_mut().filter(|last| last.closed_at == 0) {
+            let segment = &self.rolling.segment;
+            (last.entries, last.bytes) = (self.confirmed - segment.base, segment.bytes());
+            last.closed_at = self.register.written_at;
+        }
     }
 }

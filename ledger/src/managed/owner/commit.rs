@@ -17,12 +17,9 @@ use super::delete::delete_ledger;
 use crate::append::contained;
 use crate::error::LedgerError;
 use crate::managed::key_of;
-use crate::managed::record::{MOST_BYTES, Record};
+use crate::managed::record::Record;
 use crate::managed::state::LedgerState;
-use crate::storage::{self, Expected, MAX_VALUE_BYTES, StoreError, Versioned};
-
-/// How much of a value stays free, so that a ledger that fails can be left for another one, and another one made as this is opened again.
-const SPARE_BYTES: usize = 1_024;
+use crate::storage::{self, Expected, StoreError, Versioned};
 
 /// A change that is being written.
 struct Writing {
@@ -30,6 +27,8 @@ struct Writing {
     change: Change,
     /// What it makes of the value.
     record: Record,
+    /// The changes to the pages of the ledger list.
+    pages: Vec<storage::Change>,
     /// How often it was tried.
     tries: u32,
     /// Why it is not known whether it is written.
@@ -57,10 +56,8 @@ pub(super) struct Register {
     pub(super) tried: u64,
     /// When the change that is being written says that it is.
     pub(super) written_at: u64,
-    /// Whether one ledger more fits into the list, and something beside.
-    has_room: bool,
     writing: Option<Box<Writing>>,
-    changes: VecDeque<Change>,
+    pub(super) changes: VecDeque<Change>,
     /// New ledgers that a change lists which may still come.
     doubtful: Vec<i64>,
     alarm: Option<TimerId>,
@@ -69,19 +66,16 @@ pub(super) struct Register {
 impl Register {
     pub(super) fn new(record: Record, version: u64) -> Self {
         let tried = record.change;
-        let mut register = Self {
-            record: Record::default(),
+        Self {
+            record,
             version: Some(version),
             tried,
             written_at: 0,
-            has_room: true,
             writing: None,
             changes: VecDeque::new(),
             doubtful: Vec::new(),
             alarm: None,
-        };
-        register.set(record);
-        register
+        }
     }
 
     /// The version of what is written, if it is known.
@@ -92,16 +86,6 @@ impl Register {
     /// Whether something is being changed, or is going to be.
     pub(super) fn is_busy(&self) -> bool {
         self.writing.is_some() || !self.changes.is_empty()
-    }
-
-    /// Whether the list may grow: a ledger that is full stays open if not.
-    pub(super) fn has_room(&self) -> bool {
-        self.has_room
-    }
-
-    fn set(&mut self, record: Record) {
-        self.has_room = record.encode().len() + SPARE_BYTES < MAX_VALUE_BYTES;
-        self.record = record;
     }
 }
 
@@ -120,10 +104,17 @@ impl<T: Send + 'static> Owner<T> {
             };
             self.register.written_at = self.wall();
             self.register.tried += 1;
-            let Some(record) = self.record_after(turn, &change) else { continue };
+            let Some((record, pages)) = self.record_after(turn, &change) else { continue };
             let asked = self.ask();
-            self.register.writing =
-                Some(Box::new(Writing { asked, change, record, tries: 0, unsure: None, beside: None }));
+            self.register.writing = Some(Box::new(Writing {
+                asked,
+                change,
+                record,
+                pages,
+                tries: 0,
+                unsure: None,
+                beside: None,
+            }));
             match self.register.version {
                 Some(version) => self.write(turn, version),
                 None => self.read_again(turn, None),
@@ -140,26 +131,20 @@ impl<T: Send + 'static> Owner<T> {
         let Some(writing) = &mut self.register.writing else { return };
         writing.asked = asked;
         writing.tries += 1;
-        let value = writing.record.encode();
-        let most = match writing.change {
-            // They do not take the place of a ledger.
-            Change::Properties(..) => MAX_VALUE_BYTES - SPARE_BYTES,
-            Change::Roll { .. } => MOST_BYTES,
-            _ => MAX_VALUE_BYTES,
-        };
+        let is_properties = matches!(writing.change, Change::Properties(..));
+        let checked = if is_properties { writing.record.check_properties() } else { Ok(()) };
+        let change = writing.record.to_change(&self.core.name, Expected::Version(version));
+        let changes = std::iter::once(change).chain(beside).chain(writing.pages.iter().cloned()).collect();
         let done = self.answer(turn, move |owner, turn, versions: Result<Vec<_>, _>| {
             if let (Ok(versions), Some(writing)) = (&versions, &mut owner.register.writing) {
                 writing.beside = versions.get(1).copied().flatten();
             }
             owner.written(turn, asked, versions.map(|versions| versions.first().copied().flatten()));
         });
-        if value.len() > most {
+        if let Err(error) = checked {
             // In a step of its own: the next change may be too large, too.
-            return done.tell(Err(StoreError::TooLarge { bytes: value.len(), most }));
+            return done.tell(Err(error));
         }
-        let key = key_of(&self.core.name);
-        let change = storage::Change { key, expected: Expected::Version(version), value: Some(value) };
-        let changes = std::iter::once(change).chain(beside).collect();
         self.set_write_alarm(turn, asked, Self::written);
         contained(|| self.core.metadata.commit(changes, done));
     }
@@ -263,7 +248,7 @@ impl<T: Send + 'static> Owner<T> {
         let Writing { change, record, beside, .. } = *writing;
         let result = match result {
             Ok(()) => {
-                self.register.set(record);
+                self.register.record = record;
                 // Whatever was on its way expects an older version.
                 for ledger in std::mem::take(&mut self.register.doubtful) {
                     delete_ledger(&self.core, self.register.record.epoch, ledger);
@@ -292,6 +277,15 @@ impl<T: Send + 'static> Owner<T> {
                 done.tell(Ok(()));
             }
             (Change::Properties(_, done), Err(not)) => done.tell(Err(LedgerError::Storage(not.error))),
+            (Change::ReleaseRescued(done), Ok(())) => {
+                self.count_ledgers();
+                done.tell(Ok(()));
+                self.trim(turn);
+            }
+            (Change::ReleaseRescued(done), Err(not)) => {
+                self.trim_later(turn);
+                done.tell(Err(LedgerError::Storage(not.error)));
+            }
             (Change::Cursor(change), result) => {
                 self.cursor_changed(turn, change, result.map(|()| beside).map_err(|not| not.error));
             }
@@ -313,7 +307,7 @@ impl<T: Send + 'static> Owner<T> {
         let queued = std::mem::take(&mut self.register.changes);
         for change in writing.into_iter().chain(queued) {
             match change {
-                Change::Properties(_, done) => done.tell(Err(why.clone())),
+                Change::Properties(_, done) | Change::ReleaseRescued(done) => done.tell(Err(why.clone())),
                 Change::Cursor(change) => change.refuse(why),
                 Change::Roll { ledger, .. } if !self.register.doubtful.contains(&ledger) => {
                     delete_ledger(&self.core, self.register.record.epoch, ledger);

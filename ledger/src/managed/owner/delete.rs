@@ -1,13 +1,13 @@
 //! Ledgers are deleted in the store, and tried again for some time if it fails.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use folio_sync::timers::{TimerId, Timers};
 use folio_sync::{Arc, Job, Mutex};
 
 use crate::append::contained;
-use crate::managed::core::Core;
+use crate::managed::core::{Ask, Core};
 use crate::managed::state::LedgerState;
 use crate::storage::{Done, StoreError};
 
@@ -19,9 +19,12 @@ const FIRST_WAIT: Duration = Duration::from_secs(1);
 /// How long all those waits are.
 pub(super) const MOST_TRIED: Duration = Duration::from_secs((1 << (MOST_TRIES - 1)) - 1);
 
+/// Trimming pauses while this many ledgers await deletion, so that their numbers fit in the record.
+pub(super) const MAX_GARBAGE: usize = 128;
+
 /// The timers of deletions that are tried again: each keeps the managed ledger, and the stores.
 #[derive(Default)]
-pub(crate) struct Retries(Mutex<Waiting>);
+pub(crate) struct Retries(Mutex<Option<Box<Waiting>>>);
 
 #[derive(Default)]
 struct Waiting {
@@ -30,37 +33,48 @@ struct Waiting {
     last: u64,
     /// Nothing is tried again.
     is_over: bool,
+    /// Ledgers that were deleted since the last [`collect_garbage`].
+    deleted: Vec<i64>,
+    /// Ledgers whose deletion failed [`MOST_TRIES`] times.
+    abandoned: Vec<i64>,
+    /// Whether trimming waits for a deletion.
+    is_trim_paused: bool,
 }
 
 impl Retries {
+    /// Runs `update` under the lock. The state is allocated on first use, to keep idle managed ledgers small.
+    fn with<R>(&self, update: impl FnOnce(&mut Waiting) -> R) -> R {
+        update(self.0.lock().get_or_insert_default())
+    }
+
     /// Calls this after some time, unless that is over before.
     fn add(core: &Arc<Core>, wait: Duration, again: impl FnOnce() + Send + 'static) {
-        let mut waiting = core.retries.0.lock();
-        waiting.last += 1;
-        let number = waiting.last;
-        drop(waiting);
+        let number = core.retries.with(|waiting| {
+            waiting.last += 1;
+            waiting.last
+        });
         let of = Arc::clone(core);
         let job = Job::new(move || {
-            let _fired = of.retries.0.lock().timers.remove(&number);
+            let _fired = of.retries.with(|waiting| waiting.timers.remove(&number));
             again();
         });
         // Without a timer it is left; a job that is not taken tells nobody, and is dropped with who waits.
         let Ok(timer) = core.timers.once(wait, job) else { return };
-        let mut waiting = core.retries.0.lock();
-        if waiting.is_over {
-            drop(waiting);
+        if core
+            .retries
+            .with(|waiting| (!waiting.is_over).then(|| waiting.timers.insert(number, timer)))
+            .is_none()
+        {
             let _unrun = core.timers.cancel(timer);
-        } else {
-            waiting.timers.insert(number, timer);
         }
     }
 
     /// Tries nothing again: what is left is deleted by who opens it next.
     pub(super) fn end(&self, timers: &dyn Timers) {
-        let mut waiting = self.0.lock();
-        waiting.is_over = true;
-        let left = std::mem::take(&mut waiting.timers);
-        drop(waiting);
+        let left = self.with(|waiting| {
+            waiting.is_over = true;
+            std::mem::take(&mut waiting.timers)
+        });
         for timer in left.into_values() {
             let _unrun = timers.cancel(timer);
         }
@@ -69,7 +83,36 @@ impl Retries {
 
 /// Deletes a ledger that the list does not have.
 pub(crate) fn delete_ledger(core: &Arc<Core>, epoch: u64, ledger: i64) {
-    delete(core, epoch, ledger, 1, |_| ());
+    let owner = Arc::clone(core);
+    delete(core, epoch, ledger, 1, move |deleted| {
+        if deleted.is_err() {
+            return owner.retries.with(|waiting| waiting.abandoned.push(ledger));
+        }
+        let is_trim_paused = owner.retries.with(|waiting| {
+            waiting.deleted.push(ledger);
+            std::mem::take(&mut waiting.is_trim_paused)
+        });
+        if is_trim_paused {
+            owner.ask(Ask::Trim);
+        }
+    });
+}
+
+/// Removes the deleted ledgers from `garbage`. If it stays full, restarts the abandoned deletions.
+pub(super) fn collect_garbage(core: &Arc<Core>, garbage: &mut BTreeSet<i64>) {
+    if garbage.is_empty() {
+        return;
+    }
+    let again = core.retries.with(|waiting| {
+        for ledger in std::mem::take(&mut waiting.deleted) {
+            garbage.remove(&ledger);
+        }
+        waiting.is_trim_paused = garbage.len() >= MAX_GARBAGE;
+        if waiting.is_trim_paused { std::mem::take(&mut waiting.abandoned) } else { Vec::new() }
+    });
+    for ledger in again {
+        delete_ledger(core, core.epoch, ledger);
+    }
 }
 
 /// Deletes a ledger; `then` hears once whether it is gone.

@@ -14,6 +14,7 @@ use crate::done::Done;
 use crate::error::LedgerError;
 use crate::managed::key_of;
 use crate::managed::state::{Cause, LedgerState};
+use crate::managed::stores::DELETE_BATCH;
 use crate::storage::{self, Expected, StoreError};
 
 impl<T: Send + 'static> Owner<T> {
@@ -43,19 +44,27 @@ impl<T: Send + 'static> Owner<T> {
         if let Some(entries) = self.core.entries.get() {
             let _removed = entries.clear();
         }
-        let all: Vec<_> = self.core.segments.lock().iter().map(|segment| segment.ledger).collect();
+        let record = &self.register.record;
+        let listed = record.ledgers.iter().map(|listed| &listed.ledger);
+        let all = record.garbage.iter().chain(&self.unlisted).chain(listed).copied().collect();
+        self.delete_ledgers(turn, all);
+    }
+
+    /// Deletes ledgers in batches, so that they do not fill the store's queue.
+    fn delete_ledgers(&mut self, turn: &Turn<Self>, mut batch: Vec<i64>) {
+        let rest = batch.split_off(batch.len().min(DELETE_BATCH));
         let most = self.options.metadata_timeout.saturating_add(MOST_TRIED);
         let asked = self.expect(turn, most, move |owner, _| {
             owner.deleted(Err(StoreError::Failed(format!("the ledgers were not deleted within {most:?}"))));
         });
-        let left = Arc::new(Mutex::new((all.len(), Ok(()))));
-        let done = self.answer(turn, move |owner, turn, result| {
-            if owner.is_expected(asked) {
-                owner.ledgers_deleted(turn, result);
-            }
+        let left = Arc::new(Mutex::new((batch.len(), Ok(()))));
+        let done = self.answer(turn, move |owner, turn, result| match result {
+            _ if !owner.is_expected(asked) => {}
+            Ok(()) if !rest.is_empty() => owner.delete_ledgers(turn, rest),
+            result => owner.ledgers_deleted(turn, result),
         });
         let done = Arc::new(Mutex::new(Some(done)));
-        for ledger in all {
+        for ledger in batch {
             let (left, done) = (Arc::clone(&left), Arc::clone(&done));
             delete_and_tell(&self.core, self.register.record.epoch, ledger, move |deleted| {
                 let mut left = left.lock();
@@ -98,6 +107,7 @@ impl<T: Send + 'static> Owner<T> {
         let mut changes =
             vec![storage::Change { key: key_of(&self.core.name), expected, value: None::<Bytes> }];
         changes.extend(cursors.into_iter().map(|(key, _)| gone(key)));
+        changes.extend(self.register.record.ledgers.delete_all_pages(self.register.record.id));
         let most = self.options.metadata_timeout;
         let asked = self.expect(turn, most, move |owner, _| {
             owner.deleted(Err(StoreError::Failed(format!("what was kept was not deleted within {most:?}"))));

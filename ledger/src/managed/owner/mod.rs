@@ -10,6 +10,8 @@ mod cursors;
 mod delete;
 mod delete_all;
 mod end;
+mod reclaim;
+mod rescued;
 mod roll;
 mod saves;
 mod send;
@@ -27,10 +29,11 @@ use folio_turn::{Demand, Next, Panicked, Recovery, Stranded, Turn, Work};
 
 use self::commit::Register;
 use self::end::Ending;
+use self::reclaim::Reclaim;
 use self::roll::Rolling;
 use self::saves::Saves;
 use super::core::Core;
-use super::ids::LedgerIds;
+use super::factory::LedgerFactory;
 use super::line::{Fits, Item, Line, Sending, State, go_on, post};
 use super::options::LedgerOptions;
 use super::record::Record;
@@ -48,7 +51,7 @@ pub(crate) struct Owner<T: Send + 'static> {
     sink: Arc<dyn AppendSink<T>>,
     stop: Stop,
     pub(crate) line: Arc<Mutex<Line<T>>>,
-    ids: LedgerIds,
+    factory: LedgerFactory,
     options: Arc<LedgerOptions>,
     state: LedgerState,
     /// None before something was cached.
@@ -64,7 +67,11 @@ pub(crate) struct Owner<T: Send + 'static> {
     /// Cursors to tell; empty between steps.
     waiting: Vec<Arc<CursorCore>>,
     rolling: Rolling,
+    /// Allocated on first use, to keep idle managed ledgers small.
+    reclaim: Option<Box<Reclaim>>,
     register: Register,
+    /// Ledgers that an earlier release left unlisted. They are deleted only with the managed ledger.
+    unlisted: Box<[i64]>,
     saves: Saves,
     ending: Ending,
     /// Fires when an append has had its time.
@@ -83,9 +90,10 @@ impl<T: Send + 'static> Owner<T> {
     pub(crate) fn new(
         core: Arc<Core>,
         (sink, stop): (Arc<dyn AppendSink<T>>, Stop),
-        ids: LedgerIds,
+        factory: LedgerFactory,
         options: Arc<LedgerOptions>,
         (record, version): (Record, u64),
+        unlisted: Vec<i64>,
     ) -> Self {
         let confirmed = core.confirmed();
         let last = Arc::clone(core.segments.lock().last());
@@ -93,7 +101,9 @@ impl<T: Send + 'static> Owner<T> {
             sink,
             stop,
             line: Arc::new(Mutex::new(Line::new())),
-            ids,
+            factory,
+            unlisted: unlisted.into(),
+            reclaim: None,
             state: core.state(),
             inserter: None,
             sent: confirmed,
@@ -173,7 +183,6 @@ impl<T: Send + 'static> Owner<T> {
 
     /// Begins: sets the timers of the ledger that was opened.
     pub(crate) fn began(&mut self, turn: &Turn<Self>) {
-        self.count_ledgers();
         match self.state {
             LedgerState::Opened => self.set_age_alarm(turn),
             LedgerState::Terminated => self.core.end(),
@@ -278,9 +287,9 @@ impl<T: Send + 'static> Owner<T> {
     fn is_full(&self) -> bool {
         (self.entries_sent() >= self.options.max_entries_per_ledger
             || self.sent_bytes >= self.options.max_bytes_per_ledger)
-            && self.register.has_room()
             && (self.options.min_roll_age.is_zero()
                 || self.now().since(self.rolling.made_at) > self.options.min_roll_age)
+            || self.exceeds_retention()
     }
 
     /// Does what waits for the line to be so, if anything does.
@@ -293,7 +302,10 @@ impl<T: Send + 'static> Owner<T> {
             return Next::Again;
         }
         match self.state {
-            LedgerState::Opened if self.refused || !self.is_full() => return Next::Idle,
+            LedgerState::Opened if self.refused || !self.is_full() => {
+                self.schedule_reclaim(turn);
+                return Next::Idle;
+            }
             LedgerState::Opened => {
                 self.go(Cause::Roll);
             }

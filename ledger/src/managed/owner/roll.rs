@@ -122,7 +122,7 @@ impl<T: Send + 'static> Owner<T> {
             owner.creation_failed(StoreError::Failed(format!("no ledger was made within {most:?}")));
         });
         let done = self.answer(turn, move |owner, turn, ledger| owner.number_reserved(turn, asked, ledger));
-        self.ids.reserve(self.rolling.segment.ledger, self.options.metadata_timeout, done);
+        self.factory.ids().reserve(self.rolling.segment.ledger, self.options.metadata_timeout, done);
     }
 
     fn number_reserved(&mut self, turn: &Turn<Self>, asked: u64, ledger: Result<i64, StoreError>) {
@@ -176,6 +176,7 @@ impl<T: Send + 'static> Owner<T> {
             delete_ledger(&self.core, self.register.record.epoch, gone.ledger);
         }
         self.rolling.segment = segment;
+        self.cancel_reclaim();
         (self.sent, self.sent_bytes) = (self.confirmed, 0);
         self.core.counts.created_ledgers.add(1);
         self.count_ledgers();
@@ -197,6 +198,9 @@ impl<T: Send + 'static> Owner<T> {
     fn creation_failed(&mut self, error: StoreError) {
         self.forget_roll();
         self.core.counts.failed_creations.add(1);
+        if error == StoreError::Full {
+            self.store_is_full();
+        }
         self.rolling.failure = Some(Box::new(match error {
             // Of an entry these say that later ones may be appended, which is not so here, and that it is nowhere, which nobody knows; or that it is too large.
             StoreError::Full | StoreError::Busy | StoreError::TooManyFiles | StoreError::TooLarge { .. } => {
@@ -226,8 +230,8 @@ impl<T: Send + 'static> Owner<T> {
                 return;
             }
             owner.rolling.age_alarm = None;
-            if owner.sent == owner.rolling.segment.base || !owner.register.has_room() {
-                // An empty one is as good as a new one; and for one more there may be no place in the list.
+            if owner.sent == owner.rolling.segment.base {
+                // An empty one is as good as a new one.
                 return owner.set_age_alarm(turn);
             }
             owner.go(Cause::Roll);
@@ -236,6 +240,7 @@ impl<T: Send + 'static> Owner<T> {
 
     /// Goes on with no roll.
     pub(super) fn stop_roll(&mut self) {
+        self.cancel_reclaim();
         self.forget_roll();
         let mut alarm = self.rolling.age_alarm.take();
         self.cancel(&mut alarm);

@@ -68,6 +68,9 @@ impl<T: Send + 'static> Owner<T> {
         match answer {
             Ok(()) if !is_refused => Verdict::Confirm,
             Err(error @ (StoreError::Full | StoreError::Busy | StoreError::TooManyFiles)) => {
+                if error == StoreError::Full {
+                    self.store_is_full();
+                }
                 self.refused = true;
                 Verdict::Refuse(AppendError::Storage(error))
             }

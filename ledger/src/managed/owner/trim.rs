@@ -8,7 +8,8 @@ use folio_turn::Turn;
 use super::Owner;
 use super::change::Change;
 use super::commit::NotWritten;
-use super::delete::delete_ledger;
+use super::delete::{MAX_GARBAGE, delete_ledger};
+use crate::done::Done;
 use crate::managed::segment::Segments;
 
 /// How long after a trim that failed it is tried again.
@@ -32,10 +33,18 @@ impl<T: Send + 'static> Owner<T> {
         let now = self.wall();
         // Before it is looked how far cursors are.
         self.count_ledgers();
+        if self.register.record.rescued.is_some() {
+            self.write_what_holds(turn);
+            if self.are_rescued_consumed() {
+                self.register.changes.push_back(Change::ReleaseRescued(Done::new(|_| ())));
+            }
+            return None;
+        }
         let mut cursors = self.core.cursors.lock();
+        let slowest = cursors.slowest();
         let segments = self.core.segments.lock();
         // Without a cursor all that is confirmed may go. A cursor may begin beyond it.
-        let needed = cursors.slowest().unwrap_or(i64::MAX).min(self.confirmed);
+        let needed = slowest.unwrap_or(i64::MAX).min(self.confirmed);
         let plan = self.expendable(&segments, needed, now);
         if plan.count > 0 {
             self.trimmed_before = cursors.trimmed;
@@ -44,6 +53,7 @@ impl<T: Send + 'static> Owner<T> {
             cursors.trimmed = cursors.trimmed.max(end);
         }
         drop((segments, cursors));
+        self.roll_if_consumed(slowest);
         self.write_what_holds(turn);
         if let Some(wait) = plan.retained_for {
             self.set_retention_alarm(turn, wait);
@@ -53,11 +63,12 @@ impl<T: Send + 'static> Owner<T> {
 
     /// Which ledgers go: the first ones, up to the first that is needed or kept.
     fn expendable(&self, segments: &Segments, needed: i64, now: u64) -> Plan {
-        let mut left: u64 = segments.iter().map(|segment| segment.bytes()).sum();
+        let mut left = segments.bytes();
+        let limit = MAX_GARBAGE.saturating_sub(self.register.record.garbage.len());
         let mut instead = None;
         let mut plan = Plan { count: 0, retained_for: None };
         // The last one is where entries go, or where the end is.
-        for segment in segments.iter().take(segments.len() - 1) {
+        for segment in segments.iter().take(segments.len() - 1).take(limit) {
             if segment.end() > needed {
                 break;
             }
@@ -92,10 +103,9 @@ impl<T: Send + 'static> Owner<T> {
                 self.core.cursors.lock().trimmed = self.trimmed_before;
             }
             // Otherwise a list without them may come yet: no cursor begins in them until they are tried again.
-            self.set_retention_alarm(turn, TRY_AGAIN);
-            return;
+            return self.trim_later(turn);
         }
-        let first = self.register.record.ledgers.first().map_or(i64::MIN, |listed| listed.ledger);
+        let first = self.register.record.ledgers.iter().next().map_or(i64::MIN, |listed| listed.ledger);
         let mut segments = self.core.segments.lock();
         let count = segments.iter().take_while(|segment| segment.ledger < first).count();
         let gone = segments.take_first(count);
@@ -113,6 +123,10 @@ impl<T: Send + 'static> Owner<T> {
         self.trim(turn);
     }
 
+    pub(super) fn trim_later(&mut self, turn: &Turn<Self>) {
+        self.set_retention_alarm(turn, TRY_AGAIN);
+    }
+
     fn set_retention_alarm(&mut self, turn: &Turn<Self>, wait: Duration) {
         let mut alarm = self.retention_alarm.take();
         self.cancel(&mut alarm);
@@ -123,13 +137,22 @@ impl<T: Send + 'static> Owner<T> {
     }
 
     /// Notes what there is, and where a cursor lets the next ledger go.
-    pub(super) fn count_ledgers(&self) {
+    pub(crate) fn count_ledgers(&self) {
         let segments = self.core.segments.lock();
         let counts = &self.core.counts;
         counts.ledgers.set(segments.len() as u64);
         counts.entries.set((self.confirmed - segments.first().base).cast_unsigned());
-        counts.bytes.set(segments.iter().map(|segment| segment.bytes()).sum());
-        let first_end = if segments.len() > 1 { segments.first().end() } else { i64::MAX };
+        counts.bytes.set(segments.bytes());
+        let rescued_end = self.rescued_end(&segments);
+        counts
+            .rescued_entries
+            .set(rescued_end.map_or(0, |end| (end - segments.first().base).cast_unsigned()));
+        let first_end = if segments.len() > 1 {
+            Some(segments.first().end())
+        } else {
+            self.reclaim.as_ref().and_then(|reclaim| reclaim.at)
+        };
+        let first_end = rescued_end.or(first_end).unwrap_or(i64::MAX);
         drop(segments);
         // AcqRel: whoever came that far and has not seen this is seen by who looks at the cursors now; pairs with the same of a cursor's deletion.
         self.core.trim_at.swap(first_end, Ordering::AcqRel);

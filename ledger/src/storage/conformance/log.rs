@@ -30,6 +30,20 @@ pub fn log_store<S: LogStorage>(make: &dyn Fn() -> S) {
     what_is_too_large_is_refused(&make());
     answers_may_ask_again(&Arc::new(make()));
     ledgers_do_not_disturb_each_other(&Arc::new(make()));
+    optional_methods_are_correct_if_supported(&make());
+}
+
+fn optional_methods_are_correct_if_supported(store: &impl LogStorage) {
+    make_ledger(store, 1);
+    append(store, 1, 0, 20);
+    if let Some(bytes) = get(|done| store.payload_bytes(1, done)) {
+        assert_eq!(bytes, (0..20).map(|entry| payload(1, entry).len() as u64).sum::<u64>());
+    }
+    if let Some(summary) = get(|done| store.summary(done)) {
+        assert_eq!((summary.store_id, summary.groups), (None, vec!["a group".to_owned()]));
+        assert_eq!([7, 8].map(|id| get(|done| store.pair(id, done))), [7, 7], "the first id stays");
+        assert_eq!(get(|done| store.summary(done)).and_then(|summary| summary.store_id), Some(7));
+    }
 }
 
 fn payload(ledger: i64, entry: i64) -> Bytes {

@@ -16,9 +16,10 @@
 use std::collections::HashMap;
 use std::io;
 
+use folio_sync::atomic::Ordering;
 use folio_sync::{Arc, Mutex};
 
-use super::segment::{Segment, file_name};
+use super::segment::{Segment, file_name, index_name};
 use crate::storage::error::StoreError;
 use crate::storage::layer::{Directory, Mode, StoreFile, is_too_many_files};
 
@@ -87,8 +88,34 @@ impl<D: Directory> Files<D> {
             drop(pool);
             return Ok(theirs);
         }
-        pool.put(slot, &file);
+        // Relaxed: `remove` sets the flag before it takes the pool's lock.
+        if !segment.is_removed.load(Ordering::Relaxed) {
+            pool.put(slot, &file);
+        }
         Ok(file)
+    }
+
+    /// Removes a free segment and its index. A file that stays, or reappears after a power loss, is found to
+    /// be free again when the store is next opened.
+    pub(super) fn remove(&self, segment: &Segment) {
+        // Relaxed: `forget` takes the lock under which `get` reads the flag.
+        segment.is_removed.store(true, Ordering::Relaxed);
+        self.forget(segment.slot);
+        for name in [&index_name(segment.slot), &segment.name] {
+            if let Err(error) = self.directory.remove(name)
+                && error.kind() != io::ErrorKind::NotFound
+            {
+                tracing::warn!(file = name, %error, "could not remove an unused file");
+            }
+        }
+    }
+
+    /// Writes a segment's index without syncing it. A missing or torn index is rebuilt from the segment.
+    pub(super) fn write_index(&self, slot: u32, bytes: &[u8]) {
+        let name = index_name(slot);
+        if self.open(&name, Mode::Create).and_then(|file| file.write_at(0, bytes)).is_err() {
+            drop(self.directory.remove(&name));
+        }
     }
 
     /// Makes the file of a segment, full of zeros, on disk with its name.
@@ -109,7 +136,19 @@ impl<D: Directory> Files<D> {
             // Nothing needs it; what stays is made again by whoever needs the slot.
             drop(self.directory.remove(&name));
         })?;
-        Ok((Arc::new(Segment { slot, name, bytes: bytes.into() }), file))
+        Ok((Arc::new(Segment::new(slot, bytes.into())), file))
+    }
+
+    /// Finishes the allocation of an unused file of the right length, without giving up its space.
+    pub(super) fn adopt(&self, slot: u32, bytes: u32) -> Option<Arc<Segment>> {
+        let segment = Segment::new(slot, bytes.into());
+        let file =
+            self.get(&segment).ok().filter(|file| file.size().is_ok_and(|size| size == segment.bytes))?;
+        file.preallocate(segment.bytes)
+            .and_then(|()| file.sync())
+            .and_then(|()| self.directory.sync())
+            .ok()?;
+        Some(Arc::new(segment))
     }
 
     /// The file of this slot if it is open; if not, there is room for one, which counts as being opened.

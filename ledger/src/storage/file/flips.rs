@@ -91,7 +91,7 @@ const HEADER: [Row; 7] = [
     ("behind it", Harmless, Harmless),
 ];
 /// Of an index, whose segment says the same. A crash may have left it as it is; the newest segment has none.
-const INDEX: [Row; 12] = [
+const INDEX: [Row; 14] = [
     ("magic", Harmless, Harmless),
     ("generation", Harmless, Harmless),
     ("end of all", Harmless, Harmless),
@@ -100,6 +100,8 @@ const INDEX: [Row; 12] = [
     ("first", Harmless, Harmless),
     ("next", Harmless, Harmless),
     ("end", Harmless, Harmless),
+    ("bytes", Harmless, Harmless),
+    ("payload bytes", Harmless, Harmless),
     ("points", Harmless, Harmless),
     ("distance", Harmless, Harmless),
     ("offset", Harmless, Harmless),
@@ -171,12 +173,13 @@ fn record(
     newest: bool,
 ) -> Vec<Place> {
     let (of, rows): (_, &[Row]) = match record.kind {
-        Kind::Entries => ("entries", &ENTRIES),
+        Kind::Entries | Kind::Moved => ("entries", &ENTRIES),
         Kind::Create => ("creation", &CONTROL),
         Kind::Recover => ("recovery", &CONTROL),
         Kind::Close => ("close", &CONTROL),
         Kind::Delete => ("deletion", &CONTROL),
         Kind::Snapshot => ("list of ledgers", &CONTROL),
+        Kind::Pair => ("pairing", &CONTROL),
         Kind::Mark => ("mark", &CONTROL),
     };
     let mut cutter = Cutter::new(of, file, at, rows, newest);
@@ -184,7 +187,7 @@ fn record(
     assert_eq!(cutter.at, at + record::HEADER, "each byte before the payload has a field");
     match record.kind {
         Kind::Snapshot => list(&mut cutter, bytes),
-        Kind::Entries => {
+        Kind::Entries | Kind::Moved => {
             for entry in pack::entries(record.payload) {
                 cutter.fields(&[("length of an entry", pack::LENGTH), ("payload", entry.len())]);
             }
@@ -232,8 +235,9 @@ fn places(directory: &SimDirectory) -> Vec<Place> {
     let mut segments = Vec::new();
     for name in names.iter().filter(|name| name.starts_with("segment-")) {
         let file = directory.open(name, crate::storage::layer::Mode::Read).unwrap();
-        let segment::Head::Used { generation, .. } = segment::head(&file).unwrap() else { panic!("{name}") };
-        segments.push((generation, name));
+        if let segment::Head::Used { generation, .. } = segment::head(&file).unwrap() {
+            segments.push((generation, name));
+        }
     }
     segments.sort_unstable();
     let newest = segments.last().unwrap().0;

@@ -7,16 +7,36 @@ use super::codec::Reader;
 
 /// A point is kept for records that are so far apart: each, if they are as large as may be.
 const SPARSE: u32 = 32 * 1024;
-const MAGIC: [u8; 8] = *b"FOLIOIDX";
+const MAGIC: [u8; 8] = *b"FOLIOID4";
+/// Marks an index of format 3, whose runs have no sizes.
+const MAGIC_3: [u8; 8] = *b"FOLIOIDX";
 const RUN: usize = 36;
 /// The fields of an index, how many bytes each has, and which come once a run and once a point of it.
 #[cfg(test)]
 pub(crate) const FIELDS: [&[(&str, usize)]; 4] = [
     &[("magic", 8), ("generation", 8), ("end of all", 4), ("runs", 4)],
-    &[("ledger", 8), ("first", 8), ("next", 8), ("end", 4), ("points", 4)],
+    &[
+        ("ledger", 8),
+        ("first", 8),
+        ("next", 8),
+        ("end", 4),
+        ("bytes", 4),
+        ("payload bytes", 4),
+        ("points", 4),
+    ],
     &[("distance", 4), ("offset", 4)],
     &[("checksum", 4)],
 ];
+
+/// The location and size of one record of entries.
+#[derive(Clone, Debug)]
+pub(crate) struct Extent {
+    pub(crate) entries: Range<i64>,
+    pub(crate) offset: u32,
+    pub(crate) end: u32,
+    /// The total size of the entries' payloads.
+    pub(crate) payload: u32,
+}
 
 /// The entries of a ledger in one segment, which follow each other; others may be between them.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,38 +47,73 @@ pub(crate) struct Run {
     pub(crate) next: i64,
     /// Where the record of the last one ends.
     pub(crate) end: u32,
-    /// Some records, the first one among them: how far their first entry is from that of the run, and where they are.
-    points: Vec<(u32, u32)>,
+    /// The total size of the run's records, or 0 until recovery has measured it.
+    pub(crate) bytes: u32,
+    /// The total size of the entries' payloads.
+    pub(crate) payload: u32,
+    /// Some entries, including the first, each with a record boundary at or shortly before its record.
+    points: Vec<(i64, u32)>,
 }
 
 impl Run {
-    pub(crate) fn new(first: i64) -> Self {
-        Self { first, next: first, end: 0, points: Vec::new() }
+    pub(crate) fn new(record: &Extent) -> Self {
+        let &Extent { entries: Range { start: first, end: next }, offset, end, payload } = record;
+        Self { first, next, end, bytes: end - offset, payload, points: vec![(first, offset)] }
     }
 
-    /// Adds the entries of a record, up to this number.
-    pub(crate) fn push(&mut self, next: i64, offset: u32, end: u32) {
-        if self.points.last().is_none_or(|&(_, last)| offset - last >= SPARSE) {
-            let distance = u32::try_from(self.next - self.first).expect("a segment has fewer entries");
-            self.points.push((distance, offset));
+    /// Adds the record that holds the next entries.
+    pub(crate) fn push(&mut self, record: &Extent) {
+        if self.points.last().is_none_or(|&(_, last)| record.offset - last >= SPARSE) {
+            self.points.push((self.next, record.offset));
         }
-        self.next = next;
-        self.end = end;
+        (self.next, self.end) = (record.entries.end, record.end);
+        self.add_size(record);
     }
 
-    /// Where to look for an entry of the run: the last known place that is not behind it.
+    pub(crate) fn add_size(&mut self, record: &Extent) {
+        self.bytes += record.end - record.offset;
+        self.payload += record.payload;
+    }
+
+    /// Removes the first record, which ends at `end` and has the same entries and size as `copy`.
+    pub(crate) fn pop_front(&mut self, copy: &Extent, end: u32) {
+        self.first = copy.entries.end;
+        self.bytes = self.bytes.saturating_sub(copy.end - copy.offset);
+        self.payload = self.payload.saturating_sub(copy.payload);
+        if self.points.get(1).is_some_and(|&(entry, _)| entry == self.first) {
+            self.points.remove(0);
+        } else {
+            self.points[0] = (self.first, end);
+        }
+    }
+
+    /// Returns the part of the run that holds `entries`. A proper part has to be measured again.
+    pub(crate) fn slice(&self, entries: Range<i64>) -> Self {
+        let Range { start: first, end: next } = entries;
+        if (first, next) == (self.first, self.next) {
+            return self.clone();
+        }
+        let mut points = vec![(first, self.locate(first))];
+        points.extend(self.points.iter().filter(|(entry, _)| (first + 1..next).contains(entry)));
+        Self { first, next, end: self.end, bytes: 0, payload: 0, points }
+    }
+
+    /// Returns the offset from which to scan for an entry of the run.
     pub(crate) fn locate(&self, entry: i64) -> u32 {
-        let distance = entry - self.first;
-        let after = self.points.partition_point(|&(of, _)| i64::from(of) <= distance);
+        let after = self.points.partition_point(|&(of, _)| of <= entry);
         self.points[after.saturating_sub(1)].1
     }
 
-    /// Of so many entries from this one on, those after it whose places are known.
-    pub(crate) fn points_after(&self, entry: i64, most: usize) -> Vec<(i64, u32)> {
-        let known = self.points.iter().map(|&(distance, offset)| (self.first + i64::from(distance), offset));
-        let end = entry.saturating_add(i64::try_from(most).unwrap_or(i64::MAX));
-        let from = self.points.partition_point(|&(distance, _)| self.first + i64::from(distance) <= entry);
-        known.skip(from).take_while(|&(of, _)| of < end).collect()
+    /// Returns the points after `entry`, among the `count` entries that start there.
+    pub(crate) fn points_after(&self, entry: i64, count: usize) -> Vec<(i64, u32)> {
+        let end = entry.saturating_add(i64::try_from(count).unwrap_or(i64::MAX));
+        let from = self.points.partition_point(|&(of, _)| of <= entry);
+        self.points[from..].iter().copied().take_while(|&(of, _)| of < end).collect()
+    }
+
+    /// Returns `true` if the ledger's record at `offset`, which starts with `entry`, belongs to this run.
+    pub(crate) fn contains(&self, entry: i64, offset: u32) -> bool {
+        (self.first..self.next).contains(&entry) && (self.begin()..self.end).contains(&offset)
     }
 
     /// Where the first entry is.
@@ -67,19 +122,18 @@ impl Run {
     }
 }
 
-/// The runs of one segment, as its records are met: one a ledger, unless entries are missing.
+/// The runs of one segment, as its records are met: one a ledger, unless entries are missing or were moved.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Runs(pub(crate) BTreeMap<i64, Vec<Run>>);
 
 impl Runs {
     /// Adds a record with these entries of a ledger.
-    pub(crate) fn push(&mut self, ledger: i64, entries: Range<i64>, (offset, end): (u32, u32)) {
+    pub(crate) fn push(&mut self, ledger: i64, record: &Extent) {
         let runs = self.0.entry(ledger).or_default();
-        if runs.last().is_none_or(|run| run.next != entries.start) {
-            runs.push(Run::new(entries.start));
-        }
-        if let Some(run) = runs.last_mut() {
-            run.push(entries.end, offset, end);
+        // Appended and moved records of one ledger can alternate.
+        match runs.iter_mut().rev().take(2).find(|run| run.next == record.entries.start) {
+            Some(run) => run.push(record),
+            None => runs.push(Run::new(record)),
         }
     }
 
@@ -99,9 +153,10 @@ pub(crate) fn encode(generation: u64, end: u32, runs: &[(i64, &Run)]) -> Vec<u8>
         bytes.extend(ledger.to_le_bytes());
         bytes.extend(run.first.to_le_bytes());
         bytes.extend(run.next.to_le_bytes());
-        bytes.extend(run.end.to_le_bytes());
+        bytes.extend([run.end, run.bytes, run.payload].into_iter().flat_map(u32::to_le_bytes));
         bytes.extend(u32::try_from(run.points.len()).expect("a segment has fewer entries").to_le_bytes());
-        for (distance, offset) in &run.points {
+        for (entry, offset) in &run.points {
+            let distance = u32::try_from(entry - run.first).expect("a segment has fewer entries");
             bytes.extend(distance.to_le_bytes());
             bytes.extend(offset.to_le_bytes());
         }
@@ -117,7 +172,8 @@ pub(crate) fn decode(bytes: &[u8], generation: u64) -> Option<(Runs, u32)> {
         return None;
     }
     let mut reader = Reader(body);
-    if reader.bytes(8)? != MAGIC || reader.u64()? != generation {
+    let magic = reader.bytes(8)?;
+    if magic != MAGIC && magic != MAGIC_3 || reader.u64()? != generation {
         return None;
     }
     let all_end = reader.u32()?;
@@ -125,17 +181,18 @@ pub(crate) fn decode(bytes: &[u8], generation: u64) -> Option<(Runs, u32)> {
     for _ in 0..reader.count(RUN)? {
         let ledger = reader.i64()?;
         let (first, next, end) = (reader.i64()?, reader.i64()?, reader.u32()?);
+        let (bytes, payload) = if magic == MAGIC { (reader.u32()?, reader.u32()?) } else { (0, 0) };
         let mut points = Vec::new();
         for _ in 0..reader.count(8)? {
-            points.push((reader.u32()?, reader.u32()?));
+            points.push((first.checked_add(reader.u32()?.into())?, reader.u32()?));
         }
         let rising = points.windows(2).all(|pair| pair[0] < pair[1] && pair[0].1 < pair[1].1);
-        let begins = points.first().is_some_and(|point| point.0 == 0);
+        let begins = points.first().is_some_and(|point| point.0 == first);
         let ends = points.last().is_some_and(|point| point.1 < end);
         if !(rising && begins && ends && end <= all_end && first >= 0 && first < next) {
             return None;
         }
-        runs.0.entry(ledger).or_default().push(Run { first, next, end, points });
+        runs.0.entry(ledger).or_default().push(Run { first, next, end, bytes, payload, points });
     }
     reader.0.is_empty().then_some((runs, all_end))
 }
@@ -146,11 +203,15 @@ mod tests {
 
     use super::*;
 
+    fn record(entry: i64, offset: u32) -> Extent {
+        Extent { entries: entry..entry + 1, offset, end: offset + 200, payload: 144 }
+    }
+
     fn runs() -> Runs {
         let mut runs = Runs::default();
         for n in 0..3000 {
             let offset = 8192 + u32::try_from(n).unwrap() * 200;
-            runs.push(n % 3, 10 + n / 3..11 + n / 3, (offset, offset + 200));
+            runs.push(n % 3, &record(10 + n / 3, offset));
         }
         runs
     }
@@ -176,8 +237,8 @@ mod tests {
     #[test]
     fn what_does_not_follow_is_another_run() {
         let mut runs = runs();
-        runs.push(1, 1012..1013, (700_000, 700_200));
-        runs.push(1, 1013..1014, (700_200, 700_400));
+        runs.push(1, &record(1012, 700_000));
+        runs.push(1, &record(1013, 700_200));
         assert_eq!(
             runs.0[&1].iter().map(|run| (run.first, run.next)).collect::<Vec<_>>(),
             [(10, 1010), (1012, 1014)]

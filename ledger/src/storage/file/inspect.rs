@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::Range;
 
-use folio_sync::Arc;
-
-use super::record::{Kind, Record};
-use super::segment::{self, DATA, Head, Segment, all_bytes, find, written_after};
+use super::locations::Usage;
+use super::record::Record;
+use super::segment::{self, DATA, Head, all_bytes, find, written_after};
 use super::{FileStorage, pack};
 use crate::position::Position;
 use crate::storage::error::Damage;
@@ -21,15 +21,24 @@ pub(crate) struct Tally {
     /// How many entries are sound, and their payloads' bytes.
     pub(crate) entries: u64,
     pub(crate) bytes: u64,
-    /// The number after the last sound entry, and where that is: generation and offset.
-    next: i64,
-    place: (u64, u64),
+    /// In file order, which differs from entry order after compaction.
+    spans: Vec<Span>,
+}
+
+/// Consecutive entries that were found in one segment.
+struct Span {
+    entries: Range<i64>,
+    file: String,
+    generation: u64,
+    /// The offsets of the first and the last record.
+    offsets: (u64, u64),
 }
 
 /// What was found of all records.
 #[derive(Default)]
 pub(crate) struct Records {
     pub(crate) ledgers: BTreeMap<i64, Tally>,
+    pub(crate) store_id: Option<u64>,
     /// How many are sound.
     pub(crate) count: u64,
     /// What is not, and the generation of its segment.
@@ -53,28 +62,46 @@ impl Records {
         self.damages.push((generation, Damage { position, key: None, file: file.to_owned(), offset, what }));
     }
 
-    /// Entries of a ledger are missing before this place: that is what a bad record since the last sound one was, if there is one.
-    fn missing(&mut self, ledger: i64, generation: u64, file: &str, offset: u64) {
-        let Some(tally) = self.ledgers.get(&ledger) else { return };
-        let position = Some(Position { ledger, entry: tally.next });
-        let between = tally.place..(generation, offset);
-        let bad = self.damages.iter_mut().find(|(generation, damage)| {
-            damage.position.is_none() && between.contains(&(*generation, damage.offset))
-        });
-        match bad {
-            Some((_, damage)) => damage.position = position,
-            None => self.bad(generation, file, offset, position, "entries are missing before this"),
+    /// Reports the first entry of each gap in a ledger.
+    fn find_gaps(&mut self, info: LedgerInfo, mut spans: Vec<Span>) {
+        spans.sort_by_key(|span| span.entries.start);
+        let entries = info.last + 1..i64::MAX;
+        spans.push(Span { entries, file: String::new(), generation: u64::MAX, offsets: (0, 0) });
+        let (mut next, mut previous) = (0, (0, 0));
+        for Span { entries, file, generation, offsets } in spans {
+            if entries.start > next {
+                let position = Some(Position { ledger: info.ledger, entry: next });
+                // An unidentified bad record between the two spans explains the gap.
+                let between = previous..(generation, offsets.0);
+                let bad = self.damages.iter_mut().find(|(generation, damage)| {
+                    damage.position.is_none() && between.contains(&(*generation, damage.offset))
+                });
+                match bad {
+                    Some((_, damage)) => damage.position = position,
+                    None => {
+                        self.bad(generation, &file, offsets.0, position, "entries are missing before this");
+                    }
+                }
+            }
+            (next, previous) = (entries.end, (generation, offsets.1));
         }
     }
 
     fn entries(&mut self, generation: u64, file: &str, offset: u64, record: &Record<'_>) {
-        let Some(tally) = self.ledgers.get_mut(&record.ledger) else { return };
-        if record.entry > tally.next {
-            self.missing(record.ledger, generation, file, offset);
+        let (Some(tally), Some(entries)) = (self.ledgers.get_mut(&record.ledger), record.numbers()) else {
+            return;
+        };
+        match tally.spans.last_mut() {
+            Some(span) if span.generation == generation && span.entries.end == entries.start => {
+                (span.entries.end, span.offsets.1) = (entries.end, offset);
+            }
+            _ => tally.spans.push(Span {
+                entries,
+                file: file.to_owned(),
+                generation,
+                offsets: (offset, offset),
+            }),
         }
-        let Some(tally) = self.ledgers.get_mut(&record.ledger) else { return };
-        tally.next = record.numbers().map_or(tally.next, |numbers| numbers.end);
-        tally.place = (generation, offset);
         for entry in pack::entries(record.payload) {
             tally.entries += 1;
             tally.bytes += entry.len() as u64;
@@ -82,33 +109,22 @@ impl Records {
     }
 }
 
-/// A segment, the end of its last known entry, and the places of each ledger's entries.
-type Known = (Arc<Segment>, u32, BTreeMap<i64, (u32, u32)>);
-
 impl<D: Directory> FileStorage<D> {
-    /// Checks every record of the segments that hold entries.
+    /// Checks every record of the segments that hold entries. Holds the state lock, so the store must be idle.
     pub(crate) fn check_records(&self) -> io::Result<Records> {
-        let mut segments = BTreeMap::<u64, Known>::new();
         let mut records = Records::default();
         let state = self.shared.state.lock();
+        records.store_id = state.table.store_id;
         for (&ledger, Row { group, epoch, next, closed, .. }) in &state.table.ledgers {
             let info = LedgerInfo::new(ledger, *epoch, next - 1, *closed);
             let group = group.clone();
-            let tally = Tally { group, info, entries: 0, bytes: 0, next: 0, place: (0, 0) };
+            let tally = Tally { group, info, entries: 0, bytes: 0, spans: Vec::new() };
             records.ledgers.insert(ledger, tally);
-            for located in state.index.get(&ledger).into_iter().flatten() {
-                let first = || (Arc::clone(&located.segment), DATA, BTreeMap::new());
-                let (_, end, ledgers) = segments.entry(located.generation).or_insert_with(first);
-                let run = &located.run;
-                *end = run.end.max(*end);
-                let part = ledgers.entry(ledger).or_insert((run.begin(), run.end));
-                part.1 = run.end;
-            }
         }
-        drop(state);
-        let newest = segments.last_key_value().map_or(0, |(&generation, _)| generation);
-        for (generation, (segment, end, ledgers)) in segments {
-            let file = self.shared.files.get(&segment)?;
+        let newest = state.index.segments.last_key_value().map_or(0, |(&generation, _)| generation);
+        for (&generation, Usage { segment, .. }) in &state.index.segments {
+            let end = state.index.runs_in(generation).map(|(_, run)| run.end).max().unwrap_or(DATA);
+            let file = self.shared.files.get(segment)?;
             let size = u32::try_from(file.size()?).unwrap_or(u32::MAX);
             let bytes = all_bytes(&*file, size)?;
             // A crash may leave one copy of the newest one torn; it is written again as the store is opened.
@@ -121,10 +137,10 @@ impl<D: Directory> FileStorage<D> {
                 let offset = u32::try_from(at).expect("a segment is smaller");
                 written_after(&bytes, generation, at, offset).is_some()
             };
-            // What is outside belongs to an earlier ledger of this number.
+            // Other records were moved, or belong to an earlier ledger of this number.
             let belongs = |at: usize, record: &Record<'_>| {
-                let part = ledgers.get(&record.ledger).filter(|_| record.kind == Kind::Entries);
-                part.is_some_and(|&(from, to)| (from as usize..to as usize).contains(&at))
+                let offset = u32::try_from(at).expect("a segment is smaller");
+                state.index.run_of(record, offset).is_some()
             };
             loop {
                 match Record::decode(bytes.get(at..).unwrap_or_default(), generation) {
@@ -150,10 +166,10 @@ impl<D: Directory> FileStorage<D> {
                 }
             }
         }
-        let short = |(&ledger, tally): (&i64, &Tally)| (tally.next <= tally.info.last).then_some(ledger);
-        let short: Vec<_> = records.ledgers.iter().filter_map(short).collect();
-        for ledger in short {
-            records.missing(ledger, u64::MAX, "", 0);
+        let tallies = records.ledgers.values_mut();
+        let found: Vec<_> = tallies.map(|tally| (tally.info, std::mem::take(&mut tally.spans))).collect();
+        for (info, spans) in found {
+            records.find_gaps(info, spans);
         }
         Ok(records)
     }

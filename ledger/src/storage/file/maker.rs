@@ -1,4 +1,4 @@
-//! Making the next segment while the present one is written, on a thread of its own.
+//! A background thread that allocates and removes segment files, so that appends do not wait for either.
 //!
 //! # Protocol
 //! The store's thread asks for one segment at a time, and takes it when it needs it, waiting if need be. One lock holds what was made; whoever waits leaves its
@@ -11,13 +11,19 @@ use folio_sync::{Arc, Mutex, unwind};
 
 use super::Shared;
 use super::segment::Segment;
+use crate::append::contained;
 use crate::storage::inbox::{Bounds, Inbox};
 use crate::storage::layer::Directory;
 
 type Made<F> = io::Result<(Arc<Segment>, Arc<F>)>;
 
+enum Task {
+    Make(u32),
+    Remove(Arc<Segment>),
+}
+
 pub(super) struct Maker<D: Directory> {
-    slots: Arc<Inbox<u32>>,
+    tasks: Arc<Inbox<Task>>,
     made: Arc<Mutex<Desk<D::File>>>,
     thread: Option<JoinHandle<()>>,
     /// What is being made, or was and is not taken.
@@ -32,18 +38,21 @@ struct Desk<F> {
 
 impl<D: Directory> Maker<D> {
     pub(super) fn start(shared: Arc<Shared<D>>) -> io::Result<Self> {
-        let slots = Arc::new(Inbox::new(Bounds { items: 2, weight: 0 }));
+        let tasks = Arc::new(Inbox::new(Bounds { items: usize::MAX, weight: 0 }));
         let made = Arc::new(Mutex::new(Desk { made: None, waiter: None }));
-        let (asks, desk) = (Arc::clone(&slots), Arc::clone(&made));
+        let (asks, desk) = (Arc::clone(&tasks), Arc::clone(&made));
         let thread = Builder::new().name("folio-segments".to_owned()).spawn(move || {
             let mut asked = Vec::new();
             while asks.take(&mut asked) {
-                for slot in asked.drain(..) {
-                    leave(&desk, make(&shared, slot));
+                for task in asked.drain(..) {
+                    match task {
+                        Task::Make(slot) => leave(&desk, make(&shared, slot)),
+                        Task::Remove(segment) => contained(|| shared.files.remove(&segment)),
+                    }
                 }
             }
         })?;
-        Ok(Self { slots, made, thread: Some(thread), asked: None })
+        Ok(Self { tasks, made, thread: Some(thread), asked: None })
     }
 
     /// Whether one is being made, or was and is not taken.
@@ -54,9 +63,15 @@ impl<D: Directory> Maker<D> {
     /// Asks for the file of a slot; not while another is asked.
     pub(super) fn ask(&mut self, slot: u32) {
         // It is never closed before it is dropped, and there is one at a time.
-        if self.slots.put(slot, 0).is_ok() {
+        if self.tasks.put(Task::Make(slot), 0).is_ok() {
             self.asked = Some(slot);
         }
+    }
+
+    /// Queues the removal of a free segment.
+    pub(super) fn remove(&self, segment: Arc<Segment>) {
+        // The queue is unbounded and stays open until `self` is dropped.
+        let _queued = self.tasks.put(Task::Remove(segment), 0);
     }
 
     /// Takes what was asked, with its slot.
@@ -94,7 +109,7 @@ fn leave<F>(desk: &Mutex<Desk<F>>, made: Made<F>) {
 
 impl<D: Directory> Drop for Maker<D> {
     fn drop(&mut self) {
-        self.slots.close();
+        self.tasks.close();
         if let Some(Err(payload)) = self.thread.take().map(JoinHandle::join) {
             unwind::discard(payload);
         }

@@ -6,24 +6,25 @@
 //!
 //! # Protocol
 //! Callers put their requests into an inbox. One thread takes all that wait, writes them as one, syncs once, makes them visible, and answers in order; so the
-//! sync of one batch is the time in which the next one gathers. Reads take from an index where to look, and read the file themselves. Where `memory` is enough, the
+//! sync of one batch is the time in which the next one gathers. Reads run on an I/O pool (`readers`) and find their records through an index. Where `memory` is enough, the
 //! thread answers appends before it writes them, and readers find them beside the index until it has; whatever else is asked is written and synced first.
 //!
 //! A segment begins with a list of all ledgers; so recovery reads the newest segment, and of the others their indexes. A segment is sealed, on disk as a
-//! whole, before the next one begins. One without entries of a ledger that is there is used again, once the deletions are on disk.
+//! whole, before the next one begins. One without entries of a ledger that is there is used again or removed, once the deletions are on disk (`space`).
+//! The live entries of a sparse segment are moved to the newest one (`compact`).
 //!
 //! The log ends at the first record whose checksum is wrong, unless a later record says that this place was on disk when it was written: then it is damage, as it always is in a
 //! sealed segment. Behind the
 //! end there are only zeros before anything is written there: they are written, whatever is there, unless the log ends with the mark of a store that was shut, which is taken
 //! away before anything else. Where something is damaged a new mark comes first, since what says so may be behind the end, or be that mark. Recovery syncs what it found before it shows it.
 //!
-//! Where the disk is full, entries and new ledgers are refused first, then recoveries and closes; for the deletion of each ledger there is always room.
+//! Where the disk is full, entries are refused first, then new ledgers, then recoveries and closes; for the deletion of each ledger there is always room.
 //!
 //! # Limits
 //! Damage to what was written last, by a process that was killed, cannot be told from a write that was under way: the log ends there, and what was whole behind it is
 //! lost and counted in the report. That may be all since the last sync. All else is found: in the newest segment as the store is
-//! opened, in others as they are read or inspected. A segment is used again only as a whole: one ledger that stays keeps it. A group whose ledgers are all deleted forgets its epoch. A second thread
-//! makes the next segment once half of one is written. Opening a store that was not shut writes the rest of its newest segment.
+//! opened, in others as they are read or inspected. A group whose ledgers are all deleted forgets its epoch. A second thread
+//! makes the next segment once a quarter of one is written. Opening a store that was not shut writes the rest of its newest segment.
 //!
 //! The room of a segment is asked of the file system, which gives it without writing: later writes need no more, and what was not written yet is read as zeros, as if they had
 //! been written. Syncs take longer as long as a segment is new, since the system notes with each which parts are written now; zeros beforehand would make them
@@ -34,22 +35,29 @@
 //! Where the system lets no more be open, what needs another one is refused, as on a full disk, and may be asked again.
 
 mod codec;
+mod compact;
 mod files;
 #[cfg(test)]
 mod flips;
 mod index;
 mod inspect;
+mod locations;
 mod maker;
 mod opening;
 mod options;
 mod pack;
 mod read;
+mod readers;
 mod record;
 mod recovery;
+mod replay;
 mod request;
 mod roll;
+mod salvage;
+mod scan;
 mod segment;
 mod snapshot;
+mod space;
 mod writer;
 
 use std::collections::HashMap;
@@ -58,15 +66,19 @@ use std::fmt;
 use bytes::Bytes;
 use files::Files;
 use folio_sync::thread::{Builder, JoinHandle, ThreadId};
+use folio_sync::time::{Clock, SystemClock};
 use folio_sync::{Arc, Mutex, unwind};
-use index::Run;
 pub(crate) use inspect::Tally;
+use locations::Locations;
 use maker::Maker;
 pub use options::{Cut, FileOptions, OpenError, OpenReport};
+use readers::ReadPool;
 #[cfg(feature = "test-util")]
 pub(crate) use record::{check_record, seal_record};
+pub(crate) use recovery::{is_ignored, peek_store_id};
 use request::{Effect, Request};
-use segment::Segment;
+pub(crate) use salvage::Salvage;
+use scan::ReadAhead;
 use writer::Writer;
 pub(crate) use writer::no_room;
 
@@ -74,7 +86,7 @@ use super::done::Done;
 use super::error::StoreError;
 use super::inbox::Inbox;
 use super::layer::{Directory, RealDirectory};
-use super::log::{Append, Appended, Capabilities, LedgerInfo, LogStorage, ReadLimits};
+use super::log::{Append, Appended, Capabilities, LedgerInfo, LogStorage, LogSummary, ReadLimits};
 use super::table::{MAX_GROUP_BYTES, Table};
 use crate::append::release;
 
@@ -83,7 +95,7 @@ const LOCK: &str = "LOCK";
 
 /// Keeps ledgers in the files of a directory.
 ///
-/// Appends and all other changes are answered on the store's thread, reads on the thread that asks, which may have to wait for the disk. Dropping the store
+/// Changes complete on the store's writer thread, and reads on a pool of up to 8 I/O threads. Dropping the store
 /// finishes what was asked before. See [`FileOptions`] for limits and durability.
 ///
 /// ```
@@ -110,6 +122,8 @@ const LOCK: &str = "LOCK";
 pub struct FileStorage<D: Directory = RealDirectory> {
     shared: Arc<Shared<D>>,
     thread: Option<(JoinHandle<()>, ThreadId)>,
+    /// `None` in a stepped store, which reads on the calling thread.
+    readers: Option<ReadPool<D>>,
 }
 
 /// What callers and the store's thread share.
@@ -119,6 +133,7 @@ struct Shared<D: Directory> {
     capabilities: Capabilities,
     inbox: Inbox<Request>,
     state: Mutex<State>,
+    read_ahead: ReadAhead,
     /// Held as long as anybody uses the files; only who reads may do without.
     _lock: Option<D::Lock>,
 }
@@ -127,7 +142,7 @@ impl<D: Directory> Shared<D> {
     /// Waits for company, if it is to: until a write is as large as it may be.
     fn linger(&self, requests: &mut Vec<Request>) {
         let FileOptions { linger, max_write_entries, max_write_bytes, .. } = self.options;
-        if linger.is_zero() {
+        if linger.is_zero() || requests.is_empty() {
             return;
         }
         let (mut entries, mut bytes) = (0_usize, 0_usize);
@@ -144,8 +159,7 @@ impl<D: Directory> Shared<D> {
 /// What can be seen: only ever what is answered or about to be.
 struct State {
     table: Table,
-    /// By ledger, in order.
-    index: HashMap<i64, Vec<Located>>,
+    index: Locations,
     /// Entries that are answered and not in the index yet, by ledger, in order from this number on: of one write at most.
     in_memory: HashMap<i64, (i64, Vec<Bytes>)>,
     failed: Option<StoreError>,
@@ -165,13 +179,6 @@ impl State {
     }
 }
 
-/// A run, and where it is.
-struct Located {
-    segment: Arc<Segment>,
-    generation: u64,
-    run: Run,
-}
-
 impl<D: Directory> FileStorage<D> {
     /// Opens the store in a directory, or makes one in an empty directory; tells what it found.
     ///
@@ -183,10 +190,10 @@ impl<D: Directory> FileStorage<D> {
     /// can be opened for reading only.
     pub fn open(directory: D, options: FileOptions) -> Result<(Self, OpenReport), OpenError> {
         let (shared, writer, report) = opening::open(directory, options)?;
-        let mut store = Self { shared, thread: None };
+        let mut store = Self { readers: Some(ReadPool::new(Arc::clone(&shared))), shared, thread: None };
         if let Some(writer) = writer {
             let mut writer = writer;
-            writer.maker = Some(Maker::start(Arc::clone(&store.shared))?);
+            writer.space.maker = Some(Maker::start(Arc::clone(&store.shared))?);
             let thread = Builder::new().name("folio-store".to_owned()).spawn(move || run(writer))?;
             let id = thread.thread().id();
             store.thread = Some((thread, id));
@@ -204,7 +211,7 @@ impl<D: Directory> FileStorage<D> {
         options: FileOptions,
     ) -> Result<(Self, Stepper<D>, OpenReport), OpenError> {
         let (shared, writer, report) = opening::open(directory, options)?;
-        Ok((Self { shared, thread: None }, Stepper(writer), report))
+        Ok((Self { shared, thread: None, readers: None }, Stepper(writer), report))
     }
 
     fn put(&self, request: Request) {
@@ -226,8 +233,19 @@ fn run<D: Directory>(mut writer: Writer<D>) {
     let shared = Arc::clone(writer.shared());
     let ran = unwind::catch(move || {
         let mut requests = Vec::new();
-        while writer.shared().inbox.take(&mut requests) {
+        let (clock, mut appended) = (SystemClock::new(), 0);
+        loop {
+            let now = clock.now();
+            let delays = [writer.compact_if_due(now, appended), writer.return_space(now)];
+            let is_open = match delays.into_iter().flatten().min() {
+                Some(delay) => writer.shared().inbox.take_within(&mut requests, delay),
+                None => writer.shared().inbox.take(&mut requests),
+            };
+            if !is_open {
+                break;
+            }
             writer.shared().linger(&mut requests);
+            appended = requests.iter().map(Request::weight).sum();
             writer.step(&mut requests);
         }
         writer.finish();
@@ -287,7 +305,10 @@ impl<D: Directory> LogStorage for FileStorage<D> {
     }
 
     fn read(&self, ledger: i64, first: i64, limits: ReadLimits, done: Done<Vec<Bytes>>) {
-        done.tell(self.shared.read(ledger, first, limits));
+        match &self.readers {
+            Some(readers) => readers.submit(ledger, first, limits, done),
+            None => done.tell(self.shared.read(ledger, first, limits)),
+        }
     }
 
     fn last_confirmed(&self, ledger: i64, done: Done<i64>) {
@@ -311,6 +332,27 @@ impl<D: Directory> LogStorage for FileStorage<D> {
         let list = self.shared.state.lock().table.list(group);
         done.tell(Ok(list));
     }
+
+    fn payload_bytes(&self, ledger: i64, done: Done<Option<u64>>) {
+        let state = self.shared.state.lock();
+        let written = state.index.of(ledger).map(|located| u64::from(located.run.payload));
+        let in_memory = state.in_memory.get(&ledger).into_iter().flat_map(|(_, entries)| entries);
+        let bytes = written.chain(in_memory.map(|entry| entry.len() as u64)).sum();
+        let bytes = state.table.row(ledger).map(|_| Some(bytes));
+        drop(state);
+        done.tell(bytes);
+    }
+
+    fn summary(&self, done: Done<Option<LogSummary>>) {
+        let state = self.shared.state.lock();
+        let summary = LogSummary::new(state.table.store_id, state.table.groups.keys().cloned().collect());
+        drop(state);
+        done.tell(Ok(Some(summary)));
+    }
+
+    fn pair(&self, store_id: u64, done: Done<u64>) {
+        self.put(Request::Pair { store_id, done });
+    }
 }
 
 /// The thread of a store, stepped by hand.
@@ -325,6 +367,12 @@ impl<D: Directory> Stepper<D> {
         let mut requests = Vec::new();
         writer.shared().inbox.take_now(&mut requests);
         writer.step(&mut requests);
+        writer.remove_free_segments(1);
+    }
+
+    /// Runs one step of compaction without the usual delay. Returns `true` if it moved entries.
+    pub fn compact(&mut self) -> bool {
+        self.0.as_mut().is_some_and(Writer::compact_now)
     }
 
     /// Ends it as a store that is dropped does.

@@ -10,7 +10,9 @@ use super::options::{FileOptions, OpenError, OpenReport};
 use super::record::{self, OPENED, Record};
 use super::recovery::{Log, Tail, read};
 use super::roll::{Active, begin};
+use super::scan::ReadAhead;
 use super::segment::{self, clear, next_generation};
+use super::space::Space;
 use super::writer::{Writer, deletions};
 use super::{LOCK, Shared, State, snapshot};
 use crate::storage::inbox::{Bounds, Inbox};
@@ -23,21 +25,25 @@ pub(super) fn open<D: Directory>(directory: D, options: FileOptions) -> Result<O
     try_open(directory, options).map_err(|error| error.at(place))
 }
 
+/// Locks a store's directory. A reader needs no lock if the lock file is missing: a writer would have created it.
+pub(super) fn lock<D: Directory>(directory: &D, hold: Hold) -> Result<Option<D::Lock>, OpenError> {
+    match directory.lock(LOCK, hold) {
+        Ok(lock) => Ok(Some(lock)),
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+            Err(OpenError::Locked { path: String::new() })
+        }
+        Err(error) if error.kind() == io::ErrorKind::NotFound && hold == Hold::Shared => Ok(None),
+        Err(error) => Err(error.into()),
+    }
+}
+
 fn try_open<D: Directory>(directory: D, options: FileOptions) -> Result<Opened<D>, OpenError> {
     let capabilities = options.check()?;
     let hold = if options.read_only { Hold::Shared } else { Hold::Alone };
-    let lock = match directory.lock(LOCK, hold) {
-        Ok(lock) => Some(lock),
-        Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-            return Err(OpenError::Locked { path: String::new() });
-        }
-        // Nobody writes there, who would have made the file: it may be a copy without it.
-        Err(error) if error.kind() == io::ErrorKind::NotFound && options.read_only => None,
-        Err(error) => return Err(error.into()),
-    };
+    let lock = lock(&directory, hold)?;
     let mode = if options.read_only { Mode::Read } else { Mode::Write };
     let files = Files::new(directory, mode, options.max_open_files);
-    let Log { table, index, mut active, tail, free, mut spare, mut next_slot, newest, live, report, .. } =
+    let Log { table, index, mut active, tail, mut free, mut spare, mut next_slot, newest, report, .. } =
         read(&files)?;
     if !options.read_only {
         if !report.damages.is_empty() {
@@ -56,6 +62,10 @@ fn try_open<D: Directory>(directory: D, options: FileOptions) -> Result<Opened<D
             let segment = files.make(slot, options.segment_bytes)?;
             active = Some(begin(segment, next_generation(newest), options.segment_bytes, &table)?);
         }
+        if let Some(segment) = spare.last().and_then(|&slot| files.adopt(slot, options.segment_bytes)) {
+            spare.pop();
+            free.push((0, segment));
+        }
     }
     let bounds = Bounds { items: options.max_queued, weight: options.max_queued_bytes };
     let shared = Arc::new(Shared {
@@ -63,16 +73,16 @@ fn try_open<D: Directory>(directory: D, options: FileOptions) -> Result<Opened<D
         capabilities,
         inbox: Inbox::new(bounds),
         state: Mutex::new(State { table: table.clone(), index, in_memory: HashMap::new(), failed: None }),
+        read_ahead: ReadAhead::default(),
         _lock: lock,
         options,
     });
     let writer = active.filter(|_| !shared.options.read_only).map(|active| {
-        let mut writer = Writer::new(Arc::clone(&shared), table, active, live);
+        let mut writer = Writer::new(Arc::clone(&shared), table, active, Space::new(spare, next_slot));
         // A generation that was begun is never begun again, whatever became of it.
         writer.newest = newest.max(writer.newest);
-        (writer.spare, writer.next_slot) = (spare, next_slot);
-        for segment in free {
-            writer.set_free(segment);
+        for (generation, segment) in free {
+            writer.set_free(generation, segment);
         }
         writer
     });

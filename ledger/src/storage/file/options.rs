@@ -84,9 +84,15 @@ impl FileOptions {
         Ok(Capabilities::new(self.durability, FenceScope::Group, entry, bytes / 4))
     }
 
-    /// What of a segment is kept free for all but entries and creations while there are so many ledgers: so that a full store can recover and delete them.
+    /// Returns the space in a segment that appends leave free, so that ledgers can be managed on a full disk.
     pub(crate) fn reserve(&self, ledgers: usize) -> usize {
-        deletions(ledgers).max(self.segment_bytes as usize / 16)
+        let bytes = self.segment_bytes as usize;
+        (deletions(ledgers) + bytes / 32).max(bytes / 16)
+    }
+
+    /// Returns the part of the reserve that new ledgers and compaction leave for closes, recoveries and deletions.
+    pub(crate) fn final_reserve(&self, ledgers: usize) -> usize {
+        deletions(ledgers) + self.segment_bytes as usize / 64
     }
 
     /// How much room the deletions of all ledgers may take: with the list of them and a batch they fit into a segment.
@@ -178,6 +184,11 @@ pub enum OpenError {
         /// What it says.
         error: io::Error,
     },
+    /// The folder holds a paired log, but its metadata file is missing or empty.
+    MetadataMissing {
+        /// The metadata file.
+        path: String,
+    },
 }
 
 impl OpenError {
@@ -186,6 +197,7 @@ impl OpenError {
         match &mut self {
             Self::Locked { path }
             | Self::NotFound { path }
+            | Self::MetadataMissing { path }
             | Self::NotAStore { path, .. }
             | Self::Format { path, .. }
             | Self::Io { path, .. } => *path = place.to_string(),
@@ -221,6 +233,10 @@ impl fmt::Display for OpenError {
                 f.write_str("the store is damaged")?;
                 damages.iter().try_for_each(|damage| write!(f, "; {damage}"))
             }
+            Self::MetadataMissing { path } => write!(
+                f,
+                "{path} is missing or empty, but the log beside it needs its metadata; restore the file, or run `folio repair`"
+            ),
             Self::Options(why) => f.write_str(why),
             Self::Io { path, error } if error.kind() == io::ErrorKind::NotFound => {
                 write!(f, "{path} cannot be opened, its folder has to be there: {error}")

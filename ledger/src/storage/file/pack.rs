@@ -31,8 +31,8 @@ fn parts(mut entries: &[Bytes]) -> impl Iterator<Item = &[Bytes]> {
 // So a batch takes no more than it weighs, however many records it becomes.
 const _: () = assert!(record::size(LENGTH) + record::ALIGN - 1 <= ENTRY_OVERHEAD);
 
-/// What a record of a batch became: how many entries it has, and how many bytes it takes.
-pub(crate) type Packed = (u16, u32);
+/// One record of a batch: its number of entries, its size, and the size of the entries' payloads.
+pub(crate) type Packed = (u16, u32, u32);
 
 /// Adds the records of a batch to what is to be written, and what each became.
 pub(crate) fn encode(
@@ -46,17 +46,22 @@ pub(crate) fn encode(
     let kind = Kind::Entries;
     let mut record = Record { kind, generation, ledger, entry, count: 0, epoch, synced, payload: &[] };
     for part in parts(&append.entries) {
-        let start = into.len();
+        let (start, mut payload) = (into.len(), 0);
         record.count = u16::try_from(part.len()).expect("a record has room for fewer entries");
         record.encode_with(into, |into| {
             for entry in part {
                 let length = u32::try_from(entry.len()).expect("entries are limited far below");
                 into.extend_from_slice(&length.to_le_bytes());
                 into.extend_from_slice(entry);
+                payload += length;
             }
         });
         record.entry += i64::from(record.count);
-        packed.push((record.count, u32::try_from(into.len() - start).expect("a segment is smaller")));
+        packed.push((
+            record.count,
+            u32::try_from(into.len() - start).expect("a segment is smaller"),
+            payload,
+        ));
     }
 }
 
@@ -84,7 +89,7 @@ mod tests {
         let append = Append { ledger: 3, epoch: 4, first: 10, entries: batch.clone() };
         encode(&append, 9, 8192, &mut bytes, &mut packed);
         let (mut at, mut next, mut all) = (0, 10, Vec::<Bytes>::new());
-        for (count, size) in packed {
+        for (count, size, _) in packed {
             let (record, found) = Record::decode(&bytes[at..], 9).unwrap();
             assert_eq!((record.ledger, record.epoch, record.synced), (3, 4, 8192));
             let end = next + i64::from(count);

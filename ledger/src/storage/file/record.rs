@@ -19,6 +19,7 @@
 
 use std::ops::Range;
 
+use super::index::Extent;
 use super::pack;
 
 /// Bytes before the payload.
@@ -58,6 +59,10 @@ pub(crate) enum Kind {
     Snapshot = 6,
     /// Nothing but that all before it was on disk. Its entry is [`SHUT`] or [`OPENED`].
     Mark = 7,
+    /// A copy of a record of entries, made by compaction. It replaces the copies in older segments.
+    Moved = 8,
+    /// The log was paired with its metadata. The epoch field holds the store id.
+    Pair = 9,
 }
 
 /// Of a mark that was the last one, until the store was opened again.
@@ -67,9 +72,23 @@ pub(crate) const SHUT: i64 = 1;
 
 impl Kind {
     fn from_raw(raw: u16) -> Option<Self> {
-        [Self::Entries, Self::Create, Self::Recover, Self::Close, Self::Delete, Self::Snapshot, Self::Mark]
-            .into_iter()
-            .find(|&kind| kind as u16 == raw)
+        [
+            Self::Entries,
+            Self::Create,
+            Self::Recover,
+            Self::Close,
+            Self::Delete,
+            Self::Snapshot,
+            Self::Mark,
+            Self::Moved,
+            Self::Pair,
+        ]
+        .into_iter()
+        .find(|&kind| kind as u16 == raw)
+    }
+
+    pub(crate) fn has_entries(self) -> bool {
+        matches!(self, Self::Entries | Self::Moved)
     }
 }
 
@@ -104,7 +123,7 @@ impl Flaw {
     /// What a record with entries was, without these, and its size, if that is known.
     pub(crate) fn lost(self) -> Option<(Record<'static>, usize)> {
         match self {
-            Self::Payload(record, size) if record.kind == Kind::Entries => Some((record, size)),
+            Self::Payload(record, size) if record.kind.has_entries() => Some((record, size)),
             _ => None,
         }
     }
@@ -206,7 +225,13 @@ impl<'a> Record<'a> {
     /// The numbers of its entries, if it has any.
     pub(crate) fn numbers(&self) -> Option<Range<i64>> {
         let end = self.entry.checked_add(self.count.into())?;
-        (self.kind == Kind::Entries && self.entry >= 0 && self.count > 0).then_some(self.entry..end)
+        (self.kind.has_entries() && self.entry >= 0 && self.count > 0).then_some(self.entry..end)
+    }
+
+    /// Describes a record of entries that occupies `offset..end`. Returns `None` for other records.
+    pub(crate) fn extent(&self, offset: u32, end: u32) -> Option<Extent> {
+        let payload = self.payload.len().saturating_sub(usize::from(self.count) * pack::LENGTH);
+        Some(Extent { entries: self.numbers()?, offset, end, payload: payload.try_into().ok()? })
     }
 }
 

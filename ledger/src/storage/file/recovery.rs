@@ -1,19 +1,20 @@
 //! What a store's files have, and where the log ends.
 
-use std::collections::HashMap;
 use std::io;
 
 use folio_sync::Arc;
 
 use super::files::Files;
 use super::index::{self, Runs};
+use super::locations::Locations;
 use super::options::{Cut, OpenError, OpenReport};
 use super::record::{HEADER, Kind, Record, SHUT, may_begin};
-use super::roll::{Active, Live};
+use super::replay::{Part, apply, damage, walk};
+use super::roll::Active;
 use super::segment::{
     self, DATA, FORMAT, Head, Segment, all_bytes, begins, find, index_name, slot_of, written_after,
 };
-use super::{LOCK, Located, snapshot};
+use super::{LOCK, snapshot};
 use crate::position::Position;
 use crate::storage::error::Damage;
 use crate::storage::layer::{Directory, Mode, StoreFile};
@@ -40,18 +41,17 @@ struct Found {
 /// What is read from the segments.
 pub(super) struct Log<F> {
     pub(super) table: Table,
-    pub(super) index: HashMap<i64, Vec<Located>>,
+    pub(super) index: Locations,
     /// Where the log ends, in the newest segment; none in a directory without a log.
     pub(super) active: Option<Active<F>>,
     pub(super) tail: Tail,
-    /// Segments without anything that is needed.
-    pub(super) free: Vec<Arc<Segment>>,
+    /// Segments without anything that is needed, and their generations.
+    pub(super) free: Vec<(u64, Arc<Segment>)>,
     /// Slots whose files were never used, and the first one that has no file.
     pub(super) spare: Vec<u32>,
     pub(super) next_slot: u32,
     /// The newest generation that was ever begun.
     pub(super) newest: u64,
-    pub(super) live: HashMap<u64, Live>,
     /// Damaged records of sealed segments: nothing but entries of ledgers that are there can be missing by them.
     doubts: Vec<Damage>,
     pub(super) report: OpenReport,
@@ -88,13 +88,17 @@ fn look<D: Directory>(files: &Files<D>, damages: &mut Vec<Damage>) -> Result<Fou
     for name in files.directory.list()? {
         let Some(slot) = slot_of(&name) else {
             // Metadata may be beside the log.
-            if name != LOCK && !name.starts_with("index-") && !name.starts_with("metadata") {
+            if name != LOCK
+                && !name.starts_with("index-")
+                && !name.starts_with("metadata")
+                && !is_ignored(&name)
+            {
                 found.foreign = Some(name);
             }
             continue;
         };
         found.next_slot = found.next_slot.max(slot + 1);
-        let mut segment = Segment { slot, name, bytes: 0 };
+        let mut segment = Segment::new(slot, 0);
         let file = files.get(&segment)?;
         segment.bytes = file.size()?;
         match segment::head(&*file)? {
@@ -120,47 +124,63 @@ fn look<D: Directory>(files: &Files<D>, damages: &mut Vec<Damage>) -> Result<Fou
     Ok(found)
 }
 
-fn damage(segment: &Segment, offset: u64, what: &'static str) -> Damage {
-    Damage { position: None, key: None, file: segment.name.clone(), offset, what }
+/// Returns `true` for files that operating systems and tools put into otherwise empty folders.
+pub(crate) fn is_ignored(name: &str) -> bool {
+    const NAMES: [&str; 5] =
+        ["lost+found", "System Volume Information", "$RECYCLE.BIN", "desktop.ini", "Thumbs.db"];
+    name.starts_with('.') || NAMES.contains(&name)
+}
+
+/// Returns the store id of the log in `directory`, or `None` if there is no readable, paired log. Takes no lock.
+pub(crate) fn peek_store_id(directory: impl Directory) -> Option<u64> {
+    let files = Files::new(directory, Mode::Read, 1);
+    let Used { segment, generation, bytes } = look(&files, &mut Vec::new()).ok()?.used.into_iter().next()?;
+    let bytes = all_bytes(&*files.get(&segment).ok()?, bytes).ok()?;
+    let (mut at, mut store_id) = (DATA as usize, None);
+    while store_id.is_none() {
+        let (record, size) = Record::decode(bytes.get(at..)?, generation).ok()?;
+        store_id = match record.kind {
+            Kind::Snapshot => snapshot::decode(record.payload)?.store_id,
+            Kind::Pair => Some(record.epoch),
+            _ => None,
+        };
+        at += size;
+    }
+    store_id
 }
 
 impl<F: StoreFile> Log<F> {
     fn read<D: Directory<File = F>>(files: &Files<D>, found: Found, report: OpenReport) -> io::Result<Self> {
         let mut log = Self {
             table: Table::default(),
-            index: HashMap::new(),
+            index: Locations::default(),
             active: None,
             tail: Tail::default(),
             free: Vec::new(),
             spare: found.spare,
             next_slot: found.next_slot,
             newest: found.used.first().map_or(0, |used| used.generation),
-            live: HashMap::new(),
             doubts: Vec::new(),
             report,
         };
-        let mut all = Vec::new();
         let mut segments = found.used.iter();
         // The newest segment that has a list of ledgers; what is newer was just being begun.
         for used in segments.by_ref() {
             if let Some(runs) = log.replay(files, used)? {
-                all.push((used, runs));
+                log.take(files, used, runs)?;
                 break;
             }
         }
         for used in segments {
             let runs = match kept_index(files, used) {
-                Some(runs) => runs,
+                Some((runs, end)) => upgrade_index(files, used, runs, end)?,
                 None => log.scan(files, used)?,
             };
-            all.push((used, runs));
-        }
-        for (used, runs) in all.into_iter().rev() {
-            log.take(used, runs);
+            log.take(files, used, runs)?;
         }
         log.check();
         log.report.ledgers = log.table.ledgers.len();
-        log.report.segments = log.live.len();
+        log.report.segments = log.index.segments.len();
         Ok(log)
     }
 
@@ -177,7 +197,7 @@ impl<F: StoreFile> Log<F> {
             if written_after(&bytes, *generation, DATA as usize, DATA).is_some() {
                 self.report.damages.push(damage(segment, DATA.into(), "the list of ledgers is damaged"));
             } else {
-                self.free.push(Arc::clone(segment));
+                self.free.push((*generation, Arc::clone(segment)));
             }
             return Ok(None);
         };
@@ -221,20 +241,20 @@ impl<F: StoreFile> Log<F> {
         let mut runs = Runs::default();
         let (from, doubts) = (DATA as usize, &mut self.doubts);
         walk(segment, &bytes, *generation, from, Part::Sealed, doubts, |at, end, record| match record.kind {
-            Kind::Entries => {
-                if let Some(entries) = record.numbers() {
-                    runs.push(record.ledger, entries, (at, end));
+            Kind::Entries | Kind::Moved => {
+                if let Some(extent) = record.extent(at, end) {
+                    runs.push(record.ledger, &extent);
                 }
             }
             Kind::Create | Kind::Delete => runs.forget(record.ledger),
-            Kind::Recover | Kind::Close | Kind::Snapshot | Kind::Mark => {}
+            Kind::Recover | Kind::Close | Kind::Snapshot | Kind::Mark | Kind::Pair => {}
         });
         self.report.scanned += 1;
         Ok(runs)
     }
 
-    /// Takes from a segment what belongs to ledgers that are there.
-    fn take(&mut self, used: &Used, runs: Runs) {
+    /// Adds a segment's live entries to the index. Must be called from the newest segment to the oldest.
+    fn take<D: Directory<File = F>>(&mut self, files: &Files<D>, used: &Used, runs: Runs) -> io::Result<()> {
         let Used { segment, generation, .. } = used;
         // Entries of a ledger that was deleted are no damage, nor those of an earlier one of the same number.
         self.report.damages.retain(|damage| {
@@ -242,21 +262,14 @@ impl<F: StoreFile> Log<F> {
             let row = self.table.ledgers.get(&at.ledger);
             row.is_some_and(|row| row.created < (*generation, damage.offset))
         });
-        for (ledger, runs) in runs.0 {
-            let Some(row) = self.table.ledgers.get(&ledger) else { continue };
-            let created = row.created;
-            // What is older belongs to an earlier ledger of this number.
-            for run in runs.into_iter().filter(|run| (*generation, run.begin().into()) > created) {
-                let live = Live { segment: Arc::clone(segment), ledgers: 0 };
-                self.live.entry(*generation).or_insert(live).ledgers += 1;
-                let located = Located { segment: Arc::clone(segment), generation: *generation, run };
-                self.index.entry(ledger).or_default().push(located);
-            }
-        }
+        let mut runs = self.index.live_parts(&self.table, *generation, runs);
+        measure(files, used, &mut runs)?;
+        self.index.add_runs(segment, *generation, runs);
         let is_active = self.active.as_ref().is_some_and(|active| active.generation == *generation);
-        if !is_active && !self.live.contains_key(generation) {
-            self.free.push(Arc::clone(segment));
+        if !is_active && !self.index.segments.contains_key(generation) {
+            self.free.push((*generation, Arc::clone(segment)));
         }
+        Ok(())
     }
 
     /// Entries that are missing are damage, wherever they were.
@@ -264,9 +277,8 @@ impl<F: StoreFile> Log<F> {
         for (&ledger, row) in &self.table.ledgers {
             let mut next = 0;
             let mut before = (String::new(), 0);
-            let located = self.index.get(&ledger).map_or(&[][..], Vec::as_slice);
-            let ends =
-                located.iter().map(|one| (one.run.first, one.run.next, &one.segment.name, one.run.end));
+            let located = self.index.of(ledger);
+            let ends = located.map(|one| (one.run.first, one.run.next, &one.segment.name, one.run.end));
             let none = String::new();
             for (first, after, name, end) in ends.chain([(row.next, row.next, &none, 0)]) {
                 if first != next {
@@ -313,89 +325,8 @@ fn missing(
     damages.push(Damage { position, key: None, file, offset, what });
 }
 
-/// What a segment is of the log.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Part {
-    /// All of it was on disk before the next one began: it ends where no record is any more.
-    Sealed,
-    /// It also ends where something was being written.
-    Newest,
-}
-
-/// Visits the records of a segment up to its end, and tells where that is.
-fn walk(
-    segment: &Segment,
-    bytes: &[u8],
-    generation: u64,
-    from: usize,
-    part: Part,
-    damages: &mut Vec<Damage>,
-    mut visit: impl FnMut(u32, u32, &Record<'_>),
-) -> usize {
-    let mut at = from;
-    let offset = |at: usize| u32::try_from(at).expect("a segment is smaller");
-    loop {
-        let flaw = match Record::decode(&bytes[at..], generation) {
-            Ok((record, size)) => {
-                visit(offset(at), offset(at + size), &record);
-                at += size;
-                continue;
-            }
-            Err(flaw) => flaw,
-        };
-        let goes_on = |record: &Record<'_>| part == Part::Sealed || record.synced > offset(at);
-        if find(bytes, generation, at, goes_on).is_none() {
-            return at;
-        }
-        let mut damage = damage(segment, at as u64, "the checksum is wrong");
-        // Its entries have been there, and are not given out.
-        if let Some((record, size)) = flaw.lost() {
-            damage.position = Some(Position { ledger: record.ledger, entry: record.entry });
-            visit(offset(at), offset(at + size), &record);
-        }
-        damages.push(damage);
-        at = find(bytes, generation, at, |_| true).expect("one was found just now");
-    }
-}
-
-fn apply(table: &mut Table, runs: &mut Runs, (generation, at): (u64, u32), end: u32, record: &Record<'_>) {
-    let &Record { kind, ledger, entry, epoch, payload, .. } = record;
-    match kind {
-        Kind::Entries => {
-            // Nothing is ever appended to a closed one.
-            if let Some(row) = table.ledgers.get_mut(&ledger)
-                && !row.closed
-                && let Some(entries) = record.numbers()
-            {
-                if entries.start < row.next {
-                    // The deletion of an earlier ledger of this number is damaged, and the creation of this one.
-                    row.created = (generation, u64::from(at) - 1);
-                    runs.forget(ledger);
-                }
-                table.appended(ledger, entries.end);
-                runs.push(ledger, entries, (at, end));
-            }
-        }
-        Kind::Create => {
-            runs.forget(ledger);
-            table.delete(ledger);
-            table.create(&String::from_utf8_lossy(payload), ledger, epoch, (generation, at.into()));
-        }
-        Kind::Recover | Kind::Close => {
-            // It names the last entry, which may be missing.
-            table.appended(ledger, entry.saturating_add(1).max(0));
-            if kind == Kind::Close { table.close(ledger) } else { table.recover(ledger, epoch) }
-        }
-        Kind::Delete => {
-            table.delete(ledger);
-            runs.forget(ledger);
-        }
-        Kind::Snapshot | Kind::Mark => {}
-    }
-}
-
 /// The index that was kept beside a sealed segment, if it is whole and nothing came after it.
-fn kept_index<D: Directory>(files: &Files<D>, used: &Used) -> Option<Runs> {
+fn kept_index<D: Directory>(files: &Files<D>, used: &Used) -> Option<(Runs, u32)> {
     let file = files.open(&index_name(used.segment.slot), Mode::Read).ok()?;
     let mut bytes = vec![0; usize::try_from(file.size().ok()?).ok()?];
     file.read_at(0, &mut bytes).ok()?;
@@ -407,5 +338,37 @@ fn kept_index<D: Directory>(files: &Files<D>, used: &Used) -> Option<Runs> {
             return None;
         }
     }
-    Some(runs)
+    Some((runs, end))
+}
+
+/// Adds the sizes to an index of format 3 and saves it, so that its segment is read only once.
+fn upgrade_index<D: Directory>(files: &Files<D>, used: &Used, mut runs: Runs, end: u32) -> io::Result<Runs> {
+    if measure(files, used, &mut runs)? && files.mode != Mode::Read {
+        let all = runs.0.iter().flat_map(|(&ledger, runs)| runs.iter().map(move |run| (ledger, run)));
+        files.write_index(used.segment.slot, &index::encode(used.generation, end, &all.collect::<Vec<_>>()));
+    }
+    Ok(runs)
+}
+
+/// Reads a segment to compute the sizes of its runs if any is unknown. Returns whether it did.
+fn measure<D: Directory>(files: &Files<D>, used: &Used, runs: &mut Runs) -> io::Result<bool> {
+    if runs.0.values().flatten().all(|run| run.bytes > 0) {
+        return Ok(false);
+    }
+    for run in runs.0.values_mut().flatten() {
+        (run.bytes, run.payload) = (0, 0);
+    }
+    let Used { segment, generation, bytes } = used;
+    let mut bytes = vec![0; (*bytes).max(DATA) as usize];
+    segment::read_or_zero(&*files.get(segment)?, segment, 0, &mut bytes);
+    // Damage is reported when the entries are read, as for any indexed segment.
+    walk(segment, &bytes, *generation, DATA as usize, Part::Sealed, &mut Vec::new(), |at, end, record| {
+        let mut runs = runs.0.get_mut(&record.ledger).into_iter().flatten();
+        if let Some(extent) = record.extent(at, end)
+            && let Some(run) = runs.find(|run| run.contains(record.entry, at))
+        {
+            run.add_size(&extent);
+        }
+    });
+    Ok(true)
 }

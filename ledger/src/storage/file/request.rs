@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use super::index::Extent;
 use crate::append::release;
 use crate::storage::done::Done;
 use crate::storage::error::StoreError;
@@ -15,13 +16,14 @@ pub(super) enum Request {
     Close { ledger: i64, epoch: u64, done: Done<i64> },
     Recover { ledger: i64, epoch: u64, done: Done<i64> },
     Delete { ledger: i64, epoch: u64, done: Done<()> },
+    Pair { store_id: u64, done: Done<u64> },
 }
 
 impl Request {
     pub(super) fn weight(&self) -> usize {
         match self {
             Self::Append { weight, .. } => *weight,
-            Self::Create { .. } | Self::Close { .. } | Self::Recover { .. } | Self::Delete { .. } => 0,
+            _ => 0,
         }
     }
 
@@ -38,6 +40,7 @@ impl Request {
             }
             Self::Create { done, .. } | Self::Delete { done, .. } => done.tell(Err(error)),
             Self::Close { done, .. } | Self::Recover { done, .. } => done.tell(Err(error)),
+            Self::Pair { done, .. } => done.tell(Err(error)),
         }
     }
 }
@@ -68,6 +71,15 @@ pub(super) enum Effect {
     Delete {
         ledger: i64,
     },
+    /// The first record of a run, which ends at `source_end`, was copied to the active segment.
+    Move {
+        ledger: i64,
+        source_end: u32,
+        copy: Extent,
+    },
+    Pair {
+        store_id: u64,
+    },
 }
 
 impl Effect {
@@ -79,6 +91,7 @@ impl Effect {
 pub(super) enum Answer {
     Appended(Done<Appended>, Result<i64, StoreError>),
     Last(Done<i64>, Result<i64, StoreError>),
+    Paired(Done<u64>, Result<u64, StoreError>),
     Unit(Done<()>, Result<(), StoreError>),
 }
 
@@ -93,6 +106,7 @@ impl Answer {
                 done.tell(or(answer, failed).map(|last| Appended { last, durability }));
             }
             Self::Last(done, answer) => done.tell(or(answer, failed)),
+            Self::Paired(done, answer) => done.tell(or(answer, failed)),
             Self::Unit(done, answer) => done.tell(or(answer, failed)),
         }
     }

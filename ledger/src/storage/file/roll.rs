@@ -4,14 +4,12 @@ use std::io;
 
 use folio_sync::Arc;
 
-use super::index::{self, Run};
-use super::maker::Maker;
 use super::record::{Kind, Record};
-use super::segment::{self, DATA, Segment, index_name, next_generation};
-use super::snapshot;
+use super::segment::{self, DATA, Segment, next_generation};
 use super::writer::{Writer, no_room};
+use super::{index, snapshot};
 use crate::storage::error::StoreError;
-use crate::storage::layer::{Directory, Mode, StoreFile};
+use crate::storage::layer::{Directory, StoreFile};
 use crate::storage::table::Table;
 
 /// The segment that is written.
@@ -26,15 +24,6 @@ pub(super) struct Active<F> {
     pub(super) offset: u32,
     /// Up to where it is on disk.
     pub(super) synced: u32,
-}
-
-/// A segment and its file, to be begun.
-type Made<F> = (Arc<Segment>, Arc<F>);
-
-/// A segment and how many ledgers have a run in it.
-pub(super) struct Live {
-    pub(super) segment: Arc<Segment>,
-    pub(super) ledgers: usize,
 }
 
 /// Begins a use of a segment: on disk when this returns.
@@ -67,10 +56,15 @@ pub(super) fn begin<F: StoreFile>(
 impl<D: Directory> Writer<D> {
     /// Begins the next segment; nothing is staged.
     pub(super) fn roll(&mut self) -> Result<(), StoreError> {
-        let bytes = self.shared.options.segment_bytes;
         // What was refused is not there when the segment is read again.
         self.take_back()?;
-        let (segment, file) = if self.free.is_empty() { self.make_segment()? } else { self.open_segment()? };
+        let (segment, file) = self.take_free_segment()?;
+        self.roll_to(segment, file)
+    }
+
+    /// Seals the active segment and continues in `segment`.
+    pub(super) fn roll_to(&mut self, segment: Arc<Segment>, file: Arc<D::File>) -> Result<(), StoreError> {
+        let bytes = u32::try_from(segment.bytes).expect("segment sizes are configured as u32");
         // All of the old one is on disk before anything is in the new one; and so are the deletions by which that one is free.
         if let Err(error) = self.active.file.sync() {
             return Err(self.fail("syncing a segment", &error));
@@ -80,9 +74,11 @@ impl<D: Directory> Writer<D> {
         match begin((Arc::clone(&segment), file), self.newest, bytes, &self.table) {
             Ok(active) => {
                 let old = std::mem::replace(&mut self.active, active);
-                (self.ahead, self.is_left) = (false, false);
-                if !self.live.contains_key(&old.generation) {
-                    self.set_free(old.segment);
+                (self.space.is_requested, self.is_left) = (false, false);
+                self.compaction.is_stale = true;
+                self.space.new_rolls += 1;
+                if !self.shared.state.lock().index.segments.contains_key(&old.generation) {
+                    self.set_free(old.generation, old.segment);
                 }
                 Ok(())
             }
@@ -90,7 +86,7 @@ impl<D: Directory> Writer<D> {
                 Some(full) => {
                     // The new one may have begun for all that is known: nothing is written to the old one that it does not have.
                     self.is_left = true;
-                    self.free.push(segment);
+                    self.set_free(self.newest, segment);
                     Err(full)
                 }
                 None => Err(self.fail("beginning a segment", &error)),
@@ -98,73 +94,12 @@ impl<D: Directory> Writer<D> {
         }
     }
 
-    /// The slot of a segment that is to be made.
-    fn next_slot(&mut self) -> u32 {
-        self.spare.pop().unwrap_or_else(|| {
-            self.next_slot += 1;
-            self.next_slot - 1
-        })
-    }
-
-    /// Asks for the next segment when half of this one is written; once, as there may be no room.
-    pub(super) fn look_ahead(&mut self) {
-        if self.ahead || !self.free.is_empty() || self.active.offset < self.active.bytes / 2 {
-            return;
-        }
-        if self.maker.as_ref().is_some_and(|maker| !maker.is_asked()) {
-            self.ahead = true;
-            let slot = self.next_slot();
-            self.maker.as_mut().expect("it was there just now").ask(slot);
-        }
-    }
-
-    /// Opens a segment that is free; it stays so if that is not possible now.
-    fn open_segment(&mut self) -> Result<Made<D::File>, StoreError> {
-        let segment = self.free.pop().expect("there was one just now");
-        match self.shared.files.get(&segment) {
-            Ok(file) => Ok((segment, file)),
-            Err(error) => {
-                self.free.push(segment);
-                Err(no_room(&error).unwrap_or_else(|| self.fail("opening a segment", &error)))
-            }
-        }
-    }
-
-    fn make_segment(&mut self) -> Result<Made<D::File>, StoreError> {
-        let (slot, made) = match self.maker.as_mut().and_then(Maker::take) {
-            Some((slot, made)) if !made.as_ref().is_err_and(|error| no_room(error).is_some()) => (slot, made),
-            // There was no room then; there may be now.
-            full => {
-                let slot = full.map_or_else(|| self.next_slot(), |(slot, _)| slot);
-                let bytes = self.shared.options.segment_bytes;
-                (slot, self.shared.files.make(slot, bytes))
-            }
-        };
-        match made {
-            Ok(segment) => Ok(segment),
-            Err(error) => {
-                self.spare.push(slot);
-                // Nothing that is kept depends on it.
-                Err(no_room(&error).unwrap_or_else(|| self.fail("making a segment", &error)))
-            }
-        }
-    }
-
     /// Writes the index of the segment beside it. It may be lost: the segment tells the same.
     fn keep_index(&self) {
         let state = self.shared.state.lock();
-        let mut runs: Vec<(i64, &Run)> = Vec::new();
-        for (&ledger, located) in &state.index {
-            let newest = located.iter().rev().take_while(|one| one.generation == self.active.generation);
-            runs.extend(newest.map(|one| (ledger, &one.run)));
-        }
+        let runs: Vec<_> = state.index.runs_in(self.active.generation).collect();
         let bytes = index::encode(self.active.generation, self.active.offset, &runs);
         drop(state);
-        let name = index_name(self.active.segment.slot);
-        let files = &self.shared.files;
-        let kept = files.open(&name, Mode::Create).and_then(|file| file.write_at(0, &bytes));
-        if kept.is_err() {
-            drop(files.directory.remove(&name));
-        }
+        self.shared.files.write_index(self.active.segment.slot, &bytes);
     }
 }

@@ -8,11 +8,15 @@ use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::ops::Range;
 
+use folio_sync::atomic::AtomicBool;
+
 use super::record::{ALIGN, Record};
 use crate::storage::layer::StoreFile;
 
 /// The version of the format.
-pub(crate) const FORMAT: u32 = 3;
+pub(crate) const FORMAT: u32 = 4;
+/// The oldest readable format. Format 4 only adds record kinds and the store id, so segments need no conversion.
+const OLDEST_FORMAT: u32 = 3;
 /// Where the first record is.
 pub(crate) const DATA: u32 = 8192;
 pub(crate) const COPIES: [u64; 2] = [0, 4096];
@@ -30,6 +34,14 @@ pub(crate) struct Segment {
     pub(crate) name: String,
     /// How long the file is.
     pub(crate) bytes: u64,
+    /// Set before the file is removed, so that a late reader does not leave it in the open-file cache.
+    pub(crate) is_removed: AtomicBool,
+}
+
+impl Segment {
+    pub(crate) fn new(slot: u32, bytes: u64) -> Self {
+        Self { slot, name: file_name(slot), bytes, is_removed: AtomicBool::new(false) }
+    }
 }
 
 /// What the header of a segment says.
@@ -95,7 +107,7 @@ fn decode(header: &[u8; HEADER]) -> Head {
     if header[..8] != MAGIC || crc32c::crc32c(&header[..28]) != four(28) {
         return Head::Damaged;
     }
-    if four(8) != FORMAT {
+    if !(OLDEST_FORMAT..=FORMAT).contains(&four(8)) {
         return Head::Version(four(8));
     }
     let generation = u64::from(four(12)) | u64::from(four(16)) << 32;
@@ -164,6 +176,27 @@ pub(crate) fn all_bytes(file: &impl StoreFile, length: u32) -> io::Result<Vec<u8
     let mut bytes = vec![0; length as usize];
     file.read_at(0, &mut bytes)?;
     Ok(bytes)
+}
+
+/// Reads from a segment, with zeros in place of the blocks that the disk cannot read and after the file's end.
+pub(crate) fn read_or_zero(file: &impl StoreFile, segment: &Segment, offset: u64, buffer: &mut [u8]) {
+    const BLOCK: usize = 4096;
+    let available = usize::try_from(segment.bytes.saturating_sub(offset)).unwrap_or(usize::MAX);
+    let (buffer, after_end) = buffer.split_at_mut(available.min(buffer.len()));
+    after_end.fill(0);
+    if file.read_at(offset, buffer).is_ok() {
+        return;
+    }
+    let unaligned =
+        usize::try_from(offset.next_multiple_of(BLOCK as u64) - offset).expect("less than a block");
+    let (first, rest) = buffer.split_at_mut(unaligned.min(buffer.len()));
+    let mut offset = offset;
+    for block in std::iter::once(first).chain(rest.chunks_mut(BLOCK)) {
+        if file.read_at(offset, block).is_err() {
+            block.fill(0);
+        }
+        offset += block.len() as u64;
+    }
 }
 
 /// Syncs a segment that begins. If that fails it is final, whatever the reason: so it is not taken for want of room.

@@ -1,4 +1,4 @@
-//! All ledgers as one record: what each segment begins with.
+//! All ledgers as one record: what each segment begins with. The store id follows them if the log is paired.
 
 use super::codec::Reader;
 use crate::storage::table::{Group, MAX_GROUP_BYTES, Row, Table};
@@ -24,7 +24,7 @@ pub(crate) const FIELDS: [&[(&str, usize)]; 4] = [
 /// What one more ledger may take.
 pub(crate) const MOST_A_LEDGER: usize = GROUP + MAX_GROUP_BYTES + ROW;
 
-/// How many bytes the snapshot of a table takes.
+/// How many bytes the snapshot of a table takes, without the store id.
 pub(crate) fn size(table: &Table) -> usize {
     8 + table.groups.len() * GROUP + table.name_bytes + table.ledgers.len() * ROW
 }
@@ -50,6 +50,7 @@ pub(crate) fn encode(table: &Table) -> Vec<u8> {
         bytes.extend(row.created.0.to_le_bytes());
         bytes.extend(row.created.1.to_le_bytes());
     }
+    bytes.extend(table.store_id.into_iter().flat_map(u64::to_le_bytes));
     bytes
 }
 
@@ -62,7 +63,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Option<Table> {
         let length = reader.count(1)?;
         let name = String::from(std::str::from_utf8(reader.bytes(length)?).ok()?);
         table.name_bytes += length;
-        table.groups.insert(name.clone(), Group { epoch, ledgers: Vec::new() });
+        table.groups.insert(name.clone(), Group { epoch, ..Group::default() });
         names.push(name);
     }
     for _ in 0..reader.count(ROW)? {
@@ -77,6 +78,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Option<Table> {
         table.groups.get_mut(&group)?.add(ledger);
         table.ledgers.insert(ledger, Row { group, epoch, next, closed, created });
     }
+    table.store_id = reader.u64();
     let whole = reader.0.is_empty() && table.groups.len() == names.len();
     (whole && table.groups.values().all(|group| !group.ledgers.is_empty())).then_some(table)
 }

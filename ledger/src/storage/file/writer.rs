@@ -1,19 +1,18 @@
 //! The store's thread: takes requests, writes them as one, answers.
 
-use std::collections::HashMap;
 use std::io;
 use std::mem::take;
 
 use folio_sync::Arc;
 
-use super::index::Run;
-use super::maker::Maker;
+use super::compact::Compaction;
+use super::index::Extent;
 use super::pack::{self, Packed};
 use super::record::{self, Kind, Record, SHUT};
 use super::request::{Answer, Effect, Request};
-use super::roll::{Active, Live};
-use super::segment::{self, Segment};
-use super::{Located, Shared, snapshot};
+use super::roll::Active;
+use super::space::Space;
+use super::{Shared, segment, snapshot};
 use crate::append::release;
 use crate::storage::done::Done;
 use crate::storage::error::StoreError;
@@ -27,18 +26,11 @@ pub(super) struct Writer<D: Directory> {
     /// With what is staged.
     pub(super) table: Table,
     pub(super) active: Active<D::File>,
-    /// Segments to be used again, and slots of which the file is to be made.
-    pub(super) free: Vec<Arc<Segment>>,
-    pub(super) spare: Vec<u32>,
-    pub(super) next_slot: u32,
+    pub(super) space: Space<D>,
+    pub(super) compaction: Compaction,
     /// The newest generation that was ever begun.
     pub(super) newest: u64,
-    pub(super) live: HashMap<u64, Live>,
     pub(super) failed: Option<StoreError>,
-    /// Makes segments ahead; without it they are made when they are needed.
-    pub(super) maker: Option<Maker<D>>,
-    /// Whether the next segment was asked for already.
-    pub(super) ahead: bool,
     /// Whether nothing more is written to this segment, though the next one found no room to begin.
     pub(super) is_left: bool,
     /// How many bytes behind the end are still to be taken back.
@@ -75,21 +67,17 @@ impl<D: Directory> Writer<D> {
         shared: Arc<Shared<D>>,
         table: Table,
         active: Active<D::File>,
-        live: HashMap<u64, Live>,
+        space: Space<D>,
     ) -> Self {
         let newest = active.generation;
         Self {
             shared,
             table,
             active,
-            free: Vec::new(),
-            spare: Vec::new(),
-            next_slot: 0,
+            space,
+            compaction: Compaction::default(),
             newest,
-            live,
             failed: None,
-            maker: None,
-            ahead: false,
             is_left: false,
             refused: 0,
             work: Work::default(),
@@ -114,6 +102,7 @@ impl<D: Directory> Writer<D> {
 
     /// Says in the log that all before it is on disk.
     pub(super) fn finish(&mut self) {
+        self.remove_free_segments(1);
         if self.failed.is_some() || self.take_back().is_err() || self.active.file.sync().is_err() {
             return;
         }
@@ -170,6 +159,16 @@ impl<D: Directory> Writer<D> {
                     Ok((Some(Effect::Delete { ledger }), ()))
                 });
                 self.stage(deleted, |answer| Answer::Unit(done, answer));
+            }
+            Request::Pair { store_id, done } => {
+                let paired = match self.table.store_id {
+                    Some(existing) => Ok((None, existing)),
+                    None => self.control(Kind::Pair, 0, 0, store_id, &[]).map(|_| {
+                        self.table.store_id = Some(store_id);
+                        (Some(Effect::Pair { store_id }), store_id)
+                    }),
+                };
+                self.stage(paired, |answer| Answer::Paired(done, answer));
             }
         }
         // Only now: what was staged before may have gone since.
@@ -230,7 +229,41 @@ impl<D: Directory> Writer<D> {
     /// Sees to room for a batch of this weight; what is refused anyhow needs none.
     fn room(&mut self, append: &Append, weight: usize) -> Result<(), StoreError> {
         self.table.check_append(append)?;
-        self.make_room(weight, self.shared.options.reserve(self.table.ledgers.len()))
+        match self.room_for_entries(weight) {
+            Err(StoreError::Full) if self.space.is_exhausted => {
+                self.commit()?;
+                self.roll_to_small_segment()?;
+                self.room_for_entries(weight)
+            }
+            room => room,
+        }
+    }
+
+    fn room_for_entries(&mut self, weight: usize) -> Result<(), StoreError> {
+        let reserve = self.shared.options.reserve(self.table.ledgers.len());
+        self.make_room(weight, reserve)?;
+        if self.fits(weight, reserve + self.sparse_limit(self.active.bytes.into())) {
+            return Ok(());
+        }
+        // Unless another segment can follow, the rest of this one is reserved for compaction.
+        match self.ensure_free_segment() {
+            Err(StoreError::TooManyFiles) => Ok(()),
+            ensured => ensured,
+        }
+    }
+
+    /// Stages a copy of `record`, the first record of a run in a sealed segment, where it occupies `source`.
+    pub(super) fn stage_move(&mut self, record: &Record<'_>, source: Extent) -> Result<(), StoreError> {
+        let reserve = self.shared.options.final_reserve(self.table.ledgers.len());
+        self.make_room(record::size(record.payload.len()), reserve)?;
+        let (offset, source_end) = (self.end(), source.end);
+        let Active { generation, synced, .. } = self.active;
+        Record { kind: Kind::Moved, generation, synced, ..*record }.encode(&mut self.work.buffer);
+        let copy = Extent { offset, end: self.end(), ..source };
+        self.work.effects.push(Effect::Move { ledger: record.ledger, source_end, copy });
+        // The copy must be durable before the source is freed, whatever the store's durability.
+        (self.work.sync, self.work.others) = (true, true);
+        Ok(())
     }
 
     fn create(&mut self, group: String, ledger: i64, epoch: u64) -> Result<Effect, StoreError> {
@@ -260,7 +293,7 @@ impl<D: Directory> Writer<D> {
         let ledgers = self.table.ledgers.len();
         let left = match kind {
             Kind::Delete => 0,
-            Kind::Create => self.shared.options.reserve(ledgers + 1),
+            Kind::Create => self.shared.options.final_reserve(ledgers + 1),
             _ => deletions(ledgers),
         };
         self.make_room(record::size(payload.len()), left)?;
@@ -282,7 +315,7 @@ impl<D: Directory> Writer<D> {
     }
 
     /// Whether so many bytes fit into the segment, with others left.
-    fn fits(&self, bytes: usize, left: usize) -> bool {
+    pub(super) fn fits(&self, bytes: usize, left: usize) -> bool {
         self.end() as usize + bytes + left <= self.active.bytes as usize
     }
 
@@ -304,7 +337,7 @@ impl<D: Directory> Writer<D> {
     }
 
     /// Writes what is staged, makes it visible, answers; whether that went well.
-    fn commit(&mut self) -> Result<(), StoreError> {
+    pub(super) fn commit(&mut self) -> Result<(), StoreError> {
         let Work { mut buffer, mut packed, mut effects, mut answers, sync, others, .. } =
             take(&mut self.work);
         let durability = self.shared.options.durability;
@@ -388,26 +421,19 @@ impl<D: Directory> Writer<D> {
         let shared = Arc::clone(&self.shared);
         let mut state = shared.state.lock();
         let in_memory = take(&mut state.in_memory);
+        let mut emptied = Vec::new();
         for effect in effects {
             match *effect {
                 Effect::Append { ledger, first, offset, records, .. } => {
-                    let mut at = offset;
                     let (its, others) = packed.split_at(records);
                     packed = others;
-                    let located = state.index.entry(ledger).or_default();
-                    if located.last().is_none_or(|last| last.generation != self.active.generation) {
-                        let (segment, generation) =
-                            (Arc::clone(&self.active.segment), self.active.generation);
-                        let live = Live { segment: Arc::clone(&segment), ledgers: 0 };
-                        self.live.entry(generation).or_insert(live).ledgers += 1;
-                        located.push(Located { segment, generation, run: Run::new(first) });
+                    let (mut offset, mut next) = (offset, first);
+                    for &(count, size, payload) in its {
+                        let entries = next..next + i64::from(count);
+                        let record = Extent { entries, offset, end: offset + size, payload };
+                        state.index.add_record(ledger, &self.active.segment, self.active.generation, &record);
+                        (offset, next) = (record.end, record.entries.end);
                     }
-                    let run = &mut located.last_mut().expect("one was pushed if there was none").run;
-                    for &(count, size) in its {
-                        run.push(run.next + i64::from(count), at, at + size);
-                        at += size;
-                    }
-                    let next = run.next;
                     state.table.appended(ledger, next);
                 }
                 Effect::Create { ref group, ledger, epoch, created } => {
@@ -417,39 +443,24 @@ impl<D: Directory> Writer<D> {
                 Effect::Recover { ledger, epoch } => state.table.recover(ledger, epoch),
                 Effect::Delete { ledger } => {
                     state.table.delete(ledger);
-                    for located in state.index.remove(&ledger).unwrap_or_default() {
-                        self.leave(located.generation);
-                    }
+                    emptied.extend(state.index.remove_ledger(ledger));
+                    self.compaction.is_stale = true;
                 }
+                Effect::Move { ledger, source_end, ref copy } => {
+                    emptied.extend(state.index.remove_record(ledger, copy, source_end));
+                    state.index.add_record(ledger, &self.active.segment, self.active.generation, copy);
+                }
+                Effect::Pair { store_id } => state.table.store_id = Some(store_id),
             }
         }
         drop(state);
+        for (generation, segment) in emptied {
+            if generation != self.active.generation {
+                self.set_free(generation, segment);
+            }
+        }
         // Payloads may go with it.
         release(in_memory.into_values().flat_map(|(_, entries)| entries));
-    }
-
-    /// A ledger has gone from a segment, which is free with the last one.
-    fn leave(&mut self, generation: u64) {
-        let Some(live) = self.live.get_mut(&generation) else { return };
-        live.ledgers -= 1;
-        if live.ledgers > 0 {
-            return;
-        }
-        let live = self.live.remove(&generation);
-        if generation != self.active.generation
-            && let Some(live) = live
-        {
-            self.set_free(live.segment);
-        }
-    }
-
-    /// Nothing in a segment is needed any more: it is used again, or made again if it has another length.
-    pub(super) fn set_free(&mut self, segment: Arc<Segment>) {
-        if segment.bytes == u64::from(self.shared.options.segment_bytes) {
-            self.free.push(segment);
-        } else {
-            self.spare.push(segment.slot);
-        }
     }
 }
 

@@ -23,6 +23,8 @@ pub struct ManagedReport {
     pub terminated: Option<Position>,
     /// Whether it is being deleted.
     pub is_deleted: bool,
+    /// Whether trimming waits until rescued entries are consumed or released.
+    pub holds_rescued: bool,
     /// Its durable cursors, by name.
     pub cursors: Vec<CursorReport>,
 }
@@ -45,12 +47,12 @@ pub struct CursorReport {
 
 impl ManagedReport {
     pub(super) fn to_json(&self) -> String {
-        let Self { number, epoch, ledgers, properties, is_deleted, .. } = self;
+        let Self { number, epoch, ledgers, properties, is_deleted, holds_rescued, .. } = self;
         let terminated = self.terminated.map_or("null".to_owned(), |Position { ledger, entry }| {
             format!("{{\"ledger\":{ledger},\"entry\":{entry}}}")
         });
         format!(
-            "{{\"name\":{},\"number\":{number},\"epoch\":{epoch},\"ledgers\":{ledgers},\"properties\":{properties},\"terminated\":{terminated},\"deleted\":{is_deleted},\"cursors\":[{}]}}",
+            "{{\"name\":{},\"number\":{number},\"epoch\":{epoch},\"ledgers\":{ledgers},\"properties\":{properties},\"terminated\":{terminated},\"deleted\":{is_deleted},\"rescued\":{holds_rescued},\"cursors\":[{}]}}",
             text(&self.name),
             join(self.cursors.iter().map(CursorReport::to_json))
         )
@@ -78,6 +80,9 @@ impl fmt::Display for ManagedReport {
         )?;
         if let Some(end) = self.terminated {
             write!(f, ", terminated at {end}")?;
+        }
+        if self.holds_rescued {
+            f.write_str(", holds rescued entries")?;
         }
         if self.is_deleted {
             f.write_str(", being deleted")?;

@@ -58,12 +58,34 @@ pub(super) fn sync_directory(path: &Path) -> io::Result<()> {
 /// Extends `file` to `bytes` of allocated zeros. Returns `false` if the file system does not support that.
 #[cfg(target_os = "linux")]
 pub(super) fn allocate(file: &File, bytes: u64) -> io::Result<bool> {
-    use rustix::fs::{FallocateFlags, fallocate};
+    use rustix::fs::{FallocateFlags, fallocate, fstatvfs};
     use rustix::io::{Errno, retry_on_intr};
 
+    // A failing `fallocate` first takes all the remaining space, which would fail other writers. Some file
+    // systems report no sizes at all.
+    if let Ok(volume) = fstatvfs(file)
+        && volume.f_blocks > 0
+        && let blocks = if rustix::process::geteuid().is_root() { volume.f_bfree } else { volume.f_bavail }
+        && blocks.saturating_mul(volume.f_frsize) < bytes.saturating_sub(file.metadata()?.len())
+    {
+        return Err(Errno::NOSPC.into());
+    }
     match retry_on_intr(|| fallocate(file, FallocateFlags::empty(), 0, bytes)) {
         Ok(()) => Ok(true),
         Err(Errno::OPNOTSUPP | Errno::NOSYS) => Ok(false),
         Err(error) => Err(error.into()),
     }
+}
+
+/// Allocates the first `bytes` of `file`, even past its end, without changing its length or contents.
+#[cfg(target_os = "linux")]
+pub(crate) fn reserve(file: &File, bytes: u64) -> io::Result<()> {
+    Ok(rustix::io::retry_on_intr(|| {
+        rustix::fs::fallocate(file, rustix::fs::FallocateFlags::KEEP_SIZE, 0, bytes)
+    })?)
+}
+
+#[cfg(not(target_os = "linux"))]
+pub(crate) fn reserve(_file: &File, _bytes: u64) -> io::Result<()> {
+    Err(io::ErrorKind::Unsupported.into())
 }

@@ -106,7 +106,7 @@ impl Sim {
 
     fn takes(&self, more: usize) -> io::Result<()> {
         match self.room {
-            Some(room) if self.used() + more as u64 > room => Err(ErrorKind::StorageFull.into()),
+            Some(room) if more > 0 && self.used() + more as u64 > room => Err(ErrorKind::StorageFull.into()),
             _ => Ok(()),
         }
     }

@@ -2,7 +2,7 @@
 
 use folio_sync::unwind;
 
-use super::{SUPPORTED, damage};
+use super::format::{SUPPORTED, damage};
 use crate::storage::error::StoreError;
 use crate::storage::file::{OpenError, no_room};
 
@@ -64,11 +64,17 @@ impl Problem {
             }
             Self::Redb(error) => match *error {
                 redb::Error::DatabaseAlreadyOpen => OpenError::Locked { path: file.to_owned() },
-                redb::Error::Io(error) if error.kind() == std::io::ErrorKind::InvalidData => {
+                redb::Error::Io(error)
+                    if matches!(
+                        error.kind(),
+                        std::io::ErrorKind::InvalidData | std::io::ErrorKind::UnexpectedEof
+                    ) =>
+                {
                     OpenError::Damaged(vec![damage(file, "redb cannot read it")])
                 }
                 redb::Error::Io(error) => OpenError::Io { path: file.to_owned(), error },
-                redb::Error::Corrupted(_) => {
+                // Folio never wrote an older redb format, so the version field is damaged.
+                redb::Error::Corrupted(_) | redb::Error::UpgradeRequired(_) => {
                     OpenError::Damaged(vec![damage(file, "redb found it corrupted")])
                 }
                 other => OpenError::Io { path: file.to_owned(), error: std::io::Error::other(other) },

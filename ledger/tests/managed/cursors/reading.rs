@@ -207,7 +207,7 @@ fn entries_are_read_again_by_their_positions() {
     assert_eq!(replay(&[at(1, 0), at(2, 0), at(3, 0)]), Err(ReadError::Storage(broken())), "all or none");
 }
 
-/// I25: what entries have on average is not known of a ledger whose owner died: a read of few bytes does not have the store bring all of it into memory.
+/// I25: if recovery could not determine a ledger's size, a small read still does not load all of it.
 #[test]
 fn a_read_of_a_ledger_of_unknown_size_brings_few_bytes() {
     let world = World::new();
@@ -216,6 +216,7 @@ fn a_read_of_a_ledger_of_unknown_size_brings_few_bytes() {
     world.worker.run_all();
     world.dies(ledger);
     let next = World::over(world.stores.clone());
+    next.stores.plan(Op::Read, Fault::Fails(broken()));
     let ledger = next.open(LedgerOptions { completion: Policy::Inline, ..kept() });
     let cursor = ledger.cursor(Position::EARLIEST, || ());
     let few = ReadBounds { max_bytes: 2 << 20, ..100.into() };

@@ -1,0 +1,190 @@
+//! The list of a managed ledger's ledgers, split into pages so that a change writes little however long it is.
+//!
+//! The newest ledgers are stored in the record. Older ones move to immutable pages under
+//! `ledger-pages/<id>/<page>`, in the same commit as the record that first refers to them.
+//!
+//! A trimmed page is deleted by a later commit than the trim. If the outcome of the trim is unknown, the writer
+//! goes on from its previous record, which still needs the page.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+
+use bytes::Bytes;
+use folio_sync::Arc;
+
+use crate::encoding::{number, put, signed};
+use crate::storage::{Change, Expected};
+
+/// The maximum number of ledgers in a page.
+const PAGE_LEDGERS: usize = 64;
+
+pub(crate) const PAGE_PREFIX: &str = "ledger-pages/";
+
+/// A ledger in the list.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Listed {
+    pub(crate) ledger: i64,
+    pub(crate) entries: i64,
+    pub(crate) bytes: u64,
+    /// In milliseconds since 1970; 0 while it is open.
+    pub(crate) closed_at: u64,
+}
+
+/// Ledgers in ascending order. Cloning it does not copy the paged ones.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct LedgerList {
+    /// The ledgers that are stored in the record. An open or empty ledger is always the last of these.
+    pub(crate) tail: Vec<Listed>,
+    /// The contents of `numbers`, once they are loaded.
+    pages: Option<Arc<VecDeque<Arc<Vec<Listed>>>>>,
+    numbers: Range<u64>,
+    /// How many ledgers of the first page are trimmed.
+    trimmed: usize,
+    /// Pages from this one to the start of `numbers` are trimmed but not yet deleted.
+    first_stored: u64,
+}
+
+fn page_key(id: u64, page: u64) -> String {
+    format!("{PAGE_PREFIX}{id:016x}/{page:08x}")
+}
+
+fn page_change(id: u64, page: u64, value: Option<Bytes>) -> Change {
+    Change { key: page_key(id, page), expected: Expected::Any, value }
+}
+
+impl LedgerList {
+    pub(crate) fn new(ledgers: Vec<Listed>) -> Self {
+        Self { tail: ledgers, ..Self::default() }
+    }
+
+    fn pages(&self) -> impl DoubleEndedIterator<Item = &Arc<Vec<Listed>>> {
+        self.pages.iter().flat_map(|pages| pages.iter())
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Listed> {
+        self.pages().flat_map(|page| page.iter()).skip(self.trimmed).chain(&self.tail)
+    }
+
+    pub(crate) fn last(&self) -> Option<&Listed> {
+        self.tail.last().or_else(|| self.pages().next_back()?.last())
+    }
+
+    pub(crate) fn find(&self, ledger: i64) -> Option<&Listed> {
+        let page = self.pages.as_ref().and_then(|pages| {
+            let at = pages.partition_point(|page| page.last().is_some_and(|last| last.ledger < ledger));
+            pages.get(at)?.get(if at == 0 { self.trimmed } else { 0 }..)
+        });
+        let part = page.unwrap_or(&self.tail);
+        part.binary_search_by_key(&ledger, |listed| listed.ledger).ok().map(|at| &part[at])
+    }
+
+    /// Removes the `count` oldest ledgers.
+    pub(crate) fn trim(&mut self, count: usize) {
+        let mut pages: VecDeque<_> = self.pages().cloned().collect();
+        self.trimmed += count;
+        while let Some(length) = pages.front().map(|page| page.len()).filter(|&length| length <= self.trimmed)
+        {
+            pages.pop_front();
+            self.trimmed -= length;
+            self.numbers.start += 1;
+        }
+        if pages.is_empty() {
+            self.tail.drain(..std::mem::take(&mut self.trimmed));
+        }
+        self.pages = (!pages.is_empty()).then(|| Arc::new(pages));
+    }
+
+    /// Moves full pages out of the tail, or with `all` every ledger but the last. Returns the page writes.
+    pub(crate) fn seal_pages(&mut self, id: u64, all: bool) -> Vec<Change> {
+        let sealable = self.tail.len().saturating_sub(1);
+        let count = if all { sealable } else { sealable - sealable % PAGE_LEDGERS };
+        if count == 0 {
+            return Vec::new();
+        }
+        let mut pages: VecDeque<_> = self.pages().cloned().collect();
+        let mut changes = Vec::new();
+        for page in self.tail[..count].chunks(PAGE_LEDGERS) {
+            let mut value = Vec::new();
+            put_ledgers(&mut value, page);
+            changes.push(page_change(id, self.numbers.end, Some(value.into())));
+            pages.push_back(Arc::new(page.to_vec()));
+            self.numbers.end += 1;
+        }
+        self.tail.drain(..count);
+        self.pages = Some(Arc::new(pages));
+        changes
+    }
+
+    /// Returns the deletions of the pages that earlier, successful commits have trimmed.
+    pub(crate) fn delete_trimmed_pages(&mut self, id: u64) -> Vec<Change> {
+        let first = std::mem::replace(&mut self.first_stored, self.numbers.start);
+        (first..self.numbers.start).map(|page| page_change(id, page, None)).collect()
+    }
+
+    /// Returns the deletions of all pages, including the one that a commit of unknown outcome may have added.
+    pub(crate) fn delete_all_pages(&self, id: u64) -> impl Iterator<Item = Change> {
+        (self.first_stored..=self.numbers.end).map(move |page| page_change(id, page, None))
+    }
+
+    /// Returns the keys of the values that [`load_pages`](Self::load_pages) needs.
+    pub(crate) fn page_keys(&self, id: u64) -> impl Iterator<Item = String> + use<> {
+        self.numbers.clone().map(move |page| page_key(id, page))
+    }
+
+    /// Completes a decoded list. Returns `None` if a page is missing or invalid, and leaves only the tail.
+    pub(crate) fn load_pages(&mut self, values: impl IntoIterator<Item = Bytes>) -> Option<()> {
+        let decode = |value: Bytes| {
+            let mut rest = &value[..];
+            ledgers(&mut rest).filter(|page| rest.is_empty() && !page.is_empty()).map(Arc::new)
+        };
+        let pages: VecDeque<_> = values.into_iter().map(decode).collect::<Option<_>>()?;
+        let all = pages.iter().flat_map(|page| page.iter()).chain(&self.tail);
+        let is_valid = pages.len() as u64 == self.numbers.end - self.numbers.start
+            && self.trimmed < pages.front().map_or(1, |page| page.len())
+            && all.is_sorted_by(|older, newer| older.ledger < newer.ledger);
+        is_valid.then(|| self.pages = (!pages.is_empty()).then(|| Arc::new(pages)))
+    }
+
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        put_ledgers(out, &self.tail);
+        for value in [self.first_stored, self.numbers.start, self.numbers.end, self.trimmed as u64] {
+            put(out, value);
+        }
+    }
+
+    /// Decodes the part that is stored in the record. Records of version 1 are not paged.
+    pub(super) fn decode(from: &mut &[u8], is_paged: bool) -> Option<Self> {
+        let mut list = Self::new(ledgers(from)?);
+        if is_paged {
+            (list.first_stored, list.numbers) = (number(from)?, number(from)?..number(from)?);
+            list.trimmed = number(from)?.try_into().ok()?;
+        }
+        [list.first_stored, list.numbers.start, list.numbers.end].is_sorted().then_some(list)
+    }
+}
+
+fn put_ledgers(out: &mut Vec<u8>, ledgers: &[Listed]) {
+    put(out, ledgers.len() as u64);
+    let mut before = 0;
+    for listed in ledgers {
+        put(out, (listed.ledger - before).cast_unsigned());
+        before = listed.ledger;
+        put(out, listed.entries.cast_unsigned());
+        put(out, listed.bytes);
+        put(out, listed.closed_at);
+    }
+}
+
+fn ledgers(from: &mut &[u8]) -> Option<Vec<Listed>> {
+    let (mut ledgers, mut before) = (Vec::new(), 0_i64);
+    for _ in 0..number(from)? {
+        let ledger = before.checked_add(signed(from)?)?;
+        if ledger <= before && !ledgers.is_empty() {
+            return None;
+        }
+        before = ledger;
+        let (entries, bytes, closed_at) = (signed(from)?, number(from)?, number(from)?);
+        ledgers.push(Listed { ledger, entries, bytes, closed_at });
+    }
+    Some(ledgers)
+}

@@ -1,0 +1,80 @@
+//! Rolling the current ledger early once it is consumed, because only closed ledgers can be trimmed.
+
+use std::time::Duration;
+
+use folio_sync::timers::TimerId;
+use folio_turn::Turn;
+
+use super::Owner;
+use crate::managed::state::{Cause, LedgerState};
+
+/// A ledger of this size is worth rolling early, after `min_roll_age`, even if the store is not full.
+const MIN_BYTES: u64 = 16 << 20;
+/// Limits the rate of such rolls when `min_roll_age` is 0.
+const MIN_DELAY: Duration = Duration::from_secs(1);
+
+/// The progress of the current ledger towards an early roll.
+#[derive(Default)]
+pub(super) struct Reclaim {
+    /// The ledger is rolled when all cursors have acknowledged the entries before this offset.
+    pub(super) at: Option<i64>,
+    /// Stays set after it fires, so each ledger has at most one.
+    timer: Option<TimerId>,
+    /// Whether a cursor existed during this ledger, so that deleting the last one frees it too.
+    had_cursor: bool,
+}
+
+impl<T: Send + 'static> Owner<T> {
+    /// Asks every managed ledger on the full store to give up its consumed entries.
+    pub(super) fn store_is_full(&self) {
+        self.factory.reclaim_space(&self.core, self.now());
+    }
+
+    /// Rolls the current ledger as soon as the entries that it now holds are consumed.
+    pub(crate) fn reclaim(&mut self, turn: &Turn<Self>) {
+        let is_unlimited = self.options.retention_time.is_none() && self.options.retention_bytes.is_none();
+        if !is_unlimited && self.confirmed > self.rolling.segment.base {
+            self.reclaim.get_or_insert_default().at = Some(self.confirmed);
+            self.trim(turn);
+        }
+    }
+
+    /// Schedules [`reclaim`](Self::reclaim) if the current ledger is large and would not be retained.
+    pub(super) fn schedule_reclaim(&mut self, turn: &Turn<Self>) {
+        if self.sent_bytes < MIN_BYTES || self.reclaim.as_ref().is_some_and(|reclaim| reclaim.timer.is_some())
+        {
+            return;
+        }
+        if self.options.retention_time == Some(Duration::ZERO) || self.options.retention_bytes == Some(0) {
+            let delay = self.options.min_roll_age.saturating_sub(self.now().since(self.rolling.made_at));
+            self.reclaim.get_or_insert_default().timer =
+                self.alarm(turn, delay.max(MIN_DELAY), Self::reclaim);
+        }
+    }
+
+    /// Returns `true` if the current ledger alone exceeds `retention_bytes`.
+    ///
+    /// Retention keeps whole ledgers, so one that went on growing could fill the disk and never be trimmed.
+    pub(super) fn exceeds_retention(&self) -> bool {
+        self.sent_bytes >= MIN_BYTES
+            && self.options.retention_bytes.is_some_and(|limit| (1..=self.sent_bytes).contains(&limit))
+            && self.options.retention_time != Some(Duration::ZERO)
+    }
+
+    /// Starts the roll if the slowest cursor is far enough. Nothing counts as consumed before the first cursor.
+    pub(super) fn roll_if_consumed(&mut self, slowest: Option<i64>) {
+        if slowest.is_some() {
+            self.reclaim.get_or_insert_default().had_cursor = true;
+        }
+        let Some(reclaim) = &self.reclaim else { return };
+        let is_consumed = |at| slowest.map_or(reclaim.had_cursor, |slowest| at <= slowest);
+        if self.state == LedgerState::Opened && reclaim.at.is_some_and(is_consumed) {
+            self.go(Cause::Roll);
+        }
+    }
+
+    pub(super) fn cancel_reclaim(&mut self) {
+        let mut timer = self.reclaim.take().and_then(|reclaim| reclaim.timer);
+        self.cancel(&mut timer);
+    }
+}

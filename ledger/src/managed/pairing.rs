@@ -1,0 +1,238 @@
+//! Checks that a log and a metadata store belong together, before a factory opens its first managed ledger.
+//!
+//! Both hold the same random store id. It is written to the metadata, then to the log, and then marked as
+//! complete in the metadata, so an interrupted pairing differs from a replaced log and is resumed.
+
+use std::collections::HashMap;
+use std::hash::{BuildHasher, RandomState};
+use std::time::Duration;
+
+use bytes::Bytes;
+use folio_sync::time::Instant;
+use folio_sync::{Arc, Mutex};
+
+use super::ids::{LedgerIds, NEXT_LEDGER_KEY};
+use super::record::Record;
+use super::stores::Stores;
+use super::{key_of, name_of, task};
+use crate::done::Done;
+use crate::encoding::{flag, number, put, signed};
+use crate::error::{LedgerOpenError, Mismatch};
+use crate::future::ask;
+use crate::storage::{Change, Expected, LedgerInfo, StoreError};
+
+pub(crate) const PAIRING_KEY: &str = "folio-store-id";
+
+/// How often a failed check is repeated. Another factory may be pairing the same stores.
+const RETRIES: u32 = 3;
+
+/// The value under [`PAIRING_KEY`].
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Pairing {
+    pub(crate) store_id: u64,
+    /// Ledgers below this number predate the pairing, and may hold entries without being listed.
+    pub(crate) unlisted_below: i64,
+    /// Whether the log is known to have the store id.
+    pub(crate) is_complete: bool,
+}
+
+impl Pairing {
+    pub(crate) fn random_id() -> u64 {
+        // The standard library seeds its hashers from the operating system.
+        RandomState::new().hash_one(PAIRING_KEY)
+    }
+
+    pub(crate) fn decode(mut value: &[u8]) -> Option<Self> {
+        let from = &mut value;
+        Some(Self { store_id: number(from)?, unlisted_below: signed(from)?, is_complete: flag(from)? })
+    }
+
+    pub(crate) fn change(self, expected: Expected) -> Change {
+        let mut value = Vec::new();
+        put(&mut value, self.store_id);
+        put(&mut value, self.unlisted_below.cast_unsigned());
+        value.push(self.is_complete.into());
+        Change { key: PAIRING_KEY.to_owned(), expected, value: Some(Bytes::from(value)) }
+    }
+
+    /// Compares the log's store id with the metadata's.
+    pub(crate) fn compare(log: Option<u64>, metadata: Option<Self>) -> Result<(), Mismatch> {
+        match (log, metadata) {
+            (Some(_), None) => Err(Mismatch::MissingMetadata),
+            (Some(id), Some(pairing)) if id != pairing.store_id => Err(Mismatch::ForeignMetadata),
+            (None, Some(pairing)) if pairing.is_complete => Err(Mismatch::MissingLog),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// One factory's check. Concurrent openings share it, and only success is remembered.
+#[derive(Clone, Default)]
+pub(super) struct PairingCheck(Arc<Mutex<State>>);
+
+#[derive(Default)]
+struct State {
+    unlisted_below: Option<i64>,
+    started_at: Option<Instant>,
+    waiting: Vec<Done<i64, LedgerOpenError>>,
+}
+
+impl PairingCheck {
+    /// Returns [`Pairing::unlisted_below`] once the check has passed. Restarts a check older than `timeout`.
+    pub(super) async fn passed(
+        &self,
+        stores: &Stores,
+        ids: &LedgerIds,
+        now: Instant,
+        timeout: Duration,
+    ) -> Result<i64, LedgerOpenError> {
+        let result = ask(|done| {
+            let mut state = self.0.lock();
+            if let Some(unlisted_below) = state.unlisted_below {
+                drop(state);
+                return done.tell(Ok(unlisted_below));
+            }
+            state.waiting.push(done);
+            if state.started_at.is_none_or(|started_at| now.since(started_at) >= timeout) {
+                state.started_at = Some(now);
+                drop(state);
+                self.clone().start(stores.clone(), ids.clone());
+            }
+        });
+        result.await
+    }
+
+    fn start(self, stores: Stores, ids: LedgerIds) {
+        let done = Done::new(move |result: Result<i64, LedgerOpenError>| {
+            let mut state = self.0.lock();
+            state.started_at = None;
+            state.unlisted_below = state.unlisted_below.or(result.clone().ok());
+            let waiting = std::mem::take(&mut state.waiting);
+            drop(state);
+            for done in waiting {
+                done.tell(result.clone());
+            }
+        });
+        task::spawn(async move {
+            let mut result = check(&stores, &ids).await;
+            for _ in 0..RETRIES {
+                if matches!(result, Err(LedgerOpenError::Contended | LedgerOpenError::Mismatch(_))) {
+                    result = check(&stores, &ids).await;
+                }
+            }
+            // The caller may reopen the stores as soon as it has the result.
+            drop((stores, ids));
+            done.tell(result);
+        });
+    }
+}
+
+/// Checks the stores, and pairs them if they are not paired yet. Writes nothing if they do not match.
+async fn check(stores: &Stores, ids: &LedgerIds) -> Result<i64, LedgerOpenError> {
+    let Some(summary) = ask(|done| stores.log.summary(done)).await? else { return Ok(0) };
+    let found = ask(|done| stores.metadata.get(PAIRING_KEY, done)).await?;
+    let decoded = found.map(|found| Pairing::decode(&found.value).ok_or(LedgerOpenError::Damaged));
+    let pairing = decoded.transpose()?;
+    Pairing::compare(summary.store_id, pairing)?;
+
+    let unlisted_below = pairing.map_or(i64::MAX, |pairing| pairing.unlisted_below);
+    let mut groups = HashMap::new();
+    for name in &summary.groups {
+        let ledgers = check_group(stores, name, unlisted_below).await?;
+        groups.extend(ledgers.iter().map(|info| (info.ledger, name.as_str())));
+    }
+    let next_ledger = groups.keys().max().map_or(0, |newest| newest.saturating_add(1));
+    // Restored metadata may not know the newest ledgers, if they are empty.
+    ids.start_at(next_ledger);
+
+    let pairing = if let Some(pairing) = pairing {
+        pairing
+    } else {
+        check_unpaired(stores, &groups).await?;
+        let pairing =
+            Pairing { store_id: Pairing::random_id(), unlisted_below: next_ledger, is_complete: false };
+        ask(|done| stores.metadata.commit(vec![pairing.change(Expected::Absent)], done)).await?;
+        pairing
+    };
+    if !pairing.is_complete {
+        match ask(|done| stores.log.pair(pairing.store_id, done)).await {
+            // The next factory resumes the pairing.
+            Err(StoreError::ReadOnly | StoreError::Full) => return Ok(pairing.unlisted_below),
+            store_id => Pairing::compare(Some(store_id?), Some(pairing))?,
+        }
+        let change = Pairing { is_complete: true, ..pairing }.change(Expected::Any);
+        ask(|done| stores.metadata.commit(vec![change], done)).await?;
+    }
+    Ok(pairing.unlisted_below)
+}
+
+/// Reads a record; an absent one is empty. Returns `None` for an unreadable one, which fails only its own opening.
+async fn readable_record(stores: &Stores, name: &str) -> Result<Option<Record>, LedgerOpenError> {
+    match stores.record(name).await {
+        Ok(found) => Ok(Some(found.map(|(record, _)| record).unwrap_or_default())),
+        Err(
+            LedgerOpenError::Damaged
+            | LedgerOpenError::Version { .. }
+            | LedgerOpenError::Storage(StoreError::Damaged(_)),
+        ) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// Checks that the metadata knows each of a group's ledgers that holds entries. Returns all its ledgers.
+async fn check_group(
+    stores: &Stores,
+    name: &str,
+    unlisted_below: i64,
+) -> Result<Vec<LedgerInfo>, LedgerOpenError> {
+    let ledgers = stores.ledgers(name).await?;
+    let Some(record) = readable_record(stores, name).await? else { return Ok(ledgers) };
+    for &LedgerInfo { ledger, last, .. } in &ledgers {
+        if last < 0 || record.knows(ledger) {
+            continue;
+        }
+        // A record knows a ledger from before its first entry until after its deletion, which another
+        // factory may just have finished.
+        match ask(|done| stores.log.last_confirmed(ledger, done)).await {
+            Err(StoreError::NoSuchLedger(_)) => {}
+            Err(error) => return Err(error.into()),
+            Ok(_) => keep_unlisted(name, ledger, unlisted_below)?,
+        }
+    }
+    Ok(ledgers)
+}
+
+/// Accepts and logs an unlisted ledger with entries if an earlier release may have left it behind.
+pub(super) fn keep_unlisted(name: &str, ledger: i64, unlisted_below: i64) -> Result<(), Mismatch> {
+    if ledger >= unlisted_below {
+        return Err(Mismatch::OlderMetadata { name: name.to_owned(), ledger });
+    }
+    #[cfg(not(any(loom, shuttle)))]
+    tracing::warn!(
+        name,
+        ledger,
+        "keeping a ledger that the metadata does not list; `folio repair` makes it readable"
+    );
+    Ok(())
+}
+
+/// Without store ids, checks that the metadata has been used and agrees with the log on each ledger's group.
+async fn check_unpaired(stores: &Stores, groups: &HashMap<i64, &str>) -> Result<(), LedgerOpenError> {
+    if !groups.is_empty() && ask(|done| stores.metadata.get(NEXT_LEDGER_KEY, done)).await?.is_none() {
+        return Err(Mismatch::MissingMetadata.into());
+    }
+    for (key, _) in ask(|done| stores.metadata.list(&key_of(""), done)).await? {
+        let Some(name) = name_of(&key) else { continue };
+        let Some(record) = readable_record(stores, name).await?.filter(|record| !record.is_deleted) else {
+            continue;
+        };
+        for listed in record.ledgers.iter() {
+            match groups.get(&listed.ledger) {
+                Some(&group) if group != name => return Err(Mismatch::ForeignMetadata.into()),
+                None if groups.is_empty() => return Err(Mismatch::MissingLog.into()),
+                _ => {}
+            }
+        }
+    }
+    Ok(())
+}

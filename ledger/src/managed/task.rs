@@ -1,0 +1,45 @@
+//! Runs a sequence of store calls, written as a future, without an executor.
+
+use std::future::Future;
+use std::pin::Pin;
+use std::task::{Context, Wake, Waker};
+
+use folio_sync::Mutex;
+
+use crate::append::contained;
+
+#[allow(clippy::disallowed_types, reason = "a waker is built from the standard library's `Arc`")]
+type Handle = std::sync::Arc<Task>;
+
+struct Task(Mutex<State>);
+
+enum State {
+    Waiting(Pin<Box<dyn Future<Output = ()> + Send>>),
+    Polling,
+    /// Woken during a poll, so another poll must follow.
+    Woken,
+}
+
+/// Polls `future` now, and again on whichever thread completes a call that it awaits. A panic drops it.
+pub(super) fn spawn(future: impl Future<Output = ()> + Send + 'static) {
+    Handle::new(Task(Mutex::new(State::Waiting(Box::pin(future))))).wake();
+}
+
+impl Wake for Task {
+    fn wake(self: Handle) {
+        let waker = Waker::from(Handle::clone(&self));
+        let mut state = self.0.lock();
+        let State::Waiting(mut future) = std::mem::replace(&mut *state, State::Woken) else { return };
+        while matches!(*state, State::Woken) {
+            *state = State::Polling;
+            drop(state);
+            let mut is_pending = false;
+            contained(|| is_pending = future.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
+            if !is_pending {
+                return;
+            }
+            state = self.0.lock();
+        }
+        *state = State::Waiting(future);
+    }
+}

@@ -1,0 +1,159 @@
+//! Writes the repaired store.
+
+use std::path::Path;
+
+use bytes::Bytes;
+use folio_sync::time::SystemClock;
+
+use super::Source;
+use super::plan::{LedgerPlan, ManagedPlan, Plan, is_consumer};
+use super::report::{RepairError, RepairReport};
+use crate::catalog::StoredCursor;
+use crate::cursor::renumber_deleted;
+use crate::managed::{LedgerList, Listed, NEXT_LEDGER_KEY, Pairing, Record, Rescued, wall_millis};
+use crate::position::Position;
+use crate::storage::layer::RealDirectory;
+use crate::storage::{
+    Append, Change, Durability, ENTRY_OVERHEAD, Expected, FileOptions, FileStorage, LogStorage,
+    METADATA_FILE, MetadataStore, ReadLimits, RedbMetadata, RedbOptions, StoreError,
+};
+use crate::{ask, wait};
+
+/// The new store.
+pub(super) struct Destination<'a> {
+    source: &'a Source,
+    log: FileStorage,
+    metadata: RedbMetadata,
+    report: &'a mut RepairReport,
+    /// Called with the number of entries copied so far.
+    progress: &'a mut dyn FnMut(u64),
+}
+
+impl<'a> Destination<'a> {
+    pub(super) fn create(
+        path: &Path,
+        source: &'a Source,
+        report: &'a mut RepairReport,
+        progress: &'a mut dyn FnMut(u64),
+    ) -> Result<Self, RepairError> {
+        let options = FileOptions {
+            // Closing each ledger syncs it.
+            durability: Durability::Written,
+            // Any entry of the source then fits.
+            segment_bytes: (source.segment_bytes / 4096 * 4096).max(32 << 10),
+            max_entry_bytes: usize::MAX,
+            ..FileOptions::default()
+        };
+        let (log, _) = FileStorage::open(RealDirectory::new(path), options)?;
+        let metadata = RedbMetadata::open(path.join(METADATA_FILE), &RedbOptions::default())?;
+        Ok(Self { source, log, metadata, report, progress })
+    }
+
+    /// Writes everything. The log is paired first and the metadata last, so an incomplete copy is refused.
+    pub(super) fn write(mut self, plan: Plan) -> Result<(), StoreError> {
+        let store_id = wait(ask(|done| self.log.pair(Pairing::random_id(), done)))?;
+        let Plan { managed, mut others, mut next_number } = plan;
+        let mut changes = Vec::new();
+        for (name, managed) in managed {
+            changes.extend(self.copy_managed(&name, managed, next_number)?);
+            next_number = next_number.saturating_add(1);
+        }
+        others.insert(NEXT_LEDGER_KEY.to_owned(), Bytes::copy_from_slice(&next_number.to_le_bytes()));
+        let put = |(key, value)| Change { key, expected: Expected::Absent, value: Some(value) };
+        changes.extend(others.into_iter().map(put));
+        changes.push(Pairing { store_id, unlisted_below: 0, is_complete: true }.change(Expected::Absent));
+        wait(ask(|done| self.metadata.commit(changes, done))).map(drop)
+    }
+
+    /// Copies a managed ledger's entries and returns its metadata. `number` is an unused ledger number.
+    fn copy_managed(
+        &mut self,
+        name: &str,
+        mut plan: ManagedPlan,
+        number: i64,
+    ) -> Result<Vec<Change>, StoreError> {
+        let epoch = number.cast_unsigned() + 1;
+        let mut copied = Vec::new();
+        for (&ledger, ledger_plan) in plan.ledgers.iter().filter(|(_, ledger)| ledger.intact() > 0) {
+            copied.push(self.copy_ledger(name, ledger, epoch, ledger_plan)?);
+        }
+        let Record { properties, terminated, rescued, .. } = std::mem::take(&mut plan.record);
+        let last = copied.last().copied();
+        // Entries after the recorded end belong to a later managed ledger of this name.
+        let is_terminated = terminated.is_some_and(|end| last.is_none_or(|last| last.ledger <= end.ledger));
+        if is_terminated && copied.is_empty() {
+            // A terminated managed ledger never creates a ledger, so it needs one now.
+            let empty = LedgerPlan { entries: 0, lost: Vec::new(), closed_at: 0 };
+            copied.push(self.copy_ledger(name, number, epoch, &empty)?);
+        }
+        let end = copied.last().filter(|_| is_terminated);
+        let terminated = end.map(|last| Position { ledger: last.ledger, entry: last.entries - 1 });
+        let (ledgers, rescued) = (LedgerList::new(copied), rescued.filter(|_| last.is_some()));
+        let mut record =
+            Record { epoch, id: epoch, terminated, properties, ledgers, rescued, ..Record::default() };
+
+        let mut changes = record.seal_pages();
+        let mut cursors = std::mem::take(&mut plan.cursors);
+        for cursor in &mut cursors {
+            changes.extend(renumber_cursor(cursor, record.id, &plan));
+        }
+        if let Some((from, last)) = plan.rescued_from.zip(last) {
+            hold(&mut record, from, last, cursors);
+        }
+        self.report.rescued.extend(record.rescued.as_ref().map(|_| name.to_owned()));
+        changes.push(record.to_change(name, Expected::Absent));
+        Ok(changes)
+    }
+
+    fn copy_ledger(
+        &mut self,
+        name: &str,
+        ledger: i64,
+        epoch: u64,
+        plan: &LedgerPlan,
+    ) -> Result<Listed, StoreError> {
+        wait(ask(|done| self.log.create(name, ledger, epoch, done)))?;
+        let bytes = (self.log.capabilities().max_batch_bytes / 2).min(1 << 20);
+        let closed_at = if plan.closed_at == 0 { wall_millis(&SystemClock::new()) } else { plan.closed_at };
+        let mut listed = Listed { ledger, entries: 0, bytes: 0, closed_at };
+        self.source.read(
+            ledger,
+            plan.entries,
+            ReadLimits { entries: bytes / ENTRY_OVERHEAD, bytes },
+            |entries| {
+                listed.bytes += entries.iter().map(|entry| entry.len() as u64).sum::<u64>();
+                self.report.entries += entries.len() as u64;
+                let append = Append { ledger, epoch, first: listed.entries, entries };
+                listed.entries = wait(ask(|done| self.log.append(append, done)))?.last + 1;
+                (self.progress)(self.report.entries);
+                Ok(())
+            },
+        )?;
+        wait(ask(|done| self.log.close(ledger, epoch, done)))?;
+        self.report.bytes += listed.bytes;
+        Ok(listed)
+    }
+}
+
+/// Translates a cursor's positions to those of the copy, and returns its values.
+fn renumber_cursor(cursor: &mut StoredCursor, id: u64, plan: &ManagedPlan) -> Vec<Change> {
+    let (ledger, entry) = cursor.head.first_left;
+    cursor.head.first_left = (ledger, plan.ledgers.get(&ledger).map_or(0, |plan| plan.intact_before(entry)));
+    let acks = renumber_deleted(cursor.acks.as_deref().unwrap_or_default(), |Position { ledger, entry }| {
+        let plan = plan.ledgers.get(&ledger)?;
+        Some(plan.intact_before(entry)).filter(|&new| plan.intact_before(entry.saturating_add(1)) > new)
+    });
+    cursor.head.changes((id, &cursor.name), Expected::Absent, &acks, 0)
+}
+
+/// Exempts all entries from trimming. Cursors that still have to read the rescued ones become their consumers.
+fn hold(record: &mut Record, from: i64, last: Listed, cursors: Vec<StoredCursor>) {
+    let earlier =
+        record.rescued.replace(Box::new(Rescued { last_ledger: last.ledger, consumers: Vec::new() }));
+    for StoredCursor { name, head, .. } in cursors.into_iter().filter(is_consumer) {
+        let reads_earlier = earlier.as_ref().is_none_or(|earlier| earlier.consumers.contains(&name));
+        if head.first_left <= (from, 0) && reads_earlier {
+            record.add_rescued_consumer(name);
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! Copies everything intact from a damaged store into a new one.
+
+mod copy;
+mod plan;
+mod release;
+mod report;
+
+use std::io;
+use std::path::{Component, Path, PathBuf};
+
+use self::copy::Destination;
+use self::plan::Plan;
+pub use self::release::release_rescued;
+pub use self::report::{RepairError, RepairReport};
+use crate::catalog::Catalog;
+use crate::storage::layer::{Directory, RealDirectory};
+use crate::storage::{OpenError, Salvage, is_ignored};
+
+type Source = Salvage<RealDirectory>;
+
+/// Copies all intact entries, cursors and properties from the store in `source` to a new store in `into`.
+///
+/// Ledger lists that are missing, outdated or damaged are rebuilt from the log. Where a cursor may have been
+/// lost, the entries are held until a durable cursor has consumed them or they are
+/// [released](crate::ManagedLedger::release_rescued).
+///
+/// The source must not be open, and is not changed. `into` is created if needed. This function blocks, and calls
+/// `progress` with the percentage done.
+///
+/// # Errors
+/// Fails if the source is not a store or is open, if `into` is not empty or is inside the source, or if the copy
+/// cannot be written. Damage is not an error: the report lists it.
+pub fn repair(
+    source: impl AsRef<Path>,
+    into: impl AsRef<Path>,
+    mut progress: impl FnMut(u64),
+) -> Result<RepairReport, RepairError> {
+    let (source, into) = (source.as_ref(), into.as_ref());
+    let failed_at = |path: &Path, error: io::Error| OpenError::from(error).at(path.display());
+    let resolved = resolve(into).map_err(|error| failed_at(into, error))?;
+    if resolved.starts_with(source.canonicalize().map_err(|error| failed_at(source, error))?) {
+        return Err(RepairError::InsideSource(into.to_owned()));
+    }
+    match RealDirectory::new(&resolved).list() {
+        Ok(names) if !names.iter().all(|name| is_ignored(name)) => {
+            return Err(RepairError::NotEmpty(into.to_owned()));
+        }
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed_at(into, error).into()),
+        _ => {}
+    }
+
+    let log = Salvage::open(RealDirectory::new(source), |done, total| progress(50 * done / total));
+    let log = log.map_err(|error| error.at(source.display()))?;
+    let mut report = RepairReport::default();
+    let plan = Plan::new(&log, Catalog::read(source)?, &mut report);
+
+    create_durably(&resolved).map_err(|error| failed_at(into, error))?;
+    let ledgers = plan.managed.values().flat_map(|managed| managed.ledgers.values());
+    let total: u64 = ledgers.map(|ledger| ledger.intact().cast_unsigned()).sum();
+    Destination::create(&resolved, &log, &mut report, &mut |done| progress(50 + 49 * done / total))?
+        .write(plan)?;
+    progress(100);
+    Ok(report)
+}
+
+/// Like [`Path::canonicalize`], for a path that need not exist.
+fn resolve(path: &Path) -> io::Result<PathBuf> {
+    let mut resolved = PathBuf::new();
+    for component in std::path::absolute(path)?.components() {
+        match component {
+            Component::ParentDir => _ = resolved.pop(),
+            Component::Normal(name) => {
+                resolved = resolved.join(name).canonicalize().unwrap_or(resolved.join(name));
+            }
+            root => resolved.push(root),
+        }
+    }
+    Ok(resolved)
+}
+
+/// Creates a directory and its missing parents so that they survive a power loss.
+fn create_durably(path: &Path) -> io::Result<()> {
+    let Some(parent) = path.parent().filter(|_| !path.exists()) else { return Ok(()) };
+    create_durably(parent)?;
+    std::fs::create_dir(path)?;
+    RealDirectory::new(parent).sync()
+}

@@ -1,0 +1,43 @@
+//! Releases rescued entries in a closed store.
+
+use std::io;
+use std::path::Path;
+
+use crate::managed::{Record, key_of, name_of};
+use crate::storage::{
+    Expected, METADATA_FILE, MetadataStore, OpenError, RedbMetadata, RedbOptions, StoreError,
+};
+use crate::{ask, wait};
+
+/// Releases the rescued entries of the managed ledgers whose names `select` accepts, and returns those names.
+///
+/// This is [`ManagedLedger::release_rescued`](crate::ManagedLedger::release_rescued) for a store that is not
+/// open. The next opening deletes the entries unless a cursor or the retention settings need them.
+///
+/// # Errors
+/// Fails, and releases nothing, if the metadata in `path` is missing, open elsewhere, or damaged.
+pub fn release_rescued(
+    path: impl AsRef<Path>,
+    mut select: impl FnMut(&str) -> bool,
+) -> Result<Vec<String>, OpenError> {
+    let file = path.as_ref().join(METADATA_FILE);
+    if !file.exists() {
+        return Err(OpenError::NotFound { path: path.as_ref().display().to_string() });
+    }
+    let metadata = RedbMetadata::open(&file, &RedbOptions::default())?;
+    let released = wait(async {
+        let (mut names, mut changes) = (Vec::new(), Vec::new());
+        for (key, version) in ask(|done| metadata.list(&key_of(""), done)).await? {
+            if let Some(name) = name_of(&key).filter(|name| select(name))
+                && let Some(stored) = ask(|done| metadata.get(&key, done)).await?
+                && let Ok(mut record) = Record::decode(&stored.value)
+                && record.rescued.take().is_some()
+            {
+                changes.push(record.to_change(name, Expected::Version(version)));
+                names.push(name.to_owned());
+            }
+        }
+        ask(|done| metadata.commit(changes, done)).await.map(|_| names)
+    });
+    released.map_err(|error: StoreError| OpenError::from(io::Error::other(error)).at(file.display()))
+}

@@ -1,0 +1,112 @@
+//! The result and the errors of a repair.
+
+use std::fmt;
+use std::ops::RangeInclusive;
+use std::path::PathBuf;
+
+use crate::position::Position;
+use crate::storage::{OpenError, StoreError};
+
+/// What [`repair`](crate::repair()) copied and what it could not. `Display` prints it for people.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct RepairReport {
+    /// The number of entries copied.
+    pub entries: u64,
+    /// Their total payload size.
+    pub bytes: u64,
+    /// The lost entries: the name of the managed ledger, and a range of positions in one ledger of the source.
+    ///
+    /// The later entries of that ledger are renumbered to close the gap, and cursors are adjusted to match.
+    pub lost_entries: Vec<(String, RangeInclusive<Position>)>,
+    /// Descriptions of lost metadata, and of damage whose contents could not be identified.
+    pub other_losses: Vec<String>,
+    /// The managed ledgers whose entries are held until they are consumed or
+    /// [released](crate::ManagedLedger::release_rescued).
+    pub rescued: Vec<String>,
+}
+
+impl RepairReport {
+    /// Returns `true` if neither entries nor metadata were lost.
+    pub fn is_lossless(&self) -> bool {
+        self.lost_entries.is_empty() && self.other_losses.is_empty()
+    }
+}
+
+impl fmt::Display for RepairReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut lost = 0;
+        for (name, range) in &self.lost_entries {
+            lost += range.end().entry - range.start().entry + 1;
+            writeln!(f, "LOST: entries {} to {} of {name:?}", range.start(), range.end())?;
+        }
+        for loss in &self.other_losses {
+            writeln!(f, "LOST: {loss}")?;
+        }
+        for name in &self.rescued {
+            writeln!(
+                f,
+                "rescued: {name:?} keeps all its entries until they are consumed, or released with `folio release`"
+            )?;
+        }
+        write!(f, "copied {} entries ({} bytes); ", self.entries, self.bytes)?;
+        match lost {
+            _ if self.is_lossless() => f.write_str("nothing was lost"),
+            0 => f.write_str("no entry is known to be lost"),
+            _ => write!(f, "lost {lost}; later entries of the same ledgers were renumbered"),
+        }
+    }
+}
+
+/// Why [`repair`](crate::repair()) did not finish. The source is unchanged.
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum RepairError {
+    /// The source could not be read, or the destination could not be created.
+    Open(OpenError),
+    /// The destination is not empty.
+    NotEmpty(PathBuf),
+    /// The destination is inside the source.
+    InsideSource(PathBuf),
+    /// Copying failed. The incomplete destination is refused by a factory, and must be removed before a retry.
+    Copy(StoreError),
+}
+
+impl fmt::Display for RepairError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Open(error) => error.fmt(f),
+            Self::NotEmpty(path) => {
+                write!(f, "{} is not empty; repair needs a new or empty folder", path.display())
+            }
+            Self::InsideSource(path) => {
+                write!(f, "{} is inside the store to repair; choose a folder outside it", path.display())
+            }
+            Self::Copy(error) => {
+                write!(f, "copying failed: {error}; remove the incomplete copy before retrying")
+            }
+        }
+    }
+}
+
+impl std::error::Error for RepairError {
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        match self {
+            Self::Open(error) => Some(error),
+            Self::Copy(error) => Some(error),
+            Self::NotEmpty(_) | Self::InsideSource(_) => None,
+        }
+    }
+}
+
+impl From<OpenError> for RepairError {
+    fn from(error: OpenError) -> Self {
+        Self::Open(error)
+    }
+}
+
+impl From<StoreError> for RepairError {
+    fn from(error: StoreError) -> Self {
+        Self::Copy(error)
+    }
+}

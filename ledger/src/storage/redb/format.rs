@@ -1,0 +1,181 @@
+//! The tables and values in the redb file, and the checks that detect damage to them.
+
+use bytes::Bytes;
+use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition, TableError, WriteTransaction};
+
+use super::MetadataReport;
+use super::problem::{Problem, guard};
+use crate::storage::error::Damage;
+use crate::storage::file::OpenError;
+use crate::storage::metadata::Versioned;
+
+pub(super) const VALUES: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("values");
+pub(super) const STORE: TableDefinition<'_, &str, u64> = TableDefinition::new("store");
+/// The last version that was given out.
+pub(super) const VERSION: &str = "version";
+/// The wrapping sum of the [`key_digest`] of all keys. Format 1 does not have it.
+pub(super) const KEYS: &str = "keys";
+const FORMAT: &str = "format";
+/// The version of the format of what we keep in redb.
+pub(super) const SUPPORTED: u32 = 2;
+/// Before the value: its version, and the checksum.
+const HEADER: usize = 12;
+
+/// Refuses what is of another format; whatever else is wrong is found by whoever reads it.
+pub(super) fn known_format(database: &mut Database, file: &str) -> Result<(), OpenError> {
+    let found = guard(|| {
+        let found = database.begin_read()?.open_table(STORE)?.get(FORMAT)?;
+        Ok(found.map(|found| found.value()))
+    });
+    match found {
+        Ok(Some(found)) if !(1..=u64::from(SUPPORTED)).contains(&found) => {
+            match guard(|| Ok(database.check_integrity()?)) {
+                Ok(true) => Err(Problem::Format(found).opening(file)),
+                _ => Err(OpenError::Damaged(vec![damage(file, "the format version is damaged")])),
+            }
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Begins a transaction that commits in two phases and records redb's allocator state.
+///
+/// After a one-phase commit and a crash, redb treats damage as an interrupted write and silently returns to the
+/// previous commit. The allocator state lets `repair` open a damaged file and read its intact values.
+pub(super) fn begin_write(database: &Database) -> Result<WriteTransaction, Problem> {
+    let mut write = database.begin_write()?;
+    write.set_two_phase_commit(true);
+    write.set_quick_repair(true);
+    Ok(write)
+}
+
+/// Returns a key's contribution to [`KEYS`]: its checksum, and a count in the upper half.
+pub(super) fn key_digest(key: &str) -> u64 {
+    1 << 32 | u64::from(crc32c::crc32c(key.as_bytes()))
+}
+
+/// Sums the digests of the keys that both a scan and a lookup find.
+fn sum_keys(values: &impl ReadableTable<&'static str, &'static [u8]>) -> Result<u64, Problem> {
+    let mut sum = 0_u64;
+    for pair in values.iter()? {
+        let (key, _) = pair?;
+        if values.get(key.value())?.is_some() {
+            sum = sum.wrapping_add(key_digest(key.value()));
+        }
+    }
+    Ok(sum)
+}
+
+/// Returns `true` if every stored key can be found. A hidden cursor would let its backlog be trimmed.
+pub(super) fn are_keys_intact(database: &Database) -> bool {
+    let intact = guard(|| {
+        let read = database.begin_read()?;
+        let stored = read.open_table(STORE)?.get(KEYS)?.map(|sum| sum.value());
+        Ok(stored == Some(sum_keys(&read.open_table(VALUES)?)?))
+    });
+    intact.unwrap_or(false)
+}
+
+/// Creates the tables, or upgrades them from format 1, in one transaction. The file must have been checked.
+pub(super) fn prepare(database: &Database) -> Result<(), Problem> {
+    let write = begin_write(database)?;
+    {
+        let mut store = write.open_table(STORE)?;
+        store.insert(FORMAT, u64::from(SUPPORTED))?;
+        store.insert(KEYS, sum_keys(&write.open_table(VALUES)?)?)?;
+    }
+    write.commit()?;
+    Ok(())
+}
+
+/// Passes each key and its stored bytes to `see`.
+///
+/// The scan stops at a damaged page, so it is then repeated backwards to reach the values after that page.
+fn scan(database: &Database, mut see: impl FnMut(&str, &[u8])) -> Result<(), Problem> {
+    let open = || match database.begin_read()?.open_table(VALUES) {
+        Err(TableError::TableDoesNotExist(_)) => Ok(None),
+        values => Ok(Some(values?)),
+    };
+    let Some(values) = guard(open)? else { return Ok(()) };
+    let mut last = String::new();
+    let forwards = guard(|| {
+        for pair in values.iter()? {
+            let (key, value) = pair?;
+            see(key.value(), value.value());
+            key.value().clone_into(&mut last);
+        }
+        Ok(())
+    });
+    if forwards.is_err() {
+        let mut rest = Vec::new();
+        let _same_damage = guard(|| {
+            for pair in values.iter()?.rev() {
+                let (key, value) = pair?;
+                if key.value() == last {
+                    break;
+                }
+                rest.push((key.value().to_owned(), value.value().to_vec()));
+            }
+            Ok(())
+        });
+        rest.iter().rev().for_each(|(key, value)| see(key, value));
+    }
+    forwards
+}
+
+/// Checks every value and redb's own structure. Passes each value to `see`, or `None` for a damaged one.
+pub(super) fn inspect(
+    database: &mut Database,
+    file: &str,
+    mut see: impl FnMut(&str, Option<Bytes>),
+) -> MetadataReport {
+    let mut report =
+        MetadataReport { are_keys_intact: are_keys_intact(database), ..MetadataReport::default() };
+    // Values come first: the integrity check repairs or invalidates what it finds damaged.
+    let read = scan(database, |key, stored| {
+        report.values += 1;
+        report.bytes += stored.len() as u64;
+        let decoded = decode(key, stored).map(|value| value.value);
+        if decoded.is_none() {
+            report.damages.push(value_damage(file, key.to_owned(), "the checksum is wrong"));
+        }
+        see(key, decoded);
+    });
+    let sound = guard(|| Ok(database.check_integrity()?));
+    match sound {
+        Ok(true) => {}
+        Ok(false) => report.damages.push(damage(file, "redb found its structure damaged")),
+        Err(problem) => report.damages.push(damage(file, problem.words())),
+    }
+    if let Err(problem) = read {
+        report.damages.push(damage(file, problem.words()));
+    }
+    report
+}
+
+pub(super) fn damage(file: &str, what: &'static str) -> Damage {
+    Damage { position: None, key: None, file: file.to_owned(), offset: 0, what }
+}
+
+/// What is wrong with the value of a key.
+pub(crate) fn value_damage(file: &str, key: String, what: &'static str) -> Damage {
+    Damage { key: Some(key), ..damage(file, what) }
+}
+
+fn checksum(key: &str, version: u64, value: &[u8]) -> u32 {
+    let crc = crc32c::crc32c(&(key.len() as u64).to_le_bytes());
+    let crc = crc32c::crc32c_append(crc, key.as_bytes());
+    crc32c::crc32c_append(crc32c::crc32c_append(crc, &version.to_le_bytes()), value)
+}
+
+pub(super) fn encode(key: &str, version: u64, value: &[u8]) -> Vec<u8> {
+    [&version.to_le_bytes()[..], &checksum(key, version, value).to_le_bytes(), value].concat()
+}
+
+pub(super) fn decode(key: &str, stored: &[u8]) -> Option<Versioned> {
+    let (header, value) = stored.split_at_checked(HEADER)?;
+    let version = u64::from_le_bytes(header[..8].try_into().ok()?);
+    let crc = u32::from_le_bytes(header[8..].try_into().ok()?);
+    let right = crc == checksum(key, version, value);
+    right.then(|| Versioned { version, value: Bytes::copy_from_slice(value) })
+}

@@ -1,0 +1,92 @@
+//! A redb backend that keeps disk space allocated past the end of its file.
+//!
+//! Acknowledging and deleting both need metadata commits, so commits have to succeed on a full disk.
+
+use std::fs::{File, OpenOptions};
+use std::io;
+use std::ops::Bound;
+use std::path::Path;
+
+use redb::backends::FileBackend;
+use redb::{BackendError, DatabaseError, StorageBackend, StorageError};
+
+use crate::storage::layer::platform;
+
+/// redb grows its file by doubling, so the headroom equals the file's length, within these bounds.
+const MIN_HEADROOM: u64 = 2 << 20;
+const MAX_HEADROOM: u64 = 64 << 20;
+
+#[derive(Debug)]
+pub(super) struct Headroom {
+    backend: FileBackend,
+    file: File,
+}
+
+impl Headroom {
+    pub(super) fn open(path: &Path) -> Result<Self, DatabaseError> {
+        let open = || {
+            let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
+            io::Result::Ok((file.metadata()?.len(), file.try_clone()?, file))
+        };
+        let (len, clone, file) = open().map_err(StorageError::from)?;
+        let headroom = Self { backend: FileBackend::new(clone)?, file };
+        headroom.reserve(len);
+        Ok(headroom)
+    }
+
+    /// Allocates as much of the headroom as the disk allows. Without it, commits can fail with `Full`.
+    fn reserve(&self, len: u64) {
+        let mut headroom = len.clamp(MIN_HEADROOM, MAX_HEADROOM);
+        while let Err(error) = platform::reserve(&self.file, len + headroom)
+            && error.kind() == io::ErrorKind::StorageFull
+            && headroom >= 4096
+        {
+            headroom /= 2;
+        }
+    }
+}
+
+impl StorageBackend for Headroom {
+    fn len(&self) -> io::Result<u64> {
+        self.backend.len()
+    }
+
+    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        self.backend.read(offset, out)
+    }
+
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        // Shrinking a file also frees the space after its end.
+        self.backend.set_len(len)?;
+        self.reserve(len);
+        Ok(())
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        self.backend.sync_data()
+    }
+
+    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        self.backend.write(offset, data)
+    }
+
+    fn close(&self) -> io::Result<()> {
+        self.backend.close()
+    }
+
+    fn try_lock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<bool, BackendError> {
+        self.backend.try_lock_range(start, end)
+    }
+
+    fn try_lock_shared_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<bool, BackendError> {
+        self.backend.try_lock_shared_range(start, end)
+    }
+
+    fn unlock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<(), BackendError> {
+        self.backend.unlock_range(start, end)
+    }
+
+    fn query_lock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<bool, BackendError> {
+        self.backend.query_lock_range(start, end)
+    }
+}
