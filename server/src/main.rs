@@ -5,6 +5,7 @@
 mod compare;
 mod output;
 mod perf;
+mod repair;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -51,6 +52,10 @@ enum Command {
         #[arg(long)]
         json: bool,
     },
+    /// Copy everything intact from a damaged store into a new one, and report what was lost.
+    Repair(repair::Repair),
+    /// Allow entries that `repair` rescued to be deleted without being consumed.
+    Release(repair::Release),
 }
 
 fn main() -> ExitCode {
@@ -61,6 +66,8 @@ fn main() -> ExitCode {
     let result = match Cli::parse().command {
         Command::Perf { command } => command.run(&mut good),
         Command::Inspect { dir, json } => look(&dir, json, &mut good),
+        Command::Release(command) => command.run(),
+        Command::Repair(command) => command.run(&mut good),
     };
     match result {
         Err(failure) => failure.exit(good),

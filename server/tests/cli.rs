@@ -18,6 +18,8 @@ use folio_ledger::storage::{
     Append, Change, Done, Expected, FileOptions, FileStorage, LogStorage, METADATA_FILE, MetadataStore,
     RedbMetadata, RedbOptions,
 };
+use folio_ledger::{ask, wait};
+use folio_test_support::TempDir;
 
 /// A scenario that takes a moment.
 const SMALL: [&str; 5] = ["key-shared-500x20", "--small", "--quiet", "--set", "broker.storage=memory"];
@@ -310,4 +312,37 @@ fn output_that_cannot_be_written_is_told_and_exits_with_2() {
     let told = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(2), "{told}");
     assert!(told.starts_with("folio: the output could not be written: "), "{told}");
+}
+
+#[test]
+fn repair_and_release_report_what_they_did() {
+    let (source, parent) = (TempDir::new("cli-source"), TempDir::new("cli-repaired"));
+    let options = FileOptions { segment_bytes: 32 << 10, ..FileOptions::default() };
+    let (store, _) = FileStorage::open(RealDirectory::new(source.path()), options).unwrap();
+    wait(ask(|done| store.create("orders", 7, 1, done))).unwrap();
+    wait(ask(|done| {
+        store.append(Append { ledger: 7, epoch: 1, first: 0, entries: vec!["abc".into(); 2] }, done);
+    }))
+    .unwrap();
+    drop(store);
+    let paths = [source.path().to_owned(), parent.path().join("new"), parent.path().join("again")];
+    let [source, new, again] = paths.each_ref().map(|path| path.to_str().unwrap());
+
+    let (code, out, err) = folio(&["repair", source, "--into", new]);
+    assert_eq!(code, Some(1), "{err}");
+    assert!(out.contains("metadata.redb is missing") && out.contains("copied 2 entries (6 bytes)"), "{out}");
+    assert!(err.ends_with("repairing: 100%\n"), "{err}");
+    let (code, _, err) = folio(&["repair", source, "--into", new]);
+    assert!(code == Some(2) && err.contains("is not empty"), "{err}");
+    let (code, out, err) = folio(&["repair", new, "--into", again, "--quiet"]);
+    assert!(code == Some(0) && out.contains("rescued: \"orders\"") && err.is_empty(), "{out}{err}");
+
+    assert_eq!(folio(&["release", new]).0, Some(2));
+    assert_eq!(folio(&["release", new, "order"]).0, Some(1));
+    assert!(folio(&["inspect", new]).1.contains("holds rescued entries"));
+    assert_eq!(
+        folio(&["release", new, "--all"]),
+        (Some(0), "released \"orders\"\n".to_owned(), String::new())
+    );
+    assert!(!folio(&["inspect", new]).1.contains("holds rescued entries"));
 }

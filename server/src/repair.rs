@@ -1,0 +1,75 @@
+//! `folio repair` and `folio release`.
+
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use folio_ledger::{release_rescued, repair};
+
+use crate::output::{Failure, print, tell};
+
+const HELP: &str = "\
+Missing or outdated metadata is rebuilt from the log. Entries whose subscriptions may be lost are kept until they
+are consumed, or released with `folio release`.
+
+Exit codes:
+  0  the new store is complete, and nothing was lost
+  1  the new store is complete; the output lists what was lost
+  2  no usable store was written";
+
+#[derive(Debug, Args)]
+#[command(after_help = HELP)]
+pub(crate) struct Repair {
+    /// The damaged store. It must not be open, and is not changed.
+    dir: PathBuf,
+    /// A new or empty directory for the repaired store.
+    #[arg(long, value_name = "NEW")]
+    into: PathBuf,
+    /// Do not print progress.
+    #[arg(long, short)]
+    quiet: bool,
+}
+
+impl Repair {
+    pub(crate) fn run(&self, good: &mut bool) -> Result<(), Failure> {
+        let mut last: Option<(Instant, u64)> = None;
+        let progress = |percent| {
+            let is_due =
+                last.is_none_or(|(at, shown)| shown < percent && at.elapsed() >= Duration::from_secs(1));
+            if !self.quiet && (is_due || percent == 100) {
+                tell(format_args!("repairing: {percent}%"));
+                last = Some((Instant::now(), percent));
+            }
+        };
+        let report = repair(&self.dir, &self.into, progress).map_err(Failure::begin)?;
+        *good = report.is_lossless();
+        print(&format_args!("{report}\nthe repaired store is in {}", self.into.display()))
+    }
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Release {
+    /// The repaired store. It must not be open.
+    dir: PathBuf,
+    /// The topics or managed ledgers to release.
+    #[arg(required_unless_present = "all")]
+    names: Vec<String>,
+    /// Release all of them.
+    #[arg(long, conflicts_with = "names")]
+    all: bool,
+}
+
+impl Release {
+    pub(crate) fn run(&self) -> Result<(), Failure> {
+        let select = |name: &str| self.all || self.names.iter().any(|wanted| wanted == name);
+        let released = release_rescued(&self.dir, select).map_err(Failure::begin)?;
+        for name in &released {
+            print(&format_args!("released {name:?}"))?;
+        }
+        let others: Vec<_> = self.names.iter().filter(|name| !released.contains(name)).collect();
+        if !others.is_empty() {
+            return Err(Failure::Wrong(format!("no rescued entries are held for {others:?}")));
+        }
+        if released.is_empty() { print(&"no rescued entries are held") } else { Ok(()) }
+    }
+}
