@@ -1,0 +1,102 @@
+//! A running broker, and numbered messages to send through it.
+
+use std::ops::Range;
+
+use folio_broker::client::{Consumer, ConsumerSettings, Producer, ProducerSettings, Received, ask, wait};
+use folio_broker::{Broker, BrokerOptions, BrokerParts, Kind, Topic, TopicError};
+use folio_executor::OrderedExecutor;
+use folio_ledger::storage::{LogStorage, MetadataStore};
+use folio_ledger::{CacheOptions, LedgerStatistics};
+
+pub(crate) const ORDERS: &str = "orders";
+pub(crate) const BILLING: &str = "billing";
+
+pub(crate) fn payload(number: u64) -> String {
+    format!("message {number:06} {}", ".".repeat(200))
+}
+
+pub(crate) fn number(message: &Received) -> u64 {
+    let number = std::str::from_utf8(&message.payload[8..14]).unwrap().parse().unwrap();
+    assert_eq!(message.payload, payload(number));
+    number
+}
+
+pub(crate) fn numbers(range: Range<u64>) -> Vec<u64> {
+    range.collect()
+}
+
+/// Shuts down when dropped.
+pub(crate) struct Node(Option<(Broker, OrderedExecutor)>);
+
+impl Node {
+    pub(crate) fn new(log: impl LogStorage, metadata: impl MetadataStore, options: BrokerOptions) -> Self {
+        let pool = OrderedExecutor::builder().threads(2).build().unwrap();
+        let parts = BrokerParts::ordered(&pool, log, metadata, CacheOptions::default()).unwrap();
+        Self(Some((Broker::new(options, parts).unwrap(), pool)))
+    }
+
+    pub(crate) fn broker(&self) -> &Broker {
+        &self.0.as_ref().unwrap().0
+    }
+
+    pub(crate) fn topic(&self, name: &str) -> Result<Topic, TopicError> {
+        wait(ask(|done| self.broker().topic(name, done)))
+    }
+
+    pub(crate) fn statistics(&self, topic: &str) -> LedgerStatistics {
+        self.topic(topic).unwrap().ledger().statistics()
+    }
+
+    pub(crate) fn subscribe(&self, topic: &str, subscription: &str) -> Consumer {
+        let consumer =
+            Consumer::join(self.broker(), topic, subscription, ConsumerSettings::new(Kind::Shared));
+        wait(consumer.joined()).unwrap();
+        consumer
+    }
+
+    /// Publishes one message at a time, so that each has its own record in the log.
+    pub(crate) fn publish(&self, topic: &str, numbers: Range<u64>) {
+        let producer = Producer::new(self.broker(), topic, ProducerSettings::default());
+        for number in numbers {
+            wait(producer.send(payload(number)).unwrap()).unwrap();
+        }
+    }
+
+    /// Receives a subscription's backlog, and durably acknowledges the messages that `acknowledge` accepts.
+    pub(crate) fn receive(
+        &self,
+        topic: &str,
+        subscription: &str,
+        mut acknowledge: impl FnMut(&Received) -> bool,
+    ) {
+        let consumer = self.subscribe(topic, subscription);
+        let infos = self.topic(topic).unwrap().subscriptions();
+        for _ in 0..infos.iter().find(|info| info.name == subscription).unwrap().backlog {
+            let message = wait(consumer.receive()).unwrap();
+            if acknowledge(&message) {
+                consumer.acknowledge(&message).unwrap();
+            }
+        }
+        wait(ask(|done| consumer.subscription().unwrap().flush(done))).unwrap();
+    }
+
+    /// Consumes the backlog of [`BILLING`] and returns the message numbers.
+    pub(crate) fn drain(&self, topic: &str) -> Vec<u64> {
+        let mut numbers = Vec::new();
+        self.receive(topic, BILLING, |message| {
+            numbers.push(number(message));
+            true
+        });
+        numbers
+    }
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        let (broker, pool) = self.0.take().unwrap();
+        // Shutdown may fail on a damaged store. The tests check what the next start finds.
+        let _closed = wait(ask(|done| broker.shutdown(done)));
+        drop(broker);
+        let _unrun = pool.join();
+    }
+}
