@@ -21,6 +21,7 @@
 )]
 
 pub mod callgrind;
+pub mod cold_read;
 pub mod groups;
 pub mod open_large;
 pub mod runner;

@@ -13,7 +13,7 @@ use std::time::Duration;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use folio_benches::runner::{self, Effort, Group, Judged, Settings, Verdict, Watchdog};
 use folio_benches::selftest::{self, Planted};
-use folio_benches::{callgrind, groups, open_large};
+use folio_benches::{callgrind, cold_read, groups, open_large};
 use folio_sync::test_util::alloc::Counting;
 use mimalloc::MiMalloc;
 
@@ -46,6 +46,12 @@ enum Command {
         /// How large they are, in GiB; may be given more than once.
         #[arg(long, default_values_t = [1, 10])]
         gib: Vec<u64>,
+    },
+    /// Compare publish latency with and without a consumer that drains a backlog from a slow disk.
+    ColdRead {
+        /// Where the store is created, and deleted again.
+        #[arg(long)]
+        dir: PathBuf,
     },
     /// Write a log until killed; what `open-large` kills.
     #[command(hide = true)]
@@ -97,6 +103,7 @@ fn main() -> ExitCode {
         Command::Ratios(options) => ratios(&options),
         Command::Callgrind { bless } => callgrind::run(bless),
         Command::OpenLarge { dir, gib } => open_large::run(&dir, &gib),
+        Command::ColdRead { dir } => cold_read::run(&dir),
         Command::WriteLog { gib, dir } => open_large::write_log(&dir, gib),
         Command::OpenLog { last, dir } => open_large::open_log(&dir, last),
         Command::Kernel { name, operations } => callgrind::run_kernel(&name, operations),
