@@ -60,8 +60,9 @@ fn measure(folder: &Path) -> Outcome<f64> {
     wait(producer.send(PAYLOAD)?)?;
     let (mut with, mut without, mut drains) = (Vec::new(), Vec::new(), Vec::new());
     for round in 0..ROUNDS {
-        // Unloading the topic empties its cache.
+        // Unloading the topic empties its cache. The worker has finished that when the topic is open again.
         wait(ask(|done| broker.unload("backlog", done)))?;
+        wait(ask(|done| broker.topic("backlog", done)))?;
         let (consumer, start) = (join(&round.to_string()), Instant::now());
         let reader = std::thread::spawn(move || -> Outcome<()> {
             (0..MESSAGES).try_for_each(|_| Ok(consumer.acknowledge(&wait(consumer.receive())?)?))
