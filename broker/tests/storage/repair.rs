@@ -145,6 +145,20 @@ fn entries_are_found_without_segment_headers_snapshots_or_metadata() {
 }
 
 #[test]
+fn missing_newest_segment_is_refused_and_reported() {
+    for store in Store::with_orders(200) {
+        fs::remove_file(store.path().join(&store.find("message 000199")[0].0)).unwrap();
+        let error = store.try_start(BrokerOptions::default()).err().unwrap();
+        let (repaired, report) = store.repair();
+        for text in [error.to_string(), inspect(store.path()).unwrap().to_string(), report.to_string()] {
+            assert!(text.contains("a newer segment is missing"), "{text}");
+        }
+        assert!((100..200).contains(&report.entries), "{report}");
+        assert_eq!(repaired.start().drain(ORDERS), numbers(0..report.entries));
+    }
+}
+
+#[test]
 fn truncated_segment_loses_only_its_missing_end() {
     let [store, _] = Store::with_orders(200);
     let (file, at) = store.find("message 000190").remove(0);

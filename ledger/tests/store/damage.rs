@@ -347,7 +347,7 @@ fn a_sealed_segment_is_on_disk_whatever_the_durability() {
     }
 }
 
-/// A segment may be taken up again after its index was written: the next one may not have come to be.
+/// Format 3 wrote an index before the next segment began, so a segment could grow after its index.
 #[test]
 fn an_index_that_is_older_than_its_segment_is_not_taken() {
     let directory = SimDirectory::new();
@@ -364,13 +364,13 @@ fn an_index_that_is_older_than_its_segment_is_not_taken() {
     let mut bytes = directory.bytes("segment-00000001");
     bytes[8192..].fill(0);
     directory.put("segment-00000001", bytes);
+    directory.remove("index-00000000").unwrap();
     let store = FileStorage::open(directory.clone(), small()).unwrap().0;
     next = last(&store, 1) + 1;
     ask(|done| store.create("other", 2, 1, done)).wait().unwrap();
     ask(|done| store.append(batch(2, 1, 0, 1), done)).wait().unwrap();
     append(&store, 1, next, 4);
     next += 4;
-    directory.remove("index-00000000").unwrap();
     while sealed(&directory) < 1 {
         append(&store, 1, next, 1);
         next += 1;

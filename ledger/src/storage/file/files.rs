@@ -110,6 +110,13 @@ impl<D: Directory> Files<D> {
         }
     }
 
+    /// Returns the contents of a segment's index file, or `None` if it is missing or unreadable.
+    pub(super) fn read_index(&self, slot: u32) -> Option<Vec<u8>> {
+        let file = self.open(&index_name(slot), Mode::Read).ok()?;
+        let mut bytes = vec![0; usize::try_from(file.size().ok()?).ok()?];
+        file.read_at(0, &mut bytes).ok().map(|()| bytes)
+    }
+
     /// Writes a segment's index without syncing it. A missing or torn index is rebuilt from the segment.
     pub(super) fn write_index(&self, slot: u32, bytes: &[u8]) {
         let name = index_name(slot);

@@ -165,6 +165,12 @@ pub(crate) fn encode(generation: u64, end: u32, runs: &[(i64, &Run)]) -> Vec<u8>
     bytes
 }
 
+/// Returns `true` if `bytes` is an index of this generation that was written after the next segment began.
+pub(crate) fn proves_successor(bytes: &[u8], generation: u64) -> bool {
+    // Format 3 wrote the index first.
+    bytes.starts_with(&MAGIC) && decode(bytes, generation).is_some()
+}
+
 /// The index of this generation, if it is one; and where the segment ended when it was made.
 pub(crate) fn decode(bytes: &[u8], generation: u64) -> Option<(Runs, u32)> {
     let (body, crc) = bytes.split_last_chunk::<4>()?;

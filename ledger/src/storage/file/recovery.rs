@@ -11,9 +11,7 @@ use super::options::{Cut, OpenError, OpenReport};
 use super::record::{HEADER, Kind, Record, SHUT, may_begin};
 use super::replay::{Part, apply, damage, walk};
 use super::roll::Active;
-use super::segment::{
-    self, DATA, FORMAT, Head, Segment, all_bytes, begins, find, index_name, slot_of, written_after,
-};
+use super::segment::{self, DATA, FORMAT, Head, Segment, all_bytes, begins, find, slot_of, written_after};
 use super::{LOCK, snapshot};
 use crate::position::Position;
 use crate::storage::error::Damage;
@@ -168,6 +166,9 @@ impl<F: StoreFile> Log<F> {
         for used in segments.by_ref() {
             if let Some(runs) = log.replay(files, used)? {
                 log.take(files, used, runs)?;
+                if log.report.damages.is_empty() {
+                    log.report.damages.extend(missing_successor(files, &used.segment, used.generation));
+                }
                 break;
             }
         }
@@ -325,11 +326,19 @@ fn missing(
     damages.push(Damage { position, key: None, file, offset, what });
 }
 
+/// Returns damage if the newest segment that was found is not the newest that was written.
+pub(super) fn missing_successor<D: Directory>(
+    files: &Files<D>,
+    newest: &Segment,
+    generation: u64,
+) -> Option<Damage> {
+    let is_sealed = index::proves_successor(&files.read_index(newest.slot)?, generation);
+    is_sealed.then(|| damage(newest, newest.bytes, "a newer segment is missing: the log ends"))
+}
+
 /// The index that was kept beside a sealed segment, if it is whole and nothing came after it.
 fn kept_index<D: Directory>(files: &Files<D>, used: &Used) -> Option<(Runs, u32)> {
-    let file = files.open(&index_name(used.segment.slot), Mode::Read).ok()?;
-    let mut bytes = vec![0; usize::try_from(file.size().ok()?).ok()?];
-    file.read_at(0, &mut bytes).ok()?;
+    let bytes = files.read_index(used.segment.slot)?;
     let (runs, end) = index::decode(&bytes, used.generation)?;
     if end as usize + HEADER <= used.bytes as usize {
         let mut header = [0; HEADER];

@@ -69,10 +69,11 @@ impl<D: Directory> Writer<D> {
         if let Err(error) = self.active.file.sync() {
             return Err(self.fail("syncing a segment", &error));
         }
-        self.keep_index();
         self.newest = next_generation(self.newest);
         match begin((Arc::clone(&segment), file), self.newest, bytes, &self.table) {
             Ok(active) => {
+                // Written only now, so that an index proves that a newer segment exists.
+                self.keep_index();
                 let old = std::mem::replace(&mut self.active, active);
                 (self.space.is_requested, self.is_left) = (false, false);
                 self.compaction.is_stale = true;

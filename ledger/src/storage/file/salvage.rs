@@ -13,6 +13,7 @@ use super::index::Runs;
 use super::locations::Locations;
 use super::options::OpenError;
 use super::record::{ALIGN, Kind, Record};
+use super::recovery::missing_successor;
 use super::replay::{Part, apply, damage, walk};
 use super::scan::{Entries, Scan, Window};
 use super::segment::{self, DATA, FORMAT, Head, Segment, begins, read_or_zero, slot_of};
@@ -58,6 +59,9 @@ impl<D: Directory> Salvage<D> {
             log.index.add_runs(segment, *generation, runs);
         }
         log.unidentified.extend(unreadable);
+        if let Some((generation, newest)) = segments.last() {
+            log.unidentified.extend(missing_successor(&log.files, newest, *generation));
+        }
         Ok(log)
     }
 
