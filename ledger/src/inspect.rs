@@ -45,9 +45,10 @@ pub fn inspect(path: impl AsRef<Path>) -> Result<Inspection, OpenError> {
 
 /// Checks that the metadata knows every ledger with entries, and that the log has every listed entry.
 fn cross_check(catalog: &Catalog, inspection: &mut Inspection) {
-    let Inspection { store_id, ledgers, mismatches, unlisted, .. } = inspection;
+    let Inspection { store_id, damages, ledgers, mismatches, unlisted, .. } = inspection;
     if let Err(mismatch) = Pairing::compare(*store_id, catalog.pairing) {
-        return mismatches.push(mismatch.to_string());
+        // Damage to the log can hide its store id.
+        return mismatches.extend((store_id.is_some() || damages.is_empty()).then(|| mismatch.to_string()));
     }
     for LedgerReport { group, info, .. } in ledgers.iter().filter(|report| report.info.last >= 0) {
         if catalog.records.get(group).is_some_and(|record| record.knows(info.ledger)) {

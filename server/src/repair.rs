@@ -52,7 +52,7 @@ pub(crate) struct Release {
     /// The repaired store. It must not be open.
     dir: PathBuf,
     /// The topics or managed ledgers to release.
-    #[arg(required_unless_present = "all")]
+    #[arg(required_unless_present = "all", value_name = "TOPIC")]
     names: Vec<String>,
     /// Release all of them.
     #[arg(long, conflicts_with = "names")]

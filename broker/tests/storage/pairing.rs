@@ -67,6 +67,8 @@ fn metadata_without_its_log_is_refused() {
     fs::copy(store.metadata(), other.metadata()).unwrap();
     drop(other.start());
     assert_refused(&other, &Mismatch::MissingLog);
+    let (_, report) = other.repair();
+    assert!(report.to_string().starts_with("LOST: entries 0:0 to 0:4 "), "{report}");
 }
 
 #[test]

@@ -37,7 +37,7 @@ pub struct LedgerOptions {
     /// `retention_bytes` does: to keep by time alone set that one to none.
     pub retention_time: Option<Duration>,
     /// How many bytes of payload are kept, whether a cursor needs them or not; 0 by default, and none for all. What is beyond either of the two limits goes: to
-    /// keep by bytes alone set `retention_time` to none.
+    /// keep by bytes alone set `retention_time` to none. Only whole ledgers are deleted, so up to one ledger more is kept.
     pub retention_bytes: Option<u64>,
     /// How long the metadata store may take for a change, and the store for the close of a ledger; twice as long a new ledger may take, and four times as long an
     /// opening. So long a close waits for what is held up. 60 seconds by default, and not 0.

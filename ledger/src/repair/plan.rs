@@ -64,7 +64,7 @@ impl Plan {
     /// Plans the repair and adds all losses to `report`.
     pub(super) fn new(log: &Source, catalog: Option<Catalog>, report: &mut RepairReport) -> Self {
         let catalog = usable_metadata(log, catalog, report);
-        let next_number = next_number(log, &catalog);
+        let (next_number, has_metadata) = (next_number(log, &catalog), catalog.report.values > 0);
         let Catalog { report: checked, pairing, records, mut cursors, mut others, .. } = catalog;
         // The remaining keys under `cursors/` fence former owners.
         others.retain(|key, _| key != NEXT_LEDGER_KEY && !key.starts_with("cursors/"));
@@ -113,7 +113,7 @@ impl Plan {
         plan.reattach(cursors, report);
         plan.choose_rescued(&checked, pairing, report);
         for (name, managed) in &plan.managed {
-            report_losses(name, managed, report);
+            report_losses(name, managed, has_metadata, report);
         }
         plan
     }
@@ -199,10 +199,16 @@ fn usable_metadata(log: &Source, catalog: Option<Catalog>, report: &mut RepairRe
     let damages = &catalog.report.damages;
     losses.extend(damages.iter().map(|damage| format!("metadata: {damage}")));
     match Pairing::compare(log.table.store_id, catalog.pairing) {
+        _ if catalog.report.values == 0 && !log.table.ledgers.is_empty() => {
+            losses.push(format!("all cursors and properties: {METADATA_FILE} has no readable values"));
+            catalog
+        }
         Ok(()) => catalog,
         // The damage may have hit the store id.
-        Err(Mismatch::MissingMetadata) if !damages.is_empty() => catalog,
+        Err(Mismatch::MissingMetadata) if !damages.is_empty() && catalog.report.values > 0 => catalog,
         Err(Mismatch::MissingLog) if !log.unidentified.is_empty() => catalog,
+        // The metadata still says what the log held.
+        Err(Mismatch::MissingLog) if log.table.ledgers.is_empty() => catalog,
         Err(mismatch) => {
             losses.push(format!("all cursors and properties: {mismatch}"));
             Catalog::default()
@@ -223,14 +229,14 @@ fn next_number(log: &Source, catalog: &Catalog) -> i64 {
     rows.chain(records).chain(cursors).chain(counter).max().unwrap_or(0).saturating_add(1)
 }
 
-fn report_losses(name: &str, managed: &ManagedPlan, report: &mut RepairReport) {
+fn report_losses(name: &str, managed: &ManagedPlan, has_metadata: bool, report: &mut RepairReport) {
     for (&ledger, plan) in &managed.ledgers {
         let at = |entry| Position { ledger, entry };
         report
             .lost_entries
             .extend(plan.lost.iter().map(|lost| (name.to_owned(), at(lost.start)..=at(lost.end - 1))));
     }
-    if managed.record.id == 0 {
+    if managed.record.id == 0 && has_metadata {
         let cursors = if managed.cursors.is_empty() { "cursors and " } else { "" };
         report.other_losses.push(format!("any {cursors}properties of {name:?}; its ledger list was rebuilt"));
     }

@@ -22,7 +22,7 @@ pub fn release_rescued(
 ) -> Result<Vec<String>, OpenError> {
     let file = path.as_ref().join(METADATA_FILE);
     if !file.exists() {
-        return Err(OpenError::NotFound { path: path.as_ref().display().to_string() });
+        return Err(OpenError::NotFound { path: file.display().to_string() });
     }
     let metadata = RedbMetadata::open(&file, &RedbOptions::default())?;
     let released = wait(async {

@@ -38,7 +38,10 @@ impl fmt::Display for RepairReport {
         let mut lost = 0;
         for (name, range) in &self.lost_entries {
             lost += range.end().entry - range.start().entry + 1;
-            writeln!(f, "LOST: entries {} to {} of {name:?}", range.start(), range.end())?;
+            match range.clone().into_inner() {
+                (first, last) if first == last => writeln!(f, "LOST: entry {first} of {name:?}")?,
+                (first, last) => writeln!(f, "LOST: entries {first} to {last} of {name:?}")?,
+            }
         }
         for loss in &self.other_losses {
             writeln!(f, "LOST: {loss}")?;
@@ -53,7 +56,7 @@ impl fmt::Display for RepairReport {
         match lost {
             _ if self.is_lossless() => f.write_str("nothing was lost"),
             0 => f.write_str("no entry is known to be lost"),
-            _ => write!(f, "lost {lost}; later entries of the same ledgers were renumbered"),
+            _ => write!(f, "lost {lost}; any later entries of the same ledgers were renumbered"),
         }
     }
 }

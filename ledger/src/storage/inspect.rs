@@ -149,6 +149,8 @@ impl fmt::Display for Inspection {
         writeln!(f, "{} ledgers, {} segments, {} records", self.ledgers.len(), self.segments, self.records)?;
         if let Some(metadata) = &self.metadata {
             writeln!(f, "{} values of metadata, {} bytes", metadata.values, metadata.bytes)?;
+        } else {
+            writeln!(f, "no {METADATA_FILE}: only the log was checked")?;
         }
         for managed in &self.managed {
             writeln!(f, "{managed}")?;

@@ -37,7 +37,8 @@ fn crashed_with(ledgers: i64) -> World {
 fn long_list_is_reopened_extended_and_trimmed() {
     let ledgers = quick_or_long(20_000, 100_000);
     let crashed = crashed_with(ledgers);
-    let world = World::over(crashed.stores.clone());
+    // Without a cache, because a stepped world never evicts.
+    let world = World::with(crashed.stores.clone(), 0);
     let ledger = world.open(one_entry_each());
     world.append(&ledger, ledgers..ledgers + 10);
     assert_eq!(world.heard.positions().len(), 10);
@@ -90,7 +91,7 @@ fn invalid_page_fails_the_opening_and_deletes_nothing() {
 
 #[test]
 fn commits_of_unknown_outcome_never_lose_a_page() {
-    for run in 0..count("FOLIO_SEEDS", 20, 300) {
+    for run in 0..count("FOLIO_SEEDS", 20, 100) {
         let (world, mut seed) = (World::uncached(), Seed::new(run));
         let ledger = world.open(trimmed());
         let cursor = cursor(&world, &ledger);

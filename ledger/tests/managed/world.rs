@@ -390,7 +390,7 @@ impl World {
         Self::with(Stores::default(), 0)
     }
 
-    fn with(stores: Stores, budget: u64) -> Self {
+    pub(crate) fn with(stores: Stores, budget: u64) -> Self {
         let (worker, clock) = (ManualExecutor::new(), ManualClock::new());
         let timers = ManualTimers::new(&clock);
         let mut options = CacheOptions::default();
