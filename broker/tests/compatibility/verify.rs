@@ -19,6 +19,14 @@ fn stores_written_by_4b95d9c_open_whole() {
     verify_all(unpack("4b95d9c").path());
 }
 
+/// Log format 4, metadata format 2.
+#[test]
+fn stores_written_by_65eb1ac_open_whole() {
+    let directory = unpack("65eb1ac");
+    verify_all(directory.path());
+    crate::compacted::verify(directory.path());
+}
+
 /// Keeps the writer working for the next format version.
 #[test]
 fn stores_written_by_this_build_open_whole() {
