@@ -35,9 +35,9 @@ impl RepairReport {
 
 impl fmt::Display for RepairReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut lost = 0;
+        let mut total = 0;
         for (name, range) in &self.lost_entries {
-            lost += range.end().entry - range.start().entry + 1;
+            total += range.end().entry - range.start().entry + 1;
             match range.clone().into_inner() {
                 (first, last) if first == last => writeln!(f, "LOST: entry {first} of {name:?}")?,
                 (first, last) => writeln!(f, "LOST: entries {first} to {last} of {name:?}")?,
@@ -53,10 +53,10 @@ impl fmt::Display for RepairReport {
             )?;
         }
         write!(f, "copied {} entries ({} bytes); ", self.entries, self.bytes)?;
-        match lost {
+        match total {
             _ if self.is_lossless() => f.write_str("nothing was lost"),
             0 => f.write_str("no entry is known to be lost"),
-            _ => write!(f, "lost {lost}; any later entries of the same ledgers were renumbered"),
+            _ => write!(f, "lost {total}; any later entries of the same ledgers were renumbered"),
         }
     }
 }

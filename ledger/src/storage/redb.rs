@@ -136,7 +136,7 @@ pub struct MetadataReport {
 impl RedbMetadata {
     /// Opens the file, or makes it. All keys are checked, and after a crash the whole file.
     ///
-    /// Its folder must be there. In that of a [`FileStorage`](super::FileStorage) it is to be called [`METADATA_FILE`](super::METADATA_FILE).
+    /// Its folder must be there. In that of a [`FileStorage`](super::FileStorage) it is to be called [`METADATA_FILE`].
     ///
     /// # Errors
     /// When it is open elsewhere, of another format, or damaged; when the system says so. With
