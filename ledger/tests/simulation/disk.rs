@@ -106,7 +106,9 @@ impl Disk {
         let versions = now(|done| self.metadata.commit(changes, done))?;
         for (key, value) in written {
             if let Some(name) = key.strip_prefix("ledgers/") {
-                let list = value.map(|value| List::read(&value));
+                let list = value.map(|value| {
+                    List::read(&value, |key| self.get(key).unwrap().expect("a listed page exists").value)
+                });
                 self.mail.post(Event::Committed { by, name: super::number_of(name), list });
             } else if let Some((id, name)) = kept::parse(&key) {
                 let kept = value.map(|value| Kept::read(&value));

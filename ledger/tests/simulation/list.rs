@@ -1,5 +1,6 @@
 //! What the metadata store has of a managed ledger, as the format of its record says: read here by other code than what writes it.
 
+use bytes::Bytes;
 use folio_ledger::{Position, Properties};
 
 /// A ledger in the list.
@@ -24,7 +25,7 @@ pub(crate) struct List {
 }
 
 impl List {
-    pub(crate) fn read(value: &[u8]) -> Self {
+    pub(crate) fn read(value: &[u8], get: impl Fn(&str) -> Bytes) -> Self {
         let mut from = Reader(value);
         assert_eq!(from.byte(), 2, "the version of the format");
         let mut list = Self { epoch: from.number(), ..Self::default() };
@@ -36,15 +37,11 @@ impl List {
             list.end = Some(Position { ledger: ledger - 1, entry: entry - 1 });
         }
         list.properties = from.properties();
-        let mut ledger = 0;
-        for _ in 0..from.number() {
-            ledger += from.signed();
-            let entries = from.signed();
-            let _bytes = from.number();
-            let closed = from.number() != 0;
-            list.ledgers.push(Listed { ledger, entries, closed });
-        }
-        assert_eq!([0; 4].map(|_| from.number()), [0; 4], "no list here is long enough for pages");
+        let tail = from.ledgers();
+        let [_first_stored, first, end, trimmed] = [0; 4].map(|_| from.number());
+        let paged = (first..end)
+            .flat_map(|page| Reader(&get(&format!("ledger-pages/{:016x}/{page:08x}", list.id))).ledgers());
+        list.ledgers = paged.skip(usize::try_from(trimmed).unwrap()).chain(tail).collect();
         let mut ledger = 0;
         for _ in 0..from.number() {
             ledger += from.signed();
@@ -91,6 +88,19 @@ impl<'a> Reader<'a> {
         let (taken, rest) = self.0.split_at(length);
         self.0 = rest;
         taken
+    }
+
+    fn ledgers(&mut self) -> Vec<Listed> {
+        let mut ledgers = Vec::new();
+        let mut ledger = 0;
+        for _ in 0..self.number() {
+            ledger += self.signed();
+            let entries = self.signed();
+            let _bytes = self.number();
+            let closed = self.number() != 0;
+            ledgers.push(Listed { ledger, entries, closed });
+        }
+        ledgers
     }
 
     fn text(&mut self) -> String {

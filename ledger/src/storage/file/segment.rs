@@ -117,6 +117,8 @@ fn decode(header: &[u8; HEADER]) -> Head {
 /// Begins another use of a segment's file: on disk when this returns, but for the second copy.
 pub(crate) fn begin(file: &impl StoreFile, generation: u64, bytes: u32) -> io::Result<()> {
     let header = encode(generation, bytes);
+    // An interrupted attempt may have left its second copy unsynced, and a power loss must not tear both.
+    sync(file)?;
     // A crash may tear the one that is written first, and may have torn the second one of the last use: the newest goes last.
     let first = match copies(file)? {
         [Head::Used { .. }, Head::Unused | Head::Damaged] => 1,
@@ -246,7 +248,7 @@ mod tests {
 
     use super::*;
     use crate::storage::faulty::Seed;
-    use crate::storage::layer::{Directory, Mode, SimDirectory};
+    use crate::storage::layer::{Directory, Mode, Op, SimDirectory};
 
     const NAME: &str = "segment-00000001";
 
@@ -312,13 +314,27 @@ mod tests {
                 directory.put(NAME, bytes);
             }
             let file = directory.open(NAME, Mode::Write).unwrap();
-            directory.power_off_after(seed % 4);
+            directory.power_off_after(seed % 7);
             let begun = begin(&file, 6, 16384);
             directory.crash(&mut Seed::new(seed));
             let file = directory.open(NAME, Mode::Read).unwrap();
             let head = head(&file).unwrap();
             let is = |generation| head == Head::Used { generation, bytes: 16384 };
             assert!(is(6) || is(5) && begun.is_err(), "seed {seed}, {damaged:?}: {head:?}");
+        }
+    }
+
+    #[test]
+    fn power_loss_during_a_second_attempt_leaves_one_copy_intact() {
+        for seed in 0..100 {
+            let directory = SimDirectory::new();
+            let file = made(&directory);
+            begin(&file, 5, 16384).unwrap();
+            directory.fail(Op::Write, 0, io::ErrorKind::Other);
+            begin(&file, 6, 16384).unwrap_err();
+            directory.crash(&mut Seed::new(seed));
+            let head = head(&directory.open(NAME, Mode::Read).unwrap()).unwrap();
+            assert_eq!(head, Head::Used { generation: 5, bytes: 16384 }, "seed {seed}");
         }
     }
 
