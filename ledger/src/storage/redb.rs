@@ -37,8 +37,8 @@ use format::{
 };
 use headroom::Headroom;
 use overlay::Overlay;
-use problem::{Problem, guard};
-use redb::{Builder, Database, DatabaseError, ReadOnlyTable, ReadableDatabase, ReadableTable, Table};
+use problem::{Database, Problem, guard};
+use redb::{Builder, DatabaseError, ReadOnlyTable, ReadableDatabase, ReadableTable, Table};
 
 use super::done::Done;
 use super::error::{Damage, StoreError};
@@ -179,8 +179,8 @@ impl RedbMetadata {
             if !report.damages.is_empty() {
                 return Err(OpenError::Damaged(report.damages));
             }
-            guard(|| prepare(&database)).map_err(|problem| problem.opening(&file))?;
         }
+        guard(|| prepare(&database)).map_err(|problem| problem.opening(&file))?;
         let bounds = Bounds { items: options.max_queued, weight: options.max_queued_bytes };
         let database = Mutex::new(Opened { database: Some(Arc::new(database)), number: 0 });
         let shared =
@@ -259,12 +259,12 @@ fn was_left_open(path: &Path) -> std::io::Result<bool> {
 fn open_by(
     file: &str,
     cache_bytes: usize,
-    create: impl Fn(&Builder) -> Result<Database, DatabaseError>,
+    create: impl Fn(&Builder) -> Result<redb::Database, DatabaseError>,
 ) -> Result<(Database, bool), OpenError> {
     let repaired = Arc::new(AtomicBool::new(false));
     let tells = Arc::clone(&repaired);
     let opened = guard(|| {
-        let mut builder = Database::builder();
+        let mut builder = Builder::new();
         builder.set_cache_size(cache_bytes);
         // Relaxed: told and read on this thread.
         builder.set_repair_callback(move |_| tells.store(true, Ordering::Relaxed));
@@ -272,7 +272,7 @@ fn open_by(
             || create(&builder),
             |opened| matches!(opened, Err(DatabaseError::DatabaseAlreadyOpen)),
         );
-        opened.map_err(Problem::from)
+        opened.map(Database::new).map_err(Problem::from)
     });
     let database = opened.map_err(|problem| problem.opening(file))?;
     // Relaxed: as above.
@@ -325,11 +325,7 @@ impl Shared {
         opened.number += 1;
         let failed = opened.database.take();
         drop(opened);
-        // What it says in the end is of no use, and so is a panic.
-        let _closed = guard(|| {
-            drop(failed);
-            Ok(())
-        });
+        drop(failed);
     }
 
     /// The last version that was given out.

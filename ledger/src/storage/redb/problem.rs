@@ -1,8 +1,11 @@
 //! What may become of a call of redb.
 
+use std::ops::{Deref, DerefMut};
+
 use folio_sync::unwind;
 
 use super::format::{SUPPORTED, damage};
+use crate::append::contained;
 use crate::storage::error::StoreError;
 use crate::storage::file::{OpenError, no_room};
 
@@ -99,4 +102,33 @@ pub(super) fn guard<R>(call: impl FnOnce() -> Result<R, Problem>) -> Result<R, P
         unwind::discard(payload);
         Err(Problem::Panicked)
     })
+}
+
+/// A database whose drop cannot panic. redb commits as it closes, which may hit damage.
+pub(super) struct Database(Option<redb::Database>);
+
+impl Database {
+    pub(super) fn new(database: redb::Database) -> Self {
+        Self(Some(database))
+    }
+}
+
+impl Deref for Database {
+    type Target = redb::Database;
+
+    fn deref(&self) -> &redb::Database {
+        self.0.as_ref().expect("taken only by drop")
+    }
+}
+
+impl DerefMut for Database {
+    fn deref_mut(&mut self) -> &mut redb::Database {
+        self.0.as_mut().expect("taken only by drop")
+    }
+}
+
+impl Drop for Database {
+    fn drop(&mut self) {
+        contained(|| drop(self.0.take()));
+    }
 }

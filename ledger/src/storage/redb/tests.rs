@@ -222,7 +222,7 @@ fn a_file_whose_making_was_cut_off_is_made_anew() {
         || OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&path).unwrap();
     let disk = Disk { room: Arc::new(AtomicU64::new(u64::MAX)), tells_late: Arc::new(AtomicBool::new(true)) };
     let file = SmallFile { file: FileBackend::new(open_file()).unwrap(), disk };
-    Database::builder().create_with_backend(file).unwrap_err();
+    Builder::new().create_with_backend(file).unwrap_err();
     assert!(open_file().metadata().unwrap().len() > 0);
     let report = RedbMetadata::check(&path).unwrap();
     assert_eq!((report.values, report.damages), (0, vec![damage(&name(&path), NOTHING)]));
