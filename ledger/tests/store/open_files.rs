@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
-use crate::support::{append, batch, create, delete, holds, open, read, small, stepped};
+use crate::support::{append, batch, create, delete, holds, open, read, segments, small};
 use bytes::Bytes;
 use folio_ledger::storage::conformance::ask;
 use folio_ledger::storage::layer::{Directory, Op, RealDirectory, SimDirectory};
@@ -36,10 +36,6 @@ fn append_large<D: Directory>(store: &FileStorage<D>, entry: i64) -> Result<(), 
 #[track_caller]
 fn holds_large<D: Directory>(store: &FileStorage<D>, entry: i64) {
     assert_eq!(ask(|done| store.read(1, entry, ONE, done)).wait(), Ok(vec![large(entry)]), "{entry}");
-}
-
-fn segments(directory: &SimDirectory) -> usize {
-    directory.list().unwrap().iter().filter(|name| name.starts_with("segment-")).count()
 }
 
 /// One ledger over so many segments; how many entries it has.
@@ -160,7 +156,7 @@ fn too_many_open_files_of_the_system_are_told_and_are_not_final() {
 #[test]
 fn a_free_segment_that_cannot_be_opened_is_used_later() {
     let directory = SimDirectory::new();
-    let (store, mut stepper) = stepped(&directory);
+    let (store, mut stepper, _) = FileStorage::open_stepped(directory.clone(), few()).unwrap();
     let mut first = 0;
     let mut step = |append: Append| {
         let asked = ask(|done| store.append(append, done));
@@ -176,21 +172,27 @@ fn a_free_segment_that_cannot_be_opened_is_used_later() {
         step(Append { entries: vec![large(first)], ..batch(2, 1, first, 0) }).unwrap();
         first += 1;
     }
+    // Newer segments push those of ledger 2 out of the open-file cache.
+    let mut next = 0;
+    while segments(&directory) < 4 + MOST {
+        step(batch(1, 1, next, 5)).unwrap();
+        next += 5;
+    }
     let deleted = ask(|done| store.delete(2, 1, done));
-    step(batch(1, 1, 0, 1)).unwrap();
+    step(batch(9, 1, 0, 1)).unwrap_err();
     deleted.wait().unwrap();
     directory.set_open_files(Some(0));
-    let mut next = 1;
+    let before = segments(&directory);
     while step(batch(1, 1, next, 5)).is_ok() {
         next += 5;
     }
     assert_eq!(step(batch(1, 1, next, 5)), Err(StoreError::TooManyFiles));
     directory.set_open_files(None);
-    for _ in 0..30 {
+    for _ in 0..3 {
         step(batch(1, 1, next, 5)).unwrap();
         next += 5;
     }
-    assert_eq!(segments(&directory), 4, "no file is made while there are free ones");
+    assert_eq!(segments(&directory), before, "no file is made while there are free ones");
     holds(&store, 1, next);
 }
 

@@ -47,6 +47,12 @@ fn a_segment_of_another_size_is_not_used_again_as_it_is() {
         // Over several segments.
         (0..200).for_each(|n| append(&store, ledger, n * 5, 5));
         holds(&store, ledger, 1000);
+        drop(store);
+        let mut others = directory.list().unwrap();
+        others.retain(|name| {
+            name.starts_with("segment-") && directory.bytes(name).len() != segment_bytes as usize * 1024
+        });
+        assert!(others.len() <= 1, "only the segment that was active keeps its size: {others:?}");
     }
     holds(&open(&directory, small()), 4, 1000);
 }

@@ -21,7 +21,7 @@ pub(super) const SUPPORTED: u32 = 2;
 /// Before the value: its version, and the checksum.
 const HEADER: usize = 12;
 
-/// Refuses what is of another format; whatever else is wrong is found by whoever reads it.
+/// Fails if the format version is unknown or damaged. Other damage is left to the later checks.
 pub(super) fn known_format(database: &mut Database, file: &str) -> Result<(), OpenError> {
     let found = guard(|| {
         let found = database.begin_read()?.open_table(STORE)?.get(FORMAT)?;
