@@ -1,12 +1,14 @@
 //! A running broker, and numbered messages to send through it.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use folio_broker::client::{Consumer, ConsumerSettings, Producer, ProducerSettings, Received, ask, wait};
 use folio_broker::{Broker, BrokerOptions, BrokerParts, Kind, Topic, TopicError};
 use folio_executor::OrderedExecutor;
 use folio_ledger::storage::{LogStorage, MetadataStore};
 use folio_ledger::{CacheOptions, LedgerStatistics};
+use folio_test_support::wait_until;
 
 pub(crate) const ORDERS: &str = "orders";
 pub(crate) const BILLING: &str = "billing";
@@ -25,18 +27,25 @@ pub(crate) fn numbers(range: Range<u64>) -> Vec<u64> {
     range.collect()
 }
 
-/// Shuts down when dropped.
-pub(crate) struct Node(Option<(Broker, OrderedExecutor)>);
+/// Shuts down and closes its stores when dropped.
+pub(crate) struct Node {
+    running: Option<(Broker, OrderedExecutor)>,
+    log: Arc<dyn LogStorage>,
+    metadata: Arc<dyn MetadataStore>,
+}
 
 impl Node {
     pub(crate) fn new(log: impl LogStorage, metadata: impl MetadataStore, options: BrokerOptions) -> Self {
         let pool = OrderedExecutor::builder().threads(2).build().unwrap();
-        let parts = BrokerParts::ordered(&pool, log, metadata, CacheOptions::default()).unwrap();
-        Self(Some((Broker::new(options, parts).unwrap(), pool)))
+        let (log, metadata) = (Arc::new(log), Arc::new(metadata));
+        let parts =
+            BrokerParts::ordered(&pool, Arc::clone(&log), Arc::clone(&metadata), CacheOptions::default())
+                .unwrap();
+        Self { running: Some((Broker::new(options, parts).unwrap(), pool)), log, metadata }
     }
 
     pub(crate) fn broker(&self) -> &Broker {
-        &self.0.as_ref().unwrap().0
+        &self.running.as_ref().unwrap().0
     }
 
     pub(crate) fn topic(&self, name: &str) -> Result<Topic, TopicError> {
@@ -93,10 +102,14 @@ impl Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
-        let (broker, pool) = self.0.take().unwrap();
+        let (broker, pool) = self.running.take().unwrap();
         // Shutdown may fail on a damaged store. The tests check what the next start finds.
         let _closed = wait(ask(|done| broker.shutdown(done)));
         drop(broker);
         let _unrun = pool.join();
+        // Otherwise a store's own thread could still be closing its files.
+        wait_until("the broker has dropped its stores", || {
+            Arc::strong_count(&self.log) == 1 && Arc::strong_count(&self.metadata) == 1
+        });
     }
 }

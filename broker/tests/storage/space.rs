@@ -47,14 +47,11 @@ impl Volume {
     fn start(&self, options: &BrokerOptions) -> Node {
         let files = FileOptions { segment_bytes: 64 * self.unit(), ..FileOptions::default() };
         match self {
-            Self::Simulated(disk, metadata) => {
-                let mut log = None;
-                wait_until("the last broker has dropped the log", || {
-                    log = FileStorage::open(disk.clone(), files.clone()).ok();
-                    log.is_some()
-                });
-                Node::new(log.unwrap().0, Arc::clone(metadata), options.clone())
-            }
+            Self::Simulated(disk, metadata) => Node::new(
+                FileStorage::open(disk.clone(), files).unwrap().0,
+                Arc::clone(metadata),
+                options.clone(),
+            ),
             Self::Real(path) => {
                 let (log, _) = FileStorage::open(RealDirectory::new(path), files).unwrap();
                 let metadata = RedbMetadata::open(path.join(METADATA_FILE), &RedbOptions::default()).unwrap();
@@ -81,6 +78,14 @@ impl Volume {
                 let mut file = File::options().append(true).create(true).open(path.join(".filler")).unwrap();
                 while file.write_all(&[1; 4096]).is_ok() {}
             }
+        }
+    }
+
+    /// Undoes [`exhaust`](Self::exhaust). Otherwise a removed segment may no longer fit by a few blocks.
+    fn restore(&self) {
+        match self {
+            Self::Simulated(disk, _) => disk.set_room(Some(280 * u64::from(self.unit()))),
+            Self::Real(path) => fs::remove_file(path.join(".filler")).unwrap(),
         }
     }
 
@@ -148,6 +153,7 @@ fn recovers_from_a_full_disk(volume: &Volume, options: &BrokerOptions) {
         for topic in [ORDERS, QUIET, "waiting"] {
             delete(&node, topic);
         }
+        volume.restore();
     }
 }
 
