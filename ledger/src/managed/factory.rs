@@ -139,6 +139,20 @@ struct Names {
     reclaimed_at: Option<Instant>,
 }
 
+impl Names {
+    /// Returns the open managed ledgers in a fixed order, which keeps simulations reproducible.
+    fn open(&self) -> Vec<(Arc<Closer>, Arc<Core>)> {
+        let mut open = Vec::new();
+        for known in self.known.values() {
+            if let Known::Open(closer, core) = known {
+                open.push((Arc::clone(closer), Arc::clone(core)));
+            }
+        }
+        open.sort_unstable_by_key(|(_, core)| core.epoch);
+        open
+    }
+}
+
 struct Shared {
     parts: FactoryParts,
     ids: LedgerIds,
@@ -280,13 +294,9 @@ impl LedgerFactory {
             return requester.ask(Ask::Reclaim);
         }
         names.reclaimed_at = Some(now);
-        let open =
-            |known: &Known| if let Known::Open(_, core) = known { Some(Arc::clone(core)) } else { None };
-        let mut all: Vec<_> = names.known.values().filter_map(open).collect();
+        let open = names.open();
         drop(names);
-        // A fixed order keeps simulations reproducible.
-        all.sort_unstable_by_key(|core| core.epoch);
-        for core in all {
+        for (_, core) in open {
             core.ask(Ask::Reclaim);
         }
     }
@@ -305,15 +315,9 @@ impl LedgerFactory {
         let mut names = self.0.names.lock();
         names.is_shut = true;
         names.waiting.push(done);
-        let closers: Vec<_> = names
-            .known
-            .values()
-            .filter_map(
-                |known| if let Known::Open(closer, _) = known { Some(Arc::clone(closer)) } else { None },
-            )
-            .collect();
+        let open = names.open();
         drop(names);
-        for closer in closers {
+        for (closer, _) in open {
             Self::close(&closer);
         }
         self.tell_if_empty();
