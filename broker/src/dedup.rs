@@ -14,9 +14,8 @@ use folio_ledger::{
 };
 use folio_sync::atomic::{AtomicU64, Ordering};
 use folio_sync::time::Instant;
-use folio_sync::{Arc, Mutex};
+use folio_sync::{Arc, Counter, Mutex};
 
-use crate::counts::Count;
 use crate::options::Deduplication;
 
 /// The cursor that has the numbers. It keeps the entries behind its mark.
@@ -141,7 +140,7 @@ pub(crate) struct Dedup {
     /// Entries that could not be read as the topic was opened.
     pub(crate) unreadable: u64,
     /// Times that the numbers were not kept.
-    pub(crate) failures: Count,
+    pub(crate) failures: Counter,
 }
 
 impl Dedup {
@@ -172,7 +171,7 @@ impl Dedup {
                 names: Mutex::new(names),
                 since: AtomicU64::new(0),
                 unreadable,
-                failures: Count::default(),
+                failures: Counter::default(),
             };
             dedup.forget_what_was_not_stored();
             done(match scanned {

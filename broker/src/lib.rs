@@ -28,7 +28,6 @@
 mod broker;
 pub mod client;
 mod consumer;
-mod counts;
 mod dedup;
 mod dispatch;
 mod hash;
@@ -61,15 +60,6 @@ pub use subscription::{
 };
 pub use subscriptions::SubscriptionInfo;
 pub use topic::{Topic, TopicError, TopicStatistics};
-
-use folio_sync::unwind;
-
-/// Calls user code, or drops what may be of a user's own making; its panic ends here.
-fn contained(call: impl FnOnce()) {
-    if let Err(payload) = unwind::catch(call) {
-        unwind::discard(payload);
-    }
-}
 
 /// The example of the README, which is run with those here.
 #[cfg(doctest)]

@@ -3,11 +3,10 @@
 use std::ops::RangeInclusive;
 
 use folio_sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU32, AtomicU64, Ordering};
-use folio_sync::{Arc, arc_dyn, step, unwind};
+use folio_sync::unwind::{self, contained};
+use folio_sync::{Arc, Counter, arc_dyn, step};
 
 use crate::consumer::{Batch, Consumer, Handed};
-use crate::contained;
-use crate::counts::Count;
 use crate::hash::murmur3_32;
 use crate::producer::Closed;
 use crate::sharing::{KeyOf, MOST_SEATS, Seat};
@@ -113,12 +112,12 @@ pub(crate) struct Member {
     /// What it was told: 0 nothing, 1 that it is not active, 2 that it is.
     told_active: AtomicU8,
     told_end: AtomicBool,
-    pub(crate) delivered: Count,
+    pub(crate) delivered: Counter,
     /// Calls of it that ended in a panic.
-    pub(crate) panics: Count,
+    pub(crate) panics: Counter,
     /// What the dispatcher last knew of its permits, and of the messages that it has not acknowledged.
-    pub(crate) permits: Count,
-    pub(crate) unacked: Count,
+    pub(crate) permits: Counter,
+    pub(crate) unacked: Counter,
     /// Whether others get messages, too.
     pub(crate) is_sharing: bool,
     pub(crate) acks: Acks,
@@ -139,10 +138,10 @@ impl Member {
             is_gone: AtomicBool::new(false),
             told_active: AtomicU8::new(0),
             told_end: AtomicBool::new(false),
-            delivered: Count::default(),
-            panics: Count::default(),
-            permits: Count::default(),
-            unacked: Count::default(),
+            delivered: Counter::default(),
+            panics: Counter::default(),
+            permits: Counter::default(),
+            unacked: Counter::default(),
             is_sharing: kind.is_shared(),
             acks: Acks::default(),
             seat: AtomicU32::new(0),

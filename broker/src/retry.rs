@@ -50,9 +50,7 @@ pub(crate) fn later(
 
 /// Takes a timer back, if it is still set.
 pub(crate) fn cancel(timers: &dyn Timers, timer: TimerId) {
-    if let Err(payload) = unwind::catch(|| drop(timers.cancel(timer))) {
-        unwind::discard(payload);
-    }
+    unwind::contained(|| drop(timers.cancel(timer)));
 }
 
 #[cfg(test)]

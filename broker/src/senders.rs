@@ -4,9 +4,8 @@
 //! then is waited for, too.
 
 use folio_sync::atomic::{AtomicBool, Ordering};
+use folio_sync::unwind::contained;
 use folio_sync::{Arc, Mutex};
-
-use crate::contained;
 
 type Then = Box<dyn FnOnce() + Send>;
 

@@ -8,10 +8,9 @@ use folio_ledger::{
 };
 use folio_sync::time::{Clock, Instant};
 use folio_sync::timers::Timers;
-use folio_sync::{Arc, Executor, Mutex};
+use folio_sync::{Arc, Counter, Executor, Mutex};
 
 use crate::broker::{Around, SharedOptions};
-use crate::counts::Count;
 use crate::dedup::{self, Dedup};
 use crate::load::Load;
 use crate::options::TopicOptions;
@@ -96,14 +95,14 @@ pub(crate) struct Limits {
 /// What a topic counts beside its ledger.
 #[derive(Debug, Default)]
 pub(crate) struct Counts {
-    pub(crate) messages_beside_entries: Count,
-    pub(crate) duplicates: Count,
-    pub(crate) undecided: Count,
-    pub(crate) refused: Count,
-    pub(crate) not_stored: Count,
-    pub(crate) fences: Count,
-    pub(crate) held_producers: Count,
-    pub(crate) failed_cleanups: Count,
+    pub(crate) messages_beside_entries: Counter,
+    pub(crate) duplicates: Counter,
+    pub(crate) undecided: Counter,
+    pub(crate) refused: Counter,
+    pub(crate) not_stored: Counter,
+    pub(crate) fences: Counter,
+    pub(crate) held_producers: Counter,
+    pub(crate) failed_cleanups: Counter,
 }
 
 /// What a topic has done and has.

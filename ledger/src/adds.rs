@@ -2,9 +2,10 @@
 
 use folio_executor::{BatchingExecutor, Builder};
 use folio_sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use folio_sync::unwind::contained;
 use folio_sync::{Arc, Job, OnceLock, RejectReason, Rejected, SerialExecutor};
 
-use crate::append::{Add, Appender, Refuse, contained};
+use crate::append::{Add, Appender, Refuse};
 use crate::managed::{Batch, Desk};
 
 /// How appends go to the ledger's worker.

@@ -6,7 +6,8 @@ use bytes::Bytes;
 use folio_executor::Handler;
 use folio_sync::atomic::{AtomicBool, Ordering};
 use folio_sync::time::{Clock, Instant};
-use folio_sync::{Arc, RejectReason, Rejected, unwind};
+use folio_sync::unwind::{self, contained, drop_all, for_each_contained};
+use folio_sync::{Arc, RejectReason, Rejected};
 
 use crate::error::AppendError;
 use crate::managed::{Batch, Desk};
@@ -114,27 +115,6 @@ impl<T: Send + 'static> Handler<Add<T>> for Appender<T> {
     }
 }
 
-/// Calls user code, or drops what may be of a user's own making; its panic ends here.
-pub(crate) fn contained(call: impl FnOnce()) {
-    if let Err(payload) = unwind::catch(call) {
-        unwind::discard(payload);
-    }
-}
-
-/// Lets go of payloads one by one. Their destructors may be of a user's own making, and two that panic at once would end the process.
-pub(crate) fn release<T>(payloads: impl IntoIterator<Item = T>) {
-    tell(payloads.into_iter(), drop);
-}
-
-/// The same for a vector, whose room is left.
-#[inline]
-pub(crate) fn release_all<T>(payloads: &mut Vec<T>) {
-    // Each goes where it is, and after a panic those behind it are still there.
-    while let Err(payload) = unwind::catch(|| payloads.retain(|_| false)) {
-        unwind::discard(payload);
-    }
-}
-
 /// Tells of entries that were appended together, from this position on.
 pub(crate) fn tell_appended<T: 'static>(
     sink: &dyn AppendSink<T>,
@@ -154,15 +134,8 @@ pub(crate) fn tell_appended<T: 'static>(
             }
         } else {
             // What it has left is dropped one by one, each of which may panic.
-            tell(&mut entries, drop);
+            drop_all(&mut entries);
         }
-    }
-}
-
-/// Tells each of them; a panic of one keeps no other from being told.
-pub(crate) fn tell<A>(mut all: impl Iterator<Item = A>, mut one: impl FnMut(A)) {
-    while let Err(payload) = unwind::catch(|| all.by_ref().for_each(&mut one)) {
-        unwind::discard(payload);
     }
 }
 
@@ -230,6 +203,6 @@ impl<T: 'static> Refuse<T> {
     fn all(&self, tokens: impl IntoIterator<Item = T>, error: &AppendError) {
         self.stop.set(true);
         let at = self.clock.now();
-        tell(tokens.into_iter(), |token| self.sink.appended(token, Err(error.clone()), at));
+        for_each_contained(tokens, |token| self.sink.appended(token, Err(error.clone()), at));
     }
 }

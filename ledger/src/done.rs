@@ -39,9 +39,7 @@ impl<T, E: Unanswered> Done<T, E> {
 
     fn call(&mut self, answer: Result<T, E>) {
         let Some(call) = self.0.take() else { return };
-        if let Err(payload) = unwind::catch(move || call(answer)) {
-            unwind::discard(payload);
-        }
+        unwind::contained(move || call(answer));
     }
 }
 

@@ -6,9 +6,10 @@ use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
 use folio_sync::time::Instant;
+use folio_sync::unwind::contained;
 use folio_sync::{Arc, Mutex};
 
-use crate::append::{AppendSink, contained};
+use crate::append::AppendSink;
 use crate::done::{Done, Unanswered};
 use crate::error::AppendError;
 use crate::position::Position;

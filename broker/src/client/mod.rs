@@ -41,6 +41,8 @@ mod sending;
 
 use std::task::Waker;
 
+use folio_sync::unwind::contained;
+
 #[cfg(not(any(loom, shuttle)))]
 pub use folio_ledger::wait;
 pub use folio_ledger::{Answer, ask};
@@ -49,8 +51,6 @@ pub use self::consumer::{Consumer, Joined, Receive};
 pub use self::producer::{Producer, Room, Sent};
 pub use self::receiving::{ConsumerSettings, ReceiveError, Received};
 pub use self::sending::{Full, Outgoing, ProducerSettings, SendError};
-
-use crate::contained;
 
 /// Wakes those who wait, not under a lock.
 fn wake(wakers: Vec<Waker>) {

@@ -5,6 +5,7 @@ use std::fmt;
 use std::task::{Poll, Waker};
 
 use folio_ledger::{CursorError, Done, Position};
+use folio_sync::unwind::contained;
 use folio_sync::{Arc, Mutex};
 use folio_wire::{Batch as Messages, Entry};
 
@@ -12,7 +13,6 @@ use super::receiving::{ConsumerSettings, ReceiveError, Received};
 use super::wake;
 use crate::broker::Broker;
 use crate::consumer::{Batch, Consumer as Outlet, Handed, Message};
-use crate::contained;
 use crate::producer::Closed;
 use crate::retry::{Backoff, later};
 use crate::subscription::{ConsumerHandle, SubscribeError, Subscription};

@@ -2,9 +2,9 @@
 
 use folio_sync::Arc;
 use folio_sync::atomic::Ordering;
+use folio_sync::unwind::contained;
 
 use crate::consumer::{Batch, Handed, Message};
-use crate::contained;
 use crate::members::Member;
 
 /// A consumer that gets messages, as the owner of the turn sees it.

@@ -2,12 +2,12 @@
 
 use folio_ledger::{LedgerState, Position, ReadBounds, ReadError, Replayed, Wait};
 use folio_sync::timers::TimerId;
+use folio_sync::unwind::contained;
 use folio_sync::{Arc, RejectReason, step};
 use folio_turn::Turn;
 
 use super::{Dispatch, RESULT, RETRY, Shared, demand};
 use crate::consumer::{Consumer, Message};
-use crate::contained;
 use crate::producer::Closed;
 use crate::retry::{Backoff, cancel, later};
 use crate::subscription::SubscriptionOptions;

@@ -4,11 +4,10 @@ use folio_ledger::{ManagedCursor, Position};
 use folio_sync::atomic::{AtomicBool, Ordering};
 use folio_sync::time::Clock;
 use folio_sync::timers::Timers;
-use folio_sync::{Arc, Executor, Mutex};
+use folio_sync::{Arc, Counter, Executor, Mutex};
 
 use super::reads::Brought;
 use crate::consumer::Message;
-use crate::counts::Count;
 use crate::load::Load;
 use crate::members::{Member, Members};
 use crate::notifier::Notifier;
@@ -19,33 +18,33 @@ use crate::subscription::SubscriptionOptions;
 #[derive(Debug, Default)]
 pub(crate) struct Counts {
     /// Entries that were given to consumers.
-    pub(crate) delivered: Count,
+    pub(crate) delivered: Counter,
     /// Entries that are held for consumers without permits.
-    pub(crate) held: Count,
+    pub(crate) held: Counter,
     /// How often all that was not acknowledged came again.
-    pub(crate) rewinds: Count,
+    pub(crate) rewinds: Counter,
     /// Reads whose messages were nobody's any more as they came.
-    pub(crate) disowned_reads: Count,
-    pub(crate) failed_reads: Count,
+    pub(crate) disowned_reads: Counter,
+    pub(crate) failed_reads: Counter,
     /// How often the executor did not take the dispatcher.
-    pub(crate) refusals: Count,
+    pub(crate) refusals: Counter,
     /// Entries that a filter had acknowledged.
-    pub(crate) filtered: Count,
+    pub(crate) filtered: Counter,
     /// Entries that were given back by who did not have them.
-    pub(crate) ignored: Count,
+    pub(crate) ignored: Counter,
     /// Messages that were let go since they were too old.
-    pub(crate) expired: Count,
+    pub(crate) expired: Counter,
     /// Messages that were let go since there was more to read than may be.
-    pub(crate) dropped: Count,
+    pub(crate) dropped: Counter,
     /// Entries that are not to be delivered yet.
-    pub(crate) delayed: Count,
+    pub(crate) delayed: Counter,
     /// Messages that consumers have and have not acknowledged, where they share them.
-    pub(crate) unacked: Count,
+    pub(crate) unacked: Counter,
     /// Permits of all consumers that share messages.
-    pub(crate) permits: Count,
+    pub(crate) permits: Counter,
     /// Reads that are outstanding: of the next entries, and of some that were read before.
-    pub(crate) reading: Count,
-    pub(crate) rereading: Count,
+    pub(crate) reading: Counter,
+    pub(crate) rereading: Counter,
 }
 
 /// So many entries that are done with are noted before the dispatcher is told, though nothing waits for them.

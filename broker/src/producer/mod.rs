@@ -12,14 +12,15 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use folio_sync::atomic::{AtomicU8, Ordering};
+use folio_sync::unwind::contained;
 use folio_sync::{Arc, arc_dyn};
 
-pub(crate) use self::gate::Gate;
 use self::gate::Left;
 use self::outcome::Nobody;
-use crate::contained;
 use crate::dedup::{Sequences, Verdict};
 use crate::topic::Shared;
+
+pub(crate) use self::gate::Gate;
 
 pub use self::limits::PublishRate;
 pub(crate) use self::limits::{Budget, Pace};

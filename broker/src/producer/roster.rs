@@ -14,13 +14,13 @@ use std::collections::{BTreeMap, VecDeque};
 use folio_ledger::{AppendError, Done, LedgerError, LedgerState, ManagedLedger};
 use folio_sync::Arc;
 use folio_sync::atomic::AtomicU8;
+use folio_sync::unwind::contained;
 
 use super::gate::Gate;
 use super::{
     Access, Closed, Core, MAX_PRODUCER_NAME_BYTES, OnItsWay, Producer, ProducerError, ProducerOptions,
     PublishError, Receipts, Wanted,
 };
-use crate::contained;
 use crate::options::OverQuota;
 use crate::topic::Shared;
 

@@ -2,10 +2,10 @@
 //!
 //! A producer *sits* before it can publish, and *stands up* when nothing of it is on its way any more, nor ever will be. So whoever is to tell of messages finds all of their producers in a look that it takes then.
 
+use folio_sync::unwind::contained;
 use folio_sync::{Arc, Mutex};
 
 use super::Core;
-use crate::contained;
 
 /// How many seats are copied when one of them changes.
 const ROW: usize = 32;

@@ -1,8 +1,8 @@
 //! Acknowledgements that are on their way while a subscription goes to another place: it goes behind them, so that none deletes what comes again.
 
+use folio_sync::unwind::contained;
 use folio_sync::{Arc, Mutex};
 
-use crate::contained;
 use crate::producer::Gate;
 
 /// Calls something when the last one that has it lets go of it.

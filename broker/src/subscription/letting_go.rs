@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use folio_ledger::{Entry, Position, ScanOptions};
-use folio_sync::{Arc, Mutex};
+use folio_sync::{Arc, Counter, Mutex};
 
 use super::Subscription;
-use crate::counts::Count;
 use crate::dispatch::{Counts, MORE, SKIPPED};
 
 /// How many bytes of payload there are from a position on: exactly, from where one of its ledgers begins.
@@ -26,7 +25,7 @@ const fn next_ledger(position: Position) -> Position {
 
 impl Subscription {
     /// Lets go of all before this position, unless the subscription has gone back since its mark was here.
-    fn let_go(&self, mark: Position, before: Position, count: impl Fn(&Counts) -> &Count) {
+    fn let_go(&self, mark: Position, before: Position, count: impl Fn(&Counts) -> &Counter) {
         let shared = &self.0.shared;
         if shared.cursor.mark_deleted() >= mark {
             // What cannot be done now is with the next look.

@@ -8,18 +8,18 @@ mod options;
 use std::fmt;
 
 use folio_ledger::{CursorError, Done, Kept, ManagedCursor, Position};
+use folio_sync::unwind::contained;
 use folio_sync::{Arc, arc_dyn};
 use folio_turn::Turn;
 
+use self::acking::Behind;
 use crate::consumer::Consumer;
-use crate::contained;
 use crate::dispatch::{Around, CLOSE, Dispatch, MEMBERS, MORE, SKIPPED, Shared, demand};
 use crate::members::{ConsumerOptions, Member, State};
 use crate::notifier::Notifier;
 use crate::producer::Closed;
 
 pub(crate) use self::acking::Acks;
-use self::acking::Behind;
 pub use self::handle::ConsumerHandle;
 pub(crate) use self::letting_go::BytesFrom;
 pub use self::options::{

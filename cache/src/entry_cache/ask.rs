@@ -1,8 +1,9 @@
 //! A question to storage.
 
 use folio_sync::Arc;
+use folio_sync::unwind::contained;
 
-use crate::pending::{ReadDone, ReadStorage, StorageFailure, Stored, contained};
+use crate::pending::{ReadDone, ReadStorage, StorageFailure, Stored};
 use crate::range::Position;
 
 /// How often storage is asked for the same before it has failed.

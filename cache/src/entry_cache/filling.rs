@@ -1,13 +1,14 @@
 //! Storage that fills the cache.
 
 use folio_sync::Arc;
+use folio_sync::unwind::{contained, drop_all};
 
 use super::ask::{TRIES, ask};
 use super::counts::add;
 use super::fill::Fill;
 use super::gaps::{gaps, merge};
 use super::payload::Payload;
-use crate::pending::{ReadDone, ReadStorage, StorageFailure, Stored, contained, drop_all, gather, whole};
+use crate::pending::{ReadDone, ReadStorage, StorageFailure, Stored, gather, whole};
 
 /// Storage as pending reads see it: what it reads goes into the cache before anybody is told.
 pub(super) struct Filling<V> {

@@ -1,6 +1,6 @@
 //! What is missing of a range, and how it is put in.
 
-use crate::pending::drop_all;
+use folio_sync::unwind::drop_all;
 
 /// A part of a range that was not found: the longest there is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -58,7 +58,17 @@ mod read;
 
 use std::fmt;
 
+use fill::Fill;
+use filling::Filling;
+use folio_sync::unwind::{contained, drop_all};
 use folio_sync::{Arc, Executor, arc_dyn};
+use read::{Core, Extent};
+
+use crate::cache::RangeCache;
+use crate::core::Removed;
+use crate::manager::CacheManager;
+use crate::pending::{PendingReads, ReadStorage};
+use crate::range::Position;
 
 pub use counts::EntryCacheSnapshot;
 pub use entry::{InFlight, ReadEntry};
@@ -66,16 +76,6 @@ pub use error::ReadError;
 pub use expected::ExpectedReads;
 pub use inserter::EntryInserter;
 pub use payload::{Metadata, Parsed, Payload};
-
-use fill::Fill;
-use filling::Filling;
-use read::{Core, Extent};
-
-use crate::cache::RangeCache;
-use crate::core::Removed;
-use crate::manager::CacheManager;
-use crate::pending::{PendingReads, ReadStorage, contained, drop_all};
-use crate::range::Position;
 
 /// Which reads of an [`EntryCache`] take permits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,6 +1,7 @@
 //! One read, from its permit to its completion.
 
-use folio_sync::{Arc, Executor, Job, Mutex, step, unwind};
+use folio_sync::unwind::{self, contained, drop_all};
+use folio_sync::{Arc, Executor, Job, Mutex, step};
 
 use super::PermitsFor;
 use super::ask::{TRIES, ask};
@@ -10,9 +11,7 @@ use super::error::ReadError;
 use super::fill::Fill;
 use super::gaps::{Gap, gaps, merge};
 use super::payload::Payload;
-use crate::pending::{
-    Parts, PendingReads, ReadStorage, StorageFailure, contained, drop_all, gather, panicked,
-};
+use crate::pending::{Parts, PendingReads, ReadStorage, StorageFailure, gather, panicked};
 use crate::permits::{Acquired, Permit, PermitError, ReadPermits};
 use crate::range::Position;
 

@@ -1,9 +1,10 @@
 //! What becomes of a read that was cut into parts.
 
+use folio_sync::unwind::drop_all;
 use folio_sync::{Arc, Mutex};
 
+use super::Done;
 use super::storage::StorageFailure;
-use super::{Done, drop_all};
 
 /// What came of the parts, in their order.
 pub(crate) type Parts<V> = Vec<Result<Vec<V>, StorageFailure>>;

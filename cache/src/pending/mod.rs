@@ -38,13 +38,13 @@ mod storage;
 use std::fmt;
 
 use folio_sync::atomic::{AtomicU64, Ordering};
-use folio_sync::{Arc, Mutex, arc_dyn, step, unwind};
+use folio_sync::unwind::{self, contained, drop_all};
+use folio_sync::{Arc, Mutex, arc_dyn, step};
+use gather::concatenate;
+use open::{Open, Reader, Segment};
 
 pub(crate) use gather::{Parts, gather, whole};
 pub use storage::{ReadDone, ReadStorage, StorageFailure, Stored};
-
-use gather::concatenate;
-use open::{Open, Reader, Segment};
 
 /// Hears what became of a read.
 pub(crate) type Done<V> = Box<dyn FnOnce(Result<Vec<V>, StorageFailure>) + Send>;
@@ -231,21 +231,6 @@ fn hand_out<V: Clone>(mut readers: Vec<Reader<V>>, mut values: Vec<V>) {
 /// Tells a reader; its panic ends here.
 fn tell<V>(done: Done<V>, result: Result<Vec<V>, StorageFailure>) {
     contained(|| done(result));
-}
-
-/// Calls user code; its panic ends here.
-pub(crate) fn contained(call: impl FnOnce()) {
-    if let Err(payload) = unwind::catch(call) {
-        unwind::discard(payload);
-    }
-}
-
-/// Drops values one after the other: a destructor that panics stops no other, and its panic ends here.
-pub(crate) fn drop_all<T>(values: impl IntoIterator<Item = T>) {
-    let mut values = values.into_iter();
-    while let Err(payload) = unwind::catch(|| values.by_ref().for_each(drop)) {
-        unwind::discard(payload);
-    }
 }
 
 /// A panic as a failure.

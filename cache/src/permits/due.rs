@@ -3,8 +3,9 @@
 use std::cell::RefCell;
 use std::collections::VecDeque;
 
+use folio_sync::Arc;
 use folio_sync::timers::TimerId;
-use folio_sync::{Arc, unwind};
+use folio_sync::unwind::contained;
 
 use super::{Permit, PermitError, Shared, Waiter};
 
@@ -29,15 +30,9 @@ impl Due {
     fn run(self) {
         let Self { shared, granted, timer, result } = self;
         if let Some(timer) = timer {
-            contain(|| drop(shared.timers.cancel(timer)));
+            contained(|| drop(shared.timers.cancel(timer)));
         }
-        contain(|| granted(result));
-    }
-}
-
-fn contain(user_code: impl FnOnce()) {
-    if let Err(payload) = unwind::catch(user_code) {
-        unwind::discard(payload);
+        contained(|| granted(result));
     }
 }
 

@@ -3,12 +3,12 @@
 use std::ops::Range;
 
 use folio_cache::{ReadEntry, ReadRequest};
-use folio_sync::{Arc, unwind};
+use folio_sync::Arc;
+use folio_sync::unwind::{self, contained};
 
 use super::ManagedCursor;
 use super::delete::reset;
 use super::error::CursorError;
-use crate::append::contained;
 use crate::done::Done;
 use crate::error::{LedgerError, ReadError};
 use crate::managed::Core;

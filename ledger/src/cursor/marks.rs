@@ -19,13 +19,13 @@
 //! What is deleted behind the mark is copied under the lock to be written: with millions of holes that takes a millisecond or some, in which nobody deletes.
 
 use folio_sync::atomic::{AtomicI64, Ordering};
-use folio_sync::{Arc, Mutex, MutexGuard};
+use folio_sync::{Arc, Counter, Mutex, MutexGuard};
 
 use super::acks::Acks;
 use super::error::CursorError;
 use super::record::key_of;
 use crate::done::Done;
-use crate::managed::{Count, Properties, Segment};
+use crate::managed::{Properties, Segment};
 
 /// How many deleted entries it takes to drop them from the cache again.
 const UNCACHE_EVERY: i64 = 1024;
@@ -146,7 +146,7 @@ impl Keeping {
     }
 
     /// Notes how many deleted entries a write had no room for, here and in the ledger's `count`, and logs when there begin to be some.
-    pub(crate) fn note_left_out(&mut self, left_out: u64, count: &Count) {
+    pub(crate) fn note_left_out(&mut self, left_out: u64, count: &Counter) {
         #[cfg(not(any(loom, shuttle)))]
         if left_out > 0 && self.left_out == 0 {
             tracing::warn!(

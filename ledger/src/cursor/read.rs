@@ -6,10 +6,10 @@ use bytes::Bytes;
 use folio_cache::{ReadEntry, ReadRequest};
 use folio_sync::atomic::Ordering;
 use folio_sync::timers::TimerId;
+use folio_sync::unwind::{self, contained, drop_all};
 use folio_sync::{Arc, Job, Mutex};
 
 use super::{CursorCore, ManagedCursor};
-use crate::append::{contained, release, release_all};
 use crate::error::ReadError;
 use crate::managed::{Core, Segment};
 use crate::position::{Entry, Position};
@@ -68,7 +68,7 @@ impl ManagedCursor {
         mut buffer: Vec<Entry>,
         done: impl FnOnce(Result<Vec<Entry>, ReadError>) + Send + 'static,
     ) {
-        release_all(&mut buffer);
+        unwind::clear(&mut buffer);
         let (left, limits) = bounds.into().split();
         begin(&self.ledger, &self.core, left, limits, buffer, done);
     }
@@ -275,7 +275,7 @@ impl<A: Asker> Reading<A> {
             return self.pass_over(read);
         }
         if !self.asker.claim() {
-            return release(read);
+            return drop_all(read);
         }
         self.ledger.entries().mark_read(&read);
         self.ledger.counts.read_entries.add(count.cast_unsigned());
@@ -312,7 +312,7 @@ impl<A: Asker> Reading<A> {
     fn pass_over(self, read: Vec<ReadEntry<Bytes>>) {
         self.ledger.entries().mark_read(&read);
         // Its permit first: the next read may wait for one.
-        release(read);
+        drop_all(read);
         self.go_on();
     }
 
@@ -357,7 +357,7 @@ impl<A: Asker> Reading<A> {
             fits
         });
         let fits = fits.count().max(self.buffer.is_empty().into());
-        release(read.drain(fits.min(read.len())..));
+        drop_all(read.drain(fits.min(read.len())..));
     }
 
     /// Goes on with the ledger behind, if something of it is confirmed.

@@ -4,11 +4,11 @@ use std::fmt;
 use std::time::Duration;
 
 use folio_cache::{ReadEntry, ReadRequest};
+use folio_sync::Arc;
 use folio_sync::time::Instant;
-use folio_sync::{Arc, unwind};
+use folio_sync::unwind::{self, contained, drop_all};
 
 use super::CursorCore;
-use crate::append::{contained, release};
 use crate::error::ReadError;
 use crate::managed::Core;
 use crate::position::{Entry, Position};
@@ -174,7 +174,7 @@ where
             if matches!(seen, Ok(true)) {
                 continue;
             }
-            release(entries);
+            drop_all(entries);
             let Err(payload) = seen else { return self.end(ScanOutcome::Stopped) };
             unwind::discard(payload);
             return self.fail(None);

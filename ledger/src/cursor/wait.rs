@@ -1,10 +1,10 @@
 //! Reads that wait for the tail.
 
 use folio_sync::Arc;
+use folio_sync::unwind::{self, contained};
 
 use super::read::{Limits, ReadBounds};
 use super::{CursorCore, ManagedCursor};
-use crate::append::{contained, release_all};
 use crate::error::ReadError;
 use crate::managed::Core;
 use crate::position::Entry;
@@ -123,7 +123,7 @@ impl ManagedCursor {
         mut buffer: Vec<Entry>,
         done: impl FnOnce(Result<Vec<Entry>, ReadError>) + Send + 'static,
     ) {
-        release_all(&mut buffer);
+        unwind::clear(&mut buffer);
         let (left, limits) = bounds.into().split();
         let (ledger, done) = (Arc::clone(&self.ledger), Box::new(done));
         WaitingRead { ledger, left, limits, buffer, since: None, done }.go(&self.core);

@@ -9,6 +9,7 @@ use folio_completer::{Completion, InlineCompleter, refusable};
 use folio_sync::atomic::{AtomicI64, AtomicU8, Ordering};
 use folio_sync::time::Clock;
 use folio_sync::timers::Timers;
+use folio_sync::unwind::{contained, for_each_contained};
 use folio_sync::{Arc, Mutex, OnceLock, SerialExecutor, step};
 
 use super::counts::Counts;
@@ -16,7 +17,6 @@ use super::owner::Retries;
 use super::record::Properties;
 use super::segment::{Segment, Segments};
 use super::state::LedgerState;
-use crate::append::{contained, tell};
 use crate::cursor::{CursorCore, Marks};
 use crate::error::ReadError;
 use crate::position::Position;
@@ -193,7 +193,7 @@ impl Core {
             cursors.open.iter().filter(|cursor| cursor.tail.close()).map(Arc::clone).collect();
         // A listener may open and close cursors: it is not called under the lock.
         drop(cursors);
-        tell(waiting.into_iter(), |cursor| CursorCore::tell(&cursor));
+        for_each_contained(waiting, |cursor| CursorCore::tell(&cursor));
     }
 
     /// Drops from the cache what no cursor needs any more.

@@ -1,15 +1,15 @@
 //! What a managed ledger counts.
 
-use folio_sync::atomic::{AtomicU64, Ordering};
+use folio_sync::Counter;
 
 use super::state::LedgerState;
 
 macro_rules! counts {
-    ($($(#[$doc:meta])* $name:ident: Count),* $(,)?) => {
+    ($($(#[$doc:meta])* $name:ident: Counter),* $(,)?) => {
         /// Counted by the owner, and by readers; read by anybody.
         #[derive(Debug, Default)]
         pub(crate) struct Counts {
-            $(pub(crate) $name: Count,)*
+            $(pub(crate) $name: Counter,)*
         }
 
         /// What a managed ledger has done since it was opened, and what it has. Read without a lock: the numbers need not be of one moment.
@@ -31,45 +31,45 @@ macro_rules! counts {
 
 counts! {
     /// Entries that were appended.
-    appended_entries: Count,
+    appended_entries: Counter,
     /// Bytes of payload that were appended.
-    appended_bytes: Count,
+    appended_bytes: Counter,
     /// Appends that failed.
-    failed_appends: Count,
+    failed_appends: Counter,
     /// Batches that the store failed.
-    failed_batches: Count,
+    failed_batches: Counter,
     /// Ledgers that were made, the first one too.
-    created_ledgers: Count,
+    created_ledgers: Counter,
     /// Times that no ledger could be made.
-    failed_creations: Count,
+    failed_creations: Counter,
     /// Ledgers that were trimmed.
-    trimmed_ledgers: Count,
+    trimmed_ledgers: Counter,
     /// Times that nothing was trimmed, since the change of the list failed.
-    failed_trims: Count,
+    failed_trims: Counter,
     /// Ledgers that were deleted in the store.
-    deleted_ledgers: Count,
+    deleted_ledgers: Counter,
     /// Deletions that the store failed; they are tried again.
-    failed_deletions: Count,
+    failed_deletions: Counter,
     /// Ledgers that there are.
-    ledgers: Count,
+    ledgers: Counter,
     /// Entries that there are.
-    entries: Count,
+    entries: Counter,
     /// The total payload size of the stored entries.
-    bytes: Count,
+    bytes: Counter,
     /// Entries that [`repair`](crate::repair()) rescued and that are neither consumed nor released yet.
-    rescued_entries: Count,
+    rescued_entries: Counter,
     /// Ledgers with entries that an earlier release left unlisted. They are kept, but cannot be read.
-    unlisted_ledgers: Count,
+    unlisted_ledgers: Counter,
     /// Times that what a durable cursor has deleted was written.
-    cursor_writes: Count,
+    cursor_writes: Counter,
     /// Times that it was not; it is tried again.
-    failed_cursor_writes: Count,
+    failed_cursor_writes: Counter,
     /// Deleted entries that are not kept, since there is no room for all that its durable cursors have deleted: after a restart they come again.
-    left_out_entries: Count,
+    left_out_entries: Counter,
     /// Entries that were read.
-    read_entries: Count,
+    read_entries: Counter,
     /// Reads that failed.
-    failed_reads: Count,
+    failed_reads: Counter,
 }
 
 impl Counts {
@@ -79,24 +79,5 @@ impl Counts {
         self.appended_bytes.add(bytes);
         self.entries.add(entries);
         self.bytes.add(bytes);
-    }
-}
-
-/// A number that anybody may read.
-#[derive(Debug, Default)]
-pub(crate) struct Count(AtomicU64);
-
-// Relaxed, all of them: statistics.
-impl Count {
-    pub(crate) fn add(&self, count: u64) {
-        self.0.fetch_add(count, Ordering::Relaxed);
-    }
-
-    pub(crate) fn set(&self, count: u64) {
-        self.0.store(count, Ordering::Relaxed);
-    }
-
-    pub(crate) fn get(&self) -> u64 {
-        self.0.load(Ordering::Relaxed)
     }
 }

@@ -6,14 +6,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use folio_cache::CacheManager;
-#[cfg(not(any(loom, shuttle)))]
-use folio_cache::{CacheOptions, CacheOptionsError};
 use folio_executor::OrderedExecutor;
 use folio_sync::time::Instant;
 use folio_sync::timers::Timers;
+use folio_sync::unwind::contained;
 use folio_sync::{Arc, Mutex, SerialExecutor, arc_dyn};
-#[cfg(not(any(loom, shuttle)))]
-use folio_sync::{time::SystemClock, timers::ThreadTimers};
 
 use super::MAX_NAME_BYTES;
 use super::core::{Ask, Core};
@@ -22,10 +19,15 @@ use super::ledger::ManagedLedger;
 use super::open::{Opening, Surroundings};
 use super::options::{ConfigError, LedgerOptions};
 use super::pairing::PairingCheck;
-use crate::append::{AppendSink, contained};
+use crate::append::AppendSink;
 use crate::done::Done;
 use crate::error::{LedgerError, LedgerOpenError};
 use crate::storage::{LogStorage, MetadataStore};
+
+#[cfg(not(any(loom, shuttle)))]
+use folio_cache::{CacheOptions, CacheOptionsError};
+#[cfg(not(any(loom, shuttle)))]
+use folio_sync::{time::SystemClock, timers::ThreadTimers};
 
 /// Where the appends of managed ledgers run: a serial executor for each, by its name; many may share one.
 #[derive(Clone)]

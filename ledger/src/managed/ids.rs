@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use folio_sync::timers::{TimerId, Timers};
+use folio_sync::unwind::contained;
 use folio_sync::{Arc, Job, Mutex};
 
-use crate::append::contained;
 use crate::storage::{Change, Done, Expected, MetadataStore, StoreError, Versioned};
 
 /// Under which the first number is kept that nobody has.

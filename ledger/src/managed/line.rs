@@ -19,11 +19,11 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use folio_sync::time::Instant;
+use folio_sync::unwind::{contained, drop_all};
 use folio_sync::{Arc, Mutex, SerialExecutor};
 use folio_turn::{Demand, Ownership, Turn};
 
 use super::owner::Owner;
-use crate::append::{contained, release};
 use crate::storage::{Capabilities, ENTRY_OVERHEAD, StoreError};
 
 /// Something was put into the line, or was answered.
@@ -97,7 +97,7 @@ impl<T> Batch<T> {
     /// Whom to tell; the payloads are dropped.
     pub(crate) fn into_tokens(self) -> Vec<T> {
         let Self { payloads, tokens, .. } = self;
-        release(payloads);
+        drop_all(payloads);
         tokens
     }
 

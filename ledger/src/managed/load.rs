@@ -6,12 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use folio_sync::{Arc, Mutex};
+use folio_sync::unwind::contained;
+use folio_sync::{Arc, Counter, Mutex};
 
-use super::counts::Count;
 use super::open::{Opening, Step};
 use super::segment::Segments;
-use crate::append::contained;
 use crate::cursor::{
     Acks, CursorError, Head, Keeping, Marks, Phase, VERSION, fence_of, key_of, keys_of, parse_key,
     restore_deleted,
@@ -192,7 +191,7 @@ impl<T: Send + 'static> Opening<T> {
                             keeping.version = versions.get(at).copied().flatten();
                             keeping.phase = Phase::Idle;
                             // Counted when there is who counts.
-                            keeping.note_left_out(left_out, &Count::default());
+                            keeping.note_left_out(left_out, &Counter::default());
                         }
                     }
                     opening.rewrite(taking);

@@ -21,7 +21,6 @@ mod stores;
 mod task;
 
 pub(crate) use self::core::{Ask, Core, Cursors};
-pub(crate) use self::counts::Count;
 pub(crate) use self::line::{Batch, Desk};
 pub(crate) use self::segment::{Segment, Segments};
 #[cfg(not(any(loom, shuttle)))]
@@ -43,8 +42,7 @@ pub use state::LedgerState;
 use std::time::UNIX_EPOCH;
 
 use folio_sync::time::Clock;
-
-use crate::append::contained;
+use folio_sync::unwind::contained;
 
 /// How long the name of a managed ledger may be.
 pub const MAX_NAME_BYTES: usize = 500;

@@ -17,6 +17,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use folio_cache::CacheManager;
 use folio_sync::timers::{TimerId, Timers};
+use folio_sync::unwind::contained;
 use folio_sync::{Arc, Job, Mutex, SerialExecutor};
 
 use super::ids::LedgerIds;
@@ -27,7 +28,7 @@ use super::pairing::{PairingCheck, keep_unlisted};
 use super::record::Record;
 use super::stores::Stores;
 use super::{factory, task, wall_millis};
-use crate::append::{AppendSink, contained};
+use crate::append::AppendSink;
 use crate::done::Done;
 use crate::error::LedgerOpenError;
 use crate::storage::{self, Change, Expected, LedgerInfo, LogStorage, MetadataStore, StoreError};

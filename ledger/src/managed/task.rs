@@ -5,8 +5,7 @@ use std::pin::Pin;
 use std::task::{Context, Wake, Waker};
 
 use folio_sync::Mutex;
-
-use crate::append::contained;
+use folio_sync::unwind::contained;
 
 #[allow(clippy::disallowed_types, reason = "a waker is built from the standard library's `Arc`")]
 type Handle = std::sync::Arc<Task>;

@@ -5,6 +5,7 @@ use std::mem::take;
 
 use bytes::Bytes;
 use folio_sync::Mutex;
+use folio_sync::unwind::drop_all;
 
 use super::done::Done;
 use super::error::StoreError;
@@ -13,7 +14,6 @@ use super::log::{
 };
 use super::metadata::{Change, MetadataStore, Versioned, check};
 use super::table::{ENTRY_OVERHEAD, Table, Verdict};
-use crate::append::release;
 use crate::position::Position;
 
 /// The largest entry, and the largest batch.
@@ -141,7 +141,7 @@ impl MemoryStorage {
         ledgers.bytes -= entries.from(0).map(|entry| entry.len() + ENTRY_OVERHEAD).sum::<usize>();
         drop(ledgers);
         // Many payloads may go with them: nobody waits for that.
-        release(entries.parts.into_iter().flat_map(|(_, part)| part));
+        drop_all(entries.parts.into_iter().flat_map(|(_, part)| part));
         Ok(())
     }
 }
@@ -164,7 +164,7 @@ impl LogStorage for MemoryStorage {
     fn append(&self, mut append: Append, done: Done<Appended>) {
         done.tell(self.append_now(&mut append));
         // Those that were refused.
-        release(append.entries);
+        drop_all(append.entries);
     }
 
     fn read(&self, ledger: i64, first: i64, limits: ReadLimits, done: Done<Vec<Bytes>>) {
@@ -265,6 +265,6 @@ impl MetadataStore for MemoryMetadata {
 
     fn commit(&self, mut changes: Vec<Change>, done: Done<Vec<Option<u64>>>) {
         done.tell(self.commit_now(&mut changes));
-        release(changes);
+        drop_all(changes);
     }
 }

@@ -29,8 +29,8 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use folio_sync::atomic::{AtomicBool, Ordering};
 use folio_sync::thread::{self, JoinHandle, ThreadId};
-use folio_sync::{Arc, Mutex, unwind};
-pub(crate) use format::value_damage;
+use folio_sync::unwind::{self, drop_all};
+use folio_sync::{Arc, Mutex};
 use format::{
     KEYS, STORE, VALUES, VERSION, are_keys_intact, begin_write, damage, decode, encode, inspect, key_digest,
     known_format, prepare,
@@ -48,7 +48,8 @@ use super::inspect::METADATA_FILE;
 use super::layer::platform::read_exact_at;
 use super::layer::{Directory, RealDirectory, refuse_others, while_held};
 use super::metadata::{Change, Expected, MetadataStore, Versioned, check};
-use crate::append::release;
+
+pub(crate) use format::value_damage;
 
 /// What is said of a file with nothing in it.
 const NOTHING: &str = "the first start was interrupted, or the file was emptied: there is no data";
@@ -105,7 +106,7 @@ struct Commit {
 impl Commit {
     fn tell(self, answer: Made) {
         self.done.tell(answer);
-        release(self.changes);
+        drop_all(self.changes);
     }
 }
 

@@ -297,9 +297,7 @@ impl Shared {
     pub(crate) fn report(&self, payload: Payload) {
         // Relaxed: a statistic.
         self.panics.fetch_add(1, Ordering::Relaxed);
-        if let Err(again) = unwind::catch(|| (self.on_panic)(payload)) {
-            unwind::discard(again);
-        }
+        unwind::contained(|| (self.on_panic)(payload));
     }
 
     pub(crate) fn count_landed_at_limit(&self) {

@@ -38,9 +38,7 @@ mod rayon {
     impl Executor for RayonExecutor {
         fn submit(&self, job: Job) -> Result<(), Rejected<Job>> {
             let run = move || {
-                if let Err(payload) = unwind::catch(|| job.run()) {
-                    unwind::discard(payload);
-                }
+                unwind::contained(|| job.run());
             };
             match &self.pool {
                 Some(pool) => pool.spawn_fifo(run),

@@ -88,6 +88,7 @@
 mod arc;
 pub mod atomic;
 pub mod cell;
+mod counter;
 mod executor;
 pub mod hint;
 mod local;
@@ -103,6 +104,7 @@ pub mod timers;
 pub mod unwind;
 
 pub use arc::{Arc, arc_from_std};
+pub use counter::Counter;
 pub use executor::{Executor, Job, RejectReason, Rejected, SerialExecutor, SharedJob};
 pub use mutex::{Mutex, MutexGuard};
 pub use once::OnceLock;

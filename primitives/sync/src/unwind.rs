@@ -52,6 +52,56 @@ pub fn discard(payload: Payload) {
     }
 }
 
+/// Calls `f` and discards its panic, if any. The panic hook still runs.
+///
+/// Use this around user callbacks and around drops of user-supplied values.
+///
+/// ```
+/// let mut calls = 0;
+/// folio_sync::unwind::contained(|| {
+///     calls += 1;
+///     panic!("callback failed");
+/// });
+/// assert_eq!(calls, 1);
+/// ```
+pub fn contained(f: impl FnOnce()) {
+    if let Err(payload) = catch(f) {
+        discard(payload);
+    }
+}
+
+/// Calls `f` on each item. If a call panics, discards the panic and continues with the next item.
+///
+/// The iterator is polled again after a panic, so it must not panic repeatedly without advancing.
+///
+/// ```
+/// let mut quotients = Vec::new();
+/// folio_sync::unwind::for_each_contained([2, 0, 3], |divisor| quotients.push(6 / divisor));
+/// assert_eq!(quotients, [3, 2]);
+/// ```
+pub fn for_each_contained<T>(items: impl IntoIterator<Item = T>, mut f: impl FnMut(T)) {
+    let mut items = items.into_iter();
+    while let Err(payload) = catch(|| items.by_ref().for_each(&mut f)) {
+        discard(payload);
+    }
+}
+
+/// Drops each value separately and discards panics from their destructors.
+///
+/// Dropping the collection as a whole would abort the process if two destructors panicked.
+pub fn drop_all<T>(values: impl IntoIterator<Item = T>) {
+    for_each_contained(values, drop);
+}
+
+/// Clears `values` like [`Vec::clear`], discarding panics from destructors as [`drop_all`] does.
+#[inline]
+pub fn clear<T>(values: &mut Vec<T>) {
+    // `retain` drops in place and, after a panic, leaves the remaining values in the vector.
+    while let Err(payload) = catch(|| values.retain(|_| false)) {
+        discard(payload);
+    }
+}
+
 /// The message of a panic, if it was a string.
 pub fn message(payload: &(dyn Any + Send)) -> &str {
     if let Some(text) = payload.downcast_ref::<&'static str>() {

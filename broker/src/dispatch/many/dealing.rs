@@ -1,10 +1,10 @@
 //! Who gets what.
 
 use folio_ledger::Replayed;
+use folio_sync::unwind::contained;
 
 use super::{Many, Place, due_by};
 use crate::consumer::{Filtered, Message};
-use crate::contained;
 use crate::dispatch::reads::Reads;
 use crate::sharing::{Facts, Found, Holders, Seat, Waiting};
 

@@ -3,9 +3,9 @@
 use std::collections::{BTreeSet, HashMap};
 
 use folio_sync::Arc;
+use folio_sync::unwind::contained;
 
 use super::{Many, Place};
-use crate::contained;
 use crate::dispatch::outlet::Outlet;
 use crate::dispatch::reads::Reads;
 use crate::members::{Kind, Meeting, Member};

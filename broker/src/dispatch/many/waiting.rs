@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use folio_ledger::Position;
 use folio_sync::Arc;
+use folio_sync::unwind::contained;
 
 use super::{Many, due_by, now};
-use crate::contained;
 use crate::dispatch::DUE;
 use crate::dispatch::reads::Reads;
 use crate::retry::{cancel, later};

@@ -9,12 +9,12 @@ use std::collections::VecDeque;
 
 use folio_sync::Arc;
 use folio_sync::timers::TimerId;
+use folio_sync::unwind::contained;
 use folio_turn::Turn;
 
 use super::Owner;
 use super::change::Change;
 use super::delete::delete_ledger;
-use crate::append::contained;
 use crate::error::LedgerError;
 use crate::managed::key_of;
 use crate::managed::record::Record;

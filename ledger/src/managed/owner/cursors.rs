@@ -3,11 +3,11 @@
 //! A new cursor, and the end of one, are changes of the managed ledger's own record: no owner that was fenced makes any.
 
 use folio_sync::Arc;
+use folio_sync::unwind::contained;
 use folio_turn::Turn;
 
 use super::Owner;
 use super::change::Change;
-use crate::append::contained;
 use crate::cursor::{Acks, CursorCore, CursorError, Deleted, Keeping, ManagedCursor, Marks, Phase};
 use crate::done::Done;
 use crate::error::LedgerError;

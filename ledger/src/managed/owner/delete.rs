@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use folio_sync::timers::{TimerId, Timers};
+use folio_sync::unwind::contained;
 use folio_sync::{Arc, Job, Mutex};
 
-use crate::append::contained;
 use crate::managed::core::{Ask, Core};
 use crate::managed::state::LedgerState;
 use crate::storage::{Done, StoreError};

@@ -1,6 +1,7 @@
 //! A managed ledger is deleted: its record says so first, then its ledgers go, and what is kept of it last.
 
 use bytes::Bytes;
+use folio_sync::unwind::contained;
 use folio_sync::{Arc, Mutex};
 use folio_turn::Turn;
 
@@ -8,7 +9,6 @@ use super::Owner;
 use super::change::Change;
 use super::cursors::gone;
 use super::delete::{MOST_TRIED, delete_and_tell};
-use crate::append::contained;
 use crate::cursor::keys_of;
 use crate::done::Done;
 use crate::error::LedgerError;

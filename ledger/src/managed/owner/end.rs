@@ -1,12 +1,12 @@
 //! The ends of a managed ledger: terminated, closed, fenced; [deleted](super::delete_all).
 
 use folio_sync::timers::TimerId;
+use folio_sync::unwind::contained;
 use folio_turn::Turn;
 
 use super::Owner;
 use super::change::Change;
 use super::delete::delete_ledger;
-use crate::append::contained;
 use crate::done::Done;
 use crate::error::LedgerError;
 use crate::managed::state::{Cause, LedgerState};

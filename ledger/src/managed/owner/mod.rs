@@ -24,6 +24,7 @@ use folio_cache::EntryInserter;
 use folio_sync::atomic::Ordering;
 use folio_sync::time::Instant;
 use folio_sync::timers::TimerId;
+use folio_sync::unwind::contained;
 use folio_sync::{Arc, Job, Mutex};
 use folio_turn::{Demand, Next, Panicked, Recovery, Stranded, Turn, Work};
 
@@ -39,7 +40,7 @@ use super::options::LedgerOptions;
 use super::record::Record;
 use super::state::{Cause, LedgerState};
 use super::wall_millis;
-use crate::append::{AppendSink, Stop, contained};
+use crate::append::{AppendSink, Stop};
 use crate::cursor::CursorCore;
 use crate::storage::{self, StoreError};
 

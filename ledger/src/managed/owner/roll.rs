@@ -9,12 +9,12 @@ use std::time::Duration;
 use folio_sync::Arc;
 use folio_sync::time::Instant;
 use folio_sync::timers::TimerId;
+use folio_sync::unwind::contained;
 use folio_turn::Turn;
 
 use super::Owner;
 use super::change::Change;
 use super::delete::delete_ledger;
-use crate::append::contained;
 use crate::managed::segment::Segment;
 use crate::managed::state::{Cause, LedgerState};
 use crate::storage::StoreError;

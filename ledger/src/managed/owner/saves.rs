@@ -8,10 +8,10 @@ use std::time::Duration;
 use folio_sync::Arc;
 use folio_sync::atomic::Ordering;
 use folio_sync::timers::TimerId;
+use folio_sync::unwind::contained;
 use folio_turn::Turn;
 
 use super::Owner;
-use crate::append::contained;
 use crate::cursor::{CursorCore, CursorError, Head, Image, Marks, Phase, fence_of, key_of};
 use crate::error::LedgerError;
 use crate::storage::{self, Expected, StoreError, Versioned};

@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use folio_sync::time::Instant;
+use folio_sync::unwind::{contained, drop_all, for_each_contained};
 use folio_sync::{Arc, step};
 use folio_turn::Turn;
 
 use super::Owner;
-use crate::append::{contained, release, tell, tell_appended};
+use crate::append::tell_appended;
 use crate::cursor::CursorCore;
 use crate::error::AppendError;
 use crate::managed::line::{Batch, Sending, look};
@@ -115,10 +116,10 @@ impl<T: Send + 'static> Owner<T> {
         self.core.confirm(self.confirmed, &mut self.waiting);
         self.core.counts.appended(len as u64, bytes);
         // What was not cached.
-        release(batch.payloads.drain(..));
+        drop_all(batch.payloads.drain(..));
         tell_appended(&*self.sink, batch.tokens.drain(..), first, now);
         self.line.lock().settled(len, batch);
-        tell(self.waiting.drain(..), |cursor| CursorCore::tell(&cursor));
+        for_each_contained(self.waiting.drain(..), |cursor| CursorCore::tell(&cursor));
     }
 
     /// Fails a batch that was not sent.
@@ -131,8 +132,10 @@ impl<T: Send + 'static> Owner<T> {
         let (now, len) = (self.now(), batch.len());
         self.stop.set(true);
         self.core.counts.failed_appends.add(len as u64);
-        release(batch.payloads.drain(..));
-        tell(batch.tokens.drain(..), |token| self.sink.appended(token, Err(error.clone()), now));
+        drop_all(batch.payloads.drain(..));
+        for_each_contained(batch.tokens.drain(..), |token| {
+            self.sink.appended(token, Err(error.clone()), now)
+        });
         self.line.lock().settled(len, batch);
     }
 

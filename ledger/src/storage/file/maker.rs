@@ -7,11 +7,11 @@
 use std::io;
 
 use folio_sync::thread::{self, Builder, JoinHandle, Thread};
-use folio_sync::{Arc, Mutex, unwind};
+use folio_sync::unwind::{self, contained};
+use folio_sync::{Arc, Mutex};
 
 use super::Shared;
 use super::segment::Segment;
-use crate::append::contained;
 use crate::storage::inbox::{Bounds, Inbox};
 use crate::storage::layer::Directory;
 

@@ -67,20 +67,14 @@ use bytes::Bytes;
 use files::Files;
 use folio_sync::thread::{Builder, JoinHandle, ThreadId};
 use folio_sync::time::{Clock, SystemClock};
-use folio_sync::{Arc, Mutex, unwind};
-pub(crate) use inspect::Tally;
+use folio_sync::unwind::{self, drop_all};
+use folio_sync::{Arc, Mutex};
 use locations::Locations;
 use maker::Maker;
-pub use options::{Cut, FileOptions, OpenError, OpenReport};
 use readers::ReadPool;
-#[cfg(feature = "test-util")]
-pub(crate) use record::{check_record, seal_record};
-pub(crate) use recovery::{is_ignored, peek_store_id};
 use request::{Effect, Request};
-pub(crate) use salvage::Salvage;
 use scan::ReadAhead;
 use writer::Writer;
-pub(crate) use writer::no_room;
 
 use super::done::Done;
 use super::error::StoreError;
@@ -88,7 +82,14 @@ use super::inbox::Inbox;
 use super::layer::{Directory, RealDirectory};
 use super::log::{Append, Appended, Capabilities, LedgerInfo, LogStorage, LogSummary, ReadLimits};
 use super::table::{MAX_GROUP_BYTES, Table};
-use crate::append::release;
+
+pub(crate) use inspect::Tally;
+pub use options::{Cut, FileOptions, OpenError, OpenReport};
+#[cfg(feature = "test-util")]
+pub(crate) use record::{check_record, seal_record};
+pub(crate) use recovery::{is_ignored, peek_store_id};
+pub(crate) use salvage::Salvage;
+pub(crate) use writer::no_room;
 
 /// The file by which a store is locked.
 const LOCK: &str = "LOCK";
@@ -299,7 +300,7 @@ impl<D: Directory> LogStorage for FileStorage<D> {
             Ok(weight) => self.put(Request::Append { append, weight, done }),
             Err(error) => {
                 done.tell(Err(error));
-                release(append.entries);
+                drop_all(append.entries);
             }
         }
     }

@@ -1,11 +1,11 @@
 //! Reading entries while ledgers are deleted and compacted concurrently.
 
 use bytes::Bytes;
+use folio_sync::unwind::drop_all;
 
 use super::Shared;
 use super::files::read_failed;
 use super::scan::{Entries, Scan};
-use crate::append::release;
 use crate::position::Position;
 use crate::storage::error::{Damage, StoreError};
 use crate::storage::layer::{Directory, StoreFile};
@@ -28,7 +28,7 @@ impl<D: Directory> Shared<D> {
             let was_moved = located.is_some_and(|located| located.generation != scan.generation);
             drop(state);
             if !exists {
-                release(into.read);
+                drop_all(into.read);
                 return Err(StoreError::NoSuchLedger(ledger));
             }
             let located = match read {

@@ -4,10 +4,10 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use folio_sync::thread::{self, Builder, JoinHandle, Thread};
-use folio_sync::{Arc, Mutex, unwind};
+use folio_sync::unwind::{self, contained};
+use folio_sync::{Arc, Mutex};
 
 use super::Shared;
-use crate::append::contained;
 use crate::storage::done::Done;
 use crate::storage::error::StoreError;
 use crate::storage::layer::Directory;

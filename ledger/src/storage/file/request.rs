@@ -1,9 +1,9 @@
 //! What is asked of a store's thread, what it changes, and what is answered.
 
 use bytes::Bytes;
+use folio_sync::unwind::drop_all;
 
 use super::index::Extent;
-use crate::append::release;
 use crate::storage::done::Done;
 use crate::storage::error::StoreError;
 use crate::storage::log::{Append, Appended, Durability};
@@ -36,7 +36,7 @@ impl Request {
         match self {
             Self::Append { done, append, .. } => {
                 done.tell(Err(error));
-                release(append.entries);
+                drop_all(append.entries);
             }
             Self::Create { done, .. } | Self::Delete { done, .. } => done.tell(Err(error)),
             Self::Close { done, .. } | Self::Recover { done, .. } => done.tell(Err(error)),

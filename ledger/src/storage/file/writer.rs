@@ -4,6 +4,7 @@ use std::io;
 use std::mem::take;
 
 use folio_sync::Arc;
+use folio_sync::unwind::drop_all;
 
 use super::compact::Compaction;
 use super::index::Extent;
@@ -13,7 +14,6 @@ use super::request::{Answer, Effect, Request};
 use super::roll::Active;
 use super::space::Space;
 use super::{Shared, segment, snapshot};
-use crate::append::release;
 use crate::storage::done::Done;
 use crate::storage::error::StoreError;
 use crate::storage::layer::{Directory, StoreFile, is_too_many_files};
@@ -205,7 +205,7 @@ impl<D: Directory> Writer<D> {
         let staged = match next {
             Ok(next) => Ok((Some(self.stage_entries(append, next)), next - 1)),
             Err(error) => {
-                release(append.entries);
+                drop_all(append.entries);
                 Err(error)
             }
         };
@@ -362,7 +362,7 @@ impl<D: Directory> Writer<D> {
         buffer.clear();
         packed.clear();
         // Payloads may go with it: nobody waits for that.
-        release(effects.drain(..).flat_map(Effect::into_payloads));
+        drop_all(effects.drain(..).flat_map(Effect::into_payloads));
         self.work = Work { buffer, packed, effects, answers, ..Work::default() };
         self.look_ahead();
         written
@@ -460,7 +460,7 @@ impl<D: Directory> Writer<D> {
             }
         }
         // Payloads may go with it.
-        release(in_memory.into_values().flat_map(|(_, entries)| entries));
+        drop_all(in_memory.into_values().flat_map(|(_, entries)| entries));
     }
 }
 

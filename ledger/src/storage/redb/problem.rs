@@ -2,10 +2,9 @@
 
 use std::ops::{Deref, DerefMut};
 
-use folio_sync::unwind;
+use folio_sync::unwind::{self, contained};
 
 use super::format::{SUPPORTED, damage};
-use crate::append::contained;
 use crate::storage::error::StoreError;
 use crate::storage::file::{OpenError, no_room};
 

@@ -406,9 +406,7 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
 
     /// Tells the failure sink, whose own panic goes no further.
     fn report(&self, part: Part, payload: unwind::Payload) {
-        if let Err(again) = unwind::catch(|| (self.failed)(Failure { part, payload })) {
-            unwind::discard(again);
-        }
+        unwind::contained(|| (self.failed)(Failure { part, payload }));
     }
 }
 

@@ -187,18 +187,14 @@ impl Shared {
 
     fn report(&self, payload: unwind::Payload) {
         let panic = JobPanic { worker: self.name.clone(), payload };
-        if let Err(again) = unwind::catch(|| (self.panicked)(panic)) {
-            unwind::discard(again);
-        }
+        unwind::contained(|| (self.panicked)(panic));
     }
 }
 
 /// Drops jobs that nobody can have back. Their owners' code must not stop the next one from being dropped.
 pub(super) fn drop_each(jobs: Vec<Job>) {
     for job in jobs {
-        if let Err(payload) = unwind::catch(|| drop(job)) {
-            unwind::discard(payload);
-        }
+        unwind::contained(|| drop(job));
     }
 }
 

@@ -341,9 +341,7 @@ impl Shared {
         let Err(payload) = unwind::catch(user_code) else { return };
         match &self.on_panic {
             Some(sink) => {
-                if let Err(again) = unwind::catch(|| sink(payload)) {
-                    unwind::discard(again);
-                }
+                unwind::contained(|| sink(payload));
             }
             None => unwind::discard(payload),
         }
