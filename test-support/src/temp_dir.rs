@@ -1,11 +1,10 @@
 //! Temporary directories.
 
-use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::path::Path;
 
 /// A temporary directory that is removed with its contents when dropped.
 #[derive(Debug)]
-pub struct TempDir(PathBuf);
+pub struct TempDir(tempfile::TempDir);
 
 impl TempDir {
     /// Creates an empty directory whose name includes `name`.
@@ -13,23 +12,12 @@ impl TempDir {
     /// # Panics
     /// Panics if the directory cannot be created.
     pub fn new(name: &str) -> Self {
-        static COUNT: AtomicU64 = AtomicU64::new(0);
-        // Relaxed: the counter only has to be unique.
-        let count = COUNT.fetch_add(1, Ordering::Relaxed);
-        let path = std::env::temp_dir().join(format!("folio-{name}-{}-{count}", std::process::id()));
-        std::fs::create_dir_all(&path).expect("the temporary directory must be writable");
-        Self(path)
+        let directory = tempfile::TempDir::with_prefix(format!("folio-{name}-"));
+        Self(directory.expect("the temporary directory must be writable"))
     }
 
     /// Returns the path of the directory.
     pub fn path(&self) -> &Path {
-        &self.0
-    }
-}
-
-impl Drop for TempDir {
-    fn drop(&mut self) {
-        // A failed cleanup must not fail the test.
-        drop(std::fs::remove_dir_all(&self.0));
+        self.0.path()
     }
 }
