@@ -1,31 +1,33 @@
-//! Where the active cursors of a log stand: how many of them still have to read an entry.
+//! Tracks the read positions of a log's active cursors, to count how many have yet to read an entry.
 //!
 //! # Guarantees
-//! *Rank.* A count is exact as of a moment within the call: each cursor counts once, at the position where it stood last. A cursor that is moved counts at
-//! the old or at the new position, at each moment at one of them.
+//! *Consistency.* Counts are linearizable. Each cursor is counted once, at its latest position. A cursor that
+//! moves concurrently is counted at either its old or its new position.
 //!
-//! *Progress.* Adding, moving, leaving and counting take one short lock. Whether an entry is worth caching takes none.
+//! *Progress.* Adding, moving and removing a cursor, and queries by position, briefly take one lock.
+//! [`ActiveCursors::worth_caching`] takes no lock.
 //!
-//! *Cost.* Logarithmic in the number of distinct positions, expected, whatever the order of calls: priorities depend on nothing that a user does.
+//! *Cost.* Operations take expected logarithmic time in the number of distinct positions. This holds for any
+//! order of calls, because the tree's priorities are independent of the positions.
 //!
-//! *Memory.* A node for each distinct position, in one allocation that is kept at its peak. Moving a cursor allocates nothing. A cursor that has left
-//! leaves nothing behind.
+//! *Memory.* There is one node per distinct position, in a single allocation that stays at its peak size.
+//! Nodes are reused, so moving a cursor allocates only if the number of distinct positions reaches a new
+//! peak.
 //!
 //! # Protocol
-//! The lock guards a search tree by position, a node for all cursors at the same one, with the number of cursors below each node. A move is a
-//! removal and an insertion under one hold of it. Why not lazily: a move by itself costs less than the read that it belongs to, and what would be saved
-//! by putting moves off is paid for by whoever asks, which is the path on which entries are added.
+//! The lock guards a search tree keyed by position. Cursors at the same position share a node, and each node
+//! stores the number of cursors in its subtree. A move is a removal and an insertion in one critical section.
+//! Moves are applied eagerly: a move is cheaper than the read that causes it, and deferring it would shift
+//! the cost to queries, which run when entries are inserted.
 //!
-//! *Worth caching* is one word: the moment until which it is. Who adds the first cursor stores the end of time, who drops the last one the time by its
-//! clock and the linger, both under the lock.
+//! `worth_until` is the deadline until which new entries are worth caching. Adding a cursor sets it to
+//! `u64::MAX`, and removing the last one sets it to the current time plus `linger`.
 //!
 //! # Orderings
-//! | operation | word | ordering | pairs with | why |
-//! |---|---|---|---|---|
-//! | store, load | `worth_until`, `len` | Relaxed | | numbers that publish nothing, stored under the lock |
+//! `worth_until` and `len` are `Relaxed`. They publish no other data and are stored only under the lock.
 //!
 //! # Limits
-//! At most 2^32 - 1 cursors. What is asked and what moves at the same time is a matter of luck, as it is without a lock.
+//! At most 2^32 - 1 cursors are supported. The order of a query and a concurrent move is unspecified.
 
 use std::fmt;
 use std::time::Duration;
@@ -42,9 +44,9 @@ mod tree;
 
 use tree::Tree;
 
-/// The active cursors of one log, by the position that each reads next.
+/// The active cursors of one log, ordered by the position that each reads next.
 ///
-/// A handle: clones are the same cursors. See the [module](self) for what it promises.
+/// Clones share the same set. See the [module documentation](self) for its guarantees.
 ///
 /// ```
 /// use std::time::Duration;
@@ -55,7 +57,7 @@ use tree::Tree;
 ///
 /// let clock = arc_dyn!(SystemClock::new() => dyn Clock);
 /// let cursors = ActiveCursors::new(Duration::from_secs(2), clock.clone());
-/// assert!(!cursors.worth_caching(clock.now()), "nobody reads");
+/// assert!(!cursors.worth_caching(clock.now()), "there are no cursors yet");
 ///
 /// let slow = cursors.add((1, 10));
 /// let mut fast = cursors.add((1, 10));
@@ -71,9 +73,11 @@ pub struct ActiveCursors(Arc<Shared>);
 
 struct Shared {
     tree: Mutex<Tree>,
-    /// As of the last change under the lock.
+    /// The number of cursors. Stored under the lock and read without it.
     len: AtomicU32,
-    /// Until when added entries are worth caching, in nanoseconds: `u64::MAX` as long as there is a cursor, 0 before the first.
+    /// The time until which new entries are worth caching, in nanoseconds.
+    ///
+    /// It is 0 before the first cursor is added, and `u64::MAX` while there is a cursor.
     worth_until: AtomicU64,
     linger: Duration,
     clock: Arc<dyn Clock>,
@@ -93,10 +97,10 @@ impl Shared {
         self.tell(&tree, until);
     }
 
-    /// Tells how many there are, and until when entries are worth caching if this was the first or the last.
+    /// Updates `len`, and also `worth_until` if a cursor was added or the last one was removed.
     fn tell(&self, tree: &Tree, worth_until: u64) {
         let len = tree.len();
-        // Relaxed, both: see the module.
+        // Relaxed (both): see the module docs.
         self.len.store(len, Ordering::Relaxed);
         if len == 0 || worth_until == u64::MAX {
             self.worth_until.store(worth_until, Ordering::Relaxed);
@@ -105,7 +109,10 @@ impl Shared {
 }
 
 impl ActiveCursors {
-    /// No cursors yet; entries are worth caching for `linger` after the last one has left, by this clock.
+    /// Creates an empty set of cursors.
+    ///
+    /// Entries remain [worth caching](Self::worth_caching) for `linger` after the last cursor is dropped, as
+    /// measured by `clock`.
     pub fn new(linger: Duration, clock: Arc<dyn Clock>) -> Self {
         Self(Arc::new(Shared {
             tree: Mutex::new(Tree::new()),
@@ -116,38 +123,38 @@ impl ActiveCursors {
         }))
     }
 
-    /// Counts a cursor that reads this position next, until the result is dropped.
+    /// Adds a cursor that reads `position` next, and returns a handle that removes it when dropped.
     pub fn add(&self, position: Position) -> ActiveCursor {
         self.0.add(position);
         ActiveCursor { cursors: self.clone(), position }
     }
 
-    /// How many cursors still have to read a position: those that stand there or before it.
+    /// Returns the number of cursors at or before `position`, which have yet to read that entry.
     pub fn at_or_before(&self, position: Position) -> u32 {
         self.0.tree.lock().at_or_before(position)
     }
 
-    /// Where the slowest cursor stands.
+    /// Returns the position of the slowest cursor, or `None` if there are no cursors.
     pub fn slowest(&self) -> Option<Position> {
         self.0.tree.lock().first()
     }
 
-    /// How many cursors there are; takes no lock.
+    /// Returns the number of cursors, without locking.
     pub fn len(&self) -> u32 {
-        // Relaxed: see the module.
+        // Relaxed: see the module docs.
         self.0.len.load(Ordering::Relaxed)
     }
 
-    /// Whether there is no cursor; takes no lock.
+    /// Returns `true` if there are no cursors, without locking.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Whether an entry that is added now is worth caching; takes no lock.
+    /// Returns `true` if an entry appended at time `now` is worth caching, without locking.
     ///
-    /// It is if there are cursors, and for the linger after the last one has left.
+    /// Entries are worth caching while there is a cursor, and for `linger` after the last one is dropped.
     pub fn worth_caching(&self, now: Instant) -> bool {
-        // Relaxed: see the module.
+        // Relaxed: see the module docs.
         let until = self.0.worth_until.load(Ordering::Relaxed);
         until == u64::MAX || now.as_nanos() < until
     }
@@ -159,15 +166,15 @@ impl fmt::Debug for ActiveCursors {
     }
 }
 
-/// One active cursor; counts until dropped.
-#[must_use = "the cursor counts until this is dropped"]
+/// A cursor registered in [`ActiveCursors`]. Dropping it removes the cursor.
+#[must_use = "dropping this handle removes the cursor"]
 pub struct ActiveCursor {
     cursors: ActiveCursors,
     position: Position,
 }
 
 impl ActiveCursor {
-    /// Moves the cursor to the position that it reads next, which may also be an earlier one.
+    /// Sets the position that the cursor reads next. The cursor may also move backwards.
     pub fn advance_to(&mut self, position: Position) {
         if position != self.position {
             let mut tree = self.cursors.0.tree.lock();
@@ -177,7 +184,7 @@ impl ActiveCursor {
         }
     }
 
-    /// Where it stands.
+    /// Returns the position that the cursor reads next.
     pub fn position(&self) -> Position {
         self.position
     }

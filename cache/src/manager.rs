@@ -1,43 +1,52 @@
-//! One budget over all caches of a program, kept by itself.
+//! Background eviction that keeps a set of caches within one budget.
 //!
 //! # Guarantees
-//! *The budget.* An insert that brings the weight above [`evict_above`](CacheOptions::evict_above_permille) of it has a pass queued, which evicts down to
-//! [`evict_to`](CacheOptions::evict_to_permille). Inserts are not held up by a pass, and those above five quarters of the budget are given back.
+//! *Budget.* An insert that raises the charged weight above the [high
+//! watermark](CacheOptions::evict_above_permille) schedules an eviction pass, which evicts down to the [low
+//! watermark](CacheOptions::evict_to_permille). A pass never blocks inserts, but an insert that would exceed
+//! 1.25 times the budget is rejected.
 //!
-//! *Time.* At each interval a pass is queued that evicts what is older than the time to live, and drops keys of pages that are gone.
+//! *Expiry.* A timer tick schedules a pass every [`pass_interval`](CacheOptions::pass_interval). That pass
+//! evicts entries older than [`ttl`](CacheOptions::ttl) and drops the eviction queue's keys for freed pages.
 //!
-//! *One pass at a time.* Demand that comes while a pass is queued is left to it, and demand that comes while it runs is seen before it ends.
+//! *One pass at a time.* A request for a pass is merged into the pass that is already queued, if there is
+//! one. A request made during a pass causes another pass after it.
 //!
-//! *The end.* After [`close`](CacheManager::close), which the drop of the last handle is as well, no timer is left, no pass begins, no insert is taken
-//! and no read permit given. All of it may race with everything else.
+//! *Shutdown.* After [`close`](CacheManager::close), no timer remains, no pass starts, inserts are rejected
+//! and no read permit is granted. Dropping the last handle also closes the manager. Closing may run
+//! concurrently with any other operation.
 //!
-//! *Memory.* One allocation for each pass that is queued, and one for each tick. A pass that is queued keeps no entry alive.
+//! *Memory.* Each queued pass and each tick allocates once. A queued pass keeps no entry alive.
 //!
 //! # Protocol
-//! One word decides who runs passes: *queued*, *closed*, and what is demanded (a tick, or pressure).
+//! One atomic state word ensures that at most one eviction job exists. It holds `QUEUED`, `CLOSED`, and the
+//! request flags `TICK` and `PRESSURE`.
 //!
-//! | step | from | to | by |
-//! |---|---|---|---|
-//! | `demand` | any | queued, and demanded | a tick, or an inserter above the threshold; who finds it not queued, submits the job |
-//! | `begin` | queued | queued, nothing demanded | the job, before each pass |
-//! | `end` | queued, nothing demanded | nothing | the job, after each pass; if it is demanded again, it goes on, and submits itself again after some |
-//! | `abandon` | queued | nothing | a job that is dropped unrun, refused, or panics, or finds it closed |
-//! | `close` | any | closed, for good | `close` |
+//! - `demand` sets `QUEUED` and a request flag. It is called by a tick, an insert above the high watermark,
+//!   or a change of options. The caller submits the job if neither `QUEUED` nor `CLOSED` was set.
+//! - `begin` takes the request flags. The job calls it before each pass.
+//! - `end` clears `QUEUED` after a pass if no other flag is set. Otherwise the job continues, and resubmits
+//!   itself after a fixed number of passes.
+//! - `abandon` clears all flags except `CLOSED`. It is called if the job is rejected, is dropped without
+//!   running, panics, or finds the manager closed.
+//! - `close` sets `CLOSED` permanently.
 //!
-//! Ticks have a number each; a timer's job that is not the one that is pending does nothing. A timer is set without the lock, and given back if
-//! the manager was closed, or set up anew, meanwhile.
+//! Each tick has a unique ID, and a timer does nothing unless its tick is the pending one. Timers are set
+//! outside the lock, and cancelled if the manager was closed or reconfigured in the meantime.
 //!
 //! # Orderings
-//! | operation | word | ordering | pairs with | why |
-//! |---|---|---|---|---|
-//! | `demand` | the word | Release | `begin`, Acquire | the pass sees the weight that was charged before |
-//! | `begin` | the word | Acquire | `demand`, `end`, `abandon` | a demand continues the release sequence of the end before it |
-//! | `end`, `abandon` | the word | Release | `begin`, Acquire | the next pass comes after this one |
-//! | counters, settings | their words | Relaxed | | numbers that publish nothing |
+//! - `demand` (`Release`) pairs with `begin` (`Acquire`), so a pass sees the weight charged before the
+//!   request.
+//! - `end` and `abandon` (`Release`) pair with `begin`, so each pass happens before the next. A `demand` in
+//!   between continues their release sequence.
+//! - Counters and settings are `Relaxed` because they publish no other data.
 //!
 //! # Limits
-//! If the timers refuse a tick, the next one is set by the next pass, cache, or change of options. The weight is in the user's unit, as for a single
-//! cache; credit that inserters took ahead counts. Passes go by the given clock, which inserts should have their time from.
+//! - If the timer for a tick is rejected, ticks stop until the next pass, [`CacheManager::cache`] or
+//!   [`CacheManager::set_options`].
+//! - Weight is in the unit of [`Weigh`](crate::Weigh), and includes the credit that inserters reserve in
+//!   advance.
+//! - Passes measure age with the manager's clock, so inserts should take their time from the same clock.
 
 use std::fmt;
 use std::time::Duration;
@@ -64,9 +73,10 @@ pub use snapshot::CacheSnapshot;
 use evictor::Evictor;
 use word::PRESSURE;
 
-/// Keeps all caches of a program within one budget of memory, and their reads within one of bytes in flight.
+/// Keeps a set of caches within one memory budget, and their reads within one budget of bytes in flight.
 ///
-/// A handle: clones are the same manager, which is [closed](Self::close) with the last one. See the [module](self) for what it promises.
+/// Clones share the same manager, which is [closed](Self::close) when the last one is dropped. See the
+/// [module documentation](self) for its guarantees.
 ///
 /// ```
 /// use bytes::Bytes;
@@ -84,25 +94,25 @@ use word::PRESSURE;
 /// for entry in 0..99 {
 ///     cache.insert((1, entry), Bytes::from_static(b"ten bytes!"), 0, Instant::ORIGIN)?;
 /// }
-/// assert_eq!(executor.run_all(), 1, "above 980 bytes a pass is queued");
+/// assert_eq!(executor.run_all(), 1, "exceeding 980 bytes schedules a pass");
 /// assert_eq!(manager.snapshot().charged_weight, 900);
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub struct CacheManager<V>(Arc<Inner<V>>);
 
-/// What the handles share; the last one closes it.
+/// State shared by the handles of a manager. Dropping it closes the manager.
 struct Inner<V> {
     queue: EvictionQueue<V>,
     evictor: Arc<Evictor>,
     permits: ReadPermits,
-    /// Held for the time of a change: one reaches all places before the next one. Nothing of a user is called under it.
+    /// Locked throughout an update, so that updates do not interleave. No user code runs under the lock.
     options: Mutex<CacheOptions>,
 }
 
 impl<V> Inner<V> {
     fn close(&self) {
         {
-            // No change of options comes after this.
+            // The lock prevents a concurrent `set_options` from restoring the budget after closing.
             let _changes = self.options.lock();
             self.evictor.close();
             self.queue.set_budget(0);
@@ -120,12 +130,13 @@ impl<V> Drop for Inner<V> {
 }
 
 impl<V: Send + Sync + 'static> CacheManager<V> {
-    /// A manager whose passes run on this executor, by these timers and this clock.
+    /// Creates a manager that runs eviction passes on `executor`.
     ///
-    /// A pass may take as long as the destructors of what it evicts: the executor is best one of its own.
+    /// `timers` schedules periodic passes and permit timeouts, and `clock` measures the age of entries. A
+    /// pass runs the destructors of the values it evicts, which may be slow, so prefer a dedicated executor.
     ///
     /// # Errors
-    /// [`CacheOptionsError`] names the setting that is no good.
+    /// Returns a [`CacheOptionsError`] if a setting is invalid.
     pub fn new(
         options: CacheOptions,
         executor: impl Executor + 'static,
@@ -148,39 +159,41 @@ impl<V: Send + Sync + 'static> CacheManager<V> {
         Ok(Self(Arc::new(Inner { queue, evictor, permits, options: Mutex::new(options) })))
     }
 
-    /// An empty cache that counts against the budget, for one ledger or several.
+    /// Creates an empty cache, for one or more ledgers, that counts against the manager's budget.
     ///
-    /// Its entries and their weight are gone when its last handle and inserter are, or when the manager is closed; after that it takes no entry.
+    /// Its entries are removed and their weight is released when all its handles and inserters are dropped,
+    /// or when the manager is closed. After the manager is closed, the cache rejects inserts.
     pub fn cache(&self) -> RangeCache<V> {
         let Inner { queue, evictor, .. } = &*self.0;
         evictor::arm(evictor, queue.shared());
         RangeCache::new(queue)
     }
 
-    /// The budget of bytes in flight.
+    /// Returns the read permits, which limit the bytes in flight for all of the manager's caches.
     pub fn permits(&self) -> &ReadPermits {
         &self.0.permits
     }
 
-    /// The clock that passes go by.
+    /// Returns the clock that eviction uses to measure the age of entries.
     pub fn clock(&self) -> &Arc<dyn Clock> {
         &self.0.evictor.clock
     }
 
-    /// The clock's time, to insert with.
+    /// Returns the current time on the manager's clock, to pass to inserts.
     pub fn now(&self) -> Instant {
         self.0.evictor.clock.now()
     }
 
-    /// The settings as they are.
+    /// Returns the current settings.
     pub fn options(&self) -> CacheOptions {
         *self.0.options.lock()
     }
 
-    /// Changes all settings; what is above a smaller budget goes by a pass that is queued now.
+    /// Replaces all settings, and schedules an eviction pass to enforce the new budget.
     ///
     /// # Errors
-    /// [`CacheOptionsError`] names the setting that is no good, or that the manager is closed; nothing has changed then.
+    /// Returns a [`CacheOptionsError`] if a setting is invalid or the manager is closed. The settings are
+    /// then unchanged.
     pub fn set_options(&self, options: CacheOptions) -> Result<(), CacheOptionsError> {
         options.check()?;
         let inner = &*self.0;
@@ -204,16 +217,20 @@ impl<V: Send + Sync + 'static> CacheManager<V> {
         Ok(())
     }
 
-    /// Stops the timer, ends the reads that wait for a permit, empties all caches and takes no entry again.
+    /// Closes the manager and clears all its caches.
     ///
-    /// A pass that runs just now runs to its end. An insert that races with this may leave its entry in its cache, where it goes with the cache.
+    /// Stops the eviction timer, fails the reads that wait for a permit, and rejects further inserts. A pass
+    /// that is already running finishes. A concurrent insert may leave its entry cached until that cache is
+    /// dropped.
     pub fn close(&self) {
         self.0.close();
     }
 }
 
 impl<V> CacheManager<V> {
-    /// How things stand: each number by itself, as of a moment within the call. Neither locks nor walks.
+    /// Returns the current statistics, without locking or traversing the caches.
+    ///
+    /// Each field is read separately, so the snapshot is not atomic.
     pub fn snapshot(&self) -> CacheSnapshot {
         let Inner { queue, evictor, permits, .. } = &*self.0;
         CacheSnapshot::of(queue, evictor, permits)
@@ -232,7 +249,7 @@ impl<V> fmt::Debug for CacheManager<V> {
     }
 }
 
-/// Whole nanoseconds of a duration, at most what fits.
+/// Returns `duration` in nanoseconds, saturating at `u64::MAX`.
 fn nanos(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }

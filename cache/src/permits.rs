@@ -1,46 +1,52 @@
-//! A budget for the bytes that reads have in flight.
+//! A fair semaphore that limits the bytes that reads have in flight.
 //!
 //! # Guarantees
-//! *Exactly once.* A request ends in one way: it has its permit at once, it is refused at once, or its callback runs once, with a permit or with an
-//! error. The bytes of a permit come back once, when it is dropped, on whatever path that happens.
+//! *Exactly once.* A request has exactly one outcome: it is granted immediately, it is rejected immediately,
+//! or its callback runs once with a permit or an error. The bytes of a permit are released exactly once, when
+//! it is shrunk or dropped.
 //!
-//! *Order.* First come, first served: those that are queued are granted in their order, and one that does not fit yet holds up all behind it. A new
-//! request goes past the queue never, so that a large one is not starved by small ones. One above the whole budget is cut down to it, by the budget
-//! of the moment when it is granted.
+//! *Order.* Queued requests are granted in FIFO order, and one that does not fit yet blocks all later ones.
+//! New requests never bypass the queue, so small requests cannot starve a large one. A request for more than
+//! the whole budget is clamped to the budget in effect when it is granted.
 //!
-//! *Callbacks.* No callback and no destructor of one runs under the lock, nor inside another callback on the same thread: what a callback gives back
-//! is granted to others when it has returned, so that a chain of grants does not nest. One that panics harms nobody; its permit comes back.
+//! *Callbacks.* Callbacks are never run or dropped under the lock, and do not nest. If a callback releases a
+//! permit, the callbacks that this unblocks run after it returns. A panic in a callback is caught, and
+//! unwinding releases its permit.
 //!
-//! *Progress.* With room in the budget and nobody queued, acquiring and giving back are lock-free: one read-modify-write each. Where somebody is queued,
-//! both take a lock for the time of a map operation for each request that is granted.
+//! *Progress.* While the request fits and the queue is empty, acquiring and releasing are lock-free, with one
+//! read-modify-write of the state word each. Otherwise they take a lock, which is held for one map operation
+//! per request queued or granted.
 //!
-//! *Memory.* Nothing is allocated for a permit. A queued request has its callback in a box, an entry of a map and a timer.
+//! *Memory.* A permit needs no allocation. A queued request uses a boxed callback, a map entry and a timer.
 //!
 //! # Protocol
-//! One word decides: the bytes that are out, and whether requests are *held up*. Rows with a star happen under the lock of the queue.
+//! One atomic state word holds the bytes in use and the `HELD_UP` flag, which disables the lock-free path.
+//! Steps marked \* run under the queue lock.
 //!
-//! | step | from | to | by |
+//! | Step | Condition | Effect | Performed by |
 //! |---|---|---|---|
-//! | `take` | not held up, and it fits | more bytes out | a request |
-//! | `take_or_hold_up` \* | not held up | more bytes out if it fits, else held up | a request that found no room, before it queues |
-//! | `grant` \* | held up, and the first one fits | more bytes out | whoever gave bytes back, took a request out, or changed the budget |
-//! | `let_go` \* | held up, nobody queued | not held up | the same |
-//! | `hold_up` \* | any | held up, for good | `close` |
-//! | `give_back` | any | fewer bytes out | a permit that is dropped; if it finds requests held up, it grants |
+//! | `take` | flag clear, request fits | adds the bytes | a new request |
+//! | `take_or_hold_up` \* | flag clear | adds the bytes if they fit, or sets the flag | a request, to queue |
+//! | `grant` \* | flag set, first waiter fits | adds the bytes | a release, removal or budget change |
+//! | `let_go` \* | flag set, queue empty, not closed | clears the flag | as for `grant` |
+//! | `hold_up` \* | none | sets the flag permanently | `close` |
+//! | `give_back` | none | subtracts the bytes, then grants if the flag is set | a released permit |
 //!
-//! Nobody is forgotten: who queues has marked the word by the same read-modify-write by which it found no room, so whatever comes back later
-//! meets the mark. A request is in the queue until one thread takes it out under the lock: to grant it, as its time is over, as its timer
-//! was refused, or to close. Its timer is set after it has queued, and names it by a number that no other one gets; a timer that is dropped unrun
-//! ends its request as well, so that none waits without one.
+//! No wakeup is lost: the first waiter sets the flag in the same read-modify-write that finds the budget
+//! exhausted, so every later release sees the flag. A request stays queued until one thread removes it under
+//! the lock, because it is granted, it times out, its timer is rejected, or the permits are closed.
+//!
+//! A request's timer is set after it is queued, and identifies it by a unique ticket. A timer that is dropped
+//! without firing also fails the request, so the request cannot lose its timeout.
 //!
 //! # Orderings
-//! | operation | word | ordering | pairs with | why |
-//! |---|---|---|---|---|
-//! | all | the word | Relaxed | | a number that publishes nothing, changed by read-modify-writes only; what is queued is published by the lock |
-//! | load, store | budget, counters | Relaxed | | numbers; the budget is stored under the lock, and read there by whoever queues |
+//! All atomics are `Relaxed` because they publish no other data. The lock publishes the queue. The state word
+//! is changed only by read-modify-writes. The budget is stored under the lock, and a request reads it again
+//! under the lock before it queues.
 //!
 //! # Limits
-//! Without a limit, up to 2^63 - 1 bytes can be out. A callback must not block: it holds up the others that its thread has to call.
+//! Even with an unlimited budget, at most 2^63 - 1 bytes can be in use. A callback must not block, because it
+//! would delay the other callbacks due on its thread.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -56,7 +62,7 @@ mod word;
 use due::{Due, Granted};
 use word::Word;
 
-/// Settings of [`ReadPermits`]; all can be changed while they are in use.
+/// Settings of [`ReadPermits`]. All can be changed at run time with [`ReadPermits::set_options`].
 ///
 /// ```
 /// use folio_cache::PermitOptions;
@@ -67,11 +73,11 @@ use word::Word;
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PermitOptions {
-    /// How many bytes may be out at a time; 64 MiB by default, 0 for no limit.
+    /// The maximum number of bytes in flight, or 0 for no limit. Defaults to 64 MiB.
     pub budget: u64,
-    /// How many requests wait at most; 50,000 by default.
+    /// The maximum number of waiting requests. With 0, requests never wait. Defaults to 50,000.
     pub max_queued: usize,
-    /// How long a request waits at most; 60 seconds by default, `None` for as long as it takes.
+    /// The maximum time a request waits for a permit, or `None` for no limit. Defaults to 60 seconds.
     pub timeout: Option<Duration>,
 }
 
@@ -81,27 +87,32 @@ impl Default for PermitOptions {
     }
 }
 
-/// Why there is no permit.
+/// The error returned when a permit cannot be acquired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum PermitError {
-    /// It waited as long as a request may, or the timers were given up.
+    /// The request waited for [`PermitOptions::timeout`], or its timer was dropped without firing.
     TimedOut,
-    /// As many requests are waiting as may.
+    /// The request could not wait because [`PermitOptions::max_queued`] requests are already waiting.
+    ///
+    /// [`read_without_waiting`](crate::EntryCache::read_without_waiting) also reports this whenever no permit
+    /// is available.
     QueueFull,
-    /// It would have to wait, and the timers take no timer.
+    /// The request could not wait because the timer for its timeout could not be set.
     NoTimer,
-    /// The permits were closed.
+    /// [`ReadPermits::close`] was called.
     Closed,
 }
 
 impl fmt::Display for PermitError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::TimedOut => "too many bytes are in flight: waited in vain, try again later",
-            Self::QueueFull => "too many reads are waiting for others: try again later",
+            Self::TimedOut => {
+                "too many bytes in flight: timed out waiting for a read permit; try again later"
+            }
+            Self::QueueFull => "too many bytes in flight: the read could not be queued; try again later",
             Self::NoTimer => {
-                "too many bytes are in flight, and no timer could be set for waiting: try again later"
+                "too many bytes in flight: failed to set a timer to wait for a read permit; try again later"
             }
             Self::Closed => "the read permits are closed",
         })
@@ -110,35 +121,35 @@ impl fmt::Display for PermitError {
 
 impl std::error::Error for PermitError {}
 
-/// What became of a request.
+/// The outcome of a successful call to [`ReadPermits::acquire`].
 #[derive(Debug)]
-#[must_use = "a permit that is dropped is given back"]
+#[must_use = "dropping a permit releases it"]
 pub enum Acquired {
-    /// Here it is; the callback was dropped.
+    /// The permit was granted immediately. The callback was dropped without being called.
     Now(Permit),
-    /// It waits; the callback will run.
+    /// The request was queued. The callback receives its result.
     Queued,
 }
 
-/// How the bytes in flight stand.
+/// Statistics of [`ReadPermits`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PermitSnapshot {
-    /// Bytes that are out.
+    /// The number of bytes currently held by permits.
     pub in_use: u64,
-    /// Requests that wait.
+    /// The number of requests currently waiting.
     pub queued: usize,
-    /// Requests that had to wait, so far.
+    /// The total number of requests that were queued.
     pub ever_queued: u64,
-    /// Requests that waited in vain, so far.
+    /// The total number of requests that timed out.
     pub timed_out: u64,
-    /// Requests that were refused at once, so far.
+    /// The total number of calls to [`ReadPermits::acquire`] that returned an error.
     pub refused: u64,
 }
 
-/// A budget of bytes that many reads share.
+/// A fair semaphore that limits the bytes that reads have in flight.
 ///
-/// A handle: clones share one budget. See the [module](crate::permits) for what it promises.
+/// Clones share the same budget. See the [module documentation](crate::permits) for its guarantees.
 ///
 /// ```
 /// use std::sync::mpsc;
@@ -151,13 +162,13 @@ pub struct PermitSnapshot {
 /// options.budget = 100;
 /// let permits = ReadPermits::new(options, arc_dyn!(ThreadTimers::new() => dyn Timers));
 ///
-/// let Acquired::Now(first) = permits.acquire(70, |_| unreachable!())? else { panic!("there is room") };
-/// let (tell, told) = mpsc::channel();
-/// let second = permits.acquire(50, move |granted| tell.send(granted).unwrap())?;
+/// let Acquired::Now(first) = permits.acquire(70, |_| unreachable!())? else { panic!("70 bytes fit") };
+/// let (tx, rx) = mpsc::channel();
+/// let second = permits.acquire(50, move |granted| tx.send(granted).unwrap())?;
 /// assert!(matches!(second, Acquired::Queued));
 ///
 /// drop(first);
-/// let second = told.recv().unwrap()?;
+/// let second = rx.recv().unwrap()?;
 /// assert_eq!((second.bytes(), permits.available()), (50, 50));
 /// # Ok::<(), folio_cache::PermitError>(())
 /// ```
@@ -166,20 +177,20 @@ pub struct ReadPermits(Arc<Shared>);
 
 struct Shared {
     word: Word,
-    /// What may be out: [`word::MOST`] without a limit. Changed under the lock.
+    /// The maximum number of bytes in use, or [`word::MOST`] for no limit. Stored under the lock.
     budget: AtomicU64,
-    /// How many are queued; as of the last change under the lock.
+    /// The length of the queue. Stored under the lock and read without it.
     queued: AtomicUsize,
     ever_queued: AtomicU64,
     timed_out: AtomicU64,
     refused: AtomicU64,
-    /// Held for operations on the queue only: no timer is set, nothing of a user called or dropped under it.
+    /// Locked only for queue operations, never while setting a timer or running or dropping a callback.
     state: Mutex<State>,
     timers: Arc<dyn Timers>,
 }
 
 struct State {
-    /// By ticket: the order in which they came. As long as there is one, the word says that requests are held up.
+    /// The waiters by ticket, which is arrival order. `HELD_UP` is set while this is not empty.
     queue: BTreeMap<u64, Waiter>,
     last_ticket: u64,
     max_queued: usize,
@@ -188,27 +199,27 @@ struct State {
 }
 
 struct Waiter {
-    /// As asked for; cut down when it is granted.
+    /// The requested size, which is clamped to the budget when it is granted.
     bytes: u64,
     granted: Granted,
-    /// Once it is set, which it is after the waiter was queued.
+    /// The timeout timer, which is set only after the waiter is queued.
     timer: Option<TimerId>,
 }
 
-/// What looking for room under the lock came to.
+/// The outcome of retrying a request under the lock.
 enum Entered {
     Granted(Permit),
     Queued { ticket: u64, timeout: Option<Duration> },
 }
 
-/// How much may be out; 0 stands for no limit.
+/// Returns the effective limit for a configured budget, where 0 means no limit.
 fn limit(budget: u64) -> u64 {
     if budget == 0 { word::MOST } else { budget.min(word::MOST) }
 }
 
 impl Shared {
     fn budget(&self) -> u64 {
-        // Relaxed: see the module.
+        // Relaxed: see the module docs.
         self.budget.load(Ordering::Relaxed)
     }
 
@@ -217,11 +228,11 @@ impl Shared {
     }
 
     fn count(counter: &AtomicU64) {
-        // Relaxed: see the module.
+        // Relaxed: see the module docs.
         counter.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Looks again, under the lock, and queues the callback if there is no room.
+    /// Retries a request under the lock, and moves `granted` into the queue if the request has to wait.
     fn enter(shared: &Arc<Self>, bytes: u64, granted: &mut Option<Granted>) -> Result<Entered, PermitError> {
         let mut state = shared.state.lock();
         if state.closed {
@@ -252,11 +263,14 @@ impl Shared {
     }
 
     fn tell_queued(&self, state: &State) {
-        // Relaxed: see the module.
+        // Relaxed: see the module docs.
         self.queued.store(state.queue.len(), Ordering::Relaxed);
     }
 
-    /// Sets the timer of a waiter, or takes it out again if there is none to be had.
+    /// Sets the timeout timer of a waiter.
+    ///
+    /// If the timer is rejected and the waiter is still queued, removes it and returns
+    /// [`PermitError::NoTimer`].
     fn set_timer(shared: &Arc<Self>, ticket: u64, timeout: Duration) -> Result<(), PermitError> {
         let expiry = Expiry { shared: Arc::clone(shared), ticket };
         let set = shared.timers.once(timeout, Job::new(move || drop(expiry)));
@@ -278,14 +292,14 @@ impl Shared {
                 let mut due = VecDeque::new();
                 let taken = Self::take_out(shared, ticket, &mut due);
                 due::settle(due);
-                // Its expiry finds nobody.
+                // Dropping the job calls `expire`, which does nothing because the waiter is already removed.
                 drop(rejected);
                 if taken.is_some() { Err(PermitError::NoTimer) } else { Ok(()) }
             }
         }
     }
 
-    /// Takes a waiter out of the queue, if it is there, and whoever fits now that it is gone.
+    /// Removes and returns a waiter if it is still queued, and adds the waiters this unblocks to `due`.
     fn take_out(shared: &Arc<Self>, ticket: u64, due: &mut VecDeque<Due>) -> Option<Waiter> {
         let mut state = shared.state.lock();
         let waiter = step!("permits.take_out", state.queue.remove(&ticket))?;
@@ -293,7 +307,7 @@ impl Shared {
         Some(waiter)
     }
 
-    /// Takes those at the head of the queue out that fit.
+    /// Grants permits to the waiters at the head of the queue while they fit, and moves them to `due`.
     fn take_due(shared: &Arc<Self>, state: &mut State, due: &mut VecDeque<Due>) {
         let budget = shared.budget();
         while let Some(first) = state.queue.first_entry() {
@@ -311,20 +325,20 @@ impl Shared {
 
     fn change_budget(shared: &Arc<Self>, state: &mut State, bytes: u64) -> VecDeque<Due> {
         let mut due = VecDeque::new();
-        // Relaxed: see the module.
+        // Relaxed: see the module docs.
         shared.budget.store(limit(bytes), Ordering::Relaxed);
         Self::take_due(shared, state, &mut due);
         due
     }
 
-    /// Grants what fits.
+    /// Grants the queued requests that fit, then runs their callbacks outside the lock.
     fn grant(shared: &Arc<Self>) {
         let mut due = VecDeque::new();
         Self::take_due(shared, &mut shared.state.lock(), &mut due);
         due::settle(due);
     }
 
-    /// The time of a waiter is over, if it still waits.
+    /// Fails a waiter with [`PermitError::TimedOut`] if it is still queued.
     fn expire(shared: &Arc<Self>, ticket: u64) {
         let mut due = VecDeque::new();
         if let Some(waiter) = Self::take_out(shared, ticket, &mut due) {
@@ -335,7 +349,7 @@ impl Shared {
     }
 }
 
-/// The end of a waiter's time: its timer's job runs, or is dropped unrun.
+/// A guard that times out a waiter when its timer job runs or is dropped without running.
 struct Expiry {
     shared: Arc<Shared>,
     ticket: u64,
@@ -348,7 +362,7 @@ impl Drop for Expiry {
 }
 
 impl ReadPermits {
-    /// Permits that time out by these timers.
+    /// Creates a semaphore that uses `timers` to time out waiting requests.
     pub fn new(options: PermitOptions, timers: Arc<dyn Timers>) -> Self {
         let PermitOptions { budget, max_queued, timeout } = options;
         Self(Arc::new(Shared {
@@ -369,24 +383,32 @@ impl ReadPermits {
         }))
     }
 
-    /// A permit for this many bytes if there is room, and nobody waits; allocates nothing, and never waits.
+    /// Tries to acquire a permit for `bytes` bytes, without waiting or allocating.
+    ///
+    /// `bytes` is clamped to the budget. Returns `None` if too few bytes are available, other requests are
+    /// waiting, or the permits are closed.
     pub fn try_acquire(&self, bytes: u64) -> Option<Permit> {
         let budget = self.0.budget();
         let cut = bytes.min(budget);
         step!("permits.take", self.0.word.take(cut, budget)).then(|| Shared::permit(&self.0, cut))
     }
 
-    /// Asks for this many bytes.
+    /// Acquires a permit for `bytes` bytes, or queues the request.
     ///
-    /// If there is room, and nobody waits, the permit is in the answer, and `granted` is dropped. If there is not, `granted` runs once, later, with a
-    /// permit or an error: on the thread that gave bytes back, changed the budget or closed the permits, or on that of the timers. It may acquire and
-    /// drop permits; it must not block.
+    /// `bytes` is clamped to the budget. If enough bytes are available and no request is waiting, returns
+    /// [`Acquired::Now`] and drops `granted`.
+    ///
+    /// Otherwise returns [`Acquired::Queued`], and `granted` is called once with a permit or an error. It
+    /// runs on the thread that releases bytes, changes the budget, closes the permits or runs the timers. It
+    /// may acquire and drop permits, but must not block.
     ///
     /// # Memory
-    /// Allocates only if the request has to wait.
+    /// Allocates only if [`try_acquire`](Self::try_acquire) would fail.
     ///
     /// # Errors
-    /// [`QueueFull`](PermitError::QueueFull), [`NoTimer`](PermitError::NoTimer) and [`Closed`](PermitError::Closed); `granted` was dropped and will not run.
+    /// Returns [`PermitError::QueueFull`] if too many requests are waiting, [`PermitError::NoTimer`] if the
+    /// timeout cannot be set, or [`PermitError::Closed`] if the permits are closed. In each case `granted` is
+    /// dropped without being called.
     pub fn acquire(
         &self,
         bytes: u64,
@@ -410,7 +432,7 @@ impl ReadPermits {
         entered
     }
 
-    /// Bytes that may still go out; `u64::MAX` without a limit.
+    /// Returns the number of unused bytes in the budget, or `u64::MAX` if there is no limit.
     pub fn available(&self) -> u64 {
         match self.0.budget() {
             word::MOST => u64::MAX,
@@ -418,20 +440,22 @@ impl ReadPermits {
         }
     }
 
-    /// Bytes that are out.
+    /// Returns the number of bytes held by permits.
     pub fn in_use(&self) -> u64 {
         self.0.word.in_use()
     }
 
-    /// Requests that wait.
+    /// Returns the number of waiting requests.
     pub fn queued(&self) -> usize {
-        // Relaxed: see the module.
+        // Relaxed: see the module docs.
         self.0.queued.load(Ordering::Relaxed)
     }
 
-    /// How things stand: each number by itself, as of a moment within the call. Takes no lock.
+    /// Returns the current statistics, without locking.
+    ///
+    /// Each field is read separately, so the snapshot is not atomic.
     pub fn snapshot(&self) -> PermitSnapshot {
-        // Relaxed, all: see the module.
+        // Relaxed (all): see the module docs.
         PermitSnapshot {
             in_use: self.in_use(),
             queued: self.queued(),
@@ -441,20 +465,26 @@ impl ReadPermits {
         }
     }
 
-    /// Sets how many bytes may be out; 0 for no limit.
+    /// Sets the maximum number of bytes in flight, or removes the limit if `bytes` is 0.
     ///
-    /// What is out stays out and counts: below that, nothing goes out before enough has come back. What fits now is granted.
+    /// Queued requests that fit the new budget are granted. Existing permits stay valid. If they exceed the
+    /// new budget, nothing is granted until enough bytes are released.
     pub fn set_budget(&self, bytes: u64) {
         let due = Shared::change_budget(&self.0, &mut self.0.state.lock(), bytes);
         due::settle(due);
     }
 
-    /// Sets everything; those that wait keep their timers, and none is sent away.
+    /// Replaces all settings.
+    ///
+    /// The budget changes as in [`set_budget`](Self::set_budget). Waiting requests keep their original
+    /// timeouts, and are not rejected if they exceed the new `max_queued`.
     pub fn set_options(&self, options: PermitOptions) {
         self.change(options)();
     }
 
-    /// Sets everything; what is returned calls those who are granted, when nothing is locked.
+    /// Replaces all settings, and returns a closure that runs the callbacks of newly granted requests.
+    ///
+    /// Call the closure with no lock held.
     pub(crate) fn change(&self, options: PermitOptions) -> impl FnOnce() + use<> {
         let PermitOptions { budget, max_queued, timeout } = options;
         let mut state = self.0.state.lock();
@@ -464,9 +494,9 @@ impl ReadPermits {
         || due::settle(due)
     }
 
-    /// Takes no request again, and ends those that wait.
+    /// Fails all waiting and future requests with [`PermitError::Closed`].
     ///
-    /// Permits that are out stay good, and come back as ever.
+    /// Existing permits stay valid and are released as usual.
     pub fn close(&self) {
         let waiting = {
             let mut state = self.0.state.lock();
@@ -491,22 +521,22 @@ impl fmt::Debug for ReadPermits {
     }
 }
 
-/// Bytes that a read may have in flight; they come back when it is dropped.
+/// A reservation of bytes from [`ReadPermits`], released when it is dropped.
 ///
-/// An [`Arc`] of it rides on all entries of a batch, so that the bytes come back with the last one.
-#[must_use = "a permit that is dropped is given back"]
+/// The entries of a read share one permit through an [`Arc`], so it is released with the last entry.
+#[must_use = "dropping a permit releases it"]
 pub struct Permit {
     shared: Arc<Shared>,
     bytes: u64,
 }
 
 impl Permit {
-    /// How many: as many as were asked for, or the whole budget if that was less.
+    /// Returns the number of bytes held, which is initially the requested size clamped to the budget.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// Gives back all but this many; does nothing if there are no more.
+    /// Shrinks the permit to `to` bytes and releases the rest. Does nothing if it holds `to` bytes or fewer.
     pub fn shrink(&mut self, to: u64) {
         if let Some(excess) = self.bytes.checked_sub(to) {
             self.bytes = to;

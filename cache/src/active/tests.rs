@@ -1,11 +1,11 @@
-//! How deep the tree is: what an operation costs.
+//! Tests of the tree's depth, which bounds the cost of an operation.
 
 use super::tree::Tree;
 
-/// Nodes on the way to a position of ten thousand: a tree in balance has 14.
+/// The maximum depth allowed for 10,000 positions. A perfectly balanced tree has depth 14.
 const DEEPEST: u32 = 40;
 
-/// 1.11: with ten thousand cursors an operation looks at a few nodes, in whichever order they came, went and moved.
+/// 1.11: the tree stays shallow with 10,000 cursors, in whichever order they are added and moved.
 #[test]
 fn ten_thousand_cursors_are_a_few_steps_away() {
     const CURSORS: i64 = 10_000;
@@ -20,7 +20,7 @@ fn ten_thousand_cursors_are_a_few_steps_away() {
         let mut tree = Tree::new();
         (0..CURSORS).for_each(|at| tree.insert((1, order(at))));
         assert!(tree.depth() <= DEEPEST, "{name}: {} deep", tree.depth());
-        // They leap over each other, as readers of batches do.
+        // The cursors overtake each other, as batch readers do.
         for round in 0..3 {
             for at in 0..CURSORS {
                 let from = order(at) + round * CURSORS;
@@ -30,11 +30,11 @@ fn ten_thousand_cursors_are_a_few_steps_away() {
             assert!(tree.depth() <= DEEPEST, "{name}, round {round}: {} deep", tree.depth());
         }
         assert_eq!(tree.len(), u32::try_from(CURSORS).unwrap());
-        assert_eq!(tree.nodes(), usize::try_from(CURSORS).unwrap() + 1, "moving takes no more nodes");
+        assert_eq!(tree.nodes(), usize::try_from(CURSORS).unwrap() + 1, "moves must reuse nodes");
     }
 }
 
-/// 1.11: cursors at one position are one node.
+/// 1.11: cursors at the same position share one node.
 #[test]
 fn cursors_at_one_position_are_one_node() {
     let mut tree = Tree::new();

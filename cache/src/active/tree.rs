@@ -1,26 +1,26 @@
-//! How many there are at or before a position: a treap with the number of cursors below each node.
+//! An order-statistic treap that counts the cursors at or before a position.
 //!
-//! A binary search tree by position that is a heap by priority: with priorities that are as good as random its depth is logarithmic, whatever is put in
-//! and in which order (Seidel and Aragon, randomized search trees).
+//! A treap is a binary search tree by key and a heap by priority. With pseudorandom priorities, its expected
+//! depth is logarithmic for any keys and insertion order (Seidel and Aragon, "Randomized Search Trees").
 
 use std::cmp::Ordering;
 
 use crate::range::Position;
 
-/// The index of no node: of the first one, which stands for an empty tree.
+/// The index of the sentinel node, which represents an empty subtree.
 const NIL: u32 = 0;
 
 #[derive(Clone, Copy)]
 struct Node {
     position: Position,
-    /// Cursors at this position.
+    /// The number of cursors at this position.
     here: u32,
-    /// Cursors at this position and below this node.
+    /// The number of cursors in this subtree, including `here`.
     sum: u32,
-    /// Not below that of any node under it.
+    /// The heap priority, which is at least that of every descendant.
     priority: u32,
     left: u32,
-    /// In a free node: the next free one.
+    /// The right child or, in a free node, the next node in the free list.
     right: u32,
 }
 
@@ -30,9 +30,9 @@ const EMPTY: Node = Node { position: (0, 0), here: 0, sum: 0, priority: 0, left:
 pub(super) struct Tree {
     nodes: Vec<Node>,
     root: u32,
-    /// The first free node.
+    /// The head of the free list.
     free: u32,
-    /// Nodes that were ever made or used again: what the next priority is made of.
+    /// The number of nodes created or reused so far. Its hash is the priority of a new node.
     made: u64,
 }
 
@@ -49,12 +49,12 @@ impl Tree {
         &mut self.nodes[at as usize]
     }
 
-    /// How many there are.
+    /// Returns the number of cursors.
     pub(super) fn len(&self) -> u32 {
         self.node(self.root).sum
     }
 
-    /// How many there are at this position and before it.
+    /// Returns the number of cursors at or before `position`.
     pub(super) fn at_or_before(&self, position: Position) -> u32 {
         let (mut at, mut sum) = (self.root, 0);
         while at != NIL {
@@ -69,7 +69,7 @@ impl Tree {
         sum
     }
 
-    /// The first position.
+    /// Returns the lowest position, or `None` if the tree is empty.
     pub(super) fn first(&self) -> Option<Position> {
         let (mut at, mut first) = (self.root, None);
         while at != NIL {
@@ -79,12 +79,12 @@ impl Tree {
         first
     }
 
-    /// Adds one at this position.
+    /// Adds one cursor at `position`.
     pub(super) fn insert(&mut self, position: Position) {
         self.root = self.insert_below(self.root, position);
     }
 
-    /// Takes one away at this position, where there is one.
+    /// Removes one cursor at `position`, which must be in the tree.
     pub(super) fn remove(&mut self, position: Position) {
         self.root = self.remove_below(self.root, position);
     }
@@ -118,7 +118,7 @@ impl Tree {
         at
     }
 
-    /// Sums up after a rotation that has put a node below another one, which is returned.
+    /// Recomputes the subtree counts after a rotation made `below` a child of `above`. Returns `above`.
     fn turned(&mut self, below: u32, above: u32) -> u32 {
         self.sum_up(below);
         self.sum_up(above);
@@ -126,7 +126,7 @@ impl Tree {
     }
 
     fn remove_below(&mut self, at: u32, position: Position) -> u32 {
-        debug_assert!(at != NIL, "a cursor stands where it was put");
+        debug_assert!(at != NIL, "the position to remove is not in the tree");
         if at == NIL {
             return NIL;
         }
@@ -144,7 +144,7 @@ impl Tree {
         at
     }
 
-    /// One tree of two, of which all in the one come before all in the other.
+    /// Joins two subtrees and returns the new root. All positions in `left` must precede those in `right`.
     fn merge(&mut self, left: u32, right: u32) -> u32 {
         if left == NIL || right == NIL {
             return left.max(right);
@@ -171,14 +171,14 @@ impl Tree {
         let at = self.free;
         if at == NIL {
             self.nodes.push(node);
-            return u32::try_from(self.nodes.len() - 1).expect("there are fewer than 2^32 cursors");
+            return u32::try_from(self.nodes.len() - 1).expect("the cursor count should be less than 2^32");
         }
         self.free = self.node(at).right;
         *self.node_mut(at) = node;
         at
     }
 
-    /// The most nodes on the way to one.
+    /// Returns the number of nodes on the longest path from the root.
     #[cfg(all(test, not(any(loom, shuttle))))]
     pub(super) fn depth(&self) -> u32 {
         fn below(tree: &Tree, at: u32) -> u32 {
@@ -191,7 +191,7 @@ impl Tree {
         below(self, self.root)
     }
 
-    /// Nodes that there is room for.
+    /// Returns the number of nodes, including free nodes and the sentinel.
     #[cfg(all(test, not(any(loom, shuttle))))]
     pub(super) fn nodes(&self) -> usize {
         self.nodes.len()
@@ -203,7 +203,7 @@ impl Tree {
     }
 }
 
-/// Well mixed bits of a number (`SplitMix64`).
+/// Returns the upper 32 bits of the `SplitMix64` hash of `number`.
 fn mix(number: u64) -> u32 {
     let mut bits = number.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

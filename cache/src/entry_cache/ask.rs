@@ -1,4 +1,4 @@
-//! A question to storage.
+//! Storage reads with retry.
 
 use folio_sync::Arc;
 use folio_sync::unwind::contained;
@@ -6,10 +6,13 @@ use folio_sync::unwind::contained;
 use crate::pending::{ReadDone, ReadStorage, StorageFailure, Stored};
 use crate::range::Position;
 
-/// How often storage is asked for the same before it has failed.
+/// The maximum number of attempts at a storage read that fails with [`StorageFailure::Closed`].
 pub(super) const TRIES: u32 = 2;
 
-/// Asks storage, once more if what it reads from was closed; user code's panics are failures.
+/// Reads from storage and passes the result to `answered`.
+///
+/// Retries on [`StorageFailure::Closed`], making at most `tries` attempts in total. A panic in storage is
+/// caught, and fails the read if it drops the completion.
 pub(super) fn ask<V: Send + 'static>(
     storage: &Arc<dyn ReadStorage<V>>,
     position: Position,
@@ -27,7 +30,7 @@ pub(super) fn ask<V: Send + 'static>(
     contained(|| storage.read(position.0, position.1, count, done));
 }
 
-/// [`ask`] with a listener of one type, however often it is asked again.
+/// Calls [`ask`] with a boxed callback, so that all retries share one instantiation.
 fn ask_boxed<V: Send + 'static>(
     storage: &Arc<dyn ReadStorage<V>>,
     position: Position,

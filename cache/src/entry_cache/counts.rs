@@ -1,49 +1,51 @@
-//! How reads were answered.
+//! Read statistics.
 
 use crossbeam_utils::CachePadded;
 use folio_sync::atomic::{AtomicU64, Ordering};
 
-/// How the reads of an [`EntryCache`](super::EntryCache) went so far, each number by itself.
+/// Cumulative read statistics of an [`EntryCache`](super::EntryCache).
+///
+/// Each counter is read separately, so the snapshot is not atomic.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct EntryCacheSnapshot {
-    /// Reads that found all in the cache.
+    /// The number of reads that found all their entries in the cache.
     pub hits: u64,
-    /// Reads that found a part of it.
+    /// The number of reads that found only some of their entries in the cache.
     pub partial: u64,
-    /// Reads that found nothing.
+    /// The number of reads that found none of their entries in the cache.
     pub misses: u64,
-    /// Entries that were found.
+    /// The number of requested entries that were cached.
     pub entries_hit: u64,
-    /// Entries that were not.
+    /// The number of requested entries that were not cached.
     pub entries_missed: u64,
-    /// Reads that waited for what storage was reading already.
+    /// The number of missing ranges that joined a storage read already in flight.
     pub coalesced: u64,
-    /// Reads of storage.
+    /// The number of storage reads started.
     pub storage_reads: u64,
-    /// Entries that storage gave.
+    /// The number of entries returned by storage.
     pub storage_entries: u64,
-    /// Reads of storage that failed.
+    /// The number of storage reads that failed.
     pub storage_failures: u64,
-    /// Reads that found a part, could not get the rest, and were read as a whole.
+    /// The number of partial hits that read their whole range from storage because reading a gap failed.
     pub fallbacks: u64,
-    /// Reads that ended in an error.
+    /// The number of reads that completed with an error.
     pub failures: u64,
 }
 
 impl EntryCacheSnapshot {
-    /// Which part of the entries was found, from 0 to 1; 1 before the first read.
-    #[expect(clippy::cast_precision_loss, reason = "a ratio")]
+    /// Returns the fraction of requested entries that were cached, from 0 to 1, or 1 before the first read.
+    #[expect(clippy::cast_precision_loss, reason = "the ratio need not be exact")]
     pub fn hit_ratio(&self) -> f64 {
         let all = self.entries_hit.saturating_add(self.entries_missed);
         if all == 0 { 1.0 } else { self.entries_hit as f64 / all as f64 }
     }
 }
 
-/// Counters: numbers that publish nothing, hence Relaxed everywhere.
+/// Read counters. All accesses are `Relaxed` because the counters publish no other data.
 #[derive(Debug, Default)]
 pub(super) struct Counts {
-    /// Counted by every read: by itself, so that readers disturb nobody else.
+    /// Updated on every hit, so it is padded to avoid false sharing.
     pub(super) hit: CachePadded<Hits>,
     pub(super) partial: AtomicU64,
     pub(super) misses: AtomicU64,
@@ -56,7 +58,7 @@ pub(super) struct Counts {
     pub(super) failures: AtomicU64,
 }
 
-/// What was found as a whole.
+/// Counters for fully cached reads.
 #[derive(Debug, Default)]
 pub(super) struct Hits {
     pub(super) reads: AtomicU64,
@@ -65,13 +67,13 @@ pub(super) struct Hits {
 
 /// Adds to a counter.
 pub(super) fn add(counter: &AtomicU64, count: u64) {
-    // Relaxed: a number.
+    // Relaxed: the counter publishes no other data.
     counter.fetch_add(count, Ordering::Relaxed);
 }
 
-/// Reads a counter.
+/// Returns the value of a counter.
 pub(super) fn get(counter: &AtomicU64) -> u64 {
-    // Relaxed: a number.
+    // Relaxed: the counter publishes no other data.
     counter.load(Ordering::Relaxed)
 }
 

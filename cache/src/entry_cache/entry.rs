@@ -1,4 +1,4 @@
-//! What a read gives.
+//! The entries returned by a read.
 
 use std::fmt;
 
@@ -7,35 +7,36 @@ use folio_sync::Arc;
 use crate::permits::Permit;
 use crate::range::Position;
 
-/// An entry that was read.
+/// An entry returned by a read.
 ///
-/// All entries of one read share its permit for bytes in flight: it is given back as the last of them is dropped, or taken apart.
+/// All entries of a read share its permit for bytes in flight. The permit is released once all of these
+/// entries and their [`InFlight`] guards are gone.
 pub struct ReadEntry<V> {
-    /// Where it is.
+    /// The position of the entry.
     pub position: Position,
-    /// What the cache or storage has there.
+    /// The payload, from the cache or from storage.
     pub value: V,
-    /// The read's permit.
+    /// The permit shared by the entries of the read, if it acquired one.
     pub(super) permit: Option<Arc<Permit>>,
 }
 
 impl<V> ReadEntry<V> {
-    /// The value alone, which counts no more as in flight.
+    /// Returns the value, dropping this entry's reference to the read permit.
     pub fn into_value(self) -> V {
         self.value
     }
 }
 
 impl<V> ReadEntry<V> {
-    /// The position, the value, and what keeps it counted as in flight.
+    /// Returns the position, the value, and a guard that keeps the entry counted as in flight.
     pub fn into_parts(self) -> (Position, V, InFlight) {
         (self.position, self.value, InFlight(self.permit))
     }
 }
 
-/// Keeps an entry counted as in flight, until it is dropped.
+/// A guard that counts an entry against the budget of bytes in flight until it is dropped.
 #[derive(Clone, Default)]
-pub struct InFlight(#[expect(dead_code, reason = "kept, not looked at")] Option<Arc<Permit>>);
+pub struct InFlight(#[expect(dead_code, reason = "held only to keep the permit alive")] Option<Arc<Permit>>);
 
 impl fmt::Debug for InFlight {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -1,4 +1,4 @@
-//! Why a read has no entries.
+//! Read errors.
 
 use std::fmt;
 
@@ -6,24 +6,28 @@ use crate::pending::StorageFailure;
 use crate::permits::PermitError;
 use crate::range::Position;
 
-/// Why a read has no entries. It has given back all that it had taken.
+/// The error returned by a failed read.
+///
+/// The read releases its permit and any entries it collected before it reports the error.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum ReadError {
-    /// It would go beyond the last confirmed position; neither cache nor storage was asked.
+    /// The request extends past the last confirmed position. Neither the cache nor storage was read.
     Unconfirmed {
-        /// The last entry that was asked for.
+        /// The position of the last requested entry.
         last: Position,
-        /// The last that is confirmed.
+        /// The last confirmed position.
         confirmed: Position,
     },
-    /// Too many bytes are in flight, and it could not wait, or waited in vain: read again later.
+    /// The read could not acquire a permit for its bytes in flight.
+    ///
+    /// Retry later, unless the cause is [`PermitError::Closed`].
     TooManyReads(PermitError),
-    /// Storage has no entry there, though it is confirmed: lost, or trimmed.
+    /// The entry at this position is confirmed but not in storage. It was trimmed or lost.
     Missing(Position),
-    /// Storage failed.
+    /// The storage read failed, or cloning an entry panicked.
     Storage(StorageFailure),
-    /// It was dropped before it was done: the executor that was to go on with it did not.
+    /// The read was dropped before it completed, because the executor rejected or dropped its job.
     Abandoned,
 }
 
@@ -32,13 +36,13 @@ impl fmt::Display for ReadError {
         match self {
             Self::Unconfirmed { last, confirmed } => write!(
                 f,
-                "entry {}:{} is beyond the last confirmed one, {}:{}",
+                "entry {}:{} is beyond the last confirmed entry {}:{}",
                 last.0, last.1, confirmed.0, confirmed.1
             ),
             Self::TooManyReads(error) => error.fmt(f),
             Self::Missing((ledger, entry)) => write!(f, "entry {ledger}:{entry} is not in storage"),
             Self::Storage(failure) => failure.fmt(f),
-            Self::Abandoned => f.write_str("the read was dropped by the executor that was to go on with it"),
+            Self::Abandoned => f.write_str("the executor dropped the read before it completed"),
         }
     }
 }

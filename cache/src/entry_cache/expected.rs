@@ -1,13 +1,14 @@
-//! Who still has to read an entry.
+//! Expected read counts for entries read from storage.
 
 use crate::active::ActiveCursors;
 use crate::range::Position;
 
-/// Tells how many readers still have to read an entry; what nobody has to read is not cached.
+/// Reports how many readers have yet to read an entry.
 ///
-/// Asked when storage has read the entry. Its panic ends there, and the entry is not cached.
+/// The cache calls this for each entry read from storage, and does not cache an entry whose count is 0. A
+/// panic is caught. The entry is then not cached, and others from the same storage read may not be either.
 pub trait ExpectedReads: Send + Sync + 'static {
-    /// How many.
+    /// Returns the number of readers that have yet to read the entry at `position`.
     fn expected_reads(&self, position: Position) -> u32;
 }
 

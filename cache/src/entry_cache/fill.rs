@@ -1,4 +1,4 @@
-//! The cache as it is filled: with appended entries, and with what storage read.
+//! Fills the cache with appended entries and entries read from storage.
 
 use folio_sync::atomic::{AtomicU64, Ordering};
 use folio_sync::time::{Clock, Instant};
@@ -12,27 +12,30 @@ use crate::inserter::Inserter;
 use crate::pending::Stored;
 use crate::range::Position;
 
-/// What an entry is taken to weigh before one was added.
+/// The assumed weight of an entry in bytes, until an average is available.
 const UNKNOWN_WEIGHT: u64 = 10 << 10;
 
-/// What an entry that is in flight takes beside its payload.
+/// The bytes charged for each entry in flight in addition to its payload.
 const OVERHEAD: u64 = 64;
 
-/// The cache, and what is known of the entries that come into it.
+/// The range cache, with its insertion policy and statistics.
 pub(super) struct Fill<V> {
     pub(super) cache: RangeCache<V>,
     pub(super) counts: Counts,
     expected: Arc<dyn ExpectedReads>,
     clock: Arc<dyn Clock>,
     copies: bool,
-    /// How often all of a ledger was invalidated: what was read before that is not cached after it.
+    /// The number of invalidations. The result of a storage read is not cached if this changes during the
+    /// read.
     invalidations: AtomicU64,
-    /// Entries that were added, or read from storage, and what they weighed.
+    /// The number of entries appended or read from storage. `added_weight` is their total weight.
     added: AtomicU64,
     added_weight: AtomicU64,
 }
 
-/// Entries as they are cached; counted.
+/// An iterator over entries to insert that copies payloads where required and totals their count and weight.
+///
+/// It skips an entry if the copy fails.
 struct Offered<'a, V, I> {
     fill: &'a Fill<V>,
     entries: I,
@@ -60,7 +63,7 @@ impl<V: Payload, I: Iterator<Item = (Position, V, u32)>> Iterator for Offered<'_
     }
 }
 
-/// A copy, if there is memory for it.
+/// Returns a copy of `value`, or `None` if copying fails or panics.
 #[cold]
 fn copied<V: Payload>(value: &V) -> Option<V> {
     unwind::catch(|| value.copied()).unwrap_or_else(|payload| {
@@ -88,19 +91,19 @@ impl<V: Payload> Fill<V> {
         }
     }
 
-    /// What an entry in flight is taken to weigh.
+    /// Returns the estimated size of an entry in flight, in bytes.
     pub(super) fn estimate(&self) -> u64 {
         let average = get(&self.added_weight).checked_div(get(&self.added)).unwrap_or(UNKNOWN_WEIGHT);
         average.saturating_add(OVERHEAD)
     }
 
-    /// Whether a payload is cached as a copy.
+    /// Returns `true` if `value` must be copied before it is cached.
     #[inline]
     fn is_copied(&self, value: &V, sliced: bool) -> bool {
         self.copies || sliced || value.weight() > value.copied_weight().saturating_mul(2)
     }
 
-    /// Inserts entries, each with its expected reads; how many were taken.
+    /// Inserts `(position, value, expected_reads)` items, and returns how many were inserted.
     pub(super) fn insert(
         &self,
         inserter: &mut Inserter<V>,
@@ -109,20 +112,20 @@ impl<V: Payload> Fill<V> {
         now: Instant,
     ) -> usize {
         let mut offered = Offered { fill: self, entries: entries.into_iter(), sliced, count: 0, weight: 0 };
-        // What was not taken over can be read from storage.
+        // Rejected entries are dropped, because they can be read from storage.
         let refused = inserter.insert_batch(&mut offered, now).len();
         self.note(offered.count, offered.weight);
         offered.count - refused
     }
 
-    /// Remembers what entries weigh.
+    /// Adds `entries` entries with a total of `weight` to the running average.
     fn note(&self, entries: usize, weight: u64) {
-        // In this order: who looks in between takes entries for heavier, not for lighter.
+        // Add the weight first, so that an estimate made between the two updates is too high, not too low.
         add(&self.added_weight, weight);
         add(&self.added, entries as u64);
     }
 
-    /// The entries of a range that are there; none if a copy of them panics.
+    /// Returns the IDs and cloned values of the cached entries in a range, or nothing if a clone panics.
     pub(super) fn found(&self, ledger: i64, first: i64, count: u32) -> Vec<(i64, V)> {
         let last = first.saturating_add(i64::from(count) - 1);
         let found = unwind::catch(|| {
@@ -138,26 +141,29 @@ impl<V: Payload> Fill<V> {
         })
     }
 
-    /// What was invalidated so far.
+    /// Returns the current generation, which is the number of invalidations so far.
     pub(super) fn generation(&self) -> u64 {
-        // Acquire: what is read from now on comes after the invalidations that are seen; pairs with their Release.
+        // Acquire: orders later storage reads after the invalidations seen here. Pairs with `invalidate`.
         self.invalidations.load(Ordering::Acquire)
     }
 
-    /// What was read before this, or is being read, is not to be in the cache after it; to be followed by a removal.
+    /// Starts a new generation, so that storage reads started earlier are not cached.
+    ///
+    /// The caller must then remove the entries that are already cached.
     pub(super) fn invalidate(&self) {
-        // AcqRel: one of this and `is_current` sees the other: the removal that follows comes after what was inserted before that look, or that look
-        // finds this.
+        // AcqRel: pairs with `is_current`. Either the caller's removal sees the entries inserted before that
+        // check, or the check sees this increment.
         step!("entry_cache.invalidate", self.invalidations.fetch_add(1, Ordering::AcqRel));
     }
 
-    /// Whether nothing was invalidated since then.
+    /// Returns `true` if there has been no invalidation since `generation` was read.
     fn is_current(&self, generation: u64) -> bool {
-        // AcqRel: as above; a read-modify-write, since a load may miss what comes at the same time.
+        // AcqRel: see `invalidate`. This is a read-modify-write because a load could miss a concurrent
+        // increment.
         step!("entry_cache.current", self.invalidations.fetch_add(0, Ordering::AcqRel)) == generation
     }
 
-    /// Inserts what storage read and somebody still has to read.
+    /// Caches the entries of a storage read that have expected reads, unless `generation` is stale.
     pub(super) fn insert_stored(
         &self,
         generation: u64,

@@ -1,4 +1,4 @@
-//! Storage that fills the cache.
+//! A storage adapter that fills the cache.
 
 use folio_sync::Arc;
 use folio_sync::unwind::{contained, drop_all};
@@ -10,17 +10,17 @@ use super::gaps::{gaps, merge};
 use super::payload::Payload;
 use crate::pending::{ReadDone, ReadStorage, StorageFailure, Stored, gather, whole};
 
-/// Storage as pending reads see it: what it reads goes into the cache before anybody is told.
+/// The storage adapter used by pending reads. It caches the entries it reads before completing the read.
 pub(super) struct Filling<V> {
     pub(super) fill: Arc<Fill<V>>,
     pub(super) storage: Arc<dyn ReadStorage<V>>,
-    /// Whether what has come into the cache by now is left out.
+    /// Whether to check the cache again and read only the entries that are still missing.
     pub(super) looks_again: bool,
 }
 
 impl<V: Payload> ReadStorage<V> for Filling<V> {
     fn read(&self, ledger: i64, first: i64, count: u32, done: ReadDone<V>) {
-        // Reads that were under way when the cache was looked at may have ended since: what they have read is not read again.
+        // Other reads may have completed since the first lookup. Avoid reading their entries again.
         let found = if self.looks_again { self.fill.found(ledger, first, count) } else { Vec::new() };
         if found.is_empty() {
             return self.begin(ledger, first, count, move |answer| done.answer(answer));
@@ -45,7 +45,7 @@ impl<V: Payload> ReadStorage<V> for Filling<V> {
 }
 
 impl<V: Payload> Filling<V> {
-    /// Asks storage, and puts what it answers into the cache before that is told.
+    /// Starts a storage read that caches its entries and then passes the result to `told`.
     fn begin(
         &self,
         ledger: i64,

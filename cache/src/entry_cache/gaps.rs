@@ -1,20 +1,20 @@
-//! What is missing of a range, and how it is put in.
+//! Finds and fills the gaps in a partially cached range.
 
 use folio_sync::unwind::drop_all;
 
-/// A part of a range that was not found: the longest there is.
+/// A maximal run of consecutive entries that are not cached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Gap {
     pub(super) first: i64,
     pub(super) count: u32,
-    /// How many entries before it were found.
+    /// The number of cached entries in the range before this gap.
     at: usize,
 }
 
-/// The gaps of a range between the entries that were found, which are in order.
+/// Returns the gaps in a range, given the IDs of its cached entries in ascending order.
 pub(super) fn gaps(first: i64, count: u32, found: impl Iterator<Item = i64>) -> Vec<Gap> {
     let mut gaps = Vec::new();
-    // How much of the range is looked at.
+    // `done` counts the IDs covered so far, and `at` counts the cached entries among them.
     let (mut done, mut at) = (0, 0);
     let mut gap_to = |done: u32, to: u32, at: usize| {
         if to > done {
@@ -22,7 +22,7 @@ pub(super) fn gaps(first: i64, count: u32, found: impl Iterator<Item = i64>) -> 
         }
     };
     for entry in found {
-        let offset = u32::try_from(entry.abs_diff(first)).expect("what was found is in the range");
+        let offset = u32::try_from(entry.abs_diff(first)).expect("a cached entry should be within the range");
         gap_to(done, offset, at);
         (done, at) = (offset + 1, at + 1);
     }
@@ -30,7 +30,9 @@ pub(super) fn gaps(first: i64, count: u32, found: impl Iterator<Item = i64>) -> 
     gaps
 }
 
-/// What was found, with the parts that were missing, as far as there is no gap: what comes after a missing entry cannot be told, and is dropped.
+/// Merges the cached entries with the entries read for each gap, and returns them in order.
+///
+/// The result must be contiguous, so everything after the first missing entry is dropped.
 pub(super) fn merge<T>(found: Vec<T>, gaps: &[Gap], parts: impl IntoIterator<Item = Vec<T>>) -> Vec<T> {
     let mut all = Vec::with_capacity(found.len() + gaps.len());
     let mut found = found.into_iter();

@@ -1,4 +1,4 @@
-//! A writer's way into the cache.
+//! Caching of appended entries.
 
 use std::fmt;
 
@@ -10,7 +10,9 @@ use super::payload::Payload;
 use crate::inserter::Inserter;
 use crate::range::Position;
 
-/// Inserts what is appended to a ledger; of one writer at a time, as an [`Inserter`].
+/// Inserts appended entries into an [`EntryCache`](super::EntryCache).
+///
+/// Like an [`Inserter`], it serves one writer at a time.
 pub struct EntryInserter<V> {
     fill: Arc<Fill<V>>,
     inserter: Inserter<V>,
@@ -21,20 +23,22 @@ impl<V: Payload> EntryInserter<V> {
         Self { fill: Arc::clone(fill), inserter: fill.cache.inserter() }
     }
 
-    /// Inserts an entry, of which so many reads are expected, at the caller's coarse time; whether it is cached now by this.
+    /// Inserts an entry that is expected to be read `expected_reads` times, and returns `true` on success.
     ///
-    /// It is not if it is there already, the budget is used up, or there is no memory for a copy.
+    /// `now` is the insertion time, and may come from a coarse clock. Returns `false` if the position is
+    /// already cached, its slot is temporarily in use, the budget is exhausted, or a required copy of the
+    /// payload fails.
     ///
     /// # Panics
-    /// As [`Inserter::insert_batch`].
+    /// Panics in the same cases as [`Inserter::insert_batch`].
     pub fn insert(&mut self, position: Position, value: V, expected_reads: u32, now: Instant) -> bool {
         self.insert_batch([(position, value, expected_reads)], now) == 1
     }
 
-    /// Inserts entries, each with its expected reads; how many are cached now by this.
+    /// Inserts a batch of `(position, value, expected_reads)` items, and returns how many were inserted.
     ///
     /// # Panics
-    /// As [`Inserter::insert_batch`].
+    /// Panics in the same cases as [`Inserter::insert_batch`].
     pub fn insert_batch(
         &mut self,
         batch: impl IntoIterator<Item = (Position, V, u32)>,
@@ -43,7 +47,7 @@ impl<V: Payload> EntryInserter<V> {
         self.fill.insert(&mut self.inserter, batch, false, now)
     }
 
-    /// Leaves its page, as [`Inserter::leave`]; for a writer that will be idle.
+    /// Releases the current page, like [`Inserter::leave`]. Call this before the writer goes idle.
     pub fn leave(&mut self) {
         self.inserter.leave();
     }

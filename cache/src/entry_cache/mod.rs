@@ -1,46 +1,64 @@
-//! The cache of a ledger's entries, in front of storage.
+//! A read-through cache for the entries of a log.
 //!
 //! # Guarantees
-//! *Reads.* A read whose entries are all cached completes at once, on the thread that asks, and allocates nothing for an entry. What is missing is read from storage:
-//! all of it if nothing is cached, else each longest gap once, at the same time. If a gap cannot be read, all that was gathered is dropped, and the whole
-//! is read once. What is being read already is [not read again](crate::pending).
+//! *Reads.* A fully cached read allocates nothing per entry, and completes on the calling thread unless it
+//! has to wait for a permit. If nothing is cached, the whole range is read from storage. Otherwise the gaps
+//! (maximal runs of missing entries) are read concurrently. If reading a gap fails, the entries collected so
+//! far are dropped and the whole range is read from storage once. Overlapping storage reads are
+//! [coalesced](crate::pending).
 //!
-//! *Exactly once.* A read is told once: its first entries, in order, without a gap, one at least; or why it has none. Storage may answer late, on any thread, too
-//! short, too long, never, with errors or by a panic. An answer that is too short makes a result shorter, or [`ReadError::Missing`].
+//! *Exactly once.* The callback of a read is called once, with an error or a non-empty prefix of the
+//! requested entries. Storage may complete a read late, on any thread, with too few or too many entries, or
+//! with an error. It may also drop the completion or panic. Too few entries shorten the result, or cause
+//! [`ReadError::Missing`] if the first entry is missing.
 //!
-//! *Bytes in flight.* A read has a permit for what its entries are taken to weigh: their average, or 10 KiB each as long as there is none, and 64 bytes more. Without room it
-//! waits, or is [refused](ReadError::TooManyReads); of one that is larger than the whole budget, storage is asked for as much as that has room for. Reads that find all in the cache may be [spared](PermitsFor). The entries keep the permit, and give it back with the last of them; the share of what there is not is
-//! given back at once, all of it before a failure is told.
+//! *Bytes in flight.* A read acquires a permit for the [estimated size](EntryCache::estimate) of its entries.
+//! If the budget is exhausted, the read waits or is [rejected](ReadError::TooManyReads). A read larger than
+//! the whole budget requests only as many entries from storage as fit, but at least one. Fully cached reads
+//! can be [exempted](PermitsFor). The returned entries share the permit, which is released when the last of
+//! them is dropped. A short read releases the share of its missing entries immediately, and a failed read
+//! releases the whole permit before its callback runs.
 //!
-//! *What is cached.* Entries that are [appended](EntryCache::inserter); and what storage read, if somebody still has to read it then, before anybody is told of it.
-//! Entries that are read [one by one](EntryCache::read_one) are not. After an [invalidation](EntryCache::invalidate_all) nothing is cached that was read before.
+//! *What is cached.* The cache holds [appended](EntryCache::inserter) entries, and entries from storage that
+//! have [expected reads](ExpectedReads). The latter are inserted before any callback receives them.
+//! [`EntryCache::read_one`] caches nothing. A storage read that started before an
+//! [invalidation](EntryCache::invalidate_all) leaves none of the invalidated entries in the cache.
 //!
-//! *User code* runs under no lock; only copies of cached entries are made while their page is held, as in [`RangeCache`]. Panics end there: of storage, of copies,
-//! of who is told.
+//! *User code.* No user code runs under a lock. Only `clone` of a cached value runs while its page is held,
+//! as in [`RangeCache`]. A read catches panics from storage, from cloning or copying a value, and from its
+//! callback.
 //!
 //! # Protocol
-//! | state of a read | next | by whom |
+//! | State of a read | Next state | Driven by |
 //! |---|---|---|
-//! | new | refused, if it goes beyond what is confirmed | who asks |
-//! | new | waiting, unless there is a permit | who asks |
-//! | waiting | looking, or refused | who gives a permit back, or the executor for such reads; the timers; the end of the permits |
-//! | looking | told, if all is there | the same |
-//! | looking | asking for the whole, or for the gaps | the same |
-//! | asking for the gaps | told, or asking for the whole | storage's last answer |
-//! | asking for the whole | told | storage's answer |
+//! | new | failed, if it extends past the last confirmed position | the caller |
+//! | new | lookup, or waiting if it cannot get a required permit | the caller |
+//! | waiting | lookup | the thread that grants the permit, or the executor |
+//! | waiting | failed | the timeout, or closing the permits |
+//! | lookup | complete, if all entries are cached | the same thread |
+//! | lookup | waiting, if it cannot get a permit to read storage | the same thread |
+//! | lookup | reading the gaps, or reading the whole range | the same thread |
+//! | reading the gaps | complete, or reading the whole range | the last storage completion |
+//! | reading the whole range | complete or failed | the storage completion |
 //!
-//! A read is a value that is passed on; dropped anywhere, it is told [`ReadError::Abandoned`].
+//! Each step passes ownership of the read to the next. A read that is dropped at any step fails with
+//! [`ReadError::Abandoned`].
 //!
 //! # Orderings
-//! | operation | word | ordering | pairs with | why |
-//! |---|---|---|---|---|
-//! | `invalidate`: add | invalidations | `AcqRel` | `current`: add of 0, `AcqRel` | an invalidation, then a removal; an insert, then a look: whichever of the two additions comes second sees the other, so that the removal finds what was inserted, or the look finds the invalidation |
-//! | before a read | invalidations | Acquire | `invalidate` | what is read afterwards is as of then |
-//! | counters | their words | Relaxed | | numbers that publish nothing |
+//! - An invalidation increments `invalidations` and then removes entries. A storage completion inserts
+//!   entries and then checks `invalidations` by adding 0. Both additions are `AcqRel`, so the second
+//!   synchronizes with the first: either the removal sees the inserted entries, or the check sees the
+//!   invalidation.
+//! - `invalidations` is loaded with `Acquire` before a storage read, which orders the read after the
+//!   invalidations that the load observes.
+//! - Counters are `Relaxed` because they publish no other data.
 //!
 //! # Limits
-//! Reads that wait for a permit go on where it is given back, unless there is an executor for them. Results of storage are told where it answers. A read that is under way keeps the cache and
-//! storage alive. Expected reads are counted down by [`mark_read`](EntryCache::mark_read) alone.
+//! - A read that waited for a permit resumes on the thread that grants it, unless
+//!   [`EntryCacheOptions::executor`] is set.
+//! - The callback of a read that needs storage runs on the thread that completes the storage read.
+//! - A read in flight keeps the cache and the storage alive.
+//! - Reading an entry does not decrement its expected reads. Call [`EntryCache::mark_read`] for that.
 
 mod ask;
 mod counts;
@@ -77,24 +95,29 @@ pub use expected::ExpectedReads;
 pub use inserter::EntryInserter;
 pub use payload::{Metadata, Parsed, Payload};
 
-/// Which reads of an [`EntryCache`] take permits.
+/// Selects which reads of an [`EntryCache`] count against the budget of bytes in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PermitsFor {
-    /// All of them: what readers have of the cache counts, too, also when the cache has dropped it meanwhile.
+    /// Every read acquires a permit, so cached entries held by a reader are counted even after eviction.
     EveryRead,
-    /// Those that need storage: what is cached is within the budget of the cache, and its readers are held to something else.
+    /// Only reads that need storage acquire a permit.
+    ///
+    /// Cached entries already count against the cache budget. The caller must limit how many of them its
+    /// readers hold.
     StorageReads,
-    /// None.
+    /// No read acquires a permit.
     NoRead,
 }
 
-/// Settings of an [`EntryCache`]; what it was opened with never changes.
+/// Settings of an [`EntryCache`], fixed when it is created.
 pub struct EntryCacheOptions {
-    /// Whether all that is cached is copied; not by default.
+    /// Whether every payload is [copied](Payload::copied) before it is cached. Defaults to `false`.
     pub copies: bool,
-    /// Which reads take permits for the bytes that they have in flight; all by default.
+    /// Which reads acquire a permit for their bytes in flight. Defaults to [`PermitsFor::EveryRead`].
     pub permits: PermitsFor,
-    /// Where reads go on that had to wait for a permit; without one, where it was given back.
+    /// The executor that resumes a read after it has waited for a permit.
+    ///
+    /// Defaults to `None`, which resumes the read on the thread that grants the permit.
     pub executor: Option<Arc<dyn Executor>>,
 }
 
@@ -114,22 +137,22 @@ impl fmt::Debug for EntryCacheOptions {
     }
 }
 
-/// Which entries to read: some of a ledger that follow each other.
+/// A request for consecutive entries of one ledger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadRequest {
-    /// The ledger.
+    /// The ledger ID.
     pub ledger: i64,
-    /// The first entry.
+    /// The ID of the first entry to read.
     pub first: i64,
-    /// How many; none are read at once.
+    /// The number of entries to read. If it is 0, the read succeeds immediately with no entries.
     pub count: u32,
-    /// The last confirmed position: what goes beyond it is refused.
+    /// The last confirmed position. A request that extends past it fails with [`ReadError::Unconfirmed`].
     pub last_confirmed: Position,
 }
 
-/// Caches the entries of a log, and reads what it does not have from storage.
+/// A cache for the entries of a log that reads missing entries from storage.
 ///
-/// A handle: clones are the same cache. See the [module](self) for what it promises.
+/// Clones share the same cache. See the [module documentation](self) for its guarantees.
 ///
 /// ```
 /// use bytes::Bytes;
@@ -153,10 +176,10 @@ pub struct ReadRequest {
 /// let cache = EntryCache::new(&manager, Disk, readers, EntryCacheOptions::default());
 /// cache.inserter().insert((1, 0), Bytes::from_static(b"appended"), 1, Instant::ORIGIN);
 ///
-/// let (tell, told) = std::sync::mpsc::channel();
+/// let (tx, rx) = std::sync::mpsc::channel();
 /// let request = ReadRequest { ledger: 1, first: 0, count: 2, last_confirmed: (1, 7) };
-/// cache.read(request, Vec::new(), move |entries| tell.send(entries.unwrap()).unwrap());
-/// let entries = told.recv()?;
+/// cache.read(request, Vec::new(), move |entries| tx.send(entries.unwrap()).unwrap());
+/// let entries = rx.recv()?;
 /// assert_eq!((&*entries[0].value, &*entries[1].value), (&b"appended"[..], &b"read"[..]));
 /// assert_eq!(cache.mark_read(&entries), 2);
 /// assert_eq!((cache.snapshot().partial, cache.snapshot().storage_reads), (1, 1));
@@ -165,9 +188,12 @@ pub struct ReadRequest {
 pub struct EntryCache<V: Payload>(Arc<Core<V>>);
 
 impl<V: Payload> EntryCache<V> {
-    /// An empty cache within the budgets of a manager; `expected` tells how many still have to read what storage has read.
+    /// Creates an empty cache that uses the memory budget and read permits of `manager`.
     ///
-    /// It is no handle of the manager: when that is closed, nothing is cached any more, and reads that take permits fail.
+    /// `expected` supplies the number of expected reads for each entry read from `storage`.
+    ///
+    /// The cache does not keep the manager open. Once the manager is closed, nothing more is cached and reads
+    /// that need a permit fail.
     pub fn new(
         manager: &CacheManager<V>,
         storage: impl ReadStorage<V>,
@@ -196,10 +222,14 @@ impl<V: Payload> EntryCache<V> {
         Self(Arc::new(Core { fill, pending, fallbacks, storage, permits, permits_for, executor }))
     }
 
-    /// Reads entries into `buffer`, whose room is used and whose contents are dropped.
+    /// Reads the requested entries and passes the result to `done`.
     ///
-    /// `done` is told once: on this thread, before this returns, if all are cached, else perhaps on another one; its panic ends there. It hears one
-    /// entry at least unless none was asked for, and perhaps fewer than that; or why there are none.
+    /// `buffer` is cleared, and its capacity is reused for the result where possible. On success, `done`
+    /// receives a prefix of the requested entries, which is empty only if `request.count` is 0.
+    ///
+    /// `done` is called exactly once, and a panic in it is caught. It runs before this method returns if all
+    /// entries are cached and the read does not wait for a permit. Otherwise it may run later, on another
+    /// thread.
     pub fn read(
         &self,
         request: ReadRequest,
@@ -209,8 +239,11 @@ impl<V: Payload> EntryCache<V> {
         self.read_in(request, true, buffer, done);
     }
 
-    /// As [`read`](Self::read), but a read that would have to wait for a permit fails instead, as if too many waited: for a reader that has entries of another
-    /// read in hand, which nobody takes from it while it waits.
+    /// Reads entries like [`read`](Self::read), but fails instead of waiting for a permit.
+    ///
+    /// The error is [`ReadError::TooManyReads`] with [`QueueFull`](crate::PermitError::QueueFull). Use this
+    /// method while holding entries from an earlier read, because a waiting read could be blocked by their
+    /// permit.
     pub fn read_without_waiting(
         &self,
         request: ReadRequest,
@@ -239,7 +272,7 @@ impl<V: Payload> EntryCache<V> {
         }
     }
 
-    /// Reads one entry, which is not cached by that; otherwise as [`read`](Self::read).
+    /// Reads a single entry like [`read`](Self::read), but does not cache it or coalesce the storage read.
     pub fn read_one(
         &self,
         position: Position,
@@ -253,7 +286,7 @@ impl<V: Payload> EntryCache<V> {
         };
         match request.extent() {
             Ok(Some(extent)) => Core::read(&self.0, Extent { single: true, ..extent }, Vec::new(), one),
-            Ok(None) => unreachable!("one entry is asked for"),
+            Ok(None) => unreachable!("a request for one entry is never empty"),
             Err(error) => {
                 counts::add(&self.0.fill.counts.failures, 1);
                 contained(|| one(Err(error)));
@@ -261,35 +294,39 @@ impl<V: Payload> EntryCache<V> {
         }
     }
 
-    /// Counts one delivery of each of these entries, in the order in which they were read; how many are cached.
+    /// Decrements the expected reads of each entry, and returns how many of the entries are cached.
     ///
-    /// To be called for what reached a reader, not for what was read and thrown away.
+    /// Pass the entries in the order they were read. Call this only for entries that were delivered to a
+    /// reader, not for those that were read and discarded.
     pub fn mark_read(&self, entries: &[ReadEntry<V>]) -> u64 {
         if let [entry] = entries {
             return self.0.fill.cache.mark_read(entry.position).into();
         }
-        // Neighbours are marked with one walk.
+        // Mark each run of consecutive entries in one traversal.
         let runs = entries.chunk_by(|one, next| after(one.position) == Some(next.position));
         let ends = runs.filter_map(|run| Some(run.first()?.position..=run.last()?.position));
         ends.map(|run| self.0.fill.cache.mark_range_read(run)).sum()
     }
 
-    /// A way to insert what is appended, for one writer.
+    /// Returns an inserter with which one writer caches the entries it appends.
     pub fn inserter(&self) -> EntryInserter<V> {
         EntryInserter::new(&self.0.fill)
     }
 
-    /// The entries, to look at.
+    /// Returns the underlying [`RangeCache`], for inspection.
     pub fn range_cache(&self) -> &RangeCache<V> {
         &self.0.fill.cache
     }
 
-    /// Removes the entries before a position from the cache.
+    /// Removes the cached entries before `position`, and returns their count and weight.
     pub fn invalidate_before(&self, position: Position) -> Removed {
         self.0.fill.cache.remove_range(..position)
     }
 
-    /// Removes a ledger's entries from the cache. What is being read is told, but not cached; later reads do not wait for it.
+    /// Removes the cached entries of `ledger`, and returns their count and weight.
+    ///
+    /// Storage reads in flight still complete, but their entries are not cached, whichever ledger they belong
+    /// to. Later reads of `ledger` do not join them.
     pub fn invalidate_all(&self, ledger: i64) -> Removed {
         self.0.fill.invalidate();
         self.0.pending.invalidate(ledger);
@@ -297,7 +334,9 @@ impl<V: Payload> EntryCache<V> {
         self.0.fill.cache.remove_ledger(ledger)
     }
 
-    /// Removes all entries from the cache, as [`invalidate_all`](Self::invalidate_all).
+    /// Removes all cached entries, and returns their count and weight.
+    ///
+    /// This is [`invalidate_all`](Self::invalidate_all) for every ledger.
     pub fn clear(&self) -> Removed {
         self.0.fill.invalidate();
         self.0.pending.clear();
@@ -305,29 +344,32 @@ impl<V: Payload> EntryCache<V> {
         self.0.fill.cache.clear()
     }
 
-    /// What an entry that is read is taken to weigh, in bytes.
+    /// Returns the estimated size of an entry in bytes, which is used to size read permits.
+    ///
+    /// The estimate is the average weight of the entries seen so far (10 KiB before the first), plus 64 bytes
+    /// of overhead.
     pub fn estimate(&self) -> u64 {
         self.0.fill.estimate()
     }
 
-    /// How reads went so far. Neither locks nor walks.
+    /// Returns the cumulative read statistics, without locking or traversing the cache.
     pub fn snapshot(&self) -> EntryCacheSnapshot {
         let coalesced = self.0.pending.counts().coalesced + self.0.fallbacks.counts().coalesced;
         self.0.fill.counts.snapshot(coalesced)
     }
 }
 
-/// The position that follows in the same ledger.
+/// Returns the next position in the same ledger, or `None` on overflow.
 fn after((ledger, entry): Position) -> Option<Position> {
     Some((ledger, entry.checked_add(1)?))
 }
 
 impl ReadRequest {
-    /// What there may be of it, if any entry is asked for.
+    /// Validates the request and returns the range to read, or `None` if `count` is 0.
     fn extent(&self) -> Result<Option<Extent>, ReadError> {
         let Self { ledger, first, count, last_confirmed } = *self;
         let Some(more) = count.checked_sub(1) else { return Ok(None) };
-        // Beyond the largest position nothing is confirmed; at it all is cut off.
+        // No entry ID exceeds `i64::MAX`, so the range is truncated there.
         let last = first.saturating_add(more.into());
         if (ledger, last) > last_confirmed {
             return Err(ReadError::Unconfirmed { last: (ledger, last), confirmed: last_confirmed });

@@ -1,4 +1,4 @@
-//! Models of what fills the cache while others read and invalidate it.
+//! Loom models of storage completions racing with reads and invalidations.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the model")]
 
 use folio_sync::atomic::{AtomicUsize, Ordering};
@@ -15,7 +15,7 @@ use crate::eviction::EvictionQueue;
 use crate::pending::{ReadDone, ReadStorage};
 use crate::weigh::Weigh;
 
-/// What is read: clones are clones of the owner, as of a buffer.
+/// A payload whose clones share one allocation, like a reference-counted buffer.
 #[derive(Clone)]
 struct Load(Arc<Tracked<i64>>);
 
@@ -31,11 +31,11 @@ impl Payload for Load {
     }
 }
 
-/// Keeps reads until they are answered.
+/// Mock storage that holds reads until the model completes them.
 #[derive(Clone, Default)]
 struct Shelf(Arc<Mutex<Vec<Read>>>);
 
-/// First entry, how many, and whom to tell.
+/// The first entry ID, the entry count and the completion of a storage read.
 type Read = (i64, u32, ReadDone<Load>);
 
 impl ReadStorage<Load> for Shelf {
@@ -45,7 +45,7 @@ impl ReadStorage<Load> for Shelf {
 }
 
 impl Shelf {
-    /// Answers a read, if there is one, in full.
+    /// Completes the newest read with all its entries. Returns `false` if no read is pending.
     fn answer(&self) -> bool {
         let read = self.0.lock().pop();
         let Some((first, count, done)) = read else { return false };
@@ -63,7 +63,7 @@ struct Scene {
 }
 
 impl Scene {
-    /// What storage reads is expected so often.
+    /// Creates a cache in which every entry read from storage has `expected` expected reads.
     fn new(expected: u32) -> Self {
         let shelf = Shelf::default();
         let expected = arc_dyn!(move |_| expected => dyn ExpectedReads);
@@ -73,7 +73,7 @@ impl Scene {
         Self { cache, shelf, told: Arc::default() }
     }
 
-    /// Reads a range, which is told in full.
+    /// Starts a read whose callback asserts that it receives the whole range.
     fn read(&self, first: i64, count: u32) {
         let told = Arc::clone(&self.told);
         let request = ReadRequest { ledger: 1, first, count, last_confirmed: (1, 7) };
@@ -81,12 +81,12 @@ impl Scene {
             let entries = entries.unwrap();
             let positions: Vec<_> = entries.iter().map(|entry| *entry.value.0.get()).collect();
             assert_eq!(positions, (first..first + i64::from(count)).collect::<Vec<_>>());
-            // Relaxed: read when all threads are joined.
+            // Relaxed: only read after all threads are joined.
             told.fetch_add(1, Ordering::Relaxed);
         });
     }
 
-    /// So many reads were told, by so many reads of storage.
+    /// Completes the remaining storage reads, then checks the number of callbacks and of storage reads.
     fn ends(&self, told: usize, storage_reads: u64) {
         while self.shelf.answer() {}
         assert_eq!(self.told.load(Ordering::Relaxed), told);
@@ -94,7 +94,7 @@ impl Scene {
     }
 }
 
-/// 1.7, I12: what was read before an invalidation is not in the cache after it, whichever of the two comes first where.
+/// 1.7, I12: a storage read that started before an invalidation leaves nothing cached, in any interleaving.
 #[test]
 fn invalidation_racing_the_answer() {
     model("invalidation racing the answer", || {
@@ -109,7 +109,7 @@ fn invalidation_racing_the_answer() {
     });
 }
 
-/// 1.9, I24: a read that comes as what it wants goes from storage into the cache has it from one of them, and storage is not asked again.
+/// 1.9, I24: a read racing with a storage completion joins it or hits the cache, so storage is read once.
 #[test]
 fn read_racing_the_answer() {
     model("read racing the answer", || {
@@ -123,11 +123,11 @@ fn read_racing_the_answer() {
     });
 }
 
-/// I24, I32: a read whose two gaps are answered at the same time is told once, in full.
+/// I24, I32: a read whose two gaps complete concurrently completes once, with all its entries.
 #[test]
 fn two_gaps_answered_at_once() {
     model("two gaps answered at once", || {
-        // Nothing is cached: that is modelled above.
+        // With no expected reads, storage results are not cached. The models above cover caching.
         let scene = Scene::new(0);
         let middle = Load(Arc::new(Tracked::new(1)));
         assert!(scene.cache.inserter().insert((1, 1), middle, 0, ManualClock::new().now()));

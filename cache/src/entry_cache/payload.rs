@@ -1,4 +1,4 @@
-//! What is cached: payloads that can be copied, and what is read out of them once.
+//! Cacheable payloads and their lazily parsed metadata.
 
 use std::fmt;
 
@@ -6,17 +6,21 @@ use folio_sync::{Arc, OnceLock};
 
 use crate::weigh::Weigh;
 
-/// A value of an [`EntryCache`](super::EntryCache).
+/// A value that can be stored in an [`EntryCache`](super::EntryCache).
 ///
-/// Its [weight](Weigh::weight) is what it keeps alive: all of a buffer that it is a slice of. It is cached as a copy if the cache is set up so, if
-/// storage says that it [is a slice](crate::pending::Stored::sliced), and if it weighs more than twice what a copy would. So the budget is charged for
-/// what is really held.
+/// Its [weight](Weigh::weight) should be the memory it keeps alive, which for a slice is the whole underlying
+/// buffer. So that the budget reflects the memory actually held, the cache stores a copy instead of the
+/// original in any of these cases:
+///
+/// - [`copies`](super::EntryCacheOptions::copies) is set.
+/// - Storage reports that the value [is a slice](crate::pending::Stored::sliced).
+/// - The value weighs more than twice as much as a copy would.
 ///
 /// ```
 /// use bytes::Bytes;
 /// use folio_cache::{Payload, Weigh};
 ///
-/// /// A part of a receive buffer of this size.
+/// /// A slice of a receive buffer that is `buffer` bytes long.
 /// #[derive(Clone)]
 /// struct Part {
 ///     bytes: Bytes,
@@ -40,12 +44,14 @@ use crate::weigh::Weigh;
 /// }
 /// ```
 pub trait Payload: Weigh + Clone + Send + Sync + 'static {
-    /// What a copy would weigh; what it weighs itself by default.
+    /// Returns the weight that a copy would have. Defaults to the weight of `self`.
     fn copied_weight(&self) -> u64 {
         self.weight()
     }
 
-    /// A copy that keeps nothing alive but itself; none if there is no memory for it. Then it is not cached, which is no error.
+    /// Returns a copy that keeps no shared buffer alive, or `None` if allocation fails.
+    ///
+    /// `None` is not an error: the entry is just not cached.
     fn copied(&self) -> Option<Self>;
 }
 
@@ -57,26 +63,27 @@ impl Payload for bytes::Bytes {
         copy.try_reserve_exact(self.len()).ok()?;
         copy.extend_from_slice(self);
         let copy = Self::from(copy);
-        // The first clone allocates what the owners share: here, and not for a reader.
+        // The first clone allocates the shared reference count. Do it here so that readers do not allocate.
         drop(copy.clone());
         Some(copy)
     }
 }
 
-/// What is read out of a payload.
+/// Metadata that is parsed from a payload of type `P`.
 ///
-/// A failure to parse is a value, too: it is remembered like any other.
+/// If parsing can fail, represent the failure in the implementing type. It is cached like any other result.
 pub trait Metadata<P>: Send + Sync + Sized + 'static {
-    /// Parses a payload; called once for an entry and all its clones.
+    /// Parses `payload` and returns its metadata.
     ///
-    /// Readers that ask meanwhile wait for it. If it panics, the next reader has it called again.
+    /// Called once for a [`Parsed`] entry and all its clones. Concurrent callers of [`Parsed::metadata`]
+    /// block until it returns. If it panics, the next caller parses again.
     fn parse(payload: &P) -> Self;
 }
 
-/// A payload with a place for its metadata, which are parsed by who asks first, and shared.
+/// A payload with metadata that is parsed on first use.
 ///
-/// Clones are the same entry: none of them parses again. A [copy](Payload::copied) is another one, with metadata of its own: so these never outlive the
-/// buffer that they may have come from.
+/// Clones share the payload and the metadata. A [copy](Payload::copied) parses its own metadata, so metadata
+/// never outlives the payload it was parsed from.
 ///
 /// ```
 /// use bytes::Bytes;
@@ -92,7 +99,7 @@ pub trait Metadata<P>: Send + Sync + Sized + 'static {
 ///
 /// let entry = Parsed::<_, Length>::new(Bytes::from_static(b"four"));
 /// let reader = entry.clone();
-/// assert!(reader.parsed().is_none(), "nobody has asked yet");
+/// assert!(reader.parsed().is_none(), "metadata is parsed on first use");
 /// assert_eq!(reader.metadata().0, 4);
 /// assert!(entry.parsed().is_some());
 /// ```
@@ -104,25 +111,25 @@ struct Shared<P, M> {
 }
 
 impl<P, M> Parsed<P, M> {
-    /// A payload whose metadata nobody has asked for.
+    /// Wraps `payload` without parsing it.
     pub fn new(payload: P) -> Self {
         Self(Arc::new(Shared { payload, metadata: OnceLock::new() }))
     }
 
-    /// The payload.
+    /// Returns the payload.
     pub fn payload(&self) -> &P {
         &self.0.payload
     }
 
-    /// The metadata, if somebody has asked for them.
+    /// Returns the metadata, or `None` if it has not been parsed yet.
     pub fn parsed(&self) -> Option<&M> {
         self.0.metadata.get()
     }
 
-    /// The metadata.
+    /// Returns the metadata, parsing it on first use.
     ///
     /// # Panics
-    /// When parsing does.
+    /// Panics if [`Metadata::parse`] panics.
     pub fn metadata(&self) -> &M
     where
         M: Metadata<P>,

@@ -1,4 +1,4 @@
-//! One read, from its permit to its completion.
+//! The read path, from acquiring a permit to completion.
 
 use folio_sync::unwind::{self, contained, drop_all};
 use folio_sync::{Arc, Executor, Job, Mutex, step};
@@ -15,28 +15,28 @@ use crate::pending::{Parts, PendingReads, ReadStorage, StorageFailure, gather, p
 use crate::permits::{Acquired, Permit, PermitError, ReadPermits};
 use crate::range::Position;
 
-/// What the handles of a cache and its reads share.
+/// State shared by the handles of a cache and its reads in flight.
 pub(super) struct Core<V> {
     pub(super) fill: Arc<Fill<V>>,
     pub(super) pending: PendingReads<V>,
-    /// Reads of the whole, whatever is cached of it.
+    /// Whole-range reads that follow a failed gap read. They ignore cached entries.
     pub(super) fallbacks: PendingReads<V>,
     pub(super) storage: Arc<dyn ReadStorage<V>>,
     pub(super) permits: Option<ReadPermits>,
     pub(super) permits_for: PermitsFor,
-    /// Where reads go on that had to wait for a permit.
+    /// Resumes reads that waited for a permit.
     pub(super) executor: Option<Arc<dyn Executor>>,
 }
 
-/// What is read: at least one entry, and none beyond the largest position.
+/// A validated range to read. It is not empty and does not extend past entry ID `i64::MAX`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Extent {
     pub(super) ledger: i64,
     pub(super) first: i64,
     pub(super) count: u32,
-    /// Whether it is one entry that is to be read by itself, and not cached.
+    /// Whether this is a single-entry read, which is neither coalesced nor cached.
     pub(super) single: bool,
-    /// Whether it may wait for a permit.
+    /// Whether the read may wait for a permit.
     pub(super) waits: bool,
 }
 
@@ -50,21 +50,23 @@ impl Extent {
     }
 }
 
-/// Hears what became of a read.
+/// The completion callback of a read.
 pub(super) type Done<V> = Box<dyn FnOnce(Result<Vec<ReadEntry<V>>, ReadError>) + Send>;
 
-/// A read that could not be completed at once. However it goes, `done` is told once; the permit is given back first if there are no entries.
+/// A read that could not complete immediately.
+///
+/// `done` is called exactly once on every path. On failure, the permit is released first.
 struct Read<V: Payload> {
     core: Arc<Core<V>>,
     extent: Extent,
-    /// What was found; without a guard of the permit, which goes to all that is handed over.
+    /// The entries collected so far. The permit is attached to them on completion.
     entries: Vec<ReadEntry<V>>,
     permit: Option<Permit>,
     done: Option<Done<V>>,
 }
 
 impl<V: Payload> Core<V> {
-    /// Reads, once there is a permit where one is needed for looking.
+    /// Starts a read, first acquiring a permit if every read needs one.
     pub(super) fn read(
         this: &Arc<Self>,
         extent: Extent,
@@ -85,12 +87,12 @@ impl<V: Payload> Core<V> {
         }
     }
 
-    /// What a read is taken to weigh.
+    /// Returns the estimated size of a read in bytes.
     fn bytes(&self, extent: Extent) -> u64 {
         self.fill.estimate().saturating_mul(extent.count.into())
     }
 
-    /// Has a read wait for its permit.
+    /// Queues a read until its permit is granted.
     #[cold]
     fn queue(
         this: &Arc<Self>,
@@ -101,7 +103,8 @@ impl<V: Payload> Core<V> {
         done: Done<V>,
     ) {
         let read = Read { core: Arc::clone(this), extent, entries, permit: None, done: Some(done) };
-        // Who takes it out goes on with it: the callback, or this call if the callback is not needed.
+        // The callback takes the read from this slot if the request is queued. Otherwise `acquire` drops the
+        // callback, and this function takes the read back.
         let slot = Arc::new(Mutex::new(Some(read)));
         let waiting = Arc::clone(&slot);
         let acquired = permits.acquire(bytes, move |granted| {
@@ -123,7 +126,7 @@ impl<V: Payload> Core<V> {
         }
     }
 
-    /// Looks into the cache, and completes the read here if all is there.
+    /// Looks up the range in the cache, completing the read on a full hit and reading storage otherwise.
     #[inline]
     fn look(
         this: &Arc<Self>,
@@ -135,7 +138,7 @@ impl<V: Payload> Core<V> {
         let range = extent.position()..=(extent.ledger, extent.last());
         let looked = unwind::catch(|| {
             if extent.count == 1 {
-                // It need not walk from where it is to where the range ends.
+                // A point lookup avoids the cost of a range traversal.
                 let (position, value) = (extent.position(), this.fill.cache.get(extent.position()));
                 entries.extend(value.map(|value| ReadEntry { position, value, permit: None }));
                 return;
@@ -159,7 +162,7 @@ impl<V: Payload> Core<V> {
     }
 }
 
-/// Has the entries of a read keep its permit.
+/// Attaches `permit` to all `entries`, so that it is released when the last one is dropped.
 fn guard<V>(entries: &mut [ReadEntry<V>], permit: Option<Permit>) {
     let Some(permit) = permit else { return };
     let permit = Arc::new(permit);
@@ -171,20 +174,20 @@ fn guard<V>(entries: &mut [ReadEntry<V>], permit: Option<Permit>) {
 }
 
 impl<V: Payload> Read<V> {
-    /// It has waited for its permit.
+    /// Resumes or fails a read that waited for a permit.
     fn granted(self, granted: Result<Permit, PermitError>) {
         match (granted, self.core.executor.clone()) {
             (Err(error), _) => self.fail(ReadError::TooManyReads(error)),
             (Ok(permit), None) => self.start(permit),
             (Ok(permit), Some(executor)) => {
                 let submitted = executor.submit(Job::new(move || self.start(permit)));
-                // The read ends with its job.
+                // Dropping a rejected job fails the read with `ReadError::Abandoned`.
                 drop(submitted);
             }
         }
     }
 
-    /// Goes on to storage; waits for a permit if it has none and needs one.
+    /// Continues with storage, first acquiring a permit if the read needs one and has none.
     #[cold]
     fn needs_storage(mut self) {
         let core = Arc::clone(&self.core);
@@ -197,7 +200,7 @@ impl<V: Payload> Read<V> {
         if !self.extent.waits {
             return self.fail(ReadError::TooManyReads(PermitError::QueueFull));
         }
-        // It looks again when it has one: what was found is not held meanwhile.
+        // Do not hold cached entries while waiting. The lookup is repeated once the permit is granted.
         let mut entries = std::mem::take(&mut self.entries);
         drop_all(entries.drain(..));
         if let Some(done) = self.done.take() {
@@ -205,13 +208,15 @@ impl<V: Payload> Read<V> {
         }
     }
 
-    /// Goes on with a permit.
+    /// Continues with the cache lookup after acquiring `permit`.
     fn start(mut self, permit: Permit) {
         let Some(done) = self.done.take() else { return };
         Core::look(&self.core, self.extent, Some(permit), std::mem::take(&mut self.entries), done);
     }
 
-    /// Leaves out the end, as far as there is no room for it in the permit: one that was asked for more than the whole budget has less.
+    /// Truncates the range to the entries that the permit covers, keeping at least one.
+    ///
+    /// A permit is smaller than requested if the request exceeded the whole budget.
     fn cut(&mut self) {
         let Some(permit) = &self.permit else { return };
         let fits = permit.bytes() / self.core.fill.estimate();
@@ -221,7 +226,7 @@ impl<V: Payload> Read<V> {
         drop_all(self.entries.drain(stay..));
     }
 
-    /// Reads what the cache does not have.
+    /// Reads the entries that are not cached from storage.
     fn missed(mut self) {
         self.cut();
         let counts = &self.core.fill.counts;
@@ -248,7 +253,7 @@ impl<V: Payload> Read<V> {
         }
     }
 
-    /// Reads all of it from storage.
+    /// Reads the whole range from storage.
     fn read_whole(self) {
         let core = Arc::clone(&self.core);
         let Extent { ledger, first, count, single, .. } = self.extent;
@@ -267,7 +272,9 @@ impl<V: Payload> Read<V> {
         }
     }
 
-    /// Puts the parts that were missing between those that were found; if one could not be read, drops all of them, and reads the whole once.
+    /// Merges the results of the gap reads with the cached entries, and completes the read.
+    ///
+    /// If any gap read failed, drops all entries and reads the whole range once instead.
     fn filled(mut self, parts: Parts<V>, gaps: &[Gap]) {
         if parts.iter().any(Result::is_err) {
             add(&self.core.fill.counts.fallbacks, 1);
@@ -284,7 +291,7 @@ impl<V: Payload> Read<V> {
         self.succeed();
     }
 
-    /// Storage has answered for all of it.
+    /// Completes the read with the result of a whole-range storage read.
     fn answered(mut self, answer: Result<Vec<V>, StorageFailure>) {
         match answer {
             Ok(mut values) => {
@@ -300,7 +307,7 @@ impl<V: Payload> Read<V> {
         }
     }
 
-    /// Hands over what there is, if there is any.
+    /// Completes the read with the collected entries, or with [`ReadError::Missing`] if there are none.
     fn succeed(mut self) {
         let there = self.entries.len();
         if there == 0 {
@@ -308,7 +315,7 @@ impl<V: Payload> Read<V> {
             return self.fail(ReadError::Missing(position));
         }
         if let Some(permit) = &mut self.permit {
-            // What there is not takes no share of it.
+            // Release the missing entries' share of the permit.
             let share = permit.bytes() / u64::from(self.extent.count);
             let missing = u64::from(self.extent.count) - there as u64;
             permit.shrink(permit.bytes() - share * missing);
@@ -320,7 +327,7 @@ impl<V: Payload> Read<V> {
         }
     }
 
-    /// Gives everything back, and tells why.
+    /// Releases the entries and the permit, then completes the read with `error`.
     fn fail(mut self, error: ReadError) {
         self.end(error);
     }
@@ -329,20 +336,20 @@ impl<V: Payload> Read<V> {
         let Some(done) = self.done.take() else { return };
         add(&self.core.fill.counts.failures, 1);
         drop_all(std::mem::take(&mut self.entries));
-        // Before it is told: then it may read again at once.
+        // Release the permit first, so that the callback can retry immediately.
         drop(self.permit.take());
         contained(|| done(Err(error)));
     }
 }
 
 impl<V: Payload> Drop for Read<V> {
-    /// Whoever was to go on with it did not.
+    /// Fails the read if it is dropped before completion.
     fn drop(&mut self) {
         self.end(ReadError::Abandoned);
     }
 }
 
-/// Values with their positions.
+/// Returns `values` as entries with consecutive IDs starting at `first`.
 fn entries<V>(ledger: i64, first: i64, values: Vec<V>) -> impl Iterator<Item = ReadEntry<V>> {
     (first..=i64::MAX).zip(values).map(move |(entry, value)| ReadEntry {
         position: (ledger, entry),

@@ -1,4 +1,4 @@
-//! Passes: who demands one, who runs it, and what it evicts.
+//! Schedules and runs eviction passes.
 
 use folio_sync::atomic::{AtomicU64, Ordering};
 use folio_sync::time::{Clock, Instant};
@@ -10,31 +10,32 @@ use super::ticks::Ticks;
 use super::word::{TICK, Word};
 use crate::eviction::{EvictError, Evicted, EvictionQueue, Shared};
 
-/// How many passes a job runs at most before it makes way for others on its executor.
+/// The maximum number of passes that a job runs before it yields to other jobs on its executor.
 const PASSES_A_JOB: u32 = 16;
 
-/// What passes go by, and what they did.
+/// The settings, scheduling state and statistics of eviction passes.
 ///
-/// It knows no queue: the queue's pressure knows it. Numbers that publish nothing, hence Relaxed everywhere but in the word.
+/// It has no reference to the eviction queue, because the queue's pressure callback owns a reference to it.
+/// All atomics except `word` are `Relaxed` because they publish no other data.
 pub(super) struct Evictor {
     word: Word,
-    /// The weight above which a pass evicts, and down to which.
+    /// The high watermark: a pass that finds more weight than this evicts down to `to`.
     above: AtomicU64,
     to: AtomicU64,
-    /// In nanoseconds.
+    /// The time to live, in nanoseconds.
     ttl: AtomicU64,
     ticks: Ticks,
     executor: Arc<dyn Executor>,
     timers: Arc<dyn Timers>,
     pub(super) clock: Arc<dyn Clock>,
     passes: AtomicU64,
-    /// Passes that the executor did not take.
+    /// The number of jobs that the executor rejected.
     refused: AtomicU64,
     expired: Sum,
     pressed: Sum,
 }
 
-/// What passes evicted for one reason.
+/// The total count and weight of entries evicted for one reason.
 #[derive(Default)]
 struct Sum {
     entries: AtomicU64,
@@ -43,15 +44,15 @@ struct Sum {
 
 impl Sum {
     fn add(&self, evicted: Result<Evicted, EvictError>) {
-        // Another pass, which works on the same queue, does what this one would have.
+        // An error means that another pass is doing the work, or that there is no weight to evict.
         let Ok(Evicted { entries, weight }) = evicted else { return };
-        // Relaxed, both: see `Evictor`.
+        // Relaxed (both): see `Evictor`.
         self.entries.fetch_add(entries, Ordering::Relaxed);
         self.weight.fetch_add(weight, Ordering::Relaxed);
     }
 
     fn get(&self) -> Evicted {
-        // Relaxed, both: see `Evictor`.
+        // Relaxed (both): see `Evictor`.
         Evicted { entries: self.entries.load(Ordering::Relaxed), weight: self.weight.load(Ordering::Relaxed) }
     }
 }
@@ -82,20 +83,20 @@ impl Evictor {
     }
 
     pub(super) fn set(&self, options: &CacheOptions) {
-        // Relaxed, all: see the type.
+        // Relaxed (all): see `Evictor`.
         self.above.store(options.above(), Ordering::Relaxed);
         self.to.store(options.to(), Ordering::Relaxed);
         self.ttl.store(super::nanos(options.ttl), Ordering::Relaxed);
     }
 
-    /// The weight above which a pass is due.
+    /// Returns the weight above which a pass is needed.
     pub(super) fn above(&self) -> u64 {
-        // Relaxed: see the type.
+        // Relaxed: see `Evictor`.
         self.above.load(Ordering::Relaxed)
     }
 
-    /// Has the next tick set by these options' interval; the timer that is set is to be cancelled.
-    #[must_use = "a timer that comes back has to be cancelled"]
+    /// Sets the tick interval and discards the pending tick. Returns the timer to cancel, if any.
+    #[must_use = "the returned timer must be cancelled"]
     pub(super) fn set_interval(&self, options: &CacheOptions) -> Option<TimerId> {
         self.ticks.set_interval(options.pass_interval)
     }
@@ -106,12 +107,12 @@ impl Evictor {
         }
     }
 
-    /// No pass begins after this.
+    /// Prevents further passes from starting.
     pub(super) fn close(&self) {
         step!("manager.close", self.word.close());
     }
 
-    /// No timer is set after this.
+    /// Cancels the pending timer and prevents further ticks.
     pub(super) fn stop_ticks(&self) {
         self.cancel(self.ticks.close());
     }
@@ -121,27 +122,27 @@ impl Evictor {
     }
 
     pub(super) fn passes(&self) -> u64 {
-        // Relaxed: see the type.
+        // Relaxed: see `Evictor`.
         self.passes.load(Ordering::Relaxed)
     }
 
     pub(super) fn refused(&self) -> u64 {
-        // Relaxed: see the type.
+        // Relaxed: see `Evictor`.
         self.refused.load(Ordering::Relaxed)
     }
 
-    /// What went since it was too old.
+    /// Returns the totals evicted by age.
     pub(super) fn expired(&self) -> Evicted {
         self.expired.get()
     }
 
-    /// What went since there was too much.
+    /// Returns the totals evicted by weight.
     pub(super) fn pressed(&self) -> Evicted {
         self.pressed.get()
     }
 
     fn pass<V>(&self, queue: &EvictionQueue<V>, demanded: u32) {
-        // Relaxed, all: see the type.
+        // Relaxed (all): see `Evictor`.
         self.passes.fetch_add(1, Ordering::Relaxed);
         let now = self.clock.now();
         if demanded & TICK != 0 {
@@ -157,14 +158,14 @@ impl Evictor {
     }
 }
 
-/// Has a pass run, unless one is queued, which will do.
+/// Requests a pass, and submits a job unless one is already queued or running, or the manager is closed.
 pub(super) fn demand<V: Send + Sync + 'static>(evictor: &Arc<Evictor>, queue: &Arc<Shared<V>>, what: u32) {
     if step!("manager.demand", evictor.word.demand(what)) {
         Passes { evictor: Arc::clone(evictor), queue: EvictionQueue::of(queue), queued: true }.submit();
     }
 }
 
-/// Sets the timer of the next tick, if none is set.
+/// Sets the timer for the next tick, unless one is pending or the manager is closed.
 pub(super) fn arm<V: Send + Sync + 'static>(evictor: &Arc<Evictor>, queue: &Arc<Shared<V>>) {
     let Some((tick, interval)) = evictor.ticks.begin() else { return };
     let (own, queue) = (Arc::clone(evictor), Arc::clone(queue));
@@ -183,11 +184,11 @@ pub(super) fn arm<V: Send + Sync + 'static>(evictor: &Arc<Evictor>, queue: &Arc<
     }
 }
 
-/// The job: whoever has it is the one that is queued.
+/// The job that runs eviction passes. It owns the `QUEUED` flag of the state word.
 struct Passes<V: Send + Sync + 'static> {
     evictor: Arc<Evictor>,
     queue: EvictionQueue<V>,
-    /// Not ended yet.
+    /// Whether the job still owns `QUEUED`, and must clear it when dropped.
     queued: bool,
 }
 
@@ -195,7 +196,7 @@ impl<V: Send + Sync + 'static> Passes<V> {
     fn submit(self) {
         let evictor = Arc::clone(&self.evictor);
         let taken = unwind::catch(|| evictor.executor.submit(Job::new(move || self.run())));
-        // What was not taken is dropped, and so abandoned: the next demand tries again.
+        // Dropping a rejected job clears `QUEUED`, so the next request submits a new one.
         let refused = match taken {
             Ok(Ok(())) => return,
             Ok(Err(rejected)) => unwind::catch(|| drop(rejected)).err(),

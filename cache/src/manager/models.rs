@@ -1,4 +1,4 @@
-//! Models of the word that decides who runs passes.
+//! Loom models of the state word that schedules eviction passes.
 
 use folio_sync::atomic::{AtomicU32, Ordering};
 use folio_sync::cell::UnsafeCell;
@@ -7,16 +7,16 @@ use folio_sync::{Arc, thread};
 
 use super::word::{PRESSURE, TICK, Word};
 
-/// The word, and what it is about: weight that is charged, and what only one pass at a time may touch.
+/// The state word and the data that it synchronizes.
 struct Shared {
     word: Word,
-    /// As the budget's: Relaxed.
+    /// The charged weight. Accesses are `Relaxed`, as in the real budget.
     charged: AtomicU32,
-    /// Only passes touch it, one after the other.
+    /// The evicted weight. Only one pass at a time may access it.
     evicted: UnsafeCell<Tracked<u32>>,
 }
 
-// SAFETY: `evicted` is touched by the owner of the word only, which is what the models show.
+// SAFETY: while threads run, only the job that owns `QUEUED` accesses `evicted`. The models verify this.
 unsafe impl Sync for Shared {}
 
 impl Shared {
@@ -28,16 +28,16 @@ impl Shared {
         })
     }
 
-    /// Charges one and demands a pass; the job runs here if it has to be submitted.
+    /// Charges a weight of 1 and requests a pass, running the job inline instead of submitting it.
     fn press(&self) {
-        // Relaxed: a number, published by the demand.
+        // Relaxed: `demand` publishes the new value.
         self.charged.fetch_add(1, Ordering::Relaxed);
         if self.word.demand(PRESSURE) {
             self.run();
         }
     }
 
-    /// The job.
+    /// Runs passes until none is requested, like the real job.
     fn run(&self) {
         loop {
             let Some(demanded) = self.word.begin() else {
@@ -45,12 +45,12 @@ impl Shared {
                 return;
             };
             self.evicted.with_mut(|evicted| {
-                // SAFETY: the word is this job's.
+                // SAFETY: this job owns `QUEUED`, so it has exclusive access.
                 let evicted = unsafe { &mut *evicted };
-                // Relaxed, both: as above.
+                // Relaxed (both): `demand` and `begin` provide the ordering.
                 let excess = self.charged.load(Ordering::Relaxed);
                 self.charged.fetch_sub(excess, Ordering::Relaxed);
-                assert!(excess > 0 || demanded != 0, "nobody demanded it");
+                assert!(excess > 0 || demanded != 0, "a pass ran without a request");
                 *evicted = Tracked::new(evicted.get() + excess);
             });
             if self.word.end() {
@@ -59,18 +59,18 @@ impl Shared {
         }
     }
 
-    /// Nothing is left to be evicted, whoever was told.
+    /// Asserts that all of the `charged` weight was evicted and that no job is queued.
     fn ends(&self, charged: u32) {
-        assert_eq!(self.charged.load(Ordering::Relaxed), 0, "weight is left, and nobody is told");
+        assert_eq!(self.charged.load(Ordering::Relaxed), 0, "weight remains but no pass is scheduled");
         self.evicted.with(|evicted| {
             // SAFETY: all threads are joined.
             assert_eq!(*unsafe { &*evicted }.get(), charged);
         });
-        assert!(self.word.demand(TICK), "nobody holds it");
+        assert!(self.word.demand(TICK), "no job should be queued");
     }
 }
 
-/// 1.8: pressure from two threads, as passes run: one pass at a time, and none of the weight is left behind.
+/// 1.8: with concurrent pressure from three threads, passes never overlap and all weight is evicted.
 #[test]
 fn pressure_racing_passes() {
     model("pressure racing passes", || {
@@ -87,7 +87,7 @@ fn pressure_racing_passes() {
     });
 }
 
-/// 1.8: pressure as a job is dropped unrun: it is seen by that job's end or queues another one.
+/// 1.8: pressure racing with an abandoned job starts a new job, or is handled by the next request.
 #[test]
 fn pressure_racing_an_abandoned_job() {
     let model = Model::new("pressure racing an abandoned job").few_executions("one word, few operations");
@@ -98,7 +98,7 @@ fn pressure_racing_an_abandoned_job() {
         let thread = thread::spawn(move || other.word.abandon());
         shared.press();
         thread.join().unwrap();
-        // What was demanded of the job that was dropped is lost with it; the next demand is not.
+        // A request made to the abandoned job is discarded with it. The next request must run a pass.
         let charged = shared.charged.load(Ordering::Relaxed);
         if charged > 0 {
             shared.press();
@@ -109,7 +109,7 @@ fn pressure_racing_an_abandoned_job() {
     });
 }
 
-/// 1.8: a close as a job runs and another one presses: the job ends, and no other one begins.
+/// 1.8: when `close` races with pressure, the running job ends and no new job starts.
 #[test]
 fn close_racing_pressure() {
     let model = Model::new("close racing pressure").few_executions("one word, few operations");
@@ -118,7 +118,7 @@ fn close_racing_pressure() {
         let other = Arc::clone(&shared);
         let thread = thread::spawn(move || other.press());
         shared.word.close();
-        assert!(!shared.word.demand(TICK), "nobody submits a job any more");
+        assert!(!shared.word.demand(TICK), "no job may be submitted after closing");
         thread.join().unwrap();
         assert!(shared.word.is_closed());
         assert!(shared.word.begin().is_none());

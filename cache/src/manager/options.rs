@@ -1,4 +1,4 @@
-//! What a manager is told.
+//! Settings of a cache manager, and their validation.
 
 use std::fmt;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::eviction::EvictionOptions;
 use crate::permits::PermitOptions;
 
-/// Settings of a [`CacheManager`](crate::CacheManager); all can be changed while it works.
+/// Settings of a [`CacheManager`](crate::CacheManager). All can be changed at run time.
 ///
 /// ```
 /// use folio_cache::CacheOptions;
@@ -17,21 +17,33 @@ use crate::permits::PermitOptions;
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CacheOptions {
-    /// The weight of all entries to stay below; 256 MiB by default. With 0 nothing is cached.
+    /// The limit on the total [weight](crate::Weigh) of cached entries, usually in bytes.
+    ///
+    /// Inserts can exceed it by up to 25% until eviction catches up. A budget of 0 disables caching. Defaults
+    /// to 256 MiB.
     pub budget: u64,
-    /// Above so many thousandths of the budget an insert has a pass queued; 980 by default.
+    /// The high watermark, in thousandths of the budget. An insert above it schedules an eviction pass.
+    ///
+    /// Must be at most 1000. Defaults to 980.
     pub evict_above_permille: u32,
-    /// Down to so many thousandths of the budget such a pass evicts; 900 by default.
+    /// The low watermark, in thousandths of the budget. A pass that evicts by weight stops at it.
+    ///
+    /// Must be at most `evict_above_permille`. Defaults to 900.
     pub evict_to_permille: u32,
-    /// How long an entry stays that nobody is expected to read; 1 second by default.
+    /// The age at which an entry with no expected reads is evicted. Defaults to 1 second.
     pub ttl: Duration,
-    /// How often a pass looks for what is older than that; every 10 milliseconds by default.
+    /// The interval between passes that evict entries older than `ttl`.
+    ///
+    /// Must be greater than 0. Defaults to 10 milliseconds.
     pub pass_interval: Duration,
-    /// How many more rounds an entry with expected reads is kept; 5 by default.
+    /// The maximum number of times an entry with expected reads is requeued instead of evicted. Defaults
+    /// to 5.
     pub max_requeues: u32,
-    /// Whether an entry that was looked up is kept for another round; not by default.
+    /// Whether eviction requeues an entry that was looked up since it was inserted or last requeued.
+    ///
+    /// Defaults to `false`.
     pub extend_recently_accessed: bool,
-    /// The budget of bytes that reads have in flight; 64 MiB by default. It holds also when nothing is cached.
+    /// The limits on reads in flight, which apply even if caching is disabled. Defaults to a 64 MiB budget.
     pub reads: PermitOptions,
 }
 
@@ -51,7 +63,7 @@ impl Default for CacheOptions {
     }
 }
 
-/// So many thousandths of a number.
+/// Returns `of * thousandths / 1000`, without intermediate overflow.
 fn permille(of: u64, thousandths: u32) -> u64 {
     let part = u128::from(of) * u128::from(thousandths) / 1000;
     u64::try_from(part).unwrap_or(of)
@@ -80,34 +92,34 @@ impl CacheOptions {
         }
     }
 
-    /// The weight above which a pass is queued.
+    /// Returns the high watermark as a weight.
     pub(super) fn above(&self) -> u64 {
         permille(self.budget, self.evict_above_permille)
     }
 
-    /// The weight down to which it evicts.
+    /// Returns the low watermark as a weight.
     pub(super) fn to(&self) -> u64 {
         permille(self.budget, self.evict_to_permille)
     }
 }
 
-/// A setting that is no good.
+/// The error returned when [`CacheOptions`] are invalid or cannot be applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum CacheOptionsError {
-    /// The threshold is above the budget.
+    /// `evict_above_permille` is greater than 1000.
     EvictAbove {
-        /// The thousandths asked for.
+        /// The value of `evict_above_permille`.
         permille: u32,
     },
-    /// What a pass evicts down to is above what has it evict.
+    /// `evict_to_permille` is greater than `evict_above_permille`.
     EvictTo {
-        /// The thousandths asked for.
+        /// The value of `evict_to_permille`.
         permille: u32,
-        /// The threshold, in thousandths.
+        /// The value of `evict_above_permille`.
         above: u32,
     },
-    /// Passes would follow each other without a pause.
+    /// `pass_interval` is 0.
     ZeroInterval,
     /// The manager is closed.
     Closed,
@@ -117,12 +129,15 @@ impl fmt::Display for CacheOptionsError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::EvictAbove { permille } => {
-                write!(f, "evict_above_permille is {permille}: at most 1000 is the budget")
+                write!(f, "`evict_above_permille` must be at most 1000, got {permille}")
             }
             Self::EvictTo { permille, above } => {
-                write!(f, "evict_to_permille is {permille}: at most evict_above_permille, which is {above}")
+                write!(
+                    f,
+                    "`evict_to_permille` must be at most `evict_above_permille` ({above}), got {permille}"
+                )
             }
-            Self::ZeroInterval => f.write_str("pass_interval is zero: it must be a time"),
+            Self::ZeroInterval => f.write_str("`pass_interval` must be greater than 0"),
             Self::Closed => f.write_str("the cache manager is closed"),
         }
     }

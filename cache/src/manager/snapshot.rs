@@ -1,36 +1,37 @@
-//! The numbers of a manager.
+//! Statistics of a cache manager.
 
 use super::evictor::Evictor;
 use crate::eviction::{Evicted, EvictionQueue};
 use crate::permits::{PermitSnapshot, ReadPermits};
 
-/// How the caches of a [`CacheManager`](crate::CacheManager) stand, and what became of their entries so far.
+/// Memory usage and eviction statistics for all caches of a [`CacheManager`](crate::CacheManager).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CacheSnapshot {
-    /// The budget.
+    /// The current weight budget, which is 0 after the manager is closed.
     pub budget: u64,
-    /// What counts towards it: entries, removed ones that a reader keeps, and credit that inserters took ahead.
+    /// The weight charged to the budget: cached entries, `retired_weight`, and credit reserved by inserters.
     pub charged_weight: u64,
-    /// The weight of removed entries that a reader keeps.
+    /// The weight of removed entries that are not yet dropped because a reader holds their page.
     pub retired_weight: u64,
-    /// Pages of all caches.
+    /// The number of pages in all caches.
     pub pages: u64,
-    /// Keys of pages in the queue.
+    /// The number of page keys in the eviction queue, including stale keys of freed pages.
     pub keys: usize,
-    /// Inserts given back, so far, since they would have gone above five quarters of the budget.
+    /// The total number of inserts rejected because they would have exceeded 1.25 times the budget.
     pub refused_inserts: u64,
-    /// Passes, so far.
+    /// The total number of eviction passes.
     pub passes: u64,
-    /// Passes that the executor did not take, so far.
+    /// The total number of eviction jobs that the executor rejected.
     pub refused_passes: u64,
-    /// What went so far since it was too old.
+    /// The total count and weight of entries evicted because they were older than the TTL.
     pub expired: Evicted,
-    /// What went so far since there was too much.
+    /// The total count and weight of entries evicted to stay within the budget.
     pub pressed: Evicted,
-    /// The weight that passes kept for another round, so far: for reads that are expected, or since it was looked up.
+    /// The total weight that passes requeued instead of evicting, because of expected reads or a recent
+    /// lookup.
     pub retained_weight: u64,
-    /// The bytes that reads have in flight.
+    /// Statistics of the read permits.
     pub reads: PermitSnapshot,
 }
 

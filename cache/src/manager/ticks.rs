@@ -1,20 +1,20 @@
-//! Which timer is the one that is pending.
+//! Tracks the timer for the next periodic eviction pass.
 
 use std::time::Duration;
 
 use folio_sync::Mutex;
 use folio_sync::timers::TimerId;
 
-/// The pending tick of a manager. The lock is held for a look: timers are set and cancelled without it.
+/// The pending tick of a manager. The lock is held briefly, and never while setting or cancelling a timer.
 pub(super) struct Ticks(Mutex<State>);
 
 struct State {
     interval: Duration,
-    /// The number of the last tick; numbers are never used again.
+    /// The ID of the latest tick. IDs are never reused.
     last: u64,
-    /// Whether that one is pending, or about to be.
+    /// Whether the timer of the latest tick is pending or about to be set.
     pending: bool,
-    /// Its timer, once it is set.
+    /// The timer of the pending tick, once it is set.
     timer: Option<TimerId>,
     closed: bool,
 }
@@ -35,7 +35,9 @@ impl Ticks {
         Self(Mutex::new(State { interval, last: 0, pending: false, timer: None, closed: false }))
     }
 
-    /// The next tick and how long until it, if none is pending: the caller sets its timer.
+    /// Starts a new tick and returns its ID and delay. The caller must set the timer.
+    ///
+    /// Returns `None` if a tick is already pending or the manager is closed.
     pub(super) fn begin(&self) -> Option<(u64, Duration)> {
         let mut state = self.0.lock();
         if state.closed || state.pending {
@@ -46,8 +48,8 @@ impl Ticks {
         Some((state.last, state.interval))
     }
 
-    /// Notes the timer of a tick; gives it back, to be cancelled, if that is not the one that is pending.
-    #[must_use = "a timer that comes back has to be cancelled"]
+    /// Records the timer of `tick`. If the tick is no longer pending, returns the timer to cancel instead.
+    #[must_use = "the returned timer must be cancelled"]
     pub(super) fn set(&self, tick: u64, timer: TimerId) -> Option<TimerId> {
         let mut state = self.0.lock();
         if state.is_pending(tick) {
@@ -57,7 +59,7 @@ impl Ticks {
         Some(timer)
     }
 
-    /// No timer could be set.
+    /// Records that the timer of `tick` was rejected, so that a new tick can be started.
     pub(super) fn refused(&self, tick: u64) {
         let mut state = self.0.lock();
         if state.is_pending(tick) {
@@ -65,7 +67,7 @@ impl Ticks {
         }
     }
 
-    /// The timer of a tick runs; whether it is the one that is pending.
+    /// Records that the timer of `tick` fired. Returns `false` if the tick is stale.
     pub(super) fn fired(&self, tick: u64) -> bool {
         let mut state = self.0.lock();
         let pending = state.is_pending(tick);
@@ -75,16 +77,16 @@ impl Ticks {
         pending
     }
 
-    /// Sets the interval; the pending timer is to be cancelled.
-    #[must_use = "a timer that comes back has to be cancelled"]
+    /// Sets the interval and discards the pending tick. Returns the timer to cancel, if any.
+    #[must_use = "the returned timer must be cancelled"]
     pub(super) fn set_interval(&self, interval: Duration) -> Option<TimerId> {
         let mut state = self.0.lock();
         state.interval = interval;
         state.stop()
     }
 
-    /// No tick begins again; the pending timer is to be cancelled.
-    #[must_use = "a timer that comes back has to be cancelled"]
+    /// Stops ticks permanently. Returns the timer to cancel, if any.
+    #[must_use = "the returned timer must be cancelled"]
     pub(super) fn close(&self) -> Option<TimerId> {
         let mut state = self.0.lock();
         state.closed = true;

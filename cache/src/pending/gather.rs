@@ -1,4 +1,4 @@
-//! What becomes of a read that was cut into parts.
+//! Collects the results of a read that was split into subranges.
 
 use folio_sync::unwind::drop_all;
 use folio_sync::{Arc, Mutex};
@@ -6,10 +6,10 @@ use folio_sync::{Arc, Mutex};
 use super::Done;
 use super::storage::StorageFailure;
 
-/// What came of the parts, in their order.
+/// The result of each subrange of a read, in entry order.
 pub(crate) type Parts<V> = Vec<Result<Vec<V>, StorageFailure>>;
 
-/// Parts that are not all there yet.
+/// The results received so far for a split read.
 struct Gathered<V> {
     parts: Vec<Option<Result<Vec<V>, StorageFailure>>>,
     missing: usize,
@@ -17,8 +17,8 @@ struct Gathered<V> {
 }
 
 impl<V> Gathered<V> {
-    /// Takes a part; whom to tell if it was the last one.
-    #[allow(clippy::type_complexity, reason = "a function and its argument")]
+    /// Stores the result at index `at`. Returns the callback and all results if none is outstanding.
+    #[allow(clippy::type_complexity, reason = "returns a boxed callback together with its argument")]
     fn take(
         &mut self,
         at: usize,
@@ -33,7 +33,7 @@ impl<V> Gathered<V> {
     }
 }
 
-/// Listeners for so many parts, of which the last one to hear calls `done` with all of them.
+/// Returns one callback for each of `parts` subranges. The last to run calls `done` with all the results.
 pub(crate) fn gather<V: Send + 'static>(
     parts: usize,
     done: impl FnOnce(Parts<V>) + Send + 'static,
@@ -52,10 +52,10 @@ pub(crate) fn gather<V: Send + 'static>(
     })
 }
 
-/// The parts, if none has failed.
+/// Returns the entries of each subrange if all of them succeeded.
 ///
 /// # Errors
-/// The first failure; the parts are dropped.
+/// Returns the first failure, and drops the entries of the other subranges.
 pub(crate) fn whole<V>(parts: Parts<V>) -> Result<Vec<Vec<V>>, StorageFailure> {
     if let Some(failure) = parts.iter().find_map(|part| part.as_ref().err().cloned()) {
         drop_all(parts.into_iter().flatten().flatten());
@@ -64,10 +64,12 @@ pub(crate) fn whole<V>(parts: Parts<V>) -> Result<Vec<Vec<V>>, StorageFailure> {
     Ok(parts.into_iter().flatten().collect())
 }
 
-/// One after the other, as far as they follow each other; each part with how many entries it should have.
+/// Returns the concatenated entries of the subranges, stopping after the first short one.
+///
+/// `wanted` is the number of entries requested for each subrange.
 ///
 /// # Errors
-/// The first failure, if a part has failed.
+/// Returns the first failure if any subrange failed.
 pub(crate) fn concatenate<V>(parts: Parts<V>, wanted: &[usize]) -> Result<Vec<V>, StorageFailure> {
     let parts = whole(parts)?;
     let mut all = Vec::new();

@@ -1,33 +1,37 @@
-//! Reads of storage that are under way, and who waits for which part of them.
+//! Coalesces overlapping storage reads.
 //!
 //! # Guarantees
-//! *Coalescing.* No entry that is being read is asked for again: who wants it waits for the read that is under way. A range that is being read is
-//! waited for; so is a part of a larger one; of what is under way in part only, what is missing is read, each gap once: to the right, to the
-//! left, on both sides, or between. If nothing of it is under way, it is read.
+//! *Coalescing.* A request joins every storage read in flight that overlaps its range, unless that read is
+//! detached (see below). It starts one new storage read for each gap before, between or after those reads, or
+//! for the whole range if there is no overlap.
 //!
-//! *Exactly once.* Each reader is told once: the entries from its first one on, as far as storage has them, perhaps none; or why there are none. When
-//! one of the reads that it waits for fails, all of what it was to get is dropped.
+//! *Exactly once.* Each callback is called once, with an error or a possibly empty prefix of the requested
+//! entries. If any storage read that a request waits for fails, the request fails and its other entries are
+//! dropped.
 //!
-//! *No reader is told under a lock*, nor is an entry copied or dropped there. A read is taken out before its result is handed out: so a result that is
-//! being handed out gains no reader, and readers may do anything. Their panics end here.
+//! *User code.* Callbacks, and the clones and destructors of entries, never run under a lock. A storage read
+//! is removed before its result is delivered, so no request can join it during delivery and callbacks may
+//! call any method. Panics in callbacks are caught.
 //!
-//! *Progress.* One lock, held to look for what is under way, and to take one out.
+//! *Progress.* One lock guards the reads in flight. It is held only to join, register, detach or remove them.
 //!
 //! # Protocol
-//! | state of a read | next | by whom |
-//! |---|---|---|
-//! | open | open, with a reader more | who wants a part of it, under the lock |
-//! | open | detached | an invalidation, or the failure of another read of its ledger: later reads do not meet it; its readers stay |
-//! | open or detached | taken out | storage's answer, once by its type; then its readers are told, the first to come first |
+//! A storage read is in one of three states:
 //!
-//! All parts of a new read are found and joined, or opened, in one step.
+//! - *Open.* Requests can join it. A request joins or opens all the reads it needs in one critical section.
+//! - *Detached*, by an invalidation or by the failure of another read of the same ledger. It keeps its
+//!   waiting requests, but no more can join.
+//! - *Removed*, when storage completes it. This happens once, because completing consumes the [`ReadDone`].
+//!   The waiting requests then receive the result in the order they joined.
 //!
 //! # Orderings
-//! The lock orders all; counters are Relaxed, numbers that publish nothing.
+//! The lock provides all ordering. Counters are `Relaxed` because they publish no other data.
 //!
 //! # Limits
-//! What is under way is bounded by who admits reads, not here. A storage that forgets a [`ReadDone`] keeps its readers for ever. A read is told where storage answers:
-//! storage that answers within the call nests readers that read again.
+//! - The number of reads in flight is unbounded. The caller must limit it.
+//! - If storage leaks a [`ReadDone`], the requests that wait for it never complete.
+//! - Callbacks run on the thread that completes the storage read. If storage completes reads synchronously, a
+//!   callback that starts another read recurses.
 
 mod gather;
 #[cfg(all(test, loom))]
@@ -46,31 +50,31 @@ use open::{Open, Reader, Segment};
 pub(crate) use gather::{Parts, gather, whole};
 pub use storage::{ReadDone, ReadStorage, StorageFailure, Stored};
 
-/// Hears what became of a read.
+/// The completion callback of a read request.
 pub(crate) type Done<V> = Box<dyn FnOnce(Result<Vec<V>, StorageFailure>) + Send>;
 
-/// How reads went so far.
+/// Cumulative statistics of [`PendingReads`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PendingCounts {
-    /// Reads that waited, with a part of theirs at least, for what was under way.
+    /// The number of requests that joined at least one storage read already in flight.
     pub coalesced: u64,
-    /// Reads of storage that were begun.
+    /// The number of storage reads started.
     pub begun: u64,
-    /// Of these, those that were answered.
+    /// The number of storage reads completed, including failures.
     pub answered: u64,
-    /// Of these, those that failed.
+    /// The number of storage reads that failed.
     pub failed: u64,
 }
 
-/// Answers reads of overlapping ranges by one read of storage.
+/// A storage wrapper that lets concurrent requests for overlapping ranges share storage reads.
 ///
-/// A handle: clones are the same. See the [module](self) for what it promises.
+/// Clones share the same state. See the [module documentation](self) for its guarantees.
 ///
 /// ```
 /// use folio_cache::pending::{PendingReads, ReadDone, ReadStorage};
 ///
-/// /// Has each entry: its number.
+/// /// Storage in which the value of each entry is its ID.
 /// struct Numbers;
 ///
 /// impl ReadStorage<i64> for Numbers {
@@ -80,9 +84,9 @@ pub struct PendingCounts {
 /// }
 ///
 /// let reads = PendingReads::new(Numbers);
-/// let (tell, told) = std::sync::mpsc::channel();
-/// reads.read(1, 5, 3, move |entries| tell.send(entries.unwrap()).unwrap());
-/// assert_eq!(told.recv()?, [5, 6, 7]);
+/// let (tx, rx) = std::sync::mpsc::channel();
+/// reads.read(1, 5, 3, move |entries| tx.send(entries.unwrap()).unwrap());
+/// assert_eq!(rx.recv()?, [5, 6, 7]);
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub struct PendingReads<V> {
@@ -90,7 +94,9 @@ pub struct PendingReads<V> {
     shared: Arc<Shared<V>>,
 }
 
-/// What a read that is under way keeps; not storage, which may keep the read.
+/// State kept alive by each read in flight.
+///
+/// It excludes the storage, which may own the read's completion and would form a reference cycle.
 struct Shared<V> {
     open: Mutex<Open<V>>,
     coalesced: AtomicU64,
@@ -100,7 +106,7 @@ struct Shared<V> {
 }
 
 impl<V: Clone + Send + 'static> PendingReads<V> {
-    /// None under way.
+    /// Creates a `PendingReads` that reads from `storage`.
     pub fn new(storage: impl ReadStorage<V>) -> Self {
         let shared = Shared {
             open: Mutex::default(),
@@ -112,9 +118,10 @@ impl<V: Clone + Send + 'static> PendingReads<V> {
         Self { storage: arc_dyn!(storage => dyn ReadStorage<V>), shared: Arc::new(shared) }
     }
 
-    /// Reads entries of a ledger that follow each other; `done` is told once, perhaps before this returns.
+    /// Reads up to `count` consecutive entries of `ledger`, starting at `first`.
     ///
-    /// It hears the entries from the first on, as many as there are, perhaps none. Positions beyond the largest have no entries.
+    /// `done` is called exactly once, possibly before this method returns. On success it receives the prefix
+    /// of the range that storage has, which may be empty. The range is truncated at entry ID `i64::MAX`.
     pub fn read(
         &self,
         ledger: i64,
@@ -128,35 +135,37 @@ impl<V: Clone + Send + 'static> PendingReads<V> {
         segments.into_iter().filter(|segment| segment.is_new).for_each(|new| self.begin(ledger, new));
     }
 
-    /// Asks storage for what a new read is to have.
+    /// Starts the storage read for a newly opened subrange.
     fn begin(&self, ledger: i64, new: Segment) {
-        // Relaxed: a number.
+        // Relaxed: the counter publishes no other data.
         self.shared.begun.fetch_add(1, Ordering::Relaxed);
         let shared = Arc::clone(&self.shared);
         let answered = ReadDone::new(move |answer| shared.complete(new.read, answer));
-        let count = u32::try_from(new.count()).expect("a segment is a part of what was asked for");
+        let count = u32::try_from(new.count()).expect("a subrange should not be longer than its request");
         contained(|| self.storage.read(ledger, new.first, count, answered));
     }
 
-    /// Detaches what is under way in a ledger: later reads do not wait for it. Who waits already is told.
+    /// Prevents later requests from joining the storage reads of `ledger` that are in flight.
+    ///
+    /// Requests that have already joined still receive their results.
     pub fn invalidate(&self, ledger: i64) {
         step!("pending.detach", self.shared.open.lock().detach(ledger));
     }
 
-    /// Detaches all that is under way, as [`invalidate`](Self::invalidate).
+    /// Applies [`invalidate`](Self::invalidate) to every ledger.
     pub fn clear(&self) {
         self.shared.open.lock().detach_all();
     }
 
-    /// How many reads of storage are under way; takes no lock.
+    /// Returns the number of storage reads in flight, without locking.
     pub fn in_flight(&self) -> u64 {
         let counts = self.counts();
         counts.begun.saturating_sub(counts.answered)
     }
 
-    /// How reads went so far; takes no lock.
+    /// Returns the cumulative statistics, without locking.
     pub fn counts(&self) -> PendingCounts {
-        // Relaxed, all: numbers.
+        // Relaxed: the counters publish no other data.
         PendingCounts {
             coalesced: self.shared.coalesced.load(Ordering::Relaxed),
             answered: self.shared.answered.load(Ordering::Relaxed),
@@ -167,7 +176,9 @@ impl<V: Clone + Send + 'static> PendingReads<V> {
 }
 
 impl<V: Clone + Send + 'static> Shared<V> {
-    /// Joins what is under way of a range, and opens reads for the rest.
+    /// Joins the open reads that overlap `first..=last`, and opens reads for the gaps.
+    ///
+    /// Returns the subranges in order. The caller must start the storage reads for the new ones.
     fn attach(
         &self,
         ledger: i64,
@@ -186,17 +197,17 @@ impl<V: Clone + Send + 'static> Shared<V> {
         }
         drop(open);
         if segments.iter().any(|segment| !segment.is_new) {
-            // Relaxed: a number.
+            // Relaxed: the counter publishes no other data.
             self.coalesced.fetch_add(1, Ordering::Relaxed);
         }
         segments
     }
 
-    /// Tells the readers of a read what storage answered.
+    /// Delivers the result of a storage read to the requests that wait for it.
     fn complete(&self, read: u64, answer: Result<Stored<V>, StorageFailure>) {
-        // First of all: from now on nobody joins it.
+        // Remove the read first, so that no request joins it during delivery.
         let taken = step!("pending.take", self.open.lock().take(read, answer.is_err()));
-        // Relaxed, both: numbers.
+        // Relaxed: the counters publish no other data.
         self.answered.fetch_add(1, Ordering::Relaxed);
         if answer.is_err() {
             self.failed.fetch_add(1, Ordering::Relaxed);
@@ -213,7 +224,7 @@ impl<V: Clone + Send + 'static> Shared<V> {
     }
 }
 
-/// Gives each reader its part: copies, and to the last one what was read itself.
+/// Passes each reader its subrange of `values`. The last reader gets the originals and the others get clones.
 fn hand_out<V: Clone>(mut readers: Vec<Reader<V>>, mut values: Vec<V>) {
     let Some(last) = readers.pop() else { return drop_all(values) };
     for reader in readers {
@@ -228,12 +239,12 @@ fn hand_out<V: Clone>(mut readers: Vec<Reader<V>>, mut values: Vec<V>) {
     tell(last.done, Ok(own));
 }
 
-/// Tells a reader; its panic ends here.
+/// Calls `done` with `result`, catching any panic.
 fn tell<V>(done: Done<V>, result: Result<Vec<V>, StorageFailure>) {
     contained(|| done(result));
 }
 
-/// A panic as a failure.
+/// Discards a panic payload and returns [`StorageFailure::Panicked`].
 pub(crate) fn panicked(payload: unwind::Payload) -> StorageFailure {
     unwind::discard(payload);
     StorageFailure::Panicked

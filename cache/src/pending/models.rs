@@ -1,4 +1,4 @@
-//! Models of reads that join what is being answered or detached.
+//! Loom models of requests that join a storage read while it is being completed or detached.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the model")]
 
 use folio_sync::atomic::{AtomicUsize, Ordering};
@@ -7,14 +7,14 @@ use folio_sync::{Arc, Mutex, thread};
 
 use super::{PendingReads, ReadDone, ReadStorage};
 
-/// What is read: copies are copies of the owner, as of a buffer.
+/// A payload whose clones share one allocation, like a reference-counted buffer.
 type Payload = Arc<Tracked<i64>>;
 
-/// Keeps reads until they are answered.
+/// Mock storage that holds reads until the model completes them.
 #[derive(Clone, Default)]
 struct Shelf(Arc<Mutex<Vec<Read>>>);
 
-/// First entry, how many, and whom to tell.
+/// The first entry ID, the entry count and the completion of a storage read.
 type Read = (i64, u32, ReadDone<Payload>);
 
 impl ReadStorage<Payload> for Shelf {
@@ -24,7 +24,7 @@ impl ReadStorage<Payload> for Shelf {
 }
 
 impl Shelf {
-    /// Answers the oldest read, if there is one, in full.
+    /// Completes the oldest read with all its entries. Returns `false` if no read is pending.
     fn answer(&self) -> bool {
         let read = {
             let mut reads = self.0.lock();
@@ -50,19 +50,19 @@ impl Scene {
         Self { reads: PendingReads::new(shelf.clone()), shelf, told: Arc::default() }
     }
 
-    /// Reads a range, which is told in full.
+    /// Starts a request whose callback asserts that it receives the whole range.
     fn read(&self, first: i64, count: u32) {
         let told = Arc::clone(&self.told);
         self.reads.read(1, first, count, move |entries| {
             let entries = entries.unwrap();
             let positions: Vec<_> = entries.iter().map(|entry| *entry.get()).collect();
             assert_eq!(positions, (first..first + i64::from(count)).collect::<Vec<_>>());
-            // Relaxed: read when all threads are joined.
+            // Relaxed: only read after all threads are joined.
             told.fetch_add(1, Ordering::Relaxed);
         });
     }
 
-    /// Answers what is left: so many reads were told, by so many reads of storage at most.
+    /// Completes the remaining storage reads, then checks the number of callbacks and of storage reads.
     fn ends(&self, told: usize, begun: std::ops::RangeInclusive<u64>) {
         while self.shelf.answer() {}
         assert_eq!(self.told.load(Ordering::Relaxed), told);
@@ -72,7 +72,7 @@ impl Scene {
     }
 }
 
-/// I24, I34: reads that come as the one that they could join is answered join it or are read anew; all are told.
+/// I24, I34: requests racing with a storage completion join that read or start a new one, and all complete.
 #[test]
 fn attach_racing_completion() {
     model("attach racing completion", || {
@@ -89,7 +89,7 @@ fn attach_racing_completion() {
     });
 }
 
-/// I24: a read over one that is being answered and its neighbours is told once, in full, as is one that joins a part of it.
+/// I24: requests that partly overlap a completing storage read each complete once, with all their entries.
 #[test]
 fn overlap_racing_completion() {
     model("overlap racing completion", || {
@@ -109,7 +109,7 @@ fn overlap_racing_completion() {
     });
 }
 
-/// I24: what waited before an invalidation is told, whatever reads and answers come with it.
+/// I24: a request made before an invalidation completes, despite racing requests and completions.
 #[test]
 fn invalidate_racing_attach() {
     model("invalidate racing attach", || {
@@ -126,7 +126,7 @@ fn invalidate_racing_attach() {
     });
 }
 
-/// 1.9: a read after an invalidation waits for none from before it, though that is answered meanwhile, and is waited for by others.
+/// 1.9: requests after an invalidation can join each other but not an older read that completes concurrently.
 #[test]
 fn anew_racing_the_answer_of_the_old() {
     model("anew racing the answer of the old", || {

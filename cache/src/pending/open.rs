@@ -1,63 +1,63 @@
-//! The reads that can be joined, and how a range is covered by them.
+//! The table of storage reads in flight.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
 use super::Done;
 
-/// Ledger, first and last entry.
+/// A ledger ID, a first entry ID and an inclusive last entry ID.
 type Extent = (i64, i64, i64);
 
-/// Who waits for a part of a read.
+/// A request that waits for a subrange of a storage read.
 pub(super) struct Reader<V> {
-    /// How many entries of the read come before the part.
+    /// The offset of the subrange within the storage read, in entries.
     skip: usize,
     count: usize,
     pub(super) done: Done<V>,
 }
 
 impl<V> Reader<V> {
-    /// The reader's part of so many entries that there are.
+    /// Returns the indexes of this reader's entries in a storage result of length `there`.
     pub(super) fn part(&self, there: usize) -> Range<usize> {
         self.skip.min(there)..self.skip.saturating_add(self.count).min(there)
     }
 }
 
-/// A read that storage has not answered yet.
+/// A storage read in flight.
 struct Read<V> {
     extent: Extent,
     readers: Vec<Reader<V>>,
 }
 
-/// A part of a range, and the read that has it.
+/// A subrange of a request, and the ID of the storage read that covers it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Segment {
     pub(super) read: u64,
     pub(super) first: i64,
     pub(super) last: i64,
-    /// Whether the read was opened for it.
+    /// Whether the storage read was opened for this request and has yet to be started.
     pub(super) is_new: bool,
 }
 
 impl Segment {
-    /// How many entries it has.
+    /// Returns the number of entries in the subrange.
     pub(super) fn count(&self) -> usize {
         count(self.first, self.last)
     }
 }
 
-/// How many entries there are from the first to the last.
+/// Returns the number of entries in `first..=last`.
 fn count(first: i64, last: i64) -> usize {
     usize::try_from(last.abs_diff(first)).unwrap_or(usize::MAX).saturating_add(1)
 }
 
-/// What is under way.
+/// The storage reads in flight.
 pub(super) struct Open<V> {
-    /// All reads by number, detached ones among them.
+    /// All reads by ID, including detached ones.
     reads: BTreeMap<u64, Read<V>>,
-    /// Those that can be joined: no two of the same extent.
+    /// The IDs of the reads that requests can join, by extent.
     joinable: BTreeMap<Extent, u64>,
-    /// No open read has more entries than one more than this.
+    /// An upper bound on `last - first` of the joinable reads. It limits how far back a lookup searches.
     longest: u64,
     next: u64,
 }
@@ -69,7 +69,7 @@ impl<V> Default for Open<V> {
 }
 
 impl<V> Open<V> {
-    /// Cuts a range into parts that follow each other, of reads that are open or are opened for it.
+    /// Returns consecutive subranges that cover `first..=last`, opening a read for each that has none.
     pub(super) fn cover(&mut self, ledger: i64, first: i64, last: i64) -> Vec<Segment> {
         if let Some(&read) = self.joinable.get(&(ledger, first, last)) {
             return vec![Segment { read, first, last, is_new: false }];
@@ -89,7 +89,7 @@ impl<V> Open<V> {
         }
     }
 
-    /// The open read that has this entry and goes on the furthest, and its last entry.
+    /// Returns the ID and last entry of the joinable read that contains entry `at` and extends furthest.
     fn reaching(&self, ledger: i64, at: i64) -> Option<(u64, i64)> {
         let from = at.saturating_sub_unsigned(self.longest);
         let nearby = self.joinable.range((ledger, from, i64::MIN)..=(ledger, at, i64::MAX));
@@ -99,13 +99,14 @@ impl<V> Open<V> {
             .max_by_key(|(_, last)| *last)
     }
 
-    /// The last entry before the next open read.
+    /// Returns the last entry of the gap that starts at `at`: the one before the next joinable read, or
+    /// `last`.
     fn gap_end(&self, ledger: i64, at: i64, last: i64) -> i64 {
         let mut later = self.joinable.range((ledger, at, i64::MAX)..=(ledger, last, i64::MAX));
         later.next().map_or(last, |((_, next, _), _)| next - 1)
     }
 
-    /// Opens a read.
+    /// Registers a new joinable read and returns its subrange.
     fn begin(&mut self, ledger: i64, first: i64, last: i64) -> Segment {
         let (read, extent) = (self.next, (ledger, first, last));
         self.next += 1;
@@ -115,15 +116,17 @@ impl<V> Open<V> {
         Segment { read, first, last, is_new: true }
     }
 
-    /// Has a reader wait for a segment, which was found under this lock.
+    /// Registers `done` to wait for `segment`, which `cover` must have returned in the same critical section.
     pub(super) fn join(&mut self, segment: Segment, done: Done<V>) {
-        let read = self.reads.get_mut(&segment.read).expect("what is open has no answer yet");
+        let read = self.reads.get_mut(&segment.read).expect("a joinable read should still be in flight");
         let (_, first, _) = read.extent;
         let skip = usize::try_from(segment.first.abs_diff(first)).unwrap_or(usize::MAX);
         read.readers.push(Reader { skip, count: segment.count(), done });
     }
 
-    /// Takes a read out; its readers. If it has failed, nobody joins another one of its ledger: they may fail alike.
+    /// Removes a read and returns the readers that wait for it.
+    ///
+    /// If it failed, the other reads of its ledger are detached, because they may fail for the same reason.
     pub(super) fn take(&mut self, read: u64, failed: bool) -> Option<Vec<Reader<V>>> {
         let Read { extent, readers } = self.reads.remove(&read)?;
         if failed {
@@ -136,19 +139,19 @@ impl<V> Open<V> {
         Some(readers)
     }
 
-    /// Nobody joins a ledger's reads any more.
+    /// Prevents requests from joining the current reads of `ledger`.
     pub(super) fn detach(&mut self, ledger: i64) {
         self.joinable.retain(|(other, ..), _| *other != ledger);
         self.forget_longest();
     }
 
-    /// Nobody joins any of the reads any more.
+    /// Prevents requests from joining any current read.
     pub(super) fn detach_all(&mut self) {
         self.joinable.clear();
         self.forget_longest();
     }
 
-    /// One long read shall not make the look-ups of all later ones long.
+    /// Resets `longest` if no read is joinable, so that one long read does not slow down all later lookups.
     fn forget_longest(&mut self) {
         if self.joinable.is_empty() {
             self.longest = 0;

@@ -1,16 +1,16 @@
-//! What reads go to when the cache has nothing, and how it answers.
+//! The interface to the storage that serves cache misses.
 
 use std::error::Error;
 use std::fmt;
 
 use folio_sync::{Arc, arc_dyn};
 
-/// Where entries are read from; answers whenever it can.
+/// An asynchronous source of log entries.
 ///
 /// ```
 /// use folio_cache::pending::{ReadDone, ReadStorage};
 ///
-/// /// Has each entry: its number.
+/// /// Storage in which the value of each entry is its ID.
 /// struct Numbers;
 ///
 /// impl ReadStorage<u64> for Numbers {
@@ -21,31 +21,35 @@ use folio_sync::{Arc, arc_dyn};
 /// }
 /// ```
 pub trait ReadStorage<V>: Send + Sync + 'static {
-    /// Reads up to `count` entries of a ledger, at least one, that follow each other from `first` on.
+    /// Starts reading up to `count` consecutive entries of `ledger`, beginning at `first`.
     ///
-    /// `done` is told on any thread, in this call or later. It is called under no lock of the cache, and may be itself. A panic is a failure.
+    /// `count` is at least 1. The cache holds no lock during this call, so `done` may be completed before it
+    /// returns or later, on any thread. Completing `done` may call this method again.
+    ///
+    /// A panic is caught. If it drops `done`, the read fails with [`StorageFailure::Abandoned`].
     fn read(&self, ledger: i64, first: i64, count: u32, done: ReadDone<V>);
 }
 
-/// What storage read: entries that follow each other, from the first that was asked for on.
+/// The result of a storage read: consecutive entries, starting at the first requested one.
 ///
-/// There may be fewer than were asked for; those behind the first that is missing cannot be told. What is too much is left out.
+/// There may be fewer entries than requested. If an entry is missing, storage must omit all entries after it.
+/// Entries beyond the requested count are discarded.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Stored<V> {
-    /// The entries.
+    /// The entries, in order.
     pub values: Vec<V>,
-    /// Whether they are slices of one buffer, which each of them keeps: what is cached of them is copied.
+    /// Whether the entries are slices that each keep a shared buffer alive. If so, the cache stores copies.
     pub sliced: bool,
 }
 
 impl<V> Stored<V> {
-    /// Entries that have a buffer each.
+    /// Creates a result whose entries each have their own buffer.
     pub fn new(values: Vec<V>) -> Self {
         Self { values, sliced: false }
     }
 
-    /// Entries that are slices of one receive buffer.
+    /// Creates a result whose entries are slices of one shared buffer, such as a receive buffer.
     pub fn sliced(values: Vec<V>) -> Self {
         Self { values, sliced: true }
     }
@@ -57,22 +61,24 @@ impl<V> From<Vec<V>> for Stored<V> {
     }
 }
 
-/// Why storage read nothing. All who asked for it get the same.
+/// The error of a failed storage read. Every request that waits for the read receives a clone.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum StorageFailure {
-    /// What was read from is closed; opened again, it may have the entries: the read is tried once more.
+    /// The storage handle was closed. The read may succeed once storage reopens it.
+    ///
+    /// An [`EntryCache`](crate::EntryCache) retries the read once before it reports this error.
     Closed,
-    /// The completion was dropped without an answer.
+    /// Storage dropped the [`ReadDone`] without completing it, for example because it panicked.
     Abandoned,
-    /// User code panicked: storage's, or a copy of an entry.
+    /// User code, such as the `clone` method of an entry, panicked during the read.
     Panicked,
-    /// Storage's own error.
+    /// Storage returned an error.
     Failed(Arc<dyn Error + Send + Sync>),
 }
 
 impl StorageFailure {
-    /// Storage's own error.
+    /// Wraps `error` in [`StorageFailure::Failed`].
     pub fn failed(error: impl Error + Send + Sync + 'static) -> Self {
         Self::Failed(arc_dyn!(error => dyn Error + Send + Sync))
     }
@@ -81,9 +87,9 @@ impl StorageFailure {
 impl fmt::Display for StorageFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Closed => f.write_str("what was read from was closed, twice"),
-            Self::Abandoned => f.write_str("storage dropped the read without an answer"),
-            Self::Panicked => f.write_str("storage, or the copy of an entry, panicked"),
+            Self::Closed => f.write_str("the storage handle was closed during the read"),
+            Self::Abandoned => f.write_str("storage dropped the read without completing it"),
+            Self::Panicked => f.write_str("a panic occurred while reading or cloning an entry"),
             Self::Failed(error) => write!(f, "storage failed: {}", &**error),
         }
     }
@@ -98,32 +104,34 @@ impl Error for StorageFailure {
     }
 }
 
-/// Takes storage's answer to one read: once, since giving it uses this up.
+/// The one-shot completion handle of a storage read.
 ///
-/// Dropped without one, the answer is [`StorageFailure::Abandoned`]. Only forgetting it keeps who asked waiting.
-#[must_use = "dropped, it fails the read"]
+/// Dropping it fails the read with [`StorageFailure::Abandoned`]. If it is leaked, the read never completes.
+#[must_use = "dropping this handle fails the read"]
 pub struct ReadDone<V>(Option<Answer<V>>);
 
-/// Hears storage's answer.
+/// The callback that receives the result of a storage read.
 type Answer<V> = Box<dyn FnOnce(Result<Stored<V>, StorageFailure>) + Send>;
 
 impl<V> ReadDone<V> {
-    /// Calls `answered` with the answer, wherever that is given; for storages that pass reads on.
+    /// Creates a handle that calls `answered` with the result, on the thread that completes the read.
+    ///
+    /// This is useful for a [`ReadStorage`] that forwards reads to another one.
     pub fn new(answered: impl FnOnce(Result<Stored<V>, StorageFailure>) + Send + 'static) -> Self {
         Self(Some(Box::new(answered)))
     }
 
-    /// These are the entries.
+    /// Completes the read with `entries`.
     pub fn succeed(self, entries: impl Into<Stored<V>>) {
         self.answer(Ok(entries.into()));
     }
 
-    /// There are none, for this reason.
+    /// Fails the read with `failure`.
     pub fn fail(self, failure: StorageFailure) {
         self.answer(Err(failure));
     }
 
-    /// Either of them.
+    /// Completes the read with either entries or an error.
     pub fn answer(mut self, answer: Result<Stored<V>, StorageFailure>) {
         if let Some(answered) = self.0.take() {
             answered(answer);

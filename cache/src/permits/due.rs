@@ -1,4 +1,4 @@
-//! Calling those whose request has ended: without a lock, one after the other.
+//! Runs the callbacks of finished permit requests outside the lock and without nesting.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -9,10 +9,10 @@ use folio_sync::unwind::contained;
 
 use super::{Permit, PermitError, Shared, Waiter};
 
-/// What is called at the end of a request that had to wait.
+/// The callback of a queued request.
 pub(super) type Granted = Box<dyn FnOnce(Result<Permit, PermitError>) + Send>;
 
-/// A request that has ended, and is to be told so.
+/// A granted or failed request whose callback has yet to run.
 pub(super) struct Due {
     shared: Arc<Shared>,
     granted: Granted,
@@ -26,7 +26,7 @@ impl Due {
         Self { shared: Arc::clone(shared), granted, timer, result }
     }
 
-    /// Stops the timer, and calls back; panics end here.
+    /// Cancels the timer and runs the callback, catching panics from both.
     fn run(self) {
         let Self { shared, granted, timer, result } = self;
         if let Some(timer) = timer {
@@ -37,11 +37,11 @@ impl Due {
 }
 
 folio_sync::thread_local! {
-    /// What this thread has to call, if it is calling somebody: the frame that began goes on until there is none.
+    /// The callbacks that this thread has yet to run. It is `Some` while the outermost `settle` drains it.
     static OWED: RefCell<Option<VecDeque<Due>>> = RefCell::new(None);
 }
 
-/// Calls all of these, in order: here, or, if this is inside of such a call, when that has returned.
+/// Runs the callbacks in `due` in order. If called from such a callback, defers them until it returns.
 pub(super) fn settle(mut due: VecDeque<Due>) {
     if due.is_empty() {
         return;
@@ -57,11 +57,11 @@ pub(super) fn settle(mut due: VecDeque<Due>) {
             next.run();
         }
     }
-    // Left only if the thread ends and its thread-locals are gone: then calls nest.
+    // `due` is empty unless the thread is exiting and `OWED` is destroyed. In that case callbacks can nest.
     due.into_iter().for_each(Due::run);
 }
 
-/// The next one to call; after the last one, the frame ends.
+/// Returns this thread's next finished request, or resets `OWED` and returns `None` if there is none.
 fn next() -> Option<Due> {
     OWED.with(|owed| {
         let mut owed = owed.borrow_mut();

@@ -519,5 +519,5 @@ fn errors_tell_what_happened() {
     let cause = storage.source().unwrap().source().unwrap();
     assert_eq!(cause.downcast_ref::<std::io::Error>().unwrap().to_string(), "out of order");
     let beyond = ReadError::Unconfirmed { last: (1, 9), confirmed: (1, 8) };
-    assert_eq!(beyond.to_string(), "entry 1:9 is beyond the last confirmed one, 1:8");
+    assert_eq!(beyond.to_string(), "entry 1:9 is beyond the last confirmed entry 1:8");
 }
