@@ -1,6 +1,6 @@
-//! A writer, three readers at its heels and a trimmer behind them, on one cache.
+//! Runs a writer, three tailing readers and a trimmer on one cache.
 //!
-//! usage: tailing [entries]
+//! Usage: `tailing [ENTRIES]`. `ENTRIES` defaults to 1,000,000.
 #![allow(
     clippy::disallowed_types,
     clippy::disallowed_methods,
@@ -18,8 +18,8 @@ use folio_sync::time::Instant;
 const LEDGER: i64 = 1;
 const READERS: usize = 3;
 const BUDGET: u64 = 16 << 20;
-/// How far the writer may be ahead of the slowest reader.
-const AHEAD: i64 = 50_000;
+/// The maximum number of entries by which the writer may lead the slowest reader.
+const MAX_LAG: i64 = 50_000;
 
 fn main() -> Result<(), Box<dyn Error>> {
     let entries: i64 = std::env::args().nth(1).map_or(Ok(1_000_000), |text| text.parse())?;
@@ -31,24 +31,23 @@ fn main() -> Result<(), Box<dyn Error>> {
     let now = || Instant::ORIGIN + origin.elapsed();
     let written = AtomicI64::new(0);
     let read: [AtomicI64; READERS] = Default::default();
-    let (mut misses, began) = (0, now());
+    let (mut misses, start) = (0, now());
 
     thread::scope(|scope| {
         scope.spawn(|| {
             let mut tail = cache.inserter();
             for entry in 0..entries {
-                while entry - slowest(&read) > AHEAD {
+                while entry - slowest(&read) > MAX_LAG {
                     thread::yield_now();
                 }
-                // One that is not taken over is a miss later on; a broker would read it from storage.
-                let _not_cached = tail.insert((LEDGER, entry), Bytes::from(vec![7; 128]), 1, now());
-                // Release: the entry is in the cache before a reader hears of it.
+                // A rejected entry becomes a cache miss, which a broker would read from storage.
+                let _inserted = tail.insert((LEDGER, entry), Bytes::from(vec![7; 128]), 1, now());
+                // Release: a reader that sees the new count also sees the insert.
                 written.store(entry + 1, Ordering::Release);
                 if entry % 1024 == 0 {
-                    let _another_pass_runs =
-                        queue.evict_before(now() - std::time::Duration::from_secs(1), now());
+                    let _evicted = queue.evict_before(now() - std::time::Duration::from_secs(1), now());
                     if queue.charged_weight() > BUDGET {
-                        let _another_pass_runs = queue.evict_weight(BUDGET / 10, now());
+                        let _evicted = queue.evict_weight(BUDGET / 10, now());
                     }
                 }
             }
@@ -85,13 +84,13 @@ fn main() -> Result<(), Box<dyn Error>> {
     });
 
     queue.evict_before(now(), now())?;
-    let took = now().since(began);
-    println!("{entries} entries, read {READERS} times each, {misses} misses, in {took:.1?}");
+    let elapsed = now().since(start);
+    println!("{entries} entries, read {READERS} times each, {misses} misses, in {elapsed:.1?}");
     println!("left: {} entries, {} pages, {} keys", cache.len(), cache.pages(), queue.keys());
     Ok(())
 }
 
-/// What all readers have behind them.
+/// Returns the ID of the entry that the slowest reader reads next.
 fn slowest(read: &[AtomicI64; READERS]) -> i64 {
     read.iter().map(|progress| progress.load(Ordering::Acquire)).min().unwrap_or(0)
 }

@@ -1,11 +1,16 @@
-//! A lock-free cache for append-shaped logs.
+//! A lock-free cache for append-only logs.
 //!
-//! [`RangeCache`] holds the entries of one log by `(ledger, entry)`; writers put them in by an [`Inserter`] each; one [`EvictionQueue`] decides
-//! for all caches of a program which entries go first. [`page`] is what they stand on, a page of 64 slots, usable alone.
+//! A [`RangeCache`] holds the entries of one log, keyed by `(ledger, entry)`. Each writer inserts through its
+//! own [`Inserter`]. An [`EvictionQueue`], usually shared by all caches in the process, decides which entries
+//! are evicted first. Entries are stored in 64-slot pages, which can also be used on their own: see [`page`].
 //!
-//! A broker has more: a [`CacheManager`] that keeps all its caches within one budget by itself, and gives out [`ReadPermits`] for the bytes that reads
-//! have in flight; [`ActiveCursors`] that tell how many readers an entry still has; and an [`EntryCache`] for each log, which reads what it does not
-//! have from storage, each range [once](pending::PendingReads) for all who want it at the same time.
+//! These types build a broker's read path on top of that:
+//!
+//! - [`EntryCache`] is a read-through cache for one log. It [coalesces](pending::PendingReads) concurrent
+//!   storage reads of the same entries.
+//! - [`CacheManager`] runs eviction in the background to keep all its caches within one memory budget.
+//! - [`ReadPermits`] limits the bytes that reads have in flight.
+//! - [`ActiveCursors`] counts the cursors that have yet to read an entry.
 //!
 //! ```
 //! use bytes::Bytes;
@@ -24,32 +29,50 @@
 //! ```
 //!
 //! # Guarantees
-//! *Progress.* Inserting, looking up, reading and removing ranges are lock-free: nobody waits for a thread that is stopped anywhere, be it a writer, a
-//! reader, a remover, or one in user code. What a stopped reader holds back is the values removed from the one page that it is in.
+//! This section and the following ones describe [`RangeCache`].
 //!
-//! *Consistency.* An insert, a look-up and a removal of one position take effect at one moment within the call. A range shows each page as it was at one
-//! moment, one page after the other, in order, each entry at most once. A removal misses no entry that was there from its begin to its end.
+//! *Progress.* Inserts, lookups, range reads and range removals are lock-free. A stalled thread blocks no
+//! other thread, even if it stalls in user code. A stalled reader only delays dropping the values removed
+//! from the page it is reading.
 //!
-//! *Exactly once.* A value that was taken over goes to one remover, whatever races (ranges, ledgers, `clear`, both kinds of eviction), and is dropped
-//! once: by that remover, or, if somebody is reading in its page, by the last one to leave.
+//! *Consistency.* Inserts, lookups and removals of a single position are linearizable. A range read visits
+//! pages in order, sees an atomic snapshot of each page, and returns each entry at most once. A range removal
+//! misses no entry that is present for the whole call.
 //!
-//! *Memory.* A page is allocated for 64 consecutive ids and freed when its last entry has gone and no inserter stays in it. Nothing is allocated for
-//! an entry. The index keeps nodes of about 550 bytes for 4,096 ids up to the most that were ever needed at a time, and about a
-//! quarter more.
+//! *Exactly once.* If removals race (by range, by ledger, by `clear`, or by either kind of eviction), exactly
+//! one of them removes a given value. The value is dropped once: by the removing thread or, if its page has
+//! readers, by the last reader to leave the page.
 //!
-//! *Accounting.* The weight is never below what is there. It is above by at most the credit of live inserters, and exact once they have left.
+//! *Memory.* A page is allocated for 64 consecutive entry IDs, and freed once it is empty and no inserter
+//! holds it. There is no allocation per entry. The index uses a node of about 550 bytes per 4,096 IDs, and
+//! retains its peak number of nodes plus about 25%.
+//!
+//! *Accounting.* The reported weight is never less than the weight of the cached entries. It exceeds that by
+//! at most the credit (budget reserved in advance) of live inserters, and is exact once they have released
+//! it.
 //!
 //! # User code
-//! `weigh` runs before anything happens. `clone` and visitors run while their page is held: they may call any operation and may panic. Destructors run
-//! when the value is out of the cache and the cache is whole again: they may call any operation; a panic ends there and stops no other; one that
-//! never returns holds up nobody but its caller. One that removes others, whose destructors remove others, and so
-//! on, nests on the stack: up to 64 values a level lie there.
+//! - [`Weigh::weight`] runs before the cache is modified.
+//! - `clone` and visitors run while the entry's page is held. They may call any cache operation and may
+//!   panic.
+//! - A value's destructor runs after the value is removed and the cache is consistent again, and may call any
+//!   cache operation. If it panics, the panic is caught and the remaining destructors still run. If it never
+//!   returns, it blocks only the calling thread.
+//! - Destructors that remove further entries recurse, with up to 64 values on the stack per level.
 //!
 //! # Limits
-//! A value has at most 256 bytes. [`Reason::Busy`] gives an entry back whose place is in use for a moment: a cache may do that.
-//! [`RangeCache::len`] walks. A range over many ledgers looks at all of the cache's regions, of 131,072 ids each, once for every 32 that it meets. Sources of the ideas: pages of slots under one ordered map, sealed when empty, are Apache Pulsar's range cache; second
-//! chances in a first-in, first-out queue are CLOCK's and S3-FIFO's; nodes that never go away and carry a number of their use are type-stable memory
-//! (Greenwald and Cheriton); counts in the word that names a thing and a transfer of them are split reference counts.
+//! - `size_of::<V>()` must be at most 256 bytes.
+//! - An insert fails with [`Reason::Busy`], returning the value, if its slot is temporarily in use.
+//! - [`RangeCache::len`] visits every page.
+//! - The index groups entry IDs into regions of 131,072. A range that spans ledgers scans all regions of the
+//!   cache once for every 32 regions that it finds in the range.
+//!
+//! # Prior art
+//! - Pages of slots under one ordered map, sealed when empty: Apache Pulsar's range cache.
+//! - FIFO eviction with second chances: CLOCK and S3-FIFO.
+//! - Index nodes that are reused with a generation number instead of being freed: type-stable memory
+//!   (Greenwald and Cheriton).
+//! - Counts packed beside a pointer and later transferred to its target: split reference counting.
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
 pub mod active;
@@ -72,7 +95,7 @@ mod range;
 mod size;
 mod weigh;
 
-/// Pages are known by their addresses.
+/// Prevents address reuse in loom models, because pages are identified by address.
 #[cfg(all(test, loom))]
 #[global_allocator]
 static ALLOCATOR: folio_sync::test_util::FreshAddresses = folio_sync::test_util::FreshAddresses;
@@ -92,7 +115,7 @@ pub use permits::{Acquired, Permit, PermitError, PermitOptions, PermitSnapshot, 
 pub use range::Position;
 pub use weigh::Weigh;
 
-/// The example of the README, which is run with those here.
+/// Runs the README example as a doctest.
 #[cfg(all(doctest, feature = "bytes"))]
 #[doc = include_str!("../README.md")]
 struct Readme;
