@@ -1,4 +1,4 @@
-//! Executors of other crates.
+//! `Executor` adapters for rayon and tokio.
 
 #[cfg(feature = "rayon")]
 pub use self::rayon::RayonExecutor;
@@ -11,25 +11,27 @@ mod rayon {
 
     use folio_sync::{Arc, Executor, Job, Rejected, unwind};
 
-    /// A rayon pool as an [`Executor`]; with [`Serial`](crate::Serial) around it a serial one.
+    /// An [`Executor`] that runs jobs on a rayon thread pool.
     ///
-    /// Jobs are spawned first in, first out. A job that panics ends there: no panic reaches the pool, which would abort the process.
+    /// Jobs are spawned in FIFO order and may run concurrently. Wrap the executor in
+    /// [`Serial`](crate::Serial) to run them one at a time. Panics in jobs are caught, because rayon would
+    /// otherwise abort the process.
     ///
     /// # Memory
-    /// One allocation a job, by the pool.
+    /// The pool allocates once per job.
     #[derive(Clone)]
     pub struct RayonExecutor {
-        /// `None` is the global pool.
+        /// `None` selects the global pool.
         pool: Option<Arc<rayon::ThreadPool>>,
     }
 
     impl RayonExecutor {
-        /// Jobs run in rayon's global pool.
+        /// Creates an executor that runs jobs on rayon's global pool.
         pub fn global() -> Self {
             Self { pool: None }
         }
 
-        /// Jobs run in this pool.
+        /// Creates an executor that runs jobs on `pool`.
         pub fn new(pool: Arc<rayon::ThreadPool>) -> Self {
             Self { pool: Some(pool) }
         }
@@ -59,20 +61,21 @@ mod rayon {
 mod tokio {
     use folio_sync::{Executor, Job, Rejected};
 
-    /// A tokio runtime as an [`Executor`]; with [`Serial`](crate::Serial) around it a serial one.
+    /// An [`Executor`] that runs jobs on a tokio runtime.
     ///
-    /// Each job is a task without an await. A job that panics ends its task. When the runtime shuts down, jobs it has not begun are
-    /// dropped, and shared jobs hear of it.
+    /// Each job is spawned as a task that never yields, and a panic ends only that task. Wrap the executor in
+    /// [`Serial`](crate::Serial) to run jobs one at a time. When the runtime shuts down it drops the jobs
+    /// that have not started, which calls [`abandoned`](folio_sync::SharedJob::abandoned) on shared jobs.
     ///
     /// # Memory
-    /// One allocation a job, by the runtime.
+    /// The runtime allocates once per job.
     #[derive(Clone, Debug)]
     pub struct TokioExecutor {
         handle: tokio::runtime::Handle,
     }
 
     impl TokioExecutor {
-        /// Jobs run in this runtime.
+        /// Creates an executor that spawns jobs on the runtime of `handle`.
         pub fn new(handle: tokio::runtime::Handle) -> Self {
             Self { handle }
         }
@@ -80,7 +83,7 @@ mod tokio {
 
     impl Executor for TokioExecutor {
         fn submit(&self, job: Job) -> Result<(), Rejected<Job>> {
-            // Nobody waits for the task: its job tells of itself.
+            // Detach the task. A job reports its own outcome.
             drop(self.handle.spawn(async move { job.run() }));
             Ok(())
         }

@@ -1,40 +1,43 @@
-//! Batches the tasks of many producers for one serial executor.
+//! Batches tasks from many producers onto one serial executor.
 //!
-//! That is [`BatchingExecutor`]. Beside it: [`OrderedExecutor`], a keyed pool of serial workers; [`Serial`], which makes any executor
-//! serial; and, as features, adapters for rayon and tokio.
+//! * [`BatchingExecutor`] queues tasks and runs them in order, using one executor job per batch.
+//! * [`OrderedExecutor`] is a pool of serial workers, selected by key.
+//! * [`Serial`] turns any executor into a serial executor.
+//! * The `rayon` and `tokio` features add adapters for those runtimes.
 //!
 //! ```
 //! use folio_executor::BatchingExecutor;
 //! use folio_sync::test_util::ManualExecutor;
 //!
 //! let worker = ManualExecutor::new();
-//! let (log, lines) = std::sync::mpsc::channel();
-//! let writer = BatchingExecutor::builder(move |line: &str| log.send(line).unwrap()).build(worker.clone())?;
+//! let (tx, rx) = std::sync::mpsc::channel();
+//! let writer = BatchingExecutor::builder(move |line: &str| tx.send(line).unwrap()).build(worker.clone())?;
 //!
 //! for line in ["one", "two", "three"] {
 //!     writer.submit(line)?;
 //! }
-//! assert_eq!(worker.queued(), 1, "one submission for three tasks");
+//! assert_eq!(worker.queued(), 1, "three tasks share one job");
 //! worker.run_next();
-//! assert_eq!(lines.try_iter().collect::<Vec<_>>(), ["one", "two", "three"]);
+//! assert_eq!(rx.try_iter().collect::<Vec<_>>(), ["one", "two", "three"]);
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! # Ending
-//! End from the top: `close` each writer, `flush().wait()`, drop the writers, then `join` the workers.
+//! # Graceful shutdown
+//! Close, flush and drop each [`BatchingExecutor`], then join the workers that it runs on.
 //!
 //! ```
 //! use folio_executor::{BatchingExecutor, OrderedExecutor};
 //!
 //! let workers = OrderedExecutor::builder().threads(1).build()?;
-//! let writer = BatchingExecutor::builder(|line: &str| println!("{line}")).build(workers.worker("log").clone())?;
+//! let worker = workers.worker("log").clone();
+//! let writer = BatchingExecutor::builder(|line: &str| println!("{line}")).build(worker)?;
 //! writer.submit("the last line")?;
 //!
 //! writer.close();
 //! writer.flush().wait()?;
 //! drop(writer);
-//! let unrun = workers.join()?;
-//! assert!(unrun.is_empty());
+//! let unstarted = workers.join()?;
+//! assert!(unstarted.is_empty());
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 
@@ -57,7 +60,7 @@ pub use serial::Serial;
 
 pub use folio_sync::{Executor, Job, RejectReason, Rejected, SerialExecutor};
 
-/// The example of the README, which is run with those here.
+/// Runs the README example as a doctest.
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]
 struct Readme;

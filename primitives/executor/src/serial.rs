@@ -1,4 +1,4 @@
-//! Any executor, made serial.
+//! An adapter that makes any executor serial.
 
 use std::fmt;
 
@@ -6,37 +6,35 @@ use folio_sync::{Executor, Job, Rejected, SerialExecutor};
 
 use crate::{BatchingExecutor, Failure, Linger};
 
-/// Runs jobs one at a time and in order on an executor that promises neither.
+/// Runs jobs one at a time, in submission order, on any executor.
 ///
-/// The jobs queue here, and at most one job at a time stands for them on the executor below. Clones of the executor below may be
-/// shared by many of these.
+/// `Serial` has its own queue, and submits one job at a time to the underlying executor to drain it. Many
+/// `Serial`s can share clones of one executor.
 ///
 /// # Memory
-/// As a [`BatchingExecutor`] of jobs, and what the executor below allocates for a job.
+/// Allocates like a [`BatchingExecutor`] of jobs, plus whatever the underlying executor allocates per job.
 ///
 /// # Progress
-/// Submitting is lock-free; the submission that finds nothing queued also submits to the executor below.
+/// Submitting is lock-free. A submission that finds the queue empty also submits to the underlying executor.
 ///
 /// # Dropping
-/// The jobs that are queued are dropped unrun, and shared jobs hear of it. The job that is running ends.
+/// Queued jobs are dropped without running, which calls [`abandoned`](folio_sync::SharedJob::abandoned) on
+/// shared jobs. A job that has already started runs to completion.
 pub struct Serial {
     jobs: BatchingExecutor<Job>,
 }
 
 impl Serial {
-    /// Queues for `executor`; a job that panics is told to `failed`.
+    /// Creates a serial executor that runs its jobs on `executor`.
     ///
-    /// The next one runs then.
-    #[allow(
-        clippy::missing_panics_doc,
-        reason = "the settings are constants that do not contradict each other"
-    )]
+    /// If a job panics, the panic is passed to `failed` and the next job runs.
+    #[allow(clippy::missing_panics_doc, reason = "the fixed settings are valid")]
     pub fn new(executor: impl Executor + 'static, failed: impl Fn(Failure) + Send + Sync + 'static) -> Self {
         let jobs = BatchingExecutor::builder(Job::run)
             .linger(Linger::OFF)
             .on_failure(failed)
             .build(Below(executor))
-            .expect("the settings are constants that do not contradict each other");
+            .expect("the fixed settings are valid");
         Self { jobs }
     }
 }
@@ -59,7 +57,9 @@ impl fmt::Debug for Serial {
     }
 }
 
-/// The executor below, on which nobody is serially: the turn of the queue keeps batches apart.
+/// Presents the underlying executor as a `SerialExecutor` that is never current.
+///
+/// The executor need not be serial, because the queue's turn already prevents batches from overlapping.
 struct Below<E>(E);
 
 impl<E: Executor> Executor for Below<E> {

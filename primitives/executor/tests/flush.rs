@@ -164,7 +164,7 @@ fn waiting_on_the_thread_that_has_to_run_the_tasks_is_refused() {
     delegate.submit(foreign).unwrap();
     delegate.run_all();
     assert_eq!(waited.take(), [Err(WouldDeadlock); 4], "in two tasks, in a job of the delegate, in its task");
-    assert!(WouldDeadlock.to_string().contains("waits"));
+    assert!(WouldDeadlock.to_string().contains("would deadlock"));
     assert!(delegate.take_blocked().is_empty());
 }
 

@@ -141,7 +141,7 @@ fn a_job_that_panics_is_told_of_and_its_worker_goes_on() {
     assert_eq!(ran.take(), [0, 2]);
     let told = told.take();
     assert_eq!(told.len(), 2);
-    assert_eq!(told[0], ("a job of careful-0 panicked: job 1".to_owned(), Some("careful-0".to_owned())));
+    assert_eq!(told[0], ("a job on careful-0 panicked: job 1".to_owned(), Some("careful-0".to_owned())));
     assert_eq!(worker.jobs(), 4, "a job that panics counts as run");
 }
 

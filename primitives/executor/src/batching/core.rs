@@ -1,4 +1,6 @@
-//! Batches: beginning, running, giving back.
+//! Schedules, runs and rejects batches.
+//!
+//! The *turn* is the exclusive right to consume from the [queue](crate::queue).
 
 use std::vec::Drain;
 
@@ -13,51 +15,51 @@ use super::{Failure, Handler, Limits, Part};
 use crate::queue::word::{CLOSED, FLUSH, SHUT, Word};
 use crate::queue::{Ended, HEAVIEST, Next, Pushed, Queue, Turn};
 
-/// How many tasks are queued together at most.
+/// The maximum number of tasks that `submit_all` queues with one claim.
 const TOGETHER: usize = 64;
 
-/// Weighs a task.
+/// A function that returns a task's weight.
 pub(super) type Weigher<T> = Box<dyn Fn(&T) -> u64 + Send + Sync>;
 
-/// User code that only the holder of the turn calls.
+/// User callbacks that may only be called while holding the queue's turn.
 pub(super) struct Handlers<T> {
     pub(super) run: Box<dyn Handler<T>>,
     pub(super) reject: Box<dyn FnMut(Rejected<T>) + Send>,
 }
 
-/// What the executor's handle and its batches share.
+/// State shared between a `BatchingExecutor` and its batch jobs.
 pub(super) struct Core<T, const N: usize> {
     pub(super) queue: Queue<T, N>,
     pub(super) limits: Limits,
     pub(super) weigh: Option<Weigher<T>>,
     pub(super) failed: Box<dyn Fn(Failure) + Send + Sync>,
-    /// Let go of when the executor is shut: a batch that still waits there, unbegun, must not keep its own executor alive.
+    /// Released on shutdown. Otherwise a batch job still queued on the delegate would form a reference cycle.
     pub(super) delegate: Delegate,
-    /// The weight of what is queued; counted only under a bound.
+    /// The total weight of the queued tasks. Tracked only if `max_queued_weight` is set.
     pub(super) queued_weight: AtomicU64,
-    /// Set before the word's `SHUT`: by it a running batch stops early. The word decides.
+    /// A hint that stops a running batch early. Set before the queue's `SHUT` flag, which is authoritative.
     pub(super) stop: AtomicBool,
     pub(super) waiters: Waiters,
     pub(super) handlers: UnsafeCell<Handlers<T>>,
 }
 
-// SAFETY: the handlers are called only by the holder of the queue's turn, which passes them from thread to thread with it. Tasks and
-// handlers are `Send`; everything else is `Sync` of itself.
+// SAFETY: only the holder of the queue's turn calls the handlers, and passing the turn synchronizes the
+// threads. Tasks and handlers are `Send`, and all other fields are `Sync`.
 unsafe impl<T: Send, const N: usize> Sync for Core<T, N> {}
 
-/// What a batch found when it ended.
+/// The next step after a batch ends.
 enum Batch {
-    /// Nothing more for this thread to see to.
+    /// This thread has nothing more to schedule.
     Over,
-    /// Tasks are left and the turn is up: submit a further batch.
+    /// Tasks remain and the turn is available. The caller must schedule another batch.
     Again,
 }
 
-/// What became of a batch that was handed to the delegate.
+/// The result of submitting a batch job to the delegate.
 enum HandOver {
-    /// The delegate has it, or it was dropped and gave back what it stood for.
+    /// The delegate accepted the job, or the job was dropped and has rejected its tasks.
     Taken,
-    /// Nobody has it, and the turn is up.
+    /// The job was not accepted, and the turn is still available.
     Refused(RejectReason),
 }
 
@@ -66,19 +68,19 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
         std::ptr::from_ref(self).cast()
     }
 
-    /// Whether this thread is inside a batch, or would run it.
+    /// Returns `true` if this thread is running or rejecting tasks, or is running a job on the delegate.
     pub(super) fn is_inside(&self) -> bool {
         Frame::is_inside(self.identity())
             || matches!(self.use_delegate(|delegate| delegate.is_current()), Some(true))
     }
 
-    /// Calls the delegate, unless it was let go of or panics.
+    /// Calls `f` with the delegate. Returns `None` if the delegate has been released or `f` panics.
     fn use_delegate<R>(&self, f: impl FnOnce(&dyn SerialExecutor) -> R) -> Option<R> {
         let used = self.delegate.using(f, |payload| self.report(Part::Delegate, payload))?;
         used.map_err(|payload| self.report(Part::Delegate, payload)).ok()
     }
 
-    /// Queues a task and schedules a batch if none is.
+    /// Queues a task and schedules a batch if needed.
     #[inline]
     pub(super) fn submit(&self, task: T, handle: &Arc<dyn SharedJob>) -> Result<(), Rejected<T>> {
         if Frame::is_rejecting(self.identity()) {
@@ -98,7 +100,7 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
         }
     }
 
-    /// Queues tasks in their order; those that are not taken stay in `tasks`.
+    /// Queues tasks in order, leaving those that are not accepted in `tasks`.
     pub(super) fn submit_all(
         &self,
         tasks: &mut Vec<T>,
@@ -115,12 +117,12 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
         Ok(())
     }
 
-    /// Queues some tasks together and schedules a batch if none is.
+    /// Queues up to `TOGETHER` tasks with one claim and schedules a batch if needed.
     fn submit_some(&self, tasks: &mut Drain<'_, T>, handle: &Arc<dyn SharedJob>) -> Result<(), RejectReason> {
         if Frame::is_rejecting(self.identity()) {
             return Err(RejectReason::Refused);
         }
-        // No user code runs between the claim of a place and its use: they are weighed before.
+        // Weigh the tasks first, so that no user code runs between claiming a slot and writing it.
         let mut weights = [0; TOGETHER];
         let mut charged = 0;
         for (weight, task) in weights.iter_mut().zip(tasks.as_slice()) {
@@ -138,13 +140,14 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
         let taken = before - tasks.len();
         weights[taken..charged].iter().for_each(|weight| self.discharge(*weight));
         if let Pushed::MustSchedule(_) = pushed? {
-            // No error can give them back: if the delegate refuses, they go to the reject handler.
+            // The error type cannot carry tasks, so if the delegate rejects the batch they all go to the
+            // reject handler.
             let _nobodys_own = self.schedule(None, handle);
         }
         Ok(())
     }
 
-    /// Why there is no room for a weight.
+    /// Returns the reject reason for a task over the weight limit. `Closed` takes precedence over `Full`.
     fn why_full(&self) -> RejectReason {
         if self.queue.word().has(CLOSED) { RejectReason::Closed } else { RejectReason::Full }
     }
@@ -155,14 +158,16 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
             self.report(Part::Weigher, payload);
             0
         });
-        // As much as the queue keeps: what is charged is what will be discharged.
+        // Cap the weight to what a slot can store, so that `discharge` subtracts what `charge` added.
         weight.min(HEAVIEST)
     }
 
-    /// Counts the weight as queued, unless the bound forbids it. An empty queue takes any one task.
+    /// Adds `weight` to the queued weight, or returns `false` if that would exceed the limit.
+    ///
+    /// Any weight is accepted while the queued weight is 0.
     fn charge(&self, weight: u64) -> bool {
         let Some(most) = self.limits.max_queued_weight else { return true };
-        // Relaxed: a number that publishes nothing.
+        // Relaxed: the counter publishes no other data.
         self.queued_weight
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |queued| {
                 let sum = queued.checked_add(weight)?;
@@ -173,19 +178,19 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
 
     fn discharge(&self, weight: u64) {
         if self.limits.max_queued_weight.is_some() && weight > 0 {
-            // Relaxed: a number that publishes nothing.
+            // Relaxed: the counter publishes no other data.
             self.queued_weight.fetch_sub(weight, Ordering::Relaxed);
         }
     }
 
-    /// Submits a batch for a turn that is up; `own` is the ticket of the task whose submitter asks.
+    /// Schedules a batch for an available turn.
     ///
-    /// If the delegate refuses, this thread takes the turn back and gives back what is queued: its own task to its submitter, by the
-    /// error, and all others to the reject handler.
+    /// If the delegate rejects the job, this thread takes the turn and rejects the queued tasks. The caller's
+    /// task, identified by the ticket `own`, is returned in the error. All others go to the reject handler.
     fn schedule(&self, mut own: Option<u32>, handle: &Arc<dyn SharedJob>) -> Result<(), Rejected<T>> {
         let mut given_back = None;
         while let HandOver::Refused(reason) = self.hand_over(handle, |delegate, job| delegate.submit(job)) {
-            // Somebody else has it: a shutdown, or a batch that was queued before.
+            // A shutdown or a previously scheduled batch may have taken the turn.
             let Some(mut turn) = self.queue.begin() else { break };
             if let Some(ticket) = own.take()
                 && let Next::Item(task, weight) = turn.next_if(ticket)
@@ -204,9 +209,9 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
         given_back.map_or(Ok(()), Err)
     }
 
-    /// Gives everything that is left of the turn to the reject handler, and ends the turn.
+    /// Passes the turn's remaining tasks to the reject handler, ends the turn and returns the next step.
     ///
-    /// Called inside a rejecting frame. Under `SHUT` it goes on as long as the turn is to be had.
+    /// Must be called inside a rejecting frame. If `SHUT` is set, repeats while it can reacquire the turn.
     fn give_back<'q>(&'q self, mut turn: Turn<'q, T, N>, reason: RejectReason) -> Batch {
         loop {
             let reason = if turn.is_shut() { RejectReason::Closed } else { reason };
@@ -214,7 +219,8 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
                 self.discharge(weight);
                 let rejected = Rejected::new(task, reason);
                 let called = self.handlers.with_mut(|handlers| {
-                    // SAFETY: `turn` is held, so nobody else uses the handlers, and a handler that submits is refused.
+                    // SAFETY: holding `turn` gives exclusive access to the handlers, and submissions from the
+                    // reject handler fail.
                     let handlers = unsafe { &mut *handlers };
                     unwind::catch(|| (handlers.reject)(rejected))
                 });
@@ -233,12 +239,12 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
         }
     }
 
-    /// Takes the turn, if it is up, and runs one batch.
+    /// Runs one batch if the turn is available, and returns the next step.
     fn run_batch(&self, frame: &Frame) -> Batch {
         let Some(mut turn) = self.queue.begin() else { return Batch::Over };
         let mut progress = Progress::default();
         if !turn.is_shut() {
-            // A panic ends `run_some`, not the batch.
+            // After a task panics, continue the batch with the next task.
             while let Err(payload) = unwind::catch(|| self.run_some(&mut turn, &mut progress)) {
                 self.report(Part::Task, payload);
             }
@@ -270,10 +276,11 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
         }
     }
 
-    /// Runs tasks until the batch is over or one panics.
+    /// Runs tasks until the batch ends or a task panics.
     fn run_some(&self, turn: &mut Turn<'_, T, N>, progress: &mut Progress) {
         self.handlers.with_mut(|handlers| {
-            // SAFETY: `turn` is held, so nobody else uses the handlers; a batch inside a batch is left to the outer one.
+            // SAFETY: holding `turn` gives exclusive access to the handlers, and a re-entrant batch is
+            // deferred to the outer frame.
             let handlers = unsafe { &mut *handlers };
             while progress.items < self.limits.max_items
                 && (progress.weight < self.limits.max_weight || progress.items == 0)
@@ -290,10 +297,11 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
         });
     }
 
-    /// Tells the handler that the batch has run its last task. Called with the turn held.
+    /// Calls [`Handler::batch_ended`]. The `_turn` argument proves that the caller holds the turn.
     fn end_batch(&self, _turn: &mut Turn<'_, T, N>) {
         let called = self.handlers.with_mut(|handlers| {
-            // SAFETY: `turn` is held, so nobody else uses the handlers; a batch inside a batch is left to the outer one.
+            // SAFETY: holding `turn` gives exclusive access to the handlers, and a re-entrant batch is
+            // deferred to the outer frame.
             let handlers = unsafe { &mut *handlers };
             unwind::catch(|| handlers.run.batch_ended())
         });
@@ -303,16 +311,17 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
     }
 
     fn stops(&self) -> bool {
-        // Relaxed: a hint to stop early; the word's `SHUT` decides.
+        // Relaxed: only a hint. The queue's `SHUT` flag is authoritative.
         self.stop.load(Ordering::Relaxed)
     }
 
-    /// Runs the batch that a job stands for, and sees to the next one.
+    /// Runs a batch and schedules the next one if tasks remain.
     fn run_job(&self, frame: &Frame, handle: &Arc<dyn SharedJob>) {
         let mut batch = self.run_batch(frame);
         loop {
             match batch {
-                // A completed flush may have submitted to a delegate that runs at once.
+                // A delegate that runs jobs inline may have deferred a batch to this frame, for example when
+                // a flush callback submitted a task.
                 Batch::Over if frame.take_again() => batch = self.run_batch(frame),
                 Batch::Over => return,
                 Batch::Again => {
@@ -334,13 +343,13 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
         }
     }
 
-    /// Hands a batch to the delegate, for a turn that is up.
+    /// Submits a batch job to the delegate for an available turn, and returns whether it was accepted.
     fn hand_over(
         &self,
         handle: &Arc<dyn SharedJob>,
         submit: impl FnOnce(&dyn SerialExecutor, Job) -> Result<(), Rejected<Job>>,
     ) -> HandOver {
-        // A shutdown that comes after this look finds the turn up and takes it.
+        // A shutdown after this check finds the turn available and takes it.
         if self.queue.word().has(SHUT) {
             return HandOver::Refused(RejectReason::Closed);
         }
@@ -349,21 +358,22 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
             .delegate
             .using(|delegate| submit(delegate, job), |payload| self.report(Part::Delegate, payload));
         match used {
-            // Without a delegate it was shut since the look above: the job was dropped, and gave back what was left.
+            // `None` means a shutdown since the check above. The job was dropped, which rejected the
+            // remaining tasks.
             Some(Ok(Ok(()))) | None => HandOver::Taken,
             Some(Ok(Err(rejected))) => {
                 rejected.value.forget();
                 HandOver::Refused(rejected.reason)
             }
             Some(Err(payload)) => {
-                // The job was dropped as the delegate unwound, and gave back what was queued; or the delegate has it.
+                // Either the delegate kept the job, or unwinding dropped it, which rejected the queued tasks.
                 self.report(Part::Delegate, payload);
                 HandOver::Taken
             }
         }
     }
 
-    /// Gives everything back that is queued, if the turn is up.
+    /// Rejects all queued tasks if the turn is available.
     fn give_all_back(&self, reason: RejectReason) {
         Frame::within(self.identity(), true, |_| {
             while let Some(turn) = self.queue.begin() {
@@ -376,12 +386,12 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
         self.complete_flushes(self.queue.word());
     }
 
-    /// Refuses new tasks; those queued run.
+    /// Stops accepting new tasks. Queued tasks still run.
     pub(super) fn close(&self) {
         self.queue.set(CLOSED);
     }
 
-    /// Refuses new tasks and gives back those queued: here, or in the batch that is running.
+    /// Stops accepting new tasks and rejects the queued ones, or leaves that to the running batch.
     pub(super) fn shut(&self) {
         // Relaxed: a hint; see `stops`.
         self.stop.store(true, Ordering::Relaxed);
@@ -404,22 +414,22 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
         }
     }
 
-    /// Tells the failure sink, whose own panic goes no further.
+    /// Passes a panic to the failure callback. A panic in the callback itself is discarded.
     fn report(&self, part: Part, payload: unwind::Payload) {
         unwind::contained(|| (self.failed)(Failure { part, payload }));
     }
 }
 
-/// How far a batch has come.
+/// The number and total weight of the tasks that a batch has run so far.
 #[derive(Default)]
 struct Progress {
     items: u32,
     weight: u64,
-    /// It ended since nothing more was there, not at a limit.
+    /// Set if the batch ran out of tasks before reaching a limit.
     found_all: bool,
 }
 
-/// The one job of an executor: each submission of it stands for one batch.
+/// An executor's reusable job. Each submission runs one batch.
 pub(super) struct Batches<T, const N: usize>(pub(super) Arc<Core<T, N>>);
 
 impl<T: Send + 'static, const N: usize> SharedJob for Batches<T, N> {

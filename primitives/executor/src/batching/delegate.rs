@@ -1,43 +1,46 @@
-//! The delegate of an executor, until the executor is shut.
+//! Shared access to the delegate executor, which is dropped on shutdown.
 //!
 //! # Guarantees
-//! *Progress*: using it is lock-free, as far as the delegate is. *Memory*: nothing is allocated.
+//! Access is lock-free if the delegate is, and does not allocate.
 //!
 //! # Protocol
-//! One word counts those who are inside and has two flags. A user comes in by adding one, and goes without the delegate if `GONE` is
-//! set; letting go sets it. Whoever finds nobody inside under `GONE`, as it sets the flag or as it leaves, tries to set `TAKEN` by
-//! compare-and-set from just `GONE`; the one that succeeds takes the delegate and drops it. If it fails somebody has come in, who will
-//! try when it leaves, or it is taken already.
+//! One atomic word holds the number of active callers and two flags. A caller *enters* by incrementing the
+//! count and *leaves* by decrementing it. It uses the delegate only if `GONE` was clear on entry. Shutdown
+//! sets `GONE`.
+//!
+//! A thread that leaves the word equal to `GONE`, by setting the flag or by leaving, tries to *take* the
+//! delegate with a compare-and-set from `GONE` to `GONE | TAKEN`. On success it drops the delegate. On
+//! failure, either the delegate is already taken, or another caller has entered and will retry when it
+//! leaves.
 //!
 //! # Orderings
-//! | operation | ordering | pairs with | why |
-//! |---|---|---|---|
-//! | come in: `fetch_add` | Relaxed | nothing | the delegate is there from the beginning, and stays while the flag is not set |
-//! | leave: `fetch_sub` | Release | take | what every user did comes before the drop |
-//! | let go: `fetch_or` | Relaxed | nothing | all changes of the word are read-modify-writes of one word |
-//! | take: compare-and-set | Acquire, failing Relaxed | leave | what every user did comes before the drop |
+//! * Enter (`fetch_add`) is Relaxed. The delegate is stored at construction and stays while `GONE` is clear.
+//! * Leave (`fetch_sub`) is Release, and pairs with take so that every use happens before the drop.
+//! * Setting `GONE` (`fetch_or`) is Relaxed. All updates are read-modify-writes of the same word.
+//! * Take (compare-and-set) is Acquire, or Relaxed on failure, and pairs with leave.
 //!
 //! # Limits
-//! A delegate that is being used when it is let go of lives until that use ends.
+//! A delegate that is in use at shutdown stays alive until that call returns.
 
 use folio_sync::atomic::{AtomicUsize, Ordering};
 use folio_sync::cell::UnsafeCell;
 use folio_sync::{SerialExecutor, unwind};
 
-/// Set in the word when the delegate is let go of.
+/// Set on shutdown. New callers must not access the delegate.
 const GONE: usize = 1 << (usize::BITS - 1);
-/// Set in the word when somebody takes the delegate to drop it.
+/// Set by the one thread that drops the delegate.
 const TAKEN: usize = 1 << (usize::BITS - 2);
 
-/// See the [module](self).
+/// A delegate executor that can be released while in use. See the [module documentation](self).
 pub(super) struct Delegate {
-    /// The flags and the number of those who are inside.
+    /// The flags and the number of active callers.
     word: AtomicUsize,
-    /// Read by users that came in before `GONE`; taken by who set `TAKEN`.
+    /// Read by callers that entered before `GONE` was set. Taken by the thread that sets `TAKEN`.
     executor: UnsafeCell<Option<Box<dyn SerialExecutor>>>,
 }
 
-// SAFETY: the box is shared among users, hence the executor is `Sync` by its trait; it is taken by one thread, when no other can be inside.
+// SAFETY: callers share the executor, which is `Sync` by its trait bound. Only one thread takes it, and only
+// when no other thread can access it.
 unsafe impl Sync for Delegate {}
 
 impl Delegate {
@@ -45,48 +48,56 @@ impl Delegate {
         Self { word: AtomicUsize::new(0), executor: UnsafeCell::new(Some(Box::new(executor))) }
     }
 
-    /// Calls `f` with the delegate, unless it was let go of.
+    /// Calls `f` with the delegate and returns its result, or `None` if the delegate has been released.
+    ///
+    /// If this call drops the delegate and its destructor panics, the payload is passed to `dropped`.
     ///
     /// # Errors
-    /// What `f` panicked with. The panic of the delegate's own destructor, if this use was the last, goes to `dropped`.
+    /// Returns the panic payload if `f` panics.
     pub(super) fn using<R>(
         &self,
         f: impl FnOnce(&dyn SerialExecutor) -> R,
         dropped: impl FnOnce(unwind::Payload),
     ) -> Option<Result<R, unwind::Payload>> {
-        // Relaxed: the delegate is there from the beginning; without `GONE` it stays until this user leaves.
+        // Relaxed: the delegate is stored at construction. If `GONE` is clear, it stays until this caller
+        // leaves.
         let before = self.word.fetch_add(1, Ordering::Relaxed);
         let result = if before & GONE == 0 {
             self.executor.with(|executor| {
-                // SAFETY: this user is counted and came before `GONE`: nobody takes the delegate before it leaves.
+                // SAFETY: this caller was counted before `GONE` was set, so the delegate cannot be taken
+                // until it leaves.
                 let executor = unsafe { &*executor };
                 executor.as_deref().map(|executor| unwind::catch(|| f(executor)))
             })
         } else {
             None
         };
-        // Release: this use comes before the drop; pairs with take's Acquire.
+        // Release: orders this use before the drop. Pairs with the Acquire in `try_to_drop`.
         if self.word.fetch_sub(1, Ordering::Release) == GONE | 1 {
             self.try_to_drop(dropped);
         }
         result
     }
 
-    /// Has the delegate dropped when nobody uses it; the panic of its destructor, if it is dropped here, goes to `dropped`.
+    /// Releases the delegate, which is dropped as soon as it has no active callers.
+    ///
+    /// If this call drops the delegate and its destructor panics, the payload is passed to `dropped`.
     pub(super) fn let_go(&self, dropped: impl FnOnce(unwind::Payload)) {
-        // Relaxed: whoever comes in later changes the same word, and sees the flag.
+        // Relaxed: later callers modify the same word, so they see the flag.
         if self.word.fetch_or(GONE, Ordering::Relaxed) == 0 {
             self.try_to_drop(dropped);
         }
     }
 
     fn try_to_drop(&self, dropped: impl FnOnce(unwind::Payload)) {
-        // Acquire: every use comes before the drop; pairs with the Release of each that left. Relaxed on failure: it is left alone.
+        // Acquire: orders every use before the drop. Pairs with the Release in `using`. Relaxed on failure:
+        // the delegate is not accessed.
         if self.word.compare_exchange(GONE, GONE | TAKEN, Ordering::Acquire, Ordering::Relaxed).is_err() {
             return;
         }
         let executor = self.executor.with_mut(|executor| {
-            // SAFETY: `TAKEN` is set once, when nobody was inside, and under `GONE` nobody comes to the delegate any more.
+            // SAFETY: `TAKEN` is set once, with no active callers, and `GONE` stops new callers from
+            // accessing the delegate.
             unsafe { (*executor).take() }
         });
         if let Err(payload) = unwind::catch(|| drop(executor)) {

@@ -1,4 +1,4 @@
-//! Waiting until earlier tasks are done.
+//! Waiting for previously submitted tasks to finish.
 
 use std::error::Error;
 use std::fmt;
@@ -11,20 +11,22 @@ use folio_sync::{Arc, Mutex, thread};
 use crate::queue::Queue;
 use crate::queue::word::{FLUSH, reached};
 
-/// A completion that is called when all tasks before a ticket are done.
+/// A callback to run once all tasks before `ticket` have finished.
 struct Waiting {
     ticket: u32,
     done: Box<dyn FnOnce() + Send>,
 }
 
-/// Those who wait for earlier tasks of one executor.
+/// The pending flushes of one executor.
 ///
-/// The word's `FLUSH` flag is set whenever somebody is on the list, and it is set and cleared under the list's lock.
+/// The queue's `FLUSH` flag is set whenever the list is non-empty, and changes only under the list's lock.
 #[derive(Default)]
 pub(super) struct Waiters(Mutex<Vec<Waiting>>);
 
 impl Waiters {
-    /// Has `done` called when everything claimed before now has been done with; gives it back if that is so already.
+    /// Registers `done` to run once all currently pending tasks have finished.
+    ///
+    /// If no tasks are pending, returns `done` for the caller to run.
     pub(super) fn add<T, const N: usize>(
         &self,
         queue: &Queue<T, N>,
@@ -42,7 +44,9 @@ impl Waiters {
         None
     }
 
-    /// Takes the completions whose tasks are done; called by whoever ended a turn with `FLUSH` set.
+    /// Removes and returns the callbacks whose tasks have finished.
+    ///
+    /// Called after a turn ends with `FLUSH` set.
     pub(super) fn take_done<T, const N: usize>(&self, queue: &Queue<T, N>) -> Vec<Box<dyn FnOnce() + Send>> {
         let mut list = self.0.lock();
         let done = queue.word().done();
@@ -64,19 +68,20 @@ struct State {
     waiter: Option<Waiter>,
 }
 
-/// Who is told that a flush is done.
+/// The async task or thread to wake when a flush completes.
 enum Waiter {
     Task(Waker),
     Thread(thread::Thread),
 }
 
-/// Completes when the tasks submitted before it have run or been given back.
+/// A future that completes once all tasks submitted before its creation have run or been rejected.
 ///
-/// A future that works on any executor, or a thing to [`wait`](Self::wait) for. Dropping it changes nothing for the tasks.
-#[must_use = "a flush does nothing until it is awaited"]
+/// Await it on any async runtime, or block on it with [`wait`](Self::wait). Dropping it does not affect the
+/// tasks.
+#[must_use = "`flush` does not block; use `.await` or `wait` to wait for the tasks"]
 pub struct Flush {
     state: Arc<Mutex<State>>,
-    /// Whether waiting on this thread would wait for itself.
+    /// Returns `true` if blocking the current thread would deadlock.
     inside: Box<dyn Fn() -> bool + Send + Sync>,
 }
 
@@ -99,17 +104,19 @@ impl Flush {
         (Self { state, inside }, done)
     }
 
-    /// Whether the tasks are done.
+    /// Returns `true` if the flush has completed.
     pub fn is_done(&self) -> bool {
         self.state.lock().done
     }
 
-    /// Blocks until the tasks are done.
+    /// Blocks the current thread until the flush completes.
     ///
-    /// `Ok` says that none is left, not that they ran: what was given back went to [`on_rejected`](crate::Builder::on_rejected).
+    /// `Ok` does not mean that every task ran. Some may have been passed to
+    /// [`on_rejected`](crate::Builder::on_rejected).
     ///
     /// # Errors
-    /// [`WouldDeadlock`] when this thread is the one that has to run them.
+    /// Returns [`WouldDeadlock`] if the flush is incomplete and the current thread is needed to run its
+    /// tasks.
     pub fn wait(self) -> Result<(), WouldDeadlock> {
         if self.wait_as(|| Waiter::Thread(thread::current())) {
             return Ok(());
@@ -123,9 +130,9 @@ impl Flush {
         Ok(())
     }
 
-    /// Has this waiter told, in place of the one before, unless the tasks are done; whether they are.
+    /// Returns `true` if the flush has completed. Otherwise registers `waiter`, replacing any previous one.
     fn wait_as(&self, waiter: impl FnOnce() -> Waiter) -> bool {
-        // Made and dropped outside of the lock: a waker is user code.
+        // Cloning or dropping a waker runs user code, so do both outside the lock.
         let waiter = waiter();
         let before = {
             let mut state = self.state.lock();
@@ -153,13 +160,13 @@ impl fmt::Debug for Flush {
     }
 }
 
-/// Waiting here would wait for this very thread.
+/// The error returned when a thread tries to block on work that it has to run itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WouldDeadlock;
 
 impl fmt::Display for WouldDeadlock {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("the thread that waits is the one that would do the work")
+        f.write_str("waiting on the executor's own thread would deadlock")
     }
 }
 

@@ -1,29 +1,30 @@
-//! What this thread is doing for which batching executor.
+//! Per-thread re-entrancy detection for batching executors.
 
 use std::cell::Cell;
 use std::ptr;
 
 folio_sync::thread_local! {
-    /// The innermost frame of this thread; null outside of all.
+    /// This thread's innermost frame, or null if there is none.
     static INNERMOST: Cell<*const Frame> = Cell::new(ptr::null());
 }
 
-/// Marks the thread as running or giving back the tasks of one executor, for as long as it stays on the stack.
+/// A stack-allocated marker that the thread is running or rejecting an executor's tasks.
 ///
-/// By it a delegate that runs jobs at once does not recurse, and a reject handler that submits again is refused.
+/// Frames prevent recursion when the delegate runs jobs inline, and detect submissions from inside the reject
+/// handler.
 pub(crate) struct Frame {
     executor: *const (),
     outer: *const Frame,
-    /// Tasks are being given back: a submission from inside is refused.
+    /// Set while tasks are being rejected. Re-entrant submissions fail.
     rejecting: Cell<bool>,
-    /// A batch was begun from inside the frame: the frame's owner runs it.
+    /// Set when a re-entrant batch has been deferred to this frame's owner.
     again: Cell<bool>,
 }
 
 impl Frame {
-    /// Runs `body` inside a frame of this executor.
+    /// Runs `body` in a new frame for `executor` and returns its result.
     ///
-    /// The frame is unlinked when `body` unwinds too, though its callers contain all user code.
+    /// The frame is unlinked even if `body` unwinds, although callers catch all panics in user code.
     pub(crate) fn within<R>(executor: *const (), rejecting: bool, body: impl FnOnce(&Self) -> R) -> R {
         struct Leave(*const Frame);
 
@@ -42,12 +43,15 @@ impl Frame {
         result
     }
 
-    /// Calls `f` with each frame of this thread that belongs to the executor, innermost first, until one says stop.
+    /// Returns `true` if `f` accepts one of this thread's frames for `executor`.
+    ///
+    /// Visits the innermost frame first and stops at the first match.
     fn find(executor: *const (), mut f: impl FnMut(&Self) -> bool) -> bool {
-        // A thread that exits has no frames: it is not inside anything.
+        // The thread-local is unavailable during thread exit, which counts as having no frames.
         let mut frame = INNERMOST.try_with(Cell::get).unwrap_or(ptr::null());
         while !frame.is_null() {
-            // SAFETY: a frame is on this thread's stack as long as it is linked: `within` unlinks it before it returns or unwinds.
+            // SAFETY: a linked frame is live on this thread's stack, because `within` unlinks it before
+            // returning or unwinding.
             let here = unsafe { &*frame };
             if here.executor == executor && f(here) {
                 return true;
@@ -57,7 +61,7 @@ impl Frame {
         false
     }
 
-    /// Leaves a batch to the frame of this executor that is on this thread's stack, if there is one.
+    /// Defers a batch to this thread's innermost frame for `executor`. Returns `false` if there is none.
     pub(crate) fn leave_to_outer(executor: *const ()) -> bool {
         Self::find(executor, |frame| {
             frame.again.set(true);
@@ -65,23 +69,23 @@ impl Frame {
         })
     }
 
-    /// Whether this thread is giving back tasks of the executor.
+    /// Returns `true` if this thread is rejecting tasks of `executor`.
     #[inline]
     pub(crate) fn is_rejecting(executor: *const ()) -> bool {
         Self::find(executor, |frame| frame.rejecting.get())
     }
 
-    /// Whether this thread is inside a batch or a giving back of the executor.
+    /// Returns `true` if this thread is running or rejecting tasks of `executor`.
     pub(crate) fn is_inside(executor: *const ()) -> bool {
         Self::find(executor, |_| true)
     }
 
-    /// Says whether tasks are given back from here on.
+    /// Sets whether this frame is rejecting tasks, and returns the previous value.
     pub(crate) fn set_rejecting(&self, rejecting: bool) -> bool {
         self.rejecting.replace(rejecting)
     }
 
-    /// Whether a batch was left to this frame since the last call.
+    /// Returns `true` if a batch was deferred to this frame since the last call.
     pub(crate) fn take_again(&self) -> bool {
         self.again.take()
     }

@@ -1,4 +1,4 @@
-//! The batching executor's interface.
+//! The public API of the batching executor.
 
 mod core;
 mod delegate;
@@ -19,53 +19,58 @@ pub use flush::{Flush, WouldDeadlock};
 use crate::queue::Queue;
 use crate::queue::word::{CLOSED, MOST};
 
-/// The number of tasks in a block of the queue, unless chosen otherwise.
+/// The default number of tasks per queue block.
 pub const DEFAULT_BLOCK: usize = 128;
 
-/// Hands the tasks of many producers to one serial executor, one submission a batch.
+/// Runs tasks from many producers in batches on a serial executor.
 ///
-/// Tasks are values of one type, run in order by one handler. The first task of an idle executor submits a batch to the delegate;
-/// tasks that come before the batch ends go with it, or with the batch after it. See the [crate] for an example.
+/// Tasks are values of type `T`, passed in order to one handler. The handler runs on a serial executor called
+/// the *delegate*, using one job per batch. Submitting a task to an idle `BatchingExecutor` schedules a
+/// batch, and later tasks join that batch or a following one. See the [crate documentation](crate) for an
+/// example.
 ///
 /// # Guarantees
-/// * **Order.** If one [`submit`](Self::submit) returned before another began, on whatever threads, its task runs first. Tasks never
-///   overlap.
-/// * **Exactly once.** Each task runs, or is given back once: to its submitter by the error, or to the reject handler. That holds
-///   whatever panics, re-enters, refuses, runs jobs at once or drops them unrun.
-/// * **Fairness.** A batch ends at its limits, and the rest goes behind what the delegate has been given meanwhile.
+/// * **Order.** If one [`submit`](Self::submit) call returns before another starts, its task runs first, even
+///   across threads. Tasks never run concurrently.
+/// * **Exactly once.** Each task is either run or rejected, exactly once. A rejected task is returned in the
+///   error or passed to the [reject handler](Builder::on_rejected). This holds even if callbacks panic or
+///   re-enter the executor, and if the delegate rejects jobs, runs them inline or drops them.
+/// * **Fairness.** When a batch reaches its limits, the next batch is queued after any jobs that the delegate
+///   received in the meantime.
 ///
 /// # Progress
-/// Submitting is lock-free. A batch never waits for a producer: where one has claimed its place and not yet filled it, the batch ends
-/// there, and that producer submits the next.
+/// Submitting is lock-free. A batch never waits for a producer. If it reaches a queue slot that is claimed
+/// but not yet written, the batch ends, and that slot's producer schedules the next one.
 ///
 /// # Memory
-/// Nothing is allocated for the queue before the first task; then one block for every `BLOCK` tasks, freed as the tasks are taken.
-/// A batch allocates nothing beyond what the delegate allocates for a shared job.
+/// The queue allocates nothing until the first task, then one block per `BLOCK` tasks. Blocks are freed as
+/// tasks are consumed. A batch allocates only what the delegate allocates for a shared job.
 ///
 /// # Limits
-/// A producer that the system stops between claiming its place and filling it holds back what came after it. At most 268,435,455 tasks
-/// are queued. A handler that blocks holds up all that its delegate runs.
+/// A producer that is preempted between claiming and writing its slot delays all later tasks. The queue holds
+/// at most 268,435,455 tasks. A handler that blocks delays every other job on the delegate.
 ///
 /// # Sharing
-/// It is not `Clone`: share it by reference or `Arc`.
+/// This type is not `Clone`. Share it by reference or in an `Arc`.
 ///
 /// # Dropping
-/// Dropping is [`shutdown_now`](Self::shutdown_now): [`flush`](Self::flush) first. Without [`on_rejected`](Builder::on_rejected) the
-/// queued tasks are lost silently.
+/// Dropping the executor is equivalent to [`shutdown_now`](Self::shutdown_now), so wait for a
+/// [`flush`](Self::flush) first. Without a [reject handler](Builder::on_rejected), queued tasks are silently
+/// dropped.
 pub struct BatchingExecutor<T: Send + 'static, const BLOCK: usize = DEFAULT_BLOCK> {
     core: Arc<Core<T, BLOCK>>,
     handle: Arc<dyn SharedJob>,
 }
 
 impl<T: Send + 'static> BatchingExecutor<T> {
-    /// Begins an executor whose tasks are run by `handler`.
+    /// Returns a builder for an executor that calls `handler` with each task.
     ///
-    /// A handler that panics fails that task only; see [`Builder::on_failure`].
+    /// A panic in the handler fails only the current task. See [`Builder::on_failure`].
     pub fn builder(handler: impl FnMut(T) + Send + 'static) -> Builder<T> {
         Builder::new(handler)
     }
 
-    /// Begins an executor whose tasks are run by a handler that also hears where batches end.
+    /// Returns a builder that uses a [`Handler`], which is also notified at the end of each batch.
     pub fn handled_by(handler: impl Handler<T> + 'static) -> Builder<T> {
         Builder::handled_by(handler)
     }
@@ -74,52 +79,56 @@ impl<T: Send + 'static> BatchingExecutor<T> {
 impl<T: Send + 'static, const BLOCK: usize> BatchingExecutor<T, BLOCK> {
     /// Queues a task.
     ///
-    /// May be called from anywhere, from the handler too. On a delegate that runs jobs at once, the task may have run when this
-    /// returns.
+    /// Can be called from any thread, and from inside the handler. If the delegate runs jobs inline, the task
+    /// may run before this method returns.
     ///
     /// # Errors
-    /// [`Rejected`] with the task, which then never runs: closed, full, or refused by the delegate. A task that was queued by another
-    /// thread while the delegate refused goes to the reject handler instead. From inside the reject handler every submission is refused.
+    /// Returns the task in [`Rejected`] if the executor is closed, the queue is full, the delegate rejects
+    /// the batch, or the call is made from inside the reject handler. Tasks that other threads queued for a
+    /// rejected batch are passed to the reject handler instead.
     #[inline]
     pub fn submit(&self, task: T) -> Result<(), Rejected<T>> {
         self.core.submit(task, &self.handle)
     }
 
-    /// Queues tasks in their order, with one step for many of them.
+    /// Queues several tasks in order, amortizing the cost of synchronization.
     ///
-    /// Up to 64 of them are queued with the three atomic operations that [`submit`](Self::submit) takes for one, and no other task comes between these. `tasks` is empty afterwards, and keeps its
-    /// room.
+    /// Tasks are queued in contiguous groups of up to 64. Each group takes the three atomic operations that
+    /// [`submit`](Self::submit) takes for one task. On success, `tasks` is left empty and keeps its capacity.
     ///
     /// ```
     /// use folio_executor::BatchingExecutor;
     /// use folio_sync::test_util::ManualExecutor;
     ///
-    /// let (log, logged) = std::sync::mpsc::channel();
+    /// let (tx, rx) = std::sync::mpsc::channel();
     /// let worker = ManualExecutor::new();
-    /// let writer = BatchingExecutor::builder(move |line| log.send(line).unwrap()).build(worker.clone())?;
+    /// let writer = BatchingExecutor::builder(move |line| tx.send(line).unwrap()).build(worker.clone())?;
     /// writer.submit_all(&mut vec!["one", "two"])?;
     /// worker.run_all();
-    /// assert_eq!(logged.try_iter().collect::<Vec<_>>(), ["one", "two"]);
+    /// assert_eq!(rx.try_iter().collect::<Vec<_>>(), ["one", "two"]);
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     ///
     /// # Errors
-    /// Why those that are left in `tasks` were not taken: closed, full, or refused from inside the reject handler. The tasks before them run. If the delegate refuses, what was taken goes to the reject
-    /// handler.
+    /// Returns an error if the executor is closed, the queue is full, or the call is made from inside the
+    /// reject handler. Tasks accepted before the error are unaffected, and the rest remain in `tasks`.
+    ///
+    /// A rejection by the delegate is not returned as an error. The accepted tasks are passed to the reject
+    /// handler instead.
     #[inline]
     pub fn submit_all(&self, tasks: &mut Vec<T>) -> Result<(), RejectReason> {
         self.core.submit_all(tasks, &self.handle)
     }
 
-    /// Completes when every task submitted before has run or been given back.
+    /// Returns a future that completes once all previously submitted tasks have run or been rejected.
     ///
-    /// The flush counts from this call, not from the first poll.
+    /// The flush covers the tasks submitted before this call, regardless of when it is first polled.
     ///
     /// # Memory
-    /// Three small allocations, and a place in the list of those who wait.
+    /// Makes three small allocations and adds an entry to the list of pending flushes.
     ///
     /// # Progress
-    /// Takes the short lock of that list, which a batch takes as it ends only while somebody waits.
+    /// Briefly locks that list. A batch takes the same lock when it ends, but only if a flush is pending.
     pub fn flush(&self) -> Flush {
         let core = Arc::clone(&self.core);
         let (flush, done) = Flush::new(Box::new(move || core.is_inside()));
@@ -127,16 +136,17 @@ impl<T: Send + 'static, const BLOCK: usize> BatchingExecutor<T, BLOCK> {
         flush
     }
 
-    /// Calls `done` when every earlier task has run or been given back.
+    /// Calls `done` once all previously submitted tasks have run or been rejected.
     ///
-    /// It is called here and now if that is so already, otherwise by whoever ends the batch, outside of all locks. It must not block.
-    /// Its panic goes to the failure sink.
+    /// If no tasks are pending, `done` is called immediately on this thread. Otherwise the thread that ends
+    /// the batch calls it, with no locks held. It must not block. If it panics, the panic is passed to
+    /// [`on_failure`](Builder::on_failure).
     ///
     /// # Memory
-    /// One allocation, unless `done` captures nothing, and a place in the list of those who wait.
+    /// Allocates once, unless `done` captures nothing, and adds an entry to the list of pending flushes.
     ///
     /// # Progress
-    /// As for [`flush`](Self::flush).
+    /// Same as [`flush`](Self::flush).
     pub fn flush_with(&self, done: impl FnOnce() + Send + 'static) {
         self.on_flushed(Box::new(done));
     }
@@ -147,52 +157,55 @@ impl<T: Send + 'static, const BLOCK: usize> BatchingExecutor<T, BLOCK> {
         }
     }
 
-    /// Refuses new tasks from now on; those queued run.
+    /// Stops accepting new tasks.
+    ///
+    /// Tasks that are already queued still run. Use [`flush`](Self::flush) to wait for them.
     ///
     /// # Memory
-    /// Allocates nothing.
+    /// Does not allocate.
     ///
     /// # Progress
-    /// Wait-free: one atomic operation. [`flush`](Self::flush) waits for what is queued.
+    /// Wait-free: one atomic operation.
     pub fn close(&self) {
         self.core.close();
     }
 
-    /// Refuses new tasks from now on and gives those queued to the reject handler.
+    /// Stops accepting new tasks and passes queued tasks to the reject handler.
     ///
-    /// If a batch is running, it gives the rest back after its current task. A batch not yet begun loses its turn, and the tasks are
-    /// given back here.
+    /// If a batch is running, it finishes its current task and then rejects the rest. If a batch is scheduled
+    /// but has not started, it is cancelled and this call rejects its tasks.
     ///
     /// # Memory
-    /// Allocates nothing for the tasks; the blocks of the queue are freed as they are given back.
+    /// Allocates nothing for the tasks. Queue blocks are freed as their tasks are rejected.
     ///
     /// # Progress
-    /// Does not wait for a running batch. Otherwise it runs the reject handler on this thread, once for each queued task, and the
-    /// completions of flushes.
+    /// Does not wait for a running batch. If none is running, the calling thread runs the reject handler for
+    /// each queued task and completes pending flushes.
     pub fn shutdown_now(&self) {
         self.core.shut();
     }
 
-    /// Whether this thread runs a task of this executor or a job of its delegate.
+    /// Returns `true` if called from this executor's handler or reject handler, or from a job on its
+    /// delegate.
     ///
-    /// Or its reject handler. Waiting for a flush here would wait for itself.
+    /// Blocking on a flush in any of these contexts would deadlock.
     pub fn is_inside(&self) -> bool {
         self.core.is_inside()
     }
 
-    /// Whether new tasks are refused for good.
+    /// Returns `true` if the executor has been closed or shut down.
     pub fn is_closed(&self) -> bool {
         self.core.queue.word().has(CLOSED)
     }
 
-    /// How many tasks are queued, those of the running batch among them.
+    /// Returns the number of queued tasks, including those in the running batch.
     pub fn queued(&self) -> usize {
         self.core.queue.word().pending() as usize
     }
 
-    /// The weight of what is queued, where [`Builder::max_queued_weight`] bounds it; otherwise 0.
+    /// Returns the total weight of the queued tasks, or 0 if [`Builder::max_queued_weight`] is not set.
     pub fn queued_weight(&self) -> u64 {
-        // Relaxed: a number that publishes nothing.
+        // Relaxed: the counter publishes no other data.
         self.core.queued_weight.load(Ordering::Relaxed)
     }
 }
@@ -212,51 +225,54 @@ impl<T: Send + 'static, const BLOCK: usize> fmt::Debug for BatchingExecutor<T, B
     }
 }
 
-/// A batch that found little waits a moment, so that the next one finds more.
+/// A short pause after a small batch, which lets more tasks accumulate for the next one.
 ///
-/// After a batch of fewer than `below` tasks the thread gives `spins` spin hints and yields `yields` times before it looks for further
-/// tasks; a batch that ended at one of its limits does not, since it knows of more. The tasks that were there have run by then: at low load nothing waits. Under load it keeps the worker from taking each task from its producer's cache
-/// as soon as it is written, which costs both sides more than the task itself.
+/// After a batch of fewer than `below` tasks, the thread issues `spins` spin-loop hints and yields `yields`
+/// times before it checks for more tasks. A batch that reached its item or weight limit does not linger.
+///
+/// The pause comes after the batch's tasks have run, so it does not delay them. Under load, it stops the
+/// worker from pulling each task out of its producer's CPU cache as soon as it is written, which costs both
+/// threads more than the task itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Linger {
-    /// Batches of fewer tasks than this linger.
+    /// Only batches with fewer tasks than this linger. Defaults to 256.
     pub below: u32,
-    /// How many spin hints the thread gives.
+    /// The number of spin-loop hints. Defaults to 30.
     pub spins: u32,
-    /// How many times the thread yields after that.
+    /// The number of times the thread yields after spinning. Defaults to 1.
     pub yields: u32,
 }
 
 impl Linger {
-    /// Never wait.
+    /// Disables lingering.
     pub const OFF: Self = Self { below: 0, spins: 0, yields: 0 };
 }
 
 impl Default for Linger {
-    /// Thirty spin hints and one yield after a batch of fewer than 256 tasks.
+    /// Returns a pause of 30 spin-loop hints and one yield after a batch of fewer than 256 tasks.
     fn default() -> Self {
         Self { below: 256, spins: 30, yields: 1 }
     }
 }
 
-/// The limits of an executor, checked and fixed.
+/// The validated limits of an executor.
 #[derive(Clone, Copy, Debug)]
 struct Limits {
     max_items: u32,
-    /// `u64::MAX` for none.
+    /// `u64::MAX` means unlimited.
     max_weight: u64,
     max_queued: u32,
     max_queued_weight: Option<u64>,
     linger: Linger,
 }
 
-/// Runs the tasks of a [`BatchingExecutor`], and hears where batches end.
+/// Runs the tasks of a [`BatchingExecutor`] and is notified at the end of each batch.
 ///
 /// ```
 /// use folio_executor::{BatchingExecutor, Handler};
 /// use folio_sync::test_util::ManualExecutor;
 ///
-/// /// Writes lines, and syncs once for all of a batch.
+/// /// Buffers lines and syncs once per batch.
 /// struct Writer {
 ///     unsynced: Vec<&'static str>,
 ///     log: std::sync::mpsc::Sender<usize>,
@@ -285,14 +301,14 @@ pub trait Handler<T>: Send {
     /// Runs one task. A panic fails that task only.
     fn run(&mut self, task: T);
 
-    /// A batch has run its last task, and at least one: what can be done once for all of them is done here.
+    /// Performs per-batch work, such as a sync, after the last task of a non-empty batch.
     ///
-    /// Before a flush of these tasks completes, and before tasks of the next batch run; also when the executor is shut while the batch runs. A
-    /// panic is told to the failure sink.
+    /// Called before a flush of these tasks completes and before the next batch starts, even if the executor
+    /// is shut down during the batch. A panic is passed to [`on_failure`](Builder::on_failure).
     fn batch_ended(&mut self) {}
 }
 
-/// A handler that wants to hear of nothing but tasks.
+/// Adapts a closure to [`Handler`].
 struct Closure<F>(F);
 
 impl<T, F: FnMut(T) + Send> Handler<T> for Closure<F> {
@@ -302,31 +318,31 @@ impl<T, F: FnMut(T) + Send> Handler<T> for Closure<F> {
     }
 }
 
-/// Where user code panicked.
+/// Identifies the user code that panicked in a [`Failure`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Part {
-    /// The handler, with a task: the task counts as run.
+    /// The handler panicked while running a task. The task counts as run.
     Task,
-    /// The handler, at the end of a batch: its tasks count as run.
+    /// [`Handler::batch_ended`] panicked. The batch's tasks count as run.
     BatchEnd,
-    /// The weigher: the task counts as weighing nothing.
+    /// The [weigher](Builder::weigh) panicked. The task gets a weight of 0.
     Weigher,
-    /// The reject handler: the task counts as given back.
+    /// The [reject handler](Builder::on_rejected) panicked. The task counts as rejected.
     RejectHandler,
-    /// The delegate, while it was given a batch or dropped.
+    /// A method or the destructor of the delegate executor panicked.
     Delegate,
-    /// A completion of a flush.
+    /// A flush callback or waker panicked.
     Flush,
 }
 
-/// A panic that was contained.
+/// A panic in user code that a [`BatchingExecutor`] caught.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Failure {
-    /// Where it happened.
+    /// The code that panicked.
     pub part: Part,
-    /// What the panic carried.
+    /// The panic payload.
     pub payload: unwind::Payload,
 }
 
@@ -336,13 +352,13 @@ impl fmt::Display for Failure {
     }
 }
 
-/// Settings that no executor can have.
+/// The error returned by [`Builder::build`] for invalid settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ConfigError {
-    /// A bound on queued tasks of 0, or of more than 268,435,455.
+    /// [`Builder::max_queued`] is 0 or greater than 268,435,455. Contains the invalid value.
     MaxQueued(usize),
-    /// Queued weight is bounded, but nothing weighs the tasks.
+    /// [`Builder::max_queued_weight`] is set without [`Builder::weigh`].
     NoWeigher,
 }
 
@@ -350,17 +366,17 @@ impl fmt::Display for ConfigError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::MaxQueued(given) => {
-                write!(f, "at least 1 and at most {MOST} tasks can be queued, not {given}")
+                write!(f, "`max_queued` must be between 1 and {MOST}, not {given}")
             }
-            Self::NoWeigher => f.write_str("queued weight is bounded, but there is no weigher"),
+            Self::NoWeigher => f.write_str("`max_queued_weight` requires a weigher; set one with `weigh`"),
         }
     }
 }
 
 impl std::error::Error for ConfigError {}
 
-/// Settings of a [`BatchingExecutor`], fixed when it is built.
-#[must_use = "nothing is built before `build`"]
+/// Configures and builds a [`BatchingExecutor`].
+#[must_use = "a builder does nothing until `build` is called"]
 pub struct Builder<T, const BLOCK: usize = DEFAULT_BLOCK> {
     max_items: usize,
     max_weight: u64,
@@ -373,14 +389,17 @@ pub struct Builder<T, const BLOCK: usize = DEFAULT_BLOCK> {
 }
 
 impl<T: Send + 'static, const BLOCK: usize> Builder<T, BLOCK> {
-    /// The default settings, with `handler` to run the tasks.
+    /// Creates a builder with default settings for an executor that calls `handler` with each task.
     ///
-    /// Each block of the queue holds `BLOCK` tasks. A `BLOCK` that is no power of two, or above 65,536, does not compile.
+    /// Each queue block holds `BLOCK` tasks. `BLOCK` must be a power of two no greater than 65,536, which is
+    /// checked at compile time.
     pub fn new(handler: impl FnMut(T) + Send + 'static) -> Self {
         Self::handled_by(Closure(handler))
     }
 
-    /// As [`new`](Self::new), with a handler that also hears where batches end.
+    /// Creates a builder that uses a [`Handler`], which is also notified at the end of each batch.
+    ///
+    /// See [`new`](Self::new) for the requirements on `BLOCK`.
     pub fn handled_by(handler: impl Handler<T> + 'static) -> Self {
         Self {
             max_items: 1024,
@@ -394,68 +413,82 @@ impl<T: Send + 'static, const BLOCK: usize> Builder<T, BLOCK> {
         }
     }
 
-    /// A batch runs at most this many tasks; 1024 by default. 0 and 1 hand each task over by itself.
+    /// Sets the maximum number of tasks per batch.
+    ///
+    /// 0 and 1 both disable batching. Defaults to 1024.
     pub fn max_items(mut self, tasks: usize) -> Self {
         self.max_items = tasks;
         self
     }
 
-    /// A batch stops once its tasks weigh this much; 5 MiB by default.
+    /// Sets the total task [weight](Self::weigh) at which a batch ends.
     ///
-    /// 0 is no limit. A batch runs at least one task.
+    /// The task that reaches or exceeds the limit is part of the batch. 0 means unlimited. Defaults to
+    /// 5,242,880, which is 5 MiB if weights are in bytes.
     pub fn max_weight(mut self, weight: u64) -> Self {
         self.max_weight = weight;
         self
     }
 
-    /// Weighs a task when it is submitted; without a weigher every task weighs 0.
+    /// Sets the weigher, a function that returns a task's weight, such as its size in bytes.
     ///
-    /// Called on the submitting thread. A weight above 2^62 - 1 counts as that.
+    /// The weigher is called on the submitting thread. Weights are capped at 2^62 - 1. By default, every task
+    /// has a weight of 0.
     pub fn weigh(mut self, weigh: impl Fn(&T) -> u64 + Send + Sync + 'static) -> Self {
         self.weigh = Some(Box::new(weigh));
         self
     }
 
-    /// Bounds the queued tasks; beyond it `submit` says full.
+    /// Sets the maximum number of queued tasks, including those in the running batch.
     ///
-    /// The tasks of the running batch count. 268,435,455 by default, which is also the most; `build` takes neither more nor 0.
+    /// Submissions over the limit fail with [`RejectReason::Full`]. Must be between 1 and 268,435,455.
+    /// Defaults to 268,435,455.
     pub fn max_queued(mut self, tasks: usize) -> Self {
         self.max_queued = tasks;
         self
     }
 
-    /// Bounds what the queued tasks weigh; beyond it `submit` says full.
+    /// Sets the maximum total weight of the queued tasks.
     ///
-    /// 0, the default, is no bound; any other needs a weigher. A heavier task is taken when nothing is queued.
+    /// Submissions over the limit fail with [`RejectReason::Full`], except that a task of any weight is
+    /// accepted while the queued weight is 0. A limit requires a [weigher](Self::weigh). Defaults to 0, which
+    /// means unlimited.
     pub fn max_queued_weight(mut self, weight: u64) -> Self {
         self.max_queued_weight = weight;
         self
     }
 
-    /// How long a batch that found little waits for more; `Linger::default()` by default.
+    /// Sets how long the executor pauses after a small batch.
+    ///
+    /// Defaults to [`Linger::default`].
     pub fn linger(mut self, linger: Linger) -> Self {
         self.linger = linger;
         self
     }
 
-    /// Takes tasks given back that have no submitter left.
+    /// Sets the reject handler, which receives tasks that were accepted but will never run.
     ///
-    /// By default they are dropped. Called on the thread that learns of the refusal, one task at a time, in order.
+    /// This happens on shutdown, and when the delegate rejects or drops a batch. The handler is called with
+    /// one task at a time, in order, on the thread that detects the rejection. By default, the tasks are
+    /// dropped.
     pub fn on_rejected(mut self, handler: impl FnMut(Rejected<T>) + Send + 'static) -> Self {
         self.handlers.reject = Box::new(handler);
         self
     }
 
-    /// Hears of panics of user code; by default nobody does, beyond the process's panic hook.
+    /// Sets the callback that receives panics caught in user code.
+    ///
+    /// By default, only the process's panic hook reports them.
     pub fn on_failure(mut self, sink: impl Fn(Failure) + Send + Sync + 'static) -> Self {
         self.failed = Box::new(sink);
         self
     }
 
-    /// Builds the executor; its batches are submitted to `delegate`.
+    /// Builds an executor that runs its batches on `delegate`.
     ///
     /// # Errors
-    /// [`ConfigError`] when the settings contradict each other.
+    /// Returns [`ConfigError`] if `max_queued` is out of range, or if `max_queued_weight` is set without a
+    /// weigher.
     pub fn build(
         self,
         delegate: impl SerialExecutor + 'static,

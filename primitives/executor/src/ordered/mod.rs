@@ -1,20 +1,15 @@
-//! A fixed set of serial workers, chosen by key.
+//! A fixed pool of serial workers, selected by key.
 //!
-//! # Guarantees
-//! *Progress*: submitting is lock-free, and wakes the worker only when its queue was empty. *Order*: jobs of one key run in the order
-//! of their submission and never overlap. *Memory*: one block for every 64 queued jobs, freed as they are taken; submitting
-//! a shared job allocates nothing else.
+//! See [`OrderedExecutor`] for the guarantees and limits.
 //!
 //! # Protocol
-//! A worker is the consumer of a [queue](crate::queue) of its own: the push that finds nothing pending, or an awaited slot, sets
-//! `QUEUED` and then unparks the thread. The thread looks for `QUEUED` before it parks, and an unpark that came first is kept by the
-//! thread, so none is lost. *Shutdown* sets `SHUT`: the worker moves what is queued into a list, for whoever joins it.
+//! Each worker consumes its own [queue](crate::queue). A push that finds the queue empty, or its slot
+//! awaited, sets `QUEUED` and then unparks the worker. The worker checks `QUEUED` before parking, and an
+//! early unpark makes the next park return immediately, so no wakeup is lost. `shutdown_now` sets `SHUT`, and
+//! the worker then moves its queued jobs to a list that `join` returns.
 //!
 //! # Orderings
-//! Those of the queue. The figures are Relaxed numbers with one writer.
-//!
-//! # Limits
-//! A job that blocks holds up every key of its worker. Without a bound a worker queues up to 2^28 - 1 jobs.
+//! The queue provides the synchronization. Statistics are Relaxed counters with a single writer.
 
 mod worker;
 
@@ -31,111 +26,124 @@ pub use worker::Worker;
 use crate::WouldDeadlock;
 use crate::queue::word::MOST;
 
-/// A fixed set of named worker threads; a key always maps to the same one.
-///
-/// # Guarantees
-/// *Progress*: submitting is lock-free, and wakes the worker only when its queue was empty. *Order*: jobs of one key run in the order
-/// of their submission and never overlap. *Memory*: one block for every 64 queued jobs, freed as they are taken; submitting
-/// a shared job allocates nothing else.
+/// A fixed pool of named worker threads in which each key always maps to the same worker.
 ///
 /// ```
 /// use folio_executor::OrderedExecutor;
 /// use folio_sync::Job;
 ///
 /// let pool = OrderedExecutor::builder().name("ledger").threads(2).build()?;
-/// let (tell, told) = std::sync::mpsc::channel();
+/// let (tx, rx) = std::sync::mpsc::channel();
 /// for number in 0..3 {
-///     let tell = tell.clone();
-///     pool.submit(&"topic-a", Job::new(move || tell.send(number).unwrap()))?;
+///     let tx = tx.clone();
+///     pool.submit(&"topic-a", Job::new(move || tx.send(number).unwrap()))?;
 /// }
-/// let unrun = pool.join()?;
-/// assert!(unrun.is_empty(), "a graceful end runs what is queued");
-/// assert_eq!(told.try_iter().collect::<Vec<_>>(), [0, 1, 2]);
+/// let unstarted = pool.join()?;
+/// assert!(unstarted.is_empty(), "a graceful shutdown runs all queued jobs");
+/// assert_eq!(rx.try_iter().collect::<Vec<_>>(), [0, 1, 2]);
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 ///
+/// # Guarantees
+/// * **Order.** Jobs with the same key run one at a time, in submission order.
+/// * **Progress.** Submitting is lock-free, and wakes the worker only if it had no job ready to run.
+/// * **Memory.** Each queue allocates one block per 64 jobs and frees blocks as jobs are consumed. Submitting
+///   a shared job allocates nothing else.
+///
+/// # Limits
+/// A job that blocks delays every key on its worker. A worker queues at most 268,435,455 jobs.
+///
 /// # Dropping
-/// Dropping is [`close`](Self::close): the workers run what is queued and end, and nobody waits for them. Jobs that a
-/// [`shutdown_now`](Self::shutdown_now) kept from running are dropped then, here or on their worker.
+/// Dropping the executor [closes](Self::close) it without waiting. The workers run their queued jobs and
+/// exit. Jobs cancelled by [`shutdown_now`](Self::shutdown_now) are dropped, on either the dropping thread or
+/// their worker.
 pub struct OrderedExecutor {
     workers: Vec<Worker>,
     threads: Vec<thread::JoinHandle<()>>,
 }
 
 impl OrderedExecutor {
-    /// Begins with the default settings.
+    /// Returns a builder with default settings.
     pub fn builder() -> OrderedBuilder {
         OrderedBuilder::new()
     }
 
-    /// The workers, in order of their names.
+    /// Returns the workers, ordered by the index in their names.
     pub fn workers(&self) -> &[Worker] {
         &self.workers
     }
 
-    /// The worker of a key; the same one for equal keys, for the life of this executor.
+    /// Returns the worker for `key`.
     ///
-    /// Not across processes: the choice depends on the number of workers and on the standard library's hasher.
+    /// Equal keys map to the same worker for the lifetime of this executor. The mapping is not stable across
+    /// processes, because it depends on the number of workers and on the standard library's hasher.
     pub fn worker<K: Hash + ?Sized>(&self, key: &K) -> &Worker {
         Self::choose(&self.workers, key)
     }
 
-    /// The worker of a key among [its workers](Self::workers): the one that [`worker`](Self::worker) gives, for whoever keeps a copy of them and not the executor.
+    /// Returns the worker for `key` from `workers`.
+    ///
+    /// Given a copy of [`workers`](Self::workers), this makes the same choice as [`worker`](Self::worker)
+    /// without needing the executor.
     ///
     /// # Panics
-    /// When there is none.
+    /// Panics if `workers` is empty.
     pub fn choose<'a, K: Hash + ?Sized>(workers: &'a [Worker], key: &K) -> &'a Worker {
         let mut hasher = DefaultHasher::new();
         key.hash(&mut hasher);
         let count = workers.len() as u64;
-        // An index of a slice is a usize.
+        // The remainder is less than the slice length, so the conversion cannot fail.
         let index = usize::try_from(hasher.finish() % count).unwrap_or_default();
         &workers[index]
     }
 
-    /// Submits a job to the worker of a key.
+    /// Submits a job to the worker for `key`.
     ///
     /// # Memory
-    /// A block for every 64 jobs that are queued; nothing else.
+    /// Allocates only one queue block per 64 jobs.
     ///
     /// # Progress
     /// Lock-free.
     ///
     /// # Errors
-    /// [`Rejected`] with the job: the worker is full or closed.
+    /// Returns the job in [`Rejected`] if the worker is full or closed.
     pub fn submit<K: Hash + ?Sized>(&self, key: &K, job: Job) -> Result<(), Rejected<Job>> {
         self.worker(key).submit(job)
     }
 
-    /// Refuses new jobs from now on; those queued run, and what they continue with.
+    /// Stops accepting new jobs.
     ///
-    /// A [`BatchingExecutor`](crate::BatchingExecutor) on a worker runs all that it has taken, batch after batch. It goes on taking tasks as
-    /// long as its batches follow each other: close it first.
+    /// Queued jobs and their [continuations](folio_sync::SerialExecutor::resubmit) still run. A
+    /// [`BatchingExecutor`](crate::BatchingExecutor) on a worker therefore runs all the tasks it has
+    /// accepted. It also keeps accepting tasks for as long as each batch schedules the next, so close it
+    /// first.
     pub fn close(&self) {
         for worker in &self.workers {
             worker.close();
         }
     }
 
-    /// Refuses new jobs from now on and keeps those queued from running.
+    /// Stops accepting new jobs and cancels the queued ones.
     ///
-    /// Does not wait. Each worker ends after its current job; [`join`](Self::join) has the jobs that did not run.
+    /// Does not block. Each worker exits after its current job, and [`join`](Self::join) returns the
+    /// cancelled jobs.
     pub fn shutdown_now(&self) {
         for worker in &self.workers {
             worker.shut();
         }
     }
 
-    /// Closes, waits until all workers have ended, and returns the jobs that did not run.
+    /// Closes the executor, waits for all workers to exit, and returns the jobs that did not run.
     ///
-    /// There are such jobs only after [`shutdown_now`](Self::shutdown_now). Run or drop them: a shared job that is dropped tells its owner,
-    /// and a batch of a [`BatchingExecutor`](crate::BatchingExecutor) gives back its tasks only then.
+    /// The list is empty unless [`shutdown_now`](Self::shutdown_now) was called. Run or drop the returned
+    /// jobs. Dropping a shared job notifies its owner, and only then does a
+    /// [`BatchingExecutor`](crate::BatchingExecutor) reject the tasks of a cancelled batch.
     ///
     /// # Errors
-    /// [`WouldDeadlock`] on a thread of one of the workers; the executor is closed then.
+    /// Returns [`WouldDeadlock`] if called from one of the worker threads. The executor is still closed.
     ///
     /// # Panics
-    /// When a worker ended by a panic of its own, which is a fault of this crate: those of jobs are contained.
+    /// Panics if a worker thread panicked. Panics in jobs are caught, so this indicates a bug in this crate.
     pub fn join(mut self) -> Result<Vec<Job>, WouldDeadlock> {
         self.close();
         let here = thread::current().id();
@@ -143,7 +151,7 @@ impl OrderedExecutor {
             return Err(WouldDeadlock);
         }
         for thread in std::mem::take(&mut self.threads) {
-            // A worker contains the panics of its jobs; one of its own is a fault, and goes on here.
+            // Workers catch panics in jobs, so this panic is an internal bug. Propagate it.
             if let Err(payload) = thread.join() {
                 std::panic::resume_unwind(payload);
             }
@@ -171,24 +179,24 @@ impl fmt::Debug for OrderedExecutor {
     }
 }
 
-/// A job that panicked; its worker went on.
+/// A panic that a worker caught in a job. The worker keeps running.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct JobPanic {
     /// The name of the worker.
     pub worker: String,
-    /// What the panic carried.
+    /// The panic payload.
     pub payload: unwind::Payload,
 }
 
 impl fmt::Display for JobPanic {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "a job of {} panicked: {}", self.worker, unwind::message(&*self.payload))
+        write!(f, "a job on {} panicked: {}", self.worker, unwind::message(&*self.payload))
     }
 }
 
-/// Settings of an [`OrderedExecutor`], fixed when it is built.
-#[must_use = "no thread is started before `build`"]
+/// Configures and builds an [`OrderedExecutor`].
+#[must_use = "a builder does nothing until `build` is called"]
 pub struct OrderedBuilder {
     threads: usize,
     name: String,
@@ -210,65 +218,75 @@ impl OrderedBuilder {
         }
     }
 
-    /// The number of workers; one a processor by default.
+    /// Sets the number of worker threads.
+    ///
+    /// Must be greater than 0. Defaults to [`std::thread::available_parallelism`].
     pub fn threads(mut self, threads: usize) -> Self {
         self.threads = threads;
         self
     }
 
-    /// The workers are called by this name, a hyphen and their number; `folio` by default.
+    /// Sets the prefix of the worker thread names, which have the form `{name}-{index}`.
+    ///
+    /// Must not contain a NUL byte. Defaults to `folio`.
     pub fn name(mut self, name: impl Into<String>) -> Self {
         self.name = name.into();
         self
     }
 
-    /// Bounds the jobs that each worker queues; without a bound by default.
+    /// Sets the maximum number of queued jobs per worker, including the running job.
     ///
-    /// The running job counts.
+    /// Must be between 1 and 268,435,455. By default, only that upper limit applies.
     pub fn capacity(mut self, jobs: usize) -> Self {
         self.capacity = Some(jobs);
         self
     }
 
-    /// How often a worker looks for work before it parks; 100 by default.
+    /// Sets how many times an idle worker polls its queue before parking.
     ///
-    /// It gives a spin hint after each look.
+    /// The worker issues a spin-loop hint after each poll. Defaults to 100.
     pub fn spins(mut self, spins: u32) -> Self {
         self.spins = spins;
         self
     }
 
-    /// The clock that measures how busy the workers are; the system's by default.
+    /// Sets the clock that measures [`Worker::busy`].
+    ///
+    /// Defaults to the system clock.
     pub fn clock(mut self, clock: impl Clock + 'static) -> Self {
         self.clock = Some(arc_dyn!(clock => dyn Clock));
         self
     }
 
-    /// Hears of jobs that panic; by default only the process's panic hook does.
+    /// Sets the callback that receives panics caught in jobs.
     ///
-    /// Called on the worker's thread.
+    /// The callback runs on the worker thread. By default, only the process's panic hook reports panics.
     pub fn on_panic(mut self, sink: impl Fn(JobPanic) + Send + Sync + 'static) -> Self {
         self.panicked = arc_dyn!(sink => dyn Fn(JobPanic) + Send + Sync);
         self
     }
 
-    /// Starts the workers.
+    /// Starts the worker threads and returns the executor.
     ///
     /// # Errors
-    /// [`io::ErrorKind::InvalidInput`] for no threads, no capacity, one of more than 268,435,455 jobs, or a name with a zero byte;
-    /// otherwise the system's, when it starts no thread. Threads that were started end again.
+    /// Returns [`io::ErrorKind::InvalidInput`] if `threads` is 0, `capacity` is out of range, or `name`
+    /// contains a NUL byte. Returns the OS error if a thread cannot be spawned, in which case the threads
+    /// already started exit.
     pub fn build(self) -> io::Result<OrderedExecutor> {
         let invalid = |what: &str| Err(io::Error::new(io::ErrorKind::InvalidInput, what));
         if self.threads == 0 {
-            return invalid("an executor has at least one thread");
+            return invalid("`threads` must be greater than 0");
         }
         if self.name.contains('\0') {
-            return invalid("a thread's name has no zero byte");
+            return invalid(&format!("`name` must not contain a NUL byte: {:?}", self.name));
         }
         let capacity = match self.capacity.map(u32::try_from) {
             None => None,
             Some(Ok(jobs)) if (1..=MOST).contains(&jobs) => Some(jobs),
-            Some(_) => return invalid("a worker queues between 1 and 268,435,455 jobs"),
+            Some(_) => {
+                let given = self.capacity.unwrap_or_default();
+                return invalid(&format!("`capacity` must be between 1 and {MOST}, not {given}"));
+            }
         };
         let mut executor = OrderedExecutor { workers: Vec::new(), threads: Vec::new() };
         for index in 0..self.threads {
@@ -301,7 +319,7 @@ impl fmt::Debug for OrderedBuilder {
 }
 
 #[cfg(not(any(loom, shuttle)))]
-#[allow(clippy::unnecessary_wraps, reason = "models have no clock")]
+#[allow(clippy::unnecessary_wraps, reason = "the loom and shuttle version returns `None`")]
 fn system_clock() -> Option<Arc<dyn Clock>> {
     Some(arc_dyn!(folio_sync::time::SystemClock::new() => dyn Clock))
 }

@@ -1,4 +1,4 @@
-//! One worker: its queue, its thread, and what it tells of itself.
+//! A worker's queue, run loop and statistics.
 
 use std::cell::Cell;
 use std::fmt;
@@ -14,48 +14,50 @@ use super::JobPanic;
 use crate::queue::word::{CLOSED, MOST, QUEUED, SHUT};
 use crate::queue::{Next, Pushed, Queue, Turn};
 
-/// Jobs in a block of a worker's queue.
+/// The number of jobs per queue block.
 const BLOCK: usize = 64;
 
-/// Jobs that an unbounded worker takes before it tells the queue that they are done.
+/// The maximum number of jobs that an unbounded worker runs before updating the queue's pending count.
 const BATCH: u32 = 64;
 
 folio_sync::thread_local! {
-    /// The worker whose thread this is.
+    /// The identity of the worker that runs on this thread, or null.
     static CURRENT: Cell<*const ()> = Cell::new(ptr::null());
 }
 
-/// What a worker and its handles share.
+/// State shared between a worker thread and its handles.
 pub(super) struct Shared {
     queue: Queue<Job, BLOCK>,
     name: String,
-    /// The most jobs queued; `None` for no bound.
+    /// The maximum number of queued jobs, or `None` if unbounded.
     capacity: Option<u32>,
-    /// Spin hints before the worker parks.
+    /// The number of times the worker polls its queue before parking.
     spins: u32,
     clock: Option<Arc<dyn Clock>>,
     panicked: Arc<dyn Fn(JobPanic) + Send + Sync>,
-    /// Set before the word's `SHUT`: by it a running batch stops early. The word decides.
+    /// A hint that stops a running batch early. Set before the queue's `SHUT` flag, which is authoritative.
     stop: AtomicBool,
     figures: CachePadded<Figures>,
-    /// The jobs that were queued when the worker was shut down; `None` once nobody can come for them.
+    /// The jobs cancelled by a shutdown. `None` once the executor has been joined or dropped.
     unrun: Mutex<Option<Vec<Job>>>,
 }
 
-/// Written by the worker alone, read by anybody; every number is Relaxed and publishes nothing.
+/// Statistics that only the worker writes and any thread may read.
+///
+/// All accesses are Relaxed, because the values publish no other data.
 #[derive(Default)]
 struct Figures {
     jobs: AtomicU64,
     batches: AtomicU64,
     busy_nanos: AtomicU64,
-    /// When the worker last began to be busy, in nanoseconds of its clock; 0 while it is parked.
+    /// The start of the current busy period in clock nanoseconds, or 0 while the worker is parked.
     busy_since: AtomicU64,
 }
 
 impl Figures {
-    /// Adds to a number that only this thread writes.
+    /// Adds `more` to a counter that only this thread writes.
     fn add(number: &AtomicU64, more: u64) {
-        // Relaxed, both: see the struct.
+        // Relaxed: see `Figures`.
         number.store(number.load(Ordering::Relaxed).wrapping_add(more), Ordering::Relaxed);
     }
 }
@@ -87,14 +89,14 @@ impl Shared {
 
     fn now(&self) -> Instant {
         let Some(clock) = &self.clock else { return Instant::ORIGIN };
-        // A clock that panics measures nothing, and takes no worker down.
+        // A panic in the clock must not kill the worker.
         unwind::catch(|| clock.now()).unwrap_or_else(|payload| {
             self.report(payload);
             Instant::ORIGIN
         })
     }
 
-    /// The worker's thread: runs jobs until the queue is closed and empty.
+    /// Runs jobs on the worker thread until the queue is closed and empty.
     pub(super) fn work(&self) {
         CURRENT.with(|current| current.set(self.identity()));
         self.begin_busy();
@@ -107,18 +109,18 @@ impl Shared {
                 self.park();
             }
         }
-        // Nothing that destructors of the thread still do belongs to a job: it would find nobody to run it.
+        // Thread-local destructors must not count as jobs, because their continuations would never run.
         CURRENT.with(|current| current.set(ptr::null()));
         self.end_busy();
     }
 
-    /// Whether nothing is pending and nothing more can come.
+    /// Returns `true` if the queue is closed and empty.
     fn is_over(&self) -> bool {
         let word = self.queue.word();
         word.has(CLOSED) && word.pending() == 0
     }
 
-    /// Looks for work a bounded number of times; whether there is some.
+    /// Polls the queue up to `spins` times and returns `true` if work is available.
     fn spin(&self) -> bool {
         for _ in 0..self.spins {
             if self.queue.word().has(QUEUED) {
@@ -129,7 +131,7 @@ impl Shared {
         false
     }
 
-    /// Parks until somebody unparks the thread. Whoever sets `QUEUED` or `CLOSED` does so afterwards.
+    /// Parks the worker. Any other thread that sets `QUEUED` or `CLOSED` unparks it afterwards.
     fn park(&self) {
         self.end_busy();
         step!("worker.park", thread::park());
@@ -150,12 +152,12 @@ impl Shared {
         Figures::add(&self.figures.busy_nanos, u64::try_from(busy).unwrap_or(u64::MAX));
     }
 
-    /// Runs what was pending when the turn began, up to the size of a batch.
+    /// Runs up to one batch of the jobs that were pending when the turn began.
     fn run(&self, mut turn: Turn<'_, Job, BLOCK>) {
-        // A bounded queue hears of each job as it is done, since its room is asked for.
+        // A bounded worker ends the turn after each job, to free capacity immediately.
         let most = if self.capacity.is_some() { 1 } else { BATCH };
         let mut count = 0;
-        // Relaxed: a hint to stop early; the word's `SHUT` decides.
+        // Relaxed: `stop` is only a hint. The queue's `SHUT` flag is authoritative.
         while count < most && !turn.is_shut() && !self.stop.load(Ordering::Relaxed) {
             let Next::Item(job, _) = turn.next() else { break };
             count += 1;
@@ -175,12 +177,13 @@ impl Shared {
                 kept.append(&mut unrun);
             }
         }
-        // If something is left the flag is set, or the writer of an awaited slot will set it and unpark this thread.
+        // If jobs remain, either `end` sets `QUEUED`, or the producer of the awaited slot will set it and
+        // unpark this thread.
         let _next = turn.end();
         drop_each(unrun);
     }
 
-    /// Takes the jobs that did not run; those that come later are dropped.
+    /// Removes and returns the cancelled jobs. Jobs cancelled after this call are dropped.
     pub(super) fn take_unrun(&self) -> Vec<Job> {
         self.unrun.lock().take().unwrap_or_default()
     }
@@ -191,16 +194,16 @@ impl Shared {
     }
 }
 
-/// Drops jobs that nobody can have back. Their owners' code must not stop the next one from being dropped.
+/// Drops each job, catching panics so that one destructor cannot affect the remaining jobs.
 pub(super) fn drop_each(jobs: Vec<Job>) {
     for job in jobs {
         unwind::contained(|| drop(job));
     }
 }
 
-/// One serial worker of an [`OrderedExecutor`](super::OrderedExecutor): a handle, cheap to clone.
+/// A cheaply cloneable handle to one serial worker of an [`OrderedExecutor`](super::OrderedExecutor).
 ///
-/// It outlives the executor, and then refuses every job as closed.
+/// A handle can outlive the executor, and then rejects new jobs as closed.
 #[derive(Clone)]
 pub struct Worker {
     pub(super) shared: Arc<Shared>,
@@ -208,34 +211,35 @@ pub struct Worker {
 }
 
 impl Worker {
-    /// The name of the worker and of its thread.
+    /// Returns the worker's name, which is also its thread's name.
     pub fn name(&self) -> &str {
         &self.shared.name
     }
 
-    /// How many jobs are queued, those being run among them.
+    /// Returns the number of queued jobs, including those in the running batch.
     pub fn depth(&self) -> usize {
         self.shared.queue.word().pending() as usize
     }
 
-    /// How many jobs have been run, as of the last batch.
+    /// Returns the number of jobs run, updated at the end of each batch.
     pub fn jobs(&self) -> u64 {
         // Relaxed: see `Figures`.
         self.shared.figures.jobs.load(Ordering::Relaxed)
     }
 
-    /// How many times the worker took what was queued and ran it.
+    /// Returns the number of batches of jobs that the worker has taken from its queue.
     pub fn batches(&self) -> u64 {
         // Relaxed: see `Figures`.
         self.shared.figures.batches.load(Ordering::Relaxed)
     }
 
-    /// How long the worker has not been parked.
+    /// Returns the total time that the worker has spent unparked.
     ///
-    /// It looks at the clock only around parking. Read while the worker goes to park or comes from it, the figure can be off by the stretch that ends or begins there.
+    /// The worker reads the clock only when it parks or wakes. A call that races with either can be off by
+    /// the length of the busy period that is ending or starting.
     pub fn busy(&self) -> Duration {
         let figures = &self.shared.figures;
-        // Relaxed, both: see `Figures`.
+        // Relaxed: see `Figures`.
         let nanos = figures.busy_nanos.load(Ordering::Relaxed);
         let since = figures.busy_since.load(Ordering::Relaxed);
         let now =
@@ -249,13 +253,13 @@ impl Worker {
     }
 
     pub(super) fn shut(&self) {
-        // Relaxed: a hint to stop early; the word's `SHUT` decides.
+        // Relaxed: only a hint. The queue's `SHUT` flag is authoritative.
         self.shared.stop.store(true, Ordering::Relaxed);
         self.shared.queue.set(CLOSED | SHUT);
         self.thread.unpark();
     }
 
-    /// Wakes the thread if the push found nobody awake to see it.
+    /// Unparks the worker if the push requires a consumer to be scheduled.
     fn see_to(&self, pushed: Pushed) {
         match pushed {
             Pushed::MustSchedule(_) => step!("worker.unpark", self.thread.unpark()),
@@ -274,16 +278,18 @@ impl Executor for Worker {
 
 impl SerialExecutor for Worker {
     fn is_current(&self) -> bool {
-        // A thread that exits is no worker's any more.
+        // The thread-local is unavailable during thread exit, when the thread is no longer a worker.
         CURRENT.try_with(Cell::get).is_ok_and(|current| current == self.shared.identity())
     }
 
-    /// Takes the continuation of the running job, also when the worker is full or closed: a graceful end runs it.
+    /// Queues a continuation of the running job, even if the worker is full or closed.
+    ///
+    /// A graceful shutdown still runs the continuation. From any other thread, this is the same as `submit`.
     fn resubmit(&self, job: Job) -> Result<(), Rejected<Job>> {
         if !self.is_current() {
             return self.submit(job);
         }
-        // The running job is pending until its batch ends, so the thread looks at the queue again.
+        // The running job counts as pending until its batch ends, so the worker will check the queue again.
         let pushed = self.shared.queue.push_continuation(job)?;
         self.see_to(pushed);
         Ok(())

@@ -1,4 +1,4 @@
-//! Blocks of slots, linked as they are needed and never used again.
+//! Fixed-size blocks of queue slots, linked on demand and never reused.
 
 use std::mem::MaybeUninit;
 use std::ptr;
@@ -8,20 +8,21 @@ use folio_sync::cell::UnsafeCell;
 
 use super::word::low;
 
-/// Nothing is written yet, and nobody waits for it.
+/// Slot state: the value is not written, and the consumer is not waiting for it.
 pub(crate) const EMPTY: u64 = 0;
-/// The value is there; the bits above the lowest two are its weight.
+/// Slot state: the value is written. The upper 62 bits hold its weight.
 pub(crate) const FULL: u64 = 1;
-/// The consumer came before the value: whoever writes it holds the turn.
+/// Slot state: the consumer arrived before the value was written, and passed the turn to the producer.
 pub(crate) const AWAITED: u64 = 2;
-/// Where the weight begins.
+/// The bit offset of the weight in a slot's state.
 pub(crate) const WEIGHT_SHIFT: u32 = 2;
 
-/// A place for one value.
+/// Storage for one queued value.
 pub(crate) struct Slot<T> {
-    /// `EMPTY`, `AWAITED` or `FULL` with the weight: made `FULL` once by the writer, and set to `AWAITED` by a consumer.
+    /// Starts as `EMPTY`. The consumer may set `AWAITED`, and the producer sets `FULL` and the weight once.
     pub(crate) state: AtomicU64,
-    /// Written once by the owner of the ticket before it makes `state` `FULL`, moved out once by the consumer after it saw `FULL`.
+    /// Written once by the producer before it sets `FULL`. Moved out once by the consumer after it sees
+    /// `FULL`.
     pub(crate) value: UnsafeCell<MaybeUninit<T>>,
 }
 
@@ -29,13 +30,14 @@ pub(crate) struct Slot<T> {
 pub(crate) struct Block<T, const N: usize> {
     /// The first ticket; written before the block is linked.
     pub(crate) start: u32,
-    /// The block before this; null in the very first. Followed only by who knows that it is not freed.
+    /// The previous block, or null in the first block. Dangles once the previous block is freed.
     before: *mut Block<T, N>,
-    /// The block after this; set once, by whoever needs it first.
+    /// The next block. Set once, by the first thread that needs it.
     pub(crate) next: AtomicPtr<Block<T, N>>,
-    /// `RELEASED` and the ticket from which on nobody can come here any more; 0 before the tail has left this block.
+    /// `RELEASED` plus the first ticket whose producer cannot reach this block, or 0 until the tail moves on.
     released: AtomicU64,
-    /// Read by who comes here, written by who frees the block: nothing in itself, but models see whether one precedes the other.
+    /// A zero-sized cell that is read on access and written on free, so that loom detects a race between
+    /// them.
     alive: UnsafeCell<()>,
     pub(crate) slots: [Slot<T>; N],
 }
@@ -43,21 +45,21 @@ pub(crate) struct Block<T, const N: usize> {
 const RELEASED: u64 = 1 << 32;
 
 impl<T, const N: usize> Block<T, N> {
-    /// The very first block, ready to be published.
+    /// Allocates a queue's first block.
     pub(crate) fn allocate_first() -> *mut Self {
         Self::allocate(0, ptr::null_mut())
     }
 
-    /// An open block, ready to be linked.
+    /// Allocates a block of empty slots whose first ticket is `start`.
     ///
-    /// Built where it stays: a block can be larger than a stack.
+    /// The block is initialized in place, because it may be too large for the stack.
     fn allocate(start: u32, before: *mut Self) -> *mut Self {
-        /// Writes one field of a value that is being built.
+        /// Initializes one field through a raw pointer.
         macro_rules! write {
             ($to:expr, $field:ident, $value:expr) => {{
-                // SAFETY: the pointer is to a whole allocation, hence its fields lie in it.
+                // SAFETY: the pointee lies within the allocation, so its fields are in bounds.
                 let place = unsafe { &raw mut (*$to).$field };
-                // SAFETY: nobody else has the allocation yet, and the field is not read before this.
+                // SAFETY: the allocation is not shared yet, and the field is not read before this write.
                 unsafe { place.write($value) };
             }};
         }
@@ -69,10 +71,10 @@ impl<T, const N: usize> Block<T, N> {
         write!(fields, next, AtomicPtr::new(ptr::null_mut()));
         write!(fields, released, AtomicU64::new(0));
         write!(fields, alive, UnsafeCell::new(()));
-        // SAFETY: the pointer is to a whole allocation, hence its fields lie in it.
+        // SAFETY: `fields` points to the whole allocation, so `slots` is in bounds.
         let slots = unsafe { &raw mut (*fields).slots }.cast::<Slot<T>>();
         for index in 0..N {
-            // SAFETY: an index below `N` is in the array.
+            // SAFETY: `index < N`, so the offset is in bounds.
             let slot = unsafe { slots.add(index) };
             write!(slot, state, AtomicU64::new(EMPTY));
             write!(slot, value, UnsafeCell::new(MaybeUninit::uninit()));
@@ -84,16 +86,16 @@ impl<T, const N: usize> Block<T, N> {
     /// Frees a block whose values have all been moved out.
     ///
     /// # Safety
-    /// `block` was allocated here and nobody else can reach it any more.
+    /// `block` must come from [`allocate`](Self::allocate), and no other thread may be able to reach it.
     pub(crate) unsafe fn free(block: *mut Self) {
-        // SAFETY: the caller's obligation; a slot's value is `MaybeUninit` and drops nothing.
+        // SAFETY: guaranteed by the caller. Slot values are `MaybeUninit`, so none is dropped.
         let block = unsafe { Box::from_raw(block) };
         block.alive.with_mut(|_| ());
     }
 
-    /// The block after this one, linking a new one if there is none.
+    /// Returns the next block, allocating and linking it if there is none.
     pub(crate) fn next_or_link(&self) -> *mut Self {
-        // Acquire: the block's fields; pairs with the link's Release.
+        // Acquire: makes the block's fields visible. Pairs with the Release below.
         let next = self.next.load(Ordering::Acquire);
         if !next.is_null() {
             return next;
@@ -101,7 +103,8 @@ impl<T, const N: usize> Block<T, N> {
         let fresh = Self::allocate(self.start.wrapping_add(Self::SLOTS), ptr::from_ref(self).cast_mut());
         let linked = folio_sync::step!(
             "queue.link",
-            // Release: publishes the fresh block; pairs with every Acquire load of `next`. Acquire on failure: the other's block.
+            // Release: publishes the new block to every Acquire load of `next`. Acquire on failure: makes the
+            // other thread's block visible.
             self.next.compare_exchange(ptr::null_mut(), fresh, Ordering::Release, Ordering::Acquire)
         );
         match linked {
@@ -114,58 +117,59 @@ impl<T, const N: usize> Block<T, N> {
         }
     }
 
-    /// The slot of a ticket that falls into this block, for who has claimed it.
+    /// Returns the slot for a ticket in this block that the caller has claimed.
     #[inline]
     pub(crate) fn claimed_slot(&self, ticket: u32) -> &Slot<T> {
         if ticket & (Self::SLOTS - 1) == Self::SLOTS / 2 {
-            // One producer links the next block before many need it, and would each make one.
+            // The middle slot's producer links the next block early, so that producers do not race to
+            // allocate it.
             self.next_or_link();
         }
         self.slot(ticket)
     }
 
-    /// Whether the ticket falls into this block, asked by a producer on its way.
+    /// Records a producer's access for loom, and returns `true` if `ticket` belongs to this block.
     pub(crate) fn visit(&self, ticket: u32) -> bool {
         self.touch();
         self.holds(ticket)
     }
 
-    /// Tells models that the block is in use here.
+    /// Records an access to this block for loom's race detection.
     pub(crate) fn touch(&self) {
         self.alive.with(|_| ());
     }
 
-    /// The block before this one, for a producer whose ticket lies before this block.
+    /// Returns the previous block. Only valid for a producer whose ticket precedes this block.
     pub(crate) fn before(&self) -> *mut Self {
         self.before
     }
 
-    /// Says that nobody with this ticket or a later one can come to this block.
+    /// Records that producers holding `ticket` or a later one cannot reach this block.
     pub(crate) fn release(&self, ticket: u32) {
-        // Relaxed: only a number. The releasing thread's own item has a smaller ticket and is published after this, so whoever has
-        // taken all items up to `ticket` comes after it.
+        // Relaxed: this thread's own item has an earlier ticket and is published after this store. A consumer
+        // that has taken all items before `ticket` has therefore synchronized with it.
         self.released.store(RELEASED | u64::from(ticket), Ordering::Relaxed);
     }
 
-    /// The ticket told by [`release`](Self::release), once it was.
+    /// Returns the ticket passed to [`release`](Self::release), or `None` if the block is not released.
     pub(crate) fn released_at(&self) -> Option<u32> {
         // Relaxed: see `release`.
         let released = self.released.load(Ordering::Relaxed);
         (released & RELEASED != 0).then_some(low(released))
     }
 
-    /// `N` as a number of tickets.
+    /// `N` as a `u32`, validated at compile time.
     pub(crate) const SLOTS: u32 = {
-        assert!(N.is_power_of_two() && N <= 1 << 16, "a block has a power of two of slots, at most 65536");
+        assert!(N.is_power_of_two() && N <= 1 << 16, "`BLOCK` must be a power of two no greater than 65536");
         low(N as u64)
     };
 
-    /// The slot of a ticket that falls into this block.
+    /// Returns the slot for `ticket`, which must belong to this block.
     pub(crate) fn slot(&self, ticket: u32) -> &Slot<T> {
         &self.slots[(ticket as usize) & (N - 1)]
     }
 
-    /// Whether the ticket falls into this block.
+    /// Returns `true` if `ticket` belongs to this block.
     pub(crate) fn holds(&self, ticket: u32) -> bool {
         ticket & !(Self::SLOTS - 1) == self.start
     }

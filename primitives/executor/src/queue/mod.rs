@@ -1,60 +1,84 @@
-//! A linearizable queue of many producers, whose word also says who consumes.
+//! A linearizable multi-producer queue that also elects its single consumer.
 //!
 //! # Guarantees
-//! *Progress*: a push is lock-free: a compare-and-set loop on one word, then a walk over at most as many blocks as were filled
-//! since. The consumer never waits for a producer. *Order*: items come out in the order of their claims; a push that returned
-//! before another began is ahead of it. *Memory*: nothing before the first push; then one block for every `N` items, freed when
-//! its items have been taken and no producer can be in it; an idle queue keeps at most the block in use and the ones before and
-//! after it, and up to its next push one more for each producer that stalled while it moved the tail.
+//! * **Progress.** A push is lock-free: a compare-and-set loop on one word, then a walk over at most the
+//!   blocks filled in the meantime. The consumer never waits for a producer.
+//! * **Order.** Items are consumed in claim order. If one push returns before another starts, its item is
+//!   consumed first.
+//! * **Memory.** Nothing is allocated until the first push, then one block per `N` items. A block is freed
+//!   once its items are consumed and no producer can access it. An idle queue retains at most the current
+//!   block and its two neighbours. Until the next push, it also retains one block for each producer that
+//!   stalled while moving the tail.
 //!
 //! # Protocol
-//! One word holds the next ticket, the number of pending items and the flags; see [`word`]. *Claim*: a producer takes a ticket
-//! and counts its item by one compare-and-set, which also sets `QUEUED` if nothing was pending: then this producer must see to it
-//! that somebody consumes ([`Pushed::MustSchedule`]), and its item is the head. A claim can be for several items that follow each other. *Publish*: it finds the block of its ticket,
-//! writes its slot and swaps the slot's state to `FULL`; of several items it publishes the first one last, so that the consumer never comes to the others
-//! before they are there. *Turn*: whoever clears `QUEUED` ([`Queue::begin`]) is the only consumer
-//! and learns by the same operation how many items were pending. It takes some of them and *ends* by subtracting them from the
-//! word. If nothing remains the queue is idle and the next claim starts over. If something remains, the consumer sets `QUEUED`
-//! again and must schedule ([`Ended::Again`]). A slot that is claimed and not written is never waited for: the consumer sets it
-//! from `EMPTY` to `AWAITED` and leaves ([`Ended::Awaited`]); the writer's swap finds that, and the turn is the writer's: it sets
-//! `QUEUED` and must schedule, and its item is the head.
+//! A *ticket* is an item's sequence number. The [state word](word) holds the next ticket, the number of
+//! pending items and the flags. The *turn* is the exclusive right to consume, and is *available* while
+//! `QUEUED` is set. To *schedule* is to arrange for some thread to call [`Queue::begin`].
 //!
-//! So between a first claim and the end that leaves nothing pending, exactly one of these holds the turn: the flag, a consumer, or
-//! an awaited slot.
+//! 1. **Claim.** A producer reserves one or more consecutive tickets and raises the pending count with one
+//!    compare-and-set. If nothing was pending, this also sets `QUEUED`. The producer's item is then the head,
+//!    and the producer must schedule ([`Pushed::MustSchedule`]).
+//! 2. **Publish.** The producer finds its ticket's block, writes the slot and swaps the slot's state to
+//!    `FULL`. The first item of a claim is published last, so the consumer cannot reach the others before
+//!    they are written.
+//! 3. **Begin.** The thread that clears `QUEUED` holds the turn. The same operation returns the pending
+//!    count, and the thread may *take* up to that many items.
+//! 4. **End.** The consumer subtracts the items it took from the pending count. If none remain, the queue is
+//!    idle until the next claim. Otherwise the consumer *offers* the turn by setting `QUEUED`, and must
+//!    schedule ([`Ended::Again`]).
+//! 5. **Await.** If the consumer stopped at a claimed but unwritten slot, it does not offer the turn. It
+//!    changes the slot from `EMPTY` to `AWAITED` and returns ([`Ended::Awaited`]). The producer's swap sees
+//!    `AWAITED` and receives the turn. Its item is the head, and it must offer the turn and schedule.
 //!
-//! *Blocks*: tickets map to blocks of `N`; `tail` points to a block that is not past the newest claims, and a producer walks from
-//! there to its own: on, linking what is missing, or back, if others have moved the tail past it since its claim. Who moves `tail` from a block to the next then reads the word by a read-modify-write
-//! and *releases* the block with the ticket found there: a producer with a later ticket claimed it after that, hence sees the
-//! moved tail, and one with an earlier ticket is done walking when its item has been taken. So the consumer frees a block
-//! once its head is past the block and has reached the ticket of its release. This is the reclamation of tokio's mpsc list, without its
-//! reuse of blocks.
+//! While items are pending, the turn is therefore in exactly one place: the `QUEUED` flag, a thread, or an
+//! awaited slot.
+//!
+//! # Block reclamation
+//! Each block holds `N` consecutive tickets, and `tail` never points past the block of the newest claim. A
+//! producer walks from `tail` to its own block: forwards, linking missing blocks, or backwards if other
+//! producers have moved the tail past it since its claim.
+//!
+//! A producer that moves `tail` to the next block then reads the next ticket with a read-modify-write of the
+//! state word, and *releases* the old block with that ticket. A producer with that ticket or a later one
+//! claimed it after the move, so it sees the new tail. A producer with an earlier ticket has finished walking
+//! by the time its item is taken. The consumer can therefore free a block once the head has left the block
+//! and reached its release ticket. This is the reclamation scheme of tokio's mpsc list, without block reuse.
 //!
 //! # Orderings
-//! | operation | word | ordering | pairs with | why |
-//! |---|---|---|---|---|
-//! | claim: compare-and-set | word | Acquire | release's read-modify-write | a later ticket must see the moved tail |
-//! | begin: `fetch_and` | word | Acquire | end's Release | the consumer's place |
-//! | end: `fetch_sub` | word | Release | begin; a look at what is done | the consumer's place; what was done with the items |
-//! | again: `fetch_or` | word | Release | begin | the consumer's last touch of its head slot comes before the free of the block |
-//! | publish: swap | slot | `AcqRel` | take's Acquire; await's Release | the value; the Acquire only for await's first reason |
-//! | publish behind the first of a claim: store | slot | Relaxed | nothing | the first one is published after it |
-//! | take: load | slot | Acquire | publish | the value, and that its producer has left the blocks behind |
-//! | await: compare-and-set | slot | Release, failing Relaxed | publish | the end comes before the writer's offer in the word (which load buffering alone could turn round, and no model shows); this touch of the slot comes before the free of its block |
-//! | first: load, compare-and-set | first | Acquire; Release, failing Acquire | each other | the very first block |
-//! | a look at the word: load | word | Acquire | end | what was done with the items that are seen done |
-//! | flags: `fetch_or` | word | `AcqRel` | end; a look | a flag's setter sees what was done with the items that are done, and the other way round |
-//! | flush flag cleared: `fetch_and` | word | Relaxed | nothing | set and cleared under the lock of the waiters |
-//! | link: compare-and-set | next | Release, failing Acquire | load of next | the fresh block |
-//! | move: compare-and-set | tail | Release | load of tail | the fresh block, for those that come in by the tail |
-//! | release: `fetch_or(0)` | word | Release | claim | a claim after it sees the moved tail |
-//! | release: store | released | Relaxed | nothing | a number; the mover's own item, published later, has a smaller ticket |
+//! The state word is only modified by read-modify-writes, which continue earlier release sequences. A claim
+//! or offer between an end and a begin therefore does not break their synchronization.
 //!
-//! The word is changed by read-modify-writes only, and each continues the release sequences before it: a claim or an offer between an
-//! end and a begin hides nothing.
+//! On the state word:
+//! * Claim (compare-and-set, Acquire) pairs with block release (`fetch_or(0)`, Release), so that a later
+//!   claim sees the moved tail.
+//! * End (`fetch_sub`, Release) pairs with begin (`fetch_and`, Acquire) and [`Queue::word`] (load, Acquire).
+//!   It publishes the consumer's position and the effects of handling the items.
+//! * Offer (`fetch_or`, Release) pairs with begin, so that the consumer's last access to the head slot
+//!   happens before the block is freed.
+//! * Setting flags (`fetch_or`, `AcqRel`) pairs with end and [`Queue::word`]. The setter sees the effects of
+//!   finished items, and a thread that sees the flag sees the setter's earlier writes.
+//! * Clearing `FLUSH` (`fetch_and`) is Relaxed, because the flag changes only under the flush list's lock.
+//!
+//! On a slot's state:
+//! * Publish (swap, `AcqRel`) pairs with take (load, Acquire). It publishes the value, and orders the
+//!   producer's walk before the take.
+//! * The other items of a claim use Relaxed stores, because the first item is published after them.
+//! * Await (compare-and-set, Release, or Relaxed on failure) pairs with publish. It orders this access to the
+//!   slot before the block is freed. It also orders the consumer's end before the producer's offer, which is
+//!   the only reason that publish needs Acquire. Only load buffering could reorder those two, so no loom
+//!   model covers it.
+//!
+//! On blocks:
+//! * `first` and `next` are set by compare-and-set (Release, or Acquire on failure) and loaded with Acquire,
+//!   which publishes the new block.
+//! * `tail` is moved by compare-and-set (Release) and loaded with Acquire, which publishes the new block to
+//!   producers that start from the tail.
+//! * `released` is Relaxed. The releasing producer's own item has an earlier ticket and is published after
+//!   the store.
 //!
 //! # Limits
-//! At most 2^28 - 1 items are pending. A producer that stalls between its claim and its publication holds back all items behind
-//! its own, and the memory of their blocks.
+//! At most 2^28 - 1 items can be pending. A producer that stalls between claiming and publishing delays all
+//! later items and keeps their blocks allocated.
 
 mod block;
 #[cfg(all(test, loom))]
@@ -74,16 +98,18 @@ use folio_sync::{RejectReason, Rejected, step};
 use block::{AWAITED, Block, EMPTY, FULL, Slot, WEIGHT_SHIFT};
 use word::{CLOSED, FLUSH, MOST, QUEUED, SHUT, TICKET, Word, reached};
 
-/// The greatest weight that is kept; a greater one counts as this.
+/// The largest weight that a slot can store. Larger weights are capped to it.
 pub(crate) const HEAVIEST: u64 = u64::MAX >> WEIGHT_SHIFT;
 
-/// What a push obliges its caller to.
+/// What the caller must do after a successful push.
 #[must_use]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Pushed {
-    /// `QUEUED` is set: see to it that somebody begins a turn. The item with this ticket is the head if the turn is still there.
+    /// The push set `QUEUED`, and the caller must schedule a consumer.
+    ///
+    /// Contains the item's ticket. The item is the head unless another thread has since taken the turn.
     MustSchedule(u32),
-    /// Somebody else sees to it.
+    /// Another thread is responsible for scheduling a consumer.
     Joined,
 }
 
@@ -93,9 +119,9 @@ pub(crate) enum Pushed {
 pub(crate) enum Ended {
     /// Nothing is pending; the next push must schedule.
     Idle,
-    /// The writer of the head slot will schedule.
+    /// The head slot is not yet written. Its producer will schedule a consumer.
     Awaited,
-    /// Something is pending and `QUEUED` is set: see to it that somebody begins a turn.
+    /// Items remain and `QUEUED` is set. The caller must schedule a consumer.
     Again,
 }
 
@@ -103,19 +129,19 @@ pub(crate) enum Ended {
 pub(crate) enum Next<T> {
     /// An item and its weight.
     Item(T, u64),
-    /// The next slot is claimed and not written.
+    /// The next slot is claimed but not yet written.
     Unwritten,
-    /// All that was pending when the turn began has been taken.
+    /// All items that were pending when the turn began have been taken.
     End,
 }
 
-/// The consumer's place in the queue, kept by whoever holds the turn and left here between turns.
+/// The consumer's position. A turn works on a copy and writes it back when it ends.
 struct Place<T, const N: usize> {
     /// The ticket of the next item.
     head: u32,
     /// The block of the item before `head`, or of `head` itself; null before the first turn.
     block: *mut Block<T, N>,
-    /// The oldest block that is not freed; `block` or one before it.
+    /// The oldest block that has not been freed: `block` or an earlier one.
     oldest: *mut Block<T, N>,
 }
 
@@ -128,28 +154,29 @@ impl<T, const N: usize> Clone for Place<T, N> {
 impl<T, const N: usize> Copy for Place<T, N> {}
 
 struct Tail<T, const N: usize> {
-    /// A block not past the newest claims; null as long as that is `first`.
+    /// The block where producers start their walk, never past the newest claim. Null means `first`.
     block: AtomicPtr<Block<T, N>>,
-    /// The very first block; set once. Read by the consumer's first turn, and by producers while `block` is null.
+    /// The first block, set once. Read by the first turn, and by producers while `block` is null.
     first: AtomicPtr<Block<T, N>>,
 }
 
-/// See the [module](self).
+/// A multi-producer queue with `N` slots per block. See the [module documentation](self).
 pub(crate) struct Queue<T, const N: usize> {
     word: CachePadded<AtomicU64>,
     tail: CachePadded<Tail<T, N>>,
     consumer: CachePadded<UnsafeCell<Place<T, N>>>,
 }
 
-// SAFETY: a value goes in on one thread and comes out on another, hence `T: Send`; none is ever shared. The consumer's cell is used
-// only by the holder of the turn, which the word and the awaited slot pass from one thread to the next with a release and an acquire.
+// SAFETY: values move between threads but are never shared, so `T: Send` is sufficient. Only the holder of
+// the turn accesses `consumer`, and the turn passes between threads by a Release/Acquire pair on the state
+// word or an awaited slot.
 unsafe impl<T: Send, const N: usize> Sync for Queue<T, N> {}
 
-// SAFETY: as above; the pointers in it are owned by the queue.
+// SAFETY: the values are `Send`, and the queue owns the blocks that its pointers refer to.
 unsafe impl<T: Send, const N: usize> Send for Queue<T, N> {}
 
 impl<T, const N: usize> Queue<T, N> {
-    /// An empty queue; allocates nothing.
+    /// Creates an empty queue without allocating.
     pub(crate) fn new() -> Self {
         Self {
             word: CachePadded::new(AtomicU64::new(0)),
@@ -165,37 +192,40 @@ impl<T, const N: usize> Queue<T, N> {
         }
     }
 
-    /// The word as it is now or was a moment ago.
+    /// Returns a snapshot of the state word.
     pub(crate) fn word(&self) -> Word {
-        // Acquire: whoever sees an item done also sees what its handler did; pairs with end's Release.
+        // Acquire: a thread that sees an item as finished also sees its handler's effects. Pairs with the
+        // Release in `Turn::end`.
         Word(self.word.load(Ordering::Acquire))
     }
 
-    /// Sets flags and returns the word before.
+    /// Sets `flags` and returns the previous state word.
     pub(crate) fn set(&self, flags: u64) -> Word {
-        // AcqRel: what was done before the flag was set is seen by whoever sees the flag, and the other way round.
+        // AcqRel: a thread that sees the flag sees this thread's earlier writes, and this thread sees the
+        // effects of finished items.
         Word(self.word.fetch_or(flags, Ordering::AcqRel))
     }
 
-    /// Clears `FLUSH`; called under the lock of those who wait.
+    /// Clears `FLUSH`. The caller must hold the flush list's lock.
     pub(crate) fn clear_flush(&self) {
-        // Relaxed: the flag is only set and cleared under that lock, which orders it.
+        // Relaxed: that lock orders all changes to the flag.
         self.word.fetch_and(!FLUSH, Ordering::Relaxed);
     }
 
-    /// Appends an item, unless the queue is closed or `most` are pending.
+    /// Appends an item, or returns it in the error if the queue is closed or `most` items are pending.
     pub(crate) fn push(&self, item: T, weight: u64, most: u32) -> Result<Pushed, Rejected<T>> {
         self.push_unless(CLOSED, item, weight, most)
     }
 
-    /// Appends the continuation of an item that is not done yet: also to a queue that is closed, but not to one that is shut.
+    /// Appends the continuation of a pending item. Succeeds on a closed queue, but not after `SHUT` is set.
     pub(crate) fn push_continuation(&self, item: T) -> Result<Pushed, Rejected<T>> {
         self.push_unless(SHUT, item, 0, MOST)
     }
 
-    /// Appends the first items, one for each weight, as far as there is room: nothing comes between them. What is not taken stays where it is.
+    /// Appends one item per weight in consecutive slots, as far as capacity allows.
     ///
-    /// At least one weight, and no more than there are items.
+    /// The other items remain in `items`. `weights` must be non-empty and no longer than `items`. Returns an
+    /// error if the queue is closed or `most` items are already pending.
     pub(crate) fn push_all(
         &self,
         items: &mut Drain<'_, T>,
@@ -214,7 +244,8 @@ impl<T, const N: usize> Queue<T, N> {
             }
             let slot = block.claimed_slot(ticket);
             slot.write(item);
-            // Relaxed: nobody looks here before the first one is published, below, which publishes this too.
+            // Relaxed: the consumer cannot reach this slot until the first item is published below, which
+            // also publishes this store.
             slot.state.store(full(*weight), Ordering::Relaxed);
         }
         Ok(self.publish(claimed, head_slot, head, *weight))
@@ -231,11 +262,13 @@ impl<T, const N: usize> Queue<T, N> {
         }
     }
 
-    /// Claims so many tickets that follow each other, or as many as there is room for; the word before, and how many.
-    #[expect(clippy::inline_always, reason = "for one ticket, as mostly, half of it goes away")]
+    /// Claims up to `wanted` consecutive tickets, and returns the previous state word and the number claimed.
+    ///
+    /// Returns an error if a flag in `barred` is set or `most` items are already pending.
+    #[expect(clippy::inline_always, reason = "inlining simplifies the common single-ticket claim")]
     #[inline(always)]
     fn claim(&self, barred: u64, wanted: u32, most: u32) -> Result<(Word, u32), RejectReason> {
-        // Relaxed: only a first guess.
+        // Relaxed: the compare-and-set validates this value.
         let mut seen = Word(self.word.load(Ordering::Relaxed));
         let (mut backoff, most) = (Backoff::new(), most.min(MOST));
         loop {
@@ -250,7 +283,8 @@ impl<T, const N: usize> Queue<T, N> {
             let claim = seen.0.wrapping_add((TICKET + 1) * u64::from(count)) | schedule;
             let tried = step!(
                 "queue.claim",
-                // Acquire: pairs with release's read-modify-write: this claim, being later, sees the moved tail.
+                // Acquire: a claim after a block's release must see the moved tail. Pairs with the
+                // `fetch_or(0)` in `claimed_block`.
                 self.word.compare_exchange_weak(seen.0, claim, Ordering::Acquire, Ordering::Relaxed)
             );
             match tried {
@@ -263,11 +297,14 @@ impl<T, const N: usize> Queue<T, N> {
         }
     }
 
-    /// Publishes the first item of a claim, in its slot; those behind it are published. The word is that before the claim.
+    /// Publishes the first item of a claim and returns whether the caller must schedule a consumer.
+    ///
+    /// The claim's other items must already be written. `claimed` is the state word before the claim.
     #[inline]
     fn publish(&self, claimed: Word, slot: &Slot<T>, item: T, weight: u64) -> Pushed {
         slot.write(item);
-        // AcqRel: publishes the value to take's Acquire; an awaited slot's offer comes after the end that awaited it.
+        // AcqRel: Release publishes the value to `Turn::next`. If the slot is awaited, Acquire orders the
+        // offer below after the end of the consumer's turn.
         let before = step!("queue.publish", slot.state.swap(full(weight), Ordering::AcqRel));
         if before == AWAITED {
             self.offer_turn();
@@ -279,26 +316,28 @@ impl<T, const N: usize> Queue<T, N> {
         }
     }
 
-    /// Puts the turn, which this thread holds, up for whoever clears the flag.
+    /// Makes the turn available by setting `QUEUED`. The caller must hold the turn.
     fn offer_turn(&self) {
-        // Release: what the consumer still did to its head slot comes before whoever begins next, and frees it.
+        // Release: the consumer's last access to the head slot happens before the next turn, which may free
+        // its block.
         let before = step!("queue.again", Word(self.word.fetch_or(QUEUED, Ordering::Release)));
         debug_assert!(
             !before.has(QUEUED) && before.pending() > 0,
-            "there is one turn, and it was held: {before:?}"
+            "offered the turn without holding it: {before:?}"
         );
     }
 
-    /// The block of a claimed ticket that is not published yet.
+    /// Returns the block for a claimed, unpublished ticket, linking blocks and moving the tail as needed.
     fn claimed_block(&self, ticket: u32) -> &Block<T, N> {
-        // Acquire: the block's fields; pairs with move's Release.
+        // Acquire: makes the block's fields visible. Pairs with the Release that moves the tail.
         let mut tail = self.tail.block.load(Ordering::Acquire);
         let mut block = if tail.is_null() { self.first() } else { tail };
         let mut at_tail = true;
         loop {
-            // SAFETY: the tail had not left this block before the ticket was claimed, or it came after such a block, or it is
-            // the ticket's own or one after it; the consumer frees none of them before this ticket's item has been taken,
-            // which it can be when the first item of the claim is published: after this walk.
+            // SAFETY: either the tail had not moved past this block when the ticket was claimed, or this is
+            // the ticket's own block or a later one. The consumer frees no such block until it has taken this
+            // ticket's item. That requires the claim's first item to be published, which happens after this
+            // walk.
             let here = unsafe { &*block };
             if here.visit(ticket) {
                 return here;
@@ -312,11 +351,12 @@ impl<T, const N: usize> Queue<T, N> {
             if at_tail {
                 let moved = step!(
                     "queue.move",
-                    // Release: the next block's fields, for those who come in by the tail. Relaxed on failure: it is not used.
+                    // Release: publishes the next block to producers that start from the tail. Relaxed on
+                    // failure: the value is unused.
                     self.tail.block.compare_exchange(tail, next, Ordering::Release, Ordering::Relaxed)
                 );
                 if moved.is_ok() {
-                    // Release: a claim that comes after this one has the moved tail to see; pairs with claim's Acquire.
+                    // Release: later claims must see the moved tail. Pairs with the Acquire in `claim`.
                     let now = step!("queue.release", Word(self.word.fetch_or(0, Ordering::Release)));
                     here.release(now.ticket());
                     tail = next;
@@ -328,15 +368,15 @@ impl<T, const N: usize> Queue<T, N> {
         }
     }
 
-    /// The very first block, made by whoever needs it first.
+    /// Returns the first block, allocating it on first use.
     fn first(&self) -> *mut Block<T, N> {
-        // Acquire: the block's fields; pairs with the Release below.
+        // Acquire: makes the block's fields visible. Pairs with the Release below.
         let first = self.tail.first.load(Ordering::Acquire);
         if !first.is_null() {
             return first;
         }
         let fresh = Block::allocate_first();
-        // Release: publishes the fresh block. Acquire on failure: the other's block.
+        // Release: publishes the new block. Acquire on failure: makes the other thread's block visible.
         match self.tail.first.compare_exchange(ptr::null_mut(), fresh, Ordering::Release, Ordering::Acquire) {
             Ok(_) => fresh,
             Err(other) => {
@@ -347,16 +387,18 @@ impl<T, const N: usize> Queue<T, N> {
         }
     }
 
-    /// Takes the turn, if it is up: then the caller is the only consumer until it ends the turn.
+    /// Takes the turn, or returns `None` if it is not available.
+    ///
+    /// The caller is the only consumer until it calls [`Turn::end`].
     pub(crate) fn begin(&self) -> Option<Turn<'_, T, N>> {
-        // Acquire: the consumer's place; pairs with end's Release.
+        // Acquire: makes the consumer's position visible. Pairs with the Release in `Turn::end`.
         let before = step!("queue.begin", Word(self.word.fetch_and(!QUEUED, Ordering::Acquire)));
         if !before.has(QUEUED) {
             return None;
         }
-        debug_assert!(before.pending() > 0, "a turn is up only while something is pending: {before:?}");
+        debug_assert!(before.pending() > 0, "`QUEUED` was set with no pending items: {before:?}");
         let mut place = self.consumer.with(|place| {
-            // SAFETY: the turn, which is this thread's, is the only user of the consumer's place.
+            // SAFETY: this thread holds the turn, which gives exclusive access to the consumer's position.
             unsafe { *place }
         });
         if place.block.is_null() {
@@ -371,17 +413,18 @@ impl<T, const N: usize> Queue<T, N> {
 impl<T, const N: usize> Drop for Queue<T, N> {
     fn drop(&mut self) {
         let (mut block, head) = self.consumer.with_mut(|consumer| {
-            // SAFETY: `&mut self`: nobody else holds the turn or anything else.
+            // SAFETY: `&mut self` gives exclusive access.
             let consumer = unsafe { &mut *consumer };
             (consumer.oldest, consumer.head)
         });
         if block.is_null() {
-            // Relaxed, here and below: `&mut self` comes after everything.
+            // Relaxed, here and below: `&mut self` means that all other accesses happened before.
             block = self.tail.first.load(Ordering::Relaxed);
         }
         let mut rest = Vec::new();
         while !block.is_null() {
-            // SAFETY: the blocks from the oldest on are linked, each is freed once, and nobody else can reach them.
+            // SAFETY: the blocks from `oldest` onwards are live and linked, each is freed once, and no other
+            // thread can reach them.
             let here = unsafe { &*block };
             for (offset, slot) in (0..).zip(&here.slots) {
                 let ticket = here.start.wrapping_add(offset);
@@ -394,12 +437,12 @@ impl<T, const N: usize> Drop for Queue<T, N> {
             unsafe { Block::free(block) };
             block = next;
         }
-        // The blocks are gone before the first destructor of an item runs.
+        // Drop the items last, so that a panicking destructor cannot leak blocks.
         drop(rest);
     }
 }
 
-/// The right to consume; there is at most one at a time.
+/// The exclusive right to consume from a queue.
 #[must_use = "a turn that is not ended leaves the queue without a consumer"]
 pub(crate) struct Turn<'q, T, const N: usize> {
     queue: &'q Queue<T, N>,
@@ -412,15 +455,15 @@ pub(crate) struct Turn<'q, T, const N: usize> {
 }
 
 impl<T, const N: usize> Turn<'_, T, N> {
-    /// Whether the queue was shut when the turn began.
+    /// Returns `true` if `SHUT` was set when the turn began.
     pub(crate) fn is_shut(&self) -> bool {
         self.shut
     }
 
-    /// The slot of the head, whose ticket is claimed.
+    /// Returns the head slot, advancing to the next block if needed. The head's ticket must be claimed.
     #[inline]
     fn head_slot(&mut self) -> &Slot<T> {
-        // SAFETY: the consumer's block is freed by nobody but the consumer, when it has gone past it.
+        // SAFETY: only the consumer frees blocks, and only after moving past them.
         let here = unsafe { &*self.place.block };
         if here.holds(self.place.head) {
             return here.slot(self.place.head);
@@ -432,52 +475,56 @@ impl<T, const N: usize> Turn<'_, T, N> {
         here.slot(self.place.head)
     }
 
-    /// Takes the next item of those that were pending when the turn began.
+    /// Takes the next item, if it was pending when the turn began and has been published.
     #[inline]
     pub(crate) fn next(&mut self) -> Next<T> {
         if self.place.head == self.until {
             return Next::End;
         }
         let slot = self.head_slot();
-        // Acquire: the value, and that its producer is done with the blocks before; pairs with publish.
+        // Acquire: makes the value visible, and ensures that its producer has finished accessing earlier
+        // blocks. Pairs with `publish`.
         let state = slot.state.load(Ordering::Acquire);
         if state & FULL == 0 {
             return Next::Unwritten;
         }
-        // Taken only here: the head moves on.
+        // Advancing the head ensures that the value is taken only once.
         let item = take(slot);
         self.place.head = self.place.head.wrapping_add(1);
         Next::Item(item, state >> WEIGHT_SHIFT)
     }
 
-    /// Takes the head if it has this ticket.
+    /// Takes the head item if its ticket is `ticket`. Otherwise returns [`Next::End`].
     pub(crate) fn next_if(&mut self, ticket: u32) -> Next<T> {
         if self.place.head == ticket { self.next() } else { Next::End }
     }
 
-    /// Lets go of the turn; returns also the word as this left it, or as it was found when nothing was taken.
+    /// Ends the turn, and returns the outcome and the state word just after subtracting the items taken.
     pub(crate) fn end(mut self) -> (Ended, Word) {
         let left = (self.place.head != self.until).then(|| ptr::from_ref(self.head_slot()));
         let block = self.place.block;
         self.place.free_spent();
         let place = self.place;
         self.queue.consumer.with_mut(|left| {
-            // SAFETY: the turn, which this thread holds up to the next line, is the only user of the consumer's place.
+            // SAFETY: this thread holds the turn at least until the `fetch_sub` below, so it has exclusive
+            // access to the consumer's position.
             unsafe { *left = place }
         });
         let taken = u64::from(place.head.wrapping_sub(self.begun));
-        // Release: hands the consumer's place, and what was done with the items, to whoever begins next or sees them done.
+        // Release: publishes the consumer's position and the effects of handling the items to the next turn,
+        // and to any thread that sees the items as finished.
         let before = step!("queue.end", Word(self.queue.word.fetch_sub(taken, Ordering::Release)));
         let now = Word(before.0 - taken);
         if now.pending() == 0 {
             return (Ended::Idle, now);
         }
         if let Some(slot) = left {
-            // SAFETY: the slot is the head's, which is not taken, and its block is not freed before it is.
+            // SAFETY: the head item has not been taken, and its block cannot be freed until it is.
             let slot = unsafe { &*slot };
-            // SAFETY: as above; models see that this comes before the free.
+            // SAFETY: as above. `touch` lets loom check that this access happens before the block is freed.
             unsafe { &*block }.touch();
-            // Release: the end, and this touch, come before the writer's offer; pairs with publish. Relaxed on failure: the turn is here.
+            // Release: the `fetch_sub` and this access happen before the producer offers the turn. Pairs with
+            // `publish`. Relaxed on failure: this thread still holds the turn.
             let awaited = step!(
                 "queue.await",
                 slot.state.compare_exchange(EMPTY, AWAITED, Ordering::Release, Ordering::Relaxed)
@@ -491,44 +538,47 @@ impl<T, const N: usize> Turn<'_, T, N> {
     }
 }
 
-/// The state of a slot whose value is there.
+/// Returns the state of a published slot with the given weight.
 #[inline]
 fn full(weight: u64) -> u64 {
     FULL | weight.min(HEAVIEST) << WEIGHT_SHIFT
 }
 
 impl<T> Slot<T> {
-    /// Writes the value. Only for whoever has claimed its ticket, before it is published.
+    /// Writes the value. The caller must have claimed this slot and not yet published it.
     #[inline]
     fn write(&self, item: T) {
         self.value.with_mut(|value| {
-            // SAFETY: the caller owns the ticket, so nobody else writes here, and nobody reads before the state says that the value is there.
+            // SAFETY: the caller owns the ticket, so it is the only writer, and the value is not read until
+            // the slot is `FULL`.
             unsafe { value.write(MaybeUninit::new(item)) };
         });
     }
 }
 
-/// Moves the value out of a published slot, which nobody else does: it is behind the consumer's head from here on.
+/// Moves the value out of a published slot. Only the consumer may call this, once per slot.
 fn take<T>(slot: &Slot<T>) -> T {
-    // SAFETY: the slot was seen `FULL`, so its writer is done, and the one consumer comes here once.
+    // SAFETY: the caller saw `FULL`, so the write is complete, and the single consumer reads each slot once.
     let value = slot.value.with(|value| unsafe { value.read() });
     // SAFETY: a slot that is `FULL` has been written.
     unsafe { value.assume_init() }
 }
 
 impl<T, const N: usize> Place<T, N> {
-    /// Frees the blocks that the consumer has left and no producer can come to.
+    /// Frees the blocks that the consumer has moved past and no producer can reach.
     fn free_spent(&mut self) {
         while self.oldest != self.block {
-            // SAFETY: blocks from the oldest on are not freed.
+            // SAFETY: `oldest` and all later blocks are live.
             let oldest = unsafe { &*self.oldest };
             let Some(released) = oldest.released_at() else { break };
             if !reached(self.head, released) {
                 break;
             }
-            // Acquire: the link was seen by the consumer when it came this way; again only for the value.
+            // Acquire: the consumer already synchronized with this link when it followed it, so only the
+            // pointer value is needed.
             let next = oldest.next.load(Ordering::Acquire);
-            // SAFETY: the head is past it and has reached the ticket of its release: see the module's *Blocks*.
+            // SAFETY: the head has left this block and reached its release ticket. See "Block reclamation" in
+            // the module documentation.
             unsafe { Block::free(self.oldest) };
             self.oldest = next;
         }

@@ -1,5 +1,7 @@
-//! Models of the queue: producers that consume when they must.
-#![allow(clippy::disallowed_types, reason = "what the model must not see is kept in standard types")]
+//! Loom models of the queue, with two slots per block.
+//!
+//! A producer that must schedule a consumer runs it on its own thread.
+#![allow(clippy::disallowed_types, reason = "`std` types hide test bookkeeping from loom")]
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the model")]
 
 use std::sync::Mutex as Unseen;
@@ -10,15 +12,17 @@ use folio_sync::{Arc, thread};
 
 use super::{Ended, Next, Pushed, Queue};
 
-/// Items that came out, in order. A standard mutex: the model must not see it, since it would order what it is to show unordered.
+/// The consumed items, in order.
+///
+/// Uses a `std` mutex, because a loom mutex would add synchronization that hides races in the queue.
 type Log = Unseen<Vec<u32>>;
 
 type Small = Queue<Tracked<u32>, 2>;
 
-/// How often a slot was awaited in all executions of a model.
+/// The number of turns that ended on an awaited slot, across all executions.
 static AWAITED: AtomicUsize = AtomicUsize::new(0);
 
-/// Consumes as long as this thread has the turn, at most `most` items a turn.
+/// Consumes up to `most` items per turn, for as long as this thread can take the turn.
 fn consume(queue: &Small, log: &Log, most: usize) {
     while let Some(mut turn) = queue.begin() {
         for _ in 0..most {
@@ -42,7 +46,7 @@ fn push(queue: &Small, log: &Log, item: u32, most: usize) {
     }
 }
 
-/// Runs the bodies on a thread each, the last one on this thread, and checks that exactly these items came out.
+/// Pushes each list from its own thread (the last from this one), then checks the consumed items.
 fn race(queue: &Arc<Small>, log: &Arc<Log>, pushes: &[&'static [u32]], most: usize) {
     let (here, elsewhere) = pushes.split_last().unwrap();
     let threads: Vec<_> = elsewhere
@@ -59,19 +63,19 @@ fn race(queue: &Arc<Small>, log: &Arc<Log>, pushes: &[&'static [u32]], most: usi
     check(queue, log, pushes);
 }
 
-/// Checks that exactly these items came out, those from 90 on aside.
+/// Asserts that each pushed item was consumed once, in its producer's order. Ignores setup items (90 and up).
 fn check(queue: &Small, log: &Log, pushes: &[&[u32]]) {
-    assert_eq!(queue.word().pending(), 0, "nothing is left behind");
+    assert_eq!(queue.word().pending(), 0, "no item may remain pending");
     let order = log.lock().unwrap().clone();
     let mut sorted = order.clone();
     sorted.sort_unstable();
     let mut expected: Vec<u32> = pushes.iter().flat_map(|items| items.iter().copied()).collect();
     expected.extend(order.iter().filter(|item| **item >= 90));
     expected.sort_unstable();
-    assert_eq!(sorted, expected, "each item comes out exactly once");
+    assert_eq!(sorted, expected, "each item must be consumed exactly once");
     for items in pushes {
         let mine: Vec<u32> = order.iter().copied().filter(|item| items.contains(item)).collect();
-        assert_eq!(mine, *items, "the items of one thread stay in order");
+        assert_eq!(mine, *items, "each producer's items must stay in order");
     }
 }
 
@@ -79,17 +83,17 @@ fn small() -> (Arc<Small>, Arc<Log>) {
     (Arc::new(Queue::new()), Arc::new(Unseen::new(Vec::new())))
 }
 
-/// I1, I3, I4: two producers and the batch.
+/// I1, I3, I4: two producers race with each other and with the consumer.
 #[test]
 fn two_producers_and_the_batch() {
     Model::new("two producers and the batch").at_every_step().check(|| {
         let (queue, log) = small();
         race(&queue, &log, &[&[1], &[2]], 8);
     });
-    assert!(AWAITED.load(Ordering::Relaxed) > 0, "some execution comes before a claimed slot is written");
+    assert!(AWAITED.load(Ordering::Relaxed) > 0, "at least one execution must await an unwritten slot");
 }
 
-/// I1, I4: two producers and the batch, with every third weak compare-and-set failing.
+/// I1, I4: two producers race while every third weak compare-and-set fails spuriously.
 #[test]
 fn two_producers_with_spurious_failures() {
     Model::new("two producers with spurious failures").at_every_step().check(|| {
@@ -99,7 +103,7 @@ fn two_producers_with_spurious_failures() {
     });
 }
 
-/// I2, I4: a hand-over races the end of a batch: the batch's end leaves nothing behind.
+/// I2, I4: an item pushed while a batch is ending is still consumed.
 #[test]
 fn hand_over_racing_the_end_of_a_batch() {
     Model::new("hand-over racing the end of a batch").at_every_step().check(|| {
@@ -108,7 +112,7 @@ fn hand_over_racing_the_end_of_a_batch() {
     });
 }
 
-/// I4: a slot that is claimed and not written ends the batch, and its writer goes on, while a third thread joins.
+/// I4: a batch ends at an unwritten slot, whose producer takes over the turn while a third thread pushes.
 #[test]
 fn claimed_slot_stalled_across_a_batch() {
     model("claimed slot stalled across a batch", || {
@@ -127,14 +131,14 @@ fn claimed_slot_stalled_across_a_batch() {
         if mine != Pushed::Joined || other != Pushed::Joined {
             consume(&queue, &log, 8);
         }
-        assert_eq!(queue.word().pending(), 0, "nothing is left behind");
+        assert_eq!(queue.word().pending(), 0, "no item may remain pending");
         let mut items = log.lock().unwrap().clone();
         items.sort_unstable();
-        assert_eq!(items, [1, 2, 90], "each item comes out exactly once");
+        assert_eq!(items, [1, 2, 90], "each item must be consumed exactly once");
     });
 }
 
-/// I3: a turn that is up is begun by a thread that learnt of it by nothing but the word.
+/// I3: a thread that synchronizes only through the state word can take an available turn.
 #[test]
 fn turn_begun_by_a_stranger() {
     Model::new("turn begun by a stranger").at_every_step().check(|| {
@@ -151,7 +155,7 @@ fn turn_begun_by_a_stranger() {
     });
 }
 
-/// I4, I5: what a batch leaves at its limit is run by the next.
+/// I4, I5: items left when a batch reaches its limit are consumed by the next batch.
 #[test]
 fn leftovers_after_a_limit() {
     Model::new("leftovers after a limit").at_every_step().check(|| {
@@ -160,7 +164,7 @@ fn leftovers_after_a_limit() {
     });
 }
 
-/// I1, I4: items that are claimed together come out together, across two blocks, while another producer pushes and either of them consumes.
+/// I1, I4: items claimed together stay contiguous across a block boundary, despite a concurrent push.
 #[test]
 fn items_pushed_together() {
     Model::new("items pushed together").at_every_step().check(|| {
@@ -181,11 +185,11 @@ fn items_pushed_together() {
         together.join().unwrap();
         check(&queue, &log, &[&[1, 2], &[3]]);
         let order = log.lock().unwrap().clone();
-        assert!(order.windows(2).any(|two| two == [1, 2]), "nothing comes between them: {order:?}");
+        assert!(order.windows(2).any(|two| two == [1, 2]), "the items must be contiguous: {order:?}");
     });
 }
 
-/// Blocks of two: producers cross into blocks that one of them links, while the consumer frees those it has left.
+/// Producers link and enter new blocks while the consumer frees old ones.
 #[test]
 fn block_hand_over() {
     Model::new("block hand-over").at_every_step().check(|| {
@@ -195,7 +199,7 @@ fn block_hand_over() {
     });
 }
 
-/// Blocks of two: a producer stalls right after its claim, and the other moves the tail past its block.
+/// A producer stalls after its claim while another moves the tail past its block.
 #[test]
 fn tail_moved_past_a_claimed_ticket() {
     Model::new("tail moved past a claimed ticket").at_every_step().check(|| {
@@ -215,7 +219,7 @@ fn tail_moved_past_a_claimed_ticket() {
     });
 }
 
-/// Blocks of two: three producers at the end of a block; one comes in by the tail that another has just moved.
+/// Three producers race at a block boundary, and one starts from a tail that another has just moved.
 #[test]
 fn producers_meet_at_the_end_of_a_block() {
     model("producers meet at the end of a block", || {
@@ -236,7 +240,8 @@ fn producers_meet_at_the_end_of_a_block() {
     });
 }
 
-/// Blocks of two: both producers find the block full, one of them moves the tail, and the block behind is freed under them or not.
+/// Two producers find the tail block full. One moves the tail, and the old block must stay allocated while
+/// the other can access it.
 #[test]
 fn tail_moved_under_a_producer() {
     Model::new("tail moved under a producer").at_every_step().check(|| {
@@ -249,10 +254,10 @@ fn tail_moved_under_a_producer() {
     });
 }
 
-/// Dropping a queue drops what is in it, once.
+/// Dropping a queue drops each remaining item exactly once.
 #[test]
 fn dropped_queue_drops_its_items() {
-    Model::new("dropped queue").few_executions("nothing races a drop: it shows leaks only").check(|| {
+    Model::new("dropped queue").few_executions("single-threaded; only checks for leaks").check(|| {
         let queue: Small = Queue::new();
         for item in 0..3 {
             let _scheduled = queue.push(Tracked::new(item), 0, u32::MAX).unwrap();

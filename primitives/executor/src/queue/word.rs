@@ -1,4 +1,4 @@
-//! The word that decides: tickets, flags and the number of pending items in 64 bits.
+//! The queue's 64-bit state word: the next ticket, the flags and the number of pending items.
 //!
 //! ```text
 //! 63            32 31      30       29      28     27               0
@@ -7,34 +7,34 @@
 //! +---------------+--------+--------+--------+------+-----------------+
 //! ```
 
-#![allow(clippy::cast_possible_truncation, reason = "halves of a word are cut out of it by casts")]
+#![allow(clippy::cast_possible_truncation, reason = "the casts extract the 32-bit halves of the word")]
 
 use std::fmt;
 
-/// One ticket, in the upper half; overflow leaves the word.
+/// The increment for one ticket. Tickets use the upper half, so they wrap without affecting other fields.
 pub(crate) const TICKET: u64 = 1 << 32;
-/// Nothing more is taken.
+/// The queue rejects new items, except continuations.
 pub(crate) const CLOSED: u64 = 1 << 31;
-/// What is queued is to be given back.
+/// The queue is shut down. Pending items must be rejected instead of run.
 pub(crate) const SHUT: u64 = 1 << 30;
-/// The turn is up for whoever clears this bit.
+/// The turn is available. The thread that clears this bit becomes the consumer.
 pub(crate) const QUEUED: u64 = 1 << 29;
-/// Somebody waits for earlier items to be done.
+/// At least one flush is pending.
 pub(crate) const FLUSH: u64 = 1 << 28;
-/// The most that can be pending.
+/// The maximum number of pending items, and the mask of the pending count.
 pub(crate) const MOST: u32 = (1 << 28) - 1;
 
-/// A value of the word, taken apart.
+/// A snapshot of the state word.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Word(pub(crate) u64);
 
 impl Word {
-    /// The ticket that the next claim gets; tickets wrap.
+    /// Returns the next ticket to be claimed. Tickets wrap around.
     pub(crate) fn ticket(self) -> u32 {
         (self.0 >> 32) as u32
     }
 
-    /// Items claimed and not yet done with.
+    /// Returns the number of items that are claimed but not yet finished.
     pub(crate) fn pending(self) -> u32 {
         low(self.0) & MOST
     }
@@ -43,7 +43,7 @@ impl Word {
         self.0 & flag != 0
     }
 
-    /// The number of items done with, counted as tickets are.
+    /// Returns the ticket of the first unfinished item, which is the wrapping count of finished items.
     pub(crate) fn done(self) -> u32 {
         self.ticket().wrapping_sub(self.pending())
     }
@@ -62,12 +62,14 @@ impl fmt::Debug for Word {
     }
 }
 
-/// The lower half.
+/// Returns the lower 32 bits of `word`.
 pub(crate) const fn low(word: u64) -> u32 {
     word as u32
 }
 
-/// Whether `position` has come to `mark` or past it, as long as they are less than half of all tickets apart.
+/// Returns `true` if `position` is at or after `mark` in wrapping order.
+///
+/// The two tickets must be less than 2^31 apart.
 pub(crate) fn reached(position: u32, mark: u32) -> bool {
     position.wrapping_sub(mark).cast_signed() >= 0
 }
