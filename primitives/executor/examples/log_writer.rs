@@ -1,12 +1,9 @@
-//! One thread writes a log that many threads feed, with a hand-over a message and with a hand-over a batch.
+//! Compares batched and unbatched writes from many producer threads to one log writer thread.
 //!
-//! Run with `cargo run --release -p folio-executor --example log_writer`. It takes a few seconds, writes to a temporary file, reads it
-//! back, and fails if a line is missing, is there twice, or has changed places with another of the same producer.
-#![allow(
-    clippy::disallowed_types,
-    clippy::disallowed_methods,
-    reason = "an example uses the standard library's own types"
-)]
+//! Run with `cargo run --release -p folio-executor --example log_writer`. It takes a few seconds. Each run
+//! writes a temporary file, reads it back, and fails if a line is missing, duplicated or out of order for its
+//! producer.
+#![allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "examples use `std` types directly")]
 
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Write};
@@ -18,32 +15,33 @@ use std::time::{Duration, Instant};
 
 use folio_executor::{BatchingExecutor, OrderedExecutor};
 use folio_sync::RejectReason;
+use tempfile::NamedTempFile;
 
 const PRODUCERS: usize = 8;
 const MESSAGES_EACH: usize = 50_000;
-const TEXT: &str = "a line of a log, about as long as such lines are";
+const TEXT: &str = "a sample log message of a fairly typical length.";
 
-/// What a producer hands to the writer.
+/// A log message, sent from a producer to the writer.
 struct Message {
     producer: usize,
     number: usize,
 }
 
-/// How a run hands messages over.
+/// The batching settings of one run.
 struct Setting {
     name: &'static str,
     max_items: usize,
-    /// Beyond this a producer is told that the queue is full, lets others run and tries again.
+    /// The queue capacity. A producer that finds the queue full yields and retries.
     max_queued: Option<usize>,
 }
 
 const SETTINGS: [Setting; 3] = [
-    Setting { name: "one by one", max_items: 1, max_queued: None },
-    Setting { name: "in batches", max_items: 1024, max_queued: None },
-    Setting { name: "in batches, 4,096 queued at most", max_items: 1024, max_queued: Some(4096) },
+    Setting { name: "unbatched", max_items: 1, max_queued: None },
+    Setting { name: "batched", max_items: 1024, max_queued: None },
+    Setting { name: "batched, queue capacity 4,096", max_items: 1024, max_queued: Some(4096) },
 ];
 
-/// What a run has to tell.
+/// The measurements of one run.
 struct Outcome {
     elapsed: Duration,
     cpu: Option<Duration>,
@@ -51,7 +49,7 @@ struct Outcome {
     full: usize,
 }
 
-/// The log, and the first error in writing it.
+/// The log file and its first write error.
 struct LogFile {
     lines: BufWriter<File>,
     failed: io::Result<()>,
@@ -70,23 +68,24 @@ impl LogFile {
     }
 }
 
-/// The time that this process's threads have run so far, where the system tells it.
+/// Returns the CPU time used by this process, or `None` if `/proc` is unavailable.
 fn cpu_time() -> Option<Duration> {
-    // The fields after the program's name, which ends with the last parenthesis: the 12th and 13th are user and system time.
+    // The program name ends at the last parenthesis. User and system time are the 12th and 13th fields after
+    // it.
     let stat = fs::read_to_string("/proc/self/stat").ok()?;
     let mut fields = stat.rsplit_once(')')?.1.split_whitespace().skip(11);
     let ticks = fields.next()?.parse::<u64>().ok()? + fields.next()?.parse::<u64>().ok()?;
     Some(Duration::from_millis(ticks * 10))
 }
 
-/// Submits a producer's messages; how many times the queue was full.
+/// Submits one producer's messages and returns how many times the queue was full.
 fn produce(log: &BatchingExecutor<Message>, producer: usize) -> Result<usize, String> {
     let mut full = 0;
     for number in 0..MESSAGES_EACH {
         let mut message = Message { producer, number };
         while let Err(rejected) = log.submit(message) {
             if rejected.reason != RejectReason::Full {
-                return Err(format!("a message was refused: {}", rejected.reason));
+                return Err(format!("a message was rejected: {}", rejected.reason));
             }
             full += 1;
             message = rejected.into_inner();
@@ -96,25 +95,25 @@ fn produce(log: &BatchingExecutor<Message>, producer: usize) -> Result<usize, St
     Ok(full)
 }
 
-/// Writes a log to this path.
+/// Writes all producers' messages to `path` and returns the measurements.
 fn run(setting: &Setting, path: &Path) -> Result<Outcome, String> {
-    let told = |error: io::Error| error.to_string();
-    let file = File::create(path).map_err(told)?;
+    let describe = |error: io::Error| error.to_string();
+    let file = File::create(path).map_err(describe)?;
     let file = Arc::new(Mutex::new(LogFile { lines: BufWriter::new(file), failed: Ok(()) }));
-    let threads = OrderedExecutor::builder().name("log-writer").threads(1).build().map_err(told)?;
+    let threads = OrderedExecutor::builder().name("log-writer").threads(1).build().map_err(describe)?;
     let writer = threads.workers()[0].clone();
 
-    let written = Arc::clone(&file);
+    let handler_file = Arc::clone(&file);
     let mut builder = BatchingExecutor::builder(move |message: Message| {
-        written.lock().expect("nothing panics under it").write(&message);
+        handler_file.lock().expect("lock poisoned").write(&message);
     })
     .max_items(setting.max_items);
-    if let Some(most) = setting.max_queued {
-        builder = builder.max_queued(most);
+    if let Some(capacity) = setting.max_queued {
+        builder = builder.max_queued(capacity);
     }
     let log = builder.build(writer.clone()).map_err(|error| error.to_string())?;
 
-    let (began, cpu_before) = (Instant::now(), cpu_time());
+    let (start, cpu_before) = (Instant::now(), cpu_time());
     let full = thread::scope(|scope| {
         let producers: Vec<_> = (0..PRODUCERS)
             .map(|producer| {
@@ -131,33 +130,33 @@ fn run(setting: &Setting, path: &Path) -> Result<Outcome, String> {
         Ok::<_, String>(full)
     })?;
     log.flush().wait().map_err(|error| error.to_string())?;
-    let (elapsed, cpu_after) = (began.elapsed(), cpu_time());
+    let (elapsed, cpu_after) = (start.elapsed(), cpu_time());
 
     drop(log);
-    let unrun = threads.join().map_err(|error| error.to_string())?;
-    if !unrun.is_empty() {
-        return Err(format!("{} batches were left unrun", unrun.len()));
+    let unstarted = threads.join().map_err(|error| error.to_string())?;
+    if !unstarted.is_empty() {
+        return Err(format!("{} batches did not run", unstarted.len()));
     }
-    file.lock().expect("nothing panics under it").finish().map_err(told)?;
+    file.lock().expect("lock poisoned").finish().map_err(describe)?;
     let cpu = cpu_after.zip(cpu_before).map(|(after, before)| after.saturating_sub(before));
     Ok(Outcome { elapsed, cpu, batches: writer.jobs(), full })
 }
 
-/// Checks that a log has each message once, and those of one producer in order.
+/// Checks that `log` contains each message exactly once, in order for each producer.
 fn check(log: &str, producers: usize, each: usize) -> Result<(), String> {
     let mut next = vec![0; producers];
-    for (place, line) in (1..).zip(log.lines()) {
+    for (line_number, line) in (1..).zip(log.lines()) {
         let mut words = line.splitn(3, ' ');
         let mut number = || words.next().and_then(|word| word.parse::<usize>().ok());
         let (Some(producer), Some(number), Some(TEXT)) = (number(), number(), words.next()) else {
-            return Err(format!("line {place} is no message: {line:?}"));
+            return Err(format!("line {line_number} is malformed: {line:?}"));
         };
         let Some(expected) = next.get_mut(producer) else {
-            return Err(format!("line {place} is of producer {producer}, whom nobody knows"));
+            return Err(format!("line {line_number} has unknown producer {producer}"));
         };
         if number != *expected {
             return Err(format!(
-                "line {place} is message {number} of producer {producer} instead of {expected}"
+                "line {line_number} is message {number} of producer {producer} instead of {expected}"
             ));
         }
         *expected += 1;
@@ -170,7 +169,7 @@ fn check(log: &str, producers: usize, each: usize) -> Result<(), String> {
     }
 }
 
-/// Checks that the check sees what it is for.
+/// Verifies that `check` detects lost, duplicated and reordered lines.
 fn check_the_check() -> Result<(), String> {
     let line = |producer: usize, number: usize| format!("{producer} {number} {TEXT}\n");
     let good = [line(0, 0), line(1, 0), line(0, 1), line(1, 1)].concat();
@@ -181,7 +180,7 @@ fn check_the_check() -> Result<(), String> {
     if seen == [true, false, false, false] {
         Ok(())
     } else {
-        Err(format!("the check itself is wrong: {seen:?}"))
+        Err(format!("the log checker failed its self-test: {seen:?}"))
     }
 }
 
@@ -191,8 +190,8 @@ fn per_message(time: Option<Duration>) -> String {
 }
 
 fn ratio(messages: u64, batches: u64) -> f64 {
-    let small = |number: u64| f64::from(u32::try_from(number).unwrap_or(u32::MAX));
-    small(messages) / small(batches.max(1))
+    let to_f64 = |number: u64| f64::from(u32::try_from(number).unwrap_or(u32::MAX));
+    to_f64(messages) / to_f64(batches.max(1))
 }
 
 fn compare() -> Result<(), String> {
@@ -200,21 +199,19 @@ fn compare() -> Result<(), String> {
     println!("{PRODUCERS} threads write {MESSAGES_EACH} messages each through one writer thread.\n");
     println!(
         "{:<33} {:>9} {:>9} {:>11} {:>22} {:>15} {:>15}",
-        "", "messages", "time", "hand-overs", "messages per hand-over", "CPU per message", "refused as full"
+        "", "messages", "time", "batches", "messages per batch", "CPU per message", "queue full"
     );
     let mut times = Vec::new();
-    let path = std::env::temp_dir().join(format!("folio-log-writer-{}.log", std::process::id()));
     for setting in &SETTINGS {
-        let outcome = run(setting, &path);
-        let log = fs::read_to_string(&path).map_err(|error| format!("the log cannot be read back: {error}"));
-        let removed = fs::remove_file(&path).map_err(|error| format!("the log cannot be removed: {error}"));
-        let outcome = outcome?;
-        check(&log?, PRODUCERS, MESSAGES_EACH)?;
-        removed?;
+        let file = NamedTempFile::new().map_err(|error| format!("failed to create the log: {error}"))?;
+        let outcome = run(setting, file.path())?;
+        let log = fs::read_to_string(&file).map_err(|error| format!("failed to read the log: {error}"))?;
+        check(&log, PRODUCERS, MESSAGES_EACH)?;
+        file.close().map_err(|error| format!("failed to remove the log: {error}"))?;
         let messages = (PRODUCERS * MESSAGES_EACH) as u64;
         if setting.max_items == 1 && outcome.batches < messages {
             return Err(format!(
-                "{} hand-overs cannot have carried {messages} single messages",
+                "expected at least {messages} batches with `max_items` set to 1, got {}",
                 outcome.batches
             ));
         }
@@ -230,19 +227,19 @@ fn compare() -> Result<(), String> {
         );
         times.push(outcome.elapsed);
     }
-    if let [one_by_one, in_batches, ..] = times[..] {
-        let times = one_by_one.as_secs_f64() / in_batches.as_secs_f64();
-        println!("\nIn batches: {times:.1} times as fast as one by one.");
+    if let [unbatched, batched, ..] = times[..] {
+        let speedup = unbatched.as_secs_f64() / batched.as_secs_f64();
+        println!("\nBatching was {speedup:.1} times as fast.");
     }
-    println!("Each log had every message once, and those of each producer in order.");
+    println!("Every log contained each message exactly once, in order for each producer.");
     Ok(())
 }
 
 fn main() -> ExitCode {
     match compare() {
         Ok(()) => ExitCode::SUCCESS,
-        Err(what) => {
-            eprintln!("log_writer: something is wrong: {what}.");
+        Err(error) => {
+            eprintln!("log_writer: {error}");
             ExitCode::FAILURE
         }
     }
