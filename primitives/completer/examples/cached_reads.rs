@@ -1,9 +1,5 @@
-//! A chain of cached reads: where each callback runs, and how deep.
-#![allow(
-    clippy::disallowed_types,
-    clippy::disallowed_methods,
-    reason = "an example runs on the standard library only"
-)]
+//! Runs a chain of cached reads and prints the thread and nesting depth of the callbacks.
+#![allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "examples use `std` types directly")]
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -16,7 +12,7 @@ use folio_completer::{
 };
 use folio_sync::{Executor, Job, RejectReason, Rejected, SerialExecutor};
 
-/// The serial worker of a ledger: one thread and a queue.
+/// A minimal serial executor: one thread and a queue.
 #[derive(Clone)]
 struct Worker {
     jobs: Sender<Job>,
@@ -29,7 +25,7 @@ impl Worker {
         let thread = thread::Builder::new()
             .name("ledger worker".to_owned())
             .spawn(move || queue.into_iter().for_each(Job::run))
-            .expect("one more thread fits");
+            .expect("failed to spawn the worker thread");
         Self { jobs, id: thread.thread().id() }
     }
 }
@@ -46,7 +42,7 @@ impl SerialExecutor for Worker {
     }
 }
 
-/// Entries that are all in memory, so that every read is answered at once.
+/// An in-memory cache in which every read has its result immediately.
 struct Cache {
     entries: BTreeMap<u64, String>,
     completer: InlineCompleter,
@@ -61,14 +57,14 @@ impl Cache {
             |(callback, found)| callback(Ok(found)),
             |(callback, _found), reason| callback(Err(reason)),
         );
-        // What comes back fails the read: the callback hears of it once, either way.
+        // Fail the read if the completion is rejected, so that the callback is always called exactly once.
         if let Err(Rejected { value, reason }) = self.completer.complete(completion) {
             value.refused(reason);
         }
     }
 }
 
-/// A reader that asks for the next entry in the callback of the last.
+/// A reader that starts each read from the callback of the previous one.
 struct Reader {
     cache: Arc<Cache>,
     state: Mutex<State>,
@@ -82,30 +78,32 @@ struct State {
 }
 
 fn read_from(reader: &Arc<Reader>, id: u64) {
-    // Before it is asked: the answer may be there before `read` returns.
-    reader.state.lock().expect("nothing panics under it").pending = true;
-    let (again, depth_of_asker) = (Arc::clone(reader), current_depth());
-    reader.cache.read(id, move |answer| {
-        let mut state = again.state.lock().expect("nothing panics under it");
+    // Set `pending` first, because the callback may run before `read` returns.
+    reader.state.lock().expect("lock poisoned").pending = true;
+    let (this, caller_depth) = (Arc::clone(reader), current_depth());
+    reader.cache.read(id, move |result| {
+        let mut state = this.state.lock().expect("lock poisoned");
         state.pending = false;
         let thread = thread::current()
             .name()
-            .map_or_else(|| "a worker of rayon's pool".to_owned(), |name| format!("thread {name:?}"));
+            .map_or_else(|| "a rayon worker".to_owned(), |name| format!("thread {name:?}"));
         match state.runs.last_mut() {
-            Some((same, deepest, _, last)) if *same == thread && current_depth() > depth_of_asker => {
+            Some((last_thread, deepest, _, last))
+                if *last_thread == thread && current_depth() > caller_depth =>
+            {
                 *deepest = (*deepest).max(current_depth());
                 *last = id;
             }
             _ => state.runs.push((thread, current_depth(), id, id)),
         }
-        // Unlocked before it asks again: the next callback may run inside.
+        // Unlock before the next read, because its callback may run inline.
         drop(state);
-        match answer {
-            Ok(Some(_entry)) => read_from(&again, id + 1),
-            Ok(None) => again.done.send(()).expect("main waits"),
+        match result {
+            Ok(Some(_entry)) => read_from(&this, id + 1),
+            Ok(None) => this.done.send(()).expect("the main thread is waiting"),
             Err(reason) => {
                 println!("entry {id}: {reason}");
-                again.done.send(()).expect("main waits");
+                this.done.send(()).expect("the main thread is waiting");
             }
         }
     });
@@ -119,13 +117,13 @@ fn main() -> ExitCode {
         println!("{policy:?}, limit {} ({}):", completer.depth_limit(), told(depth_limit_source()));
         let cache =
             Cache { entries: (0..ENTRIES).map(|id| (id, format!("entry {id}"))).collect(), completer };
-        let (done, end) = channel();
+        let (done, finished) = channel();
         let reader = Arc::new(Reader { cache: Arc::new(cache), state: Mutex::default(), done });
         read_from(&reader, 0);
-        if end.recv().is_err() {
+        if finished.recv().is_err() {
             return ExitCode::FAILURE;
         }
-        let state = reader.state.lock().expect("nothing panics under it");
+        let state = reader.state.lock().expect("lock poisoned");
         for (thread, deepest, first, last) in &state.runs {
             println!("  reads {first:>2} to {last:>2} on {thread}, to depth {deepest}");
         }

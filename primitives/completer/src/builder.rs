@@ -1,4 +1,4 @@
-//! How a completer is set up.
+//! Completer configuration.
 
 use std::fmt;
 
@@ -8,7 +8,9 @@ use folio_sync::{Arc, Executor, SerialExecutor, arc_dyn};
 use crate::completer::{InlineCompleter, Overflow, Policy, Shared};
 use crate::limit::depth_limit;
 
-/// Sets up an [`InlineCompleter`]; made by [`InlineCompleter::builder`].
+/// Configures and builds an [`InlineCompleter`].
+///
+/// Created by [`InlineCompleter::builder`].
 ///
 /// ```
 /// use folio_completer::{InlineCompleter, Policy};
@@ -23,7 +25,7 @@ use crate::limit::depth_limit;
 ///     .build();
 /// assert_eq!(completer.depth_limit(), 4);
 /// ```
-#[must_use = "a builder does nothing until it builds"]
+#[must_use = "a builder does nothing until `build` is called"]
 pub struct Builder {
     policy: Policy,
     serial: Arc<dyn SerialExecutor>,
@@ -37,36 +39,42 @@ impl Builder {
         Self { policy, serial, limit: None, overflow: None, on_panic: Box::new(unwind::discard) }
     }
 
-    /// Runs at most `limit` completions inside one another; 0 means 1. Unset, it is [`depth_limit`].
+    /// Sets the maximum nesting depth of completions on one thread.
+    ///
+    /// 0 is treated as 1. Defaults to the process-wide [`depth_limit`].
     pub fn depth_limit(mut self, limit: u32) -> Self {
         self.limit = Some(limit.max(1));
         self
     }
 
-    /// Sends what reaches the limit to `executor`, in inline mode.
+    /// Sets the executor for completions that would exceed the depth limit.
     ///
-    /// In affine mode it is not used: there everything goes to the serial executor.
+    /// Ignored with [`Policy::Affine`], which always uses the serial executor. See [`build`](Self::build) for
+    /// the default.
     pub fn overflow(mut self, executor: impl Executor + 'static) -> Self {
         self.overflow = Some(arc_dyn!(executor => dyn Executor));
         self
     }
 
-    /// Hears of every completion that panicked, on the thread where it did.
+    /// Sets the callback that receives panics caught in completions.
     ///
-    /// Unset, nothing is done beyond the process's panic hook, and a count.
+    /// The callback runs on the thread that panicked. By default, panics are only counted and reported by the
+    /// process's panic hook.
     pub fn on_panic(mut self, sink: impl Fn(Payload) + Send + Sync + 'static) -> Self {
         self.on_panic = Box::new(sink);
         self
     }
 
-    /// The completer. What it was given here never changes.
+    /// Builds the completer.
     ///
-    /// An inline completer without an overflow executor looks here, once, for rayon's global pool (feature `rayon`): where it cannot
-    /// start, or has a single worker, overflow goes to the serial executor.
+    /// With [`Policy::Inline`], the [`overflow`](Self::overflow) executor defaults to rayon's global pool.
+    /// The serial executor is used instead if the `rayon` feature is disabled, or if the pool cannot start or
+    /// has only one worker.
     ///
     /// # Threads
-    /// That look starts rayon's global pool, with its threads, if nothing in the process has; on a worker of another rayon pool it
-    /// starts nothing. With an [`overflow`](Self::overflow) executor, in affine mode, or without the feature no thread is started.
+    /// Checking the global pool starts its threads if they are not already running. No threads are started if
+    /// an overflow executor is set, the policy is [`Policy::Affine`], the feature is disabled, or the caller
+    /// is a worker of another rayon pool.
     pub fn build(self) -> InlineCompleter {
         let overflow = match (self.policy, self.overflow) {
             (Policy::Affine, _) => Overflow::Serial,

@@ -1,34 +1,33 @@
-//! The completer.
+//! Decides whether a completion runs inline or is queued.
 //!
 //! # Guarantees
-//! A completion that may run here costs a thread-local counter and the call: no allocation, no atomic operation, no lock. Every
-//! completion has exactly one end: it runs, it is given back, or it is refused. At most *limit* completions run inside one another
-//! on a thread, whichever completers they belong to. Between a panic and the next completion the counter is as it was. There is no
-//! order between completions: one that runs at once overtakes one that was queued.
+//! * An inline completion costs a thread-local counter update and a call. It needs no allocation, atomic
+//!   operation or lock.
+//! * Every completion has exactly one outcome: it runs, it is returned to the caller, or its `refused` method
+//!   is called.
+//! * The depth limit counts all nested completions on a thread, across completers. The depth is restored
+//!   after a panic.
+//! * Completions are unordered. An inline completion can overtake a queued one.
 //!
 //! # Protocol
-//! | state | next | who moves it |
-//! |---|---|---|
-//! | offered | running, below the limit and where the policy allows | the caller of `complete` |
-//! | offered | queued: in its slot, one job under way | the caller; the executor takes the job |
-//! | queued | given back, if the job was not taken | the caller, who takes it out of the slot |
-//! | queued | running, if the thread is below its limit | the thread that the job lands on |
-//! | queued | queued at the serial executor, if that thread is at its limit | the same; counted |
-//! | queued | refused: not taken on the way, dropped unrun, or landed at the limit too often | whoever takes it out of the slot |
-//! | running | ended, also by a panic, which is reported | the thread that runs it |
+//! `complete` runs the completion inline if the policy allows it and the thread is below the depth limit.
+//! Otherwise it stores the completion in a slot and submits a job that refers to the slot. Then:
 //!
-//! Whoever takes the completion out of its slot decides; the slot's lock makes that one thread.
+//! * If the executor rejects the job, `complete` takes the completion back and returns it.
+//! * If the job runs on a thread below the limit, it runs the completion. A panic is caught and reported.
+//! * If the job runs on a thread at the limit, it counts the attempt and requeues the completion on the
+//!   serial executor.
+//! * If requeueing fails, the attempts run out, or the job is dropped without running, `refused` is called.
+//!
+//! The slot's lock ensures that only one thread takes the completion, and that thread decides the outcome.
 //!
 //! # Orderings
-//! | operation | word | ordering | pairs with | why |
-//! |---|---|---|---|---|
-//! | count | a counter of [`Counts`] | Relaxed | | a statistic, which publishes nothing |
-//!
-//! What a completion sees of its asker comes with the executor's hand-over, and with the slot's lock.
+//! The [`Counts`] counters are Relaxed, because they publish no other data. The executor's handoff and the
+//! slot's lock make the caller's writes visible to a queued completion.
 //!
 //! # Limits
-//! A completion that lands at the limit sixteen times is refused: its executors run their jobs inside other completions, and none
-//! of them leaves the thread.
+//! A completion is rejected once its job has run 16 times on a thread at the depth limit. This happens if the
+//! executors run jobs inline, so that the completion never reaches a fresh stack.
 
 use std::fmt;
 
@@ -41,52 +40,48 @@ use crate::completion::Completion;
 use crate::depth::Level;
 use crate::parcel;
 
-/// On which thread a completion may run at once.
+/// Determines which threads may run a completion inline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Policy {
-    /// On whatever thread has the result.
+    /// Completions run inline on any thread that calls [`InlineCompleter::complete`].
     Inline,
-    /// Only inside a job of the serial executor; elsewhere it is queued there.
+    /// Completions run inline only within a job of the serial executor. Otherwise they are queued on it.
     Affine,
 }
 
-/// What became of a completion that was accepted.
+/// The outcome of a successful call to [`InlineCompleter::complete`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Completed {
-    /// It ran, inside the call.
+    /// The completion ran inline.
     Ran,
-    /// It ran inside the call and panicked; the result counts as delivered.
+    /// The completion ran inline and panicked.
     ///
-    /// The panic went to the sink.
+    /// The result counts as delivered. The panic was passed to [`Builder::on_panic`].
     Panicked,
-    /// It was queued: it runs elsewhere, or is refused there.
+    /// The completion was queued. Either it runs on an executor, or [`Completion::refused`] is called.
     Queued,
 }
 
-/// What a completer did so far, beyond running completions at once.
+/// Cumulative statistics of a completer. Successful inline completions are not counted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Counts {
-    /// Completions that were queued.
+    /// The number of completions queued on an executor.
     pub queued: u64,
-    /// Times that a queued completion landed on a thread at its limit.
+    /// The number of times a queued completion was picked up by a thread already at the depth limit.
     ///
-    /// It went to the serial executor then.
+    /// The completion is then requeued on the serial executor, or rejected on the 16th attempt.
     pub landed_at_limit: u64,
-    /// Completions that were refused after they were queued.
+    /// The number of completions rejected after being queued.
     pub refused: u64,
-    /// Panics that were contained.
+    /// The number of panics caught.
     pub panics: u64,
 }
 
-/// Runs a completion where its result is, to a bounded depth.
+/// Runs completions on the calling thread up to a nesting limit, and queues them beyond it.
 ///
-/// The policy, the limit and the executors are captured when it is built. Clones are the same completer.
-///
-/// # Memory
-/// A queued completion keeps its completer, and so its executors, alive until it is run or dropped: an executor that is let go of with
-/// completions queued is never freed, unless it drops what it has.
+/// The policy, depth limit and executors are fixed at construction. Clones share the same state.
 ///
 /// ```
 /// use folio_completer::{Completed, InlineCompleter};
@@ -94,9 +89,13 @@ pub struct Counts {
 ///
 /// let worker = ManualExecutor::new();
 /// let completer = InlineCompleter::inline(worker);
-/// let completed = completer.complete(|| println!("here, now")).expect("nothing is queued, so nothing is refused");
+/// let completed = completer.complete(|| println!("done")).expect("below the depth limit");
 /// assert_eq!(completed, Completed::Ran);
 /// ```
+///
+/// # Memory
+/// A queued completion keeps its completer, and therefore the executors, alive until it is run or dropped. An
+/// executor that neither runs nor drops its queued jobs is leaked through this reference cycle.
 #[derive(Clone)]
 pub struct InlineCompleter {
     policy: Policy,
@@ -105,22 +104,24 @@ pub struct InlineCompleter {
 }
 
 impl InlineCompleter {
-    /// Sets up a completer of this policy, for the owner whose serial executor is `serial`.
+    /// Returns a builder for a completer with the given policy and serial executor.
     ///
-    /// The executor must not run jobs inside `submit`: what is at the limit must leave the thread.
+    /// `serial` runs all completions under [`Policy::Affine`], and is the fallback for overflow under
+    /// [`Policy::Inline`]. It must not run jobs inside `submit`, because a completion over the depth limit
+    /// needs a fresh stack.
     pub fn builder(policy: Policy, serial: impl SerialExecutor + 'static) -> Builder {
         Builder::new(policy, arc_dyn!(serial => dyn SerialExecutor))
     }
 
-    /// A completer that runs completions on whatever thread has the result.
+    /// Creates a completer with [`Policy::Inline`] and default settings.
     ///
     /// # Threads
-    /// With the feature `rayon` this starts rayon's global pool if nothing has; see [`Builder::build`].
+    /// With the `rayon` feature, this starts rayon's global pool if needed. See [`Builder::build`].
     pub fn inline(serial: impl SerialExecutor + 'static) -> Self {
         Self::builder(Policy::Inline, serial).build()
     }
 
-    /// A completer that runs completions on the serial executor only, at once when already there.
+    /// Creates a completer with [`Policy::Affine`], which runs completions only on `serial`.
     pub fn affine(serial: impl SerialExecutor + 'static) -> Self {
         Self::builder(Policy::Affine, serial).build()
     }
@@ -129,23 +130,25 @@ impl InlineCompleter {
         Self { policy: shared.policy, limit: shared.limit, shared: Arc::new(shared) }
     }
 
-    /// Runs a completion here if policy and depth allow that, and queues it otherwise.
+    /// Runs `completion` inline if the policy and depth limit allow it, and queues it otherwise.
     ///
-    /// It may run before this call returns: the asker sets its own pending state *before* it asks. The caller holds no lock that
-    /// a completion could want. A panic of the completion does not leave this call.
+    /// Returns whether the completion ran, panicked or was queued. Because it may run before this call
+    /// returns, mark the operation as pending *first*, and do not hold a lock that a completion might need. A
+    /// panic in the completion is caught.
     ///
     /// # Errors
-    /// The completion with what it captured, which has not run and never will, when the executor did not take it. One executor is
-    /// tried, once. Release what it holds and fail the operation: [`Completion::refused`] does both.
+    /// Returns the completion, without running it, if the executor rejects it. The submission is not retried.
+    /// Call [`Completion::refused`] on the returned value to release its resources and fail the operation.
     ///
     /// # Panics
-    /// When an executor's `submit` does; the completion was refused then, if it was still there.
+    /// Panics if the executor's `submit` panics. If unwinding drops the job before it has run,
+    /// [`Completion::refused`] is called.
     ///
     /// # Memory
-    /// Running at once allocates nothing. Queueing allocates the completion's slot and the job that carries it.
+    /// Running inline does not allocate. Queueing allocates a slot for the completion and a job.
     ///
     /// # Progress
-    /// Running at once is wait-free up to the completion itself.
+    /// Running inline is wait-free, apart from the completion itself.
     #[inline]
     pub fn complete<C: Completion>(&self, completion: C) -> Result<Completed, Rejected<C>> {
         let allowed = match self.policy {
@@ -167,20 +170,20 @@ impl InlineCompleter {
         Ok(Completed::Queued)
     }
 
-    /// On which thread its completions may run at once.
+    /// Returns the policy that determines which threads may run completions inline.
     pub fn policy(&self) -> Policy {
         self.policy
     }
 
-    /// How many completions may run inside one another.
+    /// Returns the maximum nesting depth of completions on one thread.
     pub fn depth_limit(&self) -> u32 {
         self.limit
     }
 
-    /// What it did so far, it and its clones.
+    /// Returns the statistics shared by this completer and its clones.
     pub fn counts(&self) -> Counts {
         let shared = &self.shared;
-        // Relaxed, all four: statistics, each right by itself.
+        // Relaxed: the counters are independent and need not form a consistent snapshot.
         Counts {
             queued: shared.queued.load(Ordering::Relaxed),
             landed_at_limit: shared.landed_at_limit.load(Ordering::Relaxed),
@@ -200,7 +203,7 @@ impl fmt::Debug for InlineCompleter {
     }
 }
 
-/// Where completions go at the limit.
+/// The executor for completions that cannot run inline.
 pub(crate) enum Overflow {
     Serial,
     Given(Arc<dyn Executor>),
@@ -209,7 +212,7 @@ pub(crate) enum Overflow {
 }
 
 impl Overflow {
-    /// The global pool if there is one worth the name, or else the serial executor.
+    /// Selects the rayon pool if it has more than one worker, and the serial executor otherwise.
     pub(crate) fn by_default() -> Self {
         #[cfg(all(feature = "rayon", not(any(loom, shuttle))))]
         if crate::pool::usable() {
@@ -230,7 +233,7 @@ impl fmt::Debug for Overflow {
     }
 }
 
-/// What the handles of a completer and its queued completions have in common.
+/// State shared by a completer's clones and its queued completions.
 pub(crate) struct Shared {
     policy: Policy,
     limit: u32,
@@ -268,7 +271,7 @@ impl Shared {
         self.limit
     }
 
-    /// Runs a completion at a level that this thread has entered.
+    /// Runs a completion, releases `level`, and returns whether the completion panicked.
     #[inline]
     pub(crate) fn run<C: Completion>(&self, level: Level, completion: C) -> Completed {
         let result = unwind::catch(move || completion.run());
@@ -282,7 +285,7 @@ impl Shared {
         }
     }
 
-    /// Tells a completion that was queued that it will never run.
+    /// Notifies a queued completion that it will never run.
     #[cold]
     pub(crate) fn refuse<C: Completion>(&self, completion: C, reason: RejectReason) {
         // Relaxed: a statistic.
@@ -292,7 +295,7 @@ impl Shared {
         }
     }
 
-    /// Reports a panic; one of the sink itself ends here.
+    /// Counts a panic and passes it to `on_panic`. A panic in that callback is discarded.
     #[cold]
     pub(crate) fn report(&self, payload: Payload) {
         // Relaxed: a statistic.
@@ -305,7 +308,7 @@ impl Shared {
         self.landed_at_limit.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Hands over a job that may not run here.
+    /// Submits a job to the overflow executor, or returns it in the error if it is rejected.
     fn submit_overflow(&self, job: Job) -> Result<(), Rejected<Job>> {
         match &self.overflow {
             Overflow::Serial => self.submit_to_serial(job),
@@ -315,7 +318,7 @@ impl Shared {
         }
     }
 
-    /// Hands a job to the serial executor. Asked by one of its own jobs, it is that job's continuation.
+    /// Submits a job to the serial executor, as a continuation if called from one of that executor's jobs.
     pub(crate) fn submit_to_serial(&self, job: Job) -> Result<(), Rejected<Job>> {
         self.serial.resubmit(job)
     }

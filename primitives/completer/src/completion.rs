@@ -1,24 +1,26 @@
-//! What is completed.
+//! The `Completion` trait and its implementations.
 
 use std::fmt;
 
 use folio_sync::RejectReason;
 
-/// The end of an operation: its result delivered, or its failure told.
+/// A callback that finishes an operation by delivering its result or reporting a rejection.
 ///
-/// Exactly one of the two is called, once, unless the completer gave the completion back. Every `FnOnce()` is a completion; one
-/// that is refused after it was queued is dropped, with what it captured. An operation that must hear of its failure is made by
-/// [`refusable`], or implements this trait.
+/// The completer calls exactly one of the two methods, unless it returns the completion in an error.
+///
+/// Any `FnOnce() + Send + 'static` closure is a completion. A closure that is rejected after being queued is
+/// simply dropped. To be notified of rejection, use [`refusable`] or implement this trait.
 pub trait Completion: Send + 'static {
     /// Delivers the result.
     ///
-    /// Called on whatever thread the policy allows, perhaps inside the call that asked. It must not block. A panic is contained:
-    /// the result counts as delivered.
+    /// Called on any thread that the policy allows, possibly inside the call that started the operation. It
+    /// must not block. If it panics, the panic is caught and the result counts as delivered.
     fn run(self);
 
-    /// Fails the operation: it was queued, and will never run.
+    /// Fails the operation because the completion was rejected and will never run.
     ///
-    /// Called where that came to light, also while a thread unwinds. It must neither block nor ask again on the spot.
+    /// Called on the thread that detects the rejection, possibly during unwinding. It must not block or retry
+    /// the operation synchronously.
     fn refused(self, reason: RejectReason);
 }
 
@@ -33,36 +35,38 @@ impl<F: FnOnce() + Send + 'static> Completion for F {
     fn refused(self, _reason: RejectReason) {}
 }
 
-/// A value, and what is done with it either way; made by [`refusable`].
-#[must_use = "a completion that nobody runs or refuses leaves its operation open"]
+/// A completion made of a value, a delivery callback and a rejection callback.
+///
+/// Created by [`refusable`].
+#[must_use = "the operation never finishes unless its completion is run or rejected"]
 pub struct Refusable<T, D, R> {
     value: T,
     deliver: D,
     refuse: R,
 }
 
-/// A completion that delivers `value` by the first function, or fails by the second.
+/// Creates a completion that passes `value` to `deliver` if it runs, or to `refuse` if it is rejected.
 ///
 /// ```
-/// use folio_completer::{Completed, Completion, InlineCompleter, refusable};
+/// use folio_completer::{Completion, InlineCompleter, refusable};
 /// use folio_sync::test_util::ManualExecutor;
 /// use folio_sync::{RejectReason, Rejected};
 ///
 /// let worker = ManualExecutor::new();
 /// let completer = InlineCompleter::affine(worker.clone());
-/// let (tell, told) = std::sync::mpsc::channel();
+/// let (tx, rx) = std::sync::mpsc::channel();
 /// let read = refusable(
-///     (vec!["an entry"], tell),
-///     |(entries, tell)| tell.send(Ok(entries)).unwrap(),
-///     |(_entries, tell), reason| tell.send(Err(reason)).unwrap(),
+///     (vec!["an entry"], tx),
+///     |(entries, tx)| tx.send(Ok(entries)).unwrap(),
+///     |(_entries, tx), reason| tx.send(Err(reason)).unwrap(),
 /// );
 ///
 /// worker.close();
 /// match completer.complete(read) {
-///     Ok(_) => unreachable!("the worker is closed, and this thread is not it"),
+///     Ok(_) => unreachable!("the completion must be queued, but the worker is closed"),
 ///     Err(Rejected { value, reason }) => value.refused(reason),
 /// }
-/// assert_eq!(told.recv(), Ok(Err(RejectReason::Closed)));
+/// assert_eq!(rx.recv(), Ok(Err(RejectReason::Closed)));
 /// ```
 pub fn refusable<T, D, R>(value: T, deliver: D, refuse: R) -> Refusable<T, D, R>
 where
@@ -74,7 +78,7 @@ where
 }
 
 impl<T, D, R> Refusable<T, D, R> {
-    /// The value, without either of its ends.
+    /// Returns the value without calling either callback.
     pub fn into_value(self) -> T {
         self.value
     }

@@ -1,14 +1,14 @@
-//! How deep this thread is in completions that run inside one another.
+//! Tracks the nesting depth of completions on each thread.
 
 use std::cell::Cell;
 use std::marker::PhantomData;
 
 folio_sync::thread_local! {
-    /// The completions that this thread is inside of, whichever completers they belong to.
+    /// The number of completions on this thread's stack, across all completers.
     static DEPTH: Cell<u32> = Cell::new(0);
 }
 
-/// How many completions the calling thread is inside of, of all completers together.
+/// Returns the number of nested completions running on the current thread, across all completers.
 ///
 /// ```
 /// assert_eq!(folio_completer::current_depth(), 0);
@@ -17,16 +17,17 @@ pub fn current_depth() -> u32 {
     DEPTH.try_with(Cell::get).unwrap_or(0)
 }
 
-/// One level of depth; lowers the thread's depth when dropped, also while a panic unwinds.
+/// A guard for one nesting level, which decrements the thread's depth when dropped, even during unwinding.
 ///
-/// Stays on the thread that made it.
+/// It is not `Send`, because the depth is thread-local.
 #[derive(Debug)]
 pub(crate) struct Level(PhantomData<*const ()>);
 
 impl Level {
-    /// Goes one level deeper, unless the thread is at the limit.
+    /// Increments the thread's depth and returns a guard, or returns `None` if the depth has reached `limit`.
     ///
-    /// A thread whose counter is gone, because it exits, counts as being at the limit: an executor can still run the completion.
+    /// Also returns `None` if the counter was destroyed during thread exit, so that the completion is queued
+    /// on an executor.
     #[inline]
     pub(crate) fn enter(limit: u32) -> Option<Self> {
         DEPTH
@@ -47,7 +48,7 @@ impl Level {
 impl Drop for Level {
     #[inline]
     fn drop(&mut self) {
-        // If the counter is gone meanwhile there is nothing left to lower.
+        // The counter may have been destroyed during thread exit.
         let _gone = DEPTH.try_with(|depth| depth.set(depth.get() - 1));
     }
 }

@@ -1,19 +1,19 @@
-//! Run a completion where its result is, bounded in depth.
+//! Runs completion callbacks inline, with a bounded nesting depth.
 //!
-//! An operation that finds its result at once would have its callback called at once. But a callback that asks for the next result
-//! is called inside the last one's call, and a long run of such answers ends the stack. To queue every callback costs a change of
-//! threads each. [`InlineCompleter`] runs completions inside one another up to a limit, and hands only the one at the limit to an
-//! executor, where the chain begins again on a fresh stack.
+//! An operation whose result is ready can invoke its callback immediately. If each callback starts another
+//! such operation, the calls nest until the stack overflows. Queueing every callback avoids that, but costs a
+//! thread switch each time. [`InlineCompleter`] runs completions inline up to a depth limit. It queues only
+//! the completion that would exceed the limit, so the chain continues on a fresh stack.
 //!
 //! ```
-//! use folio_completer::{Completed, InlineCompleter, Policy};
+//! use folio_completer::{InlineCompleter, Policy};
 //! use folio_sync::test_util::ManualExecutor;
 //!
-//! /// Asks for the next answer in the callback of the last.
-//! fn chain(completer: &InlineCompleter, left: u32) {
-//!     if left > 0 {
+//! /// Starts each operation from the callback of the previous one.
+//! fn chain(completer: &InlineCompleter, remaining: u32) {
+//!     if remaining > 0 {
 //!         let next = completer.clone();
-//!         completer.complete(move || chain(&next, left - 1)).expect("nothing refuses here");
+//!         completer.complete(move || chain(&next, remaining - 1)).expect("the executor is open");
 //!     }
 //! }
 //!
@@ -22,37 +22,43 @@
 //! let completer =
 //!     InlineCompleter::builder(Policy::Inline, worker).depth_limit(10).overflow(overflow.clone()).build();
 //! chain(&completer, 25);
-//! assert_eq!(overflow.run_all(), 2, "the 11th and the 21st changed threads");
+//! assert_eq!(overflow.run_all(), 2, "the 11th and 21st completions were queued");
 //! ```
 //!
-//! # Rules for the asker
-//! * **Set your pending state before you ask.** The completion may run before the call that asked returns.
-//! * **Hold no lock while you ask** that the completion, or anything that it calls, could want. This holds also where the asker's own
-//!   code looks harmless: the completion of another operation may run here, too.
-//! * **Do not block in a completion.** It runs on a thread that has other things to do, which you do not know.
-//! * **Expect no order.** A completion that runs at once overtakes one that was queued. One outstanding operation at a time is the
-//!   asker's own duty.
-//! * **Act on a refusal.** The completion comes back; or, if it was queued before, [`Completion::refused`] is called.
+//! # Rules for callers
+//! * **Mark an operation as pending before starting it.** Its completion may run before the call returns.
+//! * **Do not hold a lock that a completion might need**, directly or indirectly, while starting an
+//!   operation. Completions of other operations may also run inside the call.
+//! * **Do not block in a completion.** It may run on any thread, and delays that thread's other work.
+//! * **Do not rely on ordering.** An inline completion can overtake a queued one. If order matters, keep only
+//!   one operation in flight.
+//! * **Handle rejection.** A rejected completion is returned in the error. If it had already been queued,
+//!   [`Completion::refused`] is called instead.
 //!
 //! # When not to complete inline
-//! * The callback blocks, or computes for long: it would hold up whoever has the result, a storage thread perhaps.
-//! * The callback belongs to an owner with state of its own, which expects its own thread: hop explicitly, or use [`Policy::Affine`].
-//! * The result is delivered under a lock that the callback may want, such as a list of waiting readers: take them out, unlock, then
-//!   complete.
-//! * Callbacks must come in order: give them one queue.
+//! * The callback blocks or runs for a long time. It would delay the thread that produced the result, such as
+//!   a storage thread.
+//! * The callback must run on a specific thread. Submit it there explicitly, or use [`Policy::Affine`].
+//! * The result is produced under a lock that the callback may need, such as the lock on a list of waiting
+//!   readers. Collect the completions, unlock, and then complete them.
+//! * Callbacks must run in order. Send them through one queue.
 //!
 //! # Overflow
-//! By default (feature `rayon`) what reaches the limit goes to rayon's global pool, first in first out. **Building an inline completer
-//! without an overflow executor starts that pool** if nothing in the process has. A host that wants to set it up itself does so before
-//! it builds the first completer. The pool is shared: **the host's own jobs delay overflow**. A worker that waits in the host's
-//! `join` steals jobs meanwhile: **a completion may run inside the host's `join`, under the locks that the host holds there**. A host
-//! that holds locks across `join` gives the builder an executor of its own. On a worker of another rayon pool, what reaches the limit
-//! stays in that pool, unless it has one worker only.
+//! With the default `rayon` feature, completions over the depth limit are spawned on rayon's global pool in
+//! FIFO order. On a worker of another rayon pool they stay in that pool. If the pool has only one worker,
+//! they go to the serial executor instead.
+//!
+//! * **Building an inline completer without an overflow executor starts the global pool.** To configure the
+//!   pool, do so before building the first completer.
+//! * The pool is shared, so the application's own jobs can delay completions.
+//! * A worker that waits in `rayon::join` steals other jobs, so **a completion may run while the caller of
+//!   `join` holds locks**. If the application holds locks across `join`, set a separate executor with
+//!   [`Builder::overflow`].
 //!
 //! # Panics
-//! A completion that panics has had its result: it counts as delivered, on whichever thread it ran, and the panic goes to the sink
-//! that the builder was given. It does not unwind into the caller of [`complete`](InlineCompleter::complete), who may have more to
-//! deliver.
+//! A panic in a completion is caught and passed to [`Builder::on_panic`], on whichever thread it ran. The
+//! result counts as delivered. The panic does not unwind into the caller of
+//! [`complete`](InlineCompleter::complete), which may have more results to deliver.
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![forbid(unsafe_code)]
 
@@ -73,7 +79,7 @@ pub use limit::{
     DEFAULT_DEPTH_LIMIT, DEPTH_LIMIT_VARIABLE, DepthLimitSource, depth_limit, depth_limit_source,
 };
 
-/// The example of the README, which is run with those here.
+/// Runs the README example as a doctest.
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]
 struct Readme;

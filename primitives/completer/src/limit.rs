@@ -1,55 +1,54 @@
-//! The depth limit of a process.
+//! The process-wide default depth limit.
 //!
 //! # Guarantees
-//! Every call of a process gives the same limit. Once it was read, a call is one load and allocates nothing; until then it is the
-//! reading of the variable, which no thread waits for another to do.
+//! Every call in a process returns the same limit. Once the limit is cached, a call is one atomic load and
+//! does not allocate. No thread waits for another to initialize it.
 //!
 //! # Protocol
-//! | state | next | who moves it |
-//! |---|---|---|
-//! | unread | read: limit and source, for good | the first of the threads that have read the variable; it alone complains |
+//! A thread that finds `UNREAD` reads the environment variable and tries to store the limit and its source
+//! with a compare-and-set. The first store is final, and only that thread warns about a malformed value.
 //!
 //! # Orderings
-//! | operation | word | ordering | pairs with | why |
-//! |---|---|---|---|---|
-//! | load, exchange | the limit | Relaxed | | the word is all there is to see |
+//! All accesses are Relaxed, because the word publishes no other data.
 //!
 //! # Limits
-//! **A departure from the rule that atomics come from the switch**: this one is the standard library's. A `static` needs a `const`
-//! constructor, which the switch's atomics have not under a checker, and a value of the process outlives each execution of a model.
-//! So no model sees this word; it publishes nothing but itself.
+//! As an exception, this module uses a `std` atomic instead of one from `folio_sync`. A `static` needs a
+//! `const` constructor, which `folio_sync` atomics lack under a model checker, and a process-wide value
+//! outlives each model execution. Model checkers therefore do not see this word.
 
 use std::ffi::OsStr;
 use std::io::Write;
 
 use folio_sync::atomic::Ordering;
 
-/// The environment variable that sets the depth limit of a process.
+/// The name of the environment variable that sets the process-wide depth limit.
 pub const DEPTH_LIMIT_VARIABLE: &str = "FOLIO_MAX_COMPLETION_DEPTH";
 
-/// The depth limit of a process that sets none.
+/// The depth limit used if [`DEPTH_LIMIT_VARIABLE`] is unset or malformed.
 pub const DEFAULT_DEPTH_LIMIT: u32 = 10;
 
-/// Where the depth limit of this process comes from.
+/// How the process-wide depth limit was determined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum DepthLimitSource {
-    /// The variable is not set: [`DEFAULT_DEPTH_LIMIT`].
+    /// The environment variable is unset, so the limit is [`DEFAULT_DEPTH_LIMIT`].
     Default,
-    /// The variable, as it is written.
+    /// The limit is the value of the environment variable.
     Environment,
-    /// The variable says zero or less: 1.
+    /// The environment variable is zero or negative, so the limit was raised to 1.
     Raised,
-    /// The variable cannot be read as a number: [`DEFAULT_DEPTH_LIMIT`].
+    /// The environment variable is not a valid `i32`, so the limit is [`DEFAULT_DEPTH_LIMIT`].
     Malformed,
 }
 
-/// The depth limit of completers whose builder sets none.
+/// Returns the depth limit for completers that do not set their own.
 ///
-/// Taken from the environment variable `FOLIO_MAX_COMPLETION_DEPTH` once per process, when it is first needed; of threads that first
-/// need it at the same time, one takes it for all. The variable is a number in the range of an `i32`: decimal, hexadecimal after `0x`
-/// or octal after `0` or `0o`, with a sign if it likes. Zero and negative numbers mean 1. Anything else means 10, and one line on
-/// standard error says so.
+/// The limit is read from the `FOLIO_MAX_COMPLETION_DEPTH` environment variable on first use and cached for
+/// all threads. Defaults to 10.
+///
+/// The value must be an `i32` with an optional sign, in decimal, hexadecimal (prefix `0x`) or octal (prefix
+/// `0` or `0o`). Zero and negative values are treated as 1. A malformed value selects the default and prints
+/// one warning to standard error.
 ///
 /// ```
 /// assert!(folio_completer::depth_limit() >= 1);
@@ -58,35 +57,37 @@ pub fn depth_limit() -> u32 {
     of_process().0
 }
 
-/// Where [`depth_limit`] comes from.
+/// Returns how [`depth_limit`] was determined.
 pub fn depth_limit_source() -> DepthLimitSource {
     of_process().1
 }
 
-/// The word that [`pack`] never makes: nobody has read the variable yet.
+/// The value of `LIMIT` before initialization. [`pack`] never returns it.
 const UNREAD: u64 = 0;
 
-/// What [`pack`] made for this process.
+/// The cached limit and source, encoded by [`pack`].
 #[allow(
     clippy::disallowed_types,
-    reason = "a static needs a const constructor, which the switch's atomics have not under a checker"
+    reason = "a static needs a const constructor, which `folio_sync` atomics lack under a model checker"
 )]
 static LIMIT: std::sync::atomic::AtomicU64 = std::sync::atomic::AtomicU64::new(UNREAD);
 
 fn of_process() -> (u32, DepthLimitSource) {
-    // Relaxed: the word is all there is to see.
+    // Relaxed: the word publishes no other data.
     match LIMIT.load(Ordering::Relaxed) {
         UNREAD => read_for_all(),
         word => unpack(word),
     }
 }
 
-/// Reads the variable. Whoever is the first to fill the word has read it for all, and alone complains.
+/// Initializes `LIMIT` from the environment and returns the cached limit and source.
+///
+/// If threads race, the first store wins, and only that thread warns about a malformed value.
 #[cold]
 fn read_for_all() -> (u32, DepthLimitSource) {
     let value = std::env::var_os(DEPTH_LIMIT_VARIABLE);
     let (limit, source) = interpret(value.as_deref());
-    // Relaxed, also when another was first: the word is all there is to see.
+    // Relaxed, also on failure: the word publishes no other data.
     if let Err(first) =
         LIMIT.compare_exchange(UNREAD, pack(limit, source), Ordering::Relaxed, Ordering::Relaxed)
     {
@@ -94,17 +95,17 @@ fn read_for_all() -> (u32, DepthLimitSource) {
     }
     if source == DepthLimitSource::Malformed {
         let value = value.unwrap_or_default();
-        // Where nobody hears standard error the source still tells.
+        // Ignore write errors. `depth_limit_source` still reports that the value is malformed.
         let _unheard = writeln!(
             std::io::stderr(),
-            "{DEPTH_LIMIT_VARIABLE}: `{}` is not a number that fits an i32; the depth limit is {limit}",
+            "{DEPTH_LIMIT_VARIABLE}: `{}` is not a valid i32; using a depth limit of {limit}",
             value.display()
         );
     }
     (limit, source)
 }
 
-/// A limit, which is never zero, above two bits for its source.
+/// Encodes `source` in the lowest two bits and the non-zero `limit` above them.
 fn pack(limit: u32, source: DepthLimitSource) -> u64 {
     let source = match source {
         DepthLimitSource::Default => 0,
@@ -122,7 +123,7 @@ fn unpack(word: u64) -> (u32, DepthLimitSource) {
         2 => DepthLimitSource::Raised,
         _ => DepthLimitSource::Malformed,
     };
-    (u32::try_from(word >> 2).expect("a limit has 32 bits"), source)
+    (u32::try_from(word >> 2).expect("the packed limit fits in a u32"), source)
 }
 
 fn interpret(value: Option<&OsStr>) -> (u32, DepthLimitSource) {
@@ -136,7 +137,7 @@ fn interpret(value: Option<&OsStr>) -> (u32, DepthLimitSource) {
     }
 }
 
-/// A number in one of the accepted forms that fits an `i32`.
+/// Parses a decimal, hexadecimal or octal `i32`. Returns `None` if `text` is malformed or out of range.
 fn parse(text: &str) -> Option<i32> {
     let (negative, unsigned) = match text.as_bytes().first()? {
         b'-' => (true, &text[1..]),
@@ -152,7 +153,7 @@ fn parse(text: &str) -> Option<i32> {
     } else {
         (unsigned, 10)
     };
-    // The standard parser would take a second sign.
+    // `from_str_radix` would accept a second sign.
     if !digits.starts_with(|first: char| first.is_ascii_alphanumeric()) {
         return None;
     }

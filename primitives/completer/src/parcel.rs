@@ -1,4 +1,4 @@
-//! A completion under way to another thread.
+//! Carries a queued completion to an executor.
 
 use folio_sync::{Arc, Job, Mutex, RejectReason, Rejected, step, unwind};
 
@@ -6,12 +6,12 @@ use crate::completer::Shared;
 use crate::completion::Completion;
 use crate::depth::Level;
 
-/// How often a completion may land at the limit before it is refused.
+/// The number of attempts on threads at the depth limit after which a completion is rejected.
 const MOST_LANDINGS: u8 = 16;
 
-/// Where a completion waits; whoever takes it out has it, alone.
+/// Shared storage for a queued completion, which only one thread can take.
 ///
-/// The lock is held for the move only: no user code runs under it.
+/// The lock is held only to move the value out. No user code runs under it.
 struct Slot<C>(Arc<Mutex<Option<C>>>);
 
 impl<C> Slot<C> {
@@ -27,17 +27,17 @@ impl<C> Clone for Slot<C> {
     }
 }
 
-/// A queued completion. One that is dropped before it ran refuses it.
+/// A queued completion. Dropping the parcel rejects the completion if it is still in the slot.
 struct Parcel<C: Completion> {
     slot: Slot<C>,
     shared: Arc<Shared>,
     landings: u8,
 }
 
-/// Queues a completion by `submit`.
+/// Wraps `completion` in a job and passes the job to `submit`.
 ///
 /// # Errors
-/// The completion, untouched, when the job that carries it was not taken.
+/// Returns the completion unchanged if `submit` rejects the job.
 pub(crate) fn send<C: Completion>(
     completion: C,
     shared: &Arc<Shared>,
@@ -58,17 +58,18 @@ impl<C: Completion> Parcel<C> {
         let Err(Rejected { value: job, reason }) = step!("completer.submit", submit(job)) else {
             return Ok(());
         };
-        // Taken out first, so that the parcel inside the job finds nothing to refuse when it is dropped.
+        // Take the completion first, so that dropping the job does not call `refused` on it.
         let taken = step!("completer.take_back", slot.take());
         drop(job);
         match taken {
             Some(completion) => Err(Rejected::new(completion, reason)),
-            // Refused and run all the same: then it has had its end.
+            // The executor reported a rejection but ran the job anyway, so the completion is already
+            // finished.
             None => Ok(()),
         }
     }
 
-    /// Arrives: runs here if this thread is below the limit.
+    /// Runs the completion if this thread is below the depth limit, and requeues it otherwise.
     fn land(self) {
         let Some(level) = Level::enter(self.shared.limit()) else { return self.land_at_limit() };
         if let Some(completion) = step!("completer.take", self.slot.take()) {
@@ -76,7 +77,7 @@ impl<C: Completion> Parcel<C> {
         }
     }
 
-    /// Goes on to the serial executor, or gives up after too many tries.
+    /// Requeues the completion on the serial executor. Rejects it if that fails or the attempts have run out.
     fn land_at_limit(mut self) {
         let shared = Arc::clone(&self.shared);
         shared.count_landed_at_limit();

@@ -1,25 +1,27 @@
-//! The process's own pool, as the destination of overflow.
+//! Runs overflow completions on a rayon pool.
 
 use folio_sync::{Job, unwind};
 
-/// Whether jobs spawned from here would have more than one worker to run on.
+/// Returns `true` if the current rayon pool has more than one worker.
 ///
-/// Starts the global pool if nothing has yet; if it cannot start, that panic ends here.
+/// Starts the global pool if needed. If it cannot start, catches rayon's panic and returns `false`.
 pub(crate) fn usable() -> bool {
     matches!(unwind::catch(rayon::current_num_threads), Ok(workers) if workers > 1)
 }
 
-/// Spawns a job that no panic leaves.
+/// Spawns `job` on the current rayon pool, catching any panic in it.
 ///
 /// # Errors
-/// The job, when this thread belongs to a pool of one, or no pool is there: a single worker may be the one that waits.
+/// Returns the job if no pool is available or the pool has only one worker, which might itself be waiting for
+/// the completion.
 pub(crate) fn spawn(job: Job) -> Result<(), Job> {
     if !usable() {
         return Err(job);
     }
     rayon::spawn_fifo(move || {
         if let Err(payload) = unwind::catch(|| job.run()) {
-            // The job reported what its completion did; what is left is beyond reporting, and must not end the process.
+            // The job reports panics in its completion. Any other panic cannot be reported, and rayon would
+            // abort the process if it escaped.
             unwind::discard(payload);
         }
     });

@@ -1,4 +1,4 @@
-//! Every form of the limit, as the variable may be written.
+//! Tests for parsing and encoding the depth limit.
 
 use std::ffi::OsStr;
 
