@@ -1,4 +1,4 @@
-description: Consumers begin when 1 GiB is stored, while as much comes behind it
+description: Consumers start with a 1 GiB backlog while about as much again is published
 messages: 2000000
 payloadBytes: 1024
 producers:

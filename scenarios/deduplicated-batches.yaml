@@ -1,5 +1,5 @@
 extends: key-shared-500x20
-description: key-shared-500x20 with up to 10 messages stored as one, as clients of Pulsar write them, and known by their numbers
+description: key-shared-500x20 with deduplication and Pulsar batches of up to 10 messages
 producers:
   batch: 10
 broker:

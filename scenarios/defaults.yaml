@@ -1,95 +1,118 @@
-# All settings, and what they are if a scenario says nothing else.
-description: Every setting as it is by default
+# All settings and their default values. Valid ranges are in parentheses; no duration may exceed 1,000,000 s.
+description: The default value of every setting
 
-# How much is sent. A run ends with the messages or the seconds, whichever comes first; 0 is no end, but one of them is.
+# Publishing stops at the first of these limits; 0 disables one of them. At most 1,000,000,000 messages.
 messages: 1000000
 seconds: 0.0
-# Messages a second of all producers together; 0 for as many as they can.
+# Total publish rate in messages per second (up to 1,000,000,000); 0 for no limit.
 rate: 0
-# A run that takes longer in all is given up, and so is one in which nothing arrives for the time of patienceSeconds.
+# Abort the run after this time, including warm-up.
 timeoutSeconds: 480.0
+# Abort the run if no message is stored or delivered for this long (greater than 0).
 patienceSeconds: 20.0
-# Seeds what is random.
+# Seed for the random choice of keys and producers.
 seed: 1
+# Number of topics (1 to 100,000).
 topics: 1
-# At least 36; each message carries who sent it, when, in which place of which order, and a checksum.
+# Message size (36 bytes to 4 MiB), including the key, producer, sequence numbers, send time and checksum.
 payloadBytes: 128
 
 producers:
-  # Clients. Each sends to one topic, or to all where keys are devices.
+  # Number of clients (1 to 100,000). Each publishes to one topic, or to all topics if keys.are is devices.
   count: 500
-  # Messages that a producer may have on their way, and all of them together; 0 for as many as each may.
+  # Maximum in-flight messages per producer (1 to 65,536).
   outstanding: 40
+  # Maximum in-flight messages across all producers (at least one per thread); 0 for no limit.
   allOutstanding: 0
-  # They hold back while a subscription has more messages unread; 0 for never.
+  # Pause publishing while a subscription has more unread entries than this; 0 for no limit.
   unread: 50000
-  # So many messages of one key are stored as one entry.
+  # Maximum messages per entry (1 to 65,536). All messages of an entry have the same key.
   batch: 1
+  # Number of producer threads (1 to 64, and at most count).
   threads: 1
 
 keys:
-  # own: each producer has its share of the keys, and takes one at random.
-  # devices: a device has one message on its way, through any producer, and sends the next when that is stored.
+  # own: the keys are divided among the producers, which pick one at random for each entry.
+  # devices: each key is a device with at most one message in flight, sent through any producer.
   are: own
+  # Total number of keys (up to 16,000,000): at least one per producer, or per producer thread for devices.
   count: 100000
 
 consumers:
-  # Each application has a subscription of its own in each topic, and gets all messages.
+  # Number of applications (1 to 1,000). Each has one subscription on every topic and receives all messages.
   applications: 1
-  # Of each application.
+  # Consumers per subscription (1 to 65,536). Must be 1 for an exclusive subscription.
   count: 1
-  # exclusive, failover, shared or key-shared
+  # Subscription type: exclusive, failover, shared or key-shared.
   kind: exclusive
+  # Size of each consumer's receive queue, in messages (1 to 1,000,000).
   receiveQueue: 1000
-  # together: what was received at a time with one call; each: message by message; cumulative: up to the last one.
+  # together: acknowledge individually, with one call per received batch.
+  # each: acknowledge individually, with one call per message.
+  # cumulative: acknowledge up to the last message of each batch (exclusive and failover only).
   acknowledge: together
-  # Whether subscriptions are kept beyond the process.
+  # Whether subscriptions are durable.
   durable: true
-  # They begin when so many messages are stored.
+  # Start consuming once this many messages are stored. Above 0, requires producers.unread: 0 and no warm-up.
   after: 0
-  # One with more bytes in its buffer is not writable, until it has as few as the second; 0 for always.
+  # A consumer becomes unwritable above highWatermark buffered bytes (up to 1 GiB), and writable again at
+  # lowWatermark. A highWatermark of 0 disables the limit.
   highWatermark: 0
   lowWatermark: 0
-  # So many of each application need so long for each message.
+  # Number of slow consumers per subscription.
   slow: 0
+  # A slow consumer's processing time per message, in microseconds (up to 1,000,000).
   slowMicros: 0
-  # So many applications are slow as a whole.
+  # Number of applications whose consumers are all slow.
   slowApplications: 0
+  # Number of consumer threads (1 to 64). Slow consumers share one additional thread.
   threads: 1
 
-# Some consumers leave and come back under the same names, so often; 0 for never.
-# A restart that is due while an Exclusive or Failover subscription has no active consumer is skipped, and so is the next.
+# Periodically disconnect consumers and reconnect them under the same names. A restart that is due while an
+# Exclusive or Failover subscription has no active consumer is skipped, and so is the next.
 restarts:
+  # Interval between restarts; 0 disables them.
   everySeconds: 0.0
+  # Fraction of each subscription's consumers to restart at a time (0 to 1).
   fraction: 0.1
 
-# Rounds before the measurement. They are verified, not measured; each ends when every application has all of it, and is followed by the delay.
+# Warm-up rounds are verified but not measured. Each ends when every application has received its messages.
 warmUp:
+  # Number of rounds (0 to 1,000).
   rounds: 0
+  # Messages per round (up to 1,000,000,000).
   messages: 0
-  # Instead of messages, where there is a rate.
+  # Duration of each round, as an alternative to messages. Requires a rate.
   seconds: 0.0
+  # Idle time after each round.
   delaySeconds: 0.0
 
 broker:
-  # synced: a message has survived the loss of power when it is acknowledged; written: the end of the process; memory: neither.
+  # synced: acknowledged publishes survive a power loss.
+  # written: acknowledged publishes survive a process crash.
+  # memory: nothing is persisted.
   storage: synced
-  # A folder that is there: one for the files is made in it, and removed afterwards. The system's place for such things if this is empty.
+  # Existing directory in which to create the data directory, which is removed after the run.
+  # If empty, the system's temporary directory is used.
   folder: ""
-  # Messages of a ledger, after which the next begins; a full one goes when all are acknowledged. In memory at most 10,000, so that it is used again; 0 for as many as there may be: in files ledgers last some minutes.
+  # Maximum entries per ledger. A full ledger is trimmed once all its entries are acknowledged.
+  # With files, 0 selects the default rollover policy, which keeps a ledger open for several minutes.
+  # In memory, the default and maximum is 10,000, so that memory is reused.
   ledgerEntries: 0
-  # Messages are stored as clients of Pulsar write them, and known again by their numbers.
+  # Store messages in Pulsar's entry format and deduplicate them by sequence ID.
   deduplication: false
-  # inline: reads complete on the thread that asks; affine: on the ledger's worker.
+  # inline: reads complete on the thread that has the result, which is the caller's on a cache hit.
+  # affine: reads complete on the ledger's worker.
   completion: inline
-  # batched: many appends go to the ledger's worker with one submission; single: each by itself.
+  # batched: many appends are submitted to the ledger's worker as one job.
+  # single: each append is a separate job.
   handover: batched
-  # MiB of recent messages that are kept for readers; 0 for none.
+  # Size of the entry cache in MiB (up to 1,048,576); 0 disables it.
   cache: 256
-  # Threads for the ledgers of all topics, and as many for their dispatchers.
+  # Number of threads in each of the ledger and dispatcher pools (1 to 64).
   threads: 1
 
-# Counts allocations, which makes each of them slower.
+# Count allocations, which slows them down.
 allocations: false
-# A fault to see reported: duplicate, swap, loss, corruption or stall.
+# Fault to inject, to test verification: none, duplicate, swap, loss, corruption or stall.
 fault: none

@@ -1,5 +1,5 @@
 extends: iot-telemetry
-description: A million devices behind 500 gateways, 5 applications of 10 consumers each, 30,000 messages a second
+description: 1 million devices, 500 gateways, 5 applications of 10 consumers, 30,000 messages/s
 messages: 5000000
 rate: 30000
 timeoutSeconds: 600.0

@@ -1,5 +1,5 @@
 extends: iot-telemetry
-description: iot-telemetry with a hundredth of its devices, producers and consumers, for one machine
+description: iot-telemetry scaled down to 3,000 devices, 10 gateways, 3 topics, 10 consumers per subscription
 topics: 3
 producers:
   count: 10

@@ -1,5 +1,5 @@
 extends: iot-telemetry-max-rate
-description: The same with messages of 1,024 bytes
+description: iot-telemetry-max-rate with 1 KiB messages
 messages: 4000000
 payloadBytes: 1024
 broker:

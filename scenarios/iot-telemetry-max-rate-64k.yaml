@@ -1,5 +1,5 @@
 extends: iot-telemetry-max-rate
-description: The same with messages of 65,536 bytes
+description: iot-telemetry-max-rate with 64 KiB messages
 messages: 200000
 payloadBytes: 65536
 broker:

@@ -1,5 +1,5 @@
 extends: iot-telemetry-max-rate
-description: The same with messages of 8,192 bytes
+description: iot-telemetry-max-rate with 8 KiB messages
 messages: 1000000
 payloadBytes: 8192
 broker:

@@ -1,5 +1,5 @@
 extends: iot-telemetry-high-rate
-description: A million devices behind 500 gateways, as fast as they can, one application of 20 consumers
+description: 1 million devices, 500 gateways, 1 application of 20 consumers, no rate limit
 messages: 4000000
 rate: 0
 payloadBytes: 128

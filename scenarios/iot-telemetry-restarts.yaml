@@ -1,5 +1,5 @@
 extends: iot-telemetry-local
-description: The same while a tenth of the consumers leaves every 30 seconds, and comes back
+description: iot-telemetry-local with 10% of the consumers reconnecting every 30 seconds
 restarts:
   everySeconds: 30.0
   fraction: 0.1

@@ -1,5 +1,5 @@
-description: 300,000 devices behind 100 gateways, 30 topics, 20 applications of 100 consumers each, 1,000 messages a second
-# Two minutes of them.
+description: 300,000 devices, 100 gateways, 30 topics, 20 applications of 100 consumers, 1,000 messages/s
+# Two minutes at this rate.
 messages: 120000
 rate: 1000
 timeoutSeconds: 240.0

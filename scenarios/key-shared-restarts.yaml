@@ -1,10 +1,10 @@
 extends: key-shared-500x20
-description: The same while a tenth of the consumers leaves every second, and comes back
+description: key-shared-500x20 with 10% of the consumers reconnecting every second
 restarts:
   everySeconds: 1.0
   fraction: 0.1
 small:
-  # Long enough for some to leave.
+  # Limit the rate so that the run lasts long enough for a restart.
   rate: 40000
   restarts:
     everySeconds: 0.1

@@ -1,2 +1,2 @@
 extends: read-completion-isolation
-description: 500 producers and an exclusive consumer in one topic, to compare with more of them
+description: 500 producers on 1 topic with an Exclusive consumer, the many-topics baseline

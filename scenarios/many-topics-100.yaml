@@ -1,3 +1,3 @@
 extends: many-topics-1
-description: 500 producers in 100 topics, each with an exclusive consumer
+description: 500 producers across 100 topics, each with an Exclusive consumer
 topics: 100

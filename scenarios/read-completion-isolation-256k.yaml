@@ -1,5 +1,5 @@
 extends: read-completion-isolation-64k
-description: The same with a consumer that is not writable above 256 KiB, until it has 128 KiB
+description: read-completion-isolation with consumer watermarks of 256 KiB (high) and 128 KiB (low)
 consumers:
   highWatermark: 262144
   lowWatermark: 131072

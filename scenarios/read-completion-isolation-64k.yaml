@@ -1,5 +1,5 @@
 extends: read-completion-isolation
-description: The same with a consumer that is not writable above 64 KiB, until it has 32 KiB
+description: read-completion-isolation with consumer watermarks of 64 KiB (high) and 32 KiB (low)
 consumers:
   highWatermark: 65536
   lowWatermark: 32768

@@ -1,5 +1,5 @@
 extends: read-completion-isolation
-description: The same with a Failover subscription of two consumers
+description: read-completion-isolation with 2 Failover consumers
 consumers:
   kind: failover
   count: 2

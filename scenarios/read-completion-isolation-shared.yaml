@@ -1,5 +1,5 @@
 extends: read-completion-isolation
-description: The same with a Shared subscription of 20 consumers
+description: read-completion-isolation with 20 Shared consumers
 consumers:
   kind: shared
   count: 20

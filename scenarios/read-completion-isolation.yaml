@@ -1,4 +1,4 @@
-description: 500 producers, one exclusive consumer with a receive queue of 50,000
+description: 500 producers, 1 Exclusive consumer with a receive queue of 50,000
 messages: 12000000
 timeoutSeconds: 480.0
 payloadBytes: 128
@@ -9,7 +9,7 @@ consumers:
   kind: exclusive
   receiveQueue: 50000
 broker:
-  # Half a GiB, as there: full ledgers go, so that the disk need not take all of it.
+  # About 512 MB per ledger. Acknowledged ledgers are trimmed, which limits disk usage.
   ledgerEntries: 4000000
 small:
   messages: 20000

@@ -1,5 +1,5 @@
 extends: key-shared-500x20
-description: Two applications, of which one needs 10 microseconds for each message; producers do not wait for it
+description: 2 applications, one of which takes 10 microseconds per message, without producer backpressure
 messages: 4000000
 producers:
   unread: 0

@@ -1,5 +1,5 @@
 extends: key-shared-500x20
-description: One of 20 consumers that share keys needs 50 microseconds for each message
+description: 20 Key_Shared consumers, one of which takes 50 microseconds per message
 messages: 4000000
 consumers:
   slow: 1

@@ -1,4 +1,4 @@
-//! What one application has received: all consumers of its subscriptions together.
+//! Delivery tracking for an application, which has one subscription on every topic.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -11,31 +11,31 @@ use crate::settings::Settings;
 use crate::timeline::{Part, Timeline};
 use crate::verify::{Lost, Orders, Rule, Sample, Violation, Violations};
 
-/// What the consumers of one thread have received.
+/// An application's statistics on one consumer thread.
 #[derive(Debug, Default)]
 pub(crate) struct Lane {
-    /// Messages that arrived and were checked.
+    /// Number of messages received and checked.
     pub(crate) received: AtomicU64,
-    /// Locked by that thread for each batch, and by others before and after the run.
+    /// Locked by the consumer thread for each batch, and by the run loop before and after the measurement.
     pub(crate) latency: Mutex<Part>,
 }
 
-/// What an application expects, and what arrived.
+/// Verification state and statistics shared by all consumers of an application.
 #[derive(Debug)]
 pub(crate) struct Application {
     keys: Orders,
-    /// By producer; only where one consumer gets everything.
+    /// Per-producer ordering, checked only for Exclusive and Failover subscriptions.
     producers: Option<Orders>,
     violations: Mutex<Violations>,
-    /// Messages that arrived and do not count.
+    /// Number of duplicate or invalid messages received.
     beside: AtomicU64,
-    /// Where threads leave their latencies.
+    /// End-to-end latencies merged from all lanes.
     pub(crate) latency: Mutex<Timeline>,
-    /// One for each thread that drives consumers.
+    /// One lane per consumer thread.
     pub(crate) lanes: Box<[CachePadded<Lane>]>,
 }
 
-/// Where and to whom a message came.
+/// The location of a received message and the consumer that received it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Arrival {
     pub(crate) topic: usize,
@@ -61,7 +61,7 @@ impl Application {
         }
     }
 
-    /// A message arrived.
+    /// Verifies a received message and records any violation. `fields` is `None` if decoding failed.
     #[inline]
     pub(crate) fn arrived(&self, arrival: Arrival, fields: Option<Fields>) {
         let result = fields.ok_or(Violation::Invalid).and_then(|fields| {
@@ -81,32 +81,33 @@ impl Application {
     #[cold]
     fn note(&self, violation: Violation, arrival: Arrival, fields: Option<Fields>) {
         let Arrival { topic, position, consumer } = arrival;
-        let thread = std::thread::current().name().unwrap_or("a thread without a name").to_owned();
+        let thread = std::thread::current().name().unwrap_or("<unnamed>").to_owned();
         let mut violations = self.violations.lock();
         violations.note(Sample { violation, topic, position, fields, consumer, thread });
-        // Relaxed: a number.
+        // Relaxed: the counter publishes no other data.
         self.beside.store(violations.beside(), Ordering::Relaxed);
     }
 
-    /// Messages that arrived, each counted once.
+    /// Returns the number of distinct valid messages received.
     pub(crate) fn unique(&self) -> u64 {
-        // Relaxed: numbers. What is beside is counted first, so that there are not too few.
+        // Relaxed: the counters publish no other data. Load `beside` first, so that a duplicate that arrives
+        // between the loads does not lower the result.
         let beside = self.beside.load(Ordering::Relaxed);
         let received: u64 = self.lanes.iter().map(|lane| lane.received.load(Ordering::Relaxed)).sum();
         received.saturating_sub(beside)
     }
 
-    /// What was wrong with those that arrived.
+    /// Returns the violations recorded so far.
     pub(crate) fn violations(&self) -> Violations {
         self.violations.lock().clone()
     }
 
-    /// What never arrived of so many messages of each key.
+    /// Returns the lost messages, given the number sent for each key.
     pub(crate) fn lost(&self, sent: &[u32]) -> Lost {
         self.keys.lost(sent)
     }
 
-    /// What is sent from now on is measured.
+    /// Starts recording latencies for messages sent at or after `now`.
     pub(crate) fn begin(&self, now: u64) {
         self.latency.lock().begin(now);
         for lane in &self.lanes {
@@ -114,7 +115,7 @@ impl Application {
         }
     }
 
-    /// The latencies that were measured.
+    /// Flushes all lanes, then removes and returns the recorded latencies.
     pub(crate) fn latency(&self) -> Timeline {
         for lane in &self.lanes {
             lane.latency.lock().hand_over(&self.latency);

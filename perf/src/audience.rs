@@ -1,4 +1,4 @@
-//! The subscriptions of a run, and who sits in them.
+//! Creates the subscriptions of a run, and attaches and restarts their consumers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::place::Pools;
 use crate::run::RunError;
 use crate::settings::{Fault, Restarts};
 
-/// A consumer in its seat.
+/// An attached consumer.
 struct Seated {
     seat: Seat,
     client: Arc<Client>,
@@ -23,16 +23,16 @@ struct Seated {
 /// All subscriptions with their consumers.
 pub(crate) struct Audience {
     around: Arc<Around>,
-    /// Of each application, those of all topics.
+    /// Indexed by application, then by topic.
     subscriptions: Vec<Vec<Subscription>>,
     seated: Vec<Seated>,
-    /// Workers of consumers; the last one is for slow ones if there are.
+    /// One configuration per consumer thread. The last is for slow consumers, if there are any.
     manners: Vec<Manner>,
-    /// Which consumer of each application leaves next.
+    /// Index of the next consumer to restart in each subscription.
     next: u32,
-    /// Consumers that are leaving.
+    /// Number of consumers that were asked to disconnect and have not reconnected yet.
     leaving: usize,
-    /// How often one came back.
+    /// Number of completed consumer restarts.
     pub(crate) restarts: u64,
 }
 
@@ -41,7 +41,7 @@ fn refused(error: &SubscribeError) -> RunError {
 }
 
 impl Audience {
-    /// Subscribes to all topics. Nobody has given permits yet.
+    /// Subscribes every application to every topic and attaches the consumers, without granting permits.
     pub(crate) fn open(around: &Arc<Around>, topics: &[Topic], pools: &Pools) -> Result<Self, RunError> {
         let settings = &around.settings;
         let consumers = &settings.consumers;
@@ -102,7 +102,7 @@ impl Audience {
         manner
     }
 
-    /// Has a consumer join, under the name of its seat.
+    /// Attaches and returns a consumer whose name is derived from `seat`.
     fn seat(&self, seat: Seat) -> Result<Seated, RunError> {
         let client = self.around.client(seat, self.manner(seat));
         let subscription = &self.subscriptions[seat.application][seat.topic];
@@ -113,14 +113,16 @@ impl Audience {
         Ok(Seated { seat, client, handle })
     }
 
-    /// Has all consumers begin, by their first permits.
+    /// Starts delivery by granting every consumer its initial permits.
     pub(crate) fn begin(&self) {
         for seated in &self.seated {
             seated.handle.flow(self.around.settings.consumers.receive_queue);
         }
     }
 
-    /// Has the next consumers of each application leave, in all topics; not before those are back that left before.
+    /// Asks the next group of consumers in each subscription to disconnect.
+    ///
+    /// Does nothing until the previous group has reconnected.
     pub(crate) fn restart(&mut self, restarts: Restarts) {
         if self.leaving > 0 {
             return;
@@ -129,7 +131,7 @@ impl Audience {
         #[expect(
             clippy::cast_possible_truncation,
             clippy::cast_sign_loss,
-            reason = "a part of the consumers"
+            reason = "the result is in 0..=count"
         )]
         let some = (f64::from(count) * restarts.fraction).ceil() as u32;
         let from = self.next;
@@ -151,7 +153,7 @@ impl Audience {
             && !self.subscriptions.iter().flatten().all(has_active)
     }
 
-    /// Has those come back who have left.
+    /// Reconnects the consumers that have disconnected, under the same names.
     pub(crate) fn return_to_seats(&mut self) -> Result<(), RunError> {
         if self.leaving == 0 {
             return Ok(());
@@ -168,7 +170,7 @@ impl Audience {
         Ok(())
     }
 
-    /// Messages that are stored and not acknowledged, of all subscriptions.
+    /// Returns the total backlog of all subscriptions.
     pub(crate) fn backlog(&self) -> u64 {
         let all = self.subscriptions.iter().flatten();
         all.map(|subscription| subscription.statistics().backlog).sum()

@@ -1,4 +1,4 @@
-//! Runs of several configurations or builds in turns, and what can be said of their differences.
+//! Compares configurations or builds across interleaved runs.
 
 use std::fmt;
 use std::io;
@@ -7,19 +7,19 @@ use std::path::Path;
 use crate::report::{Axis, Chart, Line, Metric, Page, RunInfo, Scale, Style, Unit, escape, hue, percentile};
 use crate::text::{micros, seconds, short};
 
-/// What the runs of one side came to.
+/// The median and range of a metric over the runs of one side.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Spread {
-    /// In the middle; of two between them.
+    /// The median. For an even number of runs, the mean of the two middle values.
     pub median: f64,
-    /// The least.
+    /// The minimum.
     pub least: f64,
-    /// The greatest.
+    /// The maximum.
     pub most: f64,
 }
 
 impl Spread {
-    /// Of these; none of nothing.
+    /// Returns the median and range of `values`, or `None` if it is empty.
     pub fn of(mut values: Vec<f64>) -> Option<Self> {
         values.sort_by(f64::total_cmp);
         let (least, most) = (*values.first()?, *values.last()?);
@@ -36,12 +36,12 @@ impl Spread {
         self.most - self.least
     }
 
-    /// Whether the ranges have something in common.
+    /// Returns `true` if the two ranges overlap.
     pub fn overlaps(&self, other: &Self) -> bool {
         self.least <= other.most && other.least <= self.most
     }
 
-    /// What is to be said of this one against another.
+    /// Returns how this spread differs from the baseline `first`.
     pub fn against(&self, first: &Self) -> Difference {
         if self.overlaps(first) {
             Difference::Overlap
@@ -53,25 +53,25 @@ impl Spread {
     }
 }
 
-/// Whether two sides differ.
+/// The result of comparing a metric with the baseline.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Difference {
-    /// Their ranges overlap.
+    /// The ranges overlap.
     Overlap,
-    /// They are farther apart within themselves than from each other.
+    /// The ranges are disjoint, but the medians differ by less than the width of the wider range.
     WithinSpread,
-    /// The second has so many times what the first has.
+    /// The sides differ. Contains the ratio of the median to the baseline's median.
     Times(f64),
 }
 
 impl fmt::Display for Difference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Overlap => f.write_str("no difference: the ranges overlap"),
-            Self::WithinSpread => f.write_str("no difference: runs of one side differ as much"),
-            Self::Times(times) if *times >= 2.0 => write!(f, "{times:.1} times as much"),
-            Self::Times(times) if *times >= 1.0 => write!(f, "{:.0} % more", (times - 1.0) * 100.0),
-            Self::Times(times) => write!(f, "{:.0} % less, {times:.2} times as much", (1.0 - times) * 100.0),
+            Self::Overlap => f.write_str("no clear difference (ranges overlap)"),
+            Self::WithinSpread => f.write_str("no clear difference (within run-to-run variation)"),
+            Self::Times(times) if *times >= 2.0 => write!(f, "{times:.1}x baseline"),
+            Self::Times(times) if *times >= 1.0 => write!(f, "{:.0}% higher", (times - 1.0) * 100.0),
+            Self::Times(times) => write!(f, "{:.0}% lower ({times:.2}x baseline)", (1.0 - times) * 100.0),
         }
     }
 }
@@ -79,16 +79,16 @@ impl fmt::Display for Difference {
 /// One configuration or build, with its runs.
 #[derive(Clone, Debug, Default)]
 pub struct Side {
-    /// What it is.
+    /// The label shown in reports.
     pub name: String,
-    /// Runs that count.
+    /// The runs that completed and passed verification.
     pub runs: Vec<RunInfo>,
-    /// Why others do not.
+    /// The verdicts of the runs that were excluded.
     pub rejected: Vec<String>,
 }
 
 impl Side {
-    /// What a figure came to.
+    /// Returns the spread and unit of a metric, or `None` if no run has it.
     fn spread(&self, name: &str) -> Option<(Spread, Unit)> {
         let of = |run: &RunInfo| run.metrics.iter().find(|metric| metric.name == name).copied();
         let found: Vec<Metric> = self.runs.iter().filter_map(of).collect();
@@ -96,7 +96,7 @@ impl Side {
         Some((Spread::of(found.iter().map(|metric| metric.value).collect())?, unit))
     }
 
-    /// The run in the middle.
+    /// Returns the run with the median delivery rate, or `None` if there are no runs.
     fn typical(&self) -> Option<&RunInfo> {
         let delivered = |run: &RunInfo| run.metrics.first().map_or(0.0, |metric| metric.value);
         let mut runs: Vec<_> = self.runs.iter().collect();
@@ -105,26 +105,28 @@ impl Side {
     }
 }
 
-/// Sides that ran in turns.
+/// The results of interleaved runs of several configurations or builds.
 #[derive(Clone, Debug)]
 pub struct Comparison {
-    /// The first is what the others are held against.
+    /// The sides being compared. The first is the baseline.
     pub sides: Vec<Side>,
 }
 
 impl Comparison {
-    /// Of these, of which nothing has run.
+    /// Creates a comparison with one side per name and no runs.
     pub fn new(names: impl IntoIterator<Item = String>) -> Self {
         Self { sides: names.into_iter().map(|name| Side { name, ..Side::default() }).collect() }
     }
 
-    /// The order in which sides run in a round, from 0 on: every second time backwards, so that what changes slowly meets all of them.
+    /// Returns the indexes of the sides in the order in which to run them in the zero-based `round`.
+    ///
+    /// Odd rounds are reversed, so that drift in the machine's speed affects all sides.
     pub fn order(&self, round: usize) -> Vec<usize> {
         let forwards = 0..self.sides.len();
         if round.is_multiple_of(2) { forwards.collect() } else { forwards.rev().collect() }
     }
 
-    /// Adds a run. One in which something was wrong, or that did not come to its end, does not count.
+    /// Adds a run to a side. A failed or incomplete run is excluded from the statistics.
     pub fn add(&mut self, side: usize, run: RunInfo) {
         let side = &mut self.sides[side];
         if run.is_good && run.is_complete {
@@ -134,25 +136,25 @@ impl Comparison {
         }
     }
 
-    /// Whether every run counts.
+    /// Returns `true` if no run was excluded.
     pub fn is_good(&self) -> bool {
         self.sides.iter().all(|side| side.rejected.is_empty())
     }
 
-    /// In how many runs the machine was not quiet, if in any.
+    /// Returns a warning with the number of runs affected by system noise, if any were.
     fn disturbed(&self) -> Option<String> {
         let runs = self.sides.iter().flat_map(|side| &side.runs);
         let disturbed = runs.clone().filter(|run| !run.disturbed.is_empty()).count();
-        (disturbed > 0).then(|| format!("The machine was not quiet in {disturbed} of {} runs.", runs.count()))
+        (disturbed > 0).then(|| format!("System noise was detected in {disturbed} of {} runs.", runs.count()))
     }
 
-    /// The figures that there are, in order.
+    /// Returns the metric names in display order.
     fn names(&self) -> Vec<&'static str> {
         let run = self.sides.iter().find_map(|side| side.runs.first());
         run.map_or(Vec::new(), |run| run.metrics.iter().map(|metric| metric.name).collect())
     }
 
-    /// What a side's figure is, and what is to be said of it against the first.
+    /// Returns a side's spread for a metric, its unit, and a description of how it differs from the baseline.
     fn row(&self, side: usize, name: &str) -> Option<(Spread, Unit, String)> {
         let (spread, unit) = self.sides[side].spread(name)?;
         let first = &self.sides[0];
@@ -162,15 +164,15 @@ impl Comparison {
                 "too few runs to compare".to_owned()
             }
             Some((first, _)) => spread.against(&first).to_string(),
-            None => "nothing to compare with".to_owned(),
+            None => "no baseline result".to_owned(),
         };
         Some((spread, unit, says))
     }
 
-    /// Writes a page of it into a folder.
+    /// Writes `report.html` and `README.md` to the existing directory `folder`.
     ///
     /// # Errors
-    /// When that is not possible.
+    /// Returns an error if a file cannot be written.
     pub fn write(&self, folder: &Path) -> io::Result<()> {
         std::fs::write(folder.join("report.html"), self.page())?;
         std::fs::write(folder.join("README.md"), format!("# Comparison\n\n```\n{self}\n```\n"))
@@ -182,26 +184,23 @@ impl Comparison {
         let names: Vec<_> = self.sides.iter().map(|side| side.name.as_str()).collect();
         let is_one = runs.clone().all(|run| run.name == first.name);
         let title =
-            if is_one { format!("{}, compared", first.name) } else { "Scenarios compared".to_owned() };
+            if is_one { format!("Comparison: {}", first.name) } else { "Scenario comparison".to_owned() };
         let lead = if is_one { first.headline.clone() } else { names.join(", ") };
         let mut page = Page::new(&title, &lead, &format!("{}, {}", first.began, first.machine));
         let mut says: Vec<_> = (1..self.sides.len())
             .filter_map(|side| {
-                Some(format!("{}: delivered: {}.", names[side], self.row(side, "delivered")?.2))
+                Some(format!("Delivery rate of {}: {}.", names[side], self.row(side, "delivered")?.2))
             })
             .collect();
         says.extend(
-            self.sides
-                .iter()
-                .flat_map(|side| &side.rejected)
-                .map(|why| format!("A run does not count. {why}")),
+            self.sides.iter().flat_map(|side| &side.rejected).map(|why| format!("Run excluded. {why}")),
         );
         page.verdict(self.is_good(), &says.join("\n"));
         if let Some(disturbed) = self.disturbed() {
             page.put(&format!(r#"<p class="note">{disturbed}</p>"#));
         }
         for name in self.names() {
-            page.put(&format!("<h2>{}</h2>", escape(name)));
+            page.put(&format!("<h2>{}</h2>", escape(label(name))));
             page.put(r#"<div class="scroll"><table class="lanes">"#);
             let all = runs.clone().flat_map(|run| &run.metrics).filter(|metric| metric.name == name);
             // All sides share the axis, which begins at 0.
@@ -223,7 +222,7 @@ impl Comparison {
             }
             page.put("</table></div>");
         }
-        page.put(r#"<h2>The run in the middle of each side</h2><section class="charts">"#);
+        page.put(r#"<h2>Median run of each side</h2><section class="charts">"#);
         for chart in self.charts() {
             page.put(&chart.figure());
         }
@@ -231,7 +230,7 @@ impl Comparison {
         page.finish()
     }
 
-    /// Runs in the middle over each other, on the same axes.
+    /// Returns charts that overlay the median run of each side.
     fn charts(&self) -> Vec<Chart> {
         let overlay = |points: fn(&RunInfo) -> &[[f64; 3]], column: usize| {
             let typical = self.sides.iter().map(|side| side.typical().map_or(&[][..], points));
@@ -264,14 +263,25 @@ impl Comparison {
             Chart { title, x, y, places, lines }
         };
         vec![
-            chart("Delivered messages a second", overlay(|run| &run.rates, 2), false),
+            chart("Delivered messages per second", overlay(|run| &run.rates, 2), false),
             chart("Publish latency by percentile", overlay(|run| &run.percentiles, 1), true),
             chart("End-to-end latency by percentile", overlay(|run| &run.percentiles, 2), true),
         ]
     }
 }
 
-/// A column at a place between points; not known before and behind them.
+/// Returns the display label for a metric's key in `run-info.json`.
+fn label(name: &str) -> &str {
+    match name {
+        "processor time a message" => "CPU time per message",
+        "end to end p50" => "end-to-end p50",
+        "end to end p99" => "end-to-end p99",
+        "most backlog" => "peak backlog",
+        other => other,
+    }
+}
+
+/// Interpolates `column` linearly at the x value `place`. Returns NaN outside the range of `points`.
 fn value_at(points: &[[f64; 3]], column: usize, place: f64) -> f64 {
     let after = points.partition_point(|point| point[0] < place);
     match (after.checked_sub(1).map(|before| points[before]), points.get(after)) {
@@ -288,7 +298,7 @@ impl fmt::Display for Comparison {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let width = self.sides.iter().map(|side| side.name.chars().count()).max().unwrap_or(0);
         for name in self.names() {
-            writeln!(f, "{name}")?;
+            writeln!(f, "{}", label(name))?;
             for (number, side) in self.sides.iter().enumerate() {
                 let Some((spread, unit, says)) = self.row(number, name) else { continue };
                 let range = format!("{} to {}", unit.show(spread.least), unit.show(spread.most));
@@ -299,7 +309,7 @@ impl fmt::Display for Comparison {
         }
         for side in &self.sides {
             for why in &side.rejected {
-                writeln!(f, "{}: a run does not count. {why}", side.name)?;
+                writeln!(f, "{}: run excluded. {why}", side.name)?;
             }
         }
         if let Some(disturbed) = self.disturbed() {
@@ -308,7 +318,7 @@ impl fmt::Display for Comparison {
         let runs = self.sides.iter().map(|side| side.runs.len());
         let (least, most) = (runs.clone().min().unwrap_or(0), runs.max().unwrap_or(0));
         let runs = if least == most { format!("{most}") } else { format!("{least} to {most}") };
-        write!(f, "Medians and ranges of {runs} runs each, in turns.")
+        write!(f, "Medians and ranges of {runs} interleaved runs per side.")
     }
 }
 
@@ -342,15 +352,15 @@ mod tests {
     #[test]
     fn what_the_ranges_do_not_show_is_no_difference() {
         for (one, other, says) in [
-            (&[100.0, 130.0, 110.0][..], &[125.0, 150.0, 140.0][..], "no difference: the ranges overlap"),
+            (&[100.0, 130.0, 110.0][..], &[125.0, 150.0, 140.0][..], "no clear difference (ranges overlap)"),
             (
                 &[100.0, 190.0, 180.0],
                 &[191.0, 195.0, 200.0],
-                "no difference: runs of one side differ as much",
+                "no clear difference (within run-to-run variation)",
             ),
-            (&[100.0, 101.0, 102.0], &[60.0, 61.0, 62.0], "40 % less, 0.60 times as much"),
-            (&[100.0, 101.0, 102.0], &[120.0, 121.0, 122.0], "20 % more"),
-            (&[100.0, 101.0, 102.0], &[808.0, 808.0, 809.0], "8.0 times as much"),
+            (&[100.0, 101.0, 102.0], &[60.0, 61.0, 62.0], "40% lower (0.60x baseline)"),
+            (&[100.0, 101.0, 102.0], &[120.0, 121.0, 122.0], "20% higher"),
+            (&[100.0, 101.0, 102.0], &[808.0, 808.0, 809.0], "8.0x baseline"),
             (&[100.0], &[900.0], "too few runs to compare"),
         ] {
             let comparison = compare(&[one, other]);
@@ -367,15 +377,12 @@ mod tests {
             [vec![0, 1, 2], vec![2, 1, 0], vec![0, 1, 2]]
         );
         assert!(comparison.is_good());
-        comparison.add(1, RunInfo { is_good: false, verdict: "WRONG: 1 lost".to_owned(), ..run(1e9) });
+        comparison.add(1, RunInfo { is_good: false, verdict: "FAILED: 1 lost".to_owned(), ..run(1e9) });
         comparison.add(2, RunInfo { is_complete: false, ..run(1e9) });
         assert!(!comparison.is_good());
         let text = comparison.to_string();
-        assert!(
-            text.contains("side 1: a run does not count. WRONG: 1 lost") && !text.contains("1 G"),
-            "{text}"
-        );
-        assert!(text.ends_with("Medians and ranges of 1 to 2 runs each, in turns."), "{text}");
+        assert!(text.contains("side 1: run excluded. FAILED: 1 lost") && !text.contains("1 G"), "{text}");
+        assert!(text.ends_with("Medians and ranges of 1 to 2 interleaved runs per side."), "{text}");
     }
 
     #[test]

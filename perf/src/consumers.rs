@@ -1,4 +1,4 @@
-//! The consumers: clients that take what the dispatcher gives, check it, acknowledge it and give new permits.
+//! Simulated consumers, which verify and acknowledge messages and replenish their permits.
 
 use std::hint::black_box;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -19,25 +19,25 @@ use crate::settings::{Acknowledge, Settings};
 
 /// Messages are in the receive queue.
 const MAIL: Demand = Demand::soft(0);
-/// It leaves its subscription, with what it has not looked at.
+/// The consumer must disconnect without processing its receive queue.
 const LEAVE: Demand = Demand::urgent(0);
 
-/// A slow consumer takes so much at a time, so that it can be told to leave.
+/// Target duration of one sleep of a slow consumer, which acknowledges a group of messages after each sleep.
 const SLOW_FOR: Duration = Duration::from_millis(20);
 
-/// How many messages are fetched at a time.
+/// Number of payloads prefetched into the CPU cache at a time.
 const AHEAD: usize = 16;
 
-/// Fetches the beginning of a message, and what comes 64 bytes behind that.
+/// Prefetches the first two cache lines of `payload` by reading a byte of each.
 #[inline]
 fn touch(payload: &[u8]) -> u8 {
     payload.first().unwrap_or(&0) ^ payload.get(64).unwrap_or(&0)
 }
 
-/// What went wrong between consumers and the broker.
+/// Counters of consumer-side failures.
 #[derive(Debug, Default)]
 pub(crate) struct Trouble {
-    /// Acknowledgements that were refused.
+    /// Number of acknowledgements that the broker rejected.
     pub(crate) refused: AtomicU64,
     /// Consumers that the broker closed.
     pub(crate) closed: AtomicU64,
@@ -48,17 +48,17 @@ pub(crate) struct Trouble {
 struct Mail {
     messages: Vec<Message>,
     permits: u32,
-    /// Only where there are watermarks.
+    /// Buffered payload bytes. Tracked only if watermarks are set.
     bytes: usize,
     is_full: bool,
 }
 
-/// What a client shares with the dispatcher.
+/// The consumer state shared with the dispatcher.
 pub(crate) struct Client {
     mail: Mutex<Mail>,
     turn: OnceLock<Turn<Receiver>>,
     worker: Worker,
-    /// What it acknowledges and gives permits by, once it has joined.
+    /// The handle for acknowledgements and permits, set once the consumer is attached.
     handle: OnceLock<Weak<ConsumerHandle>>,
     has_left: AtomicBool,
     around: Arc<Around>,
@@ -74,17 +74,17 @@ impl Client {
         }
     }
 
-    /// It has joined.
+    /// Stores the handle of the newly attached consumer.
     pub(crate) fn joined(&self, handle: &Arc<ConsumerHandle>) {
         self.handle.get_or_init(|| Arc::downgrade(handle));
     }
 
-    /// Has it leave after the messages that it is looking at.
+    /// Asks the consumer to disconnect after its current batch.
     pub(crate) fn leave(&self) {
         self.demand(LEAVE);
     }
 
-    /// So many bytes are looked at; whether it is writable since.
+    /// Releases `bytes` of the receive buffer. Returns `true` if this made the consumer writable again.
     fn has_room(&self, bytes: usize, low_watermark: usize) -> bool {
         let mut mail = self.mail.lock();
         mail.bytes -= bytes;
@@ -93,7 +93,7 @@ impl Client {
         has_room
     }
 
-    /// Whether it has left, and another one may come in its place.
+    /// Returns `true` if the consumer has disconnected and can be replaced.
     pub(crate) fn has_left(&self) -> bool {
         self.has_left.load(Ordering::Acquire)
     }
@@ -120,28 +120,28 @@ impl Consumer for Client {
     }
 }
 
-/// Where a consumer belongs.
+/// The identity of a consumer, which is stable across restarts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Seat {
     pub(crate) application: usize,
     pub(crate) topic: usize,
-    /// Among those of its application.
+    /// Index of the consumer within its subscription.
     pub(crate) number: u32,
 }
 
-/// How a client works.
+/// A consumer's worker thread and simulated delays.
 #[derive(Clone, Debug)]
 pub(crate) struct Manner {
     pub(crate) worker: Worker,
-    /// Of its application, for the worker.
+    /// Index of the worker's entry in [`Application::lanes`].
     pub(crate) lane: usize,
-    /// How long it needs for a message beyond looking at it.
+    /// Simulated processing time per message.
     pub(crate) slow_for: Duration,
-    /// It takes nothing any more once so many messages have come to its application.
+    /// The consumer stalls once its application has received this many messages.
     pub(crate) stalls_after: Option<u64>,
 }
 
-/// What all clients share.
+/// State shared by all consumers of a run.
 pub(crate) struct Around {
     pub(crate) clock: Arc<SystemClock>,
     pub(crate) applications: Box<[Application]>,
@@ -150,7 +150,7 @@ pub(crate) struct Around {
 }
 
 impl Around {
-    /// A client for this seat.
+    /// Creates an unattached consumer for `seat`.
     pub(crate) fn client(self: &Arc<Self>, seat: Seat, manner: Manner) -> Arc<Client> {
         let worker = manner.worker.clone();
         let client = Arc::new(Client {
@@ -175,7 +175,7 @@ impl Around {
     }
 }
 
-/// The state of a client's turn.
+/// The processing side of a consumer, owned by its [`Turn`].
 pub(crate) struct Receiver {
     client: Weak<Client>,
     seat: Seat,
@@ -183,12 +183,12 @@ pub(crate) struct Receiver {
     around: Arc<Around>,
     messages: Vec<Message>,
     positions: Vec<Position>,
-    /// Permits used and not given again.
+    /// Permits used and not yet replenished.
     used: u32,
 }
 
 impl Receiver {
-    /// Takes what is in the receive queue; whether there was something.
+    /// Drains the receive queue. Returns `true` if any messages were processed.
     fn receive(&mut self) -> bool {
         let Some(client) = self.client.upgrade() else { return false };
         let Some(handle) = client.handle.get().and_then(Weak::upgrade) else { return false };
@@ -204,12 +204,12 @@ impl Receiver {
         let bytes = mail.bytes;
         drop(mail);
         if let Some(after) = self.manner.stalls_after {
-            // What comes with the last one that it takes may be all that there is.
+            // Stall mid-batch, because this batch may contain all remaining messages.
             let more = after.saturating_sub(application.unique());
             messages.truncate(usize::try_from(more).unwrap_or(usize::MAX));
         }
         if messages.is_empty() {
-            // Its room is used again.
+            // Reuse the allocation.
             self.messages = messages;
             return false;
         }
@@ -250,8 +250,8 @@ impl Receiver {
         let is_scattered = !self.around.settings.consumers.sharing.gives_all_to_one();
         for (at, message) in messages.iter().enumerate() {
             if is_scattered && at.is_multiple_of(AHEAD) {
-                // They come from another processor's cache, which is waited for once instead of for each. Whoever gets all messages finds them one behind the other, and the processor
-                // fetches them by itself.
+                // The payloads are in another core's cache, so prefetch several to overlap the misses. A
+                // single active consumer reads sequentially and can rely on the hardware prefetcher.
                 let few = messages[at..].iter().take(AHEAD);
                 black_box(few.fold(0, |sum, next| sum ^ touch(&next.payload)));
             }
@@ -276,7 +276,7 @@ impl Receiver {
         lane.received.fetch_add(count, Ordering::Relaxed);
     }
 
-    /// Acknowledges what was looked at; whether all of it was taken.
+    /// Acknowledges the verified messages. Returns `false` if the broker rejected an acknowledgement.
     fn acknowledge(&mut self, handle: &ConsumerHandle) -> bool {
         let is_taken = match self.around.settings.consumers.acknowledge {
             Acknowledge::Together => handle.acknowledge(&self.positions).is_ok(),
@@ -291,7 +291,7 @@ impl Receiver {
         is_taken
     }
 
-    /// What it has not looked at comes again, to others.
+    /// Closes the consumer. The broker redelivers its unacknowledged messages.
     fn leave(&self) {
         let Some(client) = self.client.upgrade() else { return };
         if let Some(handle) = client.handle.get().and_then(Weak::upgrade) {

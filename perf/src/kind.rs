@@ -1,24 +1,24 @@
-//! All that depends on how a subscription shares its messages out.
+//! Subscription types and their ordering guarantees.
 
 use folio_broker::{KeyShared, Kind};
 
 use crate::payload;
 
-/// How a subscription shares its messages out.
+/// The subscription type of a scenario.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sharing {
-    /// One consumer has all of them.
+    /// A single consumer receives all messages.
     Exclusive,
-    /// One consumer has all of them, and others wait to take over.
+    /// One active consumer receives all messages while the others stand by.
     Failover,
-    /// Whoever has permits gets the next ones.
+    /// Messages are distributed among the consumers that have permits.
     Shared,
     /// Each key goes to one consumer at a time.
     KeyShared,
 }
 
 impl Sharing {
-    /// What files call them.
+    /// The values of the `consumers.kind` setting.
     pub(crate) const NAMES: [(&'static str, Self); 4] = [
         ("exclusive", Self::Exclusive),
         ("failover", Self::Failover),
@@ -26,28 +26,28 @@ impl Sharing {
         ("key-shared", Self::KeyShared),
     ];
 
-    /// What files call it.
+    /// Returns the name used in scenario files.
     pub fn name(self) -> &'static str {
         Self::NAMES.iter().find(|(_, sharing)| *sharing == self).map_or("", |(name, _)| name)
     }
 
-    /// Whether one consumer gets all messages, in the order of the topic.
+    /// Returns `true` if one consumer receives all messages in topic order.
     pub(crate) const fn gives_all_to_one(self) -> bool {
         matches!(self, Self::Exclusive | Self::Failover)
     }
 
-    /// Whether messages of one key come in order.
+    /// Returns `true` if messages with the same key are delivered in order.
     pub(crate) const fn keeps_keys_in_order(self) -> bool {
         !matches!(self, Self::Shared)
     }
 
-    /// The broker's kind for it.
+    /// Returns the corresponding subscription type of the broker.
     pub(crate) fn kind(self) -> Kind {
         match self {
             Self::Exclusive => Kind::Exclusive,
             Self::Failover => Kind::Failover,
             Self::Shared => Kind::Shared,
-            // Entries say their keys themselves.
+            // `key_of` applies only to raw payloads. Pulsar entries carry the key in their metadata.
             Self::KeyShared => Kind::KeyShared(KeyShared::by(payload::key_of)),
         }
     }

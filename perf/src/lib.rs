@@ -1,7 +1,8 @@
-//! Performance scenarios of the Folio broker, in one process, with every delivery verified.
+//! In-process benchmarks for the Folio broker that verify every delivery.
 //!
-//! A [`Scenario`] is a file of settings, of those that are [shipped](scenario::shipped) or of one's own. [`run()`] runs it and says what it measured and whether anything was wrong;
-//! [`compare`] says what can be said of runs of several scenarios or builds; [`stages`] says what each step of a message's way costs.
+//! A [`Scenario`] is loaded from a [built-in](scenario::shipped) or custom YAML file. [`run()`] executes it
+//! and returns the measurements and the verification result. The [`compare`] module compares runs of several
+//! scenarios or builds, and [`stages`] measures each stage of the message pipeline.
 //!
 //! ```
 //! use std::sync::atomic::AtomicBool;
@@ -18,9 +19,9 @@
 #![allow(
     clippy::disallowed_types,
     clippy::disallowed_methods,
-    reason = "scenarios run on the machine's own threads and clock"
+    reason = "scenarios use real threads and the real clock"
 )]
-#![allow(clippy::cast_precision_loss, reason = "counts become rates, which are shown with few digits")]
+#![allow(clippy::cast_precision_loss, reason = "reported rates need only a few significant digits")]
 
 mod application;
 mod audience;
@@ -55,7 +56,7 @@ pub use settings::Settings;
 pub use verdict::{Delivery, Ending, Verdict};
 pub use window::{Sample, Window};
 
-/// The examples of the page on storage, which are compiled with those here.
+/// Includes the examples in `docs/storage.md` as doctests.
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/storage.md")]
 struct Storage;

@@ -1,4 +1,4 @@
-//! What the machine does beside a run, as far as the system tells: where it cannot be read, nothing is said.
+//! Resource usage and system noise. Statistics that the platform does not provide are omitted.
 
 use std::collections::BTreeMap;
 use std::fs::read_to_string;
@@ -6,26 +6,26 @@ use std::time::{Duration, Instant};
 
 use folio_sync::test_util::alloc::{self, Counts};
 
-/// A run is given up when the system has less memory left than this.
+/// A run is aborted when available memory falls below this many bytes.
 const LEAST_FREE: u64 = 256 << 20;
 
-/// Of what a processor did, so much may be others' before it is said.
+/// Fraction of CPU capacity that other processes may use before it is reported as noise.
 const OTHERS: f64 = 0.05;
 
-/// Processor time of the process so far.
+/// Returns the CPU time used by this process.
 #[cfg(windows)]
 pub(crate) fn cpu_time() -> Duration {
     cpu_time::ProcessTime::now().as_duration()
 }
 
-/// Processor time of the process so far.
+/// Returns the CPU time used by this process.
 #[cfg(unix)]
 pub(crate) fn cpu_time() -> Duration {
     let time = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
     Duration::new(u64::try_from(time.tv_sec).unwrap_or(0), u32::try_from(time.tv_nsec).unwrap_or(0))
 }
 
-/// Processor time of this process's threads, by their names without numbers.
+/// Returns this process's CPU time grouped by thread name, ignoring numeric suffixes.
 pub(crate) fn cpu_by_thread() -> BTreeMap<String, Duration> {
     let mut all = BTreeMap::new();
     let Ok(threads) = std::fs::read_dir("/proc/self/task") else { return all };
@@ -41,9 +41,9 @@ pub(crate) fn cpu_by_thread() -> BTreeMap<String, Duration> {
     all
 }
 
-/// A thread's name without numbers, and its time in ticks.
+/// Parses a thread's `stat` file into its name, without a numeric suffix, and its CPU time in clock ticks.
 fn thread_ticks(stat: &str) -> Option<(&str, u64)> {
-    // The name is in brackets, and may have some of its own.
+    // The name is in parentheses and may itself contain parentheses.
     let (before, after) = stat.rsplit_once(')')?;
     let (_, name) = before.split_once('(')?;
     let mut times = after.split_whitespace().skip(11).flat_map(str::parse::<u64>);
@@ -51,7 +51,7 @@ fn thread_ticks(stat: &str) -> Option<(&str, u64)> {
     Some((name, times.next()? + times.next()?))
 }
 
-/// What counters say at a moment.
+/// A snapshot of the system counters.
 #[derive(Clone, Copy, Debug)]
 struct Counters {
     at: Instant,
@@ -61,7 +61,7 @@ struct Counters {
     swapped: u64,
 }
 
-/// Time of all processors together, in units of the system.
+/// Time summed over all CPUs, in clock ticks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Processors {
     busy: u64,
@@ -82,7 +82,7 @@ impl Processors {
     }
 }
 
-/// The sum of lines that begin with one of these names.
+/// Returns the sum of the values of the lines whose key is in `names`.
 fn sum(text: &str, names: &[&str]) -> u64 {
     let lines = text.lines().filter_map(|line| line.split_once([' ', ':']));
     let wanted = lines.filter(|(name, _)| names.contains(name));
@@ -104,16 +104,16 @@ impl Counters {
     }
 }
 
-/// What else there was on a machine for some time.
+/// System noise during a period: background load, CPU steal, throttling and swapping.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Beside {
-    /// The part of all processors that other programs used.
+    /// Fraction of total CPU capacity used by other processes.
     pub others: f64,
-    /// The part that the machine did not get from its host.
+    /// Fraction of total CPU capacity taken by the hypervisor (steal time).
     pub stolen: f64,
-    /// How often processors were slowed down, by heat or by a limit.
+    /// Number of thermal or cgroup CPU throttling events.
     pub throttled: u64,
-    /// Pages that were swapped.
+    /// Number of pages swapped in or out.
     pub swapped: u64,
 }
 
@@ -132,17 +132,17 @@ impl Beside {
         }
     }
 
-    /// What makes a run worth less; nothing if all was quiet.
+    /// Returns a warning for each source of noise that may have affected the measurements.
     pub fn disturbed(&self) -> Vec<String> {
         let mut all = Vec::new();
         if self.others > OTHERS {
-            all.push(format!("other programs used {:.0} % of the processors", self.others * 100.0));
+            all.push(format!("other processes used {:.0}% of CPU capacity", self.others * 100.0));
         }
         if self.stolen > OTHERS / 5.0 {
-            all.push(format!("{:.0} % of the processors went to others of the host", self.stolen * 100.0));
+            all.push(format!("CPU steal time was {:.0}%", self.stolen * 100.0));
         }
         if self.throttled > 0 {
-            all.push(format!("processors were throttled {} times", self.throttled));
+            all.push(format!("the CPU was throttled {} times", self.throttled));
         }
         if self.swapped > 0 {
             all.push(format!("{} pages were swapped", self.swapped));
@@ -151,7 +151,7 @@ impl Beside {
     }
 }
 
-/// Watches what else there is on the machine.
+/// Measures system noise from the time it is created.
 #[derive(Debug)]
 pub(crate) struct Watch(Option<Counters>);
 
@@ -160,34 +160,34 @@ impl Watch {
         Self(Counters::now())
     }
 
-    /// What there was since the beginning; none where it cannot be read.
+    /// Returns the noise so far, or `None` if the system counters are unavailable.
     pub(crate) fn beside(&self) -> Option<Beside> {
         Some(Beside::between(self.0.as_ref()?, &Counters::now()?))
     }
 }
 
-/// What a machine was like before a run.
+/// The state of the machine before a run.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Before {
-    /// What others did on it.
+    /// System noise during the sampling period.
     pub beside: Beside,
-    /// Bytes of memory that programs could still have.
+    /// Available memory, in bytes.
     pub free_bytes: u64,
 }
 
 impl Before {
-    /// Looks at the machine for some time; none where that cannot be read.
+    /// Samples the machine, blocking for `time`. Returns `None` if the system counters are unavailable.
     pub fn look(time: Duration) -> Option<Self> {
         let watch = Watch::begin();
         std::thread::sleep(time);
         Some(Self { beside: watch.beside()?, free_bytes: free_bytes()? })
     }
 
-    /// What speaks against a run now; nothing if all is quiet.
+    /// Returns warnings about system noise and low memory, if any.
     pub fn disturbed(&self) -> Vec<String> {
         let mut all = self.beside.disturbed();
         if self.free_bytes < 4 * LEAST_FREE {
-            all.push(format!("there are only {} MiB of free memory", self.free_bytes >> 20));
+            all.push(format!("only {} MiB of memory was available", self.free_bytes >> 20));
         }
         all
     }
@@ -198,18 +198,18 @@ fn free_bytes() -> Option<u64> {
     Some(sum(&text, &["MemAvailable"]) << 10).filter(|free| *free > 0)
 }
 
-/// Whether the system has hardly any memory left.
+/// Returns `true` if available memory is below [`LEAST_FREE`].
 pub(crate) fn is_exhausted() -> bool {
     free_bytes().is_some_and(|free| free < LEAST_FREE)
 }
 
-/// The most memory that this process had at a time, in bytes.
+/// Returns the peak resident memory of this process in bytes, if available.
 pub(crate) fn most_memory() -> Option<u64> {
     let text = read_to_string("/proc/self/status").ok()?;
     Some(sum(&text, &["VmHWM"]) << 10).filter(|most| *most > 0)
 }
 
-/// Counts allocations, where the program's allocator does.
+/// Counts allocations. Requires the counting global allocator.
 #[derive(Debug)]
 pub(crate) struct Allocations(Option<Counts>);
 
@@ -221,7 +221,7 @@ impl Allocations {
         }))
     }
 
-    /// How many there were; none if nobody counts.
+    /// Stops counting and returns the number of allocations, or `None` if none were counted.
     pub(crate) fn end(self) -> Option<u64> {
         let allocations = (Counts::now() - self.0?).allocations;
         alloc::pause();
@@ -229,7 +229,7 @@ impl Allocations {
     }
 }
 
-/// The machine in a few words.
+/// Returns a line with the CPU model, CPU count, memory size and operating system.
 pub(crate) fn describe() -> String {
     let cpus = read_to_string("/proc/cpuinfo").unwrap_or_default();
     let model = cpus.lines().find_map(|line| line.strip_prefix("model name")?.split_once(':'));
@@ -238,7 +238,7 @@ pub(crate) fn describe() -> String {
     let memory = sum(&read_to_string("/proc/meminfo").unwrap_or_default(), &["MemTotal"]) as f64;
     let memory =
         if memory > 0.0 { format!(", {:.0} GiB", memory / f64::from(1 << 20)) } else { String::new() };
-    format!("{model}, {processors} processors{memory}, {}", std::env::consts::OS)
+    format!("{model}, {processors} CPUs{memory}, {}", std::env::consts::OS)
 }
 
 #[cfg(test)]
@@ -270,7 +270,7 @@ mod tests {
         let loud = Beside::between(&counters(0, 0, 0, 5), &counters(1, 400, 50, 9)).disturbed();
         assert_eq!(loud.len(), 3, "{loud:?}");
         assert!(
-            loud[0].contains("40 %") && loud[1].contains("5 %") && loud[2].starts_with("4 pages"),
+            loud[0].contains("40%") && loud[1].contains("5%") && loud[2].starts_with("4 pages"),
             "{loud:?}"
         );
     }
@@ -280,6 +280,6 @@ mod tests {
     fn this_machine_can_be_read() {
         assert!(Before::look(Duration::from_millis(1)).is_some() && most_memory().is_some());
         assert!(!cpu_by_thread().is_empty());
-        assert!(describe().contains("processors"));
+        assert!(describe().contains("CPUs"));
     }
 }

@@ -1,40 +1,42 @@
-//! What a message of a scenario carries: who sent it, in which place of which order, when, and whether it arrived whole.
+//! The benchmark payload: key, producer, sequence numbers, send time and checksum.
 
 use bytes::Bytes;
 use folio_wire::{Batch, BatchMessage, Entry, Metadata};
 use twox_hash::XxHash3_64;
 
-/// Where the fields are; the key comes first, since the broker spreads messages by it.
+/// Field offsets. The key comes first because the broker routes by it.
 const KEY: usize = 0;
 const PRODUCER: usize = 4;
 const SEQUENCE: usize = 8;
 const KEY_SEQUENCE: usize = 16;
 const SENT: usize = 20;
 const FIELDS: usize = 28;
-/// At the end, so that one pass over what is before it makes it.
+/// Size of the checksum, which comes last so that it covers one contiguous range.
 const CHECKSUM: usize = 8;
-/// What is between.
+/// The padding byte between the fields and the checksum.
 const FILL: u8 = 0x5a;
 
-/// The least bytes of a message.
+/// The minimum message size, in bytes.
 pub const LEAST: usize = FIELDS + CHECKSUM;
 
 /// The fields of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fields {
-    /// The key.
+    /// The routing key.
     pub key: u32,
-    /// The producer.
+    /// The index of the producer.
     pub producer: u32,
-    /// Which message of its producer it is, from 0 on.
+    /// The zero-based sequence number among the producer's messages.
     pub sequence: u64,
-    /// Which message of its key it is, from 0 on.
+    /// The zero-based sequence number among the key's messages.
     pub key_sequence: u32,
-    /// When it was sent, in nanoseconds of the run's clock.
+    /// The send time, in nanoseconds on the run's clock.
     pub sent_nanos: u64,
 }
 
-/// A message of so many bytes, at least [`LEAST`]. Of the usual sizes it is one allocation.
+/// Returns an encoded message of `bytes` bytes, or [`LEAST`] bytes if that is larger.
+///
+/// Messages of 64 or 128 bytes need only one allocation.
 pub fn encode(fields: &Fields, bytes: usize) -> Bytes {
     match bytes {
         64 => encode_exactly::<64>(fields),
@@ -47,9 +49,11 @@ pub fn encode(fields: &Fields, bytes: usize) -> Bytes {
     }
 }
 
-/// A message whose size is known here, for where it goes to its place at once: what a call returns is written in parts and moved as a whole, for which a processor
-/// waits.
-#[expect(clippy::inline_always, reason = "see above")]
+/// Returns an encoded message of `N` bytes.
+///
+/// Inlining builds the result in place. A returned value would be written field by field and then copied
+/// whole, which causes a store-forwarding stall.
+#[expect(clippy::inline_always, reason = "avoids a store-forwarding stall")]
 #[inline(always)]
 pub(crate) fn encode_exactly<const N: usize>(fields: &Fields) -> Bytes {
     let mut bytes = [FILL; N];
@@ -59,7 +63,7 @@ pub(crate) fn encode_exactly<const N: usize>(fields: &Fields) -> Bytes {
 
 #[inline]
 fn write(fields: &Fields, bytes: &mut [u8]) {
-    // By words, as the checksum reads them right after that: a processor waits if what it reads was written in parts.
+    // Write whole words, as the checksum reads them, to avoid store-forwarding stalls.
     put(bytes, KEY, (u64::from(fields.key) | u64::from(fields.producer) << 32).to_le_bytes());
     put(bytes, SEQUENCE, fields.sequence.to_le_bytes());
     put(bytes, KEY_SEQUENCE, (u64::from(fields.key_sequence) | fields.sent_nanos << 32).to_le_bytes());
@@ -69,13 +73,13 @@ fn write(fields: &Fields, bytes: &mut [u8]) {
     put(bytes, checksum, made.to_le_bytes());
 }
 
-/// The fields of a message; none if it is not one, or did not arrive whole.
+/// Decodes a message. Returns `None` if it is too short or its checksum does not match.
 #[inline]
 pub fn decode(bytes: &[u8]) -> Option<Fields> {
     if bytes.len() < LEAST {
         return None;
     }
-    // XXH3: for so few bytes it takes half the time of a CRC, each step of which waits for the one before.
+    // On short inputs XXH3 takes half the time of a CRC, whose steps form a dependency chain.
     let (covered, checksum) = bytes.split_last_chunk::<CHECKSUM>()?;
     if u64::from_le_bytes(*checksum) != XxHash3_64::oneshot(covered) {
         return None;
@@ -89,12 +93,12 @@ pub fn decode(bytes: &[u8]) -> Option<Fields> {
     })
 }
 
-/// The bytes of the key, for the broker.
+/// Returns the routing key of a raw payload: its first four bytes, or all of it if it is shorter.
 pub fn key_of(payload: &[u8]) -> &[u8] {
     payload.get(KEY..KEY + 4).unwrap_or(payload)
 }
 
-/// Messages of one key as an entry. The broker knows it by these numbers.
+/// Encodes messages of one key as a Pulsar entry, with sequence IDs starting at `first`.
 pub fn entry(producer: &str, first: u64, wall_ms: u64, key: u32, messages: &[Bytes]) -> Bytes {
     let key = key.to_le_bytes();
     let mut metadata = Metadata::new(producer, first, wall_ms);
@@ -104,7 +108,7 @@ pub fn entry(producer: &str, first: u64, wall_ms: u64, key: u32, messages: &[Byt
         message
     } else {
         for message in messages {
-            // It has as few bytes as settings allow.
+            // Cannot fail: the settings limit the message size.
             let _written = BatchMessage::new(message).encode_into(&mut joined);
         }
         metadata.messages_in_batch = u32::try_from(messages.len()).ok();
@@ -114,10 +118,12 @@ pub fn entry(producer: &str, first: u64, wall_ms: u64, key: u32, messages: &[Byt
     Entry::new(metadata, payload).encode().unwrap_or_default().into()
 }
 
-/// The fields of each message of an entry; none for one that is damaged, and for an entry that is.
+/// Decodes a Pulsar entry and calls `each` with the fields of every message.
+///
+/// Passes `None` for a message that is corrupt or has the wrong key, and once if the entry cannot be parsed.
 pub fn decode_entry(bytes: &[u8], mut each: impl FnMut(Option<Fields>)) {
     let Ok(entry) = Entry::parse_trusted(bytes) else { return each(None) };
-    // The key is where the broker looks for it, too.
+    // The payload's key must match the partition key that the broker routes by.
     let key = entry.metadata.partition_key;
     let mut message = |bytes: &[u8]| {
         let fields = decode(bytes);
@@ -178,7 +184,7 @@ mod tests {
         damaged[40] ^= 1;
         let two = entry("gateway", 5, 6, 7, &[message.clone(), damaged.into()]);
         assert_eq!(read(&two), [Some(FIELDS), None]);
-        assert_eq!(read(&entry("gateway", 5, 6, 8, &[message])), [None], "another key than its own");
+        assert_eq!(read(&entry("gateway", 5, 6, 8, &[message])), [None], "mismatched partition key");
         assert_eq!(read(b"no entry"), [None]);
     }
 }

@@ -1,4 +1,4 @@
-//! Where a run takes place: its threads, its stores, its cache and its topics.
+//! Sets up and shuts down the thread pools, stores, cache and broker of a run.
 
 use std::fmt;
 use std::sync::Arc;
@@ -20,13 +20,13 @@ use crate::run::RunError;
 use crate::settings::{Completion, Handover, Settings};
 use crate::stored::{self, Folder, Stores};
 
-/// The threads of a run.
+/// The thread pools of a run.
 pub(crate) struct Pools {
     pub(crate) ledger: OrderedExecutor,
     dispatch: OrderedExecutor,
     pub(crate) producers: OrderedExecutor,
     consumers: OrderedExecutor,
-    /// For consumers that are slow, who would hold up others.
+    /// A separate thread for slow consumers, so that they do not block the others.
     slow: Option<OrderedExecutor>,
     eviction: OrderedExecutor,
 }
@@ -46,7 +46,7 @@ impl Pools {
         })
     }
 
-    /// Those who drive consumers; the last one is for the slow ones if there are.
+    /// Returns the consumer workers. The last is for slow consumers, if there are any.
     pub(crate) fn consumer_workers(&self) -> impl Iterator<Item = &Worker> {
         let slow = self.slow.iter().flat_map(OrderedExecutor::workers);
         self.consumers.workers().iter().chain(slow)
@@ -59,13 +59,13 @@ impl Pools {
     pub(crate) fn end(self) {
         let Self { ledger, dispatch, producers, consumers, slow, eviction } = self;
         for pool in [ledger, dispatch, producers, consumers, eviction].into_iter().chain(slow) {
-            // Nothing is left to run, and this is none of their threads.
+            // No jobs remain, and the caller is not a pool thread.
             let _left = pool.join();
         }
     }
 }
 
-/// The topics of a run, and what they have their messages in.
+/// The broker of a run, with its topics and data directory.
 pub(crate) struct Place {
     pub(crate) topics: Vec<Topic>,
     broker: Broker,
@@ -73,7 +73,7 @@ pub(crate) struct Place {
 }
 
 impl Place {
-    /// Opens the topics.
+    /// Starts a broker on new stores and opens the topics.
     pub(crate) fn open(
         settings: &Settings,
         pools: &Pools,
@@ -81,7 +81,7 @@ impl Place {
     ) -> Result<Self, RunError> {
         let evicts = pools.eviction.workers()[0].clone();
         let cache = cache(clock, evicts, settings.broker.cache)?;
-        // It is dropped after what has its files in it, also when this fails.
+        // Bind `folder` first, so that an early return drops it after the stores.
         let Stores { folder, log, metadata } = stored::open(&settings.broker)?;
         let workers = Workers::ordered(&pools.ledger);
         let parts = FactoryParts::new(log, metadata, &cache, ThreadTimers::new(), workers);
@@ -100,19 +100,21 @@ impl Place {
         Ok(place)
     }
 
-    /// Ends all of it, when nobody else has something of it any more.
+    /// Shuts down the broker, joins the pools and removes the data directory.
+    ///
+    /// All producers, consumers and subscriptions must have been dropped.
     pub(crate) fn end(self, pools: Pools) -> Result<(), RunError> {
         let Self { topics, broker, folder } = self;
         let closed = wait(ask(|done| broker.shutdown(done)));
         drop((topics, broker));
         pools.end();
-        // The stores were dropped with the last of those, and have finished.
+        // The broker and the pools held the last references to the stores, so the files are closed.
         drop(folder);
         closed.map_err(|error| RunError::Storage(error.to_string()))
     }
 }
 
-/// How the topics of a run are opened: their messages are a run's own, unless they are to be known again.
+/// Returns the topic options for a run. Payloads are raw unless batching or deduplication is enabled.
 pub(crate) fn topic_options(settings: &Settings) -> TopicOptions {
     let mut options = TopicOptions::default();
     options.ledger = ledger_options(settings);
@@ -122,7 +124,7 @@ pub(crate) fn topic_options(settings: &Settings) -> TopicOptions {
         deduplication.max_names = deduplication.max_names.max(settings.producers.count as usize);
         options.deduplication = Some(deduplication);
     }
-    // Producers have limits of their own.
+    // The producers limit their own in-flight messages.
     options.max_pending_messages = u64::MAX;
     options
 }
@@ -144,7 +146,7 @@ fn ledger_options(settings: &Settings) -> LedgerOptions {
     options
 }
 
-/// What caches so many bytes; its passes run on this executor.
+/// Creates a cache of `budget` bytes that runs eviction on `passes`.
 pub(crate) fn cache(
     clock: &Arc<SystemClock>,
     passes: impl Executor + 'static,

@@ -1,4 +1,4 @@
-//! One run of a scenario.
+//! Runs a scenario.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,23 +22,25 @@ use crate::timeline::Timeline;
 use crate::verdict::{Delivery, Ending, Verdict};
 use crate::window::{EVERY, Sample, most_backlog, steady};
 
-/// How often a run is looked at; it is sampled less often.
+/// Polling interval of the run loop. Samples are recorded less often: see [`EVERY`].
 const LOOK: Duration = Duration::from_millis(5);
 
-/// Once all is sent, what does not arrive for so long and is not on its way either never does.
+/// How long to wait without progress, after sending ends, before missing messages count as lost.
+///
+/// Applies only when the backlog is empty.
 const QUIET: Duration = Duration::from_millis(500);
 
-/// Why a run could not begin, or has no result.
+/// An error that prevented a run from starting or from producing a result.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum RunError {
-    /// The settings make no run.
+    /// The settings are invalid, or the broker rejected them.
     Settings(String),
-    /// The files of a run could not be made.
+    /// The stores or topics could not be created or closed.
     Storage(String),
-    /// The system did not start a thread.
+    /// A thread could not be spawned.
     Thread(std::io::Error),
-    /// Messages did not arrive as they were sent.
+    /// A producer thread exited unexpectedly, or delivery failed in the stage benchmark.
     Wrong(String),
 }
 
@@ -46,7 +48,7 @@ impl fmt::Display for RunError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Settings(why) | Self::Wrong(why) | Self::Storage(why) => f.write_str(why),
-            Self::Thread(error) => write!(f, "a thread did not start: {error}"),
+            Self::Thread(error) => write!(f, "cannot spawn a thread: {error}"),
         }
     }
 }
@@ -59,10 +61,13 @@ impl From<std::io::Error> for RunError {
     }
 }
 
-/// Runs a scenario. `stop` ends it early and cleanly; `tell` hears many times a second how far it is.
+/// Runs a scenario and returns its report.
+///
+/// Setting `stop` ends the run gracefully. `tell` is called with the progress about every 100 ms.
 ///
 /// # Errors
-/// [`RunError`] when it could not begin. What goes wrong later is in the report's verdict.
+/// Returns an error if setup, a consumer restart or shutdown fails, or if a producer thread exits
+/// unexpectedly. Verification failures and timeouts are reported in [`Report::verdict`] instead.
 pub fn run(
     scenario: &Scenario,
     stop: &AtomicBool,
@@ -71,12 +76,12 @@ pub fn run(
     let clock = Arc::new(SystemClock::new());
     let pools = Pools::start(&scenario.settings)?;
     let place = Place::open(&scenario.settings, &pools, &clock)?;
-    // What it has is dropped before the place is left.
+    // Drop the producers and consumers before shutting down the broker.
     let report = Play::new(scenario, &clock, &pools, &place).and_then(|mut play| play.run(stop, tell));
     place.end(pools).and(report)
 }
 
-/// A run, with all that takes part in it.
+/// The state of a run in progress.
 struct Play<'a> {
     scenario: &'a Scenario,
     pools: &'a Pools,
@@ -92,21 +97,21 @@ struct Play<'a> {
     /// A takeover was in progress when the last restart was due.
     awaited_takeover: bool,
     ending: Ending,
-    /// The longest time in which nobody could look.
+    /// The longest sleep of the run loop, used to detect process pauses.
     stood_still: Duration,
 }
 
-/// What was seen of a part of a run.
+/// The samples and durations of one phase: a warm-up round or the measurement.
 #[derive(Debug, Default)]
 struct Seen {
     samples: Vec<Sample>,
-    /// Seconds until all that was sent was stored, and until all had arrived.
+    /// Seconds until all messages were stored. `seconds` is the time until all were delivered.
     sending: f64,
     seconds: f64,
 }
 
 impl Drop for Play<'_> {
-    /// Whoever still sends does not go on when nobody watches.
+    /// Stops any producers that are still sending.
     fn drop(&mut self) {
         self.watched.leave();
     }
@@ -128,7 +133,7 @@ impl<'a> Play<'a> {
             trouble: Trouble::default(),
             settings: settings.clone(),
         });
-        // Subscriptions are there before the first message.
+        // Subscribe before the first message is published.
         let audience = Audience::open(&around, &place.topics, pools)?;
         let watched = Arc::new(Watched::new(settings.producers.threads));
         let threads = 0..u32::try_from(settings.producers.threads).unwrap_or(1);
@@ -163,7 +168,7 @@ impl<'a> Play<'a> {
             if self.ending != Ending::default() {
                 break;
             }
-            // So that nobody waits for the end of the delay who wants to stop.
+            // Sleep in short steps so that a stop request interrupts the delay.
             let began = Instant::now();
             while began.elapsed() < settings.warm_up.delay && !stop.load(Ordering::Relaxed) {
                 thread::sleep(LOOK);
@@ -226,12 +231,12 @@ impl<'a> Play<'a> {
         })
     }
 
-    /// Messages that have arrived at all applications.
+    /// Returns the number of messages received by the slowest application.
     fn received(&self) -> u64 {
         self.around.applications.iter().map(Application::unique).min().unwrap_or(0)
     }
 
-    /// Has a part of the run played, and watches it until all has arrived, or nothing does any more.
+    /// Runs one phase until every message is delivered or lost, or the run is aborted. Returns its samples.
     fn part(
         &mut self,
         warm_up: Option<(u32, u32)>,
@@ -253,7 +258,7 @@ impl<'a> Play<'a> {
             let slept = before_look.elapsed();
             self.stood_still = self.stood_still.max(slept);
             looks += 1;
-            // In this order: who has come back has noted what is stored.
+            // Collect finished drivers before reading `stored`, so that it includes their final counts.
             let mut next = back.try_recv();
             while let Ok(driver) = next {
                 self.drivers.push(driver);
@@ -261,7 +266,7 @@ impl<'a> Play<'a> {
             }
             let is_sent = self.drivers.len() == settings.producers.threads;
             if matches!(next, Err(mpsc::TryRecvError::Disconnected)) && !is_sent {
-                return Err(RunError::Wrong("a thread of producers has ended".to_owned()));
+                return Err(RunError::Wrong("a producer thread exited unexpectedly".to_owned()));
             }
             let stored = self.watched.stored() - before.0;
             let received = self.received().saturating_sub(before.1);
@@ -271,13 +276,13 @@ impl<'a> Play<'a> {
             if !is_sent {
                 seen.sending = seen.seconds;
             }
-            // While the whole process stands still nothing can arrive.
+            // Cap the increment, so that a process pause is not mistaken for a delivery stall.
             quiet += slept.min(QUIET / 5);
             if (stored, received) != last {
                 (last, quiet) = ((stored, received), Duration::ZERO);
             }
             let mut is_over = is_sent && received >= stored;
-            // What is neither here nor on its way is lost.
+            // Messages that are neither delivered nor in the backlog are lost.
             is_over |= is_sent && quiet > QUIET && looks.is_multiple_of(20) && self.audience.backlog() == 0;
             is_over |= self.give_up(quiet, looks) && is_sent;
             if elapsed >= sampled || is_over {
@@ -298,7 +303,7 @@ impl<'a> Play<'a> {
         }
     }
 
-    /// Sends producers on their way; they come back when all of theirs is stored.
+    /// Starts the drivers on the producer threads. Returns a channel that yields each one when it finishes.
     fn send(
         &mut self,
         messages: Option<u64>,
@@ -319,18 +324,18 @@ impl<'a> Play<'a> {
             let tell = tell.clone();
             let job = Job::new(move || {
                 driver.run(&part);
-                // Who sent it waits for it.
+                // The receiver is dropped only if the run has already failed.
                 let _told = tell.send(driver);
             });
             let worker = usize::try_from(thread).unwrap_or(0) % self.pools.producers.workers().len();
             self.pools.producers.workers()[worker]
                 .submit(job)
-                .map_err(|_| RunError::Wrong("a thread of producers has ended".to_owned()))?;
+                .map_err(|_| RunError::Wrong("a producer thread exited unexpectedly".to_owned()))?;
         }
         Ok(back)
     }
 
-    /// Has consumers begin when it is time, and some of them leave and come back.
+    /// Starts the consumers once `consumers.after` is reached, and performs due restarts.
     fn attend(&mut self, stored: u64, is_sent: bool) -> Result<(), RunError> {
         let settings = &self.scenario.settings;
         if !self.has_audience && (stored >= settings.consumers.after || is_sent) {
@@ -341,8 +346,8 @@ impl<'a> Play<'a> {
             && self.restarted.elapsed() >= restarts.every
         {
             self.restarted = Instant::now();
-            // Restarts that keep their rhythm through a takeover delay can hit every new active consumer
-            // before it receives anything.
+            // If restarts stayed on schedule during a takeover delay, they could disconnect every new active
+            // consumer before it receives anything.
             let was_waiting = std::mem::replace(&mut self.awaited_takeover, self.audience.awaits_takeover());
             if !was_waiting && !self.awaited_takeover {
                 self.audience.restart(restarts);
@@ -351,7 +356,7 @@ impl<'a> Play<'a> {
         self.audience.return_to_seats()
     }
 
-    /// Whether a run leads nowhere; then producers leave.
+    /// Stops the producers and returns `true` if the run has stalled, timed out or run low on memory.
     fn give_up(&mut self, quiet: Duration, looks: u32) -> bool {
         let settings = &self.scenario.settings;
         self.ending.stalled |= quiet > settings.patience;

@@ -1,7 +1,7 @@
-//! What each stage of a message's way costs, taken one after the other on one thread.
+//! Measures each stage of the message pipeline on a single thread.
 //!
-//! The same topic, subscription and clients' checks as in a run, on executors that are stepped here, so that the time between two boundaries is one
-//! stage's. Nothing crosses threads: what is shown is work, not cache misses between processors.
+//! The topic, subscription and verification code are those of a normal run, but the executors are stepped
+//! manually so that each stage can be timed separately. The results exclude cross-core cache misses.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -31,47 +31,47 @@ use crate::scenario::{Changes, Scenario};
 use crate::settings::Settings;
 use crate::verify::{Orders, Rule};
 
-/// Messages that go the way together.
+/// Number of messages per batch.
 const BATCH: u32 = 1_000;
-/// Consumers that share them by key.
+/// Number of `Key_Shared` consumers.
 const CONSUMERS: usize = 20;
-/// Producers, and keys of each.
+/// Number of simulated producers, each with `KEYS` keys.
 const PRODUCERS: u32 = 500;
 const KEYS: u32 = 200;
-/// Of a message.
+/// Message size, in bytes.
 const BYTES: usize = 128;
 
-/// The stages, in the order of a message's way.
+/// The stages of the message pipeline, in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
-    /// The producer makes the message.
+    /// The producer encodes the message.
     Encode,
-    /// It is queued for the ledger's worker.
+    /// The producer queues the message for the ledger's worker.
     Submit,
-    /// The worker takes the batch.
+    /// The worker collects the queued messages into a batch.
     Batch,
-    /// Storage appends it.
+    /// The store appends the batch.
     Append,
-    /// It is put into the cache and confirmed.
+    /// The ledger caches and confirms the entries.
     Cache,
-    /// Its publisher is told.
+    /// The producer receives the publish receipt.
     Acknowledge,
-    /// A cursor reads it from the cache.
+    /// A cursor reads the entry from the cache.
     Read,
-    /// The dispatcher finds its consumer.
+    /// The dispatcher selects a consumer.
     Dispatch,
-    /// The consumer is given it.
+    /// The dispatcher passes the message to the consumer.
     Deliver,
-    /// The consumer checks it.
+    /// The consumer verifies the message.
     Consume,
-    /// The consumer acknowledges it; the cache and storage let go of it.
+    /// The consumer acknowledges the message, which allows it to be evicted and trimmed.
     Ack,
-    /// It is dropped.
+    /// The consumer drops the message.
     Drop,
 }
 
 impl Stage {
-    /// All of them.
+    /// All stages, in pipeline order.
     const ALL: [Self; 12] = [
         Self::Encode,
         Self::Submit,
@@ -88,23 +88,23 @@ impl Stage {
     ];
 }
 
-/// Nanoseconds a message of each stage, the median over all batches.
+/// The time of each stage in nanoseconds per message, as the median over the measured batches.
 #[derive(Clone, Debug)]
 pub struct Stages(Vec<(Stage, f64)>);
 
 impl fmt::Display for Stages {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "{:<14} {:>14} {:>8}", "stage", "ns a message", "share")?;
+        writeln!(f, "{:<14} {:>14} {:>8}", "stage", "ns per message", "share")?;
         let sum: f64 = self.0.iter().map(|(_, nanos)| nanos).sum();
         for (stage, nanos) in &self.0 {
             let name = format!("{stage:?}").to_lowercase();
             writeln!(f, "{name:<14} {nanos:>14.1} {:>7.1}%", nanos / sum * 100.0)?;
         }
-        write!(f, "{:<14} {sum:>14.1}", "all")
+        write!(f, "{:<14} {sum:>14.1}", "total")
     }
 }
 
-/// An executor whose jobs run when it is told to, on the thread that tells it.
+/// An executor that queues jobs until `run_all` runs them on the calling thread.
 #[derive(Clone, Debug, Default)]
 struct Stepped {
     jobs: Arc<Mutex<VecDeque<Job>>>,
@@ -135,7 +135,7 @@ impl SerialExecutor for Stepped {
     }
 }
 
-/// When the batch passed the boundaries that lie inside the worker and the dispatcher.
+/// Timestamps of the stage boundaries inside the worker and the dispatcher.
 #[derive(Clone, Debug)]
 struct Marks(Arc<Mutex<Times>>);
 
@@ -143,9 +143,9 @@ struct Marks(Arc<Mutex<Times>>);
 struct Times {
     append: Instant,
     appended: Instant,
-    /// The first message's publisher is told.
+    /// The time of the batch's first publish receipt.
     told: Option<Instant>,
-    /// Time inside `deliver`.
+    /// Seconds spent in `deliver`.
     delivering: f64,
 }
 
@@ -164,7 +164,7 @@ impl Marks {
     }
 }
 
-/// A store with a mark on either side of an append.
+/// An in-memory store that timestamps the start and end of each append.
 struct MarkedStore(MemoryStorage, Marks);
 
 impl LogStorage for MarkedStore {
@@ -214,7 +214,7 @@ impl LogStorage for MarkedStore {
     }
 }
 
-/// A publisher that is told as a run's producers are, with a mark at the first message of a batch.
+/// A receipt callback that mimics a normal run's and timestamps the first receipt of each batch.
 struct MarkedSink {
     marks: Marks,
     acknowledged: AtomicU64,
@@ -232,7 +232,7 @@ impl Receipts for MarkedSink {
     }
 }
 
-/// A consumer that keeps what it is given, and marks how long that took.
+/// A consumer that buffers delivered messages and times each delivery.
 struct Kept(Mutex<Vec<Message>>, Marks);
 
 impl Consumer for Kept {
@@ -244,19 +244,19 @@ impl Consumer for Kept {
     }
 }
 
-/// How many batches may be taken through all stages.
+/// The valid range of the `batches` argument of [`stages()`].
 pub const BATCHES: RangeInclusive<usize> = 10..=100_000;
 
-/// Takes batches through all stages, in ledgers of so many messages, and says what each costs.
+/// Runs `batches` batches of 1,000 messages through the pipeline and returns the time of each stage.
+///
+/// Ledgers roll over after `ledger_entries` entries.
 ///
 /// # Errors
-/// [`RunError`] when there are not as many batches as [may be](BATCHES), or messages in a ledger, or messages do not arrive.
+/// Returns an error if `batches` is outside [`BATCHES`], `ledger_entries` is 0, or delivery fails.
 pub fn stages(batches: usize, ledger_entries: u64) -> Result<Stages, RunError> {
     if !BATCHES.contains(&batches) {
         let (least, most) = (BATCHES.start(), BATCHES.end());
-        return Err(RunError::Settings(format!(
-            "between {least} and {most} batches are taken, not {batches}"
-        )));
+        return Err(RunError::Settings(format!("`batches` must be from {least} to {most}, got {batches}")));
     }
     let wrong = |error: &dyn fmt::Display| RunError::Wrong(error.to_string());
     let marks = Marks::new();
@@ -286,7 +286,7 @@ pub fn stages(batches: usize, ledger_entries: u64) -> Result<Stages, RunError> {
 
     for batch in 0..batches {
         let mut took = |stage: Stage, seconds: f64| {
-            // The first tenth fills caches and grows what grows.
+            // The first tenth of the batches warms up caches and buffers.
             if batch >= batches / 10 {
                 costs[stage as usize].push(seconds * 1e9 / f64::from(BATCH));
             }
@@ -321,7 +321,7 @@ pub fn stages(batches: usize, ledger_entries: u64) -> Result<Stages, RunError> {
         took(Stage::Cache, (told - times.appended).as_secs_f64());
         took(Stage::Acknowledge, (ended - told).as_secs_f64());
 
-        // A cursor of its own, since the dispatcher's read has no boundary of its own.
+        // Use a separate cursor, because the dispatcher's read cannot be timed in isolation.
         let began = Instant::now();
         let (tell, told) = std::sync::mpsc::channel();
         cursor.read(BATCH as usize, read_buffer.take().unwrap_or_default(), move |result| {
@@ -353,19 +353,19 @@ pub fn stages(batches: usize, ledger_entries: u64) -> Result<Stages, RunError> {
     }
     let all = batches as u64 * u64::from(BATCH);
     if arrived != all {
-        return Err(RunError::Wrong(format!("{arrived} of {all} messages arrived as they should")));
+        return Err(RunError::Wrong(format!("only {arrived} of {all} messages were delivered correctly")));
     }
     let stages = Stage::ALL.into_iter().zip(costs);
     Ok(Stages(stages.map(|(stage, costs)| (stage, median(costs))).collect()))
 }
 
-/// Those of a scenario in memory.
+/// Returns the settings of `key-shared-500x20` with in-memory storage.
 fn settings() -> Result<Settings, RunError> {
     let scenario = Scenario::find("key-shared-500x20", &Changes::set(["broker.storage=memory"]));
     Ok(scenario.map_err(|error| RunError::Settings(error.to_string()))?.settings)
 }
 
-/// Opens a topic with marks on either side of what its worker asks.
+/// Returns a topic and a producer that record their stage boundaries in `marks`.
 fn open(
     ledger_entries: u64,
     (worker, dispatcher): (&Stepped, &Stepped),
@@ -394,7 +394,7 @@ fn open(
     Ok((topic, producer))
 }
 
-/// Asks for something that the worker has to do.
+/// Starts an operation, runs the worker until it is idle, and returns the result.
 fn ask<T: Send + 'static, E: Unanswered + fmt::Display + Send + 'static>(
     worker: &Stepped,
     ask: impl FnOnce(Done<T, E>),
@@ -404,11 +404,11 @@ fn ask<T: Send + 'static, E: Unanswered + fmt::Display + Send + 'static>(
         let _receiver_waits = tell.send(answer);
     }));
     worker.run_all();
-    let unanswered = |error| RunError::Storage(format!("the topic was not opened: {error}"));
+    let unanswered = |error| RunError::Storage(format!("topic setup did not complete: {error}"));
     told.try_recv().map_err(unanswered)?.map_err(|error| RunError::Settings(error.to_string()))
 }
 
-/// The consumers' part of a batch.
+/// Verifies, acknowledges and drops the delivered messages. Returns the seconds spent in each stage.
 fn consume(
     consumers: &[Arc<Kept>],
     (orders, arrived): (&Orders, &mut u64),

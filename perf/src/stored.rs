@@ -1,4 +1,4 @@
-//! The stores of a run, for its length: in memory, or in files.
+//! Temporary in-memory or file-backed stores for a run.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -35,15 +35,15 @@ impl Drop for Folder {
     }
 }
 
-/// What keeps the entries and the metadata of a run.
+/// The log and metadata stores of a run.
 pub(crate) struct Stores {
     pub(crate) log: Arc<dyn LogStorage>,
     pub(crate) metadata: Arc<dyn MetadataStore>,
-    /// What their files are in, if they have any; it goes after them.
+    /// The data directory of file-backed stores. Must be dropped after the stores.
     pub(crate) folder: Option<Folder>,
 }
 
-/// Makes the stores of a run, which nobody else has.
+/// Creates empty stores for one run.
 pub(crate) fn open(settings: &BrokerSettings) -> Result<Stores, RunError> {
     let durability = match settings.storage {
         Storage::Memory => {
@@ -55,7 +55,7 @@ pub(crate) fn open(settings: &BrokerSettings) -> Result<Stores, RunError> {
     };
     let inside = settings.folder.clone().unwrap_or_else(std::env::temp_dir);
     let folder = Folder::make(&inside).map_err(|error| {
-        RunError::Storage(format!("no folder could be made in {}: {error}", inside.display()))
+        RunError::Storage(format!("cannot create a data directory in {}: {error}", inside.display()))
     })?;
     let options = FileOptions { durability, ..FileOptions::default() };
     let storage = |error: &dyn std::fmt::Display| RunError::Storage(error.to_string());

@@ -1,8 +1,8 @@
-//! Numbers and times for readers.
+//! Human-readable formatting of numbers, durations and dates.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// A count with its thousands apart.
+/// Formats a count with thousands separators.
 pub(crate) fn count(count: u64) -> String {
     let digits = count.to_string();
     let mut text = String::new();
@@ -15,7 +15,7 @@ pub(crate) fn count(count: u64) -> String {
     text
 }
 
-/// A number with three digits, of thousands or millions if it has more.
+/// Formats a number with up to three significant digits, and a k, M or G suffix if needed.
 pub(crate) fn short(number: f64) -> String {
     let (number, unit) = match number.abs() {
         size if size >= 999.5e6 => (number / 1e9, " G"),
@@ -26,7 +26,7 @@ pub(crate) fn short(number: f64) -> String {
     format!("{}{unit}", digits(number))
 }
 
-/// A number with three digits, without noughts at its end.
+/// Formats a number with about three significant digits and no trailing zeros in the fraction.
 fn digits(number: f64) -> String {
     let places = match number.abs() {
         size if size >= 99.95 => 0,
@@ -38,7 +38,7 @@ fn digits(number: f64) -> String {
     text.to_owned()
 }
 
-/// A time in microseconds.
+/// Formats a duration given in microseconds as µs, ms or s.
 pub(crate) fn micros(micros: f64) -> String {
     match micros {
         size if size >= 999_500.0 => format!("{} s", digits(micros / 1e6)),
@@ -47,16 +47,16 @@ pub(crate) fn micros(micros: f64) -> String {
     }
 }
 
-/// A time in seconds.
+/// Formats a duration in seconds.
 pub(crate) fn seconds(seconds: f64) -> String {
     format!("{} s", digits(seconds))
 }
 
-/// A date and a time of day, in UTC.
+/// Formats a time as `YYYY-MM-DD hh:mm UTC`.
 pub(crate) fn date(time: SystemTime) -> String {
     let seconds = time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     let (days, second) = (seconds / 86_400, seconds % 86_400);
-    // Years that begin in March, so that a leap day is the last one, in eras of 400 years.
+    // Count in 400-year eras, with years starting in March so that the leap day comes last.
     let days = days + 719_468;
     let (era, day) = (days / 146_097, days % 146_097);
     let year = (day - day / 1_460 + day / 36_524 - day / 146_096) / 365;

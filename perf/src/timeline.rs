@@ -5,28 +5,28 @@ use std::time::Duration;
 use folio_sync::Mutex;
 use hdrhistogram::Histogram;
 
-/// Counts of latencies in microseconds, to three digits.
+/// A histogram of latencies in microseconds, with three significant digits.
 pub type Latencies = Histogram<u32>;
 
-/// How long the first intervals are; they are joined in pairs when there are too many.
+/// The initial interval length. It doubles whenever a timeline would exceed [`MOST`] intervals.
 const INTERVAL: Duration = Duration::from_millis(100);
 
-/// How many intervals there are at most.
+/// Maximum number of intervals in a timeline.
 const MOST: usize = 120;
 
 fn empty() -> Latencies {
-    Latencies::new(3).expect("three digits can be kept")
+    Latencies::new(3).expect("3 significant digits is a valid precision")
 }
 
 fn join(one: &mut Latencies, other: &Latencies) {
-    // It grows as it needs.
+    // Cannot fail: the histogram resizes automatically.
     let _added = one.add(other);
 }
 
-/// What was recorded since the measurement began; nothing before.
+/// Latency histograms for consecutive, equally long intervals of the measurement.
 #[derive(Clone, Debug)]
 pub struct Timeline {
-    /// In nanoseconds of the run's clock.
+    /// The start of the measurement, in nanoseconds on the run's clock.
     began: u64,
     interval: u64,
     intervals: Vec<Latencies>,
@@ -43,12 +43,12 @@ fn nanos(time: Duration) -> u64 {
 }
 
 impl Timeline {
-    /// What is sent from now on is measured.
+    /// Starts recording latencies for messages sent at or after `now`.
     pub(crate) fn begin(&mut self, now: u64) {
         self.began = now;
     }
 
-    /// Where latencies of messages that arrive now are recorded.
+    /// Returns a recorder for the interval that contains `now`.
     pub(crate) fn at(&mut self, now: u64) -> Recorder<'_> {
         Recorder::new(self.began, self.interval_at(now))
     }
@@ -66,7 +66,7 @@ impl Timeline {
         &mut self.intervals[at]
     }
 
-    /// Joins intervals in pairs.
+    /// Merges adjacent pairs of intervals, doubling the interval length.
     fn halve(&mut self) {
         self.interval *= 2;
         let all = std::mem::take(&mut self.intervals);
@@ -79,7 +79,7 @@ impl Timeline {
         }
     }
 
-    /// Makes the intervals of two as long as each other's.
+    /// Coarsens the finer timeline until both have the same interval length.
     pub(crate) fn align(one: &mut Self, other: &mut Self) {
         while one.interval < other.interval {
             one.halve();
@@ -89,7 +89,7 @@ impl Timeline {
         }
     }
 
-    /// Adds another one that began at the same time.
+    /// Merges in a timeline that started at the same time.
     pub(crate) fn add(&mut self, mut other: Self) {
         self.began = self.began.min(other.began);
         Self::align(self, &mut other);
@@ -101,17 +101,17 @@ impl Timeline {
         }
     }
 
-    /// How long each interval is.
+    /// Returns the length of each interval.
     pub fn interval(&self) -> Duration {
         Duration::from_nanos(self.interval)
     }
 
-    /// The intervals, from the beginning on.
+    /// Returns the histogram of each interval, in chronological order.
     pub fn intervals(&self) -> &[Latencies] {
         &self.intervals
     }
 
-    /// All of it.
+    /// Returns the combined histogram of all intervals.
     pub fn total(&self) -> Latencies {
         let mut total = empty();
         for interval in &self.intervals {
@@ -121,11 +121,11 @@ impl Timeline {
     }
 }
 
-/// The latencies of one thread in the present interval; when it is over they go to a timeline that threads share.
+/// One thread's histogram for the current interval, flushed to a shared [`Timeline`] afterwards.
 #[derive(Debug)]
 pub(crate) struct Part {
     began: u64,
-    /// Which interval it is, of those that a timeline begins with.
+    /// Index of the current interval, in units of [`INTERVAL`].
     interval: u64,
     latencies: Latencies,
 }
@@ -137,12 +137,12 @@ impl Default for Part {
 }
 
 impl Part {
-    /// What is sent from now on is measured.
+    /// Starts recording latencies for messages sent at or after `now`.
     pub(crate) fn begin(&mut self, now: u64) {
         self.began = now;
     }
 
-    /// Where latencies of messages that arrive now are recorded.
+    /// Returns a recorder for the interval that contains `now`, first flushing any earlier interval to `all`.
     pub(crate) fn at(&mut self, now: u64, all: &Mutex<Timeline>) -> Recorder<'_> {
         let interval = now.saturating_sub(self.began) / nanos(INTERVAL);
         if interval != self.interval {
@@ -152,7 +152,7 @@ impl Part {
         Recorder::new(self.began, &mut self.latencies)
     }
 
-    /// Gives what there is to the timeline.
+    /// Flushes the buffered latencies to `all`.
     pub(crate) fn hand_over(&mut self, all: &Mutex<Timeline>) {
         if !self.latencies.is_empty() {
             let at = self.began.saturating_add(self.interval * nanos(INTERVAL));
@@ -166,11 +166,11 @@ fn index(interval: u64) -> usize {
     usize::try_from(interval).unwrap_or(usize::MAX)
 }
 
-/// Records latencies of messages that arrive in one interval: those that follow each other and are alike, as of a burst, at once.
+/// Records latencies in one interval, coalescing consecutive equal values into one histogram update.
 pub(crate) struct Recorder<'a> {
     began: u64,
     latencies: &'a mut Latencies,
-    /// The last latency in nanoseconds, and how often it came.
+    /// The latest latency in nanoseconds, which has occurred `count` times in a row.
     last: u64,
     count: u32,
 }
@@ -180,7 +180,7 @@ impl<'a> Recorder<'a> {
         Self { began, latencies, last: 0, count: 0 }
     }
 
-    /// A message was sent and arrived then; sent before the measurement began it does not count.
+    /// Records a latency from two nanosecond timestamps. Ignores messages sent before the measurement.
     #[inline]
     pub(crate) fn record(&mut self, sent: u64, arrived: u64) {
         if sent >= self.began {
@@ -195,7 +195,7 @@ impl<'a> Recorder<'a> {
 
     fn flush(&mut self) {
         if self.count > 0 {
-            // One that does not fit lasted for years.
+            // The histogram resizes to fit any realistic latency.
             let _kept = self.latencies.record_n(self.last / 1_000, std::mem::take(&mut self.count));
         }
     }
@@ -223,7 +223,7 @@ mod tests {
         timeline.at(250 * MS).record(11 * MS, 250 * MS);
         let counts: Vec<_> = timeline.intervals().iter().map(Latencies::len).collect();
         assert_eq!((counts, timeline.total().len()), (vec![1, 0, 1], 2));
-        assert_eq!(timeline.intervals()[0].max(), 10_007, "to three digits");
+        assert_eq!(timeline.intervals()[0].max(), 10_007, "precision is three significant digits");
     }
 
     #[test]

@@ -1,22 +1,22 @@
-//! Whether anything was wrong with a run.
+//! The verification result of a run.
 
 use std::fmt;
 
 use crate::verify::{Lost, Violations};
 
-/// What came to one application.
+/// The delivery result of one application.
 #[derive(Clone, Debug, Default)]
 pub struct Delivery {
-    /// Messages that arrived, each counted once.
+    /// Number of distinct valid messages received.
     pub unique: u64,
-    /// What never arrived.
+    /// Messages that were sent but never received.
     pub lost: Lost,
-    /// What was wrong with those that arrived.
+    /// Duplicate, out-of-order and invalid messages.
     pub violations: Violations,
 }
 
 impl Delivery {
-    /// What is wrong with it, of so many messages that were sent.
+    /// Returns a summary of the delivery failures. `sent` is the formatted number of messages sent.
     fn of(&self, sent: &str) -> String {
         let Self { unique, lost, violations: found } = self;
         let counts = [
@@ -29,47 +29,47 @@ impl Delivery {
         let mut all: Vec<_> = counts.map(|(count, what)| format!("{count} {what}")).collect();
         if !lost.keys.is_empty() {
             let keys: Vec<_> = lost.keys.iter().map(u32::to_string).collect();
-            all.push(format!("lost ones have keys {}", keys.join(", ")));
+            all.push(format!("keys with losses: {}", keys.join(", ")));
         }
-        format!("of {sent} messages {} arrived: {}", crate::text::count(*unique), all.join("; "))
+        format!("sent {sent} messages, received {}: {}", crate::text::count(*unique), all.join("; "))
     }
 }
 
-/// What ended a run before its end.
+/// The reasons why a run ended early. All are `false` if it ran to completion.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[expect(clippy::struct_excessive_bools, reason = "each of them can be so by itself")]
+#[expect(clippy::struct_excessive_bools, reason = "the conditions are independent")]
 pub struct Ending {
-    /// Nothing arrived for too long.
+    /// No message was stored or delivered for `patienceSeconds`.
     pub stalled: bool,
-    /// It took too long.
+    /// The run exceeded `timeoutSeconds`.
     pub timed_out: bool,
-    /// There was hardly any memory left.
+    /// Available system memory fell below 256 MiB.
     pub exhausted: bool,
-    /// Somebody stopped it.
+    /// The caller requested a stop.
     pub stopped: bool,
 }
 
-/// What is wrong with a run, or nothing.
+/// The verification result of a run.
 #[derive(Clone, Debug, Default)]
 pub struct Verdict {
-    /// Messages that were given to the broker, those before the measurement included.
+    /// Number of messages sent, including warm-up.
     pub sent: u64,
-    /// What came to each application.
+    /// The delivery result of each application.
     pub deliveries: Vec<Delivery>,
-    /// Whether messages may come again, since consumers left.
+    /// Whether duplicates are allowed because the scenario restarts consumers.
     pub may_repeat: bool,
-    /// Messages that the broker did not take.
+    /// Number of failed publishes.
     pub failed: u64,
-    /// Acknowledgements that the broker did not take.
+    /// Number of acknowledgements that the broker rejected.
     pub refused: u64,
-    /// Producers and consumers that the broker closed.
+    /// Number of producers and consumers that the broker closed.
     pub closed: u64,
-    /// What ended it early.
+    /// Why the run ended early, if it did.
     pub ending: Ending,
 }
 
 impl Verdict {
-    /// Whether every message that was sent arrived as it should, and nothing else went wrong.
+    /// Returns `true` if every message sent was delivered correctly and [`Self::rejected`] is empty.
     pub fn is_good(&self) -> bool {
         let is_good = |delivery: &Delivery| {
             let found = &delivery.violations;
@@ -80,25 +80,25 @@ impl Verdict {
         self.deliveries.iter().all(is_good) && self.rejected().is_empty()
     }
 
-    /// What makes its figures worthless, whatever arrived.
+    /// Returns the failures that invalidate the run regardless of delivery, such as a timeout.
     pub fn rejected(&self) -> Vec<String> {
         let counts = [
-            (self.failed, "messages were not taken by the broker"),
-            (self.refused, "acknowledgements were refused"),
+            (self.failed, "publishes failed"),
+            (self.refused, "acknowledgements were rejected"),
             (self.closed, "producers and consumers were closed by the broker"),
         ];
         let counts = counts.into_iter().filter(|(count, _)| *count > 0);
         let mut all: Vec<_> = counts.map(|(count, what)| format!("{count} {what}")).collect();
         let states = [
-            (self.ending.stalled, "nothing arrived for too long"),
-            (self.ending.timed_out, "it took too long"),
-            (self.ending.exhausted, "there was hardly any memory left"),
+            (self.ending.stalled, "no progress for `patienceSeconds`"),
+            (self.ending.timed_out, "the run exceeded `timeoutSeconds`"),
+            (self.ending.exhausted, "the system ran low on memory"),
         ];
         all.extend(states.into_iter().filter(|(is_so, _)| *is_so).map(|(_, what)| what.to_owned()));
         all
     }
 
-    /// Messages that came more than once, of all applications.
+    /// Returns the number of duplicate deliveries across all applications.
     pub fn duplicates(&self) -> u64 {
         self.deliveries.iter().map(|delivery| delivery.violations.duplicates).sum()
     }
@@ -108,19 +108,19 @@ impl fmt::Display for Verdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let sent = crate::text::count(self.sent);
         if self.ending.stopped {
-            f.write_str("INCOMPLETE, stopped early. ")?;
+            f.write_str("INCOMPLETE: the run was interrupted. ")?;
         }
         if self.is_good() {
-            write!(f, "Correct: all {sent} messages arrived once, whole and in order")?;
+            write!(f, "PASSED: all {sent} messages arrived once, intact and in order")?;
             if self.deliveries.len() > 1 {
                 write!(f, ", at each of {} applications", self.deliveries.len())?;
             }
             match self.duplicates() {
                 0 => return f.write_str("."),
-                again => return write!(f, "; {again} came again, since consumers left."),
+                again => return write!(f, "; {again} were redelivered after consumer restarts."),
             }
         }
-        f.write_str("WRONG:")?;
+        f.write_str("FAILED:")?;
         let is_right =
             |delivery: &Delivery| delivery.unique == self.sent && delivery.violations.samples.is_empty();
         let wrong = || self.deliveries.iter().enumerate().filter(|(_, delivery)| !is_right(delivery));
@@ -150,20 +150,20 @@ mod tests {
     fn a_verdict_says_what_is_wrong_and_where() {
         let good = Delivery { unique: 1_000, ..Delivery::default() };
         let mut verdict = Verdict { sent: 1_000, deliveries: vec![good.clone(); 2], ..Verdict::default() };
-        let says = "Correct: all 1,000 messages arrived once, whole and in order, at each of 2 applications.";
+        let says = "PASSED: all 1,000 messages arrived once, intact and in order, at each of 2 applications.";
         assert_eq!((verdict.is_good(), verdict.to_string().as_str()), (true, says));
         verdict.deliveries[1].violations.duplicates = 3;
         assert!(!verdict.is_good());
         verdict.may_repeat = true;
-        assert!(verdict.to_string().ends_with("; 3 came again, since consumers left."), "{verdict}");
+        assert!(verdict.to_string().ends_with("; 3 were redelivered after consumer restarts."), "{verdict}");
         verdict.refused = 7;
-        assert_eq!(verdict.to_string(), "WRONG: 7 acknowledgements were refused.");
+        assert_eq!(verdict.to_string(), "FAILED: 7 acknowledgements were rejected.");
         verdict.refused = 0;
         verdict.deliveries[1].unique = 999;
         verdict.deliveries[1].lost = Lost { messages: 1, keys: vec![5] };
-        let says = "WRONG:\nApplication 1: of 1,000 messages 999 arrived: 1 lost; 3 duplicated; lost ones have keys 5.";
+        let says = "FAILED:\nApplication 1: sent 1,000 messages, received 999: 1 lost; 3 duplicated; keys with losses: 5.";
         assert_eq!(verdict.to_string(), says);
         verdict.ending.stopped = true;
-        assert!(verdict.to_string().starts_with("INCOMPLETE, stopped early. WRONG:"), "{verdict}");
+        assert!(verdict.to_string().starts_with("INCOMPLETE: the run was interrupted. FAILED:"), "{verdict}");
     }
 }

@@ -1,7 +1,8 @@
-//! Whether every message arrived once, whole, and in order.
+//! Verifies that every message is delivered once, intact and in order.
 //!
-//! An application notes for each key the number that comes next, for all of its consumers together, as long as the run: who comes back goes on where it was. A message that is skipped and
-//! comes later is out of order; one that never comes is lost, and puts nothing after it out of order.
+//! Each application tracks the next expected sequence number of every key. Its consumers share this state, so
+//! it survives consumer restarts. A skipped message is out of order if it arrives later, and lost if it never
+//! does. A loss does not put the following messages out of order.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,44 +13,47 @@ use folio_sync::Mutex;
 
 use crate::payload::Fields;
 
-/// How many violations are kept in full.
+/// Maximum number of violations, and of keys with lost messages, to report in detail.
 const SAMPLES: usize = 5;
 
-/// How many parts the gaps are in, each with a lock of its own.
+/// Number of independently locked shards of the gap map.
 const PARTS: usize = 16;
 
-/// What is wrong with a message that arrived.
+/// The reason why a received message failed verification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Violation {
-    /// It arrived before.
+    /// The message was already received.
     Duplicate,
-    /// One that comes after it in its order arrived before it, or one of its key came to another consumer.
+    /// The message arrived after a later one of its key or producer, or at the wrong consumer.
     Order,
-    /// It is no message of this run, or not whole.
+    /// The message is corrupt or does not belong to this run.
     Invalid,
 }
 
-/// One violation, for the report.
+/// The details of one violation.
 #[derive(Clone, Debug)]
 pub struct Sample {
-    /// What is wrong.
+    /// The kind of violation.
     pub violation: Violation,
-    /// Which topic has the message.
+    /// The index of the topic.
     pub topic: usize,
-    /// Where it is there.
+    /// The position of the entry in the topic.
     pub position: Position,
-    /// What it carries, if that could be read.
+    /// The message's fields, or `None` if it could not be decoded.
     pub fields: Option<Fields>,
-    /// Which consumer it came to.
+    /// The index of the receiving consumer.
     pub consumer: u32,
-    /// The thread that received it.
+    /// The name of the receiving thread.
     pub thread: String,
 }
 
 impl fmt::Display for Sample {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { violation, topic, position, consumer, thread, .. } = self;
-        write!(f, "{violation:?}: entry {position} of topic {topic} at consumer {consumer}, on {thread}")?;
+        write!(
+            f,
+            "{violation:?}: entry {position} of topic {topic} at consumer {consumer}, on thread {thread}"
+        )?;
         match &self.fields {
             Some(fields) => write!(
                 f,
@@ -61,21 +65,21 @@ impl fmt::Display for Sample {
     }
 }
 
-/// Counts of violations, and the first few of them.
+/// Violation counts, with details of the first few violations.
 #[derive(Clone, Debug, Default)]
 pub struct Violations {
-    /// Messages that arrived again.
+    /// Number of duplicate deliveries.
     pub duplicates: u64,
-    /// Messages that arrived after one of their order that comes after them, or at another consumer than one of their key.
+    /// Number of messages that arrived out of order or at the wrong consumer.
     pub disorders: u64,
-    /// Messages that are none of this run's, or not whole.
+    /// Number of messages that were corrupt or did not belong to this run.
     pub invalid: u64,
-    /// The first few.
+    /// Details of the first five violations.
     pub samples: Vec<Sample>,
 }
 
 impl Violations {
-    /// Notes one.
+    /// Records a violation.
     pub fn note(&mut self, sample: Sample) {
         match sample.violation {
             Violation::Duplicate => self.duplicates += 1,
@@ -87,61 +91,65 @@ impl Violations {
         }
     }
 
-    /// Messages that do not count as arrived.
+    /// Returns the number of duplicate and invalid messages, which do not count as delivered.
     pub fn beside(&self) -> u64 {
         self.duplicates + self.invalid
     }
 }
 
-/// In which order the messages of a key are to arrive.
+/// The ordering guarantee to verify for each key or producer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rule {
-    /// In any.
+    /// Messages may arrive in any order.
     Any,
-    /// In their own.
+    /// Messages must arrive in sequence order, at any consumer.
     InOrder,
-    /// In their own, and at one consumer.
+    /// Messages must arrive in sequence order, all at the same consumer.
     AtOne,
 }
 
-/// What was passed over, by order and first number, to the number after the last one; almost always none.
+/// Skipped sequence ranges, mapping `(stream, start)` to the exclusive end. Usually empty.
 type Gaps = BTreeMap<(u32, u32), u32>;
 
-/// How far each order of messages has arrived: of a key, or of a producer.
+/// Tracks the sequence numbers received on a set of streams, one per key or producer.
 ///
-/// A word an order: the consumer that it came to last, counted from 1, above the number of the message that comes after the last one that arrived.
+/// Each stream has one atomic word. The high 32 bits hold its consumer's index plus 1, or 0 before the first
+/// message. The low 32 bits hold the next expected sequence number.
 #[derive(Debug)]
 pub struct Orders {
     words: Box<[AtomicU64]>,
     rule: Rule,
-    /// Whoever moves a word over numbers that did not arrive has the lock of its gaps: a number below the word is in a gap, or arrived.
+    /// A thread must hold the stream's shard lock to advance its word past missing numbers. Under that lock,
+    /// every number below the expected one has therefore been received or is in a gap.
     gaps: [Mutex<Gaps>; PARTS],
 }
 
-/// The consumer, counted from 1, and the next number.
+/// Splits a word into the one-based consumer index and the next expected sequence number.
 fn parts(word: u64) -> (u64, u32) {
     (word >> 32, u32::try_from(word & u64::from(u32::MAX)).unwrap_or(u32::MAX))
 }
 
 impl Orders {
-    /// Of so many orders nothing has arrived.
+    /// Creates a tracker for `orders` streams, each starting at sequence number 0.
     pub fn new(orders: u32, rule: Rule) -> Self {
         let words = (0..orders).map(|_| AtomicU64::new(0)).collect();
         Self { words, rule, gaps: std::array::from_fn(|_| Mutex::default()) }
     }
 
-    /// A message arrived at this consumer.
+    /// Records that `consumer` received sequence number `number` of the stream `of`.
     ///
     /// # Errors
-    /// [`Violation`]: out of order it counts as arrived all the same.
+    /// Returns a [`Violation`] if the message is a duplicate, breaks the ordering rule, or has an
+    /// out-of-range stream or sequence number. An out-of-order message still counts as received.
     #[inline]
     pub fn arrived(&self, of: u32, number: u64, consumer: u32) -> Result<(), Violation> {
-        // The last number has none after it.
+        // Reject `u32::MAX`, whose successor would overflow.
         let number = u32::try_from(number).ok().filter(|number| *number < u32::MAX);
         let (Some(word), Some(number)) = (self.words.get(of as usize), number) else {
             return Err(Violation::Invalid);
         };
-        // Relaxed, all: a consumer that goes on where another one was does so by way of the broker, which orders them; if not, that is to be found.
+        // Relaxed throughout: the broker must synchronize the handover of a key between consumers, and the
+        // verifier must not hide a failure to do so.
         let found = word.load(Ordering::Relaxed);
         let (owner, next) = parts(found);
         let me = u64::from(consumer) + 1;
@@ -152,7 +160,7 @@ impl Orders {
                     return Ok(());
                 }
             } else if owner == me || owner == 0 {
-                // Nobody else writes it, or that is found.
+                // A store suffices: only the owner writes, and any other consumer is a violation.
                 word.store(then, Ordering::Relaxed);
                 return Ok(());
             }
@@ -174,7 +182,7 @@ impl Orders {
             let then = owner << 32 | (u64::from(number) + 1);
             if word.compare_exchange(found, then, Ordering::Relaxed, Ordering::Relaxed).is_ok() {
                 if number > next {
-                    // Those between are lost, unless they come: then they are late.
+                    // The skipped numbers count as lost unless they arrive later.
                     gaps.insert((of, next), number);
                 }
                 return if strays { Err(Violation::Order) } else { Ok(()) };
@@ -195,7 +203,7 @@ impl Orders {
         if self.rule == Rule::Any { Ok(()) } else { Err(Violation::Order) }
     }
 
-    /// What never arrived of so many messages of each order.
+    /// Returns the lost messages, given the number sent on each stream.
     pub fn lost(&self, sent: &[u32]) -> Lost {
         let mut lost = Lost::default();
         let gaps: Vec<_> = self.gaps.iter().map(|gaps| gaps.lock()).collect();
@@ -213,12 +221,12 @@ impl Orders {
     }
 }
 
-/// What never arrived.
+/// Messages that were sent but never received.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Lost {
-    /// How many messages.
+    /// Number of lost messages.
     pub messages: u64,
-    /// Of which keys; the first few.
+    /// The first five keys with lost messages.
     pub keys: Vec<u32>,
 }
 
@@ -237,7 +245,7 @@ mod tests {
     fn each_kind_of_violation_is_what_it_is() {
         for rule in [Rule::InOrder, Rule::AtOne] {
             let orders = Orders::new(4, rule);
-            // 2 may be lost, until it comes late.
+            // Skipping 2 is not a violation until 2 arrives.
             let found = arrive(&orders, 0, &[0, 1, 1, 3, 3, 2, 4, 2], 0);
             assert_eq!(found, [Ok(()), Ok(()), AGAIN, Ok(()), AGAIN, LATE, Ok(()), AGAIN]);
             assert_eq!(orders.arrived(4, 0, 0), Err(Violation::Invalid), "no such key");
@@ -274,7 +282,7 @@ mod tests {
             let orders = Orders::new(1, rule);
             assert_eq!(orders.arrived(0, 0, 0), Ok(()));
             assert_eq!(orders.arrived(0, 1, 1), second);
-            assert_eq!(orders.lost(&[2]).messages, 0, "it arrived all the same");
+            assert_eq!(orders.lost(&[2]).messages, 0, "the message still counts as received");
         }
     }
 

@@ -1,36 +1,41 @@
-//! What is sampled while a run goes on, and the steady part of it.
+//! Throughput samples and the steady-state window.
 
 use std::time::Duration;
 
-/// How often a run is sampled.
+/// The sampling interval.
 pub(crate) const EVERY: Duration = Duration::from_millis(100);
 
-/// The steady window begins at the latest so long after the begin.
+/// The latest start of the steady-state window, in seconds from the start of the measurement.
 const LATEST: f64 = 20.0;
 
-/// The state of a run at one moment.
+/// Cumulative message counts at one point in the measurement.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Sample {
     /// Seconds since the measurement began.
     pub at: f64,
-    /// Messages that are stored.
+    /// Number of messages stored.
     pub stored: u64,
-    /// Messages that have arrived at all applications.
+    /// Number of messages received by the slowest application.
     pub received: u64,
 }
 
-/// The steady part of a run: from a fifth of the time in which messages were sent, or 20 seconds after the beginning, until none is.
+/// Throughput in the steady-state window of a run.
+///
+/// The window starts after a fifth of the publishing time or 20 seconds, whichever is shorter, and ends when
+/// publishing does.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Window {
-    /// How long it is, in seconds.
+    /// The length of the window, in seconds.
     pub seconds: f64,
-    /// Messages stored in it, a second.
+    /// Messages stored per second.
     pub ingress: f64,
-    /// Messages that arrived in it at all applications, a second.
+    /// Messages received per second by the slowest application.
     pub egress: f64,
 }
 
-/// The steady window of a run whose last message was stored at `sending`, in seconds; none if there are too few samples.
+/// Returns the steady-state window of a run that published for `sending` seconds.
+///
+/// Returns `None` if the window has fewer than two samples or no messages were stored in it.
 pub(crate) fn steady(samples: &[Sample], sending: f64) -> Option<Window> {
     let begin = (sending / 5.0).min(LATEST);
     let inside: Vec<_> = samples.iter().filter(|sample| (begin..=sending).contains(&sample.at)).collect();
@@ -47,15 +52,15 @@ pub(crate) fn steady(samples: &[Sample], sending: f64) -> Option<Window> {
     })
 }
 
-/// The most messages that were stored and had not arrived at any sample.
+/// Returns the largest sampled number of stored but undelivered messages.
 pub(crate) fn most_backlog(samples: &[Sample]) -> u64 {
     samples.iter().map(|sample| sample.stored.saturating_sub(sample.received)).max().unwrap_or(0)
 }
 
-/// Joins samples that are next to each other, until there are no more than so many.
+/// Returns a zero sample followed by at most `most` evenly spaced samples.
 pub(crate) fn fewer(samples: &[Sample], most: usize) -> Vec<Sample> {
     let each = samples.len().div_ceil(most.max(1)).max(1);
-    // The last one of each group, and the first of all.
+    // Counts are cumulative, so the last sample of a group represents all of it.
     let last = samples.chunks(each).filter_map(<[_]>::last).copied();
     let start = Sample { at: 0.0, stored: 0, received: 0 };
     std::iter::once(start).chain(last).collect()
@@ -79,7 +84,7 @@ mod tests {
         assert_eq!(window, Window { seconds: 4.0, ingress: 10.0, egress: 10.0 });
         assert_eq!(most_backlog(&samples), 15);
         assert_eq!(steady(&samples[..1], 5.0), None);
-        assert_eq!(steady(&samples, 200.0).map(|window| window.seconds), None, "at most 20 s are left out");
+        assert_eq!(steady(&samples, 200.0).map(|window| window.seconds), None, "no samples after 20 s");
         let few: Vec<_> = fewer(&samples, 3).iter().map(|sample| sample.at).collect();
         assert_eq!(few, [0.0, 1.0, 5.0, 6.0]);
     }

@@ -1,9 +1,9 @@
-//! Runs: clean ones are correct under every switch, planted faults are found as what they are, and what leads nowhere ends.
+//! Tests whole runs: delivery under each setting, detection of injected faults, stalls and timeouts.
 #![allow(
     clippy::disallowed_types,
     clippy::disallowed_methods,
     clippy::unwrap_used,
-    reason = "scenarios run on the machine's own threads and clock, and a failed unwrap fails the test"
+    reason = "scenarios use real threads and the real clock, and a failed unwrap fails the test"
 )]
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,7 +14,7 @@ const KEY_SHARED: &str = "key-shared-500x20";
 const EXCLUSIVE: &str = "read-completion-isolation";
 const BOTH: [&str; 2] = [KEY_SHARED, EXCLUSIVE];
 
-/// Runs the small size in memory, with these settings.
+/// Runs the small variant of a scenario in memory, with `settings` as overrides.
 fn play(name: &str, settings: &[&str]) -> Result<Report, RunError> {
     let mut changes = Changes::default().small();
     changes.set =
@@ -51,13 +51,13 @@ fn each_switch_is_correct() {
         let report = correct(name, &[]);
         assert_eq!(report.verdict.sent, 20_000);
         assert!(
-            report.verdict.to_string().starts_with("Correct: all 20,000 messages arrived once"),
+            report.verdict.to_string().starts_with("PASSED: all 20,000 messages arrived once"),
             "{report}"
         );
         assert_eq!(report.reads.0 + report.reads.1, 20_000, "each message is read once");
         correct(name, &["broker.completion=affine"]);
         let batch = correct(name, &["broker.handover=single"]).batch;
-        assert!((0.9..=1.0).contains(&batch), "{batch} messages a hand-over");
+        assert!((0.9..=1.0).contains(&batch), "{batch} messages per job");
         assert_eq!(correct(name, &["broker.cache=0"]).reads, (0, 20_000));
         correct(name, &["broker.deduplication=true", "consumers.acknowledge=each"]);
         correct(name, &["producers.batch=7", "payloadBytes=36", "consumers.durable=false"]);
@@ -73,14 +73,14 @@ fn each_switch_is_correct() {
     correct(EXCLUSIVE, &["consumers.acknowledge=cumulative"]);
 }
 
-/// A topic goes from ledger to ledger amid it all; what is acknowledged goes.
+/// Ledgers roll over under load, and fully acknowledged ledgers are trimmed.
 #[test]
 fn small_ledgers_are_correct_and_go() {
     for storage in ["broker.storage=memory", "broker.storage=written", "broker.storage=synced"] {
         let settings = [storage, "broker.ledgerEntries=1000"];
         let (made, trimmed) =
             correct_until(KEY_SHARED, &settings, 20_000, |report| report.ledgers.1 > 0).ledgers;
-        assert!(made >= 20 && trimmed < made, "{storage}: {trimmed} of {made} are gone");
+        assert!(made >= 20 && trimmed < made, "{storage}: {trimmed} of {made} ledgers trimmed");
     }
 }
 
@@ -93,18 +93,19 @@ fn producers_hold_back_while_much_is_unread() {
         "producers.unread=50",
     ];
     let report = correct(EXCLUSIVE, &few);
-    // Unread as the last producer looked, each producer's one message, and what the consumer has.
-    assert!(report.most_backlog <= 50 + 10 + 100, "{} were on their way", report.most_backlog);
+    // The unread limit, plus one in-flight message per producer, plus the receive queue.
+    assert!(report.most_backlog <= 50 + 10 + 100, "peak backlog was {}", report.most_backlog);
 }
 
-/// Runs with a fault planted; its verdict, which says so.
+/// Injects `fault` under several configurations, checks that each verdict contains `says`, and returns the
+/// verdict of the default configuration.
 fn planted(name: &str, fault: &str, says: &str) -> Verdict {
     for more in [&[][..], &["producers.threads=2", "producers.batch=4"], &["keys.are=devices", "topics=2"]] {
         let fault = format!("fault={fault}");
         let verdict = play(name, &[&[fault.as_str()], more].concat()).unwrap().verdict;
         let text = verdict.to_string();
         assert!(
-            !verdict.is_good() && text.starts_with("WRONG: of 20,000 messages "),
+            !verdict.is_good() && text.starts_with("FAILED: sent 20,000 messages, "),
             "{name}, {more:?}: {text}"
         );
         assert!(text.contains(says), "{name}, {more:?}: {text}");
@@ -117,7 +118,7 @@ fn found(verdict: &Verdict) -> (u64, u64, u64, u64) {
     (verdict.deliveries[0].lost.messages, found.duplicates, found.disorders, found.invalid)
 }
 
-/// 12.3: a message that comes twice is told, with where it was.
+/// 12.3: a duplicate is reported with its position, consumer and thread.
 #[test]
 fn a_planted_duplicate_is_found() {
     for name in BOTH {
@@ -125,11 +126,11 @@ fn a_planted_duplicate_is_found() {
         assert_eq!(found(&verdict), (0, 1, 0, 0), "{verdict}");
         let text = verdict.to_string();
         assert!(text.contains("Duplicate: entry ") && text.contains(" of topic 0 at consumer "), "{text}");
-        assert!(text.contains(", on consumer-"), "{text}");
+        assert!(text.contains(", on thread consumer-"), "{text}");
     }
 }
 
-/// 12.3: two messages of a key that change places are told.
+/// 12.3: two swapped messages of one key are reported as out of order.
 #[test]
 fn a_planted_swap_is_found() {
     for name in BOTH {
@@ -138,18 +139,18 @@ fn a_planted_swap_is_found() {
     }
 }
 
-/// 12.3: the last message does not arrive, and nothing comes after it.
+/// 12.3: loss of the last message is detected, although it leaves no sequence gap.
 #[test]
 fn a_planted_loss_of_the_last_message_is_found() {
     for name in BOTH {
         let verdict = planted(name, "loss", " 1 lost");
         assert_eq!(found(&verdict), (1, 0, 0, 0), "{verdict}");
         let key = verdict.deliveries[0].lost.keys[0];
-        assert!(verdict.to_string().contains(&format!("lost ones have keys {key}.")), "{verdict}");
+        assert!(verdict.to_string().contains(&format!("keys with losses: {key}.")), "{verdict}");
     }
 }
 
-/// 12.3: a message that is not whole is told, and has not arrived.
+/// 12.3: a corrupt message is reported as both invalid and lost.
 #[test]
 fn a_planted_corruption_is_found() {
     for name in BOTH {
@@ -171,22 +172,28 @@ fn faults_are_found_in_the_smallest_runs_that_can_have_them() {
     }
 }
 
-/// 12.3: a consumer that takes nothing any more ends the run, which says so.
+/// 12.3: a stalled consumer aborts the run, and the verdict reports the stall.
 #[test]
 fn a_planted_stall_is_found() {
     for name in BOTH {
         let verdict = play(name, &["fault=stall", "patienceSeconds=0.7"]).unwrap().verdict;
         let text = verdict.to_string();
-        assert!(verdict.ending.stalled && text.starts_with("WRONG: nothing arrived for too long;"), "{text}");
+        assert!(
+            verdict.ending.stalled && text.starts_with("FAILED: no progress for `patienceSeconds`;"),
+            "{text}"
+        );
         assert!(verdict.deliveries[0].lost.messages > 0, "{text}");
     }
 }
 
-/// 1.19, 12.4: a run that takes too long is rejected, whatever it measured.
+/// 1.19, 12.4: a run that exceeds its timeout fails.
 #[test]
 fn a_run_that_takes_too_long_is_given_up() {
     let verdict = play(KEY_SHARED, &["messages=0", "seconds=100", "timeoutSeconds=0.5"]).unwrap().verdict;
-    assert!(verdict.ending.timed_out && verdict.to_string().contains("it took too long"), "{verdict}");
+    assert!(
+        verdict.ending.timed_out && verdict.to_string().contains("the run exceeded `timeoutSeconds`"),
+        "{verdict}"
+    );
 }
 
 #[test]
@@ -201,13 +208,16 @@ fn a_run_that_is_stopped_says_what_was_done() {
     let report = report.unwrap();
     let verdict = &report.verdict;
     assert!(verdict.ending.stopped && verdict.is_good(), "{verdict}");
-    assert!(verdict.to_string().starts_with("INCOMPLETE, stopped early. Correct: all "), "{verdict}");
+    assert!(
+        verdict.to_string().starts_with("INCOMPLETE: the run was interrupted. PASSED: all "),
+        "{verdict}"
+    );
     assert!(verdict.sent > 1_000 && verdict.sent < 1_000_000_000);
     assert!(told.iter().all(|progress| progress.warm_up.is_none() && progress.done <= 1.0));
     assert_eq!(told.last().unwrap().received, verdict.sent);
 }
 
-/// 12.2: rounds before the measurement end when every application has them, and do not count.
+/// 12.2: warm-up rounds are delivered in full and excluded from the measurement.
 #[test]
 fn warm_up_rounds_are_verified_and_not_measured() {
     let rounds = ["warmUp.rounds=3", "warmUp.messages=1000", "warmUp.delaySeconds=0.05", "messages=2000"];
@@ -216,7 +226,7 @@ fn warm_up_rounds_are_verified_and_not_measured() {
     assert_eq!(report.applications[0].total().len(), 2_000);
 }
 
-/// 12.2: consumers leave and come back under the same names amid it all; what they had acknowledged does not come again.
+/// 12.2: consumers reconnect under load with the same names, and acknowledged messages are not redelivered.
 #[test]
 fn consumers_that_restart_lose_nothing() {
     let often = ["restarts.everySeconds=0.03", "restarts.fraction=0.3"];
@@ -235,13 +245,13 @@ fn settings_that_make_no_run_are_refused() {
         let folder = format!("broker.folder={folder}");
         let error = play(EXCLUSIVE, &["broker.storage=synced", &folder]).unwrap_err();
         assert!(
-            matches!(&error, RunError::Storage(why) if why.contains("no folder could be made")),
+            matches!(&error, RunError::Storage(why) if why.contains("cannot create a data directory")),
             "{error}"
         );
     }
 }
 
-/// 12.4: what a run leaves for browsers, people and programs.
+/// 12.4: a report contains the HTML, Markdown, chart and data files.
 #[test]
 fn a_report_has_all_its_files() {
     let folder = std::env::temp_dir().join(format!("folio-perf-report-{}", std::process::id()));
@@ -250,14 +260,11 @@ fn a_report_has_all_its_files() {
     let report = run(&scenario, &AtomicBool::new(false), &mut |_| ()).unwrap();
     folio_perf::report::claim(&folder).unwrap();
     folio_perf::report::write(&report, &scenario, &folder).unwrap();
-    assert!(folio_perf::report::claim(&folder).is_err(), "it is not empty any more");
+    assert!(folio_perf::report::claim(&folder).is_err(), "a non-empty directory must be rejected");
     let read =
         |name: &str| std::fs::read_to_string(folder.join(name)).unwrap_or_else(|_| panic!("no {name}"));
     let page = read("report.html");
-    assert!(
-        page.contains("Correct: all 20,000") && !page.contains("NaN") && !page.contains("http"),
-        "{page}"
-    );
+    assert!(page.contains("PASSED: all 20,000") && !page.contains("NaN") && !page.contains("http"), "{page}");
     for chart in ["throughput.svg", "backlog.svg", "latency-by-percentile.svg", "latency-over-time.svg"] {
         assert!(read(chart).contains("<path class=\"line"), "{chart} has no line");
         assert!(read("README.md").contains(chart));

@@ -1,9 +1,9 @@
-//! Each scenario that is shipped, in its small size: every message arrives once, whole and in order.
+//! Runs the small variant of every built-in scenario.
 #![allow(
     clippy::disallowed_types,
     clippy::disallowed_methods,
     clippy::unwrap_used,
-    reason = "scenarios run on the machine's own threads and clock, and a failed unwrap fails the test"
+    reason = "scenarios use real threads and the real clock, and a failed unwrap fails the test"
 )]
 
 use std::sync::atomic::AtomicBool;
@@ -23,11 +23,11 @@ fn small(name: &str) -> Report {
     report
 }
 
-/// 1.19, 12.2, 12.3, 12.6: every scenario, as small as CI runs it, has no violation.
+/// 1.19, 12.2, 12.3, 12.6: every scenario passes verification.
 #[test]
 fn every_scenario_delivers_every_message_once_whole_and_in_order() {
     for (name, _) in scenario::shipped() {
-        // The first is no scenario by itself.
+        // `defaults` has no small variant.
         if name == "defaults" {
             continue;
         }

@@ -1,4 +1,4 @@
-//! `folio perf compare`: each run is a process of its own, of this build or of another.
+//! `folio perf compare`, which starts each run as a separate process of this or another build.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -14,23 +14,27 @@ use crate::perf::{Change, MAIN, stop};
 
 #[derive(Debug, Args)]
 pub(crate) struct Compare {
-    /// What is compared with the first: a scenario; settings that are different, such as broker.completion=affine,broker.handover=single; both, such as catch-up,topics=3; or another build of this command, by its path.
+    /// The configurations to compare; the first is the baseline.
+    ///
+    /// Each side is a scenario (catch-up), comma-separated settings (topics=3,broker.handover=single), both
+    /// (catch-up,topics=3), or the path of another folio binary. A side without a scenario uses the first
+    /// scenario given, or key-shared-500x20.
     #[arg(num_args = 2.., required = true, value_name = "SIDE")]
     sides: Vec<String>,
-    /// How often each runs.
+    /// Number of runs per side, from 1 to 100.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
     runs: u32,
     #[command(flatten)]
     change: Change,
-    /// Write a report with charts into this folder, which is made, or empty; each run has one in it, too.
+    /// Write the comparison report, and a report for each run, to this new or empty directory.
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
-    /// Do not say how far it is.
+    /// Do not print progress.
     #[arg(long, short)]
     quiet: bool,
 }
 
-/// One of those that are compared.
+/// The binary, scenario and setting overrides of one side of a comparison.
 #[derive(Debug, PartialEq, Eq)]
 struct Side {
     program: PathBuf,
@@ -39,11 +43,11 @@ struct Side {
 }
 
 impl Side {
-    /// What somebody has named, beside a scenario that others have.
+    /// Parses a `SIDE` argument, with `scenario` as the default scenario and `this` as the default binary.
     fn new(named: &str, scenario: &str, this: &Path) -> Self {
         let mut side = Self { program: this.to_owned(), scenario: scenario.to_owned(), set: Vec::new() };
         if is_program(named) {
-            // Without a folder it would be looked for where programs are.
+            // A bare file name would be looked up in `PATH`.
             side.program = Path::new(named).canonicalize().unwrap_or_else(|_| named.into());
             return side;
         }
@@ -56,13 +60,13 @@ impl Side {
     }
 }
 
-/// Whether this is the path of a program, and not of a scenario.
+/// Returns `true` if `named` is an existing file without the `.yaml` extension.
 fn is_program(named: &str) -> bool {
     let path = Path::new(named);
     path.is_file() && path.extension().is_none_or(|ending| ending != "yaml")
 }
 
-/// What is divided by commas; where there is no `=` it belongs to the value before.
+/// Splits `named` at commas. A piece without `=` continues the previous value, as in `c=[1,2]`.
 fn settings(named: &str) -> Vec<String> {
     let mut all: Vec<String> = Vec::new();
     for part in named.split(',') {
@@ -99,7 +103,8 @@ impl Compare {
         let scenario = names.find_map(|named| named.split(',').next().filter(|first| !first.contains('=')));
         let scenario = scenario.unwrap_or(MAIN);
         let sides: Vec<_> = self.sides.iter().map(|named| Side::new(named, scenario, &this)).collect();
-        // What cannot run is told before others have run for long; another build knows best what it can.
+        // Validate the scenarios before the first run. Other builds may have different settings, so they
+        // validate their own.
         for side in sides.iter().filter(|side| side.program == this) {
             let mut change = self.change.clone();
             change.set.extend(side.set.iter().cloned());
@@ -110,7 +115,7 @@ impl Compare {
             .clone()
             .unwrap_or_else(|| std::env::temp_dir().join(format!("folio-compare-{}", std::process::id())));
         let refused =
-            |error| Failure::begin(format_args!("{} is no place for reports: {error}", path.display()));
+            |error| Failure::begin(format_args!("cannot write reports to {}: {error}", path.display()));
         let stop = stop()?;
         claim(&path).map_err(refused)?;
         let folder = Folder { path, stays: self.out.is_some() };
@@ -122,11 +127,13 @@ impl Compare {
                 if !self.quiet {
                     let delivered = info.metrics.first().map_or(0.0, |metric| metric.value);
                     let (round, runs, name) = (round + 1, self.runs, &self.sides[at]);
-                    tell(format_args!("  {round} of {runs}: {name}: {delivered:.0} messages/s delivered"));
+                    tell(format_args!(
+                        "  run {round} of {runs}: {name}: {delivered:.0} messages/s delivered"
+                    ));
                 }
                 comparison.add(at, info);
                 if stop.load(Ordering::Relaxed) {
-                    tell(format_args!("Stopped early, in round {} of {}.", round + 1, self.runs));
+                    tell(format_args!("Interrupted in round {} of {}.", round + 1, self.runs));
                     break 'all;
                 }
             }
@@ -149,7 +156,7 @@ impl Compare {
                 command.args([option, value]);
             }
         }
-        let refused = |error| Failure::begin(format_args!("{} did not run: {error}", side.program.display()));
+        let refused = |error| Failure::begin(format_args!("cannot run {}: {error}", side.program.display()));
         let ended = command.stdin(Stdio::null()).output().map_err(refused)?;
         RunInfo::read(out).map_err(|error| {
             let said = String::from_utf8_lossy(&ended.stderr);

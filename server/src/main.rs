@@ -1,6 +1,6 @@
 //! The `folio` command.
 #![forbid(unsafe_code)]
-#![allow(clippy::disallowed_types, reason = "the command runs on the machine's own clock and signals")]
+#![allow(clippy::disallowed_types, reason = "the command uses the real clock and OS signals")]
 
 mod compare;
 mod output;
@@ -20,14 +20,14 @@ use crate::output::{Failure, print};
 #[global_allocator]
 static ALLOCATOR: Counting<MiMalloc> = Counting::new(MiMalloc);
 
-/// How the command ends.
+/// Help text that lists the exit codes.
 const EXIT_CODES: &str = "\
 Exit codes:
-  0  every message arrived once, whole and in order; a store is sound
-  1  some did not, a run was stopped or given up, or a store is not sound; the output says which
-  2  the command could not begin, or could not print";
+  0  success: delivery was verified, or the store is intact
+  1  verification failed, the run was interrupted or aborted, or the store is damaged
+  2  the command could not start or could not write its output";
 
-/// Folio: lock-free building blocks for log brokers, and a broker made of them.
+/// Benchmark the Folio log broker, and inspect or repair its stores.
 #[derive(Debug, Parser)]
 #[command(name = "folio", version, after_help = EXIT_CODES)]
 struct Cli {
@@ -37,18 +37,18 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Performance scenarios with verified delivery.
+    /// Run performance scenarios and verify message delivery.
     #[command(after_help = EXIT_CODES)]
     Perf {
         #[command(subcommand)]
         command: perf::Perf,
     },
-    /// Look at a store in files: its ledgers and cursors, and whether every byte of it is sound.
+    /// Check the integrity of a store, and list its ledgers and cursors.
     #[command(after_help = EXIT_CODES)]
     Inspect {
-        /// The store's directory, which nobody has open.
+        /// The store's directory. The store must not be open.
         dir: PathBuf,
-        /// One object of JSON.
+        /// Print the result as a JSON object.
         #[arg(long)]
         json: bool,
     },
@@ -59,9 +59,9 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    // Who wants to know asks for it.
+    // Counting slows allocations down, so it stays off unless a scenario sets `allocations`.
     alloc::pause();
-    // What was wrong so far, should the output end before the command does.
+    // Separate from `result`, so that the exit code reflects the outcome even after a broken pipe.
     let mut good = true;
     let result = match Cli::parse().command {
         Command::Perf { command } => command.run(&mut good),

@@ -1,4 +1,4 @@
-//! What the command says, and how it ends.
+//! Terminal output, progress reporting and exit codes.
 
 use std::fmt;
 use std::io::{self, IsTerminal, Write};
@@ -7,14 +7,14 @@ use std::time::{Duration, Instant};
 
 use folio_perf::{Progress, RunError};
 
-/// Why the command ends early.
+/// An error that ends the command.
 #[derive(Debug)]
 pub(crate) enum Failure {
-    /// It could not do what it was asked.
+    /// The command could not be carried out (exit code 2).
     Begin(String),
-    /// Messages did not arrive.
+    /// A run failed, or a topic had no rescued entries to release (exit code 1).
     Wrong(String),
-    /// What it found could not be printed.
+    /// Writing to standard output failed.
     Output(io::Error),
 }
 
@@ -23,14 +23,15 @@ impl Failure {
         Self::Begin(error.to_string())
     }
 
-    /// Says what kept the command from its end; if only the output did, what it found counts.
+    /// Prints the error and returns the exit code.
+    ///
+    /// A broken pipe is not reported: the exit code is then 0 if `good`, and 1 otherwise.
     pub(crate) fn exit(self, good: bool) -> ExitCode {
         let (code, why) = match self {
-            // Whoever read the output has seen enough.
             Self::Output(error) if error.kind() == io::ErrorKind::BrokenPipe => {
                 return ExitCode::from(u8::from(!good));
             }
-            Self::Output(error) => (2, format!("the output could not be written: {error}")),
+            Self::Output(error) => (2, format!("cannot write to standard output: {error}")),
             Self::Begin(why) => (2, why),
             Self::Wrong(why) => (1, why),
         };
@@ -51,7 +52,7 @@ impl From<RunError> for Failure {
 impl From<folio_perf::ScenarioError> for Failure {
     fn from(error: folio_perf::ScenarioError) -> Self {
         let is_strange = matches!(error, folio_perf::ScenarioError::Missing { near: None, .. });
-        let help = if is_strange { "; `folio perf list` has their names" } else { "" };
+        let help = if is_strange { "; run `folio perf list` to see the built-in scenarios" } else { "" };
         Self::begin(format_args!("{error}{help}"))
     }
 }
@@ -62,26 +63,26 @@ impl From<io::Error> for Failure {
     }
 }
 
-/// Prints a result, which the reader may not wait for.
+/// Prints a line to standard output. Unlike `println!`, returns an error if the write fails.
 pub(crate) fn print(what: &dyn fmt::Display) -> Result<(), Failure> {
     let mut out = io::stdout().lock();
     writeln!(out, "{what}")?;
     Ok(out.flush()?)
 }
 
-/// Says something beside the result; nobody may be there to read it.
+/// Prints a line to standard error, ignoring write errors.
 pub(crate) fn tell(what: fmt::Arguments<'_>) {
     let _told = writeln!(io::stderr(), "{what}");
 }
 
-/// How often a line that stays is written, and one that is written over.
+/// Intervals between progress updates: `LINES` for redirected output, `OVER` for a terminal.
 const LINES: Duration = Duration::from_secs(5);
 const OVER: Duration = Duration::from_millis(500);
 
-/// How many parts the bar has.
+/// Width of the progress bar, in characters.
 const BAR: u32 = 16;
 
-/// Says how far a run is: on a terminal by one line, which changes, elsewhere by lines now and then.
+/// Prints progress to standard error, as a progress bar on a terminal and as periodic lines otherwise.
 #[derive(Debug)]
 pub(crate) struct Teller {
     is_quiet: bool,
@@ -113,7 +114,7 @@ impl Teller {
 }
 
 impl Drop for Teller {
-    /// Leaves a terminal's line empty for what comes next.
+    /// Erases the progress bar.
     fn drop(&mut self) {
         if self.is_terminal && !self.is_quiet {
             let _told = write!(io::stderr(), "\r\x1b[K");

@@ -15,54 +15,57 @@ use crate::EXIT_CODES;
 use crate::compare::Compare;
 use crate::output::{Failure, Teller, print, tell};
 
-/// What runs if nothing is said.
+/// The default scenario.
 pub(crate) const MAIN: &str = "key-shared-500x20";
-/// For how long it does.
+/// Overrides that limit a run to about 30 seconds when no scenario is given.
 const HALF_A_MINUTE: [&str; 2] = ["messages=0", "seconds=25"];
 
-/// How long the machine is looked at before a run.
+/// How long background load is sampled before a run.
 const LOOK: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Perf {
-    /// Run a scenario; without one half a minute of key-shared-500x20, synced to disk.
+    /// Run a scenario and report throughput, latency and resource usage.
     #[command(after_help = EXIT_CODES)]
     Run(Run),
-    /// Run several scenarios, settings or builds in turns, and say how they differ.
+    /// Compare scenarios, settings or builds in interleaved runs.
     #[command(after_help = EXIT_CODES)]
     Compare(Compare),
-    /// List the scenarios that come with the command.
+    /// List the built-in scenarios.
     List,
-    /// Print all settings of a scenario, as a file that can be run.
+    /// Print the resolved settings of a scenario as a runnable YAML file.
     Show {
-        /// The name of a scenario, or the path of a file; `defaults` explains all settings.
+        /// A built-in scenario or a YAML file. Use `defaults` for a description of every setting.
         #[arg(default_value = MAIN)]
         scenario: String,
         #[command(flatten)]
         change: Change,
     },
-    /// Say what each stage of a message's way costs, taken one after the other on one thread.
+    /// Measure the time per message of each pipeline stage, on a single thread.
     #[command(after_help = EXIT_CODES)]
     Stages {
-        /// Batches of 1,000 messages.
+        /// Number of 1,000-message batches, from 10 to 100,000.
         #[arg(long, default_value_t = 1_000, value_parser = clap::builder::RangedU64ValueParser::<usize>::new().range(*BATCHES.start() as u64..=*BATCHES.end() as u64))]
         batches: usize,
-        /// Messages of a ledger of the topic, after which the next begins.
+        /// Maximum number of entries per ledger before rollover.
         #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..))]
         ledger_entries: u64,
     },
 }
 
-/// What is changed of a scenario.
+/// Command-line overrides for a scenario.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Change {
-    /// The small size, which takes a second or two.
+    /// Apply the scenario's `small` section, for a quick smoke test.
     #[arg(long)]
     pub(crate) small: bool,
-    /// A file that comes over the scenario; several in this order.
+    /// Merge a file over the scenario. If repeated, later files take precedence.
     #[arg(long, value_name = "FILE")]
     pub(crate) extends: Vec<String>,
-    /// A setting, such as broker.storage=memory; `folio perf show` has all of them. It counts more than a variable such as `FOLIO_PERF_BROKER_STORAGE`.
+    /// Override a setting, for example broker.storage=memory. May be repeated.
+    ///
+    /// Takes precedence over environment variables such as `FOLIO_PERF_BROKER_STORAGE`. Run
+    /// `folio perf show defaults` to list all settings.
     #[arg(long = "set", value_name = "PATH=VALUE")]
     pub(crate) set: Vec<String>,
 }
@@ -86,14 +89,14 @@ impl Change {
 
 #[derive(Debug, Args)]
 pub(crate) struct Run {
-    /// The name of a scenario, or the path of a file.
+    /// A built-in scenario or a YAML file. Defaults to about 30 seconds of key-shared-500x20, synced to disk.
     scenario: Option<String>,
     #[command(flatten)]
     change: Change,
-    /// Write a report with charts into this folder, which is made, or empty.
+    /// Write a report with charts to this new or empty directory.
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
-    /// Do not say how far it is.
+    /// Do not print progress.
     #[arg(long, short)]
     quiet: bool,
 }
@@ -106,7 +109,7 @@ impl Perf {
             Self::List => list(),
             Self::Show { scenario, change } => {
                 let scenario = Scenario::find(&scenario, &change.changes())?;
-                // The file itself explains them.
+                // Print `defaults` verbatim, because its comments document the settings.
                 let explained =
                     scenario::shipped().find(|(name, _)| *name == "defaults" && scenario.name == *name);
                 match explained.filter(|_| change.is_none()) {
@@ -127,7 +130,7 @@ fn list() -> Result<(), Failure> {
     Ok(())
 }
 
-/// Is set when somebody wants the command to end; who wants it for the second time ends it at once.
+/// Returns a flag that is set on SIGINT or SIGTERM. A second signal exits the process immediately.
 pub(crate) fn stop() -> Result<Arc<AtomicBool>, Failure> {
     let stop = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM] {
@@ -147,14 +150,14 @@ impl Run {
         let stop = stop()?;
         if let Some(folder) = &self.out {
             let refused = |error| {
-                Failure::begin(format_args!("{} is no place for a report: {error}", folder.display()))
+                Failure::begin(format_args!("cannot write the report to {}: {error}", folder.display()))
             };
             report::claim(folder).map_err(refused)?;
         }
-        // A small run is no measurement.
+        // Background load does not matter for a smoke test.
         let before = if changes.small { None } else { Before::look(LOOK) };
         for what in before.iter().flat_map(Before::disturbed).filter(|_| !self.quiet) {
-            tell(format_args!("The machine is not quiet: {what}."));
+            tell(format_args!("warning: system noise may affect the results: {what}"));
         }
         let mut teller = Teller::new(self.quiet);
         let result = run(&scenario, &stop, &mut |progress| teller.hear(progress));
@@ -163,7 +166,9 @@ impl Run {
         report.before = before;
         *good = report.verdict.is_good() && !report.verdict.ending.stopped;
         if let Some(folder) = &self.out {
-            let refused = |error| Failure::begin(format_args!("no report in {}: {error}", folder.display()));
+            let refused = |error| {
+                Failure::begin(format_args!("cannot write the report to {}: {error}", folder.display()))
+            };
             report::write(&report, &scenario, folder).map_err(refused)?;
         }
         print(&report)?;

@@ -1,4 +1,4 @@
-//! The built command: what it prints, and how it exits.
+//! Tests the output and exit codes of the `folio` binary.
 #![allow(
     clippy::disallowed_types,
     clippy::disallowed_methods,
@@ -21,17 +21,17 @@ use folio_ledger::storage::{
 use folio_ledger::{ask, wait};
 use folio_test_support::TempDir;
 
-/// A scenario that takes a moment.
+/// Arguments for a short in-memory run.
 const SMALL: [&str; 5] = ["key-shared-500x20", "--small", "--quiet", "--set", "broker.storage=memory"];
 
-/// Runs the command; its exit code, and what it printed.
+/// Runs `folio` and returns its exit code, standard output and standard error.
 fn folio(arguments: &[&str]) -> (Option<i32>, String, String) {
     let output = Command::new(env!("CARGO_BIN_EXE_folio")).args(arguments).output().unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();
     (output.status.code(), text(output.stdout), text(output.stderr))
 }
 
-/// `folio perf`, with what it is told and the small scenario.
+/// Runs a `folio perf` subcommand with the `SMALL` arguments followed by `more`.
 fn small(command: &str, more: &[&str]) -> (Option<i32>, String, String) {
     folio(&[&["perf", command], &SMALL[..], more].concat())
 }
@@ -46,13 +46,13 @@ fn a_run_prints_its_figures_and_exits_well() {
     let (code, out, err) = small("run", &[]);
     assert_eq!((code, err.as_str()), (Some(0), ""), "{out}");
     assert!(out.starts_with("key-shared-500x20\n500 producers, 20 key-shared consumers, 128 bytes"), "{out}");
-    for row in ["delivered", "publish latency", "end-to-end latency", "processor time", "most backlog"] {
+    for row in ["delivered", "publish latency", "end-to-end latency", "CPU time", "peak backlog"] {
         assert!(out.contains(&format!("\n  {row} ")), "no {row:?} in:\n{out}");
     }
-    assert!(out.ends_with("Correct: all 20,000 messages arrived once, whole and in order.\n"), "{out}");
+    assert!(out.ends_with("PASSED: all 20,000 messages arrived once, intact and in order.\n"), "{out}");
 }
 
-/// 12.1, 12.4: a run leaves a folder with its report, what it was made of, and what was resolved.
+/// 12.1, 12.4: `--out` writes the report and the resolved settings, and rejects a non-empty directory.
 #[test]
 fn a_report_is_written_where_it_is_wanted() {
     let (folder, files) = (nowhere("report"), nowhere("files"));
@@ -69,12 +69,12 @@ fn a_report_is_written_where_it_is_wanted() {
     assert!(std::fs::read_to_string(folder.join("resolved-config.yaml")).unwrap().contains("topics: 2"));
     let (code, _, err) = folio(&run);
     assert_eq!(code, Some(2));
-    assert!(err.contains("is no place for a report: it is not empty"), "{err}");
+    assert!(err.contains(&format!("cannot write the report to {at}: directory is not empty")), "{err}");
     std::fs::remove_dir_all(&folder).unwrap();
     std::fs::remove_dir_all(&files).unwrap();
 }
 
-/// 12.1: settings of the environment come before those of the command.
+/// 12.1: `--set` takes precedence over environment variables.
 #[test]
 fn settings_are_shown_as_they_are_resolved() {
     let mut command = Command::new(env!("CARGO_BIN_EXE_folio"));
@@ -99,30 +99,36 @@ fn a_planted_fault_is_told_and_exits_with_1() {
     ] {
         let (code, out, _) = small("run", &["--set", &format!("fault={fault}")]);
         assert_eq!(code, Some(1), "{fault}: {out}");
-        assert!(out.contains("WRONG: of 20,000 messages ") && out.contains(says), "{fault}: {out}");
+        assert!(out.contains("FAILED: sent 20,000 messages, ") && out.contains(says), "{fault}: {out}");
     }
 }
 
 #[test]
 fn what_makes_no_run_is_told_with_its_place_and_exits_with_2() {
     for (arguments, says) in [
-        (&["run", "key-shared"][..], "folio: scenario: there is no file key-shared, and no scenario"),
-        (&["run", "--set", "storage=memory"], "there is no setting storage; did you mean broker.storage?"),
-        (&["run", "--set", "topics=many"], "folio: --set topics=many: a whole number is expected"),
-        (&["run", "--extends", "nowhere"], "folio: --extends: there is no file nowhere"),
+        (&["run", "key-shared"][..], "folio: scenario: no file or built-in scenario named `key-shared`"),
+        (&["run", "--set", "storage=memory"], "unknown setting `storage`; did you mean `broker.storage`?"),
+        (&["run", "--set", "topics=many"], "folio: --set topics=many: expected an integer"),
+        (&["run", "--extends", "nowhere"], "folio: --extends: no file or built-in scenario named `nowhere`"),
         (&["compare", "key-shared-500x20"], "error: "),
-        (&["compare", "--small", "topics=1", "topics=0"], "folio: --set topics=0: topics: a whole number"),
+        (
+            &["compare", "--small", "topics=1", "topics=0"],
+            "folio: --set topics=0: `topics` must be an integer",
+        ),
         (&["stages", "--batches", "1"], "10..=100000"),
         (&[], "Usage"),
     ] {
         let (code, out, err) = folio(&[&["perf"], arguments].concat());
         assert_eq!((code, out.as_str()), (Some(2), ""), "{arguments:?}: {err}");
         assert!(err.contains(says), "{arguments:?}: {err}");
-        assert!(!says.starts_with("folio: ") || err.starts_with(says), "nothing before it: {err}");
+        assert!(
+            !says.starts_with("folio: ") || err.starts_with(says),
+            "unexpected output before the error: {err}"
+        );
     }
 }
 
-/// 12.5: runs take turns, and what is said of them stands in a report with common axes.
+/// 12.5: runs are interleaved and summarized in one report.
 #[test]
 fn sides_are_compared_in_turns() {
     let folder = nowhere("compare");
@@ -136,11 +142,13 @@ fn sides_are_compared_in_turns() {
     let turns: Vec<_> = err.lines().map(|line| line.split(": ").nth(1).unwrap()).collect();
     assert_eq!(turns, [sides[2], sides[3], this, this, sides[3], sides[2]], "{err}");
     assert!(out.starts_with("delivered\n  key-shared-500x20 "), "{out}");
-    assert!(out.trim_end().ends_with("Medians and ranges of 2 runs each, in turns."), "{out}");
+    assert!(out.trim_end().ends_with("Medians and ranges of 2 interleaved runs per side."), "{out}");
     let settings = std::fs::read_to_string(folder.join("2-1/resolved-config.yaml")).unwrap();
     assert!(settings.contains("completion: affine") && settings.contains("handover: single"), "{settings}");
     assert!(
-        std::fs::read_to_string(folder.join("report.html")).unwrap().contains("key-shared-500x20, compared")
+        std::fs::read_to_string(folder.join("report.html"))
+            .unwrap()
+            .contains("Comparison: key-shared-500x20")
     );
     std::fs::remove_dir_all(&folder).unwrap();
 }
@@ -160,7 +168,7 @@ fn a_run_that_is_interrupted_reports_what_was_done() {
     let mut command = Command::new(env!("CARGO_BIN_EXE_folio"));
     command.args(["perf", "run"]).args(SMALL).args(["--set", "messages=1000000000", "--out"]).arg(&folder);
     let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    // It listens once there is a folder.
+    // The signal handler is installed before the directory is created.
     while !folder.exists() {
         std::thread::sleep(Duration::from_millis(5));
     }
@@ -169,7 +177,7 @@ fn a_run_that_is_interrupted_reports_what_was_done() {
     let output = child.wait_with_output().unwrap();
     let out = String::from_utf8(output.stdout).unwrap();
     assert_eq!(output.status.code(), Some(1), "{out}");
-    assert!(out.contains("\nINCOMPLETE, stopped early. Correct: all "), "{out}");
+    assert!(out.contains("\nINCOMPLETE: the run was interrupted. PASSED: all "), "{out}");
     assert!(std::fs::read_to_string(folder.join("run-info.json")).unwrap().contains("\"complete\": false"));
     std::fs::remove_dir_all(&folder).unwrap();
 }
@@ -182,10 +190,10 @@ fn a_comparison_that_is_interrupted_says_so() {
     command.args(["--set", "broker.storage=memory"]).stdout(Stdio::null()).stderr(Stdio::piped());
     let mut child = command.spawn().unwrap();
     let mut told = BufReader::new(child.stderr.take().unwrap()).lines();
-    assert!(told.next().unwrap().unwrap().starts_with("  1 of 100: topics=1: "));
+    assert!(told.next().unwrap().unwrap().starts_with("  run 1 of 100: topics=1: "));
     interrupt(&child);
     let last = told.last().unwrap().unwrap();
-    assert!(last.starts_with("Stopped early, in round ") && last.ends_with(" of 100."), "{last}");
+    assert!(last.starts_with("Interrupted in round ") && last.ends_with(" of 100."), "{last}");
     assert_eq!(child.wait().unwrap().code(), Some(1));
 }
 
@@ -196,7 +204,7 @@ fn scenarios_and_stages_are_listed() {
     assert!(out.lines().count() > 20 && out.contains("\nkey-shared-500x20  "), "{out}");
     let (code, out, err) = folio(&["perf", "stages", "--batches", "10"]);
     assert_eq!((code, err.as_str()), (Some(0), ""));
-    assert!(out.lines().last().unwrap().starts_with("all "), "{out}");
+    assert!(out.lines().last().unwrap().starts_with("total "), "{out}");
 }
 
 #[test]
@@ -206,7 +214,9 @@ fn help_says_how_the_command_ends() {
     {
         let (code, out, _) = folio(arguments);
         assert_eq!(code, Some(0));
-        for ends in ["  0  every message arrived", "  1  some did not", "  2  the command could not"] {
+        for ends in
+            ["  0  success: delivery was verified", "  1  verification failed", "  2  the command could not"]
+        {
             assert!(out.contains(ends), "no {ends:?} in:\n{out}");
         }
     }
@@ -231,7 +241,7 @@ fn a_store_is_looked_at() {
         expected: Expected::Absent,
         value: Some(Bytes::from_static(value)),
     };
-    // Of number 9, with ledger 7; and a cursor that has deleted its first entry.
+    // Managed ledger 9 contains ledger 7, and its cursor has acknowledged the first entry.
     let orders = change("ledgers/orders", &[1, 4, 9, 0, 0, 0, 0, 1, 7, 0, 0, 0]);
     let billing = change("cursors/0000000000000009/0000/billing", &[1, 4, 1, 7, 1, 0, 0, 0]);
     let (tell, told) = mpsc::channel();
@@ -239,7 +249,7 @@ fn a_store_is_looked_at() {
     assert_eq!(told.recv().unwrap().unwrap(), [Some(1), Some(2)]);
     drop(metadata);
     let (code, _, err) = folio(&["inspect", at]);
-    assert_eq!(code, Some(2), "somebody has it open");
+    assert_eq!(code, Some(2), "the store is still open");
     assert!(err.contains("open elsewhere"), "{err}");
     drop(store);
 
@@ -275,7 +285,7 @@ fn a_store_is_looked_at() {
     std::fs::create_dir(&other).unwrap();
     std::fs::write(other.join("letters"), "a").unwrap();
     let (code, _, err) = folio(&["inspect", other.to_str().unwrap()]);
-    assert_eq!(code, Some(2), "it holds something else");
+    assert_eq!(code, Some(2), "the directory is not a store");
     assert!(err.contains("there is no store in"), "{err}");
     std::fs::remove_dir_all(&dir).unwrap();
 
@@ -284,7 +294,7 @@ fn a_store_is_looked_at() {
     assert!(!err.is_empty());
 }
 
-/// Runs the command with an end of a pipe that nobody reads as its output.
+/// Runs `folio` with a closed pipe as standard output. Returns its exit code and standard error.
 fn folio_unread(arguments: &[&str]) -> (Option<i32>, String) {
     let (read, write) = std::io::pipe().unwrap();
     drop(read);
@@ -300,7 +310,7 @@ fn output_that_nobody_reads_ends_the_command_quietly() {
         assert_eq!(folio_unread(arguments), (Some(0), String::new()), "{arguments:?}");
     }
     let wrong = [&run[..], &["--set", "fault=loss"]].concat();
-    assert_eq!(folio_unread(&wrong), (Some(1), String::new()), "what it found counts still");
+    assert_eq!(folio_unread(&wrong), (Some(1), String::new()), "a failed run must still exit with 1");
 }
 
 #[test]
@@ -311,7 +321,7 @@ fn output_that_cannot_be_written_is_told_and_exits_with_2() {
         Command::new(env!("CARGO_BIN_EXE_folio")).args(["perf", "list"]).stdout(full).output().unwrap();
     let told = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(2), "{told}");
-    assert!(told.starts_with("folio: the output could not be written: "), "{told}");
+    assert!(told.starts_with("folio: cannot write to standard output: "), "{told}");
 }
 
 #[test]

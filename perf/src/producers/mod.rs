@@ -1,4 +1,4 @@
-//! The producers: many clients, driven by few threads, each with a bound of outstanding messages.
+//! Simulated producers, multiplexed on a few threads, each with a limit on in-flight messages.
 
 mod watched;
 
@@ -21,64 +21,64 @@ use crate::timeline::Timeline;
 pub(crate) use self::watched::Watched;
 use self::watched::{Acks, HALT, Hears, LEAVE, slot};
 
-/// An entry on its way.
+/// An in-flight entry.
 #[derive(Clone, Copy, Debug, Default)]
 struct OnItsWay {
     sent_nanos: u64,
-    /// Where the driver has its key.
+    /// Index into [`Driver::keys`].
     key: u32,
     messages: u32,
 }
 
-/// One producer of the broker.
+/// A broker producer and its in-flight entries.
 struct Sender {
     broker: folio_broker::Producer,
     acks: Arc<CachePadded<Acks>>,
     number: u32,
     topic: usize,
-    /// Entries that were published, and of those that were seen to be told.
+    /// Number of entries published. `seen` counts those whose receipts have been processed.
     entries: u64,
     seen: u64,
-    /// Messages that were made, and that are on their way.
+    /// Number of messages generated. `outstanding` counts those in flight.
     messages: u64,
     outstanding: u32,
     ring: Box<[OnItsWay]>,
 }
 
-/// What is sent in one part of a run, by one thread.
+/// One producer thread's workload for a warm-up round or the measurement.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Part {
-    /// How many messages at most.
+    /// Maximum number of messages to send.
     pub(crate) messages: u64,
-    /// For how long at most.
+    /// Maximum time to send for.
     pub(crate) time: Duration,
-    /// Messages a second.
+    /// Messages per second, or `None` for no limit.
     pub(crate) rate: Option<f64>,
-    /// Whether latencies count, and faults are planted.
+    /// Whether to record latencies and inject faults.
     pub(crate) is_measured: bool,
 }
 
-/// A key: where the driver has it, and what messages call it.
+/// A message key: `at` is its index in [`Driver::keys`], and `name` is the value sent in messages.
 #[derive(Clone, Copy, Debug)]
 struct Key {
     at: u32,
     name: u32,
 }
 
-/// A device has a message on its way; beside the number of its next one.
+/// Set in an element of [`Driver::keys`] while that device has a message in flight.
 const BUSY: u32 = 1 << 31;
 
 /// Drives the producers of one thread.
 pub(crate) struct Driver {
     settings: Settings,
     clock: Arc<SystemClock>,
-    /// What the clock's origin is in milliseconds since 1970.
+    /// The clock's origin, in milliseconds since the Unix epoch.
     origin_ms: u64,
     topics: Vec<Topic>,
     watched: Arc<Watched>,
     thread: u32,
     senders: Vec<Sender>,
-    /// The next number of each key of this thread.
+    /// The next sequence number of each key that this thread owns.
     keys: Vec<u32>,
     random: Random,
     outstanding: u64,
@@ -87,12 +87,12 @@ pub(crate) struct Driver {
     shift: u32,
     pub(crate) latency: Timeline,
     batch: Vec<Bytes>,
-    /// Entries that one of the producers is about to publish.
+    /// Entries queued for the next call to `publish`.
     outbox: Vec<Publish>,
 }
 
 impl Driver {
-    /// Makes the producers of a thread.
+    /// Creates the driver for `thread` and attaches its producers.
     pub(crate) fn new(
         settings: &Settings,
         thread: u32,
@@ -141,16 +141,16 @@ impl Driver {
         Ok(driver)
     }
 
-    /// How many producers of the broker a run has.
+    /// Returns the number of broker producers in a run. With device keys, each client has one per topic.
     pub(crate) fn senders(settings: &Settings) -> u32 {
         let topics = if let Keys::Devices(_) = settings.keys { settings.topics } else { 1 };
         settings.producers.count.saturating_mul(u32::try_from(topics).unwrap_or(u32::MAX))
     }
 
-    /// Makes one of a topic's producers.
+    /// Attaches a producer to `topic`.
     fn join(&mut self, client: u32, number: u32, topic: usize) -> Result<(), RunError> {
         let most = u64::from(self.settings.producers.outstanding).min(self.most_outstanding);
-        // One more for a message that is there twice.
+        // Reserve an extra slot for an injected duplicate.
         let slots = usize::try_from(most + 1).unwrap_or(1).next_power_of_two();
         let at_nanos = (0..slots).map(|_| AtomicU64::new(0)).collect();
         let acks = Arc::new(CachePadded::new(Acks { told: AtomicU64::new(0), at_nanos }));
@@ -173,7 +173,7 @@ impl Driver {
         Ok(())
     }
 
-    /// Sends a part of the run, and waits until all of it is stored.
+    /// Sends `part` and blocks until no messages are in flight or the run is aborted.
     pub(crate) fn run(&mut self, part: &Part) {
         let began = self.clock.now();
         if part.is_measured {
@@ -218,7 +218,9 @@ impl Driver {
         }
     }
 
-    /// Has each producer fill its room with messages of its own keys; whether something was told.
+    /// Fills each producer's in-flight window from its own keys, sending up to `most` messages in total.
+    ///
+    /// Returns `true` if any receipts were processed.
     fn send_own(&mut self, keys: u32, most: u64, sending: &mut Sending) -> bool {
         let (mut has_seen, mut left, mut held) = (false, most, (usize::MAX, false));
         for at in 0..self.senders.len() {
@@ -226,7 +228,7 @@ impl Driver {
             let mut room = self.room(at).min(left);
             let topic = self.senders[at].topic;
             if at.is_multiple_of(8) || held.0 != topic {
-                // One look at the topic for a few producers.
+                // Amortize the backpressure check over several producers.
                 held = (topic, self.holds_back(topic));
             }
             if room == 0 || held.1 {
@@ -248,7 +250,9 @@ impl Driver {
         has_seen
     }
 
-    /// Sends messages of devices that have none on their way, each through any producer; whether something was told.
+    /// Sends up to `most` messages from idle devices, each through a random producer.
+    ///
+    /// Returns `true` if any receipts were processed.
     fn send_of_devices(&mut self, most: u64, sending: &mut Sending) -> bool {
         let mut has_seen = false;
         for at in 0..self.senders.len() {
@@ -263,7 +267,7 @@ impl Driver {
         let threads = u32::try_from(self.settings.producers.threads).unwrap_or(1);
         let (mut left, mut now) = (most, 0);
         while left > 0 && self.outstanding < self.most_outstanding.min(devices.into()) {
-            // One look at the clock for a few messages.
+            // Amortize the clock read over several messages.
             if (most - left).is_multiple_of(16) {
                 now = self.clock.now().as_nanos();
             }
@@ -287,19 +291,19 @@ impl Driver {
         has_seen
     }
 
-    /// How many messages a producer may send now.
+    /// Returns how many more messages the in-flight limits allow producer `at` to send.
     fn room(&self, at: usize) -> u64 {
         let own = self.settings.producers.outstanding - self.senders[at].outstanding;
         u64::from(own).min(self.most_outstanding - self.outstanding)
     }
 
-    /// Whether a subscription of a topic has so much to read that nothing more is to be published for now.
+    /// Returns `true` if publishing must pause because a subscription of `topic` exceeds `producers.unread`.
     fn holds_back(&self, topic: usize) -> bool {
         let unread = self.settings.producers.unread;
         unread != 0 && self.topics[topic].unread() > unread
     }
 
-    /// Sees what was told; whether there was something.
+    /// Processes the new receipts of producer `at`. Returns `true` if there were any.
     fn see(&mut self, at: usize) -> bool {
         let Sender { acks, ring, seen, outstanding, .. } = &mut self.senders[at];
         let has_devices = matches!(self.settings.keys, Keys::Devices(_));
@@ -325,7 +329,10 @@ impl Driver {
         true
     }
 
-    /// Sends messages of a key as one entry, at most so many; how many they were. None if a fault has no room: then nobody sends until it has.
+    /// Queues up to `most` messages of `key` as one entry, or injects a due fault. Returns the message count.
+    ///
+    /// Returns 0 if a due fault does not fit in the producer's in-flight window. The driver then sends
+    /// nothing until it fits in one.
     fn send(&mut self, at: usize, key: Key, most: u64, now: u64, sending: &mut Sending) -> u64 {
         let sent = match sending.fault {
             Some(fault) if sending.left <= sending.fault_at => {
@@ -337,7 +344,7 @@ impl Driver {
                 self.plant(at, key, now, fault);
                 needs
             }
-            // Not beyond the one that has the fault.
+            // End the batch before the message at which the fault is due.
             fault => {
                 let before = if fault.is_some() { sending.left - sending.fault_at } else { u64::MAX };
                 let count = most.min(before).min(self.settings.producers.batch.into());
@@ -360,7 +367,7 @@ impl Driver {
         sent
     }
 
-    /// Sends messages with a fault.
+    /// Generates the next messages of `key` and injects `fault` into them.
     fn plant(&mut self, at: usize, key: Key, now: u64, fault: Fault) {
         let bytes = self.settings.payload_bytes;
         let first = encode(&self.next(at, key, now), bytes);
@@ -388,7 +395,7 @@ impl Driver {
         }
     }
 
-    /// The producer's next message, of this key.
+    /// Returns the fields of the next message, and advances the producer's and the key's sequence numbers.
     #[inline]
     fn next(&mut self, at: usize, key: Key, now: u64) -> Fields {
         let (sender, of_key) = (&mut self.senders[at], &mut self.keys[key.at as usize]);
@@ -404,7 +411,7 @@ impl Driver {
         fields
     }
 
-    /// Makes an entry of the batch; so many messages of it count.
+    /// Encodes and queues the current batch as one entry, counting `messages` messages as in flight.
     fn put_batch(&mut self, at: usize, key: Key, now: u64, messages: u32) {
         let message = if self.settings.has_entries() {
             let sender = &self.senders[at];
@@ -417,11 +424,8 @@ impl Driver {
         self.batch.clear();
     }
 
-    /// Notes an entry that is about to be published; so many messages of it count.
-    #[expect(
-        clippy::inline_always,
-        reason = "the entry was just made: a call would have it written and read again"
-    )]
+    /// Adds `entry` to the outbox, counting `messages` messages as in flight.
+    #[expect(clippy::inline_always, reason = "avoids passing the new entry through memory")]
     #[inline(always)]
     fn put(&mut self, at: usize, key: Key, now: u64, messages: u32, entry: Bytes) {
         let sender = &mut self.senders[at];
@@ -439,7 +443,7 @@ impl Driver {
         self.outbox.push(publish);
     }
 
-    /// Has a producer publish what it is about to, as a broker does that finds several messages of a client in what it has received.
+    /// Publishes the outbox in one call, as a server would after reading several messages from a connection.
     fn publish(&mut self, at: usize) {
         let producer = &mut self.senders[at].broker;
         let _he_has_few_outstanding = match self.outbox.len() {
@@ -449,7 +453,7 @@ impl Driver {
         };
     }
 
-    /// Notes how many messages each key has.
+    /// Writes the number of messages sent for each of this thread's keys into `sent`, indexed by key.
     pub(crate) fn note_sent(&self, sent: &mut [u32]) {
         let threads = self.settings.producers.threads;
         match self.settings.keys {
@@ -469,22 +473,22 @@ impl Driver {
     }
 }
 
-/// How far a part of a run is sent.
+/// A driver's progress through a [`Part`].
 struct Sending {
     left: u64,
     sent: u64,
-    /// A fault that is still to be planted, when so few are left.
+    /// A pending fault, injected when `left` drops to `fault_at`.
     fault: Option<Fault>,
     fault_at: u64,
 }
 
-/// How many messages are due after some time.
-#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a count that is not negative")]
+/// Returns the number of messages due after `elapsed` at `rate` messages per second.
+#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "rounds down a count >= 0")]
 fn due(rate: f64, elapsed: Duration) -> u64 {
     (rate * elapsed.as_secs_f64()) as u64
 }
 
-/// Leaves the processor to others for a while, longer the more often there was nothing to do.
+/// Backs off after `idle` consecutive idle iterations, first by yielding and then by sleeping.
 fn rest(idle: u32) {
     match idle {
         0 => {}

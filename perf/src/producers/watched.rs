@@ -1,4 +1,4 @@
-//! What producers and whoever watches them tell each other.
+//! State shared between the producer threads, their receipt callbacks and the run loop.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
@@ -7,19 +7,19 @@ use crossbeam_utils::CachePadded;
 use folio_broker::{Closed, PublishError, Published, Receipts, Stored};
 use folio_sync::time::Instant;
 
-/// What a producer's client knows of its entries: written where they are told, read by the thread that drives it.
+/// A producer's publish receipts, written by the receipt callback and read by the driver thread.
 #[derive(Debug)]
 pub(super) struct Acks {
-    /// How many are told, in order.
+    /// Number of completed entries. Entries complete in order.
     pub(super) told: AtomicU64,
-    /// When, by the lower part of their number.
+    /// Ring buffer of completion times in nanoseconds, indexed by [`slot`].
     pub(super) at_nanos: Box<[AtomicU64]>,
 }
 
-/// What one of the producers hears.
+/// The receipt callback of one producer.
 pub(super) struct Hears {
     pub(super) acks: Arc<CachePadded<Acks>>,
-    /// The number of an entry from its first message's.
+    /// Shifting a sequence ID right by this many bits gives the entry number.
     pub(super) shift: u32,
     pub(super) watched: Arc<Watched>,
 }
@@ -53,26 +53,26 @@ impl Receipts for Hears {
     }
 }
 
-/// Where something of an entry is, among so many, a power of two.
+/// Returns the index of `entry` in a ring buffer. `slots` must be a power of two.
 pub(super) fn slot(entry: u64, slots: usize) -> usize {
     usize::try_from(entry & (slots as u64 - 1)).unwrap_or(0)
 }
 
-/// What whoever watches a run sees of its producers, and tells them.
+/// Producer counters that the run loop reads, and the stop signal that it sets.
 #[derive(Debug, Default)]
 pub(crate) struct Watched {
-    /// Messages that are stored, by thread.
+    /// Number of messages stored, per producer thread.
     pub(crate) stored: Box<[CachePadded<AtomicU64>]>,
-    /// Messages that were not published.
+    /// Number of failed publishes.
     pub(crate) failed: AtomicU64,
     /// Producers that the broker closed.
     pub(crate) closed: AtomicU64,
     orders: AtomicU8,
 }
 
-/// Producers send nothing any more, and wait for what is on its way.
+/// Signals producers to stop sending and wait for in-flight messages.
 pub(super) const HALT: u8 = 1;
-/// They do not wait either.
+/// Signals producers to stop without waiting for in-flight messages.
 pub(super) const LEAVE: u8 = 2;
 
 impl Watched {
@@ -80,7 +80,7 @@ impl Watched {
         Self { stored: (0..threads).map(|_| CachePadded::default()).collect(), ..Self::default() }
     }
 
-    /// Messages that are stored.
+    /// Returns the total number of messages stored.
     pub(crate) fn stored(&self) -> u64 {
         self.stored.iter().map(|stored| stored.load(Ordering::Relaxed)).sum()
     }

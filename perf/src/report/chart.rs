@@ -1,28 +1,31 @@
-//! Line charts as SVG, written by hand: they follow the reader's light or dark theme by style sheets, and come in two widths, so that text is as large on a phone.
+//! SVG line charts.
+//!
+//! Charts follow the light or dark theme through CSS. HTML pages embed each chart at two widths, so that
+//! labels stay legible on small screens.
 
 use std::fmt::Write;
 
 use super::escape;
 
-/// How values are spread over an axis.
+/// The mapping from values to positions on an axis.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Scale {
-    /// Evenly, from 0 to here.
+    /// Linear, from 0 to the given maximum.
     Linear(f64),
-    /// By their logarithms, from here to there.
+    /// Logarithmic, from the given minimum to the given maximum.
     Log(f64, f64),
-    /// Percentiles by the number of nines, up to so many: each takes as much room as the one before.
+    /// Percentiles, linear in the number of nines (p90 is 1, p99 is 2), up to the given maximum.
     Nines(f64),
 }
 
 impl Scale {
-    /// From 0 to a round number above all of these.
+    /// Returns a linear scale from 0 to 5% above the largest finite value.
     pub(crate) fn linear(values: impl Iterator<Item = f64>) -> Self {
         let most = values.filter(|value| value.is_finite()).fold(0.0, f64::max);
         Self::Linear(if most > 0.0 { most * 1.05 } else { 1.0 })
     }
 
-    /// From a decade below all of these to one above them.
+    /// Returns a logarithmic scale that starts at a power of ten and covers all positive finite values.
     pub(crate) fn log(values: impl Iterator<Item = f64>) -> Self {
         let values = values.filter(|value| *value > 0.0 && value.is_finite());
         let (least, most) =
@@ -31,7 +34,7 @@ impl Scale {
         Self::Log(least, (most * 1.1).max(least * 10.0))
     }
 
-    /// Where a value is, from 0 to 1.
+    /// Returns the position of `value` on the axis, from 0 to 1.
     fn place(self, value: f64) -> f64 {
         let place = match self {
             Self::Linear(most) | Self::Nines(most) => value / most,
@@ -40,7 +43,7 @@ impl Scale {
         place.clamp(0.0, 1.0)
     }
 
-    /// Values that are named, at most about so many.
+    /// Returns the tick values, dividing the axis into at most about `most_ticks` steps.
     fn ticks(self, most_ticks: f64) -> Vec<f64> {
         match self {
             Self::Linear(most) => {
@@ -63,24 +66,24 @@ fn multiples(step: f64, most: f64) -> Vec<f64> {
     (0..100).map(|number| f64::from(number) * step).take_while(|value| *value <= most * 1.000_1).collect()
 }
 
-/// An axis: how values are spread, and written.
+/// The scale and label formatter of an axis.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Axis {
     pub(crate) scale: Scale,
     pub(crate) show: fn(f64) -> String,
 }
 
-/// How a line looks.
+/// The drawing style of a line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Style {
     Plain,
-    /// With what is below it tinted.
+    /// A line with the area below it shaded.
     Area,
-    /// For what stands behind another line of the same hue.
+    /// A thin dotted line, for a secondary series of the same colour.
     Thin,
 }
 
-/// A line: a value for each place of the chart.
+/// A data series, with one y value for each element of [`Chart::places`].
 #[derive(Clone, Debug)]
 pub(crate) struct Line {
     pub(crate) name: String,
@@ -89,7 +92,7 @@ pub(crate) struct Line {
     pub(crate) values: Vec<f64>,
 }
 
-/// A chart whose lines share their places.
+/// A line chart whose series share the x values in `places`.
 #[derive(Clone, Debug)]
 pub(crate) struct Chart {
     pub(crate) title: &'static str,
@@ -99,13 +102,13 @@ pub(crate) struct Chart {
     pub(crate) lines: Vec<Line>,
 }
 
-/// Room around the lines: left for the names of values, below for those of places.
+/// Plot margins. The left and bottom margins hold the axis labels.
 const LEFT: f64 = 58.0;
 const RIGHT: f64 = 12.0;
 const TOP: f64 = 8.0;
 const BOTTOM: f64 = 24.0;
 
-/// Hues, text and rules, light and dark: for the page and for files of charts.
+/// CSS for the light and dark themes, shared by HTML pages and SVG files.
 pub(crate) const THEME: &str = "\
 :root{--paper:#faf9f6;--card:#fff;--ink:#1e1d1b;--soft:#68655f;--rule:#e6e2da;--good:#2b7a4b;--bad:#bd352b;\
 --h0:#2569a8;--h1:#cf5a22;--h2:#36865f;--h3:#8558ab;--h4:#a0711a;--h5:#5b6470}\
@@ -115,19 +118,18 @@ svg text{font:12px ui-sans-serif,system-ui,-apple-system,'Segoe UI',Roboto,sans-
 .grid{stroke:var(--rule);stroke-width:1}.line{fill:none;stroke-width:2;stroke-linejoin:round;stroke-linecap:round}\
 .thin{stroke-width:1.25;stroke-dasharray:1 4}.area{stroke:none;opacity:.13}.at{stroke:var(--soft);stroke-width:1;visibility:hidden}";
 
-/// The hue of a line, for style sheets.
+/// Returns the CSS colour of series `number`.
 pub(crate) fn hue(number: usize) -> String {
     format!("var(--h{})", number % 6)
 }
 
 impl Chart {
-    /// What is inside of an SVG of this size, from this height on.
+    /// Returns the SVG elements of the axes and lines, with the plot area starting at `top`.
     fn draw(&self, width: f64, height: f64, top: f64) -> String {
         let (right, bottom) = (width - RIGHT, height - BOTTOM);
         let x = |place: f64| LEFT + self.x.scale.place(place) * (right - LEFT);
         let y = |value: f64| bottom - self.y.scale.place(value) * (bottom - top);
         let mut svg = String::new();
-        // A string takes everything.
         let mut put = |text: String| svg.push_str(&text);
         for value in self.y.scale.ticks(5.0) {
             let (at, name) = (y(value), (self.y.show)(value));
@@ -163,7 +165,7 @@ impl Chart {
         svg
     }
 
-    /// For a page: with its legend, which says the values under a pointer.
+    /// Renders the chart as an HTML figure whose legend shows the values under the pointer.
     pub(crate) fn figure(&self) -> String {
         let join = |all: Vec<String>| all.join("|");
         let places = self.places.iter().map(|place| format!("{:.4}", self.x.scale.place(*place)));
@@ -200,7 +202,7 @@ impl Chart {
         html
     }
 
-    /// For a file of its own.
+    /// Renders the chart as a standalone SVG file.
     pub(crate) fn file(&self) -> String {
         let (width, height) = (720.0, 340.0);
         let mut head = format!(

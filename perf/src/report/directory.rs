@@ -1,4 +1,4 @@
-//! The folder of a run: a page, its charts, and the figures behind them.
+//! Writes the report directory of a run: HTML, Markdown, charts and raw data.
 
 use std::fmt::Write;
 use std::io;
@@ -15,22 +15,22 @@ use crate::text::{date, micros, seconds, short};
 use crate::timeline::{Latencies, Timeline};
 use crate::window::fewer;
 
-/// Makes a folder for a report, or takes one that is empty.
+/// Creates the report directory `folder`, or accepts an existing empty one.
 ///
 /// # Errors
-/// When it cannot be made, or something is in it.
+/// Returns an error if the directory cannot be created or read, or is not empty.
 pub fn claim(folder: &Path) -> io::Result<()> {
     std::fs::create_dir_all(folder)?;
     if std::fs::read_dir(folder)?.next().is_some() {
-        return Err(io::Error::new(io::ErrorKind::DirectoryNotEmpty, "it is not empty"));
+        return Err(io::Error::new(io::ErrorKind::DirectoryNotEmpty, "directory is not empty"));
     }
     Ok(())
 }
 
-/// Writes a report into a folder.
+/// Writes all report files to `folder`, which [`claim`] prepares.
 ///
 /// # Errors
-/// When that is not possible; then a part of it may be there.
+/// Returns an error if a file cannot be written. The directory may then contain a partial report.
 pub fn write(report: &Report, scenario: &Scenario, folder: &Path) -> io::Result<()> {
     let put = |name: &str, text: &str| std::fs::write(folder.join(name), text);
     let charts = charts(report);
@@ -51,7 +51,7 @@ pub fn write(report: &Report, scenario: &Scenario, folder: &Path) -> io::Result<
     Ok(())
 }
 
-/// The publish latency and those of each application, by their names.
+/// Returns the publish latencies and each application's end-to-end latencies, with their names.
 fn latencies(report: &Report) -> impl Iterator<Item = (String, &Timeline)> {
     let of = |number| if report.applications.len() > 1 { format!("-{number}") } else { String::new() };
     let applications = report.applications.iter().enumerate();
@@ -72,7 +72,7 @@ fn charts(report: &Report) -> Vec<(&'static str, Chart)> {
         line("delivered", 1, Style::Plain, column(&info.rates, 2)),
     ];
     let throughput = Chart {
-        title: "Messages a second",
+        title: "Throughput (messages/s)",
         x: time(report.seconds),
         y: Axis { scale: Scale::linear(all(&rates).into_iter()), show: short },
         places: column(&info.rates, 0),
@@ -82,15 +82,15 @@ fn charts(report: &Report) -> Vec<(&'static str, Chart)> {
     let waiting: Vec<_> =
         samples.iter().map(|sample| sample.stored.saturating_sub(sample.received) as f64).collect();
     let backlog = Chart {
-        title: "Backlog, in messages",
+        title: "Backlog (messages)",
         x: time(report.seconds),
         y: Axis { scale: Scale::linear(waiting.iter().copied()), show: short },
         places: samples.iter().map(|sample| sample.at).collect(),
-        lines: vec![line("stored, not delivered yet", 3, Style::Area, waiting)],
+        lines: vec![line("stored but undelivered", 3, Style::Area, waiting)],
     };
     let curves = vec![
         line("publish", 0, Style::Plain, column(&info.percentiles, 1)),
-        line("end to end", 1, Style::Plain, column(&info.percentiles, 2)),
+        line("end-to-end", 1, Style::Plain, column(&info.percentiles, 2)),
     ];
     let nines = info.percentiles.last().map_or(1.0, |last| last[0]);
     let by_percentile = Chart {
@@ -108,7 +108,7 @@ fn charts(report: &Report) -> Vec<(&'static str, Chart)> {
     ]
 }
 
-/// What a number of nines is called.
+/// Formats a number of nines as a percentile, for example 3 as `99.9`.
 pub(crate) fn percentile(nines: f64) -> String {
     let percent = 100.0 - 10_f64.powf(2.0 - nines);
     let text = format!("{percent:.4}");
@@ -132,9 +132,9 @@ fn over_time(report: &Report) -> Chart {
     let p99 = |latencies: &Latencies| latencies.value_at_quantile(0.99);
     let lines = vec![
         line("publish p99", 0, Style::Plain, &publish, p99),
-        line("its slowest", 0, Style::Thin, &publish, Latencies::max),
-        line("end to end p99", 1, Style::Plain, &arrival, p99),
-        line("its slowest", 1, Style::Thin, &arrival, Latencies::max),
+        line("publish max", 0, Style::Thin, &publish, Latencies::max),
+        line("end-to-end p99", 1, Style::Plain, &arrival, p99),
+        line("end-to-end max", 1, Style::Thin, &arrival, Latencies::max),
     ];
     Chart {
         title: "Latency over time",
@@ -160,25 +160,25 @@ fn page(report: &Report, scenario: &Scenario, charts: &[(&str, Chart)]) -> Strin
     let disturbed = report.disturbed();
     if !disturbed.is_empty() {
         let what = super::escape(&disturbed.join("; "));
-        page.put(&format!(r#"<p class="note">The machine was not quiet: {what}.</p>"#));
+        page.put(&format!(r#"<p class="note">System noise may have affected the results: {what}.</p>"#));
     }
     let publish = percentiles(&report.publish.total());
     let arrival = report.slowest().map(|latency| percentiles(&latency.total())).unwrap_or_default();
     let kept_up = report.kept_up().map_or("whole run".to_owned(), |kept_up| {
-        format!("{:.1} % of what was stored", kept_up.egress * 100.0)
+        format!("{:.1}% of the publish rate", kept_up.egress * 100.0)
     });
     let load =
-        report.load_share().map_or(String::new(), |load| format!("{:.0} % of it is the load", load * 100.0));
+        report.load_share().map_or(String::new(), |load| format!(", {:.0}% in load generator", load * 100.0));
     page.tiles(&[
         ("Delivered", format!("{}/s", short(report.egress())), kept_up),
-        ("Publish, p99", publish[2].clone(), format!("median {}", publish[0])),
-        ("End to end, p99", arrival[2].clone(), format!("median {}", arrival[0])),
+        ("Publish p99", publish[2].clone(), format!("median {}", publish[0])),
+        ("End-to-end p99", arrival[2].clone(), format!("median {}", arrival[0])),
         (
-            "Most backlog",
+            "Peak backlog",
             short(report.most_backlog as f64),
             format!("of {} messages", short(report.messages as f64)),
         ),
-        ("Processor time", Unit::Nanos.show(report.cpu), format!("a message; {load}")),
+        ("CPU time", Unit::Nanos.show(report.cpu), format!("per message{load}")),
     ]);
     page.put(r#"<section class="charts">"#);
     for (_, chart) in charts {
@@ -187,15 +187,15 @@ fn page(report: &Report, scenario: &Scenario, charts: &[(&str, Chart)]) -> Strin
     page.put("</section><h2>Latency</h2>");
     page.table(&percentile_rows(report));
     if !report.threads.is_empty() {
-        page.put("<h2>Processor time a message, by threads</h2>");
+        page.put("<h2>CPU time per message, by thread</h2>");
         let bar = |(name, nanos): (String, f64)| {
             let hue = if is_load(&name) { 5 } else { 0 };
-            let name = if is_load(&name) { format!("{name} (load)") } else { name };
+            let name = if is_load(&name) { format!("{name} (load generator)") } else { name };
             (name, nanos, Unit::Nanos.show(nanos), hue)
         };
         page.bars(&report.threads_by_time().into_iter().map(bar).collect::<Vec<_>>());
     }
-    page.put("<h2>Everything measured</h2>");
+    page.put("<h2>All measurements</h2>");
     let mut facts = report.rows();
     facts.push(("machine".to_owned(), report.machine.clone()));
     facts.push(("scenario".to_owned(), scenario.settings.description.clone()));
@@ -204,14 +204,13 @@ fn page(report: &Report, scenario: &Scenario, charts: &[(&str, Chart)]) -> Strin
     page.put(&format!("<details><summary>All settings</summary><pre>{settings}</pre></details>"));
     let version = env!("CARGO_PKG_VERSION");
     page.put(&format!(
-        "<footer>Folio {version}. The figures are beside this page, as CSV, JSON and HDR histograms.</footer>"
+        "<footer>Folio {version}. The raw data is in this directory, as CSV, JSON and HdrHistogram files.</footer>"
     ));
     page.finish()
 }
 
 fn readme(report: &Report, charts: &[(&str, Chart)]) -> String {
     let mut text = format!("# {}\n\n{}\n\n{}\n\n", report.name, report.headline(), report.verdict);
-    // A string takes everything.
     let mut put = |line: String| text.push_str(&line);
     put(format!("{}, {}\n\n| | |\n|---|---|\n", date(report.began_at), report.machine));
     for (name, value) in report.rows() {
@@ -226,7 +225,8 @@ fn readme(report: &Report, charts: &[(&str, Chart)]) -> String {
     for (name, chart) in charts {
         put(format!("\n![{}]({name}.svg)\n", chart.title));
     }
-    put("\n[report.html](report.html) has the same and more for a browser; resolved-config.yaml runs it again.\n".to_owned());
+    put("\nSee [report.html](report.html) for the full report.\n".to_owned());
+    put("To repeat this run, use `folio perf run resolved-config.yaml`.\n".to_owned());
     text
 }
 
@@ -253,11 +253,11 @@ fn latency(report: &Report) -> String {
     text
 }
 
-/// The histograms of all intervals, as other tools read them: in microseconds, with a tag for each latency.
+/// Returns an `HdrHistogram` interval log in microseconds, with one tag per latency series.
 fn histograms(report: &Report) -> io::Result<Vec<u8>> {
     let (mut log, mut serializer) = (Vec::new(), V2DeflateSerializer::new());
     let mut writer = IntervalLogWriterBuilder::new()
-        .add_comment("latencies in microseconds; the greatest ones in milliseconds")
+        .add_comment("latencies in microseconds; interval maximums in milliseconds")
         .with_start_time(report.began_at)
         .with_base_time(report.began_at)
         .with_max_value_divisor(1_000.0)

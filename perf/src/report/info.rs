@@ -1,4 +1,4 @@
-//! What a run's folder says for programs: one file of JSON, which is read again to compare runs, also those of other builds.
+//! The machine-readable summary of a run. Comparisons also read summaries written by other builds.
 
 use std::path::Path;
 
@@ -8,10 +8,10 @@ use crate::text::date;
 use crate::timeline::{Latencies, Timeline};
 use crate::window::fewer;
 
-/// The file's name.
+/// Name of the summary file in a report directory.
 pub(super) const FILE: &str = "run-info.json";
 
-/// The figures that are compared.
+/// The JSON keys and units of the metrics. The keys must be the same in all builds.
 const METRICS: [(&str, Unit); 7] = [
     ("delivered", Unit::Rate),
     ("processor time a message", Unit::Nanos),
@@ -22,37 +22,37 @@ const METRICS: [(&str, Unit); 7] = [
     ("most backlog", Unit::Messages),
 ];
 
-/// How many points a line has at most.
+/// Maximum number of samples in a chart series.
 pub(super) const POINTS: usize = 120;
 
-/// A run, as its folder tells of it.
+/// The summary of a run, as stored in `run-info.json`.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct RunInfo {
-    /// The scenario.
+    /// The scenario name.
     pub name: String,
-    /// What it is about.
+    /// A one-line description of the workload.
     pub headline: String,
-    /// When it began.
+    /// The start time, in UTC.
     pub began: String,
-    /// Where it ran.
+    /// A description of the hardware and operating system.
     pub machine: String,
-    /// Whether anything was wrong, in words.
+    /// The verification result, as text.
     pub verdict: String,
-    /// Whether nothing was.
+    /// Whether verification passed.
     pub is_good: bool,
-    /// Whether it came to its end.
+    /// `false` if the run was interrupted by a stop request.
     pub is_complete: bool,
-    /// What makes its figures worth less.
+    /// Warnings about system noise.
     pub disturbed: Vec<String>,
-    /// Its figures.
+    /// The metrics used in comparisons.
     pub metrics: Vec<Metric>,
-    /// At some moments: the seconds, and messages that were stored and that arrived a second until then.
+    /// Throughput as `[elapsed seconds, stored, delivered]`, in messages per second since the previous point.
     pub rates: Vec<[f64; 3]>,
-    /// Of some percentiles: their number of nines, and latencies of publishing and of arriving, in microseconds.
+    /// Latency in microseconds as `[nines, publish, end-to-end]`, where 2 nines is p99 and 3 is p99.9.
     pub percentiles: Vec<[f64; 3]>,
 }
 
-/// Latencies by the number of nines of their percentiles, as far as there are messages.
+/// Returns the points of [`RunInfo::percentiles`], up to as many nines as the sample size supports (1 to 6).
 pub(crate) fn by_nines(publish: &Latencies, arrival: &Latencies) -> Vec<[f64; 3]> {
     let most = (publish.len().max(10) as f64).log10().min(6.0);
     let steps = (0..=60).map(|step| most * f64::from(step) / 60.0);
@@ -62,7 +62,7 @@ pub(crate) fn by_nines(publish: &Latencies, arrival: &Latencies) -> Vec<[f64; 3]
 }
 
 impl RunInfo {
-    /// What a report says.
+    /// Returns the summary of `report`.
     pub fn of(report: &Report) -> Self {
         let samples = fewer(&report.samples, POINTS);
         let rates = samples.windows(2).map(|two| {
@@ -86,7 +86,7 @@ impl RunInfo {
         }
     }
 
-    /// As JSON.
+    /// Returns the summary as JSON.
     pub fn to_json(&self) -> String {
         let text = |text: &str| Node::made(Value::Text(text.to_owned()));
         let flag = |flag| Node::made(Value::Flag(flag));
@@ -114,10 +114,10 @@ impl RunInfo {
         Node::made(Value::Section(all.collect())).to_json()
     }
 
-    /// Reads it from a run's folder.
+    /// Reads `run-info.json` from the report directory `folder`.
     ///
     /// # Errors
-    /// [`ScenarioError`] when it is not there, or cannot be read.
+    /// Returns an error if the file cannot be read or parsed, or lacks a required field.
     pub fn read(folder: &Path) -> Result<Self, ScenarioError> {
         let file = folder.join(FILE);
         let shown = file.display().to_string().into();
@@ -132,7 +132,7 @@ impl RunInfo {
         let get = |name: &str| {
             all.get(name)
                 .map(|node| &node.value)
-                .ok_or_else(|| all.origin.wrong(format!("there is no {name}")))
+                .ok_or_else(|| all.origin.wrong(format!("missing field `{name}`")))
         };
         let text = |name| {
             get(name).map(|value| if let Value::Text(text) = value { text.clone() } else { String::new() })
@@ -177,7 +177,7 @@ mod tests {
     fn what_is_written_is_read_again() {
         let info = RunInfo {
             name: "a \"name\"\n".to_owned(),
-            verdict: "WRONG: 1 lost;\n  at µ".to_owned(),
+            verdict: "FAILED: 1 lost;\n  at µ".to_owned(),
             is_good: true,
             disturbed: vec!["others".to_owned()],
             metrics: METRICS.map(|(name, unit)| Metric { name, value: 3.0, unit }).to_vec(),
@@ -189,7 +189,7 @@ mod tests {
         let less = Node::parse(&"old/run-info.json".into(), "{\"name\": \"x\"}").unwrap();
         assert_eq!(
             RunInfo::parse(&less).unwrap_err().to_string(),
-            "old/run-info.json:1: there is no disturbed"
+            "old/run-info.json:1: missing field `disturbed`"
         );
     }
 }

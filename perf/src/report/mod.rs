@@ -1,4 +1,4 @@
-//! What a run measured, and how it is shown.
+//! The results of a run, rendered as text, Markdown, HTML, CSV and JSON.
 
 mod chart;
 mod directory;
@@ -21,75 +21,75 @@ use crate::timeline::{Latencies, Timeline};
 use crate::verdict::Verdict;
 use crate::window::{Sample, Window};
 
-/// What a run measured.
+/// The measurements and verification result of a run.
 #[derive(Clone, Debug)]
 pub struct Report {
-    /// The scenario.
+    /// The scenario name.
     pub name: String,
-    /// What was run.
+    /// The resolved settings.
     pub settings: Settings,
-    /// When it began.
+    /// The start time.
     pub began_at: SystemTime,
-    /// Where it ran.
+    /// A description of the hardware and operating system.
     pub machine: String,
-    /// What the machine did before, if somebody looked.
+    /// The state of the machine before the run, if the caller sampled it.
     pub before: Option<Before>,
-    /// What it did beside the run, where that can be read.
+    /// System noise during the run, if the platform reports it.
     pub beside: Option<Beside>,
-    /// The longest time in which the process did not run, though it had to.
+    /// The longest sleep of the run loop, which polls every 5 ms. A large value means the process was paused.
     pub stood_still: Duration,
-    /// The most bytes of memory that the process had.
+    /// Peak resident memory in bytes, if the platform reports it.
     pub most_memory: Option<u64>,
-    /// Whether anything was wrong.
+    /// The verification result.
     pub verdict: Verdict,
-    /// Messages that were stored in the measurement.
+    /// Number of messages stored, excluding warm-up.
     pub messages: u64,
-    /// Seconds from the first message until all had arrived.
+    /// Seconds from the start of the measurement until all messages were delivered.
     pub seconds: f64,
-    /// Seconds until all were stored.
+    /// Seconds from the start of the measurement until all messages were stored.
     pub sending: f64,
-    /// The steady part, if the run was long enough to have one.
+    /// Steady-state throughput, or `None` if the run was too short.
     pub window: Option<Window>,
-    /// The most messages that were stored and had not arrived at any sample.
+    /// The largest sampled number of stored but undelivered messages.
     pub most_backlog: u64,
-    /// What was seen, several times a second.
+    /// Message counts, sampled every 100 ms.
     pub samples: Vec<Sample>,
-    /// Processor time of the whole process, in nanoseconds a message.
+    /// CPU time of the whole process, in nanoseconds per message.
     pub cpu: f64,
-    /// The same by threads, where it can be read; producers and consumers are the load's.
+    /// CPU time by thread name, in nanoseconds per message. Empty if the platform does not report it.
     pub threads: Vec<(String, f64)>,
-    /// Allocations a message, if they were counted.
+    /// Allocations per message, if they were counted.
     pub allocations: Option<f64>,
-    /// Entries that were read from the cache, and from storage.
+    /// Number of entries read, as `(from cache, from storage)`.
     pub reads: (u64, u64),
-    /// Ledgers that were made, and that went.
+    /// Number of ledgers, as `(created, trimmed)`.
     pub ledgers: (u64, u64),
-    /// Messages that went to a ledger's worker with one submission, on average.
+    /// Average number of messages per job submitted to a ledger worker.
     pub batch: f64,
-    /// How often a consumer left and came back.
+    /// Number of consumer restarts.
     pub restarts: u64,
-    /// From sending until it was known to be stored.
+    /// Publish latency, from sending a message to its receipt.
     pub publish: Timeline,
-    /// From sending until it arrived, for each application.
+    /// End-to-end latency of each application, from sending a message to consuming it.
     pub applications: Vec<Timeline>,
 }
 
 /// How well consumers kept up with producers.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct KeptUp {
-    /// Messages that arrived of those stored, in the steady window.
+    /// Ratio of the delivery rate to the publish rate in the steady-state window.
     pub egress: f64,
-    /// The most messages that were stored and had not arrived at any sample.
+    /// The largest sampled number of stored but undelivered messages.
     pub backlog: u64,
-    /// As many as may be outstanding, in receive queues, and stored in 50 ms.
+    /// The acceptable backlog: the in-flight limit, plus all receive queues, plus 50 ms of publishing.
     pub bound: u64,
 }
 
 impl KeptUp {
-    /// How much of what is published is received at least by who keeps up: the gate for the whole system.
+    /// The minimum ratio of delivery rate to publish rate that counts as keeping up.
     pub const LEAST_EGRESS: f64 = 0.97;
 
-    /// Whether they did.
+    /// Returns `true` if `egress` is at least [`Self::LEAST_EGRESS`] and `backlog` is within `bound`.
     pub fn is_good(&self) -> bool {
         self.egress >= Self::LEAST_EGRESS && self.backlog <= self.bound
     }
@@ -99,40 +99,40 @@ impl fmt::Display for KeptUp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { egress, backlog, bound } = self;
         if self.is_good() {
-            return write!(f, "yes: {egress:.3} of what was stored arrived meanwhile, and no backlog grew");
+            return write!(f, "yes: delivered at {egress:.3}x the publish rate, backlog within limit");
         }
-        write!(f, "no: {egress:.3} of what was stored arrived meanwhile")?;
+        write!(f, "no: delivered at {egress:.3}x the publish rate")?;
         if backlog > bound {
-            write!(f, ", and the backlog came to {}, above {}", count(*backlog), count(*bound))?;
+            write!(f, ", peak backlog {} exceeded the limit of {}", count(*backlog), count(*bound))?;
         }
         Ok(())
     }
 }
 
-/// The percentiles that are shown, and their names.
+/// The reported quantiles and their labels.
 pub(crate) const PERCENTILES: [(f64, &str); 5] =
     [(0.5, "p50"), (0.9, "p90"), (0.99, "p99"), (0.999, "p99.9"), (1.0, "max")];
 
-/// The percentiles of latencies, for readers.
+/// Returns the formatted latency at each of [`PERCENTILES`].
 pub(crate) fn percentiles(latencies: &Latencies) -> [String; 5] {
     PERCENTILES.map(|(quantile, _)| micros(latencies.value_at_quantile(quantile) as f64))
 }
 
-/// One figure of a run, to be compared with other runs'.
+/// A measurement that is compared across runs.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Metric {
-    /// What it is.
+    /// The metric's key in `run-info.json`.
     pub name: &'static str,
-    /// Its value.
+    /// The measured value.
     pub value: f64,
-    /// How it is written.
+    /// The unit of `value`.
     pub unit: Unit,
 }
 
-/// What a figure is in.
+/// The unit of a [`Metric`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unit {
-    /// Messages a second; more is better.
+    /// Messages per second.
     Rate,
     /// Nanoseconds.
     Nanos,
@@ -143,7 +143,7 @@ pub enum Unit {
 }
 
 impl Unit {
-    /// A value for readers.
+    /// Formats `value` in this unit.
     pub(crate) fn show(self, value: f64) -> String {
         match self {
             Self::Rate => format!("{}/s", short(value)),
@@ -155,13 +155,13 @@ impl Unit {
 }
 
 impl Report {
-    /// How well consumers kept up; unknown if the run was too short to have a steady window.
+    /// Returns how well consumers kept up, or `None` if the run has no steady-state window.
     pub fn kept_up(&self) -> Option<KeptUp> {
         let window = self.window?;
         #[expect(
             clippy::cast_possible_truncation,
             clippy::cast_sign_loss,
-            reason = "a count, of few messages"
+            reason = "a small non-negative count"
         )]
         let in_50_ms = (window.ingress * 0.05) as u64;
         Some(KeptUp {
@@ -171,17 +171,17 @@ impl Report {
         })
     }
 
-    /// Messages that arrived a second in the steady window, or over the whole run if it has none.
+    /// Returns the messages delivered per second in the steady-state window, or else over the whole run.
     pub fn egress(&self) -> f64 {
         self.window.map_or(self.messages as f64 / self.seconds.max(1e-9), |window| window.egress)
     }
 
-    /// The latencies of the application that had to wait longest.
+    /// Returns the end-to-end latencies of the application with the highest p99.
     pub(crate) fn slowest(&self) -> Option<&Timeline> {
         self.applications.iter().max_by_key(|latency| latency.total().value_at_quantile(0.99))
     }
 
-    /// What is compared with other runs.
+    /// Returns the metrics used in comparisons, starting with the delivery rate.
     pub fn metrics(&self) -> Vec<Metric> {
         let (publish, arrival) = (self.publish.total(), self.slowest().map(Timeline::total));
         let at = |latencies: &Latencies, quantile| latencies.value_at_quantile(quantile) as f64;
@@ -199,16 +199,17 @@ impl Report {
         all
     }
 
-    /// What makes its figures worth less: the machine was not quiet.
+    /// Returns warnings about system noise before and during the run.
     pub fn disturbed(&self) -> Vec<String> {
-        let before = self.before.iter().flat_map(Before::disturbed).map(|what| format!("before it {what}"));
+        let before =
+            self.before.iter().flat_map(Before::disturbed).map(|what| format!("{what} before the run"));
         let beside = self.beside.iter().flat_map(Beside::disturbed);
         let still = (self.stood_still > Duration::from_secs(1))
-            .then(|| format!("the process stood still for {:.1} s", self.stood_still.as_secs_f64()));
+            .then(|| format!("the process was paused for {:.1} s", self.stood_still.as_secs_f64()));
         before.chain(beside).chain(still).collect()
     }
 
-    /// Threads with their processor time, most first; none that took hardly any.
+    /// Returns CPU time by thread name in descending order, omitting shares of 0.5% or less.
     pub(crate) fn threads_by_time(&self) -> Vec<(String, f64)> {
         let mut threads = self.threads.clone();
         threads.retain(|(_, nanos)| *nanos * 200.0 > self.cpu);
@@ -216,14 +217,14 @@ impl Report {
         threads
     }
 
-    /// The part of the processor time that the load itself took, where it can be read.
+    /// Returns the fraction of CPU time used by producer and consumer threads, if available.
     pub fn load_share(&self) -> Option<f64> {
         let sum: f64 = self.threads.iter().map(|(_, nanos)| nanos).sum();
         let load = self.threads.iter().filter(|(name, _)| is_load(name)).map(|(_, nanos)| nanos).sum::<f64>();
         (sum > 0.0).then_some(load / sum)
     }
 
-    /// What it is about, in a line.
+    /// Returns a one-line description of the workload.
     pub(crate) fn headline(&self) -> String {
         let Settings { producers, consumers, payload_bytes, broker, topics, keys, .. } = &self.settings;
         let devices = if let Keys::Devices(count) = keys {
@@ -243,7 +244,7 @@ impl Report {
             Storage::Memory => "in memory",
         };
         format!(
-            "{devices}{} producers, {applications}{} {} consumer{}{topics}, {} bytes a message, {storage}",
+            "{devices}{} producers, {applications}{} {} consumer{}{topics}, {} bytes per message, {storage}",
             producers.count,
             consumers.count,
             consumers.sharing.name(),
@@ -252,25 +253,25 @@ impl Report {
         )
     }
 
-    /// Everything that was measured, by name.
+    /// Returns the label and formatted value of each row of the summary table.
     pub(crate) fn rows(&self) -> Vec<(String, String)> {
         let mut rows = Vec::new();
         let mut row = |name: &str, value: String| rows.push((name.to_owned(), value));
         let stored = match self.window {
             Some(window) => format!(
-                "{} messages/s in a steady window of {:.1} s, {:.3} of what was stored",
+                "{} messages/s over {:.1} s of steady state, {:.3}x the publish rate",
                 count(whole(window.egress)),
                 window.seconds,
                 window.egress / window.ingress
             ),
-            None => format!("{} messages/s; too short for a steady window", count(whole(self.egress()))),
+            None => format!("{} messages/s (run too short for steady state)", count(whole(self.egress()))),
         };
         row("delivered", stored);
-        let kept_up = self.kept_up().map_or("not known".to_owned(), |kept_up| kept_up.to_string());
+        let kept_up = self.kept_up().map_or("unknown".to_owned(), |kept_up| kept_up.to_string());
         row("consumers kept up", kept_up);
         row(
-            "most backlog",
-            format!("{} messages, of {} samples", count(self.most_backlog), self.samples.len()),
+            "peak backlog",
+            format!("{} messages ({} samples)", count(self.most_backlog), self.samples.len()),
         );
         let line = |latencies: &Timeline| {
             let [p50, _, p99, p999, max] = percentiles(&latencies.total());
@@ -282,37 +283,42 @@ impl Report {
         }
         let load = self
             .load_share()
-            .map_or(String::new(), |load| format!(", {:.0} % of it producers and consumers", load * 100.0));
-        row("processor time", format!("{} a message{load}", Unit::Nanos.show(self.cpu)));
+            .map_or(String::new(), |load| format!(", {:.0}% in producers and consumers", load * 100.0));
+        row("CPU time", format!("{} per message{load}", Unit::Nanos.show(self.cpu)));
         let threads = self.threads_by_time().into_iter().map(|(name, nanos)| format!("{name} {nanos:.0}"));
         let threads: Vec<_> = threads.take(6).collect();
         if !threads.is_empty() {
-            row("of it by threads, ns", threads.join(", "));
+            row("CPU by thread (ns)", threads.join(", "));
         }
         row(
-            "messages and time",
-            format!("{} in {:.1} s, stored after {:.1} s", count(self.messages), self.seconds, self.sending),
+            "messages",
+            format!(
+                "{} in {:.1} s, all stored after {:.1} s",
+                count(self.messages),
+                self.seconds,
+                self.sending
+            ),
         );
         if let Some(allocations) = self.allocations {
-            row("allocations", format!("{allocations:.2} a message"));
+            row("allocations", format!("{allocations:.2} per message"));
         }
-        row("with one hand-over", format!("{:.1} messages", self.batch));
+        row("append batching", format!("{:.1} messages per ledger job", self.batch));
         row("reads", format!("{} from the cache, {} from storage", count(self.reads.0), count(self.reads.1)));
-        row("ledgers", format!("{} made, {} gone", count(self.ledgers.0), count(self.ledgers.1)));
+        row("ledgers", format!("{} created, {} trimmed", count(self.ledgers.0), count(self.ledgers.1)));
         if self.settings.restarts.is_some() {
-            row("restarts", format!("{} consumers left and came back", count(self.restarts)));
+            row("restarts", format!("{} consumer reconnections", count(self.restarts)));
         }
         if let Some(most) = self.most_memory {
-            row("most memory", format!("{} MiB", count(most >> 20)));
+            row("peak memory", format!("{} MiB", count(most >> 20)));
         }
         for what in self.disturbed() {
-            row("not quiet", what);
+            row("system noise", what);
         }
         rows
     }
 }
 
-/// Whether threads of this name are the load's, and not the broker's.
+/// Returns `true` if `name` is the name of a load generator (producer or consumer) thread.
 pub(crate) fn is_load(name: &str) -> bool {
     name.starts_with("producer") || name.starts_with("consumer")
 }
@@ -320,7 +326,7 @@ pub(crate) fn is_load(name: &str) -> bool {
 #[expect(
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,
-    reason = "a rate, of which it is the whole part"
+    reason = "rates are non-negative and fit in `u64`"
 )]
 fn whole(rate: f64) -> u64 {
     rate.round() as u64
@@ -343,15 +349,15 @@ mod tests {
     #[test]
     fn who_kept_up_is_said_in_words() {
         for (egress, backlog, good, says) in [
-            (0.99, 100, true, "yes: 0.990 of what was stored arrived meanwhile, and no backlog grew"),
-            (0.96, 100, false, "no: 0.960 of what was stored arrived meanwhile"),
+            (0.99, 100, true, "yes: delivered at 0.990x the publish rate, backlog within limit"),
+            (0.96, 100, false, "no: delivered at 0.960x the publish rate"),
             (
                 1.0,
                 1_001,
                 false,
-                "no: 1.000 of what was stored arrived meanwhile, and the backlog came to 1,001, above 100",
+                "no: delivered at 1.000x the publish rate, peak backlog 1,001 exceeded the limit of 100",
             ),
-            (f64::NAN, 0, false, "no: NaN of what was stored arrived meanwhile"),
+            (f64::NAN, 0, false, "no: delivered at NaNx the publish rate"),
         ] {
             let kept_up = KeptUp { egress, backlog, bound: 100 };
             assert_eq!((kept_up.is_good(), kept_up.to_string().as_str()), (good, says));

@@ -1,4 +1,4 @@
-//! Pages that need nothing beside them: style sheet and script are inside.
+//! Self-contained HTML pages with inline CSS and JavaScript.
 
 use std::fmt::Write;
 
@@ -34,7 +34,7 @@ details{margin-top:3rem;color:var(--soft)}summary{cursor:pointer}pre{overflow-x:
 .lane i,.lane u{position:absolute;top:50%;transform:translate(-50%,-50%);background:currentColor}.lane i{width:.6rem;height:.6rem;border-radius:50%;opacity:.5}.lane u{width:2px;height:1.1rem}.no{color:var(--soft)}\
 @media(max-width:480px){.lanes tr{display:grid;grid-template-columns:minmax(0,1fr) auto;gap:0 .6rem;border-top:1px solid var(--rule);padding:.5rem .8rem}.lanes tr:first-child{border-top:0}.lanes td{border:0;padding:.1rem 0;width:auto!important}.lane{grid-column:1/3;grid-row:2}.lanes td:last-child{grid-column:1/3}}footer{margin-top:3rem;color:var(--soft);font-size:.85rem}";
 
-/// Says in the legend what a chart has where the pointer is.
+/// Script that shows the values under the pointer in a chart's legend.
 const SCRIPT: &str = "\
 for(const f of document.querySelectorAll('figure[data-x]')){\
 const xs=f.dataset.x.split('|').map(Number),ts=f.dataset.t.split('|'),when=f.querySelector('.when'),\
@@ -45,12 +45,12 @@ let n=0;xs.forEach((x,i)=>{if(Math.abs(x-p)<Math.abs(xs[n]-p))n=i});when.value=t
 at.setAttribute('transform',`translate(${l+xs[n]*w})`);at.style.visibility='visible'};\
 s.onpointerleave=()=>{when.value='';ys.forEach(([o])=>o.value='');at.style.visibility='hidden'}}}";
 
-/// Text as it stands in a page.
+/// Escapes text for HTML content or a double-quoted attribute.
 pub(crate) fn escape(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
 
-/// A page that is being written.
+/// An HTML page builder.
 #[derive(Debug)]
 pub(crate) struct Page {
     title: String,
@@ -58,7 +58,7 @@ pub(crate) struct Page {
 }
 
 impl Page {
-    /// With its heading; `when` and where it was made come above it.
+    /// Creates a page with the heading `title`, with `when` above it and `lead` below it.
     pub(crate) fn new(title: &str, lead: &str, when: &str) -> Self {
         let mut page = Self { title: title.to_owned(), body: String::new() };
         page.put(&format!(
@@ -70,18 +70,18 @@ impl Page {
         page
     }
 
-    /// Adds what is HTML already.
+    /// Appends HTML without escaping it.
     pub(crate) fn put(&mut self, html: &str) {
         self.body.push_str(html);
     }
 
-    /// Says whether all is well.
+    /// Appends a pass or fail banner.
     pub(crate) fn verdict(&mut self, is_good: bool, text: &str) {
         let class = if is_good { "verdict" } else { "verdict bad" };
         self.put(&format!(r#"<p class="{class}">{}</p>"#, escape(text)));
     }
 
-    /// Adds large figures, each with its name and something small below it.
+    /// Appends headline metrics, each given as `(label, value, caption)`.
     pub(crate) fn tiles(&mut self, tiles: &[(&str, String, String)]) {
         self.put(r#"<dl class="tiles">"#);
         for (name, value, small) in tiles {
@@ -91,7 +91,7 @@ impl Page {
         self.put("</dl>");
     }
 
-    /// Adds a table; the first row is its head. On a phone it is without its third column.
+    /// Appends a table whose first row is the header. Small screens hide the third column.
     pub(crate) fn table(&mut self, rows: &[Vec<String>]) {
         self.put(r#"<div class="scroll"><table class="few">"#);
         for (at, row) in rows.iter().enumerate() {
@@ -105,7 +105,7 @@ impl Page {
         self.put("</table></div>");
     }
 
-    /// Adds names with what is to be said of them.
+    /// Appends a table of labels and values.
     pub(crate) fn facts(&mut self, facts: &[(String, String)]) {
         self.put(r#"<div class="scroll"><table class="facts">"#);
         for (name, value) in facts {
@@ -114,7 +114,7 @@ impl Page {
         self.put("</table></div>");
     }
 
-    /// Adds bars: a name, its value, how it is written, and its hue.
+    /// Appends a bar chart, with each bar given as `(label, value, formatted value, colour index)`.
     pub(crate) fn bars(&mut self, bars: &[(String, f64, String, usize)]) {
         let most = bars.iter().map(|(_, value, ..)| *value).fold(f64::MIN_POSITIVE, f64::max);
         self.put(r#"<div class="scroll"><table class="bars">"#);
@@ -130,7 +130,7 @@ impl Page {
         self.put("</table></div>");
     }
 
-    /// The whole page.
+    /// Returns the complete HTML document.
     pub(crate) fn finish(self) -> String {
         format!(
             r#"<!doctype html><html lang="en"><meta charset="utf-8"><meta name="viewport" content="width=device-width,initial-scale=1"><title>{}</title><style>{THEME}{STYLE}</style><main>{}</main><script>{SCRIPT}</script></html>"#,

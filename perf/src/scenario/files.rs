@@ -1,4 +1,4 @@
-//! Where scenarios are: in files, and in this program.
+//! Loads built-in and custom scenario files and resolves `extends`.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -11,7 +11,7 @@ macro_rules! shipped {
     };
 }
 
-/// Names and texts of the scenarios in this program.
+/// The names and YAML sources of the built-in scenarios.
 static SHIPPED: [(&str, &str); 23] = shipped![
     "defaults"
     "key-shared-500x20"
@@ -38,7 +38,9 @@ static SHIPPED: [(&str, &str); 23] = shipped![
     "deduplicated-batches"
 ];
 
-/// The scenarios in this program: their names and what is written in their files. The first one has all settings, with what they are if no other file says otherwise.
+/// Returns the name and YAML source of each built-in scenario.
+///
+/// The first is `defaults`, which lists every setting with its default value.
 pub fn shipped() -> impl Iterator<Item = (&'static str, &'static str)> {
     SHIPPED.iter().copied()
 }
@@ -50,7 +52,7 @@ fn find_shipped(name: &str) -> Option<Source> {
     Some(Source::Shipped(name, text))
 }
 
-/// All settings there are.
+/// Returns the parsed default settings.
 pub(super) fn defaults() -> Result<Node, ScenarioError> {
     let (name, text) = SHIPPED[0];
     Node::parse(&format!("{name}.yaml").into(), text)
@@ -59,12 +61,12 @@ pub(super) fn defaults() -> Result<Node, ScenarioError> {
 #[derive(Clone, Debug)]
 enum Source {
     Shipped(&'static str, &'static str),
-    /// As it was found, and where it really is.
+    /// The path as given, and its canonical form.
     File(PathBuf, PathBuf),
 }
 
 impl Source {
-    /// A file of this name in a folder, whose ending may be left out.
+    /// Looks for `name`, then `name.yaml`, in `folder`. Returns `None` if neither is a file.
     fn file(folder: &Path, name: &str) -> Option<Self> {
         let path = folder.join(name);
         let with_ending = folder.join(format!("{name}.yaml"));
@@ -81,7 +83,7 @@ impl Source {
         }
     }
 
-    /// For whoever reads an error.
+    /// Returns the file name to show in errors.
     fn shown(&self) -> String {
         match self {
             Self::Shipped(name, _) => format!("{name}.yaml"),
@@ -101,20 +103,20 @@ impl Source {
     }
 }
 
-/// The files that were read.
+/// A scenario loader that records the files it reads.
 #[derive(Debug, Default)]
 pub(super) struct Files {
     read: Vec<(Source, ScenarioFile)>,
-    /// Those whose parents are being read.
+    /// The current `extends` chain, for cycle detection.
     open: Vec<Source>,
 }
 
 impl Files {
-    /// Reads a scenario and what comes over it; also its name.
+    /// Loads a scenario and merges `changes.extends` over it. Returns the settings and the scenario name.
     pub(super) fn load(&mut self, name: &str, changes: &Changes) -> Result<(Node, String), ScenarioError> {
         let here = Path::new("");
         let command = Origin::of("scenario");
-        // What has a path is a file, and what has only a name is first looked for here.
+        // For a path, try files first. For a bare name, try the built-in scenarios first.
         let is_path = name.contains(['/', '\\']) || Path::new(name).extension().is_some();
         let shipped = || find_shipped(name);
         let found = if is_path { None } else { shipped() };
@@ -130,7 +132,7 @@ impl Files {
         Ok((all, source.name()))
     }
 
-    /// What the files are and say, the defaults first.
+    /// Returns the loaded files, starting with the defaults.
     pub(super) fn into_files(self) -> Vec<ScenarioFile> {
         let (name, text) = SHIPPED[0];
         let defaults = ScenarioFile { name: format!("{name}.yaml"), text: text.to_owned() };
@@ -138,7 +140,7 @@ impl Files {
         std::iter::once(defaults).chain(read).collect()
     }
 
-    /// A file with what it extends.
+    /// Returns the settings of `source`, merged over those of the files it extends.
     fn read(&mut self, source: &Source) -> Result<Node, ScenarioError> {
         let shown: Arc<str> = source.shown().into();
         let text = match source {
@@ -149,7 +151,7 @@ impl Files {
         };
         let mut own = Node::parse(&shown, &text)?;
         let Value::Section(_) = own.value else {
-            return Err(own.origin.wrong(format!("a scenario is a section, not {}", own.value.is_a())));
+            return Err(own.origin.wrong(format!("a scenario must be a mapping, got {}", own.value.is_a())));
         };
         self.open.push(source.clone());
         let mut all = Node { value: Value::Section(Vec::new()), origin: own.origin.clone() };
@@ -177,11 +179,13 @@ impl Files {
     }
 }
 
-/// The files that a file extends.
+/// Returns the names in an `extends` value, with their source locations.
 fn parents(extends: &Node) -> Result<Vec<(String, Origin)>, ScenarioError> {
     let name = |node: &Node| match &node.value {
         Value::Text(name) if !name.trim().is_empty() => Ok((name.clone(), node.origin.clone())),
-        other => Err(node.origin.wrong(format!("extends has names of files, not {}", other.is_a()))),
+        other => {
+            Err(node.origin.wrong(format!("`extends` requires non-blank file names, got {}", other.is_a())))
+        }
     };
     match &extends.value {
         Value::List(all) => all.iter().map(name).collect(),

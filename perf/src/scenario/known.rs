@@ -1,13 +1,13 @@
-//! Which settings there are: those of the defaults, each of the kind that it has there.
+//! Checks setting names and types, using `defaults.yaml` as the schema.
 
 use super::{Node, ScenarioError, Value};
 
-/// Holds what is written against what is known. Whole numbers become others where those are expected.
+/// Checks `written` against the schema `known`, converting integers where floats are expected.
 pub(super) fn fit(known: &Node, written: &mut Node) -> Result<(), ScenarioError> {
     let Value::Section(_) = written.value else {
         return Err(written
             .origin
-            .wrong(format!("settings are expected here, not {}", written.value.is_a())));
+            .wrong(format!("expected a mapping of settings, got {}", written.value.is_a())));
     };
     fit_section(known, known, written, "")
 }
@@ -17,20 +17,18 @@ fn fit_section(all: &Node, known: &Node, written: &mut Node, path: &str) -> Resu
     for (name, node) in settings {
         let path = if path.is_empty() { name.clone() } else { format!("{path}.{name}") };
         if name.contains('.') {
-            return Err(node
-                .origin
-                .wrong(format!("{path}: in a file each part of a path has a line of its own")));
+            return Err(node.origin.wrong(format!("dotted key `{path}` is not supported; use nested keys")));
         }
         let Some(expected) = known.get(name) else {
             return Err(ScenarioError::Unknown { at: node.origin.clone(), near: near(all, &path), path });
         };
         match (&expected.value, &node.value) {
             (Value::Section(_), Value::Section(_)) => fit_section(all, expected, node, &path)?,
-            #[expect(clippy::cast_precision_loss, reason = "nobody writes so great a number there")]
+            #[expect(clippy::cast_precision_loss, reason = "valid float settings are far below 2^53")]
             (Value::Number(_), Value::Whole(whole)) => node.value = Value::Number(*whole as f64),
             (one, other) if std::mem::discriminant(one) == std::mem::discriminant(other) => {}
             (one, other) => {
-                let why = format!("{path} is {}, not {}", one.is_a(), other.is_a());
+                let why = format!("`{path}` must be {}, got {}", one.is_a(), other.is_a());
                 return Err(node.origin.wrong(why));
             }
         }
@@ -38,13 +36,13 @@ fn fit_section(all: &Node, known: &Node, written: &mut Node, path: &str) -> Resu
     Ok(())
 }
 
-/// The path of a setting that looks like this one.
+/// Returns the known setting most similar to `path`, if one is close enough to suggest.
 pub(super) fn near(known: &Node, path: &str) -> Option<String> {
     let mut all = Vec::new();
     collect(known, "", &mut all);
     let last = |path: &str| path.rsplit('.').next().unwrap_or_default().to_lowercase();
     let wanted = last(path);
-    // In another section, or with another letter or two; two that have changed places are two.
+    // Compare the last component first, to find settings in another section. A transposition is two edits.
     let found = all.iter().map(|one| (distance(&last(one), &wanted), distance(one, path), one));
     let (letters, _, near) = found.min()?;
     (letters <= wanted.len().div_ceil(3) && near != path).then(|| near.clone())
@@ -58,7 +56,7 @@ fn collect(node: &Node, path: &str, all: &mut Vec<String>) {
     }
 }
 
-/// How many letters are to be changed, left out or added.
+/// Returns the Levenshtein distance between two strings.
 pub(super) fn distance(one: &str, other: &str) -> usize {
     let mut row: Vec<usize> = (0..=other.chars().count()).collect();
     for (at, letter) in one.chars().enumerate() {

@@ -1,7 +1,8 @@
-//! Scenarios: files of settings that extend each other.
+//! Scenarios: YAML settings files with inheritance.
 //!
-//! A file names what is different from what it `extends`: one file or several, found beside it or among those that are [`shipped`]. Sections are merged, everything else is replaced, and
-//! `null` is back to what the first of those says. Then come the `small` section, if it is asked for, further files, variables of the environment, and what the command sets.
+//! A scenario overrides the files named by its `extends` key, which are looked up in its directory and then
+//! among the [built-in scenarios](shipped). Mappings are merged, other values are replaced, and `null` resets
+//! an inherited setting to its default. [`Changes`] are applied last.
 
 mod files;
 mod known;
@@ -16,47 +17,47 @@ pub(crate) use self::tree::{Node, Value};
 
 use crate::settings::Settings;
 
-/// What has no scenario.
+/// An error from loading a scenario or a run summary.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ScenarioError {
-    /// There is no such file, and none that is shipped.
+    /// The name matches neither a file nor a built-in scenario.
     Missing {
-        /// Who asked for it.
+        /// The location of the reference.
         by: Origin,
-        /// What was asked for.
+        /// The requested name.
         name: String,
-        /// One that is shipped and has nearly that name.
+        /// A built-in scenario with a similar name, if any.
         near: Option<&'static str>,
     },
-    /// A file that is there could not be read.
+    /// A file could not be read.
     Unreadable {
         /// The file.
         file: Origin,
-        /// Why not.
+        /// The message of the I/O error.
         why: String,
     },
-    /// Files extend each other in a circle.
+    /// The `extends` references form a cycle.
     Circle {
-        /// Where it closes.
+        /// The location of the reference that closes the cycle.
         at: Origin,
-        /// The files, from the first to itself.
+        /// The files in the cycle, with the first repeated at the end.
         files: Vec<String>,
     },
-    /// There is no such setting.
+    /// A setting name is unknown.
     Unknown {
-        /// Where it is written.
+        /// The location of the setting.
         at: Origin,
-        /// Its path.
+        /// The path of the setting.
         path: String,
-        /// One that is there and looks like it.
+        /// A known setting with a similar name, if any.
         near: Option<String>,
     },
-    /// A setting that cannot be so, or what is no file of settings.
+    /// A value is invalid or a file is malformed.
     Wrong {
-        /// Where it is written.
+        /// The location of the error.
         at: Origin,
-        /// What is wrong.
+        /// A description of the error.
         why: String,
     },
 }
@@ -65,16 +66,16 @@ impl fmt::Display for ScenarioError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Missing { by, name, near } => {
-                write!(f, "{by}: there is no file {name}, and no scenario of this name is shipped")?;
-                near.map_or(Ok(()), |near| write!(f, "; did you mean {near}?"))
+                write!(f, "{by}: no file or built-in scenario named `{name}`")?;
+                near.map_or(Ok(()), |near| write!(f, "; did you mean `{near}`?"))
             }
-            Self::Unreadable { file, why } => write!(f, "{file}: it cannot be read: {why}"),
+            Self::Unreadable { file, why } => write!(f, "{file}: cannot read the file: {why}"),
             Self::Circle { at, files } => {
-                write!(f, "{at}: files extend each other in a circle: {}", files.join(" -> "))
+                write!(f, "{at}: circular `extends`: {}", files.join(" -> "))
             }
             Self::Unknown { at, path, near } => {
-                write!(f, "{at}: there is no setting {path}")?;
-                near.as_ref().map_or(Ok(()), |near| write!(f, "; did you mean {near}?"))
+                write!(f, "{at}: unknown setting `{path}`")?;
+                near.as_ref().map_or(Ok(()), |near| write!(f, "; did you mean `{near}`?"))
             }
             Self::Wrong { at, why } => write!(f, "{at}: {why}"),
         }
@@ -84,64 +85,70 @@ impl fmt::Display for ScenarioError {
 impl std::error::Error for ScenarioError {}
 
 impl Origin {
-    /// What is written here cannot be so.
+    /// Returns a [`ScenarioError::Wrong`] at this location.
     pub(crate) fn wrong(&self, why: impl Into<String>) -> ScenarioError {
         ScenarioError::Wrong { at: self.clone(), why: why.into() }
     }
 }
 
-/// What is changed of a scenario, in this order.
+/// Overrides for a scenario, applied in field order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Changes {
-    /// Files that come over the scenario; looked for beside it, then in the current directory.
+    /// Files to merge over the scenario.
+    ///
+    /// Each is looked up in the scenario's directory, the current directory, and then the built-in scenarios.
     pub extends: Vec<String>,
-    /// The scenario's small size, for a test of it.
+    /// Whether to apply the scenario's `small` section, for a smoke test.
     pub small: bool,
-    /// Variables of the environment. Of those whose names begin with `FOLIO_PERF_` the rest is the path of a setting, in capitals or not, with underscores for dots.
+    /// Environment variables as `(name, value)`.
+    ///
+    /// Only names that start with `FOLIO_PERF_` or `folio_perf_` apply. The rest of the name is a
+    /// case-insensitive setting path with underscores for dots.
     pub environment: Vec<(String, String)>,
     /// Settings, each as `path=value`.
     pub set: Vec<String>,
 }
 
 impl Changes {
-    /// None but these settings.
+    /// Creates overrides from `path=value` strings.
     pub fn set<const N: usize>(settings: [&str; N]) -> Self {
         Self { set: settings.map(str::to_owned).into(), ..Self::default() }
     }
 
-    /// The small size.
+    /// Enables the scenario's `small` section.
     #[must_use]
     pub fn small(self) -> Self {
         Self { small: true, ..self }
     }
 }
 
-/// A file that a scenario was made of.
+/// A source file of a scenario.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScenarioFile {
-    /// Its name, without a folder.
+    /// The file name, without a directory.
     pub name: String,
-    /// What is written in it.
+    /// The file's contents.
     pub text: String,
 }
 
-/// A scenario with all its settings.
+/// A resolved and validated scenario.
 #[derive(Clone, Debug)]
 pub struct Scenario {
-    /// What the command calls it, or the name of its file without the ending.
+    /// The built-in name, or the file name without its extension.
     pub name: String,
-    /// What it does.
+    /// The resolved settings.
     pub settings: Settings,
-    /// The files that it was made of, the first one last.
+    /// The source files in merge order, starting with the defaults.
     pub files: Vec<ScenarioFile>,
     resolved: Node,
 }
 
 impl Scenario {
-    /// Finds a scenario by the name of one that is [shipped](shipped()) or by the path of a file, and changes it.
+    /// Loads a [built-in](shipped()) scenario by name, or a file by path, and applies `changes`.
     ///
     /// # Errors
-    /// [`ScenarioError`], which names the place.
+    /// Returns an error with its source location if a file is missing, unreadable or malformed, if `extends`
+    /// forms a cycle, or if a setting is unknown or invalid.
     pub fn find(name: &str, changes: &Changes) -> Result<Self, ScenarioError> {
         let mut files = files::Files::default();
         let (mut all, source) = files.load(name, changes)?;
@@ -164,7 +171,7 @@ impl Scenario {
         Ok(Self { name: source, settings, files: files.into_files(), resolved: complete })
     }
 
-    /// All settings, as a file that can be run.
+    /// Returns the resolved settings as a runnable YAML scenario.
     pub fn to_yaml(&self) -> String {
         self.resolved.to_yaml()
     }

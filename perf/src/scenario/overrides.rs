@@ -1,17 +1,19 @@
-//! Settings that are changed from outside.
+//! Setting overrides from `--set` and environment variables.
 
 use std::sync::Arc;
 
 use super::{Node, Origin, ScenarioError, Value, known};
 
-/// What the names of such variables begin with; all of it may be in small letters.
+/// Prefix of the environment variables. The all-lowercase form is also accepted.
 const PREFIX: &str = "FOLIO_PERF_";
 
-/// Sets what is given as `path=value`. What has a value keeps its kind; sections are there already, and the last name may be new.
+/// Applies a `path=value` override.
+///
+/// An existing scalar keeps its type. Every path component except the last must already exist.
 pub(super) fn set(root: &mut Node, setting: &str) -> Result<(), ScenarioError> {
     let origin = Origin::of(&format!("--set {setting}"));
     let Some((path, text)) = setting.split_once('=') else {
-        return Err(origin.wrong("a setting is given as path=value"));
+        return Err(origin.wrong("expected PATH=VALUE"));
     };
     let (sections, name) = path.rsplit_once('.').unwrap_or(("", path));
     let near = known::near(root, path);
@@ -20,8 +22,8 @@ pub(super) fn set(root: &mut Node, setting: &str) -> Result<(), ScenarioError> {
         section = match section.get_mut(name) {
             Some(found) if matches!(found.value, Value::Section(_)) => found,
             _ => {
-                let near = near.map_or(String::new(), |near| format!("; did you mean {near}?"));
-                return Err(origin.wrong(format!("there is no section {name}{near}")));
+                let near = near.map_or(String::new(), |near| format!("; did you mean `{near}`?"));
+                return Err(origin.wrong(format!("unknown section `{name}{near}`")));
             }
         };
     }
@@ -41,11 +43,11 @@ pub(super) fn set(root: &mut Node, setting: &str) -> Result<(), ScenarioError> {
 }
 
 fn keep_kind(before: &Value, text: &str, origin: &Origin) -> Result<Value, ScenarioError> {
-    let refused = || origin.wrong(format!("{} is expected, not {text:?}", before.is_a()));
+    let refused = || origin.wrong(format!("expected {}, got {text:?}", before.is_a()));
     before.same_kind(text).ok_or_else(refused)
 }
 
-/// Sets what variables of the environment say: only values that are there, which keep their kind.
+/// Applies overrides from environment variables. Each must name an existing scalar and match its type.
 pub(super) fn from_environment(root: &mut Node, variables: &[(String, String)]) -> Result<(), ScenarioError> {
     let small = PREFIX.to_lowercase();
     for (name, text) in variables {
@@ -68,7 +70,9 @@ pub(super) fn from_environment(root: &mut Node, variables: &[(String, String)]) 
     Ok(())
 }
 
-/// The path of the value that these parts name; a name may have several of them, and the longest one is tried first.
+/// Returns the setting path that matches the words of a variable name, if any.
+///
+/// A key such as `ledgerEntries` may span several words. The longest match is tried first.
 fn find(node: &Node, parts: &[&str]) -> Option<Vec<String>> {
     let Value::Section(all) = &node.value else {
         return parts.is_empty().then(Vec::new);

@@ -17,14 +17,14 @@ fn expected(folder: &Path) -> String {
     std::fs::read_to_string(folder.join("expected.yaml")).unwrap()
 }
 
-/// 12.1: files extend one or many, relative to themselves; sections are merged, the rest is replaced, and null deletes.
+/// 12.1: `extends` paths are relative to the file. Mappings merge, other values replace, and null deletes.
 #[test]
 fn files_are_merged_as_expected() {
     let folder = golden("merge");
     assert_eq!(load(&folder).unwrap().to_yaml(), expected(&folder));
 }
 
-/// 12.1: what comes from outside keeps the kind of what it replaces.
+/// 12.1: an override keeps the type of the value it replaces.
 #[test]
 fn overrides_keep_the_kind_of_what_they_replace() {
     let folder = golden("overrides");
@@ -50,26 +50,26 @@ fn overrides_keep_the_kind_of_what_they_replace() {
     };
     assert_eq!(
         refused("FOLIO_PERF_MESSAGES", "many"),
-        "FOLIO_PERF_MESSAGES: a whole number is expected, not \"many\""
+        "FOLIO_PERF_MESSAGES: expected an integer, got \"many\""
     );
-    assert_eq!(refused("FOLIO_PERF_BROKER", "1"), "FOLIO_PERF_BROKER: there is no setting broker");
+    assert_eq!(refused("FOLIO_PERF_BROKER", "1"), "FOLIO_PERF_BROKER: unknown setting `broker`");
     assert_eq!(
         refused("FOLIO_PERF_NEW", "1"),
-        "FOLIO_PERF_NEW: there is no setting new; did you mean broker.new?"
+        "FOLIO_PERF_NEW: unknown setting `new`; did you mean `broker.new`?"
     );
     for (setting, why) in [
-        ("messages", "a setting is given as path=value"),
-        ("nowhere.messages=1", "there is no section nowhere; did you mean messages?"),
-        ("messages.more=1", "there is no section messages"),
-        ("quiet=1", "true or false is expected, not \"1\""),
-        ("rate=fast", "a number is expected, not \"fast\""),
+        ("messages", "expected PATH=VALUE"),
+        ("nowhere.messages=1", "unknown section `nowhere`; did you mean `messages`?"),
+        ("messages.more=1", "unknown section `messages`"),
+        ("quiet=1", "expected true or false, got \"1\""),
+        ("rate=fast", "expected a number, got \"fast\""),
     ] {
         let error = overrides::set(&mut all, setting).unwrap_err();
         assert_eq!(error.to_string(), format!("--set {setting}: {why}"));
     }
 }
 
-/// A folder of this test's own.
+/// A temporary directory of scenario files.
 struct Folder(PathBuf);
 
 impl Folder {
@@ -82,7 +82,7 @@ impl Folder {
         Self(folder)
     }
 
-    /// Why there is no such scenario, without the folder.
+    /// Returns the error from loading `run.yaml`, with the directory stripped from paths.
     fn refuses(&self, changes: &Changes) -> String {
         let error = Scenario::find(self.0.join("run.yaml").to_str().unwrap(), changes).unwrap_err();
         error.to_string().replace(&format!("{}/", self.0.display()), "")
@@ -95,40 +95,40 @@ impl Drop for Folder {
     }
 }
 
-/// 12.1: what cannot be is refused, with file and line.
+/// 12.1: invalid scenarios are rejected with the file and line.
 #[test]
 fn errors_name_file_and_line() {
     let circle = [("a.yaml", "extends: b"), ("b.yaml", "# first\n\nextends: [run.yaml]")];
     for (number, (run, why)) in [
-        ("extends: a", "b.yaml:3: files extend each other in a circle: run.yaml -> a.yaml -> b.yaml -> run.yaml"),
-        ("extends: run", "run.yaml:1: files extend each other in a circle: run.yaml -> run.yaml"),
-        ("\nextends: nowhere", "run.yaml:2: there is no file nowhere, and no scenario of this name is shipped"),
+        ("extends: a", "b.yaml:3: circular `extends`: run.yaml -> a.yaml -> b.yaml -> run.yaml"),
+        ("extends: run", "run.yaml:1: circular `extends`: run.yaml -> run.yaml"),
+        ("\nextends: nowhere", "run.yaml:2: no file or built-in scenario named `nowhere`"),
         (
             "extends: key-shared-500x2",
-            "run.yaml:1: there is no file key-shared-500x2, and no scenario of this name is shipped; did you mean key-shared-500x20?",
+            "run.yaml:1: no file or built-in scenario named `key-shared-500x2`; did you mean `key-shared-500x20`?",
         ),
-        ("extends: 5", "run.yaml:1: extends has names of files, not a whole number"),
-        ("extends:\n- \" \"", "run.yaml:2: extends has names of files, not a text"),
-        ("- a\n- b", "run.yaml:1: a scenario is a section, not a list"),
-        ("", "run.yaml:1: a scenario is a section, not nothing"),
-        ("messages: 1\nmessages: 2", "run.yaml:2: messages is here for the second time, after run.yaml:1"),
-        ("messages: 1\n---\nmessages: 2", "run.yaml:2: a file has one document"),
-        ("topics: &a 1\nseed: *a", "run.yaml:2: aliases are not known here; a file may extend others"),
-        ("topics: !!int 1", "run.yaml:1: tags are not known here"),
-        ("seed: 1\nbrokr:\n  storage: memory", "run.yaml:2: there is no setting brokr; did you mean broker?"),
-        ("seed: 1\nstorage: memory", "run.yaml:2: there is no setting storage; did you mean broker.storage?"),
-        ("seed: 1\ntopisc: 2", "run.yaml:2: there is no setting topisc; did you mean topics?"),
-        ("zebra: 1", "run.yaml:1: there is no setting zebra"),
-        ("broker.cache: 1", "run.yaml:1: broker.cache: in a file each part of a path has a line of its own"),
-        ("small:\n  broker:\n    zebra: 1", "run.yaml:3: there is no setting broker.zebra"),
-        ("messages: lots", "run.yaml:1: messages is a whole number, not a text"),
-        ("broker:\n  - 1", "run.yaml:1: broker is a section, not a list"),
-        ("broker:\n  storage: tape", "run.yaml:2: broker.storage: one of synced, written, memory is expected"),
-        ("topics: 0", "run.yaml:1: topics: a whole number from 1 to 100000 is expected"),
-        ("messages: 0", "run.yaml:1: messages: a run needs an end: messages or seconds"),
-        ("rate: 100", "defaults.yaml:10: timeoutSeconds: the run takes 10000.0 s at least"),
-        ("warmUp:\n  rounds: 1\n  seconds: 1", "run.yaml:3: warmUp.seconds: they need a rate"),
-        ("consumers:\n  count: 2", "run.yaml:2: consumers.count: an exclusive subscription has one consumer"),
+        ("extends: 5", "run.yaml:1: `extends` requires non-blank file names, got an integer"),
+        ("extends:\n- \" \"", "run.yaml:2: `extends` requires non-blank file names, got a string"),
+        ("- a\n- b", "run.yaml:1: a scenario must be a mapping, got a list"),
+        ("", "run.yaml:1: a scenario must be a mapping, got null"),
+        ("messages: 1\nmessages: 2", "run.yaml:2: duplicate key `messages`, first defined at run.yaml:1"),
+        ("messages: 1\n---\nmessages: 2", "run.yaml:2: multiple YAML documents are not supported"),
+        ("topics: &a 1\nseed: *a", "run.yaml:2: YAML aliases are not supported; use `extends` instead"),
+        ("topics: !!int 1", "run.yaml:1: YAML tags are not supported"),
+        ("seed: 1\nbrokr:\n  storage: memory", "run.yaml:2: unknown setting `brokr`; did you mean `broker`?"),
+        ("seed: 1\nstorage: memory", "run.yaml:2: unknown setting `storage`; did you mean `broker.storage`?"),
+        ("seed: 1\ntopisc: 2", "run.yaml:2: unknown setting `topisc`; did you mean `topics`?"),
+        ("zebra: 1", "run.yaml:1: unknown setting `zebra`"),
+        ("broker.cache: 1", "run.yaml:1: dotted key `broker.cache` is not supported; use nested keys"),
+        ("small:\n  broker:\n    zebra: 1", "run.yaml:3: unknown setting `broker.zebra`"),
+        ("messages: lots", "run.yaml:1: `messages` must be an integer, got a string"),
+        ("broker:\n  - 1", "run.yaml:1: `broker` must be a mapping, got a list"),
+        ("broker:\n  storage: tape", "run.yaml:2: `broker.storage` must be one of [synced, written, memory], got \"tape\""),
+        ("topics: 0", "run.yaml:1: `topics` must be an integer from 1 to 100000, got 0"),
+        ("messages: 0", "run.yaml:1: `messages` or `seconds` must be greater than 0"),
+        ("rate: 100", "defaults.yaml:10: `timeoutSeconds` must exceed the minimum run time of 10000.0 s"),
+        ("warmUp:\n  rounds: 1\n  seconds: 1", "run.yaml:3: `warmUp.seconds` requires a nonzero `rate`"),
+        ("consumers:\n  count: 2", "run.yaml:2: `consumers.count` must be 1 for an exclusive subscription"),
     ]
     .into_iter()
     .enumerate()
@@ -138,10 +138,10 @@ fn errors_name_file_and_line() {
         assert_eq!(folder.refuses(&Changes::default()), why, "{run}");
     }
     let missing = Scenario::find("key-shared-500x21", &Changes::default()).unwrap_err().to_string();
-    assert!(missing.ends_with("did you mean key-shared-500x20?"), "{missing}");
+    assert!(missing.ends_with("did you mean `key-shared-500x20`?"), "{missing}");
     let nested = format!("messages: {}{}", "[".repeat(100_000), "]".repeat(100_000));
     let folder = Folder::with("nested", &[("run.yaml", nested.as_str())]);
-    assert!(!folder.refuses(&Changes::default()).is_empty(), "no end of the stack");
+    assert!(!folder.refuses(&Changes::default()).is_empty(), "deep nesting must not overflow the stack");
 }
 
 #[test]
@@ -168,7 +168,7 @@ fn files_of_the_users_extend_those_that_are_shipped() {
     ];
     assert_eq!(names, all);
 
-    // What was resolved is a scenario, and the same.
+    // The resolved settings round-trip through YAML.
     std::fs::write(folder.0.join("again.yaml"), scenario.to_yaml()).unwrap();
     let again = Scenario::find(folder.0.join("again.yaml").to_str().unwrap(), &Changes::default()).unwrap();
     assert_eq!(again.to_yaml(), scenario.to_yaml());

@@ -1,4 +1,4 @@
-//! Values as files have them: each knows where it was written.
+//! A YAML or JSON value tree with source locations.
 
 use std::fmt::{self, Write};
 use std::sync::Arc;
@@ -7,24 +7,24 @@ use saphyr_parser::{Event, Parser, ScalarStyle, StrInput};
 
 use super::ScenarioError;
 
-/// How deeply sections may be nested.
+/// Maximum nesting depth of mappings and lists.
 const MOST_DEPTH: usize = 32;
 
-/// Where something was written.
+/// The source location of a value: a file and line, a command-line option or an environment variable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Origin {
     source: Arc<str>,
-    /// From 1 on; 0 if the source has no lines.
+    /// The one-based line number, or 0 if there is none.
     line: usize,
 }
 
 impl Origin {
-    /// Somewhere in a file.
+    /// Creates a location in a file.
     pub(crate) fn new(source: &Arc<str>, line: usize) -> Self {
         Self { source: Arc::clone(source), line }
     }
 
-    /// What has no lines, such as an option of a command.
+    /// Creates a location without a line number, such as a command-line option.
     pub(crate) fn of(source: &str) -> Self {
         Self { source: source.into(), line: 0 }
     }
@@ -37,7 +37,7 @@ impl fmt::Display for Origin {
     }
 }
 
-/// What is written somewhere.
+/// A YAML value.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Value {
     Null,
@@ -46,25 +46,25 @@ pub(crate) enum Value {
     Number(f64),
     Text(String),
     List(Vec<Node>),
-    /// In the order in which it was written; each name once.
+    /// A mapping with unique keys, in source order.
     Section(Vec<(String, Node)>),
 }
 
 impl Value {
-    /// What it is, for who wrote it.
+    /// Returns the name of the value's type, for error messages.
     pub(crate) fn is_a(&self) -> &'static str {
         match self {
-            Self::Null => "nothing",
+            Self::Null => "null",
             Self::Flag(_) => "true or false",
-            Self::Whole(_) => "a whole number",
+            Self::Whole(_) => "an integer",
             Self::Number(_) => "a number",
-            Self::Text(_) => "a text",
+            Self::Text(_) => "a string",
             Self::List(_) => "a list",
-            Self::Section(_) => "a section",
+            Self::Section(_) => "a mapping",
         }
     }
 
-    /// What plain text stands for.
+    /// Parses an unquoted scalar, inferring its type.
     fn plain(text: &str) -> Self {
         match text {
             "" | "~" | "null" | "Null" | "NULL" => return Self::Null,
@@ -84,21 +84,21 @@ impl Value {
         Self::Text(text.to_owned())
     }
 
-    /// Text as a value of the same kind as this one; none if it is none.
+    /// Parses `text` as a scalar of the same type as `self`. Returns `None` on a type mismatch.
     pub(crate) fn same_kind(&self, text: &str) -> Option<Self> {
         match (self, Self::plain(text)) {
             (Self::Text(_), _) => Some(Self::Text(text.to_owned())),
             (Self::Flag(_), value @ Self::Flag(_))
             | (Self::Whole(_), value @ Self::Whole(_))
             | (Self::Number(_), value @ Self::Number(_)) => Some(value),
-            #[expect(clippy::cast_precision_loss, reason = "nobody writes so great a number there")]
+            #[expect(clippy::cast_precision_loss, reason = "valid float settings are far below 2^53")]
             (Self::Number(_), Self::Whole(whole)) => Some(Self::Number(whole as f64)),
             _ => None,
         }
     }
 }
 
-/// A value, and where it was written.
+/// A value with its source location.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Node {
     pub(crate) value: Value,
@@ -106,7 +106,7 @@ pub(crate) struct Node {
 }
 
 impl Node {
-    /// Reads what is written in a file.
+    /// Parses a single YAML or JSON document. `source` names it in errors.
     pub(crate) fn parse(source: &Arc<str>, text: &str) -> Result<Self, ScenarioError> {
         let mut events = Events { parser: Parser::new_from_str(text), source };
         let node = loop {
@@ -120,22 +120,22 @@ impl Node {
             match events.next()? {
                 (Event::DocumentEnd, _) => {}
                 (Event::StreamEnd, _) => return Ok(node),
-                (_, origin) => return Err(origin.wrong("a file has one document")),
+                (_, origin) => return Err(origin.wrong("multiple YAML documents are not supported")),
             }
         }
     }
 
-    /// A value that was not written by anybody.
+    /// Creates a node with a placeholder location.
     pub(crate) fn made(value: Value) -> Self {
-        Self { value, origin: Origin::of("here") }
+        Self { value, origin: Origin::of("<generated>") }
     }
 
-    /// What is in a section, if this is one.
+    /// Returns the entries of a mapping, or an empty slice for any other type.
     pub(crate) fn section(&self) -> &[(String, Self)] {
         if let Value::Section(all) = &self.value { all } else { &[] }
     }
 
-    /// What is at a path, whose names are divided by dots.
+    /// Returns the node at a dot-separated path, if any.
     pub(crate) fn get(&self, path: &str) -> Option<&Self> {
         path.split('.').try_fold(self, |node, name| {
             node.section().iter().find(|(other, _)| other == name).map(|(_, node)| node)
@@ -147,14 +147,14 @@ impl Node {
         all.iter_mut().find(|(other, _)| other == name).map(|(_, node)| node)
     }
 
-    /// Takes something out of a section.
+    /// Removes `name` from a mapping and returns its node, if any.
     pub(crate) fn take(&mut self, name: &str) -> Option<Self> {
         let Value::Section(all) = &mut self.value else { return None };
         let at = all.iter().position(|(other, _)| other == name)?;
         Some(all.remove(at).1)
     }
 
-    /// Puts another one over this: sections are merged, what is nothing there goes here, and everything else is replaced.
+    /// Merges `over` into `self`. Mappings merge recursively, null removes a key, and other values replace.
     pub(crate) fn merge(&mut self, over: Self) {
         let Self { value: Value::Section(above), origin } = over else {
             *self = over;
@@ -171,7 +171,7 @@ impl Node {
                 Some(at) => below[at].1.merge(node),
                 None if node.value == Value::Null => {}
                 None => {
-                    // What is nothing inside goes from there, too.
+                    // Merge into an empty node to strip nested nulls.
                     let mut new = Self { value: Value::Null, origin: node.origin.clone() };
                     new.merge(node);
                     below.push((name, new));
@@ -180,7 +180,7 @@ impl Node {
         }
     }
 
-    /// As it would be written in a file.
+    /// Returns this mapping as a YAML document.
     pub(crate) fn to_yaml(&self) -> String {
         let mut text = String::new();
         self.write_yaml(&mut text, 0);
@@ -206,7 +206,7 @@ impl Node {
         }
     }
 
-    /// As JSON, which is YAML, too.
+    /// Returns this value as JSON, which [`Self::parse`] can read back.
     pub(crate) fn to_json(&self) -> String {
         let mut text = String::new();
         self.write_json(&mut text);
@@ -265,7 +265,7 @@ fn write_quoted(text: &mut String, quoted: &str) {
     text.push('"');
 }
 
-/// Whether a text stays one without quotes.
+/// Returns `true` if `text` is safe to write as an unquoted YAML string.
 fn is_plain(text: &str) -> bool {
     let is_tame = |one: char| one.is_alphanumeric() || " ._-/,()".contains(one);
     text.starts_with(char::is_alphabetic)
@@ -284,19 +284,19 @@ impl<'a> Events<'a> {
         match self.parser.next_event() {
             Some(Ok((event, span))) => Ok((event, Origin::new(self.source, span.start.line()))),
             Some(Err(error)) => Err(Origin::new(self.source, error.marker().line()).wrong(error.info())),
-            None => Err(Origin::new(self.source, 0).wrong("it ends too early")),
+            None => Err(Origin::new(self.source, 0).wrong("unexpected end of file")),
         }
     }
 
     fn node(&mut self, event: Event<'a>, origin: Origin, depth: usize) -> Result<Node, ScenarioError> {
         if depth > MOST_DEPTH {
-            return Err(origin.wrong("this is nested too deeply"));
+            return Err(origin.wrong(format!("nesting exceeds {MOST_DEPTH} levels")));
         }
         let value = match event {
             Event::Scalar(.., Some(_))
             | Event::SequenceStart(_, Some(_))
             | Event::MappingStart(_, Some(_)) => {
-                return Err(origin.wrong("tags are not known here"));
+                return Err(origin.wrong("YAML tags are not supported"));
             }
             Event::Scalar(text, ScalarStyle::Plain, ..) => Value::plain(&text),
             Event::Scalar(text, ..) => Value::Text(text.into_owned()),
@@ -311,9 +311,9 @@ impl<'a> Events<'a> {
             }
             Event::MappingStart(..) => Value::Section(self.section(depth)?),
             Event::Alias(_) => {
-                return Err(origin.wrong("aliases are not known here; a file may extend others"));
+                return Err(origin.wrong("YAML aliases are not supported; use `extends` instead"));
             }
-            _ => return Err(origin.wrong("this is no value")),
+            _ => return Err(origin.wrong("expected a value")),
         };
         Ok(Node { value, origin })
     }
@@ -325,16 +325,16 @@ impl<'a> Events<'a> {
             let name = match event {
                 Event::MappingEnd => return Ok(all),
                 Event::Scalar(name, ..) => name.into_owned(),
-                _ => return Err(origin.wrong("a name is expected here")),
+                _ => return Err(origin.wrong("expected a scalar key")),
             };
             if let Some((_, first)) = all.iter().find(|(other, _)| *other == name) {
                 return Err(
-                    origin.wrong(format!("{name} is here for the second time, after {}", first.origin))
+                    origin.wrong(format!("duplicate key `{name}`, first defined at {}", first.origin))
                 );
             }
             let (event, at) = self.next()?;
             let mut node = self.node(event, at, depth + 1)?;
-            // A section begins on the line of its name.
+            // Errors point at the key's line, even if the value starts on a later one.
             node.origin = origin;
             all.push((name, node));
         }

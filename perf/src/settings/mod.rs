@@ -1,4 +1,6 @@
-//! What a run does, as its scenario says.
+//! The validated settings of a scenario.
+//!
+//! `folio perf show defaults` prints the YAML name, default and limits of each setting.
 
 mod read;
 
@@ -7,203 +9,211 @@ use std::time::Duration;
 
 use crate::kind::Sharing;
 
-/// On which thread reads complete.
+/// The thread on which reads complete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Completion {
-    /// On the thread that asks.
+    /// The thread that has the result, which is the caller's on a cache hit.
     Inline,
-    /// On the ledger's worker.
+    /// The ledger's worker thread.
     Affine,
 }
 
-/// How appends go to the ledger's worker.
+/// How appends are submitted to the ledger's worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Handover {
-    /// Many with one submission.
+    /// One job carries many appends.
     Batched,
-    /// Each by itself.
+    /// Each append is a separate job.
     Single,
 }
 
 /// Where messages are stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Storage {
-    /// In memory, as long as somebody needs them.
+    /// In memory, without persistence.
     Memory,
-    /// In files, which an append has survived the end of the process by when it is acknowledged.
+    /// In files. An acknowledged append survives a process crash.
     Written,
-    /// In files, which an append has survived the loss of power by when it is acknowledged.
+    /// In synced files. An acknowledged append survives a power loss.
     Synced,
 }
 
-/// A fault that is planted, to see that it is found.
+/// A fault to inject, to test delivery verification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// Half-way, one message is published twice.
+    /// Publishes one message twice, halfway through the run.
     Duplicate,
-    /// Half-way, two messages of one key change places.
+    /// Swaps two messages of one key, halfway through the run.
     Swap,
-    /// The last message is not published.
+    /// Drops the last message instead of publishing it.
     Loss,
-    /// Half-way, one byte of a message is changed.
+    /// Flips a bit in one message, halfway through the run.
     Corruption,
-    /// Half-way, the first consumer takes nothing any more.
+    /// Stalls the first consumer, halfway through the run.
     Stall,
 }
 
-/// How messages get their keys.
+/// How keys are assigned to messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Keys {
-    /// Each producer has so many of its own, and takes one at random.
+    /// Each producer owns this many keys and picks one at random for each entry.
     Own(u32),
-    /// There are so many devices, each with one message on its way, through any producer.
+    /// This many devices each have one key and at most one message in flight, sent through any producer.
     Devices(u32),
 }
 
-/// How consumers say that they are done with messages.
+/// How consumers acknowledge messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Acknowledge {
-    /// What was received at a time with one call.
+    /// Individually, with one call per received batch.
     Together,
-    /// Each message with a call of its own.
+    /// Individually, with one call per message.
     Each,
-    /// All up to the last one.
+    /// Cumulatively, up to the last message of each received batch.
     Cumulative,
 }
 
-/// Producers, as clients; few threads drive them.
+/// Producer settings.
 #[derive(Clone, Copy, Debug)]
 pub struct Producers {
-    /// How many there are.
+    /// Number of producer clients. Defaults to 500.
     pub count: u32,
-    /// Messages that each may have on their way.
+    /// Maximum in-flight messages per producer. Defaults to 40.
     pub outstanding: u32,
-    /// Messages that all of them may have on their way.
+    /// Maximum in-flight messages across all producers. Defaults to `u32::MAX`.
     pub all_outstanding: u32,
-    /// How many messages a subscription may have unread before they hold back; 0 for any number.
+    /// Producers pause while a subscription has more unread entries than this; 0 disables the limit. Defaults
+    /// to 50,000.
     pub unread: u64,
-    /// Messages of one key that are stored as one entry, at most.
+    /// Maximum messages per entry. All messages of an entry have the same key. Defaults to 1.
     pub batch: u32,
-    /// Threads that drive them.
+    /// Number of producer threads. Defaults to 1.
     pub threads: usize,
 }
 
-/// Consumers of each application.
+/// Subscription and consumer settings.
 #[derive(Clone, Copy, Debug)]
 pub struct Consumers {
-    /// How many subscriptions each topic has.
+    /// Number of applications, each with one subscription on every topic. Defaults to 1.
     pub applications: usize,
-    /// How many consumers each subscription has.
+    /// Number of consumers per subscription. Defaults to 1.
     pub count: usize,
-    /// How they share messages.
+    /// The subscription type. Defaults to [`Sharing::Exclusive`].
     pub sharing: Sharing,
-    /// How many messages each gives permits for.
+    /// Size of each consumer's receive queue, in message permits. Defaults to 1,000.
     pub receive_queue: u32,
-    /// How they acknowledge.
+    /// The acknowledgement mode. Defaults to [`Acknowledge::Together`].
     pub acknowledge: Acknowledge,
-    /// Whether subscriptions are kept.
+    /// Whether subscriptions are durable. Defaults to `true`.
     pub is_durable: bool,
-    /// They begin when so many messages are stored.
+    /// Number of messages to store before consumers start. Defaults to 0.
     pub after: u64,
-    /// Bytes above which a consumer is not writable, and down to which it is not then; 0 for always.
+    /// The `(high, low)` watermarks of a consumer's buffer, in bytes.
+    ///
+    /// A consumer becomes unwritable above `high` and writable again at `low`. Defaults to `(0, 0)`, which
+    /// disables the limit.
     pub watermarks: (usize, usize),
-    /// How many of each application are slow.
+    /// Number of slow consumers per subscription. Defaults to 0.
     pub slow: usize,
-    /// How many applications are slow as a whole.
+    /// Number of applications whose consumers are all slow. Defaults to 0.
     pub slow_applications: usize,
-    /// How long such a consumer needs for a message.
+    /// A slow consumer's processing time per message. Defaults to zero.
     pub slow_for: Duration,
-    /// Threads that drive the others.
+    /// Number of consumer threads. Slow consumers share one additional thread. Defaults to 1.
     pub threads: usize,
 }
 
-/// Consumers that leave and come back.
+/// Settings for periodically disconnecting and reconnecting consumers.
 #[derive(Clone, Copy, Debug)]
 pub struct Restarts {
-    /// How often some do.
+    /// The interval between restarts.
     pub every: Duration,
-    /// How many of all that there are.
+    /// Fraction of each subscription's consumers to restart at a time, rounded up. Defaults to 0.1.
     pub fraction: f64,
 }
 
-/// Rounds before the measurement.
+/// Settings for warm-up rounds, which are verified but not measured.
 #[derive(Clone, Copy, Debug)]
 pub struct WarmUp {
-    /// How many.
+    /// Number of rounds. Defaults to 0.
     pub rounds: u32,
-    /// Messages of each.
+    /// Number of messages per round. Must be greater than 0 if `rounds` is.
     pub messages: u64,
-    /// Idle time after each.
+    /// Idle time after each round. Defaults to zero.
     pub delay: Duration,
 }
 
-/// Settings of the broker and what is under it.
+/// Broker and storage settings.
 #[derive(Clone, Debug)]
 pub struct BrokerSettings {
-    /// Where messages are stored.
+    /// Where messages are stored. Defaults to [`Storage::Synced`].
     pub storage: Storage,
-    /// The folder in which a run has its files, in one of its own that is removed afterwards; that of the system for such things by default.
+    /// An existing directory in which to create the run's temporary data directory.
+    ///
+    /// Defaults to `None`, which uses the system's temporary directory.
     pub folder: Option<PathBuf>,
-    /// How many messages a ledger of a topic has; none for what ledgers have by default.
+    /// Maximum entries per ledger, or `None` for the default rollover policy.
+    ///
+    /// Defaults to `None` for file storage. For in-memory storage, the default and maximum is 10,000.
     pub ledger_entries: Option<u64>,
-    /// Whether messages are known again.
+    /// Whether the broker deduplicates messages by sequence ID. Defaults to `false`.
     pub deduplication: bool,
-    /// The first idea.
+    /// The thread on which reads complete. Defaults to [`Completion::Inline`].
     pub completion: Completion,
-    /// The second.
+    /// How appends are submitted to the ledger's worker. Defaults to [`Handover::Batched`].
     pub handover: Handover,
-    /// Bytes of the third, the cache.
+    /// Size of the entry cache in bytes; 0 disables it. Defaults to 256 MiB.
     pub cache: u64,
-    /// Threads for ledgers, and for dispatchers.
+    /// Number of threads in each of the ledger and dispatcher pools. Defaults to 1.
     pub threads: usize,
 }
 
-/// What a run does.
+/// The workload and broker configuration of a run.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// The scenario, in a line.
+    /// A one-line description of the scenario.
     pub description: String,
-    /// Messages of the measurement; none if only the time ends it.
+    /// Number of messages to send after warm-up, or `None` for no limit. Defaults to 1,000,000.
     pub messages: Option<u64>,
-    /// How long messages are sent at most.
+    /// Maximum time to send for after warm-up. Defaults to `None`, for no limit.
     pub seconds: Option<Duration>,
-    /// Messages a second; none for as many as there can be.
+    /// Total publish rate, in messages per second. Defaults to `None`, for no limit.
     pub rate: Option<u64>,
-    /// A run that takes longer is given up.
+    /// The run is aborted after this time, including warm-up. Defaults to 480 seconds.
     pub timeout: Duration,
-    /// A run in which nothing arrives for so long is given up.
+    /// The run is aborted if no message is stored or delivered for this long. Defaults to 20 seconds.
     pub patience: Duration,
-    /// Seeds what is random.
+    /// Seed for the random choice of keys and producers. Defaults to 1.
     pub seed: u64,
-    /// Topics.
+    /// Number of topics. Defaults to 1.
     pub topics: usize,
-    /// Bytes of a message.
+    /// Message size in bytes, from 36 to 4 MiB. Defaults to 128.
     pub payload_bytes: usize,
-    /// Who sends.
+    /// Producer settings.
     pub producers: Producers,
-    /// By which keys.
+    /// How keys are assigned to messages. Defaults to 100,000 keys divided among the producers.
     pub keys: Keys,
-    /// Who receives.
+    /// Subscription and consumer settings.
     pub consumers: Consumers,
-    /// Consumers that come and go, if there are.
+    /// Periodic consumer restarts. Defaults to `None`.
     pub restarts: Option<Restarts>,
-    /// What comes before.
+    /// Warm-up settings.
     pub warm_up: WarmUp,
-    /// Where it all goes through.
+    /// Broker and storage settings.
     pub broker: BrokerSettings,
-    /// Whether allocations are counted.
+    /// Whether to count allocations, which slows them down. Defaults to `false`.
     pub allocations: bool,
-    /// A fault to plant.
+    /// A fault to inject. Defaults to `None`.
     pub fault: Option<Fault>,
 }
 
 impl Settings {
-    /// Whether payloads are entries that name their producers, and not messages as they are.
+    /// Returns `true` if messages are published as Pulsar entries instead of raw payloads.
     pub(crate) fn has_entries(&self) -> bool {
         self.broker.deduplication || self.producers.batch > 1
     }
 
-    /// How many keys there are.
+    /// Returns the total number of keys.
     pub(crate) fn all_keys(&self) -> u32 {
         match self.keys {
             Keys::Own(each) => each * self.producers.count,
@@ -211,7 +221,7 @@ impl Settings {
         }
     }
 
-    /// The most messages that may be outstanding and in receive queues at a time.
+    /// Returns the producers' total in-flight limit plus the capacity of one application's receive queues.
     pub fn on_their_way(&self) -> u64 {
         let Producers { count, outstanding, all_outstanding, .. } = self.producers;
         let outstanding = (u64::from(count) * u64::from(outstanding)).min(all_outstanding.into());
@@ -222,7 +232,7 @@ impl Settings {
 }
 
 impl Fault {
-    /// How many messages of one producer it takes.
+    /// Returns the number of consecutive messages from one producer that the fault requires.
     pub(crate) const fn needs(self) -> u32 {
         match self {
             Self::Swap => 2,

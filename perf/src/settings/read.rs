@@ -1,4 +1,4 @@
-//! Settings as they are read from a scenario: each in its range, and all of them together.
+//! Converts a resolved scenario to [`Settings`] and validates it.
 
 use std::fmt::Display;
 use std::ops::RangeInclusive;
@@ -12,24 +12,32 @@ use crate::kind::Sharing;
 use crate::payload;
 use crate::scenario::{Node, ScenarioError, Value};
 
-/// Ledgers in memory are so small that the processor still has near what they leave when they go.
+/// Maximum entries per in-memory ledger, so that a trimmed ledger's memory is reused while still CPU-cached.
 const LEDGER_ENTRIES_IN_MEMORY: u64 = 10_000;
-/// The most keys of a run, each of which takes some memory.
+/// Maximum number of keys, which bounds the memory used for per-key state.
 const MOST_KEYS: u32 = 16_000_000;
 const MOST_THREADS: usize = 64;
 const MOST_SECONDS: f64 = 1e6;
 
-/// Looks settings up in a scenario.
+/// Typed access to the settings of a scenario.
 struct Look<'a>(&'a Node);
 
 impl Look<'_> {
     fn node(&self, path: &str) -> Result<&Node, ScenarioError> {
-        self.0.get(path).ok_or_else(|| self.0.origin.wrong(format!("there is no {path}")))
+        self.0.get(path).ok_or_else(|| self.0.origin.wrong(format!("missing setting `{path}`")))
     }
 
     fn wrong(&self, path: &str, why: &str) -> ScenarioError {
         match self.node(path) {
-            Ok(node) => node.origin.wrong(format!("{path}: {why}")),
+            Ok(node) => node.origin.wrong(format!("`{path}` {why}")),
+            Err(error) => error,
+        }
+    }
+
+    /// Returns an error that states the `expected` and the actual value of a setting.
+    fn invalid(&self, path: &str, expected: &str) -> ScenarioError {
+        match self.node(path) {
+            Ok(node) => self.wrong(path, &format!("must be {expected}, got {}", node.to_json())),
             Err(error) => error,
         }
     }
@@ -42,7 +50,7 @@ impl Look<'_> {
         let value =
             if let Value::Whole(value) = self.node(path)?.value { T::try_from(value).ok() } else { None };
         value.filter(|value| range.contains(value)).ok_or_else(|| {
-            self.wrong(path, &format!("a whole number from {} to {} is expected", range.start(), range.end()))
+            self.invalid(path, &format!("an integer from {} to {}", range.start(), range.end()))
         })
     }
 
@@ -51,7 +59,7 @@ impl Look<'_> {
         if (0.0..=MOST_SECONDS).contains(&value) {
             return Ok(Duration::from_secs_f64(value));
         }
-        Err(self.wrong(path, "a time in seconds is expected, at most a million"))
+        Err(self.invalid(path, &format!("from 0 to {MOST_SECONDS} seconds")))
     }
 
     fn flag(&self, path: &str) -> Result<bool, ScenarioError> {
@@ -67,13 +75,13 @@ impl Look<'_> {
         let found = known.iter().find(|(name, _)| *name == text);
         found.map(|(_, value)| *value).ok_or_else(|| {
             let names: Vec<_> = known.iter().map(|(name, _)| *name).collect();
-            self.wrong(path, &format!("one of {} is expected", names.join(", ")))
+            self.invalid(path, &format!("one of [{}]", names.join(", ")))
         })
     }
 }
 
 impl Settings {
-    /// Reads a scenario that has all settings.
+    /// Returns the validated settings of a scenario that has been merged with the defaults.
     pub(crate) fn read(scenario: &Node) -> Result<Self, ScenarioError> {
         let look = Look(scenario);
         let most_messages = 1_000_000_000_u64;
@@ -117,11 +125,11 @@ impl Settings {
         let all = look.whole("producers.allOutstanding", 0..=u32::MAX)?;
         let threads = look.whole("producers.threads", 1..=MOST_THREADS)?;
         if threads > count as usize {
-            return Err(look.wrong("producers.threads", "a thread needs a producer"));
+            return Err(look.invalid("producers.threads", &format!("at most `producers.count` ({count})")));
         }
         let all_outstanding = if all == 0 { u32::MAX } else { all };
         if (all_outstanding as usize) < threads {
-            return Err(look.wrong("producers.allOutstanding", "each thread needs one"));
+            return Err(look.invalid("producers.allOutstanding", "0 or at least `producers.threads`"));
         }
         let unread = look.whole("producers.unread", 0..=i64::MAX.cast_unsigned())?;
         let batch = look.whole("producers.batch", 1..=65_536)?;
@@ -133,13 +141,13 @@ impl Settings {
         if look.one_of("keys.are", &[("own", false), ("devices", true)])? {
             let threads: u32 = look.whole("producers.threads", 1..=64)?;
             if count < threads {
-                return Err(look.wrong("keys.count", "each thread of producers needs a device"));
+                return Err(look.invalid("keys.count", &format!("at least `producers.threads` ({threads})")));
             }
             return Ok(Keys::Devices(count));
         }
         let producers: u32 = look.whole("producers.count", 1..=100_000)?;
         if count < producers {
-            return Err(look.wrong("keys.count", "each producer needs one"));
+            return Err(look.invalid("keys.count", &format!("at least `producers.count` ({producers})")));
         }
         Ok(Keys::Own(count / producers))
     }
@@ -155,13 +163,14 @@ impl Settings {
             ],
         )?;
         if acknowledge == Acknowledge::Cumulative && !sharing.gives_all_to_one() {
-            return Err(
-                look.wrong("consumers.acknowledge", "who shares messages acknowledges them one by one")
-            );
+            return Err(look.wrong(
+                "consumers.acknowledge",
+                "cannot be cumulative for a shared or key-shared subscription",
+            ));
         }
         let count = look.whole("consumers.count", 1..=65_536)?;
         if sharing == Sharing::Exclusive && count > 1 {
-            return Err(look.wrong("consumers.count", "an exclusive subscription has one consumer"));
+            return Err(look.wrong("consumers.count", "must be 1 for an exclusive subscription"));
         }
         let applications = look.whole("consumers.applications", 1..=1_000)?;
         let watermarks = (
@@ -169,7 +178,7 @@ impl Settings {
             look.whole("consumers.lowWatermark", 0..=1 << 30)?,
         );
         if watermarks.1 > watermarks.0 {
-            return Err(look.wrong("consumers.lowWatermark", "it is above the high one"));
+            return Err(look.invalid("consumers.lowWatermark", "at most `consumers.highWatermark`"));
         }
         Ok(Consumers {
             applications,
@@ -192,7 +201,7 @@ impl Settings {
         let fraction =
             if let Value::Number(fraction) = look.node("restarts.fraction")?.value { fraction } else { -1.0 };
         if !(0.0..=1.0).contains(&fraction) {
-            return Err(look.wrong("restarts.fraction", "a part of one is expected"));
+            return Err(look.invalid("restarts.fraction", "from 0 to 1"));
         }
         Ok((!every.is_zero() && fraction > 0.0).then_some(Restarts { every, fraction }))
     }
@@ -205,12 +214,12 @@ impl Settings {
         let delay = look.seconds("warmUp.delaySeconds")?;
         let messages = match (messages, seconds.is_zero()) {
             (messages, true) => messages,
-            (0, false) if rate == 0 => return Err(look.wrong("warmUp.seconds", "they need a rate")),
+            (0, false) if rate == 0 => return Err(look.wrong("warmUp.seconds", "requires a nonzero `rate`")),
             (0, false) => messages_in(rate, seconds),
-            _ => return Err(look.wrong("warmUp.seconds", "there are messages, too: one of the two")),
+            _ => return Err(look.wrong("warmUp.seconds", "cannot be combined with `warmUp.messages`")),
         };
         if rounds > 0 && messages == 0 {
-            return Err(look.wrong("warmUp.rounds", "they need messages or seconds"));
+            return Err(look.wrong("warmUp.rounds", "requires `warmUp.messages` or `warmUp.seconds`"));
         }
         Ok(WarmUp { rounds, messages, delay })
     }
@@ -239,17 +248,17 @@ impl Settings {
         })
     }
 
-    /// What only fits together or not.
+    /// Checks the constraints between settings.
     fn check(&self, look: &Look<'_>) -> Result<(), ScenarioError> {
         if self.messages.is_none() && self.seconds.is_none() {
-            return Err(look.wrong("messages", "a run needs an end: messages or seconds"));
+            return Err(look.wrong("messages", "or `seconds` must be greater than 0"));
         }
         if self.patience.is_zero() {
-            return Err(look.wrong("patienceSeconds", "without patience nothing arrives"));
+            return Err(look.wrong("patienceSeconds", "must be greater than 0"));
         }
         let least = self.least_time();
         if self.timeout <= least {
-            let why = format!("the run takes {:.1} s at least", least.as_secs_f64());
+            let why = format!("must exceed the minimum run time of {:.1} s", least.as_secs_f64());
             return Err(look.wrong("timeoutSeconds", &why));
         }
         if let Some(fault) = self.fault {
@@ -258,25 +267,27 @@ impl Settings {
             if first < needs
                 || u64::from(self.producers.outstanding.min(self.producers.all_outstanding)) < needs
             {
-                let why =
-                    format!("it takes {needs} of a number of messages, of the first thread and outstanding");
+                let why = format!(
+                    "requires the first producer thread's share of `messages`, `producers.outstanding` and a \
+                     nonzero `producers.allOutstanding` each to be at least {needs}"
+                );
                 return Err(look.wrong("fault", &why));
             }
         }
         if self.consumers.after > self.messages.unwrap_or(u64::MAX) {
-            return Err(look.wrong("consumers.after", "there are not so many messages"));
+            return Err(look.invalid("consumers.after", "at most `messages`"));
         }
         if self.consumers.after > 0 && (self.producers.unread > 0 || self.warm_up.rounds > 0) {
-            let why = "it needs producers that do not hold back (producers.unread: 0), and no warm-up";
+            let why = "requires `producers.unread` and `warmUp.rounds` to be 0";
             return Err(look.wrong("consumers.after", why));
         }
         Ok(())
     }
 
-    /// How long a run at its rate takes if nothing is slow.
+    /// Returns the minimum duration of the run, given its rate limit and warm-up.
     fn least_time(&self) -> Duration {
         let Some(rate) = self.rate else { return self.warm_up.delay * self.warm_up.rounds };
-        #[expect(clippy::cast_precision_loss, reason = "a time, of which milliseconds matter")]
+        #[expect(clippy::cast_precision_loss, reason = "millisecond precision is sufficient")]
         let takes = |messages: u64| Duration::from_secs_f64(messages as f64 / rate as f64);
         let sending = self.messages.map_or(Duration::MAX, takes).min(self.seconds.unwrap_or(Duration::MAX));
         let round = takes(self.warm_up.messages).saturating_add(self.warm_up.delay);
@@ -288,7 +299,7 @@ impl Settings {
     clippy::cast_precision_loss,
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,
-    reason = "a count of messages, of which one more or less does not matter"
+    reason = "an approximate message count is sufficient"
 )]
 fn messages_in(rate: u64, time: Duration) -> u64 {
     (rate as f64 * time.as_secs_f64()).round() as u64

@@ -1,4 +1,4 @@
-# Base comes by way of both: that is no circle. What the right one has from base is over what the left one says.
+# Both parents extend base, which is not a cycle. Values that right inherits from base override those of left.
 extends: [left, right]
 section:
   deleted: null
