@@ -1,6 +1,6 @@
-//! The set bits of a word, in order.
+//! Bit mask helpers.
 
-/// Gives the positions of the set bits, lowest first.
+/// An iterator over the indexes of the set bits in a word, lowest first.
 pub(crate) struct Bits(pub(crate) u64);
 
 impl Iterator for Bits {
@@ -17,7 +17,7 @@ impl Iterator for Bits {
     }
 }
 
-/// The bits from `first` to `last`, both among them.
+/// Returns a mask with the bits `first..=last` set.
 pub(crate) const fn between(first: u32, last: u32) -> u64 {
     (u64::MAX << first) & (u64::MAX >> (63 - last))
 }

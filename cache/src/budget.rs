@@ -1,4 +1,4 @@
-//! The weight that all caches of a manager may hold, and what they share besides.
+//! The weight budget, counters and settings shared by all caches of an eviction queue.
 
 use crossbeam_utils::CachePadded;
 use folio_sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
@@ -6,34 +6,37 @@ use folio_sync::step;
 
 use crate::eviction::EvictionOptions;
 
-/// The most weight that an inserter takes ahead at a time.
+/// The maximum credit of an inserter, that is, the weight that it may charge in advance.
 const MOST_CREDIT: u64 = 64 << 10;
 
-/// Which part of the budget it takes at most.
+/// One inserter's credit is at most the budget divided by this value.
 const CREDIT_SHARE: u64 = 4096;
 
-/// Which part of the budget all of them take together, about.
+/// The total credit of all inserters is limited to roughly the budget divided by this value.
 const ALL_CREDIT_SHARE: u64 = 16;
 
-/// Counters and settings that all caches of a manager share; numbers that publish nothing, hence Relaxed everywhere.
+/// Counters and settings shared by all caches of an eviction queue.
+///
+/// None of them publishes other memory, so all accesses are `Relaxed`.
 pub(crate) struct Budget {
-    /// Weight of all entries, removed ones that are not dropped yet, and credit that was taken and not used.
+    /// The weight of cached entries, retired entries and unused credit.
     ///
-    /// Charged before an entry can be seen, discharged after it was moved out: never below what is there.
+    /// An entry is charged before it becomes visible and discharged after it is moved out of its page, so
+    /// this value never undercounts.
     charged: CachePadded<AtomicU64>,
-    /// Linked pages.
+    /// The number of linked pages.
     pages: CachePadded<AtomicU64>,
-    /// Live inserters.
+    /// The number of live inserters.
     inserters: CachePadded<AtomicU64>,
-    /// How many pages were ever made: the last birth number.
+    /// The next unique ID for a page (its birth number) or a cache.
     births: CachePadded<AtomicU64>,
-    /// Inserts given back.
+    /// The number of inserts rejected at the hard limit.
     refused: CachePadded<AtomicU64>,
-    /// Weight of removed entries that are not moved out yet.
+    /// The weight of removed entries that have not been moved out of their pages yet.
     retired: CachePadded<AtomicU64>,
-    /// Weight that passes kept for another round.
+    /// The cumulative weight of requeued entries.
     retained: AtomicU64,
-    /// The settings, which are read often and change seldom.
+    /// The budget. This and the settings below are read often and rarely written.
     limit: AtomicU64,
     max_requeues: AtomicU32,
     extend_recently_accessed: AtomicBool,
@@ -55,28 +58,29 @@ impl Budget {
         }
     }
 
-    /// How much weight an inserter may take ahead.
+    /// Returns the maximum weight that one inserter may charge in advance.
     pub(crate) fn credit(&self) -> u64 {
-        // Relaxed, both: see the type.
+        // Relaxed: see `Budget`.
         let budget = self.limit.load(Ordering::Relaxed);
         let inserters = self.inserters.load(Ordering::Relaxed).max(1);
         MOST_CREDIT.min(budget / CREDIT_SHARE).min(budget / ALL_CREDIT_SHARE / inserters)
     }
 
     pub(crate) fn inserter_came(&self) {
-        // Relaxed: see the type.
+        // Relaxed: see `Budget`.
         self.inserters.fetch_add(1, Ordering::Relaxed);
     }
 
     pub(crate) fn inserter_went(&self) {
-        // Relaxed: see the type.
+        // Relaxed: see `Budget`.
         self.inserters.fetch_sub(1, Ordering::Relaxed);
     }
 
-    /// Charges what an entry lacks and, if there is room, credit for those to come; how much. None, and counted, when that would go above
-    /// 1.25 times the budget.
+    /// Charges `need`, rounded up to an inserter's full credit if that fits, and returns the amount charged.
+    ///
+    /// Returns `None` and counts a rejection if `need` would exceed the hard limit of 1.25 times the budget.
     pub(crate) fn charge(&self, need: u64) -> Option<u64> {
-        // Relaxed, all: see the type.
+        // Relaxed: see `Budget`.
         let budget = self.limit.load(Ordering::Relaxed);
         let most = budget.saturating_add(budget / 4);
         let credit = self.credit().max(need);
@@ -101,92 +105,92 @@ impl Budget {
 
     pub(crate) fn discharge(&self, weight: u64) {
         if weight != 0 {
-            // Relaxed: see the type.
+            // Relaxed: see `Budget`.
             self.charged.fetch_sub(weight, Ordering::Relaxed);
         }
     }
 
     pub(crate) fn charged(&self) -> u64 {
-        // Relaxed: see the type.
+        // Relaxed: see `Budget`.
         self.charged.load(Ordering::Relaxed)
     }
 
     pub(crate) fn page_linked(&self) {
-        // Relaxed: see the type.
+        // Relaxed: see `Budget`.
         self.pages.fetch_add(1, Ordering::Relaxed);
     }
 
     pub(crate) fn page_unlinked(&self) {
-        // Relaxed: see the type.
+        // Relaxed: see `Budget`.
         self.pages.fetch_sub(1, Ordering::Relaxed);
     }
 
     pub(crate) fn pages(&self) -> u64 {
-        // Relaxed: see the type.
+        // Relaxed: see `Budget`.
         self.pages.load(Ordering::Relaxed)
     }
 
-    /// A number for a new page that no other one has.
+    /// Returns a new unique ID for a page or a cache.
     pub(crate) fn birth(&self) -> u64 {
-        // Relaxed: see the type.
+        // Relaxed: see `Budget`.
         self.births.fetch_add(1, Ordering::Relaxed)
     }
 
     pub(crate) fn refused(&self) -> u64 {
-        // Relaxed: see the type.
+        // Relaxed: see `Budget`.
         self.refused.load(Ordering::Relaxed)
     }
 
-    /// The counter of removed entries that are not moved out yet.
+    /// Returns the counter for the weight of removed entries that are still in their pages.
     pub(crate) fn retired_counter(&self) -> &AtomicU64 {
         &self.retired
     }
 
     pub(crate) fn retired(&self) -> u64 {
-        // Relaxed: see the type.
+        // Relaxed: see `Budget`.
         self.retired.load(Ordering::Relaxed)
     }
 
-    /// Counts what a pass kept.
+    /// Adds `weight` to the cumulative weight of requeued entries.
     pub(crate) fn retain(&self, weight: u64) {
         if weight != 0 {
-            // Relaxed: see the type.
+            // Relaxed: see `Budget`.
             self.retained.fetch_add(weight, Ordering::Relaxed);
         }
     }
 
     pub(crate) fn retained(&self) -> u64 {
-        // Relaxed: see the type.
+        // Relaxed: see `Budget`.
         self.retained.load(Ordering::Relaxed)
     }
 
     pub(crate) fn limit(&self) -> u64 {
-        // Relaxed: see the type.
+        // Relaxed: see `Budget`.
         self.limit.load(Ordering::Relaxed)
     }
 
     pub(crate) fn set_budget(&self, budget: u64) {
-        // Relaxed: see the type.
+        // Relaxed: see `Budget`.
         self.limit.store(budget, Ordering::Relaxed);
     }
 
     pub(crate) fn max_requeues(&self) -> u32 {
-        // Relaxed: see the type.
+        // Relaxed: see `Budget`.
         self.max_requeues.load(Ordering::Relaxed)
     }
 
     pub(crate) fn set_max_requeues(&self, max: u32) {
-        // Relaxed: see the type.
+        // Relaxed: see `Budget`.
         self.max_requeues.store(max, Ordering::Relaxed);
     }
 
     pub(crate) fn extends_accessed(&self) -> bool {
-        // Relaxed: see the type.
+        // Relaxed: see `Budget`.
         self.extend_recently_accessed.load(Ordering::Relaxed)
     }
 
     pub(crate) fn set_extend_accessed(&self, extend: bool) {
-        // Relaxed: see the type.
+        // Relaxed: see `Budget`.
         self.extend_recently_accessed.store(extend, Ordering::Relaxed);
     }
 }

@@ -1,4 +1,4 @@
-//! The handle of a cache.
+//! The public handle to a range cache.
 
 use std::fmt;
 use std::ops::RangeBounds;
@@ -15,14 +15,16 @@ use crate::inserter::Inserter;
 use crate::range::{Position, Span};
 use crate::weigh::Weigh;
 
-/// The most bytes of a value: a page of them is moved out on the stack.
+/// The maximum inline size of a value, in bytes. A removal moves up to a page of values onto the stack.
 const MOST_BYTES: usize = 256;
 
-/// A cache's place in its queue; ends the cache when the last handle and inserter are gone.
+/// A cache's registration with its eviction queue.
+///
+/// Handles and inserters share it. When the last one is dropped, the cache is cleared and unregistered.
 pub(crate) struct Registration<V> {
     pub(crate) core: Arc<Core<V>>,
     pub(crate) queue: Arc<Shared<V>>,
-    /// The queue's number for it.
+    /// The cache's ID in the queue.
     pub(crate) id: u64,
 }
 
@@ -33,20 +35,26 @@ impl<V> Drop for Registration<V> {
     }
 }
 
-/// A cache of entries by ledger and entry id, made for logs: ids come in order, and go in order.
+/// A concurrent cache of log entries, keyed by `(ledger ID, entry ID)`.
 ///
-/// A handle: clones are the same cache, which drops its entries with the last handle or [`Inserter`]. See the [crate] for what it promises.
+/// It is optimized for entries that are inserted and removed in ID order. Clones are handles to the same
+/// cache, and the entries are dropped with the last handle or [`Inserter`]. See the [crate
+/// documentation](crate) for the guarantees.
 ///
-/// Ranges are of all kinds, over `(ledger, entry)`; one that ends before it begins has nothing.
+/// Range methods accept any kind of bounds. A range that ends before it starts is empty.
 ///
 /// # Progress
-/// Inserting, looking up, visiting ranges and removing are lock-free: a thread that is stopped anywhere holds up nobody. A reader that is stopped
-/// keeps what is removed from its page, and its places there busy. Making and dropping caches take a short lock of the queue.
+/// Inserts, lookups, range reads and removals are lock-free, so a stalled thread blocks no other thread. A
+/// stalled reader delays dropping the values removed from its current page, and inserts at their positions
+/// fail with [`Reason::Busy`](crate::Reason::Busy). Creating or dropping a cache briefly takes a lock in the
+/// eviction queue.
 ///
 /// # Memory
-/// A page for 64 consecutive ids, made with the first insert and freed when its last entry has gone and no inserter stays in it; nothing an entry
-/// beyond the value. Nodes of the index, of about 550 bytes for 4,096 ids, are kept up to the most that were needed at a time.
+/// Entries are stored in pages of 64 consecutive IDs, with no allocation per entry. A page is allocated by
+/// the first insert, and freed once it is empty and no inserter holds it. The index needs a node of about 550
+/// bytes per 4,096 IDs, and retains its peak number of nodes.
 ///
+/// # Examples
 /// ```
 /// use bytes::Bytes;
 /// use folio_cache::{EvictionQueue, RangeCache};
@@ -69,12 +77,14 @@ pub struct RangeCache<V> {
 }
 
 impl<V> RangeCache<V> {
-    /// An empty cache whose entries this queue evicts.
+    /// Creates an empty cache that uses the budget of `queue` and is evicted by it.
+    ///
+    /// Fails to compile if `size_of::<V>()` is greater than 256.
     pub fn new(queue: &EvictionQueue<V>) -> Self {
         const {
             assert!(
                 size_of::<V>() <= MOST_BYTES,
-                "a value has at most 256 bytes: put it into an Arc or a Box"
+                "the value type must be at most 256 bytes: wrap it in an `Arc` or a `Box`"
             );
         };
         let queue = Arc::clone(queue.shared());
@@ -83,20 +93,20 @@ impl<V> RangeCache<V> {
         Self { core: Arc::clone(&core), registration: Arc::new(Registration { core, queue, id }) }
     }
 
-    /// A way to insert entries, for one writer.
+    /// Creates an [`Inserter`] for one writer.
     pub fn inserter(&self) -> Inserter<V> {
         Inserter::new(Arc::clone(&self.registration))
     }
 
-    /// Inserts one entry, of which so many reads are expected, at the caller's coarse time.
+    /// Inserts one entry through a temporary [`Inserter`].
     ///
-    /// A writer of several entries has an [`Inserter`].
+    /// See [`Inserter::insert`] for the arguments. To insert several entries, reuse an inserter instead.
     ///
     /// # Errors
-    /// As [`Inserter::insert`].
+    /// Returns the value if the position is occupied or busy, or the cache is over budget.
     ///
     /// # Panics
-    /// As [`Inserter::insert`].
+    /// Panics if [`Weigh::weight`] panics. The cache is unchanged.
     pub fn insert(
         &self,
         position: Position,
@@ -110,10 +120,10 @@ impl<V> RangeCache<V> {
         self.inserter().insert(position, value, expected_reads, now)
     }
 
-    /// A clone of the value at a position.
+    /// Returns a clone of the value at `position`, or `None` if it is not cached.
     ///
     /// # Panics
-    /// When `clone` does; the entry stays.
+    /// Panics if `V::clone` panics. The entry stays cached.
     #[inline]
     pub fn get(&self, position: Position) -> Option<V>
     where
@@ -130,16 +140,18 @@ impl<V> RangeCache<V> {
         value
     }
 
-    /// Whether there is an entry at a position. Not a look-up: it keeps nothing from being evicted.
+    /// Returns `true` if an entry is cached at `position`. Does not count as an access for eviction.
     pub fn contains(&self, position: Position) -> bool {
         let (key, slot) = PageKey::of(position);
         self.core.index.find(key).is_some_and(|linked| linked.page.present(1 << slot) != 0)
     }
 
-    /// Clones of the values of a range, in order, each with its position; what is missing is left out.
+    /// Returns the positions and cloned values of the cached entries in `range`, in order.
+    ///
+    /// Positions that are not cached are skipped.
     ///
     /// # Panics
-    /// When `clone` does; the entries stay.
+    /// Panics if `V::clone` panics. The entries stay cached.
     pub fn range(&self, range: impl RangeBounds<Position>) -> Vec<(Position, V)>
     where
         V: Clone,
@@ -154,13 +166,13 @@ impl<V> RangeCache<V> {
         })
     }
 
-    /// Shows the values of a range, in order, each at most once, without a clone.
+    /// Calls `visit` for the cached entries in `range`, in order and at most once each, without cloning them.
     ///
-    /// A value stays while it is shown, also if it is removed meanwhile. `visit` may do anything with the cache. The entries of a page are shown as they
-    /// were at one moment. While `visit` runs, removed values of the page that it is in are not dropped yet.
+    /// Each page is read as an atomic snapshot. Values removed from a page during its visit stay valid, and
+    /// are not dropped until the visit ends. `visit` may call any method of the cache.
     ///
     /// # Panics
-    /// When `visit` does; nothing stays held.
+    /// Panics if `visit` panics. The page is released during unwinding.
     #[inline]
     pub fn for_each_in_range(&self, range: impl RangeBounds<Position>, mut visit: impl FnMut(Position, &V)) {
         let Some(span) = Span::of(&range) else { return };
@@ -173,32 +185,33 @@ impl<V> RangeCache<V> {
         });
     }
 
-    /// Removes the entries of a range.
+    /// Removes the entries in `range`, and returns their number and weight.
     ///
-    /// Their values are dropped here, or by the last reader that leaves their page. A panic of a destructor ends there.
+    /// The values are dropped by this call or, if their page has readers, once the last reader leaves. Panics
+    /// from their destructors are caught and discarded.
     pub fn remove_range(&self, range: impl RangeBounds<Position>) -> Removed {
         Span::of(&range).map_or_else(Removed::default, |span| self.core.remove_range(span))
     }
 
-    /// Removes the entries of a ledger; as [`remove_range`](Self::remove_range).
+    /// Removes all entries of `ledger`, like [`remove_range`](Self::remove_range).
     pub fn remove_ledger(&self, ledger: i64) -> Removed {
         self.core.remove_range(Span::ledger(ledger))
     }
 
-    /// Removes all entries; as [`remove_range`](Self::remove_range).
+    /// Removes all entries, like [`remove_range`](Self::remove_range).
     pub fn clear(&self) -> Removed {
         self.core.remove_range(Span::ALL)
     }
 
-    /// Counts one delivery of the entry at a position; whether there is one.
+    /// Decrements the expected read count of the entry at `position`. Returns `false` if it is not cached.
     ///
-    /// To be called for what reached a reader, not for what was read and thrown away. If another entry stands there by now, that one is
-    /// taken to be read, and goes earlier than it need.
+    /// Call this when an entry is delivered to a reader, not when it is read and discarded. If the entry has
+    /// been replaced in the meantime, the replacement is decremented and may be evicted early.
     pub fn mark_read(&self, position: Position) -> bool {
         self.core.visit(position, Entry::mark_read)
     }
 
-    /// Counts one delivery of each entry of a range; how many there are.
+    /// Decrements the expected read count of each entry in `range`, and returns the number of entries found.
     pub fn mark_range_read(&self, range: impl RangeBounds<Position>) -> u64 {
         let mut marked = 0;
         if let Some(span) = Span::of(&range) {
@@ -210,14 +223,16 @@ impl<V> RangeCache<V> {
         marked
     }
 
-    /// How many reads of the entry at a position are still expected, below zero if there were more; none if it is not cached.
+    /// Returns the remaining expected reads of the entry at `position`, or `None` if it is not cached.
+    ///
+    /// The count is negative if the entry was delivered more often than expected.
     pub fn expected_reads(&self, position: Position) -> Option<i32> {
         let mut reads = None;
         self.core.visit(position, |entry| reads = Some(entry.expected()));
         reads
     }
 
-    /// The weight of the entries of which reads are still expected: a walk over all entries.
+    /// Returns the total weight of the entries with outstanding expected reads. Walks all entries.
     pub fn expected_weight(&self) -> u64 {
         let mut weight = 0_u64;
         self.core.visit_range(Span::ALL, |_, entry| {
@@ -228,32 +243,34 @@ impl<V> RangeCache<V> {
         weight
     }
 
-    /// How many entries there are: a walk over all pages.
+    /// Returns the number of entries. Walks all pages.
     pub fn len(&self) -> usize {
         self.core.len()
     }
 
-    /// Whether there is no entry: a walk over all pages.
+    /// Returns `true` if the cache has no entries. Walks all pages.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// The weight of all entries, and of the credit that live inserters took ahead, at most 64 KiB each.
+    /// Returns the weight of all entries, plus the unused credit of live inserters (at most 64 KiB each).
     pub fn weight(&self) -> u64 {
         self.core.weight()
     }
 
-    /// The weight of removed entries that are not dropped yet, since a reader is in their page.
+    /// Returns the weight of removed entries that cannot be dropped yet because their pages have readers.
     pub fn retired_weight(&self) -> u64 {
         self.core.retired_weight()
     }
 
-    /// How many pages there are, with those in which only an inserter stays.
+    /// Returns the number of pages, including empty pages that an inserter holds.
     pub fn pages(&self) -> u64 {
         self.core.pages()
     }
 
-    /// Bytes of the index beside the pages; as many as were ever needed at a time, and about a quarter more.
+    /// Returns the number of bytes allocated for index nodes, excluding pages.
+    ///
+    /// Nodes are pooled, so this is the peak usage plus up to about a quarter.
     pub fn index_bytes(&self) -> usize {
         self.core.index.bytes()
     }

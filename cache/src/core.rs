@@ -1,4 +1,4 @@
-//! What the handles of a cache, its inserters and the evictor work on: the index, and the counters.
+//! The index and counters of one cache, shared by its handles, its inserters and the evictor.
 
 use std::cell::Cell;
 use std::iter;
@@ -16,19 +16,19 @@ use crate::range::{Position, Span};
 #[cfg(all(test, loom))]
 mod models;
 
-/// How many entries were removed, and their weight.
+/// The number and total weight of the entries that a call removed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Removed {
-    /// Entries that this call removed.
+    /// The number of removed entries.
     pub entries: u64,
-    /// The sum of their weights; at most `u64::MAX`.
+    /// The total weight of the removed entries, saturating at `u64::MAX`.
     pub weight: u64,
 }
 
 impl Removed {
     pub(crate) fn add(&mut self, other: Self) {
         self.entries += other.entries;
-        // What was removed first may be there again, and be removed again.
+        // Concurrent inserts can refill the cache during a removal, so the budget does not bound this sum.
         self.weight = self.weight.saturating_add(other.weight);
     }
 
@@ -39,23 +39,23 @@ impl Removed {
     }
 }
 
-/// The pages of one cache, and what they weigh.
+/// The pages of one cache and their weight accounting.
 pub(crate) struct Core<V> {
     pub(crate) index: Index<Entry<V>>,
-    /// Weight of the entries to be seen, and of the inserters' unused credit.
+    /// The weight of visible entries plus the inserters' unused credit.
     weight: CachePadded<AtomicU64>,
-    /// Weight of removed entries that are not moved out yet.
+    /// The weight of removed entries that have not been moved out of their pages yet.
     retired: CachePadded<AtomicU64>,
-    /// Linked pages.
+    /// The number of linked pages.
     pages: AtomicU64,
     pub(crate) budget: Arc<Budget>,
 }
 
-/// A page's owner for one operation: keeps the counters and the index.
+/// The [`Owner`] for one page operation. Updates the counters, and unlinks the page if it is sealed.
 struct Keeper<'a, V> {
     core: &'a Core<V>,
     linked: &'a Linked<Entry<V>>,
-    /// What this operation removed.
+    /// The totals of the entries that this operation removed, excluding those that it only reclaimed.
     removed: Cell<Removed>,
 }
 
@@ -66,7 +66,8 @@ impl<V> Owner<Entry<V>> for Keeper<'_, V> {
     {
         let removed = Removed::of(values);
         self.removed.set(removed);
-        // Added here, before anybody can move the values out, and taken off after that: never below zero.
+        // No thread can reclaim the values until this callback returns, so the subtraction in `released`
+        // cannot underflow.
         add(&self.core.retired, removed.weight);
         add(self.core.budget.retired_counter(), removed.weight);
         subtract(&self.core.weight, removed.weight);
@@ -86,18 +87,18 @@ impl<V> Owner<Entry<V>> for Keeper<'_, V> {
     }
 }
 
-/// Adds to a counter that publishes nothing.
+/// Adds `weight` to `counter`, skipping the atomic operation for 0.
 fn add(counter: &AtomicU64, weight: u64) {
     if weight != 0 {
-        // Relaxed: a number.
+        // Relaxed: the counter publishes no other memory.
         counter.fetch_add(weight, Ordering::Relaxed);
     }
 }
 
-/// Subtracts from a counter that publishes nothing.
+/// Subtracts `weight` from `counter`, skipping the atomic operation for 0.
 fn subtract(counter: &AtomicU64, weight: u64) {
     if weight != 0 {
-        // Relaxed: a number.
+        // Relaxed: the counter publishes no other memory.
         counter.fetch_sub(weight, Ordering::Relaxed);
     }
 }
@@ -117,36 +118,39 @@ impl<V> Core<V> {
         Keeper { core: self, linked, removed: Cell::default() }
     }
 
-    /// Takes a page out that was sealed just now, or that its caller met sealed.
+    /// Unlinks the page and updates the page counts if `fate` is `Sealed` and the page is still linked.
     pub(crate) fn settle(&self, linked: &Linked<Entry<V>>, fate: Fate) {
         if fate == Fate::Sealed && self.index.unlink(linked) {
-            // Relaxed: a number; its page was counted by the maker, whose run held it open until then.
+            // Relaxed: only a counter. It cannot underflow, because the page's creator increments it while
+            // its reservations still prevent sealing.
             self.pages.fetch_sub(1, Ordering::Relaxed);
             self.budget.page_unlinked();
         }
     }
 
-    /// Counts a page that its maker linked.
+    /// Counts a newly linked page.
     pub(crate) fn linked(&self) {
-        // Relaxed: a number.
+        // Relaxed: the counter publishes no other memory.
         self.pages.fetch_add(1, Ordering::Relaxed);
         self.budget.page_linked();
     }
 
-    /// Charges what an entry lacks, and perhaps more; how much, or none when the budget is used up.
+    /// Charges at least `need` to the budget and this cache.
+    ///
+    /// Returns the amount charged, or `None` if `need` would exceed the hard limit.
     pub(crate) fn charge(&self, need: u64) -> Option<u64> {
         let taken = self.budget.charge(need)?;
         add(&self.weight, taken);
         Some(taken)
     }
 
-    /// Gives unused credit back.
+    /// Returns unused credit to the budget.
     pub(crate) fn discharge(&self, weight: u64) {
         subtract(&self.weight, weight);
         self.budget.discharge(weight);
     }
 
-    /// Shows entries of a page; tells which.
+    /// Calls `visit` for each entry in `slots` of a page, and returns the mask of the visited slots.
     #[inline]
     pub(crate) fn read(
         &self,
@@ -157,7 +161,8 @@ impl<V> Core<V> {
         linked.page.read(slots, visit, &self.keeper(linked), &mut Values::new())
     }
 
-    /// Shows entries of a page; what it leaves behind is for the caller to drop.
+    /// Calls `visit` for every entry of a page. Reclaimed entries are moved into `left` for the caller to
+    /// drop.
     pub(crate) fn read_and_keep(
         &self,
         linked: &Linked<Entry<V>>,
@@ -167,7 +172,9 @@ impl<V> Core<V> {
         linked.page.read(u64::MAX, visit, &self.keeper(linked), left);
     }
 
-    /// Removes entries of a page; what could be moved out is for the caller to drop.
+    /// Removes the entries in `slots` of a page, and returns their number and weight.
+    ///
+    /// Entries that can be reclaimed immediately are moved into `out` for the caller to drop.
     pub(crate) fn remove(
         &self,
         linked: &Linked<Entry<V>>,
@@ -179,7 +186,7 @@ impl<V> Core<V> {
         keeper.removed.get()
     }
 
-    /// Shows the entry of a position; whether there is one.
+    /// Calls `visit` with the entry at `position`. Returns `false` if there is none.
     #[inline]
     pub(crate) fn visit(&self, position: Position, mut visit: impl FnMut(&Entry<V>)) -> bool {
         let (key, slot) = PageKey::of(position);
@@ -187,7 +194,7 @@ impl<V> Core<V> {
         self.read(&linked, 1 << slot, |_, entry| visit(entry)) != 0
     }
 
-    /// Shows the entries of a range, in order.
+    /// Calls `visit` for each entry in `span`, in order.
     #[inline]
     pub(crate) fn visit_range(&self, span: Span, mut visit: impl FnMut(Position, &Entry<V>)) {
         self.index.walk(span, |linked, slots| {
@@ -195,7 +202,7 @@ impl<V> Core<V> {
         });
     }
 
-    /// Collects from the entries of a range, in order, each with its position.
+    /// Maps each entry in `span` through `collect`, and returns the results in order with their positions.
     #[inline]
     pub(crate) fn collect_range<T>(
         &self,
@@ -204,30 +211,31 @@ impl<V> Core<V> {
     ) -> Vec<(Position, T)> {
         let mut all = Vec::new();
         self.index.walk(span, |linked, slots| {
-            // What is there now is nearly always what is read: room is made once a page.
+            // Reserve once per page. The count rarely changes before the read.
             all.reserve(linked.page.present(slots).count_ones() as usize);
             self.read(linked, slots, |slot, entry| {
-                // Built where it stays: a `push` brings it there by way of the stack, and waits for that.
+                // `extend` constructs the element in place. `push` would copy it through the stack and stall
+                // on that copy.
                 all.extend(iter::once_with(|| (linked.key.position(slot), collect(entry))));
             });
         });
         all
     }
 
-    /// Removes the entries of a range.
+    /// Removes the entries in `span`, and returns their number and weight.
     pub(crate) fn remove_range(&self, span: Span) -> Removed {
         let mut sum = Removed::default();
         self.index.walk(span, |linked, slots| self.remove_from(linked, slots, &mut sum));
         sum
     }
 
-    /// Removes entries of a page, and drops them.
+    /// Removes the entries in `slots` of a page, adds their totals to `sum`, and drops any reclaimed values.
     fn remove_from(&self, linked: &Counted<'_, Entry<V>>, slots: u64, sum: &mut Removed) {
         let mut out = Values::new();
         sum.add(self.remove(linked, slots, &mut out));
     }
 
-    /// How many entries there are: a walk.
+    /// Returns the number of entries by walking all pages.
     pub(crate) fn len(&self) -> usize {
         let mut len = 0;
         self.index.walk(Span::ALL, |linked, slots| len += linked.page.present(slots).count_ones() as usize);
@@ -235,17 +243,17 @@ impl<V> Core<V> {
     }
 
     pub(crate) fn weight(&self) -> u64 {
-        // Relaxed: a number.
+        // Relaxed: the counter publishes no other memory.
         self.weight.load(Ordering::Relaxed)
     }
 
     pub(crate) fn retired_weight(&self) -> u64 {
-        // Relaxed: a number.
+        // Relaxed: the counter publishes no other memory.
         self.retired.load(Ordering::Relaxed)
     }
 
     pub(crate) fn pages(&self) -> u64 {
-        // Relaxed: a number.
+        // Relaxed: the counter publishes no other memory.
         self.pages.load(Ordering::Relaxed)
     }
 }

@@ -1,22 +1,24 @@
-//! What a slot holds: the value and what the cache has to know about it.
+//! The contents of a page slot.
 
 use folio_sync::atomic::{AtomicBool, AtomicI32, AtomicU16, AtomicU64, Ordering};
 use folio_sync::time::Instant;
 
-/// A value in a slot.
+/// A cached value with its eviction metadata.
 ///
-/// The words beside it are numbers that publish nothing, hence Relaxed everywhere. Who reads or writes them is inside the page.
+/// The atomic fields publish no other memory, so all accesses are `Relaxed`. Once the entry is inserted, they
+/// are accessed only while its page is pinned.
 pub(crate) struct Entry<V> {
     pub(crate) value: V,
-    /// Never changes.
+    /// The value's weight at insertion. Immutable.
     pub(crate) weight: u64,
-    /// When it was inserted, or queued again; written by the evictor.
+    /// The time of the insertion or last requeue, in nanoseconds. Updated by the evictor.
     time: AtomicU64,
-    /// Reads that are still to come: less for each delivery, also below zero; the newcomer's when an insert finds the position occupied.
+    /// The remaining expected reads. Each delivery decrements it, possibly below zero, and a duplicate insert
+    /// overwrites it.
     expected: AtomicI32,
-    /// How often it was queued again; written by the evictor.
+    /// The number of times the entry has been requeued. Updated by the evictor.
     requeues: AtomicU16,
-    /// Looked up since it was inserted or queued again.
+    /// Whether the entry has been accessed since its insertion or last requeue.
     accessed: AtomicBool,
 }
 
@@ -33,46 +35,48 @@ impl<V> Entry<V> {
         }
     }
 
-    /// Reads that are still to come; not above zero: none.
+    /// Returns the remaining expected reads. A value of 0 or less means that none are outstanding.
     pub(crate) fn expected(&self) -> i32 {
-        // Relaxed: see the type.
+        // Relaxed: see `Entry`.
         self.expected.load(Ordering::Relaxed)
     }
 
-    /// From now on deliveries count against this.
+    /// Replaces the expected read count with `reads`.
     pub(crate) fn expect(&self, reads: u32) {
-        // Relaxed: see the type.
+        // Relaxed: see `Entry`.
         self.expected.store(count(reads), Ordering::Relaxed);
     }
 
-    /// One delivery.
+    /// Records one delivery by decrementing the expected read count.
     #[inline]
     pub(crate) fn mark_read(&self) {
-        // Relaxed: see the type.
+        // Relaxed: see `Entry`.
         self.expected.fetch_sub(1, Ordering::Relaxed);
     }
 
-    /// It was looked up.
+    /// Marks the entry as recently accessed.
     #[inline]
     pub(crate) fn mark_accessed(&self) {
-        // Relaxed, both: see the type. Looked at first, so that readers do not take each other's cache line.
+        // Relaxed: see `Entry`. Loading first avoids invalidating the cache line for other readers.
         if !self.accessed.load(Ordering::Relaxed) {
             self.accessed.store(true, Ordering::Relaxed);
         }
     }
 
-    /// When it was inserted or queued again.
+    /// Returns the time of the insertion or last requeue.
     pub(crate) fn time(&self) -> Instant {
-        // Relaxed: see the type.
+        // Relaxed: see `Entry`.
         Instant::from_nanos(self.time.load(Ordering::Relaxed))
     }
 
-    /// Whether an evictor that comes to this entry keeps it for another round, which the entry then remembers.
+    /// Requeues the entry if it qualifies for another round. Returns `false` if it should be evicted.
+    ///
+    /// Requeueing clears the accessed flag, increments the requeue count and sets the timestamp to `now`.
     pub(crate) fn requeue(&self, max_requeues: u32, extend_accessed: bool, now: Instant) -> bool {
-        // Relaxed, all: see the type.
+        // Relaxed: see `Entry`.
         let requeues = self.requeues.load(Ordering::Relaxed);
         let accessed = extend_accessed && self.accessed.load(Ordering::Relaxed);
-        // As many as can be counted are the most there are.
+        // The count saturates at `u16::MAX`, so a higher limit would never be reached.
         let expected = self.expected() > 0 && u32::from(requeues) < max_requeues.min(u16::MAX.into());
         if !accessed && !expected {
             return false;
@@ -84,7 +88,7 @@ impl<V> Entry<V> {
     }
 }
 
-/// As many reads as can be counted.
+/// Converts a read count to `i32`, saturating at `i32::MAX`.
 fn count(reads: u32) -> i32 {
     i32::try_from(reads).unwrap_or(i32::MAX)
 }

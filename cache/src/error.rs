@@ -1,31 +1,32 @@
-//! Why an entry was not inserted.
+//! Insert errors.
 
 use std::fmt;
 
 use crate::range::Position;
 
-/// Why a value was given back.
+/// The reason why an insert was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Reason {
-    /// There is an entry at the position; it stays.
+    /// An entry is already cached at the position. Its value is not replaced.
     Occupied,
-    /// Somebody is inserting at the position, or what was removed there is not dropped yet, since a reader is in its page.
+    /// Another insert or removal at the position is in progress, or a removed value still occupies the slot
+    /// because its page has readers.
     ///
-    /// It passes by itself; the entry need not be cached.
+    /// The condition is temporary. The caller can retry or skip caching the entry.
     Busy,
-    /// It would have gone above 1.25 times the budget: evict, and insert it again, or do without.
+    /// The insert would exceed 1.25 times the budget. Evict and retry, or skip caching the entry.
     OverBudget,
 }
 
-/// An entry that the cache did not take over, with the value.
+/// The error returned when an insert is rejected. Contains the rejected value.
 #[non_exhaustive]
 pub struct NotInserted<V> {
-    /// Where it was to go.
+    /// The position of the attempted insert.
     pub position: Position,
-    /// The caller's again.
+    /// The value that was not inserted.
     pub value: V,
-    /// Why.
+    /// The reason for the rejection.
     pub reason: Reason,
 }
 
@@ -42,9 +43,9 @@ impl<V> fmt::Display for NotInserted<V> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (ledger, entry) = self.position;
         let why = match self.reason {
-            Reason::Occupied => "there is one already",
-            Reason::Busy => "its place is in use for a moment",
-            Reason::OverBudget => "the cache is above its budget: evict first",
+            Reason::Occupied => "the position is already occupied",
+            Reason::Busy => "its slot is temporarily in use",
+            Reason::OverBudget => "it would exceed the cache budget; evict entries first",
         };
         write!(f, "entry {ledger}:{entry} was not cached: {why}")
     }

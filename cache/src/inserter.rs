@@ -1,4 +1,4 @@
-//! Inserters: one for each writer, which spares it the index for most entries.
+//! Per-writer insert handles, which avoid an index lookup for most entries.
 
 use std::fmt;
 
@@ -20,19 +20,24 @@ use crate::weigh::Weigh;
 /// How many reservations an inserter takes at a time.
 const RUN: u32 = PAGE_SLOTS;
 
-/// Inserts entries, of one writer at a time.
+/// A handle through which one writer inserts entries into a [`RangeCache`](crate::RangeCache).
 ///
-/// It stays in the page of its last entry, and has reserved room there for 64 entries at once: only every 64th in a row looks a page up. Any
-/// position works, in any order. A page in which an inserter stays is kept, though it be empty, until the inserter goes on, [leaves](Self::leave)
-/// or is dropped. A long-lived writer has one for good; each read of storage takes a fresh one.
+/// An inserter holds the page of its last insert and reserves 64 inserts at a time, so sequential inserts
+/// need only one index lookup per page. Positions may still be inserted in any order.
+///
+/// The current page stays allocated, even if it is empty, until the inserter moves to another page,
+/// [leaves](Self::leave) or is dropped. Keep one inserter per long-lived writer, and create a new one for
+/// each storage read that fills the cache.
 ///
 /// # Progress
-/// Lock-free.
+/// Inserts are lock-free.
 ///
 /// # Memory
-/// One allocation for each page that it makes. It is charged for up to 64 KiB more weight than it has inserted; less if that is more than a 4096th of the
-/// budget, or its share of a 16th.
+/// Each new page takes one allocation. An inserter also charges weight to the budget in advance. This
+/// *credit* is limited to the smallest of 64 KiB, 1/4096 of the budget, and 1/16 of the budget divided by the
+/// number of live inserters.
 ///
+/// # Examples
 /// ```
 /// use bytes::Bytes;
 /// use folio_cache::{EvictionQueue, RangeCache, Reason};
@@ -43,18 +48,19 @@ const RUN: u32 = PAGE_SLOTS;
 /// let entry = |id: i64| ((7, id), Bytes::from(vec![0; 10]), 1);
 /// assert!(inserter.insert_batch((0..100).map(entry), Instant::ORIGIN).is_empty());
 /// let (position, value, reads) = entry(99);
-/// let refused = inserter.insert(position, value, reads, Instant::ORIGIN).unwrap_err();
-/// assert_eq!(refused.reason, Reason::Occupied);
+/// let rejected = inserter.insert(position, value, reads, Instant::ORIGIN).unwrap_err();
+/// assert_eq!(rejected.reason, Reason::Occupied);
 /// drop(inserter);
 /// assert_eq!((cache.len(), cache.weight(), cache.pages()), (100, 1000, 2));
 /// ```
 pub struct Inserter<V> {
     registration: Arc<Registration<V>>,
-    /// The page of the last entry, and how many reservations are left in it.
+    /// The page of the last insert, and the number of unused reservations held in it.
     current: Option<(Owned<Entry<V>>, u32)>,
-    /// Weight that is charged already.
+    /// Weight that has been charged to the budget but not used by an entry yet.
     credit: u64,
-    /// Whether anything may be cached, as of when it came, or to its page: with a budget of nothing, nothing is, be it without weight.
+    /// Whether the budget was non-zero at creation or at the last page lookup. A budget of 0 rejects even
+    /// zero-weight entries.
     caches: bool,
 }
 
@@ -65,9 +71,9 @@ impl<V> Inserter<V> {
         Self { registration, current: None, credit: 0, caches }
     }
 
-    /// Gives back what it reserved, and leaves its page, which goes if it is empty.
+    /// Releases the inserter's unused credit and its current page, so that the page can be freed once empty.
     ///
-    /// The next insert looks a page up again. For a writer that will be idle.
+    /// Call this before the writer goes idle. The next insert looks up its page again.
     pub fn leave(&mut self) {
         self.leave_page();
         let credit = std::mem::take(&mut self.credit);
@@ -81,7 +87,9 @@ impl<V> Inserter<V> {
         }
     }
 
-    /// Goes to a page, unless it is there, with this many reservations at least; makes the page if there is none.
+    /// Makes `key` the current page, creating it if necessary, with at least `count` reservations.
+    ///
+    /// Returns the page and the number of unused reservations.
     #[inline]
     fn enter(&mut self, key: PageKey, count: u32) -> (&Owned<Entry<V>>, &mut u32) {
         let stays = matches!(&self.current, Some((linked, left)) if linked.key == key && *left >= count);
@@ -90,11 +98,12 @@ impl<V> Inserter<V> {
         }
         match &mut self.current {
             Some((linked, left)) => (linked, left),
-            None => unreachable!("there is a page: it stays, was extended or looked up"),
+            None => unreachable!("`go_to` always sets the current page"),
         }
     }
 
-    /// Goes to a page, or on in it, with a run reserved: once in so many inserts.
+    /// Takes `RUN` reservations in the page for `key`, switching pages if necessary. The slow path of
+    /// `enter`.
     #[cold]
     fn go_to(&mut self, key: PageKey) {
         if !self.extend(key) {
@@ -104,7 +113,8 @@ impl<V> Inserter<V> {
         }
     }
 
-    /// Reserves more room in the page where it is, if that is this one and takes entries.
+    /// Takes `RUN` more reservations in the current page. Returns `false` unless it matches `key` and is
+    /// open.
     fn extend(&mut self, key: PageKey) -> bool {
         match &mut self.current {
             Some((linked, left)) if linked.key == key && linked.page.reserve(RUN).is_ok() => {
@@ -115,7 +125,7 @@ impl<V> Inserter<V> {
         }
     }
 
-    /// Finds or makes a page, with a run reserved.
+    /// Finds or creates the page for `key`, and returns it with `RUN` reservations.
     #[cold]
     fn look_up(&self, key: PageKey) -> Owned<Entry<V>> {
         let core = &self.registration.core;
@@ -142,15 +152,15 @@ impl<V> Inserter<V> {
                     self.announce(&found);
                     return found.own();
                 }
-                // Whoever meets a sealed page takes it out.
+                // Unlink the page instead of waiting for the thread that sealed it.
                 Err(Sealed) => core.settle(&found, Fate::Sealed),
             }
         }
     }
 
-    /// Leaves the page's key in the eviction queue, if nobody has yet.
+    /// Pushes the page's key to the eviction queue, unless the page is already announced.
     fn announce(&self, linked: &Linked<Entry<V>>) {
-        // Acquire: who announced it had left its key before; pairs with the store below.
+        // Acquire: pairs with the store below, so the key has been pushed if the flag is set.
         if !linked.announced.load(Ordering::Acquire) {
             let Registration { queue, id, .. } = &*self.registration;
             step!(
@@ -162,7 +172,7 @@ impl<V> Inserter<V> {
         }
     }
 
-    /// Sees to it that this much weight is charged.
+    /// Ensures that the inserter has at least `weight` of credit. Returns `false` if the budget rejects it.
     #[inline]
     fn cover(&mut self, weight: u64) -> bool {
         let Some(lack) = weight.checked_sub(self.credit).filter(|lack| *lack != 0) else {
@@ -171,7 +181,7 @@ impl<V> Inserter<V> {
         self.take_credit(lack)
     }
 
-    /// Charges what is lacking, and some ahead.
+    /// Charges at least `lack` as credit and invokes the pressure callback. Returns `false` if over budget.
     #[cold]
     fn take_credit(&mut self, lack: u64) -> bool {
         let charged = self.registration.core.charge(lack);
@@ -180,7 +190,7 @@ impl<V> Inserter<V> {
         charged.is_some()
     }
 
-    /// Gives back what was charged for entries that were not taken over, but for the credit that an inserter may have.
+    /// Returns credit above the per-inserter limit to the budget. Rejected entries can leave such an excess.
     fn keep_credit(&mut self) {
         let core = &self.registration.core;
         if let Some(excess) = self.credit.checked_sub(core.budget.credit()).filter(|excess| *excess != 0) {
@@ -189,7 +199,9 @@ impl<V> Inserter<V> {
         }
     }
 
-    /// What became of an entry whose slot is claimed: if one is there, deliveries of either count against the newcomer's expected reads.
+    /// Builds the error for an entry whose slot is already claimed.
+    ///
+    /// If the slot holds a visible entry, that entry takes the rejected entry's expected read count.
     #[cold]
     fn refuse(&self, linked: &Linked<Entry<V>>, slot: u32, entry: Entry<V>) -> NotInserted<V> {
         let reads = entry.expected().unsigned_abs();
@@ -202,14 +214,19 @@ impl<V> Inserter<V> {
 }
 
 impl<V: Weigh> Inserter<V> {
-    /// Inserts an entry, of which so many reads are expected, at the caller's coarse time.
+    /// Inserts `value` at `position`.
+    ///
+    /// `expected_reads` is the number of deliveries expected for the entry. Eviction requeues the entry a
+    /// limited number of times while any are outstanding. `now` is its timestamp for eviction by age, and may
+    /// come from a coarse clock.
     ///
     /// # Errors
-    /// The value, when it was not taken over. If the position is [occupied](Reason::Occupied), the value that is there stays, and takes over
+    /// Returns the value and a [`Reason`] if it was not inserted. If the position is
+    /// [occupied](Reason::Occupied), the existing value stays cached and its expected read count is set to
     /// `expected_reads`.
     ///
     /// # Panics
-    /// When `weight` of the value does; nothing happened then.
+    /// Panics if [`Weigh::weight`] panics. The cache is unchanged.
     #[inline]
     pub fn insert(
         &mut self,
@@ -231,7 +248,7 @@ impl<V: Weigh> Inserter<V> {
                 Ok(())
             }
             Err(entry) => {
-                let Some((linked, _)) = &self.current else { unreachable!("it was entered") };
+                let Some((linked, _)) = &self.current else { unreachable!("`enter` sets the current page") };
                 let refused = self.refuse(linked, slot, entry);
                 self.keep_credit();
                 Err(refused)
@@ -239,12 +256,14 @@ impl<V: Weigh> Inserter<V> {
         }
     }
 
-    /// Inserts entries, each with its expected reads; gives those back that were not taken over, in no particular order.
+    /// Inserts `(position, value, expected_reads)` items, and returns the rejected ones in unspecified order.
     ///
-    /// Neighbours of one page are claimed at once and published at once: readers see all of them or none. Nothing is allocated but new pages if all are taken.
+    /// Consecutive items with distinct positions in the same page are published atomically, so readers see
+    /// all of the accepted ones or none. If no item is rejected, the call allocates only for new pages.
     ///
     /// # Panics
-    /// When the iterator or a `weight` does: entries of the pages before are inserted then, the others are dropped.
+    /// Panics if the iterator or [`Weigh::weight`] panics. Items already published stay cached, and the rest
+    /// are dropped.
     pub fn insert_batch(
         &mut self,
         batch: impl IntoIterator<Item = (Position, V, u32)>,
@@ -254,7 +273,7 @@ impl<V: Weigh> Inserter<V> {
         batch_end.0.insert_pages(batch, now)
     }
 
-    /// Inserts a batch, page by page.
+    /// Inserts a batch page by page, and returns the rejected items.
     fn insert_pages(
         &mut self,
         batch: impl IntoIterator<Item = (Position, V, u32)>,
@@ -263,7 +282,7 @@ impl<V: Weigh> Inserter<V> {
         let mut refused = Vec::new();
         let mut values = Values::new();
         let mut page = None;
-        // The weight of those that are not inserted yet.
+        // The total weight of the entries buffered in `values`.
         let mut pending: u64 = 0;
         for (position, value, expected_reads) in batch {
             let weight = value.weight();
@@ -283,7 +302,7 @@ impl<V: Weigh> Inserter<V> {
         refused
     }
 
-    /// Inserts the entries that were collected for one page.
+    /// Inserts the entries buffered for one page, and appends the rejected ones to `refused`.
     fn insert_page(
         &mut self,
         page: Option<PageKey>,
@@ -296,7 +315,7 @@ impl<V: Weigh> Inserter<V> {
         let (linked, left) = self.enter(key, values.mask().count_ones());
         *left -= linked.page.insert_all(values).count_ones();
         self.credit -= before - weights(values);
-        let Some((linked, _)) = &self.current else { unreachable!("it was entered") };
+        let Some((linked, _)) = &self.current else { unreachable!("`enter` sets the current page") };
         while values.mask() != 0 {
             let slot = values.mask().trailing_zeros();
             refused.extend(values.take(slot).map(|entry| self.refuse(linked, slot, entry)));
@@ -305,7 +324,8 @@ impl<V: Weigh> Inserter<V> {
     }
 }
 
-/// The end of a batch, also by a panic of its iterator: what entries weigh that were dropped is not kept as credit.
+/// A guard that releases excess credit when a batch ends, including the credit for entries dropped by a
+/// panic.
 struct BatchEnd<'a, V>(&'a mut Inserter<V>);
 
 impl<V> Drop for BatchEnd<'_, V> {

@@ -1,4 +1,4 @@
-//! Ranges of positions, whatever their bounds.
+//! Positions, and the conversion of range bounds to inclusive spans.
 
 use std::ops::{Bound, RangeBounds};
 
@@ -6,10 +6,10 @@ use crate::bits::between;
 use crate::index::PageKey;
 use crate::size::PAGE_SLOTS;
 
-/// A position: ledger and entry. All values of both are positions.
+/// The position of an entry, as `(ledger ID, entry ID)`. All values are valid, including negative ones.
 pub type Position = (i64, i64);
 
-/// The first and the last position of a range that has some.
+/// A non-empty, inclusive range of positions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Span {
     pub(crate) first: Position,
@@ -20,12 +20,12 @@ impl Span {
     /// All positions.
     pub(crate) const ALL: Self = Self { first: (i64::MIN, i64::MIN), last: (i64::MAX, i64::MAX) };
 
-    /// The positions of a ledger.
+    /// Returns the span of all positions in `ledger`.
     pub(crate) const fn ledger(ledger: i64) -> Self {
         Self { first: (ledger, i64::MIN), last: (ledger, i64::MAX) }
     }
 
-    /// The positions of a range; none if it is empty, or ends before it begins.
+    /// Converts `range` to a span. Returns `None` if it is empty or ends before it starts.
     #[inline]
     pub(crate) fn of(range: &impl RangeBounds<Position>) -> Option<Self> {
         let first = match range.start_bound() {
@@ -41,13 +41,13 @@ impl Span {
         (first <= last).then_some(Self { first, last })
     }
 
-    /// The pages of the first and the last position.
+    /// Returns the keys of the pages that contain the first and last positions.
     #[inline]
     pub(crate) fn pages(&self) -> (PageKey, PageKey) {
         (PageKey::of(self.first).0, PageKey::of(self.last).0)
     }
 
-    /// Which slots of a page are in the range, of which the page has some.
+    /// Returns the mask of the slots of `page` that are in the span. The page must overlap the span.
     #[inline]
     pub(crate) fn slots(&self, page: PageKey) -> u64 {
         let clipped = |at: Position, whole: u32| match PageKey::of(at) {
@@ -58,7 +58,7 @@ impl Span {
     }
 }
 
-/// The position after this one, in the order of positions.
+/// Returns the next position, or `None` at the maximum.
 fn after((ledger, entry): Position) -> Option<Position> {
     match entry.checked_add(1) {
         Some(entry) => Some((ledger, entry)),
@@ -66,7 +66,7 @@ fn after((ledger, entry): Position) -> Option<Position> {
     }
 }
 
-/// The position before this one.
+/// Returns the previous position, or `None` at the minimum.
 #[inline]
 fn before((ledger, entry): Position) -> Option<Position> {
     match entry.checked_sub(1) {

@@ -1,19 +1,19 @@
-//! How large a page and a node are: small in models, so that those reach every edge.
+//! Page, node and pool sizes. They are small under loom, so that models reach the boundary cases.
 
-/// Slots of a page, as a power of two.
+/// The base-2 logarithm of the number of slots in a page.
 pub(crate) const PAGE_BITS: u32 = if cfg!(loom) { 2 } else { 6 };
 
-/// Slots of a page.
+/// The number of slots in a page.
 pub(crate) const PAGE_SLOTS: u32 = 1 << PAGE_BITS;
 
-/// Words of a node, as a power of two.
+/// The base-2 logarithm of the number of child words in an index node.
 pub(crate) const NODE_BITS: u32 = if cfg!(loom) { 2 } else { 6 };
 
-/// Chunks of a pool.
+/// The maximum number of chunks in a pool.
 pub(crate) const CHUNKS: usize = if cfg!(loom) { 4 } else { 104 };
 
-/// Chunks of one size, as a power of two: after them they have twice the nodes.
+/// The base-2 logarithm of the number of equally sized chunks that a pool allocates before doubling the size.
 pub(crate) const ALIKE_BITS: u32 = if cfg!(loom) { 0 } else { 2 };
 
-/// A reader that finds this many in a page takes a reference of its own instead.
+/// The reader count in a page word at which further readers take an owned reference instead.
 pub(crate) const MOST_COUNTED: u64 = if cfg!(loom) { 2 } else { 1 << 15 };

@@ -1,11 +1,13 @@
-//! What a cached value weighs.
+//! The weight of cached values.
 
 use folio_sync::Arc;
 
-/// A value that knows its weight, in bytes or whatever unit the budget is in.
+/// A value with a weight that counts towards the cache's budget, usually its size in bytes.
 ///
-/// The cache asks once, before it takes the value over, and remembers the answer. It is to be cheap, and may panic: then nothing happened.
+/// The cache calls [`weight`](Self::weight) once, before inserting the value, and stores the result. The
+/// method should be cheap. If it panics, the value is not inserted.
 ///
+/// # Examples
 /// ```
 /// use std::sync::Arc;
 ///
@@ -15,7 +17,7 @@ use folio_sync::Arc;
 /// assert_eq!(bytes::Bytes::from_static(b"four").weight(), 4);
 /// ```
 pub trait Weigh {
-    /// The weight; 0 is one, too.
+    /// Returns the weight, in the same unit as the budget. The weight may be 0.
     fn weight(&self) -> u64;
 }
 

@@ -1,4 +1,5 @@
-//! Models of what removals tell and count, on a page that is not looked up.
+//! Loom models of removal results and weight accounting. They access one page directly, without index
+//! lookups.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the model")]
 
 use folio_sync::test_util::{Tracked, model};
@@ -18,11 +19,11 @@ struct Scene {
 }
 
 impl Scene {
-    /// A page with a maker's reservations, and an entry in each of its first slots that weighs one more than the one before.
+    /// Creates a page with `entries` entries of weights 1, 2, and so on, and one unused reservation.
     fn with(entries: u32) -> Arc<Self> {
         let core = Core::new(Arc::new(Budget::new(&EvictionOptions::default())));
         let fresh = Linked::boxed(PageKey { ledger: 1, number: 0 }, 0, entries + 1);
-        let Link::Linked(page) = core.index.link(fresh) else { unreachable!("nothing else is linked") };
+        let Link::Linked(page) = core.index.link(fresh) else { unreachable!("the index is empty") };
         core.linked();
         let mut credit = core.charge(1 << 10).unwrap();
         for slot in 0..entries {
@@ -35,19 +36,19 @@ impl Scene {
         Arc::new(Self { core, page })
     }
 
-    /// Removes one slot; what was told of it.
+    /// Removes the entry in `slot` and returns the reported totals.
     fn remove(&self, slot: u32) -> Removed {
         self.core.remove(&self.page, 1 << slot, &mut Values::new())
     }
 
-    /// Looks at one slot.
+    /// Reads the entry in `slot`.
     fn read(&self, slot: u32) {
         self.core.read(&self.page, 1 << slot, |_, entry| {
             entry.value.get();
         });
     }
 
-    /// All is removed: nothing is left but the maker's reservation.
+    /// Asserts that no entries or weight remain, and that releasing the last reservation unlinks the page.
     fn ends(&self) {
         let weights = (self.core.weight(), self.core.retired_weight(), self.core.budget.charged());
         assert_eq!(weights, (0, 0, 0));
@@ -58,7 +59,8 @@ impl Scene {
     }
 }
 
-/// I11: each removal counts its own, also when it drops what another one has left to the last reader.
+/// I11: a removal reports only its own entries, even if it also reclaims entries that another removal
+/// retired.
 #[test]
 fn two_removals_and_a_reader() {
     model("two removals and a reader", || {
@@ -69,7 +71,7 @@ fn two_removals_and_a_reader() {
                 assert_eq!(scene.remove(slot), Removed { entries: 1, weight: u64::from(slot) + 1 });
             })
         });
-        // The reader is this thread: three preemptions are enough to have one removal take what both have left to it.
+        // With the reader on this thread, three preemptions suffice for one remover to reclaim both entries.
         scene.read(1);
         for remover in removers {
             remover.join().unwrap();

@@ -1,28 +1,29 @@
-//! Where the makers of pages leave their keys, until the evictor takes them over.
+//! A lock-free stack that passes the keys of new pages from inserters to the evictor.
 
 use folio_sync::atomic::{AtomicI64, AtomicU32, AtomicU64, Ordering};
 use folio_sync::step;
 
 use crate::index::{PageKey, Pool, Pooled};
 
-/// What names one page for good: it is never the name of another one.
+/// Uniquely identifies a page. A key never matches a later page at the same position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Key {
-    /// Which cache.
+    /// The ID of the page's cache.
     pub(crate) cache: u64,
     pub(crate) page: PageKey,
-    /// Which of the pages that ever stood there.
+    /// The page's birth number, which distinguishes successive pages at the same position.
     pub(crate) birth: u64,
 }
 
-/// A place for a key, linked to the one that was left before it.
+/// A pooled stack node that stores one key.
 ///
-/// All fields are written by who took the cell from the pool, before it is pushed, and read by who took the whole stack, hence Relaxed.
+/// The fields use `Relaxed` because `Inbox::top` orders the accesses: they are written before the cell is
+/// pushed, and read after the stack is taken.
 #[derive(Default)]
 struct Cell {
-    /// In the pool: the next free one.
+    /// The next cell in the free list, while this cell is pooled.
     next: AtomicU32,
-    /// In the inbox: the number of the cell below, 0 for none.
+    /// The number of the next cell in the stack, or 0 at the bottom.
     below: AtomicU32,
     cache: AtomicU64,
     ledger: AtomicI64,
@@ -36,10 +37,10 @@ impl Pooled for Cell {
     }
 }
 
-/// A stack of keys: pushed one by one, taken all at once.
+/// A stack of keys that are pushed individually and drained all at once.
 pub(super) struct Inbox {
     cells: Pool<Cell>,
-    /// The number of the cell on top, 0 for none.
+    /// The number of the top cell, or 0 if the stack is empty.
     top: AtomicU32,
 }
 
@@ -48,22 +49,22 @@ impl Inbox {
         Self { cells: Pool::new(), top: AtomicU32::new(0) }
     }
 
-    /// Leaves a key.
+    /// Pushes `key` onto the stack.
     pub(super) fn push(&self, key: Key) {
         let number = self.cells.take();
         let cell = self.cells.get(number);
-        // Relaxed, all: published by the compare-and-set below.
+        // Relaxed: published by the compare-and-set below.
         cell.cache.store(key.cache, Ordering::Relaxed);
         cell.ledger.store(key.page.ledger, Ordering::Relaxed);
         cell.number.store(key.page.number, Ordering::Relaxed);
         cell.birth.store(key.birth, Ordering::Relaxed);
-        // Relaxed: only a first guess.
+        // Relaxed: only the initial value for the CAS loop.
         let mut top = self.top.load(Ordering::Relaxed);
         loop {
             // Relaxed: published by the compare-and-set below.
             cell.below.store(top, Ordering::Relaxed);
-            // Release: the cell is written before it is taken; pairs with the Acquire of `take_all`. Each push is a read-modify-write, so the
-            // cells below are published, too.
+            // Release: publishes the cell to the Acquire in `take_all`. Every push is a read-modify-write, so
+            // the release sequence also covers the cells below.
             match step!(
                 "eviction.push",
                 self.top.compare_exchange_weak(top, number, Ordering::Release, Ordering::Relaxed)
@@ -74,13 +75,13 @@ impl Inbox {
         }
     }
 
-    /// Takes all keys, the last one first.
+    /// Drains the stack and calls `each` for every key, newest first.
     pub(super) fn take_all(&self, mut each: impl FnMut(Key)) {
-        // Acquire: the cells are written; pairs with the Release of `push`.
+        // Acquire: pairs with the Release in `push`, so the cells are fully written.
         let mut number = step!("eviction.take", self.top.swap(0, Ordering::Acquire));
         while number != 0 {
             let cell = self.cells.get(number);
-            // Relaxed, all: see `Cell`.
+            // Relaxed: see `Cell`.
             let key = Key {
                 cache: cell.cache.load(Ordering::Relaxed),
                 page: PageKey {

@@ -1,48 +1,61 @@
-//! The eviction queue: what decides which entries go first, for all caches of a manager.
+//! A FIFO eviction queue with second chances, shared by multiple caches.
+//!
+//! Each call that evicts runs one *pass*, and the calling thread is the *evictor*. A pass makes one or more
+//! *rounds* over the queued pages. An entry is *due* if it is older than the cutoff or, when evicting by
+//! weight, if the target has not been reached yet. The evictor either removes a due entry or *requeues* it,
+//! which keeps it cached and resets its timestamp.
 //!
 //! # Guarantees
-//! *Order.* Pages in the order in which they were made, and in a page its slots. An entry that is kept for another round comes after all pages that were
-//! queued before.
+//! *Order.* Pages are visited in creation order, and the entries of a page in slot order. A requeued entry is
+//! next visited after all pages that were already queued.
 //!
-//! *Retention is bounded.* An entry with expected reads is kept for at most `max_requeues` rounds more, and one that was looked up for one more each time;
-//! a pass ends after `max_requeues` + 1 rounds. The first round is extended to finish pages that an earlier pass left partly walked.
+//! *Bounded retention.* An entry with outstanding expected reads is requeued at most `max_requeues` times.
+//! With `extend_recently_accessed`, an entry is also requeued if it was accessed since its insertion or last
+//! requeue. A pass makes at most `max_requeues + 1` rounds. The first round is extended to finish pages that
+//! an earlier pass left partly walked.
 //!
-//! *Progress.* Leaving a key is lock-free. One evictor works at a time; another caller returns at once. No destructor runs while the queue is held: it may
-//! evict, or never return.
+//! *Progress.* Inserters queue pages without locking. There is one evictor at a time, and a concurrent call
+//! returns immediately. Destructors run without the queue's lock, so they may evict or block indefinitely.
 //!
-//! *Memory.* The queue holds keys of pages, never pages. Keys of pages that are gone are dropped when a pass comes to them, and by any pass when they
-//! outnumber the others. So some pass has to run from time to time, also if nothing is to be evicted. The places of keys that no pass has taken over
-//! yet are kept up to their peak and used again.
+//! *Memory.* The queue stores page keys and does not keep pages alive. The key of a freed page is *stale*. A
+//! pass drops the stale keys that it reaches, and all of them if they outnumber the live pages. Passes must
+//! therefore run periodically, even if there is nothing to evict. The storage for newly pushed keys is reused
+//! and stays at its peak size.
 //!
 //! # Protocol
-//! A page's key (cache, ledger, number and a birth number that no other page has) goes its way:
+//! A key consists of the cache ID, the ledger, the page number and a unique *birth number*, which
+//! distinguishes successive pages at the same position.
 //!
-//! | state | next | by whom |
-//! |---|---|---|
-//! | linked, not announced | left | its maker, after it linked the page, or whoever enters the page to insert and finds it not announced |
-//! | left, not announced | announced | the same, by a store after it left the key |
-//! | left | adopted, or dropped | the evictor: dropped if the page is gone or has been adopted by another key |
-//! | adopted | judged | the evictor, when the key comes to the head of the queue |
-//! | judged | adopted | the evictor: stays at the head if nothing is due yet, else goes behind all others, once, also when the page is empty |
-//! | judged | dropped | the evictor, when the page is sealed |
+//! 1. **Push.** An inserter that creates or moves to a page checks its `announced` flag. If the flag is
+//!    clear, the inserter pushes the key to the *inbox*, a lock-free stack. Racing inserters may push
+//!    duplicates.
+//! 2. **Announce.** The inserter then sets `announced`.
+//! 3. **Adopt.** At the start of a pass, the evictor moves the keys from the inbox to the queue and sets each
+//!    page's `adopted` flag. It drops stale keys, and keys of pages that are already adopted.
+//! 4. **Visit.** When the key reaches the front, the evictor removes or requeues the page's due entries. The
+//!    key is dropped if the page is sealed. It stays at the front if the page has entries but none is due, or
+//!    if the weight target is reached within the page. Otherwise it moves to the back, even if the page is
+//!    empty.
 //!
-//! So whoever inserts has the page's key in the queue before its entry can be seen, however long the maker is stopped. An entry that is due is
-//! removed by the range cache's own protocol; between deciding and removing another one may take its place, and then goes too early, which is allowed.
+//! A page's key is therefore pushed before any of its entries is visible, even if the page's creator stalls.
 //!
-//! # Orderings
-//! | operation | word | ordering | pairs with | why |
-//! |---|---|---|---|---|
-//! | push: compare-and-set | top of the inbox | Release | take, Acquire | the key is written |
-//! | announce: store | `announced` | Release | the load on entering, Acquire | the key is left before another inserter relies on it; no model tells it from Relaxed, since a read-modify-write of the inbox sees the latest |
-//! | adopt | `adopted` | Relaxed | | the evictor's alone, under its lock |
-//! | age, count, flag | the entry's words | Relaxed | | numbers, read and written inside the page |
+//! The evictor removes entries through the ordinary [page protocol](crate::page). If an entry is replaced
+//! between the decision and the removal, the replacement is evicted early, which is acceptable for a cache.
+//!
+//! # Memory ordering
+//! - Pushing to the inbox (`Release`) pairs with draining it (`Acquire`), so the evictor reads complete keys.
+//! - Setting `announced` (`Release`) pairs with the load by other inserters (`Acquire`), so the push happens
+//!   before they rely on it. No loom model distinguishes this from `Relaxed`, because the inbox is drained by
+//!   a read-modify-write, which sees the latest push.
+//! - `adopted` is `Relaxed`. Only the evictor accesses it, under the queue's lock.
+//! - An entry's timestamp, counters and accessed flag are `Relaxed`. They publish no other memory, and are
+//!   accessed only while the page is pinned.
 //!
 //! # Limits
-//! While a pass is stopped, no other one runs: nothing is evicted, and the keys of new pages gather. A pass visits every page that an inserter holds
-//! empty.
-//!
-//! A page is walked when its oldest entry is due; then the others go behind all pages, and are due later than they could be by up to one pass of
-//! the whole queue.
+//! - If the evictor stalls while it holds the lock, nothing is evicted and new keys accumulate in the inbox.
+//! - A pass also visits every empty page that an inserter keeps open.
+//! - A page moves to the back of the queue once its oldest entry is due. Eviction of its other entries can
+//!   therefore be delayed by up to one traversal of the whole queue.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -64,10 +77,11 @@ use crate::range::Span;
 use inbox::Inbox;
 use pass::{Fifo, Goal};
 
-/// Settings of an [`EvictionQueue`]; all can be changed while it works.
+/// Settings for an [`EvictionQueue`]. All of them can be changed at run time through the queue's setters.
 ///
-/// More may come: begin with the default, and set what is to be different.
+/// Fields may be added, so start from the default and override the ones you need.
 ///
+/// # Examples
 /// ```
 /// use bytes::Bytes;
 /// use folio_cache::{EvictionOptions, EvictionQueue};
@@ -76,15 +90,22 @@ use pass::{Fifo, Goal};
 /// options.budget = 256 << 20; // bytes
 /// options.max_requeues = 2;
 /// let queue: EvictionQueue<Bytes> = EvictionQueue::new(options);
-/// queue.set_budget(512 << 20); // from now on
+/// queue.set_budget(512 << 20); // Raise the budget at run time.
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EvictionOptions {
-    /// How many more rounds an entry with expected reads is kept; 5 by default.
+    /// How many times an entry with outstanding expected reads is requeued before it is evicted.
+    ///
+    /// The limit per entry is capped at 65,535, and requeues for a recent access count towards it. Defaults
+    /// to 5.
     pub max_requeues: u32,
-    /// Whether an entry that was looked up is kept for another round; not by default.
+    /// Whether to requeue an entry that was accessed since its insertion or last requeue. Defaults to
+    /// `false`.
     pub extend_recently_accessed: bool,
-    /// The weight to stay below; no limit by default. Keeping it is up to who calls the evictor; only above 1.25 times of it inserts are given back.
+    /// The target for the total weight of all caches, in the unit of [`Weigh`](crate::Weigh).
+    ///
+    /// The queue does not evict by itself: the caller must run passes to stay within the budget. Inserts are
+    /// rejected only if they would exceed 1.25 times the budget. Defaults to `u64::MAX` (no limit).
     pub budget: u64,
 }
 
@@ -94,48 +115,51 @@ impl Default for EvictionOptions {
     }
 }
 
-/// What a pass removed.
+/// The number and total weight of the entries that an eviction pass removed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Evicted {
-    /// Entries.
+    /// The number of evicted entries.
     pub entries: u64,
-    /// The sum of their weights.
+    /// The total weight of the evicted entries.
     pub weight: u64,
 }
 
-/// Why a pass did not run.
+/// The error returned when an eviction pass does not run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum EvictError {
-    /// No weight is asked for: a pass that is to free nothing is a mistake.
+    /// The requested weight was 0.
     ZeroWeight,
-    /// Another pass is running; it does the work.
+    /// Another eviction pass is in progress.
     Busy,
 }
 
 impl fmt::Display for EvictError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::ZeroWeight => "the weight to evict is zero: ask for at least 1",
-            Self::Busy => "another eviction pass is running: call again later",
+            Self::ZeroWeight => "the weight to evict must be greater than 0",
+            Self::Busy => "another eviction pass is running: try again later",
         })
     }
 }
 
 impl std::error::Error for EvictError {}
 
-/// Decides which entries of all its caches go first, by age or by weight.
+/// Evicts entries from a group of caches in FIFO order, by age or by weight.
 ///
-/// A handle: clones are the same queue. See the [module](self) for what it promises.
+/// Clones are handles to the same queue. See the [module documentation](self) for the guarantees.
 ///
 /// # Progress
-/// What inserters leave for it, they leave lock-free. One pass runs at a time; whoever asks for another meanwhile is [told so](EvictError::Busy) at
-/// once. While a pass is stopped nothing is evicted, and inserting goes on up to 1.25 times the budget.
+/// Inserters queue pages without locking. One pass runs at a time, and a concurrent call fails immediately
+/// with [`EvictError::Busy`]. While a pass is stalled, nothing is evicted and inserts succeed up to 1.25
+/// times the budget.
 ///
 /// # Memory
-/// A key of a few words for each page, also of pages that are gone until some pass drops it: so passes have to run from time to time, every 10 ms
-/// or so, even of nothing. The places of keys are kept up to the most that were left between two passes.
+/// The queue stores a key of a few words per page. The key of a freed page remains until a pass drops it, so
+/// run a pass periodically (about every 10 ms) even if there is nothing to evict. The queue retains storage
+/// for the largest number of keys added between two passes.
 ///
+/// # Examples
 /// ```
 /// use std::sync::Arc;
 ///
@@ -156,36 +180,38 @@ impl std::error::Error for EvictError {}
 /// ```
 pub struct EvictionQueue<V>(Arc<Shared<V>>);
 
-/// Called when an inserter has charged weight, or could not: while nothing is held, before its entry is taken over.
+/// A callback that an inserter invokes after each attempt to charge the budget, successful or not.
+///
+/// It runs before the entry is inserted, and the inserter holds no lock or pin.
 type Pressure<V> = Box<dyn Fn(&Arc<Shared<V>>) + Send + Sync>;
 
-/// What the handles of a queue share.
+/// The state shared by all handles to a queue.
 pub(crate) struct Shared<V> {
-    /// None for a queue whose user calls the evictor.
+    /// The memory pressure callback, or `None` if the user runs eviction manually.
     pressure: Option<Pressure<V>>,
     pub(crate) budget: Arc<Budget>,
     inbox: Inbox,
-    /// The keys that were taken over; who holds this is the evictor.
+    /// The adopted keys. The thread that holds this lock is the evictor.
     fifo: Mutex<Fifo>,
-    /// The caches by number. Locked for a look only.
+    /// The registered caches by ID. The lock is held only briefly.
     caches: Mutex<BTreeMap<u64, Arc<Core<V>>>>,
-    /// Keys left and not dropped.
+    /// The number of keys in the inbox and the queue.
     keys: AtomicUsize,
 }
 
 impl<V> Shared<V> {
-    /// Takes up a new cache; its number.
+    /// Registers a cache and returns its ID.
     pub(crate) fn enlist(&self, core: &Arc<Core<V>>) -> u64 {
-        // A birth number serves as a number of a cache, too.
+        // Cache IDs come from the same sequence as the birth numbers of pages.
         let id = self.budget.birth();
         self.caches.lock().insert(id, Arc::clone(core));
         id
     }
 
-    /// Forgets a cache; its keys are dead from now on.
+    /// Unregisters a cache, which makes all its keys stale.
     pub(crate) fn delist(&self, id: u64) {
         let core = self.caches.lock().remove(&id);
-        // Dropped when the lock is free.
+        // Drop the cache outside the lock.
         drop(core);
     }
 
@@ -193,34 +219,34 @@ impl<V> Shared<V> {
         self.caches.lock().get(&id).cloned()
     }
 
-    /// Tells that the charged weight has changed, or is at its limit.
+    /// Invokes the memory pressure callback, if there is one.
     pub(crate) fn pressed(shared: &Arc<Self>) {
         if let Some(pressure) = &shared.pressure {
             pressure(shared);
         }
     }
 
-    /// Leaves the key of a page.
+    /// Pushes a page's key to the inbox.
     pub(crate) fn push(&self, key: Key) {
-        // Relaxed: a number.
+        // Relaxed: the counter publishes no other memory.
         self.keys.fetch_add(1, Ordering::Relaxed);
         self.inbox.push(key);
     }
 
-    /// Counts a key that is dropped.
+    /// Decrements the key count after a key is dropped.
     fn forget(&self) {
-        // Relaxed: a number.
+        // Relaxed: the counter publishes no other memory.
         self.keys.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
 impl<V> EvictionQueue<V> {
-    /// A queue for the caches that are made with it.
+    /// Creates an empty queue. Pass it to [`RangeCache::new`](crate::RangeCache::new) to add a cache.
     pub fn new(options: EvictionOptions) -> Self {
         Self::make(options, None)
     }
 
-    /// A queue that tells when weight was charged.
+    /// Creates a queue that calls `pressure` after each attempt to charge the budget.
     pub(crate) fn with_pressure(
         options: EvictionOptions,
         pressure: impl Fn(&Arc<Shared<V>>) + Send + Sync + 'static,
@@ -228,7 +254,7 @@ impl<V> EvictionQueue<V> {
         Self::make(options, Some(Box::new(pressure)))
     }
 
-    /// A handle of this queue.
+    /// Creates a handle from a queue's shared state.
     pub(crate) fn of(shared: &Arc<Shared<V>>) -> Self {
         Self(Arc::clone(shared))
     }
@@ -248,25 +274,32 @@ impl<V> EvictionQueue<V> {
         &self.0
     }
 
-    /// Evicts the entries that are older than `before`, in the order of the queue until one is not.
+    /// Evicts entries older than `before`, and returns their number and weight.
     ///
-    /// What is kept for another round is as old as `now` from then on. `Instant::ORIGIN` as `before` evicts nothing and only drops keys of pages
-    /// that are gone.
+    /// Visits pages in queue order and stops at the first non-empty page that has no such entry. Requeued
+    /// entries get `now` as their timestamp. If `before` is `Instant::ORIGIN`, the call evicts nothing and
+    /// only drops the keys of freed pages.
     ///
     /// # Errors
-    /// [`EvictError::Busy`] when another pass is running and there may be something to do.
+    /// Returns [`EvictError::Busy`] if another pass is in progress, unless `before` is `Instant::ORIGIN` and
+    /// there are no more keys than pages.
     pub fn evict_before(&self, before: Instant, now: Instant) -> Result<Evicted, EvictError> {
         if before == Instant::ORIGIN && self.keys() as u64 <= self.pages() {
-            // Nothing is older, and there are no more keys than pages: but for those whose makers are about to leave one, each page has its own.
+            // No entry is older than the origin. Every page has a key unless its creator is about to push
+            // one, so the counts indicate no stale keys either.
             return Ok(Evicted::default());
         }
         self.0.pass(Goal::Before(before), now)
     }
 
-    /// Evicts until at least this weight was, in the order of the queue; less if there is no more, or if another pass went on while destructors ran.
+    /// Evicts entries in queue order until at least `weight` is freed, and returns their number and weight.
+    ///
+    /// Evicts less if it runs out of evictable entries, or if another pass takes over while this one runs
+    /// destructors. Requeued entries get `now` as their timestamp.
     ///
     /// # Errors
-    /// [`EvictError::ZeroWeight`] when no weight is asked for, [`EvictError::Busy`] when another pass is running.
+    /// Returns [`EvictError::ZeroWeight`] if `weight` is 0, or [`EvictError::Busy`] if another pass is in
+    /// progress.
     pub fn evict_weight(&self, weight: u64, now: Instant) -> Result<Evicted, EvictError> {
         if weight == 0 {
             return Err(EvictError::ZeroWeight);
@@ -274,19 +307,19 @@ impl<V> EvictionQueue<V> {
         self.0.pass(Goal::Weight(weight), now)
     }
 
-    /// Sets how many more rounds an entry with expected reads is kept.
+    /// Sets the requeue limit for entries with expected reads. See [`EvictionOptions::max_requeues`].
     pub fn set_max_requeues(&self, max: u32) {
         self.0.budget.set_max_requeues(max);
     }
 
-    /// Sets whether an entry that was looked up is kept for another round.
+    /// Sets whether recently accessed entries are requeued instead of evicted.
     ///
-    /// Look-ups before that do not count.
+    /// Accesses are recorded only while this is enabled.
     pub fn set_extend_recently_accessed(&self, extend: bool) {
         self.0.budget.set_extend_accessed(extend);
     }
 
-    /// Removes the entries of all caches.
+    /// Removes the entries of all caches, and returns their number and weight.
     pub(crate) fn clear(&self) -> Removed {
         let cores: Vec<_> = self.0.caches.lock().values().cloned().collect();
         let mut removed = Removed::default();
@@ -300,40 +333,41 @@ impl<V> EvictionQueue<V> {
         self.0.budget.limit()
     }
 
-    /// The weight of removed entries that a reader keeps, in all caches.
+    /// Returns the weight of removed entries whose pages are still pinned by readers, across all caches.
     pub(crate) fn retired_weight(&self) -> u64 {
         self.0.budget.retired()
     }
 
-    /// The weight that passes kept for another round, so far.
+    /// Returns the cumulative weight of requeued entries.
     pub(crate) fn retained_weight(&self) -> u64 {
         self.0.budget.retained()
     }
 
-    /// Sets the budget.
+    /// Sets the [budget](EvictionOptions::budget) without evicting anything.
     pub fn set_budget(&self, budget: u64) {
         self.0.budget.set_budget(budget);
     }
 
-    /// What counts towards the budget, in all caches: entries, removed ones that a reader keeps, and credit that inserters took ahead.
+    /// Returns the weight charged to the budget across all caches.
     ///
-    /// Credit is at most 64 KiB for each live inserter; less if that is more than a 4096th of the budget, or its share of a 16th.
+    /// This includes cached entries, removed entries whose pages still have readers, and the credit that
+    /// inserters charge in advance. See [`Inserter`](crate::Inserter) for the limits on credit.
     pub fn charged_weight(&self) -> u64 {
         self.0.budget.charged()
     }
 
-    /// Pages of all caches.
+    /// Returns the number of pages across all caches.
     pub fn pages(&self) -> u64 {
         self.0.budget.pages()
     }
 
-    /// Keys that the queue holds, also of pages that are gone.
+    /// Returns the number of page keys in the queue, including stale keys of freed pages.
     pub fn keys(&self) -> usize {
-        // Relaxed: a number.
+        // Relaxed: the counter publishes no other memory.
         self.0.keys.load(Ordering::Relaxed)
     }
 
-    /// Inserts given back since they would have gone above 1.25 times the budget.
+    /// Returns the number of inserts rejected because they would have exceeded 1.25 times the budget.
     pub fn refused(&self) -> u64 {
         self.0.budget.refused()
     }

@@ -1,5 +1,5 @@
-//! Models of the way of a key: left by whoever inserts, taken over by the evictor.
-#![allow(clippy::disallowed_types, reason = "what the model must not see is kept in standard types")]
+//! Loom models of the handoff of page keys from inserters to the evictor.
+#![allow(clippy::disallowed_types, reason = "std types hide test bookkeeping from loom")]
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the model")]
 
 use folio_sync::test_util::{Model, Tracked, model, spurious_every};
@@ -14,7 +14,7 @@ use crate::index::PageKey;
 use crate::inserter::Inserter;
 use crate::weigh::Weigh;
 
-/// A value that weighs nothing: so it touches no counter.
+/// A zero-weight value, which avoids updates to the weight counters.
 struct Nothing(Tracked<()>);
 
 impl Weigh for Nothing {
@@ -33,7 +33,7 @@ const LATE: Instant = Instant::from_nanos(100);
 /// The page of the entries 0 to 3 of ledger 1.
 const PAGE: PageKey = PageKey { ledger: 1, number: 0 };
 
-/// A queue that keeps nothing for another round, and a cache of it.
+/// Creates a queue that never requeues entries, and registers one cache with it.
 fn scene() -> (EvictionQueue<Nothing>, Arc<Registration<Nothing>>) {
     let options = EvictionOptions { max_requeues: 0, ..EvictionOptions::default() };
     let queue = EvictionQueue::new(options);
@@ -44,12 +44,12 @@ fn scene() -> (EvictionQueue<Nothing>, Arc<Registration<Nothing>>) {
     (queue, Arc::new(registration))
 }
 
-/// 1.6: whoever enters a page finds its key left, or leaves it: then the evictor knows of it, though its maker is stopped after linking it.
+/// 1.6: an inserted entry is evictable even if the page's creator stalls between linking and announcing it.
 #[test]
 fn announcing_racing_the_evictor() {
     model("announcing racing the evictor", || {
         let (queue, registration) = scene();
-        // The page's leaf is there.
+        // Link the page's leaf in advance.
         let mut beside = Inserter::new(Arc::clone(&registration));
         beside.insert((1, 4), nothing(), 0, Instant::ORIGIN).unwrap();
         assert_eq!(queue.evict_before(LATE, LATE).unwrap().entries, 1);
@@ -61,11 +61,8 @@ fn announcing_racing_the_evictor() {
             if found.core.index.find(PAGE).is_some() {
                 other.insert((1, 1), nothing(), 0, Instant::ORIGIN).unwrap();
                 let Evicted { entries, .. } = evictor.evict_before(LATE, LATE).unwrap();
-                assert!(entries >= 1, "what was inserted can be evicted");
-                assert!(
-                    (2..=3).contains(&evictor.keys()),
-                    "the keys of two pages, and perhaps one that was left twice"
-                );
+                assert!(entries >= 1, "the inserted entry must be evictable");
+                assert!((2..=3).contains(&evictor.keys()), "expected two keys and at most one duplicate");
                 gone = entries + 1;
             }
             (gone, other, evictor, found)
@@ -73,41 +70,41 @@ fn announcing_racing_the_evictor() {
         maker.insert((1, 0), nothing(), 0, Instant::ORIGIN).unwrap();
         let (mut gone, other, _evictor, _found) = enters.join().unwrap();
         queue.evict_before(Instant::ORIGIN, LATE).unwrap();
-        assert_eq!((queue.keys(), queue.pages()), (2, 2), "one key a page");
+        assert_eq!((queue.keys(), queue.pages()), (2, 2), "expected one key per page");
         drop((maker, other, beside));
         gone += queue.evict_before(LATE, LATE).unwrap().entries;
-        assert!(gone == 1 || gone == 3, "each goes once");
+        assert!(gone == 1 || gone == 3, "each entry must be evicted once");
         assert_eq!((queue.keys(), queue.pages()), (0, 0));
     });
 }
 
-/// A key all of whose parts tell which one it is.
+/// Returns a key with every field set to `number`, so that a torn read is detectable.
 fn key(number: u64) -> Key {
     let part = number.cast_signed();
     Key { cache: number, page: PageKey { ledger: part, number: part }, birth: number }
 }
 
-/// Takes all keys, and checks that each is as it was left; which ones.
+/// Drains the inbox, asserts that no key is torn, and appends the keys' numbers to `taken`.
 fn take(inbox: &Inbox, taken: &mut Vec<u64>) {
     inbox.take_all(|taken_key| {
-        assert_eq!(taken_key, key(taken_key.birth), "a key is whole");
+        assert_eq!(taken_key, key(taken_key.birth), "torn key");
         taken.push(taken_key.birth);
     });
 }
 
-/// Takes what is left, and checks that these keys were taken, each once.
+/// Drains the remaining keys, and asserts that each of `keys` was taken exactly once.
 fn ends_with(inbox: &Inbox, mut taken: Vec<u64>, keys: &[u64]) {
     take(inbox, &mut taken);
     taken.sort_unstable();
-    assert_eq!(taken, keys, "each key is taken once");
+    assert_eq!(taken, keys, "each key must be taken once");
 }
 
-/// 1.6: two that leave a key each and the evictor, which takes all: each key comes out whole, and once.
+/// 1.6: two pushes race with a drain. Each key is taken intact and exactly once.
 #[test]
 fn keys_left_while_all_are_taken() {
     Model::new("keys left while all are taken").at_every_step().check(|| {
         let inbox = Arc::new(Inbox::new());
-        // There is room for two keys.
+        // Put one cell on the free list, so that the pushers compete for it.
         inbox.push(key(0));
         inbox.take_all(|_| ());
         let pushers = [1, 2].map(|number| {
@@ -123,7 +120,7 @@ fn keys_left_while_all_are_taken() {
     });
 }
 
-/// 1.6: the place of a key that was taken is used again while others leave theirs, with every third weak compare-and-set failing.
+/// 1.6: drained cells are reused by concurrent pushes, and every third weak CAS fails spuriously.
 #[test]
 fn places_of_keys_are_used_again() {
     model("places of keys are used again", || {
@@ -146,21 +143,22 @@ fn places_of_keys_are_used_again() {
     });
 }
 
-/// I15, 1.6: the last inserter goes, and the cache with it, while the evictor is at it: each value is dropped once, the queue forgets the cache.
+/// I15, 1.6: dropping the last inserter drops the cache during an eviction pass. Each value is dropped once,
+/// and the cache is unregistered.
 #[test]
 fn end_of_a_cache_racing_the_evictor() {
     model("end of a cache racing the evictor", || {
         let (queue, registration) = scene();
         let mut inserter = Inserter::new(registration);
         inserter.insert((1, 0), nothing(), 0, LATE).unwrap();
-        assert_eq!(queue.evict_before(LATE, LATE).unwrap().entries, 0, "the key is taken over");
+        assert_eq!(queue.evict_before(LATE, LATE).unwrap().entries, 0, "this pass should only adopt the key");
         assert_eq!(queue.keys(), 1);
         let evictor = queue.clone();
         let evicts = thread::spawn(move || (evictor.evict_weight(1, LATE).unwrap().entries, evictor));
         drop(inserter);
         let (evicted, _evictor) = evicts.join().unwrap();
         assert!(evicted <= 1);
-        assert_eq!(queue.0.caches.lock().len(), 0, "the queue forgets the cache");
+        assert_eq!(queue.0.caches.lock().len(), 0, "the cache is still registered");
         queue.evict_before(Instant::ORIGIN, LATE).unwrap();
         assert_eq!((queue.keys(), queue.pages()), (0, 0));
     });

@@ -14,46 +14,48 @@ use crate::index::{Counted, Linked};
 use crate::page::{Fate, Values};
 use crate::size::PAGE_SLOTS;
 
-/// A key that the evictor has taken over.
+/// An adopted page key, with the range of slots that eviction by weight examines next.
 #[derive(Clone, Copy, Debug)]
 struct Queued {
     key: Key,
-    /// The first slot that the next walk by weight looks at: not the first one if a pass was done in the middle of the page.
+    /// The first slot to examine. Non-zero if a pass reached its target in the middle of the page.
     from: u32,
-    /// One past the last slot that it looks at: where it began, if the page is walked in two parts.
+    /// One past the last slot to examine. If a page is walked in two parts, the later walk ends where the
+    /// earlier one began.
     until: u32,
 }
 
 impl Queued {
-    /// The whole page.
+    /// Creates an item that covers all slots of the page.
     fn whole(key: Key) -> Self {
         Self { key, from: 0, until: PAGE_SLOTS }
     }
 }
 
-/// The keys that the evictor has taken over, in the order in which their pages are walked.
+/// The adopted keys, in eviction order.
 #[derive(Debug, Default)]
 pub(super) struct Fifo(VecDeque<Queued>);
 
-/// What a pass is for.
+/// The target of an eviction pass.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Goal {
-    /// Remove what is older than this.
+    /// Evict entries older than this time.
     Before(Instant),
-    /// Remove until this much weight was.
+    /// Evict until at least this much weight is freed.
     Weight(u64),
 }
 
-/// What a walk over a page decided.
+/// The evictor's decision for one page.
 enum Verdict {
-    /// Nothing in it is due, nor in what is queued behind it.
+    /// The page has entries, but none is old enough. The pass stops here.
     NotYet,
-    /// These slots are to be removed. The next walk begins at `resume`, before all other pages, or behind them.
+    /// The slots in `remove` are to be evicted, and `requeued` is `true` if any entry was requeued. `resume`
+    /// is the slot to continue from if the weight target was reached within the page.
     Walked { remove: u64, requeued: bool, resume: Option<u32> },
 }
 
 impl<V> Shared<V> {
-    /// Runs a pass.
+    /// Runs one pass and returns what it evicted. Fails if another pass holds the lock.
     pub(super) fn pass(&self, goal: Goal, now: Instant) -> Result<Evicted, EvictError> {
         let mut fifo = self.fifo.try_lock().ok_or(EvictError::Busy)?;
         self.adopt(&mut fifo);
@@ -80,7 +82,8 @@ impl<V> Shared<V> {
                     self.forget();
                     continue;
                 };
-                // What the evictor's own visit leaves behind, and what it removes: dropped when the queue is free for others.
+                // `left` receives values reclaimed when the evictor unpins the page, and `out` those from its
+                // removal. Both are dropped outside the lock.
                 let mut left = Values::new();
                 let mut out = Values::new();
                 let verdict = self.judge(&core, &page, queued, goal, evicted.weight, now, &mut left);
@@ -103,7 +106,7 @@ impl<V> Shared<V> {
                     keys = if is_inherited && resume.is_none() { fifo.0.len() } else { keys + 1 };
                 }
                 if left.mask() | out.mask() != 0 {
-                    // No destructor runs while this is the evictor: it may evict, and may never return.
+                    // Run destructors outside the lock, because they may evict or block indefinitely.
                     drop(fifo);
                     left.clear();
                     out.clear();
@@ -118,8 +121,13 @@ impl<V> Shared<V> {
         Ok(evicted)
     }
 
-    /// Decides what becomes of a page's entries, and has those that stay for another round remember it.
-    #[expect(clippy::too_many_arguments, reason = "all of it decides")]
+    /// Selects the entries of `page` to evict, and marks the other due entries as requeued.
+    ///
+    /// `evicted` is the weight that the pass has freed so far. Reclaimed values are moved into `left`.
+    #[expect(
+        clippy::too_many_arguments,
+        reason = "the decision needs the state of both the page and the pass"
+    )]
     fn judge(
         &self,
         core: &Core<V>,
@@ -164,7 +172,9 @@ impl<V> Shared<V> {
         Verdict::Walked { remove, requeued: due != remove, resume }
     }
 
-    /// Queues a page's key again, unless the page is sealed; whether what is left of it belongs to this round.
+    /// Returns a page's key to the queue, or drops it if the page is sealed.
+    ///
+    /// Returns `true` if part of the page must still be walked in this round.
     fn queue_again(
         &self,
         fifo: &mut Fifo,
@@ -175,23 +185,24 @@ impl<V> Shared<V> {
         resume: Option<u32>,
     ) -> bool {
         if page.page.is_sealed() {
-            // Whoever meets a sealed page takes it out.
+            // Unlink the page instead of waiting for the thread that sealed it.
             core.settle(page, Fate::Sealed);
             self.forget();
             return false;
         }
-        // A walk that began in the middle of its page has the first part to come, where others may have inserted meanwhile.
+        // A walk that started mid-page must still cover the lower slots, which may have been filled since.
         let first_part = matches!(goal, Goal::Weight(_)) && from > 0;
         match resume {
             Some(from) => fifo.0.push_front(Queued { key, from, until }),
             None if first_part => fifo.0.push_back(Queued { key, from: 0, until: from }),
             None => fifo.0.push_back(Queued::whole(key)),
         }
-        // Others took what this walk had decided on, if the pass is not done now: then the rest is still to be walked.
+        // If another thread removed the selected entries first, the target may not be reached, and the walk
+        // must continue at `resume`.
         first_part || resume.is_some()
     }
 
-    /// Takes over the keys that were left since the last pass: the first one of each page that is still there.
+    /// Moves the keys from the inbox to the back of the queue, dropping stale keys and duplicates.
     fn adopt(&self, fifo: &mut Fifo) {
         let before = fifo.0.len();
         self.inbox.take_all(|key| {
@@ -203,14 +214,14 @@ impl<V> Shared<V> {
                 self.forget();
             }
         });
-        // They came the last one first.
+        // The inbox yields the newest key first, so reverse the added keys.
         let added = fifo.0.len() - before;
         for at in 0..added / 2 {
             fifo.0.swap(before + at, before + added - 1 - at);
         }
     }
 
-    /// Drops the keys of pages that are gone, when they outnumber the others.
+    /// Drops all stale keys if they outnumber the live pages.
     fn sweep(&self, fifo: &mut Fifo) {
         let live = usize::try_from(self.budget.pages()).unwrap_or(usize::MAX);
         if fifo.0.len() <= live.saturating_mul(2) {
@@ -229,20 +240,20 @@ impl<V> Shared<V> {
     }
 }
 
-/// The page that a key names, unless it is sealed or another one stands there.
+/// Returns the page that `key` identifies, or `None` if it has been sealed, unlinked or replaced.
 fn find<V>(core: &Arc<Core<V>>, key: Key) -> Option<Counted<'_, Entry<V>>> {
     let page = core.index.find(key.page).filter(|page| page.birth == key.birth)?;
     if page.page.is_sealed() {
-        // Whoever meets a sealed page takes it out.
+        // Unlink the page instead of waiting for the thread that sealed it.
         core.settle(&page, Fate::Sealed);
         return None;
     }
     Some(page)
 }
 
-/// Whether this is the first key of the page: another one is dropped.
+/// Marks `page` as adopted. Returns `false` if it already was, which means that the key is a duplicate.
 fn adopt<V>(page: &Linked<Entry<V>>) -> bool {
-    // Relaxed, both: written by the evictor alone, under its lock.
+    // Relaxed: only the evictor accesses the flag, under the queue's lock.
     let first = !page.adopted.load(Ordering::Relaxed);
     page.adopted.store(true, Ordering::Relaxed);
     first

@@ -1,4 +1,4 @@
-//! A page as the index links it, and the two ways to hold one.
+//! Reference-counted pages, and the handles that keep them alive: [`Counted`] and [`Owned`].
 
 use std::ops::Deref;
 use std::ptr::{self, NonNull};
@@ -12,71 +12,86 @@ use crate::near;
 use crate::page::Page;
 use crate::size::MOST_COUNTED;
 
-/// Bits of a page word that count readers, below the address.
+/// The number of low bits of a page word that count readers. The remaining bits hold the address.
 const READER_BITS: u32 = 16;
 const READERS: u64 = (1 << READER_BITS) - 1;
 
-/// What the index holds of a linked page: far more than all others together, so that they never bring the count to zero.
+/// The number of references that the index holds to a linked page.
+///
+/// It far exceeds all other references, so readers that release theirs before the reader count has been
+/// transferred cannot bring `refs` to zero.
 const BIAS: u64 = 1 << 32;
 
-/// A page, with what finds it and what keeps it.
+/// A page with its key, reference count and eviction flags.
 ///
-/// In this order, so that all that a look-up needs beside the value is in one cache line.
+/// The field order puts everything that a lookup needs, except the value, in one cache line.
 #[repr(C, align(64))]
 pub(crate) struct Linked<T> {
-    /// `BIAS` while the index has it, plus one for each `Owned`, minus one for each `Counted` that left after it was unlinked.
+    /// `BIAS` for the index, plus one per owned reference. Unlinking replaces `BIAS` with the page word's
+    /// reader count, and those readers then decrement this field.
     refs: AtomicU64,
-    /// Where it stands; never changes.
+    /// The page's key in the index. Immutable.
     pub(crate) key: PageKey,
-    /// A number that no other page of the manager has; never changes.
+    /// An ID that is unique among all pages of the eviction queue's caches. Immutable.
     pub(crate) birth: u64,
     pub(crate) page: Page<T>,
-    /// The number of its leaf; written by its maker before it is linked.
+    /// The pool number of the page's leaf. Written before the page is linked.
     pub(super) leaf: u32,
-    /// Whether its key is in the eviction queue, or on its way.
+    /// Whether the page's key has been pushed to the eviction inbox.
     pub(crate) announced: AtomicBool,
-    /// Whether the evictor has taken its key over; the evictor's alone.
+    /// Whether the evictor has moved the page's key to its queue. Only the evictor accesses this flag.
     pub(crate) adopted: AtomicBool,
-    /// Read by who comes here, written by who frees the page: nothing in itself, but models see whether one precedes the other.
+    /// A zero-sized marker that lets loom detect a race between holding the page (a read) and freeing it (a
+    /// write).
     alive: UnsafeCell<()>,
 }
 
-// SAFETY: `alive` holds `()`: there is nothing in it that two threads could race for. All else is shared as the page is.
+// SAFETY: `alive` contains only `()`, so it has no data to race on. The other fields are `Sync` whenever
+// `Page<T>` is.
 unsafe impl<T: Send + Sync> Sync for Linked<T> {}
 
-const _: () =
-    assert!(cfg!(any(loom, shuttle)) || std::mem::offset_of!(Linked<u64>, page) == 32, "half a cache line");
+const _: () = assert!(
+    cfg!(any(loom, shuttle)) || std::mem::offset_of!(Linked<u64>, page) == 32,
+    "`page` must start half a cache line into `Linked`"
+);
 
-/// The address part of a word.
+/// Encodes `page` as a page word with a reader count of 0.
 #[inline]
 fn address<T>(page: NonNull<Linked<T>>) -> u64 {
     (page.as_ptr().expose_provenance() as u64) << READER_BITS
 }
 
-/// Whether a word names this page.
+/// Returns `true` if `word` points to `page`.
 #[inline]
 fn names<T>(word: u64, page: NonNull<Linked<T>>) -> bool {
     word & !READERS == address(page)
 }
 
-/// The page that a word names; null if it names none.
+/// Returns the page pointer in `word`, or null if the word is empty.
 #[inline]
 fn named<T>(word: u64) -> *mut Linked<T> {
-    ptr::with_exposed_provenance_mut(usize::try_from(word >> READER_BITS).expect("an address fits"))
+    ptr::with_exposed_provenance_mut(
+        usize::try_from(word >> READER_BITS).expect("page address should fit in `usize`"),
+    )
 }
 
 impl<T> Linked<T> {
-    /// A page that is not linked yet: with its maker's reference, to be given to the index by [`Linked::link`], and its maker's reservations.
+    /// Allocates an unlinked page with `reserved` slot reservations for the caller.
+    ///
+    /// The reference count already includes the index and the handle that [`Linked::link`] returns.
     pub(crate) fn boxed(key: PageKey, birth: u64, reserved: u32) -> Box<Self> {
         let mut linked = Box::<Self>::new_uninit();
         let fields = linked.as_mut_ptr();
-        assert!(fields.expose_provenance() as u64 >> (64 - READER_BITS) == 0, "an address has 48 bits");
-        /// Writes one field of the page that is being built.
+        assert!(
+            fields.expose_provenance() as u64 >> (64 - READER_BITS) == 0,
+            "page address must fit in 48 bits"
+        );
+        /// Initializes one field in place.
         macro_rules! write {
             ($field:ident, $value:expr) => {{
-                // SAFETY: the pointer is to a whole allocation, hence its fields lie in it.
+                // SAFETY: `fields` points to an allocation for `Self`, so the field is in bounds.
                 let place = unsafe { &raw mut (*fields).$field };
-                // SAFETY: nobody else has the allocation yet, and the field is not read before this.
+                // SAFETY: the allocation is not shared yet, and the field is not read before this write.
                 unsafe { place.write($value) };
             }};
         }
@@ -87,21 +102,21 @@ impl<T> Linked<T> {
         write!(announced, AtomicBool::new(false));
         write!(adopted, AtomicBool::new(false));
         write!(alive, UnsafeCell::new(()));
-        // SAFETY: the pointer is to a whole allocation, hence its fields lie in it.
+        // SAFETY: `fields` points to an allocation for `Self`, so the field is in bounds.
         let page = unsafe { &raw mut (*fields).page };
-        // SAFETY: nobody else has the allocation yet.
+        // SAFETY: `page` is valid for writes, and the allocation is not shared yet.
         unsafe { Page::write(page, reserved) };
         // SAFETY: all fields have been written.
         unsafe { linked.assume_init() }
     }
 
-    /// Links a page to a word that names none.
+    /// Installs the page in an empty `word` and returns the caller's reference to it.
     ///
     /// # Errors
-    /// The page, when the word names another one.
+    /// Returns the page if `word` already points to another one.
     pub(super) fn link(self: Box<Self>, word: &AtomicU64) -> Result<Owned<T>, Box<Self>> {
         let page = NonNull::from(Box::leak(self));
-        // Release: the page is built before it is found; pairs with the Acquire of `Counted::enter`.
+        // Release: publishes the initialized page to the Acquire in `Counted::enter_from`.
         match step!(
             "index.link_page",
             word.compare_exchange(0, address(page), Ordering::Release, Ordering::Relaxed)
@@ -112,19 +127,22 @@ impl<T> Linked<T> {
         }
     }
 
-    /// Takes this page out of its word, if it is still there; the readers that the word counted go on as references.
+    /// Clears `word` if it still points to this page, and transfers its reader count to `refs`.
+    ///
+    /// Returns `true` if this call unlinked the page.
     pub(super) fn unlink(&self, word: &AtomicU64) -> bool {
         let page = NonNull::from(self);
-        // Relaxed: only a first guess.
+        // Relaxed: only the initial value for the CAS loop.
         let mut found = word.load(Ordering::Relaxed);
         while names(found, page) {
-            // AcqRel: what the readers did who left by this word comes before the page is freed: pairs with the Release of leaving.
+            // AcqRel: pairs with the Release in `Counted::drop`, so the accesses of readers that have left
+            // happen before the page is freed.
             match step!(
                 "index.unlink_page",
                 word.compare_exchange_weak(found, 0, Ordering::AcqRel, Ordering::Relaxed)
             ) {
                 Ok(_) => {
-                    // SAFETY: the index's reference is given up once, by who took the page out.
+                    // SAFETY: only the thread that wins the CAS releases the index's references.
                     unsafe { release(page, BIAS - (found & READERS)) };
                     return true;
                 }
@@ -135,9 +153,10 @@ impl<T> Linked<T> {
     }
 }
 
-/// Has the processor fetch the line of a page's words and that of a slot, of the page that a word named as it was found, if any.
+/// Prefetches the header and one slot of the page that the page word `found` points to, if any.
 ///
-/// A read-modify-write waits for what it works on: without this, the slot would be fetched only after the words of its page have arrived.
+/// A read-modify-write stalls until its cache line arrives. Without the prefetch, the slot would be fetched
+/// only after the header.
 #[inline]
 fn bring_near<T>(found: u64, slot: u32) {
     let page = named::<T>(found);
@@ -145,39 +164,41 @@ fn bring_near<T>(found: u64, slot: u32) {
     near::fetch(page.wrapping_byte_add(std::mem::offset_of!(Linked<T>, page) + Page::<T>::place_of(slot)));
 }
 
-/// Gives up references; whoever gives up the last frees the page.
+/// Releases `count` references, and frees the page if they were the last.
 ///
 /// # Safety
-/// The references are the caller's, and it does not use the page afterwards, unless it has another one.
+/// The caller must own the references, and must not use the page afterwards unless it holds another.
 unsafe fn release<T>(page: NonNull<Linked<T>>, count: u64) {
-    // SAFETY: the caller's references keep the page until they are given up.
+    // SAFETY: the caller's references keep the page alive until they are released.
     let refs = unsafe { &(*page.as_ptr()).refs };
-    // Release: what this holder did with the page comes before it is freed; pairs with the Acquire below.
+    // Release: pairs with the Acquire below, so this holder's accesses happen before the page is freed.
     if step!("index.release", refs.fetch_sub(count, Ordering::Release)) == count {
-        // Acquire: what all others did comes before it is freed.
+        // Acquire: orders all other holders' accesses before the deallocation.
         refs.load(Ordering::Acquire);
-        // SAFETY: nobody has a reference any more, and the page came from a box.
+        // SAFETY: no references remain, and the page came from a box.
         let linked = unsafe { Box::from_raw(page.as_ptr()) };
         linked.alive.with_mut(|_| ());
     }
 }
 
-/// A page held by a count in the word that names it: for the length of one operation.
+/// A handle that keeps a page alive for one operation, through the reader count in its page word.
 pub(crate) struct Counted<'a, T> {
     page: NonNull<Linked<T>>,
-    /// The word, or none if this reader has a reference of its own.
+    /// The word that counts this reader, or `None` if the reader holds a reference in `refs` instead.
     word: Option<&'a AtomicU64>,
 }
 
 impl<'a, T> Counted<'a, T> {
-    /// Holds the page that a word names, if any: not necessarily the one that was looked for.
+    /// Returns a handle to the page that `word` points to, if any.
+    ///
+    /// If the leaf may have been reused, the caller must check the page's key.
     #[inline]
     pub(super) fn enter(word: &'a AtomicU64) -> Option<Self> {
-        // Relaxed: only a first guess.
+        // Relaxed: only the initial value for the CAS loop.
         Self::enter_from(word, word.load(Ordering::Relaxed))
     }
 
-    /// The same for a reader of one slot, which is brought near.
+    /// Returns a handle like [`enter`](Self::enter), after prefetching the page's header and `slot`.
     #[inline]
     pub(super) fn enter_to_read(word: &'a AtomicU64, slot: u32) -> Option<Self> {
         // Relaxed: as in `enter`.
@@ -192,8 +213,8 @@ impl<'a, T> Counted<'a, T> {
             if found == 0 {
                 return None;
             }
-            // Acquire: the page is built; pairs with the Release of `link`. A compare-and-set, so that no count gets into a word that names
-            // nothing.
+            // Acquire: pairs with the Release in `link`, so the page is initialized. Unlike `fetch_add`, a
+            // CAS cannot increment a word that has just been cleared.
             match step!(
                 "index.count_in",
                 word.compare_exchange_weak(found, found + 1, Ordering::Acquire, Ordering::Relaxed)
@@ -202,12 +223,13 @@ impl<'a, T> Counted<'a, T> {
                 Err(now) => found = now,
             }
         }
-        // SAFETY: the word named a page, whose address is not null.
+        // SAFETY: a non-zero word holds the address of a page, which is not null.
         let page = unsafe { NonNull::new_unchecked(named(found)) };
         let counted = Self { page, word: Some(word) };
         counted.alive.with(|_| ());
         if found & READERS >= MOST_COUNTED {
-            // The word has room for as many readers again as are on their way to here.
+            // Switch to a reference so that the reader count does not overflow. The upper half of its range
+            // is headroom for readers that have incremented it but not switched yet.
             let owned = counted.own();
             drop(counted);
             return Some(Self { page: owned.keep(), word: None });
@@ -215,9 +237,9 @@ impl<'a, T> Counted<'a, T> {
         Some(counted)
     }
 
-    /// Holds the page for longer.
+    /// Returns an owned reference to the page, which can outlive this handle.
     pub(crate) fn own(&self) -> Owned<T> {
-        // Relaxed: this holder keeps the page meanwhile.
+        // Relaxed: `self` keeps the page alive during the increment.
         self.refs.fetch_add(1, Ordering::Relaxed);
         Owned(self.page)
     }
@@ -225,7 +247,7 @@ impl<'a, T> Counted<'a, T> {
 
 #[cfg(all(test, loom))]
 impl<T> Counted<'_, T> {
-    /// Whether a word counts this reader.
+    /// Returns `true` if this reader is counted in the page word rather than in `refs`.
     pub(super) fn is_counted(&self) -> bool {
         self.word.is_some()
     }
@@ -236,11 +258,11 @@ impl<T> Drop for Counted<'_, T> {
     fn drop(&mut self) {
         self.alive.with(|_| ());
         if let Some(word) = self.word {
-            // Relaxed: only a first guess.
+            // Relaxed: only the initial value for the CAS loop.
             let mut found = word.load(Ordering::Relaxed);
             while names(found, self.page) {
-                // Release: what this reader did comes before the page is freed; pairs with the Acquire of `unlink`. A compare-and-set, since
-                // the word may name another page by now.
+                // Release: pairs with the Acquire in `unlink`, so this reader's accesses happen before the
+                // page is freed. A CAS is needed because the word may no longer point to this page.
                 match step!(
                     "index.count_out",
                     word.compare_exchange_weak(found, found - 1, Ordering::Release, Ordering::Relaxed)
@@ -250,7 +272,7 @@ impl<T> Drop for Counted<'_, T> {
                 }
             }
         }
-        // SAFETY: the page was unlinked, and this reader's count became a reference; or it has one.
+        // SAFETY: this reader owns a reference. Either it took one, or unlinking converted its count to one.
         unsafe { release(self.page, 1) };
     }
 }
@@ -260,21 +282,22 @@ impl<T> Deref for Counted<'_, T> {
 
     #[inline]
     fn deref(&self) -> &Linked<T> {
-        // SAFETY: this holder's count, or reference, keeps the page.
+        // SAFETY: this handle's reader count or reference keeps the page alive.
         unsafe { self.page.as_ref() }
     }
 }
 
-/// A page held by a reference of its own: an inserter's.
+/// An owned reference to a page. An inserter holds one for its current page.
 pub(crate) struct Owned<T>(NonNull<Linked<T>>);
 
-// SAFETY: as sharing a page, whose words and slots are made for that: see `Page`. The reference may be given up by any thread.
+// SAFETY: sending the handle shares the page, and `Page<T>` is `Send + Sync` under these bounds. Any thread
+// may release the reference.
 unsafe impl<T: Send + Sync> Send for Owned<T> {}
-// SAFETY: sharing it gives out nothing but a shared page.
+// SAFETY: `&Owned<T>` exposes only `&Linked<T>`, which is `Sync` under these bounds.
 unsafe impl<T: Send + Sync> Sync for Owned<T> {}
 
 impl<T> Owned<T> {
-    /// The page, whose reference is not given up.
+    /// Consumes the handle without releasing its reference, and returns the page pointer.
     fn keep(self) -> NonNull<Linked<T>> {
         let page = self.0;
         std::mem::forget(self);
@@ -287,7 +310,7 @@ impl<T> Deref for Owned<T> {
 
     #[inline]
     fn deref(&self) -> &Linked<T> {
-        // SAFETY: this reference keeps the page.
+        // SAFETY: this reference keeps the page alive.
         unsafe { self.0.as_ref() }
     }
 }
@@ -295,7 +318,7 @@ impl<T> Deref for Owned<T> {
 impl<T> Drop for Owned<T> {
     fn drop(&mut self) {
         self.alive.with(|_| ());
-        // SAFETY: the reference is this one's.
+        // SAFETY: this handle owns one reference and is not used again.
         unsafe { release(self.0, 1) };
     }
 }

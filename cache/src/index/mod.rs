@@ -1,61 +1,105 @@
-//! The index: finds, links and unlinks pages, ordered within a ledger, without a lock and without holding what nobody uses.
+//! A lock-free index from `(ledger, page number)` to pages, with ordered range walks.
 //!
 //! # Guarantees
-//! *Progress.* Lock-free: an operation repeats a step only since another one got one done. A reader that is stopped anywhere is waited for by
-//! nobody, and holds at most one page. Whoever meets a sealed page or node takes it out itself.
+//! *Progress.* All operations are lock-free: a thread retries a step only because another thread completed
+//! one. A stalled reader blocks no other thread and holds at most one page. An inserter that finds a sealed
+//! page or node unlinks it instead of waiting for the thread that sealed it.
 //!
-//! *Readers* make two read-modify-writes, both on the word that names their page, which no other page shares.
+//! *Read cost.* Holding a page takes two read-modify-writes (RMWs), both on the word that points to the page.
+//! No other page shares that word.
 //!
-//! *Order.* A walk meets the pages of its range in order, each at most once, and every page that is linked from its begin to its end. A miss is an
-//! answer: nothing was there at some moment of the call.
+//! *Order.* A walk visits the pages of its range in order, each at most once. It visits every page that stays
+//! linked for the whole walk. A lookup misses only if the page was absent at some point during the call.
 //!
-//! *Memory.* No page is kept. Nodes are kept up to the most that were ever in use at a time, and about a quarter more; they are used again, and freed with the
-//! index.
+//! *Memory.* A page is freed once it is unlinked and no longer held. Nodes are pooled, and freed only with
+//! the index. The pools grow to the peak number of nodes in use, plus about a quarter.
 //!
-//! # Protocol
-//! A *leaf* has a word for each page of 4,096 consecutive entry ids. A *head* has a word for each of the 32 leaves of its *region*, and 32 for other
-//! heads; the root has words for heads. The way to a head follows a hash of its ledger and region: the first word that names nothing, or its
-//! own head, is its place, so there is one place for a region.
+//! # Structure
+//! The index is a tree of nodes, each with 64 atomic child words. A word of 0 is empty.
 //!
-//! A node has a *use*, a number that changes whenever it is put back, and a life: the count of its children and of reservations, and SEALED.
+//! - A *leaf* covers 4,096 consecutive entry IDs. Its *page words* point to pages.
+//! - A *head* covers a *region* of 131,072 consecutive entry IDs. Its first 32 *node words* point to the
+//!   region's leaves, and the other 32 to the heads of other regions.
+//! - The *root* is an array of node words that point to heads.
 //!
-//! | state | next | by whom |
-//! |---|---|---|
-//! | in the pool | linked | who takes it, fills it with one reservation, and brings it into a word of a parent that it has entered |
-//! | linked | sealed | who brings the count from one to zero, by compare-and-set of the same use, unless another entered between |
-//! | sealed | in the pool | whose compare-and-set takes it out of its parent's word: the sealer, or whoever meets it |
+//! The heads form a hash trie. A hash of `(ledger, region)` selects one word at each level, and a search
+//! stops at the region's head or at the first empty word. A missing head is linked at that empty word, so a
+//! region has at most one head.
 //!
-//! A parent is entered before a child is linked below it; the reservation is the child's from then on, and is given back by who takes the child out.
-//! So a linked page keeps its leaf, and a leaf its head, and a head the head above it, where they are. A word that names a node names its use, too,
-//! and so a stale enter or compare-and-set fails. Nodes never go away, hence a reader may stand in one whose use has changed. If it then finds
-//! nothing, or a page of another place, it has missed: its node was empty at a moment within the call.
+//! # Node protocol
+//! A node's `life` word holds a *generation*, a `SEALED` bit, and a count of linked children plus
+//! *reservations*. A thread *enters* a node by adding a reservation, and *leaves* by releasing it. A node
+//! cycles through three states:
 //!
-//! A page word is the page's address and a count of the readers that hold it by this word. A reader comes in by compare-and-set of a word
-//! that names a page, and leaves by the same word while it still names it. Who takes the page out turns the readers that the word counted into
-//! references, in the same operation that gives up the index's own; a reader that finds its page gone gives one up. A reader that finds very many
-//! others takes a reference at once. The page is freed by who gives up the last.
+//! 1. **Pooled to linked.** A thread that has entered the parent takes a node from the pool, initializes it
+//!    with one reservation, and installs it in an empty word of the parent by compare-and-set (CAS).
+//! 2. **Linked to sealed.** The thread that brings the count to zero sets `SEALED` by CAS. The CAS fails if
+//!    another thread holds a new reservation or the generation has changed. A sealed node cannot be entered.
+//! 3. **Sealed to pooled.** The sealing thread, and any thread that fails to enter the sealed node, tries to
+//!    clear the parent's word by CAS. The winner increments the generation and returns the node to the pool.
 //!
-//! # Orderings
-//! | operation | word | ordering | pairs with | why |
-//! |---|---|---|---|---|
-//! | count in: compare-and-set | page word | Acquire | link | the page is built |
-//! | count out: compare-and-set | page word | Release | unlink | what was done with the page comes before it is freed |
-//! | link: compare-and-set from 0 | page word | Release | count in | as above |
-//! | unlink: compare-and-set to 0 | page word | `AcqRel` | count out | as above; no model tells it from Acquire: nobody acquires what it writes |
-//! | give up references `fetch_sub` | `refs` | Release | the load at zero, Acquire | as above |
-//! | link: compare-and-set from 0 | node word | `AcqRel` | every load, Acquire | the node is built; no model tells it from Release |
-//! | unlink: compare-and-set to 0 | node word | `AcqRel` | | no model tells it from Relaxed: what was done in the node is passed on by its life |
-//! | enter: compare-and-set | node `life` | `AcqRel` | | no model tells it from Relaxed: it counts, and the words below are read-modify-writes |
-//! | leave, seal | node `life` | `AcqRel` | each other, enter's load | where a node is was read before its next use writes that |
-//! | begin and end of a use: store | node `life` | Release | enter's load and its failure, Acquire | who meets another use sees that no word names the former: it looks again at something new, not at the same for ever |
-//! | take: load, and on failure | `free` | Acquire | put | the node as its last user left it |
-//! | take: compare-and-set | `free` | Acquire | | no model tells it from Relaxed: it finds what was loaded |
-//! | put: compare-and-set | `free` | Release | take | as above |
-//! | get: load | chunk | Acquire | grow: compare-and-set, Release | the nodes are built |
+//! Linking a child transfers the caller's reservation in the parent to the child, and the thread that unlinks
+//! the child releases it. A linked page therefore keeps its leaf and all heads above it linked.
+//!
+//! A node word holds the child's generation as well as its pool number, so entering or unlinking through a
+//! stale word fails. Readers do not enter nodes. Node memory stays valid as long as the index, so a reader
+//! can safely traverse a node that has been reused. If it then finds no page, or a page with another key, it
+//! reports a miss. This is correct because the node must have been empty at some point during the call.
+//!
+//! # Page protocol
+//! Pages use split reference counting. A page word holds the page's address and a *reader count*, and the
+//! page has a reference count, `refs`.
+//!
+//! 1. A reader increments the reader count by CAS, provided that the word points to a page. If the count had
+//!    reached `MOST_COUNTED`, the reader immediately exchanges its count for a reference in `refs`.
+//! 2. The thread that unlinks the page clears the word. With a single `fetch_sub`, it then transfers the
+//!    reader count to `refs` and releases the index's own references.
+//! 3. A reader that has finished decrements the reader count if the word still points to its page, and
+//!    decrements `refs` otherwise.
+//! 4. The thread that brings `refs` to zero frees the page.
+//!
+//! # Memory ordering
+//! Page words and `refs`:
+//!
+//! - Linking (`Release`) pairs with incrementing the reader count (`Acquire`), so a reader sees an
+//!   initialized page.
+//! - Decrementing the reader count (`Release`) pairs with unlinking (`AcqRel`), so a reader's accesses happen
+//!   before the page is freed.
+//! - Decrementing `refs` (`Release`) pairs with the `Acquire` load by the thread that reaches zero, for the
+//!   same reason.
+//!
+//! Node words and `life`:
+//!
+//! - Linking (`AcqRel`) pairs with every load of the node word (`Acquire`), so the loading thread sees an
+//!   initialized node.
+//! - Leaving and sealing (`AcqRel`) pair with each other and with the load in `Node::enter`, so reads of a
+//!   node's location happen before the next generation overwrites it.
+//! - The stores that start and end a generation (`Release`) pair with the load and the failed CAS in
+//!   `Node::enter` (`Acquire`). A thread that sees a newer generation also sees that the parent's word has
+//!   changed, so it cannot retry on the stale word forever.
+//!
+//! Node pools:
+//!
+//! - The CAS of `free` in `Pool::put` (`Release`) pairs with the load and the failed CAS in `Pool::take`
+//!   (`Acquire`), so a node's next user sees the previous user's writes.
+//! - Installing a chunk (`Release`) pairs with the load in `Pool::get` (`Acquire`), so the chunk's nodes are
+//!   initialized before they are accessed.
+//!
+//! No loom model distinguishes the ordering of these CAS operations from a weaker one:
+//!
+//! | Operation | Used | Weaker | Explanation |
+//! |---|---|---|---|
+//! | unlink a page | `AcqRel` | `Acquire` | No thread acquires the 0 that it writes. |
+//! | link a node | `AcqRel` | `Release` | Publishing the node needs only `Release`. |
+//! | unlink a node | `AcqRel` | `Relaxed` | `life` already orders the accesses to the node. |
+//! | enter a node | `AcqRel` | `Relaxed` | It only counts, and child words are updated by RMWs. |
+//! | take from a pool | `Acquire` | `Relaxed` | On success it reads the value already loaded. |
 //!
 //! # Limits
-//! Addresses of pages have 48 bits. A node has 2^32 uses before a word that somebody has held all that time could name the wrong one. A walk that
-//! spans many regions collects them from all heads, at most 32 at a time.
+//! - Page addresses must fit in 48 bits.
+//! - Generations wrap. A stale node word can match again if a thread holds it while the node is reused 2^32
+//!   times.
+//! - A walk that spans many regions scans all heads once for every 32 regions that it visits.
 
 use std::fmt;
 
@@ -77,21 +121,21 @@ pub(crate) use pool::{Pool, Pooled};
 use key::Path;
 use node::{Closed, Node, NodeRef, ROOT, WORDS};
 
-/// What became of a page that was to be linked.
+/// The result of [`Index::link`].
 pub(crate) enum Link<'a, T> {
-    /// It is; here is its maker's reference.
+    /// The page was linked. Contains the caller's reference to it.
     Linked(Owned<T>),
-    /// There is one already; here is the other, unused.
+    /// A page with this key is already linked. Contains that page and the caller's unused one.
     Found(Counted<'a, T>, Box<Linked<T>>),
 }
 
 /// The pages of all ledgers of a cache.
 pub(crate) struct Index<T> {
-    /// Name heads.
+    /// The first level of the trie. Each word is 0 or points to a head.
     root: [AtomicU64; WORDS],
     heads: Pool<Node>,
     leaves: Pool<Node>,
-    /// The page words own pages.
+    /// Marks the index as the owner of the pages that its page words point to.
     pages: std::marker::PhantomData<Box<Linked<T>>>,
 }
 
@@ -105,12 +149,12 @@ impl<T> Index<T> {
         }
     }
 
-    /// Bytes of all nodes, in use or not.
+    /// Returns the number of bytes allocated for nodes, including unused ones.
     pub(crate) fn bytes(&self) -> usize {
         self.heads.bytes() + self.leaves.bytes()
     }
 
-    /// The page of this key, if it is linked.
+    /// Returns the page for `key`, if one is linked.
     #[inline]
     pub(crate) fn find(&self, key: PageKey) -> Option<Counted<'_, T>> {
         let head = self.head(key)?;
@@ -118,7 +162,7 @@ impl<T> Index<T> {
         Self::page(leaf, key)
     }
 
-    /// As [`find`](Self::find), for a reader of one slot: what it needs of the page is on its way before the page is entered.
+    /// Returns the page for `key` like [`find`](Self::find), and prefetches its header and `slot`.
     #[inline]
     pub(crate) fn find_to_read(&self, key: PageKey, slot: u32) -> Option<Counted<'_, T>> {
         let head = self.head(key)?;
@@ -126,14 +170,14 @@ impl<T> Index<T> {
         Counted::enter_to_read(&leaf.words[key.page_at()], slot).filter(|page| page.key == key)
     }
 
-    /// The head of the region of this key.
+    /// Returns the head of the region that contains `key`, if one is linked.
     #[inline]
     fn head(&self, key: PageKey) -> Option<&Node> {
         let region = (key.ledger, key.region());
         let mut path = Path::to(region);
         let mut word = &self.root[path.first()];
         loop {
-            // Acquire: the node is built; pairs with the AcqRel of linking it.
+            // Acquire: pairs with the CAS that linked the node, so the node is initialized.
             let head = NodeRef::of(step!("index.read_node", word.load(Ordering::Acquire)))?;
             let head = self.heads.get(head.number());
             if head.key() == region {
@@ -143,7 +187,7 @@ impl<T> Index<T> {
         }
     }
 
-    /// The leaf that a word of a head names.
+    /// Returns the leaf that word `at` of `head` points to, if any.
     #[inline]
     fn leaf(&self, head: &Node, at: usize) -> Option<&Node> {
         // Acquire: as in `head`.
@@ -151,14 +195,14 @@ impl<T> Index<T> {
         Some(self.leaves.get(leaf.number()))
     }
 
-    /// The page of this key, if it is what its word in this leaf names.
+    /// Returns the page for `key`, if it is linked in `leaf`.
     #[inline]
     fn page(leaf: &Node, key: PageKey) -> Option<Counted<'_, T>> {
-        // The leaf may be in another use by now, and name a page of another place.
+        // The leaf may have been reused and point to a page with a different key.
         Counted::enter(&leaf.words[key.page_at()]).filter(|page| page.key == key)
     }
 
-    /// Links a page where none is.
+    /// Links `fresh`, or returns the existing page if one is already linked for its key.
     pub(crate) fn link(&self, mut fresh: Box<Linked<T>>) -> Link<'_, T> {
         let key = fresh.key;
         let leaf = self.enter_leaf(key);
@@ -166,11 +210,11 @@ impl<T> Index<T> {
         fresh.leaf = leaf.number();
         loop {
             match fresh.link(word) {
-                // The reservation in the leaf is the page's now.
+                // The reservation in the leaf passes to the page.
                 Ok(owned) => return Link::Linked(owned),
                 Err(back) => fresh = back,
             }
-            // The leaf is entered, and hence in use for this key.
+            // No key check is needed: the reservation prevents the leaf from being reused.
             if let Some(found) = Counted::enter(word) {
                 self.leave_leaf(leaf);
                 return Link::Found(found, fresh);
@@ -178,9 +222,12 @@ impl<T> Index<T> {
         }
     }
 
-    /// Takes a page out, if it is still linked; the caller holds it, and has seen it sealed.
+    /// Unlinks `page`. Returns `false` if it was already unlinked.
+    ///
+    /// The caller must hold the page. The page must be sealed, unless the index is being dropped.
     pub(crate) fn unlink(&self, page: &Linked<T>) -> bool {
-        // If the page was taken out before, the leaf may be in another use, and its word does not name the page.
+        // If the page is already unlinked, the leaf may have been reused, but its word cannot point to this
+        // page.
         let leaf = self.leaves.get(page.leaf);
         let unlinked = page.unlink(&leaf.words[page.key.page_at()]);
         if unlinked {
@@ -189,7 +236,7 @@ impl<T> Index<T> {
         unlinked
     }
 
-    /// Enters the leaf of this key, linking what is missing on the way.
+    /// Returns the leaf for `key` with a reservation for the caller, linking any missing nodes.
     fn enter_leaf(&self, key: PageKey) -> NodeRef {
         let head = self.enter_head(key);
         let at = key.leaf_at();
@@ -207,20 +254,20 @@ impl<T> Index<T> {
         }
     }
 
-    /// Enters the head of this key, linking it if it is missing.
+    /// Returns the head for `key` with a reservation for the caller, linking it if it is missing.
     fn enter_head(&self, key: PageKey) -> NodeRef {
         let region = (key.ledger, key.region());
         let mut path = Path::to(region);
-        // The head that is entered, and which of its words is next.
+        // The head in which this thread holds a reservation (or the root), and the word to follow next.
         let (mut parent, mut at) = (ROOT, path.first());
         loop {
             let word = self.head_word(parent, at);
             let unlink = |head| self.unlink_head(head, parent, at);
             match enter_or_link(word, &self.heads, parent, at, region, unlink) {
-                // The reservation in the parent is the new head's now.
+                // The reservation in the parent passes to the new head.
                 Some(Entered::Linked(head)) => return head,
                 Some(Entered::Found(head)) => {
-                    // Its child keeps it.
+                    // The child that was just entered keeps the parent linked.
                     self.leave_head(parent);
                     if self.heads.get(head.number()).key() == region {
                         return head;
@@ -232,12 +279,12 @@ impl<T> Index<T> {
         }
     }
 
-    /// A word that names heads.
+    /// Returns word `at` of the head `parent`, or of the root if `parent` is `ROOT`.
     fn head_word(&self, parent: u32, at: usize) -> &AtomicU64 {
         if parent == ROOT { &self.root[at] } else { &self.heads.get(parent).words[at] }
     }
 
-    /// Gives back what a leaf was entered for; the leaf goes when that was the last.
+    /// Releases one reservation in `leaf`, and unlinks the leaf if that seals it.
     fn leave_leaf(&self, leaf: NodeRef) {
         self.leave_leaf_number(leaf.number());
     }
@@ -245,13 +292,13 @@ impl<T> Index<T> {
     fn leave_leaf_number(&self, number: u32) {
         let leaf = self.leaves.get(number);
         let (head, at) = leaf.place();
-        // The caller's reservation holds this use.
+        // The location is read first, while the caller's reservation still prevents reuse.
         if let Some(sealed) = leaf.leave(number) {
             self.unlink_leaf(sealed, head, at);
         }
     }
 
-    /// Takes a sealed leaf out of its head, unless somebody else did.
+    /// Unlinks a sealed leaf and returns it to the pool, unless another thread already unlinked it.
     fn unlink_leaf(&self, leaf: NodeRef, head: u32, at: usize) {
         if unlink_node(&self.heads.get(head).words[at], leaf) {
             Node::put(&self.leaves, leaf);
@@ -259,7 +306,7 @@ impl<T> Index<T> {
         }
     }
 
-    /// Gives back what a head was entered for; the head goes when that was the last, and so on upwards.
+    /// Releases one reservation in a head. If that seals the head, unlinks it and repeats for its parent.
     fn leave_head(&self, mut number: u32) {
         while number != ROOT {
             let head = self.heads.get(number);
@@ -273,7 +320,7 @@ impl<T> Index<T> {
         }
     }
 
-    /// Takes a sealed head out of its parent, unless somebody else did.
+    /// Unlinks a sealed head and returns it to the pool, unless another thread already unlinked it.
     fn unlink_head(&self, head: NodeRef, parent: u32, at: usize) {
         if unlink_node(self.head_word(parent, at), head) {
             Node::put(&self.heads, head);
@@ -282,15 +329,18 @@ impl<T> Index<T> {
     }
 }
 
-/// What entering came to.
+/// The node that [`enter_or_link`] entered.
 enum Entered {
-    /// A node that was there; the reservation in it is the caller's, beside the one in its parent.
+    /// An existing node. The caller holds a reservation in both the node and its parent.
     Found(NodeRef),
-    /// A new node: the reservation in the parent is the node's now, and the one in the node is the caller's.
+    /// A new node. The caller holds a reservation in it, and the one in the parent has passed to the node.
     Linked(NodeRef),
 }
 
-/// Enters the node that a word of an entered parent names, or links a new one there; none if something came between.
+/// Enters the node that `word` points to, or links a new node if `word` is empty.
+///
+/// The caller must have entered `parent`. Returns `None` if the caller must retry, because another thread
+/// linked a node first or the node was stale or sealed. A sealed node is passed to `unlink`.
 fn enter_or_link(
     word: &AtomicU64,
     pool: &Pool<Node>,
@@ -299,10 +349,10 @@ fn enter_or_link(
     region: (i64, i64),
     unlink: impl Fn(NodeRef),
 ) -> Option<Entered> {
-    // Acquire: the node is built; pairs with the AcqRel of linking it.
+    // Acquire: pairs with the CAS that linked the node, so the node is initialized.
     let Some(found) = NodeRef::of(word.load(Ordering::Acquire)) else {
         let fresh = Node::take(pool, parent, at, region);
-        // AcqRel: the node is built before it is found; pairs with the Acquire of every load of the word.
+        // AcqRel: publishes the initialized node to the Acquire loads of the word.
         let linked =
             step!("index.link_node", word.compare_exchange(0, fresh.0, Ordering::AcqRel, Ordering::Relaxed));
         if linked.is_err() {
@@ -321,15 +371,16 @@ fn enter_or_link(
     }
 }
 
-/// Takes a sealed node out of the word that names it; whether this caller did.
+/// Clears `word` if it still points to the sealed `node`. Returns `true` if this call cleared it.
 fn unlink_node(word: &AtomicU64, node: NodeRef) -> bool {
-    // AcqRel: whoever links another one here, and puts this one back, comes after what was done in it.
+    // AcqRel: orders earlier accesses to the node before its return to the pool, and before the next link at
+    // this word.
     step!("index.unlink_node", word.compare_exchange(node.0, 0, Ordering::AcqRel, Ordering::Relaxed).is_ok())
 }
 
 impl<T> Drop for Index<T> {
     fn drop(&mut self) {
-        // Whoever drops the index has it alone; pages that are still linked are of a cache whose entries were not removed.
+        // Access is exclusive here. Pages are still linked only if their entries were not removed first.
         self.drop_pages();
     }
 }

@@ -1,4 +1,4 @@
-//! A node of the index: a life that counts, and words that name what is below.
+//! Index nodes and their life cycle. See the [parent module](super) for the protocol.
 
 use folio_sync::atomic::{AtomicI64, AtomicU32, AtomicU64, Ordering};
 use folio_sync::cell::UnsafeCell;
@@ -7,62 +7,64 @@ use folio_sync::step;
 use super::pool::{Pool, Pooled, halves, high, low};
 use crate::size::NODE_BITS;
 
-/// Words of a node.
+/// The number of child words in a node.
 pub(super) const WORDS: usize = 1 << NODE_BITS;
 
-/// A node's life: in which use it is (upper half), `SEALED`, and how many it has below, with reservations.
+/// The bit of `Node::life` that marks the node as sealed.
 const SEALED: u32 = 1 << 31;
 
-/// The number of a parent that is no node.
+/// The parent number of a head that is linked directly in the root. Node numbers start at 1.
 pub(super) const ROOT: u32 = 0;
 
-/// A node in one of its uses, as the word of its parent names it: the use and its number. 0 names none.
+/// A reference to one generation of a node, as stored in its parent's word.
+///
+/// The upper half is the generation and the lower half is the pool number. The value is never 0.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct NodeRef(pub(super) u64);
 
 impl NodeRef {
-    /// What a word names, if anything.
+    /// Decodes a node word. Returns `None` if the word is empty.
     #[inline]
     pub(super) fn of(word: u64) -> Option<Self> {
         (word != 0).then_some(Self(word))
     }
 
-    /// Its number in the pool.
+    /// Returns the node's number in its pool.
     #[inline]
     pub(super) fn number(self) -> u32 {
         low(self.0)
     }
 }
 
-/// Why a node was not entered.
+/// The reason why a node could not be entered.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Closed {
-    /// It is in another use by now.
+    /// The node's generation has changed since the reference was read.
     Stale,
-    /// It lost its last child, and is to be unlinked.
+    /// The node is empty and sealed, and must be unlinked.
     Sealed,
 }
 
-/// A node: the pages of 4,096 consecutive entry ids, or the leaves of a region and other regions.
+/// A leaf, whose children are pages, or a head, whose children are leaves and other heads.
 pub(super) struct Node {
-    /// The use, `SEALED`, and the count of linked children and reservations.
+    /// The generation (bits 32 to 63), `SEALED`, and the count of children and reservations (bits 0 to 30).
     life: AtomicU64,
-    /// In the pool: the next free one.
+    /// The next node in the free list, while this node is pooled.
     next: AtomicU32,
-    /// In use: the number of the node above, `ROOT` for none; written by its maker before it is linked.
+    /// The parent's number, or `ROOT`. Written before the node is linked.
     parent: AtomicU32,
-    /// In use: which word of the parent names this node; as `parent`.
+    /// The index of the parent's word that points to this node. Written before the node is linked.
     at: AtomicU32,
-    /// In use, of a head: its ledger and region; as `parent`.
+    /// With `region`, the key of a head. Both are written before the node is linked.
     ledger: AtomicI64,
     region: AtomicI64,
-    /// Written by who takes the node, read by who asks where it is: nothing in itself, but models see whether one precedes the other.
+    /// A zero-sized marker that lets loom detect a race between `take` (a write) and `place` (a read).
     home: UnsafeCell<()>,
-    /// What is below. All are 0 while the node is not in use.
+    /// The child words. All are 0 while the node is pooled.
     pub(super) words: [AtomicU64; WORDS],
 }
 
-// SAFETY: `home` holds `()`: there is nothing in it that two threads could race for. All else is atomic.
+// SAFETY: `home` contains only `()`, so it has no data to race on. All other fields are atomic.
 unsafe impl Sync for Node {}
 
 impl Default for Node {
@@ -87,34 +89,39 @@ impl Pooled for Node {
 }
 
 impl Node {
-    /// Takes a node into use below a parent, with one reservation, which is the caller's; nobody sees it before it is linked.
+    /// Takes a node from `pool` and initializes it for word `at` of `parent`.
+    ///
+    /// The returned node is not linked yet, and has one reservation, which belongs to the caller.
     pub(super) fn take(pool: &Pool<Self>, parent: u32, at: usize, (ledger, region): (i64, i64)) -> NodeRef {
         let number = pool.take();
         let node = pool.get(number);
-        // Relaxed, all but the last: published by linking the node. Who still looks at it from an earlier use may read any of them, and finds
-        // out by the page that it meets.
+        // Relaxed: linking the node publishes these fields. A reader from an earlier generation may see any
+        // mix of old and new values, and detects the reuse by checking the key of the page that it finds.
         let used = high(node.life.load(Ordering::Relaxed));
         node.home.with_mut(|_| ());
         node.parent.store(parent, Ordering::Relaxed);
-        node.at.store(u32::try_from(at).expect("a node has few words"), Ordering::Relaxed);
+        node.at.store(u32::try_from(at).expect("word indexes are less than 64"), Ordering::Relaxed);
         node.ledger.store(ledger, Ordering::Relaxed);
         node.region.store(region, Ordering::Relaxed);
-        // Release: as in `put`, whose store this one hides.
+        // Release: this store overwrites the one in `put`, so it must give `enter` the same guarantee.
         node.life.store(halves(used, 1), Ordering::Release);
         NodeRef(halves(used, number))
     }
 
-    /// Puts a node back that nobody can enter any more, or that was never linked: its next use is another one.
+    /// Increments a node's generation and returns it to `pool`.
+    ///
+    /// The node must be sealed and unlinked, or never have been linked.
     pub(super) fn put(pool: &Pool<Self>, node: NodeRef) {
-        // Release: who sees the next use sees that this one was taken out; pairs with the Acquire of `enter`.
+        // Release: pairs with the Acquire in `enter`, so a thread that sees the new generation also sees the
+        // unlink.
         pool.get(node.number()).life.store(halves(high(node.0).wrapping_add(1), 0), Ordering::Release);
         pool.put(node.number());
     }
 
-    /// Makes a reservation, so that the node stays.
+    /// Adds a reservation, which keeps the node linked. Fails if `node` is stale or sealed.
     pub(super) fn enter(&self, node: NodeRef) -> Result<(), Closed> {
-        // Acquire: who sees another use sees that the word of the parent names this one no more, and so does not come here again; pairs with the
-        // Release of the store that ended this use, or began the next one.
+        // Acquire: pairs with the Release stores in `put` and `take`. A thread that sees a newer generation
+        // also sees that the parent's word has changed, so it does not retry with the same stale reference.
         let mut life = self.life.load(Ordering::Acquire);
         loop {
             if high(life) != high(node.0) {
@@ -123,7 +130,8 @@ impl Node {
             if low(life) & SEALED != 0 {
                 return Err(Closed::Sealed);
             }
-            // AcqRel: the words as those left them who were here before. Acquire: as above.
+            // AcqRel: makes earlier holders' updates to the child words visible. Acquire on failure: as
+            // above.
             match step!(
                 "index.enter",
                 self.life.compare_exchange_weak(life, life + 1, Ordering::AcqRel, Ordering::Acquire)
@@ -134,42 +142,50 @@ impl Node {
         }
     }
 
-    /// Gives a reservation or a child back; if that sealed the node, this is what names it.
+    /// Releases a reservation held by the caller or by a child that it unlinked.
+    ///
+    /// Returns a reference to the node if this call sealed it. The caller must then unlink it.
     pub(super) fn leave(&self, number: u32) -> Option<NodeRef> {
         // AcqRel: as in `enter`.
         let before = step!("index.leave", self.life.fetch_sub(1, Ordering::AcqRel));
-        debug_assert!(low(before) & !SEALED != 0, "left more often than entered");
+        debug_assert!(low(before) & !SEALED != 0, "node reservation count underflowed");
         if low(before) != 1 {
             return None;
         }
         let empty = before - 1;
         let sealed = empty | u64::from(SEALED);
-        // AcqRel: as in `enter`. It compares the use, too: another one may have sealed the node and put it back.
+        // AcqRel: as in `enter`. The CAS also compares the generation, because another thread may already
+        // have sealed and recycled the node.
         step!("index.seal", self.life.compare_exchange(empty, sealed, Ordering::AcqRel, Ordering::Relaxed))
             .ok()
             .map(|_| NodeRef(halves(high(before), number)))
     }
 
-    /// Where the node is linked; holds while the node is entered, or has a child.
+    /// Returns the parent's number and the index of its word that points to this node.
+    ///
+    /// The result is valid only while the node has a reservation or a child.
     pub(super) fn place(&self) -> (u32, usize) {
         self.home.with(|_| ());
-        // Relaxed: written before the node was linked, and whoever asks came here by that link; the next use begins after they have left.
+        // Relaxed: both fields were written before the link through which the caller reached the node, and
+        // are not overwritten until the caller has left.
         (self.parent.load(Ordering::Relaxed), self.at.load(Ordering::Relaxed) as usize)
     }
 
-    /// The ledger and region of a head; those of another use, or of two, if the node was put back meanwhile.
+    /// Returns the ledger and region of a head.
+    ///
+    /// If the node has been recycled, each value may come from a different generation.
     #[inline]
     pub(super) fn key(&self) -> (i64, i64) {
-        // Relaxed: as in `place`. A stale reader is told by the page that it meets.
+        // Relaxed: as in `place`. A stale reader detects reuse by checking the key of the page that it finds.
         (self.ledger.load(Ordering::Relaxed), self.region.load(Ordering::Relaxed))
     }
 }
 
 #[cfg(all(test, loom))]
 impl Node {
-    /// In which use it is, whether it is sealed, and how many it counts.
+    /// Returns the generation, the sealed flag, and the count of children and reservations.
     pub(super) fn state(&self) -> (u32, bool, u32) {
-        // Relaxed: a model looks at it when nobody else does.
+        // Relaxed: models call this only when no other thread is running.
         let life = self.life.load(Ordering::Relaxed);
         (high(life), low(life) & SEALED != 0, low(life) & !SEALED)
     }

@@ -1,4 +1,4 @@
-//! Nodes that stay where they are: used again, and freed only with the pool.
+//! A lock-free pool of reusable nodes, which never move and are freed only with the pool.
 
 use std::ptr;
 
@@ -7,43 +7,43 @@ use folio_sync::step;
 
 use crate::size::{ALIKE_BITS, CHUNKS};
 
-/// What a pool holds: it can be linked to another one while it is not in use.
+/// A node that can be stored in a [`Pool`].
 pub(crate) trait Pooled: Default + Sync {
-    /// The number of the next one that is not in use.
+    /// Returns the free-list link, which holds the number of the next free node.
     fn next(&self) -> &AtomicU32;
 }
 
-/// Nodes, known by numbers from 1 on.
+/// A pool of nodes, identified by numbers that start at 1.
 ///
-/// A further chunk is allocated when no node is left, so that pointers to nodes hold as long as the pool. Its size is about a quarter of what is
-/// there.
+/// When no node is free, the pool allocates another chunk of about a quarter of its current size. Existing
+/// nodes never move, so references to them are valid as long as the pool.
 pub(crate) struct Pool<N> {
-    /// Each allocated by who first needs a node of it, and set once.
+    /// The node arrays. Each pointer is set once, by the first thread that needs a node in that chunk.
     chunks: [AtomicPtr<N>; CHUNKS],
-    /// How many nodes were ever taken; only grows.
+    /// The highest node number handed out so far.
     used: AtomicU32,
-    /// The number of the first node that is not in use, 0 for none, and above it a count that changes with every take, so that a stale
-    /// compare-and-set fails.
+    /// The head of the free list. The lower half is a node number, or 0 if the list is empty. The upper half
+    /// is an ABA tag that every pop increments, so that a stale CAS fails.
     free: AtomicU64,
 }
 
-/// The lower half of a word.
-#[expect(clippy::cast_possible_truncation, reason = "the lower half is what is wanted")]
+/// Returns the lower 32 bits of `word`.
+#[expect(clippy::cast_possible_truncation, reason = "truncation is intended")]
 pub(crate) const fn low(word: u64) -> u32 {
     word as u32
 }
 
-/// The upper half of a word.
+/// Returns the upper 32 bits of `word`.
 pub(crate) const fn high(word: u64) -> u32 {
     low(word >> 32)
 }
 
-/// A word of two halves.
+/// Packs two 32-bit halves into one word.
 pub(crate) const fn halves(high: u32, low: u32) -> u64 {
     (high as u64) << 32 | low as u64
 }
 
-/// Which chunk a node is in, and where.
+/// Returns the index of a node's chunk and its offset in that chunk.
 #[inline]
 const fn place(number: u32) -> (usize, usize) {
     let shifted = number - 1 + (1 << ALIKE_BITS);
@@ -52,7 +52,7 @@ const fn place(number: u32) -> (usize, usize) {
     (chunk as usize, (shifted & ((1 << len_bits) - 1)) as usize)
 }
 
-/// How many nodes a chunk has.
+/// Returns the number of nodes in `chunk`.
 const fn chunk_len(chunk: usize) -> usize {
     1 << (chunk >> ALIKE_BITS)
 }
@@ -66,24 +66,25 @@ impl<N: Pooled> Pool<N> {
         }
     }
 
-    /// The node of this number, which was taken before.
+    /// Returns the node with the given number, which must have come from [`take`](Self::take).
     #[inline]
     pub(crate) fn get(&self, number: u32) -> &N {
         let (chunk, at) = place(number);
-        // Acquire: the nodes are built before they are reached; pairs with the Release of `chunk`.
+        // Acquire: pairs with the Release in `grow`, so the chunk's nodes are initialized.
         let chunk = self.chunks[chunk].load(Ordering::Acquire);
-        // SAFETY: whoever knows a number got it from `take`, which allocated the chunk; `at` is below its length.
+        // SAFETY: every number comes from `take`, which allocated the chunk, and `at` is less than its
+        // length.
         let node = unsafe { chunk.add(at) };
-        // SAFETY: nodes live as long as the pool, and are only shared.
+        // SAFETY: nodes live as long as the pool and are never borrowed mutably.
         unsafe { &*node }
     }
 
-    /// A node that nobody uses, as the last user left it.
+    /// Takes a free node, growing the pool if necessary, and returns its number. The node is not reset.
     pub(crate) fn take(&self) -> u32 {
-        // Acquire: what the last user wrote, and the link to the next one; pairs with the Release of `put`.
+        // Acquire: pairs with the Release in `put`, so the link and the previous user's writes are visible.
         let mut free = self.free.load(Ordering::Acquire);
         while low(free) != 0 {
-            // Relaxed: if somebody took the node meanwhile, the compare-and-set below fails, whatever was read.
+            // Relaxed: if another thread has taken the node, the CAS below fails and this value is discarded.
             let next = self.get(low(free)).next().load(Ordering::Relaxed);
             // Acquire: as above.
             match step!(
@@ -99,21 +100,21 @@ impl<N: Pooled> Pool<N> {
                 Err(now) => free = now,
             }
         }
-        // Relaxed: a number for one caller alone; what is there is published by `chunk`.
+        // Relaxed: only allocates a unique number. `grow` publishes the node itself.
         let number = self.used.fetch_add(1, Ordering::Relaxed) + 1;
         self.grow(place(number).0);
         number
     }
 
-    /// Puts a node back.
+    /// Returns a node to the free list.
     pub(crate) fn put(&self, number: u32) {
         let node = self.get(number);
-        // Relaxed: only a first guess.
+        // Relaxed: only the initial value for the CAS loop.
         let mut free = self.free.load(Ordering::Relaxed);
         loop {
             // Relaxed: published by the compare-and-set below.
             node.next().store(low(free), Ordering::Relaxed);
-            // Release: what this user wrote and the link; pairs with the Acquire of `take`.
+            // Release: publishes the link and this user's writes to the Acquire in `take`.
             match step!(
                 "index.put_node",
                 self.free.compare_exchange_weak(
@@ -129,30 +130,30 @@ impl<N: Pooled> Pool<N> {
         }
     }
 
-    /// Sees to it that a chunk is there.
+    /// Allocates `chunk` unless it already exists.
     fn grow(&self, chunk: usize) {
         let place = &self.chunks[chunk];
-        // Relaxed: only whether it is there; who wants a node of it looks again, in `get`.
+        // Relaxed: only a null check. `get` reloads the pointer with Acquire before using it.
         if !place.load(Ordering::Relaxed).is_null() {
             return;
         }
         let nodes: Box<[N]> = (0..chunk_len(chunk)).map(|_| N::default()).collect();
         let fresh = Box::into_raw(nodes).cast::<N>();
-        // Release: the nodes are built; pairs with the Acquire of `get`.
+        // Release: publishes the initialized nodes to the Acquire in `get`.
         let set = step!(
             "index.grow",
             place.compare_exchange(ptr::null_mut(), fresh, Ordering::Release, Ordering::Relaxed)
         );
         if set.is_err() {
-            // SAFETY: the chunk was made above and not published.
+            // SAFETY: the chunk was allocated above and never published.
             unsafe { free_chunk(fresh, chunk) };
         }
     }
 
-    /// Bytes of all nodes, in use or not.
+    /// Returns the number of bytes allocated for nodes, including unused ones.
     pub(crate) fn bytes(&self) -> usize {
         let allocated = |chunk: &usize| {
-            // Relaxed: only whether it is there.
+            // Relaxed: only a null check.
             !self.chunks[*chunk].load(Ordering::Relaxed).is_null()
         };
         (0..CHUNKS).filter(allocated).map(|chunk| chunk_len(chunk) * size_of::<N>()).sum()
@@ -162,20 +163,20 @@ impl<N: Pooled> Pool<N> {
 /// Frees the nodes of a chunk.
 ///
 /// # Safety
-/// The chunk was allocated by `grow` with this number, and nobody can reach it any more.
+/// `nodes` must have been allocated by `grow` for the index `chunk`, and must not be accessed again.
 unsafe fn free_chunk<N>(nodes: *mut N, chunk: usize) {
     let nodes = ptr::slice_from_raw_parts_mut(nodes, chunk_len(chunk));
-    // SAFETY: the caller's obligation; the length is the one it was allocated with.
+    // SAFETY: the caller guarantees ownership, and the length matches the allocation.
     drop(unsafe { Box::from_raw(nodes) });
 }
 
 impl<N> Drop for Pool<N> {
     fn drop(&mut self) {
         for (number, chunk) in self.chunks.iter().enumerate() {
-            // Acquire: the nodes, whoever made them.
+            // Acquire: another thread may have initialized the nodes.
             let nodes = chunk.load(Ordering::Acquire);
             if !nodes.is_null() {
-                // SAFETY: the pool is dropped, so that nobody can reach its nodes.
+                // SAFETY: the pool is being dropped, so no references to its nodes remain.
                 unsafe { free_chunk(nodes, number) };
             }
         }
@@ -184,14 +185,14 @@ impl<N> Drop for Pool<N> {
 
 #[cfg(all(test, loom))]
 impl<N: Pooled> Pool<N> {
-    /// The numbers that are not in use, the next one to be taken first, and how many were ever taken.
+    /// Returns the free list in pop order, and the highest node number handed out.
     pub(super) fn unused(&self) -> (Vec<u32>, u32) {
-        // Relaxed, all: a model looks at them when nobody else does.
+        // Relaxed: models call this only when no other thread is running.
         let used = self.used.load(Ordering::Relaxed);
         let mut unused = Vec::new();
         let mut number = low(self.free.load(Ordering::Relaxed));
         while number != 0 {
-            assert!(!unused.contains(&number), "node {number} was put back twice");
+            assert!(!unused.contains(&number), "node {number} is on the free list twice");
             unused.push(number);
             number = self.get(number).next().load(Ordering::Relaxed);
         }

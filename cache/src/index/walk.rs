@@ -1,4 +1,4 @@
-//! Walks over the pages of a range, in order.
+//! Ordered traversal of the pages in a range.
 
 use folio_sync::atomic::Ordering;
 use folio_sync::step;
@@ -9,20 +9,20 @@ use super::node::{NodeRef, WORDS};
 use super::{Index, Node};
 use crate::range::Span;
 
-/// How many regions a walk collects at a time.
+/// The maximum number of regions that one scan of the heads collects.
 const COLLECTED: usize = 32;
 
-/// A range of at most as many regions of one ledger looks for each of them instead of collecting.
+/// A walk over at most this many regions of one ledger looks up each region instead of scanning all heads.
 const LOOKED_FOR: i64 = 4;
 
-/// The least regions of a range that some walk met, in order.
+/// The lowest regions that a scan has found, in ascending order.
 struct Regions {
     len: usize,
     regions: [(i64, i64); COLLECTED],
 }
 
 impl Regions {
-    /// Adds a region, if it is new and less than the greatest of a full list.
+    /// Inserts `region` unless it is already listed, retaining only the lowest `COLLECTED` regions.
     fn add(&mut self, region: (i64, i64)) {
         let known = &self.regions[..self.len];
         let Err(at) = known.binary_search(&region) else { return };
@@ -37,7 +37,8 @@ impl Regions {
 }
 
 impl<T> Index<T> {
-    /// Meets the linked pages that have slots of this range, in order, each with those slots.
+    /// Calls `visit` in order for each linked page that overlaps `span`, with the mask of its slots in
+    /// `span`.
     #[inline]
     pub(crate) fn walk(&self, span: Span, mut visit: impl FnMut(&Counted<'_, T>, u64)) {
         let (first, last) = span.pages();
@@ -51,20 +52,20 @@ impl<T> Index<T> {
         loop {
             let found = self.regions(from, to);
             found.regions[..found.len].iter().for_each(|region| walk(*region));
-            // A list that is not full has all of them.
+            // If the list is not full, it contained all remaining regions.
             match found.regions[found.len.saturating_sub(1)] {
-                // Numbers of regions are far from the greatest one.
+                // Cannot overflow: a region number is an entry ID shifted right.
                 (ledger, region) if found.len == COLLECTED => from = (ledger, region + 1),
                 _ => return,
             }
         }
     }
 
-    /// The least regions that have a head, from one to another.
+    /// Scans all heads and returns the lowest `COLLECTED` regions in `from..=to`.
     fn regions(&self, from: (i64, i64), to: (i64, i64)) -> Regions {
         let mut found = Regions { len: 0, regions: [(0, 0); COLLECTED] };
         for word in &self.root {
-            // Acquire: the node is built; pairs with the AcqRel of linking it.
+            // Acquire: pairs with the CAS that linked the node, so the node is initialized.
             if let Some(head) = NodeRef::of(step!("index.collect_node", word.load(Ordering::Acquire))) {
                 self.regions_below(self.heads.get(head.number()), from, to, &mut found);
             }
@@ -72,7 +73,7 @@ impl<T> Index<T> {
         found
     }
 
-    /// Collects from a head and those below it.
+    /// Adds the regions of `head` and its descendants to `found`, if they are in `from..=to`.
     fn regions_below(&self, head: &Node, from: (i64, i64), to: (i64, i64), found: &mut Regions) {
         let region = head.key();
         if (from..=to).contains(&region) {
@@ -86,7 +87,7 @@ impl<T> Index<T> {
         }
     }
 
-    /// Meets the pages of one region that have slots of the range.
+    /// Calls `visit` for each linked page of `region` that overlaps `span`.
     #[inline]
     fn walk_region(&self, region: (i64, i64), span: Span, visit: &mut impl FnMut(&Counted<'_, T>, u64)) {
         let (first, last) = PageKey::bounds(region);
@@ -98,7 +99,8 @@ impl<T> Index<T> {
             let begin = if leaf_at == first.leaf_at() { first.page_at() } else { 0 };
             let end = if leaf_at == last.leaf_at() { last.page_at() } else { WORDS - 1 };
             for page_at in begin..=end {
-                // Relaxed: a word that names nothing is an answer, and who finds a page there looks again.
+                // Relaxed: an empty word is a valid miss, and `page` reads a non-empty one again with
+                // Acquire.
                 if leaf.words[page_at].load(Ordering::Relaxed) == 0 {
                     continue;
                 }
@@ -110,7 +112,7 @@ impl<T> Index<T> {
         }
     }
 
-    /// Drops the pages that are still linked; nobody else has the index.
+    /// Unlinks all remaining pages. The caller must have exclusive access to the index.
     pub(super) fn drop_pages(&self) {
         self.walk(Span::ALL, |page, _| {
             let _alone = self.unlink(page);

@@ -1,41 +1,42 @@
-//! The word that decides whether a page still takes entries.
+//! A page's reservation count and sealed bit.
 
 use folio_sync::atomic::{AtomicU32, Ordering};
 use folio_sync::step;
 
-/// No reservation succeeds any more.
+/// Set once the page is sealed. All later reservations fail.
 const SEALED: u32 = 1 << 31;
 
-/// Whether a page goes on.
+/// Whether an operation sealed the page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[must_use = "who seals a page takes it out of where it can be found"]
+#[must_use = "the caller that seals a page must make it unreachable"]
 pub enum Fate {
-    /// It still takes entries.
+    /// This call did not seal the page.
     Open,
-    /// It lost its last claim and reservation by this call, and takes no entry any more.
+    /// This call released the last slot or reservation and sealed the page, which accepts no more values.
     Sealed,
 }
 
-/// A reservation that came too late: the page is sealed.
+/// The error returned when a reservation fails because the page is sealed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sealed;
 
-/// A count of claimed slots and of reservations not yet used, and whether it has once come to zero.
+/// The count of claimed slots plus unused reservations, and the `SEALED` bit.
 ///
-/// The bit is looked at, never the word: a reservation that finds it stays added. All operations are read-modify-writes of one word that
-/// publishes no memory, hence Relaxed: each sees the one before.
+/// A failed reservation stays in the count, so callers must test the bit rather than compare the whole word.
+/// `Relaxed` is sufficient: the word publishes no other memory, and every update is a read-modify-write,
+/// which sees the previous one.
 pub(super) struct Life(AtomicU32);
 
 impl Life {
-    /// Open, with this many reservations.
+    /// Creates an unsealed count of `reserved` reservations.
     pub(super) fn new(reserved: u32) -> Self {
         Self(AtomicU32::new(reserved))
     }
 
     pub(super) fn reserve(&self, count: u32) -> Result<(), Sealed> {
-        // Relaxed: see the type.
+        // Relaxed: see `Life`.
         let before = step!("page.reserve", self.0.fetch_add(count, Ordering::Relaxed));
-        debug_assert!(before & !SEALED < SEALED - (1 << 20), "reservations overflow");
+        debug_assert!(before & !SEALED < SEALED - (1 << 20), "page reservation count is about to overflow");
         if before & SEALED == 0 { Ok(()) } else { Err(Sealed) }
     }
 
@@ -43,13 +44,14 @@ impl Life {
         if count == 0 {
             return Fate::Open;
         }
-        // Relaxed: see the type.
+        // Relaxed: see `Life`.
         let before = step!("page.give_back", self.0.fetch_sub(count, Ordering::Relaxed));
-        debug_assert!(before & SEALED == 0 && before >= count, "given back more than was reserved");
+        debug_assert!(before & SEALED == 0 && before >= count, "released more reservations than were taken");
         if before != count {
             return Fate::Open;
         }
-        // Relaxed: see the type. Of all that brought the count to zero one seals, unless a reservation came between.
+        // Relaxed: see `Life`. Several threads may bring the count to zero, but at most one seals. The CAS
+        // fails if another thread holds a new reservation.
         match step!("page.seal", self.0.compare_exchange(0, SEALED, Ordering::Relaxed, Ordering::Relaxed)) {
             Ok(_) => Fate::Sealed,
             Err(_) => Fate::Open,
@@ -57,7 +59,7 @@ impl Life {
     }
 
     pub(super) fn is_sealed(&self) -> bool {
-        // Relaxed: the bit never goes away, and what it says is only that reservations fail.
+        // Relaxed: the bit is never cleared, and implies only that reservations fail.
         self.0.load(Ordering::Relaxed) & SEALED != 0
     }
 }

@@ -1,61 +1,102 @@
-//! A page: a fixed number of slots that are filled and emptied by bit operations on a few words.
+//! A lock-free page of 64 slots, whose state is tracked in atomic bitmaps.
+//!
+//! Sets of slots are passed as `u64` masks, in which bit `n` stands for slot `n`. A page does not know its
+//! position in a log: its [`Owner`] decides what the slots represent.
 //!
 //! # Guarantees
-//! *Progress.* Insert and remove are a fixed number of steps and wait for nobody. A reader is never waited for: what it may still be
-//! looking at stays where it is, and whoever is the last one to leave the page, or removes next, moves it out. Only putting retired values back
-//! repeats a step, each time because a reader came in or went out.
+//! *Progress.* No operation waits for another thread. Inserts and removals take a bounded number of steps,
+//! except for reclamation (see below), which retries only when a reader has arrived or left.
 //!
-//! *Exactly once.* Each value goes to exactly one remover, whatever races, and is dropped once.
+//! *Exactly once.* Each value is removed by exactly one of any racing removers, and is dropped once.
 //!
-//! *Memory.* Nothing is allocated. A removed value lives on only while a reader is inside its page. Readers that overlap without end hold at
-//! most the page's values: a slot is not filled again before its value is gone.
+//! *Memory.* Operations on a page do not allocate. A removed value stays in its slot only while the page has
+//! readers. The last reader to leave, or a remover, then moves it out. A slot is not reused until then, so
+//! continuously overlapping readers retain at most one page of values.
 //!
-//! *Sealing.* A page that lost its last claim and reservation is sealed for good; no value is, or will be, in a sealed page.
+//! *Sealing.* A page is permanently *sealed* when its last slot is freed and no reservations remain. A sealed
+//! page is empty and rejects new reservations.
 //!
 //! # Protocol
-//! A slot, with the bits that say so:
+//! An inserter first takes a *reservation*, which prevents sealing. A reader *pins* the page by incrementing
+//! `pins` for the duration of its read. Three bitmaps hold the state of each slot:
 //!
-//! | state | `claimed` | `present` | `retired` | next | by whom |
-//! |---|---|---|---|---|---|
-//! | free | 0 | 0 | 0 | claimed | an inserter, by `fetch_or` of `claimed`; it has a reservation, which is the slot's from here |
-//! | claimed | 1 | 0 | 0 | present | that inserter, by `fetch_or` of `present` when the value is written |
-//! | present | 1 | 1 | 0 | won | the remover whose `fetch_and` of `present` cleared the bit |
-//! | won | 1 | 0 | 0 | free, or retired | that remover: free if nobody is inside, else retired |
-//! | retired | 1 | 0 | 1 | won | who takes all of `retired` after it saw nobody inside |
-//! | won from retired | 1 | 0 | 0 | free, or retired | the same: free if still nobody is inside, else back |
-//!
-//! Inside is who counted itself in `pins`. *Reclaim* is: look at `pins`, and leave if it is not zero, since the last one out comes here; take
-//! all of `retired`; look again, and put them back and start over if it is not zero; move the values out. The second look is needed since
-//! between the first and the taking a reader can come in, another remover can take from its sight and retire what it reads.
-//! A slot is freed after its value was moved out and before its destructor runs; then its reservation is given back.
-//!
-//! # Orderings
-//! | operation | word | ordering | pairs with | why |
+//! | State | `claimed` | `present` | `retired` | Meaning |
 //! |---|---|---|---|---|
-//! | reserve, give back, seal | `life` | Relaxed | | one word, only read-modify-writes, publishes no memory |
-//! | claim `fetch_or` | `claimed` | Acquire | free | the value before was moved out before this one is written |
-//! | free `fetch_and` | `claimed` | Release | claim | as above |
-//! | publish `fetch_or` | `present` | Release | read, remove | the value is written before it is seen |
-//! | read: one load, inside | `present` | Acquire | publish | as above |
-//! | presence: one load | `present` | Acquire | publish | who sees a value present comes after its insert |
-//! | remove `fetch_and` | `present` | `AcqRel` | publish | the value is written before it is moved out. No model tells it from Acquire: what it cleared is published by look |
-//! | enter `fetch_add` | `pins` | Acquire | look | a reader that came in after the look sees `present` cleared |
-//! | leave `fetch_sub` | `pins` | `AcqRel` | look | what it read, it read before it is moved out; and it sees what was retired before |
-//! | look `fetch_add(0)` | `pins` | `AcqRel`, never a load | enter, leave | a load could miss a reader that is inside |
-//! | retire `fetch_or`, take `swap` | `retired` | Release, Acquire | each other | the owner is shown a value before it is moved out |
-//! | put back `fetch_or` | `retired` | Release | take | as above. No model tells it from Relaxed: a read-modify-write passes on what retire published |
-//! | nothing there: load before anything else | `present` | Acquire, Relaxed for removal | | that there is nothing at this moment is an answer |
-//! | last out: load | `retired` | Relaxed | | ordered by leave and look: whoever retires looks afterwards |
+//! | free | 0 | 0 | 0 | The slot is empty. |
+//! | claimed | 1 | 0 | 0 | One inserter is writing the value. |
+//! | present | 1 | 1 | 0 | The value is visible to readers. |
+//! | won | 1 | 0 | 0 | The value is removed, and one thread is responsible for it. |
+//! | retired | 1 | 0 | 1 | The value is removed, and awaits reclamation. |
+//!
+//! 1. **Free to claimed.** An inserter sets the `claimed` bit with `fetch_or`. If the bit was clear, the
+//!    inserter owns the slot, and its reservation passes to the slot.
+//! 2. **Claimed to present.** The inserter writes the value and publishes it by setting the `present` bit.
+//! 3. **Present to won.** The remover whose `fetch_and` clears the `present` bit wins the value.
+//! 4. **Won to free or retired.** The remover checks `pins`. If the page is unpinned, it moves the value out
+//!    and frees the slot. Otherwise it sets the `retired` bit and attempts reclamation.
+//!
+//! *Reclamation* frees retired slots. The last reader to unpin the page also runs it.
+//!
+//! 1. Check `pins`, and stop if the page is pinned. The last reader will reclaim instead.
+//! 2. Swap `retired` with 0, which makes this thread the winner of all retired slots.
+//! 3. Check `pins` again. If the page is pinned, restore the `retired` bits and go to step 1.
+//! 4. Move the values out and free their slots.
+//!
+//! Step 3 is needed because, between steps 1 and 2, a new reader can start reading a value that another
+//! remover then retires.
+//!
+//! A slot is freed after its value is moved out. Its reservation is released next, and the value's destructor
+//! runs last.
+//!
+//! # Memory ordering
+//! `life` (the reservation count and sealed bit) is `Relaxed`. It is a single word that is changed only by
+//! read-modify-writes (RMWs) and publishes no other memory.
+//!
+//! `claimed`:
+//!
+//! - Freeing (`Release`) pairs with claiming (`Acquire`), so the old value is moved out before a new one is
+//!   written.
+//!
+//! `present`:
+//!
+//! - Publishing (`Release`) pairs with the load by a pinned reader (`Acquire`), with [`Page::present`]
+//!   (`Acquire`) and with removal (`AcqRel`). An insert therefore happens before its value is read, reported
+//!   present or moved out.
+//! - No loom model distinguishes the removal's `AcqRel` from `Acquire`, because the pin check that follows
+//!   publishes the cleared bits.
+//! - Reads and removals start with a load (`Acquire` and `Relaxed`, respectively) and return early if no
+//!   requested slot is present. That is a valid result as of the load.
+//!
+//! `pins`:
+//!
+//! - The pin check is `fetch_add(0)` with `AcqRel`. It must be an RMW, because a load could return a stale
+//!   count and miss a reader.
+//! - Pinning (`Acquire`) pairs with the check, so a reader that pins after the check sees the cleared
+//!   `present` bits.
+//! - Unpinning (`AcqRel`) pairs with the check in both directions. The reader's accesses happen before the
+//!   value is moved out, and the reader sees the slots retired before an earlier check.
+//!
+//! `retired`:
+//!
+//! - Retiring (`Release`) pairs with the swap (`Acquire`), so [`Owner::retiring`] has finished with a value
+//!   before it is moved out.
+//! - Restoring the bits is also `Release`. No loom model distinguishes it from `Relaxed`, because an RMW
+//!   continues the release sequence.
+//! - The last reader's load is `Relaxed`. A remover always checks `pins` after retiring, so either the reader
+//!   sees the bits or the remover sees that the reader has left.
 //!
 //! # Limits
-//! A page has no position: who owns it knows what its slots stand for. An insert needs a reservation, which nobody checks; a page given back
-//! more than was reserved is sealed too early. A reservation that failed stays counted: some 30 million of them on one sealed page would open it
-//! again, so whoever meets a sealed page takes it out of the others' sight. At most 2^32 readers may be inside at once.
+//! - Each insert needs a reservation, but the page does not verify this. Releasing more reservations than
+//!   were taken seals the page too early.
+//! - Failed reservations stay counted. About 30 million failed reservations of 64 slots would overflow the
+//!   count and reopen a sealed page, so a caller that finds a page sealed must make it unreachable.
+//! - A page must have fewer than 2^32 concurrent readers.
 //!
+//! # Examples
 //! ```
 //! use folio_cache::page::{Fate, Owner, Page, Values};
 //!
-//! /// Is told what becomes of the page.
+//! /// Receives the page's removal callbacks.
 //! struct Shelf;
 //!
 //! impl Owner<String> for Shelf {
@@ -96,70 +137,73 @@ use crate::bits::Bits;
 use crate::size::PAGE_SLOTS;
 use life::Life;
 
-/// Slots of a page.
+/// The number of slots in a page.
 pub const SLOTS: usize = PAGE_SLOTS as usize;
 
-/// What a page tells whoever it belongs to.
+/// Callbacks through which a page reports removals to the structure that contains it.
 ///
-/// None of it runs user code; the values are dropped after it.
+/// The callbacks are for bookkeeping and should not run user code. Values are dropped only after they return.
 pub trait Owner<T> {
-    /// These values were removed just now and stay in the page, since somebody is reading in it.
+    /// Called when `values` have been removed but must stay in the page because a reader has it pinned.
     fn retiring<'a>(&self, values: impl Iterator<Item = &'a T>)
     where
         T: 'a;
 
-    /// These values were moved out of the page, and are about to be dropped; `retired` if [`retiring`](Self::retiring) told of them before.
+    /// Called when `values` have been moved out of the page, before they are dropped.
     ///
-    /// A page that was sealed by that must not be found any more when this returns.
+    /// `retired` is `true` if they were previously passed to [`retiring`](Self::retiring). If `fate` is
+    /// [`Fate::Sealed`], the implementation must make the page unreachable before it returns.
     fn released(&self, values: &Values<T>, retired: bool, fate: Fate);
 }
 
-/// A fixed number of slots: 64.
+/// An array of 64 slots that supports concurrent inserts, reads and removals.
 ///
-/// See the [module](self) for what it promises.
+/// See the [module documentation](self) for the guarantees and the protocol.
 #[repr(C)]
 pub struct Page<T> {
-    /// Claimed slots and unused reservations.
+    /// The count of claimed slots and unused reservations, and the sealed bit.
     life: Life,
-    /// Readers inside.
+    /// The number of active readers.
     pins: AtomicU32,
-    /// A bit a slot: an inserter has it, and what it wrote has not been moved out yet.
+    /// Slots that are in use, from an inserter's claim until the value is moved out.
     claimed: AtomicU64,
-    /// A bit a slot: its value can be seen. Set by the inserter that claimed it, cleared by the remover that wins it.
+    /// Slots whose values are visible. Set by the claiming inserter and cleared by the winning remover.
     present: AtomicU64,
-    /// A bit a slot: its value was removed while somebody was inside, and waits to be moved out.
+    /// Slots whose values were removed while the page was pinned and have not been moved out yet.
     retired: AtomicU64,
-    /// A slot's value is written by who claimed it, read by who is inside and saw it present, moved out by who won it.
+    /// The values. Each is written by the inserter that claimed the slot, read by pinned readers that saw it
+    /// present, and moved out by the thread that won it.
     slots: [UnsafeCell<MaybeUninit<T>>; SLOTS],
 }
 
-// SAFETY: a page owns its values, which may be dropped or moved out by whatever thread it is sent to.
+// SAFETY: a page owns its values, and `T: Send` lets the receiving thread drop them or move them out.
 unsafe impl<T: Send> Send for Page<T> {}
-// SAFETY: threads that share a page read its values at the same time (Sync) and move values in and out of it (Send). The bits order every
-// write of a slot before every read of it, and those before the next write: see the Protocol.
+// SAFETY: threads that share a page read its values concurrently (`T: Sync`) and move values in and out
+// (`T: Send`). The protocol in the module docs orders each write of a slot before its reads, and those reads
+// before the next write.
 unsafe impl<T: Send + Sync> Sync for Page<T> {}
 
 impl<T> Page<T> {
-    /// An open page that has this many reservations, built where it stays.
+    /// Creates an empty page directly on the heap, with `reserved` reservations for the caller.
     pub fn boxed(reserved: u32) -> Box<Self> {
         let mut page = Box::<Self>::new_uninit();
-        // SAFETY: the box is an allocation for a page that nobody else has.
+        // SAFETY: the box is valid for writes of a page and is not shared.
         unsafe { Self::write(page.as_mut_ptr(), reserved) };
         // SAFETY: `write` wrote all fields.
         unsafe { page.assume_init() }
     }
 
-    /// Writes an open page to where it stays: it can be larger than a stack likes.
+    /// Initializes an empty page in place, because a page can be too large for the stack.
     ///
     /// # Safety
-    /// `page` is valid for writes of a page, and nobody else has it.
+    /// `page` must be valid for writes, and the caller must have exclusive access to it.
     pub(crate) unsafe fn write(page: *mut Self, reserved: u32) {
-        /// Writes one field of the page that is being built.
+        /// Initializes one field in place.
         macro_rules! write {
             ($field:ident, $value:expr) => {{
-                // SAFETY: the pointer is to a whole allocation, hence its fields lie in it.
+                // SAFETY: `page` points to memory for a whole page, so the field is in bounds.
                 let place = unsafe { &raw mut (*page).$field };
-                // SAFETY: nobody else has the allocation yet, and the field is not read before this.
+                // SAFETY: access is exclusive, and the field is not read before this write.
                 unsafe { place.write($value) };
             }};
         }
@@ -168,60 +212,62 @@ impl<T> Page<T> {
         write!(claimed, AtomicU64::new(0));
         write!(present, AtomicU64::new(0));
         write!(retired, AtomicU64::new(0));
-        // Without a checker an empty slot has nothing to write.
+        // Empty slots need initialization only under a model checker, whose cells carry tracking state.
         if size_of::<UnsafeCell<MaybeUninit<T>>>() != size_of::<T>() {
-            // SAFETY: the pointer is to a whole allocation, hence its fields lie in it.
+            // SAFETY: `page` points to memory for a whole page, so the field is in bounds.
             let slots = unsafe { &raw mut (*page).slots }.cast::<UnsafeCell<MaybeUninit<T>>>();
             for index in 0..SLOTS {
-                // SAFETY: an index below the length is in the array.
+                // SAFETY: `index` is less than the array's length.
                 let slot = unsafe { slots.add(index) };
-                // SAFETY: as for the fields.
+                // SAFETY: access is exclusive, and the slot is not read before this write.
                 unsafe { slot.write(UnsafeCell::new(MaybeUninit::uninit())) };
             }
         }
     }
 
-    /// Where in a page a slot lies, in bytes.
+    /// Returns the byte offset of `slot` from the start of the page.
     #[inline]
     pub(crate) const fn place_of(slot: u32) -> usize {
         std::mem::offset_of!(Self, slots) + slot as usize * size_of::<UnsafeCell<MaybeUninit<T>>>()
     }
 
-    /// Reserves room for as many inserts.
+    /// Takes reservations for `count` inserts.
+    ///
+    /// A reservation prevents the page from being sealed. It does not guarantee that a slot is free.
     ///
     /// # Errors
-    /// When the page is sealed.
+    /// Returns [`Sealed`] if the page is sealed.
     ///
     /// # Panics
-    /// When `count` is above the number of slots: no run needs more.
+    /// Panics if `count` is greater than [`SLOTS`].
     #[inline]
     pub fn reserve(&self, count: u32) -> Result<(), Sealed> {
-        assert!(count <= PAGE_SLOTS, "a page has fewer slots");
+        assert!(count <= PAGE_SLOTS, "`count` must not exceed `SLOTS`");
         self.life.reserve(count)
     }
 
-    /// Gives back reservations that were not used.
+    /// Releases `count` unused reservations. Returns [`Fate::Sealed`] if this call sealed the page.
     #[inline]
     pub fn give_back(&self, count: u32) -> Fate {
         self.life.give_back(count)
     }
 
-    /// Whether the page takes no value any more.
+    /// Returns `true` if the page is sealed and accepts no more reservations.
     #[inline]
     pub fn is_sealed(&self) -> bool {
         self.life.is_sealed()
     }
 
-    /// Puts a value into a free slot; the caller's reservation is the slot's from then on.
+    /// Inserts `value` into a free slot, consuming one of the caller's reservations.
     ///
     /// # Errors
-    /// The value, when the slot is claimed: the reservation stays the caller's.
+    /// Returns the value if the slot is already claimed. The caller keeps its reservation.
     ///
     /// # Panics
-    /// When there is no such slot.
+    /// Panics if `slot` is not less than [`SLOTS`].
     #[inline]
     pub fn insert(&self, slot: u32, value: T) -> Result<(), T> {
-        assert!(slot < PAGE_SLOTS, "a page has fewer slots");
+        assert!(slot < PAGE_SLOTS, "`slot` must be less than `SLOTS`");
         let bit = 1 << slot;
         if self.claim(bit) == 0 {
             return Err(value);
@@ -231,9 +277,10 @@ impl<T> Page<T> {
         Ok(())
     }
 
-    /// Moves values into their slots, those whose slots are free: one claim and one publication. Tells which.
+    /// Inserts each of `values` whose slot is free, and returns the mask of the filled slots.
     ///
-    /// The caller's reservations, as many, are the slots' from then on.
+    /// The slots are claimed in one atomic step and published in another. Each inserted value consumes one of
+    /// the caller's reservations. The other values remain in `values`.
     pub fn insert_all(&self, values: &mut Values<T>) -> u64 {
         let won = self.claim(values.mask());
         for slot in Bits(won) {
@@ -245,10 +292,10 @@ impl<T> Page<T> {
         won
     }
 
-    /// Claims those of these slots that are free.
+    /// Claims the free slots in `mask` and returns their mask.
     #[inline]
     fn claim(&self, mask: u64) -> u64 {
-        // Acquire: whoever freed a slot had moved its value out before; pairs with the Release of `take_out`.
+        // Acquire: pairs with the Release in `take_out`, so the previous value has been moved out.
         mask & !step!("page.claim", self.claimed.fetch_or(mask, Ordering::Acquire))
     }
 
@@ -256,33 +303,35 @@ impl<T> Page<T> {
     #[inline]
     fn fill(&self, slot: u32, value: T) {
         self.slots[slot as usize].with_mut(|place| {
-            // SAFETY: the caller claimed the slot: nobody else reads or writes it before it is published.
+            // SAFETY: the caller claimed the slot, so no other thread accesses it until it is published.
             let place = unsafe { &mut *place };
             place.write(value);
         });
     }
 
-    /// Shows the values of slots that this caller has claimed and filled.
+    /// Makes the slots in `mask` visible to readers. The caller must have claimed and filled them.
     #[inline]
     fn publish(&self, mask: u64) {
-        // Release: the values are written before they can be seen; pairs with the Acquire of `read` and `remove`.
+        // Release: publishes the values to the Acquire in `read` and `remove`.
         step!("page.publish", self.present.fetch_or(mask, Ordering::Release));
     }
 
-    /// Which of these slots have a value to be seen.
+    /// Returns the subset of `mask` whose slots hold a visible value.
     #[inline]
     pub fn present(&self, mask: u64) -> u64 {
-        // Acquire: who sees a value here and then does something about it comes after its insert; pairs with the Release of `publish`.
+        // Acquire: pairs with the Release in `publish`, so the insert happens before the caller acts on the
+        // result.
         self.present.load(Ordering::Acquire) & mask
     }
 
-    /// Shows the values of those of these slots that have one, lowest slot first; tells which.
+    /// Calls `visit` for each value in `mask`, in slot order, and returns the mask of the visited slots.
     ///
-    /// They are as they were at one moment, and stay while they are shown. `visit` may do anything with the page. What was removed meanwhile is
-    /// moved to `removed`, which is empty, when this reader is the last one out, also when `visit` panics.
+    /// The values are an atomic snapshot of the page, and stay valid during the visit even if they are
+    /// removed. `visit` may call any method of the page. If this reader is the last to leave, it moves the
+    /// retired values into `removed`, even if `visit` panics.
     ///
     /// # Panics
-    /// When `visit` does, or `removed` is not empty.
+    /// Panics if `removed` is not empty or `visit` panics.
     #[inline]
     pub fn read(
         &self,
@@ -291,19 +340,20 @@ impl<T> Page<T> {
         owner: &impl Owner<T>,
         removed: &mut Values<T>,
     ) -> u64 {
-        assert!(removed.mask() == 0, "what was removed before is not dropped yet");
-        // Nothing to be seen at this moment is an answer, too, and nobody need go in for it.
+        assert!(removed.mask() == 0, "`removed` must be empty");
+        // A miss does not need to pin the page.
         if self.present(mask) == 0 {
             return 0;
         }
         let inside = self.enter(owner, removed);
-        // Acquire: the values that it shows were written before; pairs with the Release of `publish`.
+        // Acquire: pairs with the Release in `publish`, so the values are initialized.
         let seen = step!("page.read", self.present.load(Ordering::Acquire)) & mask;
         for slot in Bits(seen) {
             self.slots[slot as usize].with(|place| {
-                // SAFETY: this reader is inside, and saw the slot present after it came in: its value is moved out only after it left.
+                // SAFETY: this reader saw the slot present after pinning the page, so the value is not moved
+                // out until it unpins.
                 let place = unsafe { &*place };
-                // SAFETY: as above: the slot was seen present, hence filled.
+                // SAFETY: the slot was present, so it is initialized.
                 visit(slot, unsafe { place.assume_init_ref() });
             });
         }
@@ -311,20 +361,22 @@ impl<T> Page<T> {
         seen
     }
 
-    /// Removes the values of these slots; tells which this caller won.
+    /// Removes the values in `mask`, and returns the mask of the slots that this call removed.
     ///
-    /// What can be moved out at once is put into `removed`, which is empty, or else what others had left behind.
+    /// If the page has no readers, the values are moved into `removed`. Otherwise they are retired until the
+    /// readers leave. If the readers leave during this call, `removed` may also receive values that other
+    /// calls retired.
     ///
     /// # Panics
-    /// When `removed` is not empty.
+    /// Panics if `removed` is not empty.
     pub fn remove(&self, mask: u64, owner: &impl Owner<T>, removed: &mut Values<T>) -> u64 {
-        assert!(removed.mask() == 0, "what was removed before is not dropped yet");
-        // Relaxed: nothing to be seen at this moment is an answer.
+        assert!(removed.mask() == 0, "`removed` must be empty");
+        // Relaxed: a miss accesses no value and is a valid result as of this load.
         if self.present.load(Ordering::Relaxed) & mask == 0 {
             return 0;
         }
-        // AcqRel: the value is moved out after it was written: pairs with the Release of `publish`. A reader that comes in after this
-        // caller's look sees the bits cleared, by that look.
+        // AcqRel: pairs with the Release in `publish`, so the values are written before they are moved out.
+        // The pin check in `let_go` makes the cleared bits visible to later readers.
         let won = step!("page.remove", self.present.fetch_and(!mask, Ordering::AcqRel)) & mask;
         if won != 0 {
             self.let_go(won, owner, removed);
@@ -335,7 +387,7 @@ impl<T> Page<T> {
 
 impl<T> Drop for Page<T> {
     fn drop(&mut self) {
-        // Relaxed: whoever drops a page has it alone.
+        // Relaxed: `&mut self` guarantees exclusive access.
         let left = self.present.load(Ordering::Relaxed) | self.retired.load(Ordering::Relaxed);
         let mut values = Values::new();
         self.move_out(left, &mut values);

@@ -1,5 +1,5 @@
-//! Models of a page: who wins a value, when it is moved out, and who seals.
-#![allow(clippy::disallowed_types, reason = "what the model must not see is kept in standard types")]
+//! Loom models of the page protocol: racing inserts and removals, reclamation and sealing.
+#![allow(clippy::disallowed_types, reason = "std types hide test bookkeeping from loom")]
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the model")]
 
 use std::sync::{Mutex as Unseen, MutexGuard};
@@ -15,7 +15,7 @@ use crate::bits::Bits;
 /// All slots of a page.
 const ALL: u64 = (1 << SLOTS) - 1;
 
-/// What is in a slot: a name, and a word beside it that readers write.
+/// A test value with an ID (`name`) and an atomic word that readers can write.
 struct Card {
     name: u32,
     word: AtomicU32,
@@ -23,14 +23,14 @@ struct Card {
 
 type Value = Tracked<Card>;
 
-/// What went into a page, and what its owner was told.
+/// A record of the inserts into a page and of its `Owner` callbacks.
 #[derive(Default)]
 struct Told {
     inserted: Vec<u32>,
     retiring: Vec<u32>,
-    /// Names and words of the values moved out, in order.
+    /// The `(name, word)` of each value that was moved out, in order.
     released: Vec<(u32, u32)>,
-    /// Names of those of them that were retired before.
+    /// The names of the released values that had been retired first.
     retired: Vec<u32>,
     seals: u32,
 }
@@ -38,7 +38,7 @@ struct Told {
 /// A page and its owner.
 struct Shelf {
     page: Box<Page<Value>>,
-    /// A standard mutex: the model must not see it, since it would order what it is to show unordered.
+    /// Uses a `std` mutex, which loom does not track. A loom mutex would add synchronization and hide races.
     told: Unseen<Told>,
 }
 
@@ -52,7 +52,7 @@ impl Owner<Value> for Shelf {
     }
 
     fn released(&self, values: &Values<Value>, retired: bool, fate: Fate) {
-        // Relaxed: whoever wrote the word has left.
+        // Relaxed: any reader that wrote the word has unpinned the page.
         let cards = values.iter().map(|value| (value.get().name, value.get().word.load(Ordering::Relaxed)));
         let cards: Vec<(u32, u32)> = cards.collect();
         let mut told = self.told();
@@ -60,7 +60,7 @@ impl Owner<Value> for Shelf {
             assert_eq!(
                 retired,
                 told.retiring.contains(name),
-                "{name}: who retires a value tells of it first"
+                "value {name}: `retired` must match an earlier `retiring` callback"
             );
         }
         if retired {
@@ -73,7 +73,7 @@ impl Owner<Value> for Shelf {
 }
 
 impl Shelf {
-    /// A page that has these values from its first slot on, and so many reservations.
+    /// Creates a page with the values `names` in its first slots, and `unused` extra reservations.
     fn new(names: &[u32], unused: u32) -> Arc<Self> {
         let page = Page::boxed(u32::try_from(names.len()).unwrap() + unused);
         let shelf = Self { page, told: Unseen::default() };
@@ -97,7 +97,8 @@ impl Shelf {
         self.settle(self.page.give_back(count));
     }
 
-    /// Inserts by a reservation of the caller's, which it keeps if the slot is claimed.
+    /// Inserts a value using the caller's reservation. Returns `false`, without using it, if the slot is
+    /// claimed.
     fn insert(&self, slot: u32, name: u32) -> bool {
         let done = self.page.insert(slot, card(name)).is_ok();
         if done {
@@ -106,7 +107,8 @@ impl Shelf {
         done
     }
 
-    /// Inserts by a reservation made here and given back if it is of no use.
+    /// Takes a reservation and inserts a value, releasing the reservation on failure. Returns `true` on
+    /// success.
     fn reserve_and_insert(&self, slot: u32, name: u32) -> bool {
         if self.page.reserve(1).is_err() {
             return false;
@@ -118,7 +120,7 @@ impl Shelf {
         done
     }
 
-    /// Names of the values seen.
+    /// Reads the slots in `mask` and returns the names of their values.
     fn read(&self, mask: u64) -> Vec<u32> {
         self.read_and(mask, |_| ())
     }
@@ -129,7 +131,7 @@ impl Shelf {
             mask,
             |slot, value| {
                 let card = value.get();
-                assert!(mask >> slot & 1 == 1, "only what was asked for is shown");
+                assert!(mask >> slot & 1 == 1, "visited a slot outside the mask");
                 visit(card);
                 names.push(card.name);
             },
@@ -142,37 +144,39 @@ impl Shelf {
 
     fn remove(&self, mask: u64) -> u64 {
         let won = self.page.remove(mask, self, &mut Values::new());
-        assert_eq!(won & !mask, 0, "only what was asked for is removed");
+        assert_eq!(won & !mask, 0, "removed a slot outside the mask");
         won
     }
 
-    /// Checks the accounts when nobody is at it any more; then gives back these reservations, removes what is left, and checks again.
+    /// Checks the page's invariants, releases `unused` reservations, removes all values and checks again.
+    ///
+    /// All other threads must have been joined.
     fn close(&self, unused: u32) {
         let left = self.check(unused);
         self.give_back(unused);
         assert_eq!(self.remove(ALL), left);
         assert_eq!(self.check(0), 0);
         let told = self.told();
-        assert_eq!(told.seals, 1, "one caller seals");
-        assert_eq!(sorted(&told.inserted), sorted_names(&told.released), "what went in came out, once");
+        assert_eq!(told.seals, 1, "the page must be sealed exactly once");
+        assert_eq!(sorted(&told.inserted), sorted_names(&told.released), "each value must be released once");
     }
 
-    /// Checks the words of a page that nobody is at; tells which slots have a value.
+    /// Checks the invariants of a quiescent page, and returns the mask of its present slots.
     fn check(&self, unused: u32) -> u64 {
         let page = &self.page;
-        // Relaxed, all: whoever was at it was joined.
+        // Relaxed: all other threads have been joined.
         let present = page.present.load(Ordering::Relaxed);
-        assert_eq!(page.pins.load(Ordering::Relaxed), 0, "nobody is inside");
-        assert_eq!(page.retired.load(Ordering::Relaxed), 0, "nothing is left behind");
-        assert_eq!(page.claimed.load(Ordering::Relaxed), present, "a slot without a value is free");
+        assert_eq!(page.pins.load(Ordering::Relaxed), 0, "the page is still pinned");
+        assert_eq!(page.retired.load(Ordering::Relaxed), 0, "retired slots remain");
+        assert_eq!(page.claimed.load(Ordering::Relaxed), present, "an empty slot is still claimed");
         assert_eq!(
             page.is_sealed(),
             present == 0 && unused == 0,
-            "sealed if it lost its last, and only then"
+            "the page must be sealed exactly when it has no values or reservations"
         );
         let told = self.told();
         assert_eq!(told.inserted.len() - told.released.len(), present.count_ones() as usize);
-        assert_eq!(sorted(&told.retiring), sorted(&told.retired), "what was retired was moved out");
+        assert_eq!(sorted(&told.retiring), sorted(&told.retired), "retired values must be released");
         present
     }
 
@@ -203,12 +207,12 @@ fn spawn<R: Send + 'static>(
     thread::spawn(move || body(&shelf))
 }
 
-/// A model of every order of steps: readers, removers and who leaves load words that others write.
+/// Returns a model that can preempt at every step, because readers and removers load words that others write.
 fn stepwise(name: &'static str) -> Model {
     Model::new(name).at_every_step()
 }
 
-/// I14: the last values of a full page are removed while an insert comes: it goes in, finds its slot claimed, or finds the page sealed.
+/// I14: an insert races with emptying a full page. It succeeds, or finds the slot claimed or the page sealed.
 #[test]
 fn insert_against_the_seal_of_a_full_page() {
     stepwise("page: insert against seal, all slots claimed").check(|| {
@@ -220,7 +224,7 @@ fn insert_against_the_seal_of_a_full_page() {
     });
 }
 
-/// I14: two reservations meet the seal: both fail, though the first that failed stays added.
+/// I14: two reservations race with sealing. On a sealed page both fail, although the first one stays counted.
 #[test]
 fn two_reservers_meet_one_seal() {
     stepwise("page: two reservers meet one seal").check(|| {
@@ -234,7 +238,7 @@ fn two_reservers_meet_one_seal() {
     });
 }
 
-/// I14: the rest of a run is given back while the last value is removed: one of the two seals.
+/// I14: releasing unused reservations races with removing the last value. Exactly one thread seals the page.
 #[test]
 fn run_given_back_against_a_removal() {
     stepwise("page: run given back against removal").check(|| {
@@ -246,23 +250,23 @@ fn run_given_back_against_a_removal() {
     });
 }
 
-/// A reader sees values inserted one after the other as they were at one moment.
+/// A reader sees an atomic snapshot of values that are inserted in sequence.
 #[test]
 fn reader_against_two_inserts() {
     stepwise("page: reader against two inserts").check(|| {
         let shelf = Shelf::new(&[0], 2);
         let inserter = spawn(&shelf, |shelf| assert!(shelf.insert(1, 1) && shelf.insert(2, 2)));
         let seen = shelf.read(ALL);
-        assert!([&[0][..], &[0, 1], &[0, 1, 2]].contains(&&seen[..]), "{seen:?} never were there together");
+        assert!([&[0][..], &[0, 1], &[0, 1, 2]].contains(&&seen[..]), "{seen:?} is not an atomic snapshot");
         inserter.join().unwrap();
         shelf.close(0);
     });
 }
 
-/// Who sees a value present comes after whatever came before its insert.
+/// A thread that sees a value present also sees all writes that preceded its insert.
 #[test]
 fn presence_comes_after_the_insert() {
-    stepwise("page: presence").few_executions("one load against one publication").check(|| {
+    stepwise("page: presence").few_executions("only one load races with one insert").check(|| {
         let shelf = Shelf::new(&[], 1);
         let note = Arc::new(Unseen::new(None));
         let inserter = spawn(&shelf, {
@@ -280,7 +284,7 @@ fn presence_comes_after_the_insert() {
     });
 }
 
-/// I11: a value is inserted and removed by threads that know of each other by nothing but the slot.
+/// I11: an inserter and a remover synchronize through the slot alone.
 #[test]
 fn remover_against_an_insert() {
     stepwise("page: remover against insert").check(|| {
@@ -292,7 +296,7 @@ fn remover_against_an_insert() {
     });
 }
 
-/// I10: each slot that two inserters both want goes to one of them, whole.
+/// I10: when a batch and a single insert compete for a slot, exactly one of them fills it.
 #[test]
 fn insert_all_against_an_inserter_at_one_of_its_slots() {
     stepwise("page: insert_all against an inserter").check(|| {
@@ -311,16 +315,16 @@ fn insert_all_against_an_inserter_at_one_of_its_slots() {
         let won = shelf.page.insert_all(&mut values);
         shelf.told().inserted.extend(Bits(won));
         shelf.give_back(3 - won.count_ones());
-        assert_eq!(values.mask(), 0b111 & !won, "what was not taken stays the caller's");
+        assert_eq!(values.mask(), 0b111 & !won, "rejected values must stay in the buffer");
         drop(values);
         assert_eq!(won, if inserter.join().unwrap() { 0b101 } else { 0b111 });
         let seen = reader.join().unwrap();
-        assert_eq!(seen.contains(&0), seen.contains(&2), "what is inserted at once is seen at once");
+        assert_eq!(seen.contains(&0), seen.contains(&2), "a batch must become visible atomically");
         shelf.close(0);
     });
 }
 
-/// I9, I11: a slot is filled again only after its value is gone, which a reader puts off; the neighbour's slot stays claimed.
+/// I9, I11: a slot is not reused while a reader delays its reclamation, and the adjacent slot stays claimed.
 #[test]
 fn reinsert_while_the_old_value_is_read() {
     stepwise("page: re-insert while the old value is read").check(|| {
@@ -328,26 +332,26 @@ fn reinsert_while_the_old_value_is_read() {
         let other = spawn(&shelf, |shelf| {
             assert_eq!(shelf.remove(1), 1);
             let done = shelf.reserve_and_insert(0, 10);
-            assert!(!shelf.reserve_and_insert(1, 11), "a value is there");
+            assert!(!shelf.reserve_and_insert(1, 11), "inserted into an occupied slot");
             done
         });
         let seen = shelf.read(ALL);
-        assert!([&[0, 1][..], &[1], &[10, 1]].contains(&&seen[..]), "{seen:?} never were there together");
+        assert!([&[0, 1][..], &[1], &[10, 1]].contains(&&seen[..]), "{seen:?} is not an atomic snapshot");
         let done = other.join().unwrap();
         assert_eq!(shelf.read(ALL), if done { vec![10, 1] } else { vec![1] });
         shelf.close(0);
     });
 }
 
-/// I18: what is written to a value that a reader saw present is written to that one, and before it is gone, whatever takes its slot
-/// meanwhile.
+/// I18: a reader's write reaches the value that it saw, before that value is moved out, despite a concurrent
+/// removal and reinsert.
 #[test]
 fn word_of_an_occupied_slot_against_removal_and_reinsert() {
     stepwise("page: word of an occupied slot").check(|| {
         let shelf = Shelf::new(&[0], 1);
         let remover = spawn(&shelf, |shelf| assert_eq!(shelf.remove(1) & !1, 0));
         let other = spawn(&shelf, |shelf| shelf.reserve_and_insert(0, 10));
-        // Relaxed: a number.
+        // Relaxed: the word publishes no other memory.
         let seen = shelf.read_and(1, |card| card.word.store(7, Ordering::Relaxed));
         remover.join().unwrap();
         other.join().unwrap();
@@ -358,7 +362,7 @@ fn word_of_an_occupied_slot_against_removal_and_reinsert() {
     });
 }
 
-/// I9, I11: a value is removed while it is read: by the remover if the reader is gone, else by the reader.
+/// I9, I11: a removal races with a read. The value is moved out only after the reader has finished.
 #[test]
 fn get_against_remove() {
     stepwise("page: get against remove").check(|| {
@@ -370,7 +374,7 @@ fn get_against_remove() {
     });
 }
 
-/// I11: two removers of a slot each, and a reader of both.
+/// I11: two threads each remove one slot while a third reads both.
 #[test]
 fn two_removers_of_different_slots_with_a_reader() {
     model("page: two removers, different slots, reader", || {
@@ -384,7 +388,7 @@ fn two_removers_of_different_slots_with_a_reader() {
     });
 }
 
-/// I11: two removers of the same slots, and a reader: each value goes to one of them.
+/// I11: two threads remove overlapping slots during a read. Each value is removed by exactly one of them.
 #[test]
 fn two_removers_of_the_same_slots_with_a_reader() {
     model("page: two removers, same slots, reader", || {
@@ -392,20 +396,20 @@ fn two_removers_of_the_same_slots_with_a_reader() {
         let removers = [0b11, 0b10].map(|mask| spawn(&shelf, move |shelf| shelf.remove(mask)));
         shelf.read(ALL);
         let won = removers.map(|remover| remover.join().unwrap());
-        assert_eq!((won[0] & won[1], won[0] | won[1]), (0, 0b11), "each goes to one");
+        assert_eq!((won[0] & won[1], won[0] | won[1]), (0, 0b11), "each value must be removed once");
         shelf.close(0);
     });
 }
 
-/// A page that is dropped drops its values.
+/// Dropping a page drops its values.
 #[test]
 fn dropped_page_drops_its_values() {
-    Model::new("page: dropped").few_executions("nothing races a drop: it shows leaks only").check(|| {
+    Model::new("page: dropped").few_executions("single-threaded leak check").check(|| {
         drop(Shelf::new(&[0, 1], 1));
     });
 }
 
-/// Runs while this thread is inside, and has it leave meanwhile.
+/// Pins the page, starts `threads`, unpins concurrently with them, and joins them.
 fn last_out(shelf: &Arc<Shelf>, threads: impl FnOnce() -> [JoinHandle<()>; 2]) {
     let mut removed = Values::new();
     let inside = shelf.page.enter(&**shelf, &mut removed);
@@ -417,7 +421,7 @@ fn last_out(shelf: &Arc<Shelf>, threads: impl FnOnce() -> [JoinHandle<()>; 2]) {
     }
 }
 
-/// I11: the last one out, a remover of both slots, and a reader.
+/// I11: the last unpin races with a new reader and with one removal of both slots.
 #[test]
 fn last_out_against_a_remover_of_both_slots_with_a_reader() {
     stepwise("page: last out, remover of both slots, reader").check(|| {
@@ -432,7 +436,7 @@ fn last_out_against_a_remover_of_both_slots_with_a_reader() {
     });
 }
 
-/// I11: the last one out, a remover of one slot and then of the other, and a reader.
+/// I11: the last unpin races with a new reader and with two successive removals.
 #[test]
 fn last_out_against_a_remover_of_one_slot_after_the_other_with_a_reader() {
     model("page: last out, remover of one slot after the other, reader", || {
@@ -447,8 +451,8 @@ fn last_out_against_a_remover_of_one_slot_after_the_other_with_a_reader() {
     });
 }
 
-/// I11: the same, the first slot's value being retired already: between the last one's first look and its taking, the reader comes in,
-/// sees the second value, and that is retired.
+/// I11: reclamation needs its second pin check. Between the first check and the swap of `retired`, a new
+/// reader sees the second value, and a remover retires it.
 #[test]
 fn last_out_of_a_retired_value_against_a_remover_of_another_with_a_reader() {
     stepwise("page: last out, one value retired, remover of the other, reader").check(|| {
@@ -464,7 +468,7 @@ fn last_out_of_a_retired_value_against_a_remover_of_another_with_a_reader() {
     });
 }
 
-/// I11: what was retired is put back when somebody came in, who then is the last one out.
+/// I11: reclamation restores the `retired` bits if a new reader has pinned the page, and no value is leaked.
 #[test]
 fn putting_back_against_the_last_one_out() {
     stepwise("page: put-back against last out").check(|| {

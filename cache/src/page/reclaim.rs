@@ -1,4 +1,4 @@
-//! What becomes of removed values: moved out at once, or by the last reader that leaves.
+//! Pinning and reclamation. A removed value is moved out immediately, or once the last reader has left.
 
 use folio_sync::atomic::Ordering;
 use folio_sync::step;
@@ -7,29 +7,30 @@ use super::{Owner, Page, Values};
 use crate::bits::Bits;
 
 impl<T> Page<T> {
-    /// Goes in, until the result is dropped.
+    /// Pins the page until the returned guard is dropped.
     #[inline]
     pub(super) fn enter<'a, O: Owner<T>>(
         &'a self,
         owner: &'a O,
         removed: &'a mut Values<T>,
     ) -> Inside<'a, T, O> {
-        // Acquire: a reader that comes in after a remover has looked sees what that one cleared before; pairs with the Release of `look`.
+        // Acquire: pairs with the Release in `look`, so a reader that pins after a remover's check sees the
+        // `present` bits that the remover cleared.
         step!("page.enter", self.pins.fetch_add(1, Ordering::Acquire));
         Inside { page: self, owner, removed }
     }
 
-    /// How many are inside.
+    /// Returns the number of readers that have the page pinned.
     ///
-    /// By a read-modify-write: a load could miss somebody who came in before it.
+    /// Uses a read-modify-write, because a load could return a stale count and miss a reader.
     #[inline]
     fn look(&self) -> u32 {
-        // AcqRel: what those who left have read, they read before this: pairs with the Release of their leaving. Who comes in later sees what
-        // was cleared and retired before: pairs with the Acquire of `enter` and of leaving.
+        // AcqRel: acquires the accesses of readers that have unpinned. Releases this thread's updates of
+        // `present` and `retired` to readers that pin or unpin later.
         step!("page.look", self.pins.fetch_add(0, Ordering::AcqRel))
     }
 
-    /// Moves out what this caller won, or leaves it to the last one out.
+    /// Moves the values in `won` into `removed`, or retires them if the page is pinned.
     #[inline]
     pub(super) fn let_go(&self, won: u64, owner: &impl Owner<T>, removed: &mut Values<T>) {
         if self.look() == 0 {
@@ -38,26 +39,29 @@ impl<T> Page<T> {
         }
         owner.retiring(Bits(won).map(|slot| {
             self.slots[slot as usize].with(|place| {
-                // SAFETY: this caller won the slot: its value stays until it is retired, which is after this.
+                // SAFETY: this thread won the slot. No other thread can move the value out until it is
+                // retired below.
                 let place = unsafe { &*place };
-                // SAFETY: it was present, hence filled.
+                // SAFETY: the slot was present, so it is initialized.
                 unsafe { place.assume_init_ref() }
             })
         }));
-        // Release: who takes these comes after their removal, and after the owner was shown them; pairs with the Acquire of `reclaim`.
+        // Release: pairs with the Acquire in `reclaim`, so the removal and the `retiring` callback happen
+        // before another thread takes these slots.
         step!("page.retire", self.retired.fetch_or(won, Ordering::Release));
         self.reclaim(owner, removed);
     }
 
-    /// Moves out all that is retired, unless somebody is inside.
+    /// Moves all retired values into `removed`, unless the page is pinned.
     #[cold]
     fn reclaim(&self, owner: &impl Owner<T>, removed: &mut Values<T>) {
         loop {
             if self.look() != 0 {
-                // The last one out comes here.
+                // The last reader will reclaim when it unpins.
                 return;
             }
-            // Acquire: what was retired was removed before; pairs with the Release of `let_go` and of putting back.
+            // Acquire: pairs with the Release in `let_go` and below, so the removal of these values happens
+            // first.
             let taken = step!("page.take", self.retired.swap(0, Ordering::Acquire));
             if taken == 0 {
                 return;
@@ -71,31 +75,34 @@ impl<T> Page<T> {
         }
     }
 
-    /// Moves these values out, frees their slots and gives their reservations back.
+    /// Moves the values in `slots` out, frees the slots, releases their reservations and notifies `owner`.
     #[inline]
     fn take_out(&self, slots: u64, retired: bool, owner: &impl Owner<T>, removed: &mut Values<T>) {
         self.move_out(slots, removed);
-        // Release: the values are moved out before others are written; pairs with the Acquire of `claim`.
+        // Release: pairs with the Acquire in `claim`, so the values are moved out before the slots are
+        // reused.
         step!("page.free", self.claimed.fetch_and(!slots, Ordering::Release));
         let fate = self.life.give_back(slots.count_ones());
         owner.released(removed, retired, fate);
     }
 
-    /// Moves values out that are the caller's alone.
+    /// Moves the values in `slots` into `removed`. The caller must have exclusive access to them.
     #[inline]
     pub(super) fn move_out(&self, slots: u64, removed: &mut Values<T>) {
         for slot in Bits(slots) {
             self.slots[slot as usize].with_mut(|place| {
-                // SAFETY: the caller has won the slot and nobody is inside, or it has the whole page alone.
+                // SAFETY: the caller won the slot and then saw the page unpinned, or has exclusive access to
+                // the page.
                 let place = unsafe { &*place };
-                // SAFETY: it was present, hence filled, and is moved out once: its bits are cleared by who wins them.
+                // SAFETY: the slot was present, so it is initialized. Winning a slot clears its bit, so the
+                // value is moved out only once.
                 removed.put(slot, unsafe { place.assume_init_read() });
             });
         }
     }
 }
 
-/// A reader inside a page.
+/// A guard that pins a page. Dropping the last guard reclaims the retired values.
 pub(super) struct Inside<'a, T, O: Owner<T>> {
     page: &'a Page<T>,
     owner: &'a O,
@@ -106,8 +113,8 @@ impl<T, O: Owner<T>> Drop for Inside<'_, T, O> {
     #[inline]
     fn drop(&mut self) {
         let page = self.page;
-        // AcqRel: what was read was read before it is moved out: pairs with the Acquire of `look`. What was retired by somebody who looked
-        // before this is seen by the load below: pairs with the Release of `look`.
+        // AcqRel: pairs with `look` in both directions. This reader's accesses happen before the values are
+        // moved out, and the load below sees the slots retired before any earlier `look`.
         let before = step!("page.leave", page.pins.fetch_sub(1, Ordering::AcqRel));
         // Relaxed: see above.
         if before == 1 && page.retired.load(Ordering::Relaxed) != 0 {

@@ -1,4 +1,4 @@
-//! Up to a page of values that were moved out of it, or are to be moved in.
+//! A buffer for moving values into or out of a page.
 
 use std::fmt;
 use std::mem::MaybeUninit;
@@ -8,57 +8,58 @@ use folio_sync::unwind;
 use super::SLOTS;
 use crate::bits::Bits;
 
-/// Values by slot.
+/// An inline buffer of up to one page of values, indexed by slot.
 ///
-/// Dropping them runs their destructors one after the other; a destructor that panics stops no other, and its panic ends here.
+/// Dropping the buffer drops each value in turn. If a destructor panics, the panic is caught and discarded,
+/// and the remaining values are still dropped.
 pub struct Values<T> {
-    /// Which slots hold a value.
+    /// The mask of initialized slots.
     mask: u64,
     values: [MaybeUninit<T>; SLOTS],
 }
 
 impl<T> Values<T> {
-    /// None yet.
+    /// Creates an empty buffer.
     #[inline]
     pub fn new() -> Self {
         Self { mask: 0, values: [const { MaybeUninit::uninit() }; SLOTS] }
     }
 
-    /// Which slots have a value, a bit each.
+    /// Returns a mask in which bit `n` is set if slot `n` holds a value.
     #[inline]
     pub fn mask(&self) -> u64 {
         self.mask
     }
 
-    /// Puts a value into a slot that has none.
+    /// Stores `value` in an empty slot.
     ///
     /// # Panics
-    /// When the slot has one, or there is no such slot.
+    /// Panics if the slot is occupied, or if `slot` is not less than [`SLOTS`].
     #[inline]
     pub fn put(&mut self, slot: u32, value: T) {
-        assert!(self.mask >> slot & 1 == 0, "a slot holds one value");
+        assert!(self.mask >> slot & 1 == 0, "slot is already occupied");
         self.values[slot as usize].write(value);
         self.mask |= 1 << slot;
     }
 
-    /// Takes the value of a slot out, if it has one.
+    /// Removes and returns the value in `slot`, or returns `None` if the slot is empty.
     #[inline]
     pub fn take(&mut self, slot: u32) -> Option<T> {
         if self.mask >> slot & 1 == 0 {
             return None;
         }
         self.mask &= !(1 << slot);
-        // SAFETY: the mask said that the slot holds a value, and says so no more: it is moved out once.
+        // SAFETY: the slot's bit was set, so it is initialized. Clearing the bit prevents a second read.
         Some(unsafe { self.values[slot as usize].assume_init_read() })
     }
 
-    /// The values, lowest slot first.
+    /// Returns an iterator over the values in slot order.
     pub fn iter(&self) -> impl Iterator<Item = &T> {
-        // SAFETY: the mask says that the slot holds a value.
+        // SAFETY: the slot's bit is set, so it is initialized.
         Bits(self.mask).map(|slot| unsafe { self.values[slot as usize].assume_init_ref() })
     }
 
-    /// Drops all values; a panic of a destructor ends here and stops no other.
+    /// Drops all values, catching and discarding any panics from their destructors.
     pub fn clear(&mut self) {
         while self.mask != 0 {
             let dropped = unwind::catch(|| {

@@ -1,4 +1,4 @@
-//! Models of the index: each ends with every node, page and value accounted for.
+//! Loom models of the index. Each ends by accounting for every node, page and value.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the model")]
 
 use folio_sync::atomic::Ordering;
@@ -18,28 +18,28 @@ mod pages;
 mod pool;
 mod walks;
 
-/// The slot of a page's witness: a value that nobody removes, so that it is dropped with the page, and a page that is not freed leaks it.
+/// The slot of a page's witness value. It is never removed, so a leaked page shows up as a leaked value.
 const WITNESS: u32 = PAGE_SLOTS - 1;
 
 /// The slots that models use.
 const SLOTS: u64 = (1 << WITNESS) - 1;
 
-/// A page of ledger 1.
+/// Returns the key of page `number` in ledger 1.
 const fn key(number: i64) -> PageKey {
     PageKey { ledger: 1, number }
 }
 
-/// A page with one reservation, its maker's, and its witness.
+/// Creates an unlinked page with its witness value and one reservation for the caller.
 fn page(key: PageKey) -> Box<Linked<Tracked<u32>>> {
     let page = Linked::boxed(key, 0, 1);
     page.page.insert(WITNESS, Tracked::new(0)).unwrap();
     page
 }
 
-/// An index, and what a cache does with it, one reservation at a time.
+/// A minimal cache on top of an index, which takes one reservation at a time.
 struct Shelf(Index<Tracked<u32>>);
 
-/// Takes a page out when it is sealed.
+/// An `Owner` that unlinks its page when the page is sealed.
 struct Keeper<'a>(&'a Shelf, &'a Linked<Tracked<u32>>);
 
 impl Owner<Tracked<u32>> for Keeper<'_> {
@@ -55,12 +55,11 @@ impl Owner<Tracked<u32>> for Keeper<'_> {
 }
 
 impl Shelf {
-    /// One that is empty.
     fn new() -> Arc<Self> {
         Arc::new(Self(Index::new()))
     }
 
-    /// Makes a reservation in a page, which need not be there.
+    /// Finds or creates the page for `key`, and returns it with one reservation.
     fn open(&self, key: PageKey) -> Owned<Tracked<u32>> {
         let mut unused = None;
         loop {
@@ -75,7 +74,7 @@ impl Shelf {
                     }
                 }
             };
-            assert_eq!(found.key, key, "a page is found by its key");
+            assert_eq!(found.key, key, "found a page with the wrong key");
             match found.page.reserve(1) {
                 Ok(()) => return found.own(),
                 Err(Sealed) => self.settle(&found, Fate::Sealed),
@@ -83,12 +82,12 @@ impl Shelf {
         }
     }
 
-    /// Gives a reservation back.
+    /// Releases one reservation, and unlinks the page if that seals it.
     fn close(&self, page: &Linked<Tracked<u32>>) {
         self.settle(page, page.page.give_back(1));
     }
 
-    /// Gives a reservation back in each of these.
+    /// Releases one reservation in each of `pages`.
     fn close_all(&self, pages: impl IntoIterator<Item = Owned<Tracked<u32>>>) {
         for page in pages {
             self.close(&page);
@@ -101,21 +100,21 @@ impl Shelf {
         }
     }
 
-    /// Whether a page is linked.
+    /// Returns `true` if a page is linked for `key`.
     fn has(&self, key: PageKey) -> bool {
         let found = self.0.find(key);
         found.is_some_and(|found| {
-            assert_eq!(found.key, key, "a page is found by its key");
+            assert_eq!(found.key, key, "found a page with the wrong key");
             true
         })
     }
 
-    /// Holds a page for a moment, if it is linked.
+    /// Looks up the page for `key` and releases it immediately.
     fn look(&self, key: PageKey) {
         let _linked = self.has(key);
     }
 
-    /// Puts a value into a slot, unless it is claimed.
+    /// Inserts `value` into `slot`. Returns `false` if the slot is claimed.
     fn insert(&self, key: PageKey, slot: u32, value: u32) -> bool {
         let page = self.open(key);
         let done = page.page.insert(slot, Tracked::new(value)).is_ok();
@@ -125,7 +124,7 @@ impl Shelf {
         done
     }
 
-    /// The value of a slot.
+    /// Returns the value in `slot`, if any.
     fn get(&self, key: PageKey, slot: u32) -> Option<u32> {
         let found = self.0.find(key)?;
         let mut value = None;
@@ -134,7 +133,7 @@ impl Shelf {
         value
     }
 
-    /// Removes the values of slots; tells which were won.
+    /// Removes the values in `slots`, and returns the mask of the slots that this call removed.
     fn remove(&self, key: PageKey, slots: u64) -> u64 {
         let found = self.0.find(key);
         found.map_or(0, |found| self.remove_from(&found, slots))
@@ -144,16 +143,16 @@ impl Shelf {
         page.page.remove(slots, &Keeper(self, page), &mut Values::new())
     }
 
-    /// Checks that every node is what it ought to be, and tells how many pages are linked.
+    /// Checks the invariants of every linked and pooled node, and returns the number of linked pages.
     fn audit(&self) -> usize {
         let read = |node: &Node| node.words.each_ref().map(|word| word.load(Ordering::Relaxed));
         let check = |pool: &Pool<Node>, node: NodeRef, place: (u32, usize)| {
             let found = pool.get(node.number());
             let words = read(found);
             let below = u32::try_from(words.iter().filter(|word| **word != 0).count()).unwrap();
-            assert_eq!(found.state(), (high(node.0), false, below), "a linked node counts what is below it");
-            assert_eq!(found.place(), place, "a linked node knows where it is");
-            assert_ne!(below, 0, "an empty node is not linked");
+            assert_eq!(found.state(), (high(node.0), false, below), "wrong state for a linked node");
+            assert_eq!(found.place(), place, "wrong location for a linked node");
+            assert_ne!(below, 0, "an empty node is still linked");
             words
         };
         let (mut heads, mut leaves, mut pages) = (Vec::new(), Vec::new(), 0);
@@ -178,37 +177,38 @@ impl Shelf {
             let (unused, used) = pool.unused();
             for node in unused.iter().map(|number| pool.get(*number)) {
                 let (_, sealed, count) = node.state();
-                assert_eq!((sealed, count), (false, 0), "a node in the pool counts nothing");
-                assert!(read(node).iter().all(|word| *word == 0), "a node in the pool names nothing");
+                assert_eq!((sealed, count), (false, 0), "a pooled node is sealed or reserved");
+                assert!(read(node).iter().all(|word| *word == 0), "a pooled node has children");
             }
             linked.extend(unused);
             linked.sort_unstable();
-            assert!(linked.iter().copied().eq(1..=used), "each node is in one place");
+            assert!(linked.iter().copied().eq(1..=used), "each node must be linked or pooled, once");
         }
         pages
     }
 
-    /// Checks that nothing is left.
+    /// Asserts that the index is consistent and empty.
     fn end(&self) {
-        assert_eq!(self.audit(), 0, "no page is linked");
+        assert_eq!(self.audit(), 0, "pages are still linked");
     }
 }
 
-/// Runs a body on a thread of its own.
+/// Runs `body` on a new thread.
 fn spawn(shelf: &Arc<Shelf>, body: impl FnOnce(&Shelf) + Send + 'static) -> JoinHandle<()> {
     let shelf = Arc::clone(shelf);
     thread::spawn(move || body(&shelf))
 }
 
-/// Waits for threads to end.
+/// Joins all `threads`.
 fn join(threads: impl IntoIterator<Item = JoinHandle<()>>) {
     for thread in threads {
         thread.join().unwrap();
     }
 }
 
-/// Pages, each with its leaf, of regions whose way begins as that of region 0 of ledger 1, which is the first; each is linked below the ones
-/// before it.
+/// Returns the keys of `N` pages in regions with colliding hash paths, starting with region 0 of ledger 1.
+///
+/// When the pages are linked in order, each head becomes a child of the previous one.
 fn below_each_other<const N: usize>() -> [PageKey; N] {
     let way = |key: PageKey| {
         let mut path = Path::to((key.ledger, key.region()));
@@ -216,7 +216,7 @@ fn below_each_other<const N: usize>() -> [PageKey; N] {
         std::iter::once(first).chain(std::iter::repeat_with(move || path.next())).take(N)
     };
     let mut keys = (1..).map(|ledger| PageKey { ledger, number: 0 }).filter(|key| {
-        // The last of the words may differ.
+        // The paths may differ at the last level.
         way(*key).take(N - 1).eq(way(self::key(0)).take(N - 1))
     });
     std::array::from_fn(|_| keys.next().unwrap())

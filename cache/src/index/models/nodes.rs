@@ -1,4 +1,4 @@
-//! Leaves and heads: linked, entered, sealed, put back and used again while others stand in them.
+//! Loom models of leaves and heads that are linked, sealed and reused while other threads traverse them.
 
 use folio_sync::test_util::{Model, model};
 
@@ -6,23 +6,23 @@ use super::*;
 use crate::index::node::Closed;
 use crate::index::{Entered, enter_or_link, unlink_node};
 
-/// A page of the first leaf of region 0 of ledger 1, its neighbour there, and a page of the region's other leaf.
+/// `AT` and `NEIGHBOUR` share the first leaf of region 0 of ledger 1. `BESIDE` is in the region's other leaf.
 const AT: PageKey = key(0);
 const NEIGHBOUR: PageKey = key(1);
 const BESIDE: PageKey = key(4);
 
-/// The same places in a region that has another head.
+/// The counterparts of `AT` and `BESIDE` in another region.
 const ELSEWHERE: PageKey = key(8);
 const BESIDE_ELSEWHERE: PageKey = key(12);
 
-/// A shelf whose heads stay until these pages are closed.
+/// Creates an index with an open page for each key. The pages keep their heads linked until they are closed.
 fn with<const N: usize>(keys: [PageKey; N]) -> (Arc<Shelf>, [Owned<Tracked<u32>>; N]) {
     let shelf = Shelf::new();
     let pages = keys.map(|key| shelf.open(key));
     (shelf, pages)
 }
 
-/// I13: two inserters link a page each, in a leaf and a head that neither finds.
+/// I13: two inserters link different pages, racing to create their common leaf and head.
 #[test]
 fn page_leaf_and_head_linked_at_once() {
     Model::new("two inserters link page, leaf and head").at_every_step().check(|| {
@@ -30,7 +30,7 @@ fn page_leaf_and_head_linked_at_once() {
         let inserts = spawn(&shelf, |shelf| assert!(shelf.insert(AT, 0, 7)));
         let page = shelf.open(NEIGHBOUR);
         inserts.join().unwrap();
-        assert_eq!(shelf.get(AT, 0), Some(7), "what was inserted is found");
+        assert_eq!(shelf.get(AT, 0), Some(7), "the insert should be visible");
         assert!(shelf.has(NEIGHBOUR));
         assert_eq!(shelf.audit(), 2);
         assert_eq!(shelf.remove(AT, 1), 1);
@@ -39,7 +39,7 @@ fn page_leaf_and_head_linked_at_once() {
     });
 }
 
-/// I13: two inserters link the same page, of which there is one then.
+/// I13: two inserters race to link the same key, and only one page is linked.
 #[test]
 fn one_page_linked_at_once() {
     Model::new("two inserters link one page").at_every_step().check(|| {
@@ -53,7 +53,7 @@ fn one_page_linked_at_once() {
     });
 }
 
-/// I13: a leaf loses its last page while another one is to be linked in it.
+/// I13: a leaf's last page is unlinked while another page is being linked in that leaf.
 #[test]
 fn leaf_sealed_under_an_inserter() {
     Model::new("leaf sealed, insert into it").at_every_step().check(|| {
@@ -62,14 +62,14 @@ fn leaf_sealed_under_an_inserter() {
         let inserts = spawn(&shelf, |shelf| assert!(shelf.insert(NEIGHBOUR, 0, 7)));
         shelf.close(&page);
         inserts.join().unwrap();
-        assert_eq!(shelf.get(NEIGHBOUR, 0), Some(7), "what was inserted is found");
+        assert_eq!(shelf.get(NEIGHBOUR, 0), Some(7), "the insert should be visible");
         assert_eq!(shelf.remove(NEIGHBOUR, 1), 1);
         shelf.close_all(beside);
         shelf.end();
     });
 }
 
-/// A leaf of `AT` that was sealed and not taken out, and its place.
+/// Seals the leaf of `AT` without unlinking it. Returns the leaf, its head's number and its word index.
 fn sealed_leaf(shelf: &Shelf) -> (NodeRef, u32, usize) {
     let page = shelf.open(AT);
     let leaf = shelf.0.leaves.get(page.leaf);
@@ -79,7 +79,7 @@ fn sealed_leaf(shelf: &Shelf) -> (NodeRef, u32, usize) {
     (leaf.leave(page.leaf).unwrap(), head, at)
 }
 
-/// I13: a leaf is sealed and its sealer comes late to take it out: one of two inserters takes it out instead.
+/// I13: two inserters race with the sealing thread to unlink a sealed leaf.
 #[test]
 fn sealed_leaf_two_helpers() {
     model("sealed leaf, two helpers", || {
@@ -93,14 +93,14 @@ fn sealed_leaf_two_helpers() {
         join(helpers);
         assert_eq!(shelf.audit(), 3);
         for key in [AT, NEIGHBOUR] {
-            shelf.close(&shelf.0.find(key).expect("what was linked is found"));
+            shelf.close(&shelf.0.find(key).expect("the page should be linked"));
         }
         shelf.close_all(beside);
         shelf.end();
     });
 }
 
-/// I13: who meets a sealed leaf once finds it gone then, whether it or the sealer took it out.
+/// I13: after one attempt to enter a sealed leaf, the leaf is unlinked, by that thread or the sealing thread.
 #[test]
 fn sealed_leaf_met_once() {
     Model::new("sealed leaf met once").at_every_step().check(|| {
@@ -116,14 +116,14 @@ fn sealed_leaf_met_once() {
             Some(Entered::Linked(fresh)) => shelf.0.leave_leaf(fresh),
             Some(Entered::Found(_)) => panic!("a sealed leaf was entered"),
         }
-        assert_ne!(word.load(Ordering::Relaxed), leaf.0, "it is gone");
+        assert_ne!(word.load(Ordering::Relaxed), leaf.0, "the sealed leaf is still linked");
         seals.join().unwrap();
         shelf.close_all(beside);
         shelf.end();
     });
 }
 
-/// I13: a leaf is used again, for another region, while a reader stands in it: the reader misses.
+/// I13: a reader misses if its leaf is reused for another region during the lookup.
 #[test]
 fn leaf_reused_under_a_reader() {
     Model::new("leaf re-used under a reader").at_every_step().check(|| {
@@ -132,7 +132,7 @@ fn leaf_reused_under_a_reader() {
         let reads = spawn(&shelf, |shelf| shelf.look(AT));
         shelf.close(&page);
         let elsewhere = shelf.open(ELSEWHERE);
-        assert_eq!(page.leaf, elsewhere.leaf, "the leaf is used again");
+        assert_eq!(page.leaf, elsewhere.leaf, "the leaf should be reused");
         reads.join().unwrap();
         shelf.close(&elsewhere);
         shelf.close_all(beside);
@@ -140,7 +140,7 @@ fn leaf_reused_under_a_reader() {
     });
 }
 
-/// I13: a leaf is used again, for another region, while an inserter is about to enter it.
+/// I13: a leaf is reused for another region while an inserter is about to enter it.
 #[test]
 fn leaf_reused_under_an_inserter() {
     model("leaf re-used under an inserter", || {
@@ -150,7 +150,7 @@ fn leaf_reused_under_an_inserter() {
         shelf.close(&page);
         let elsewhere = shelf.open(ELSEWHERE);
         inserts.join().unwrap();
-        let page = shelf.0.find(NEIGHBOUR).expect("what was inserted is found");
+        let page = shelf.0.find(NEIGHBOUR).expect("the insert should be visible");
         shelf.close(&page);
         shelf.close(&elsewhere);
         shelf.close_all(beside);
@@ -159,7 +159,8 @@ fn leaf_reused_under_an_inserter() {
     });
 }
 
-/// I13: who is about to enter a leaf and meets it in another use sees that its word names that use no more: it does not come back for ever.
+/// I13: a thread that sees a newer generation of a leaf also sees that the parent's word has changed, so it
+/// cannot retry forever.
 #[test]
 fn another_use_is_known() {
     Model::new("a node in another use").at_every_step().check(|| {
@@ -176,17 +177,17 @@ fn another_use_is_known() {
         });
         match leaf.enter(node) {
             Ok(()) => shelf.0.leave_leaf(node),
-            Err(Closed::Stale) => assert_ne!(word.load(Ordering::Relaxed), node.0, "the word changed before"),
+            Err(Closed::Stale) => assert_ne!(word.load(Ordering::Relaxed), node.0, "stale parent word"),
             Err(Closed::Sealed) => {}
         }
         reuses.join().unwrap();
-        shelf.close(&shelf.0.find(ELSEWHERE).expect("what was linked is found"));
+        shelf.close(&shelf.0.find(ELSEWHERE).expect("the page should be linked"));
         shelf.close_all(beside);
         shelf.end();
     });
 }
 
-/// I13: two regions whose way begins with the same word get their heads at once: one comes to stand below the other.
+/// I13: two heads race for the same root word, and the loser is linked below the winner.
 #[test]
 fn two_heads_one_word() {
     Model::new("two inserters link heads at one word").at_every_step().check(|| {
@@ -203,7 +204,7 @@ fn two_heads_one_word() {
     });
 }
 
-/// I13: a head that has another one below it loses its last leaf: it stays, and who goes through it finds what is below.
+/// I13: a head that loses its last leaf stays linked while it has a child head, which remains reachable.
 #[test]
 fn head_with_another_below_it() {
     Model::new("a head without leaves keeps the one below").at_every_step().check(|| {
@@ -212,7 +213,7 @@ fn head_with_another_below_it() {
         let upper = shelf.open(above);
         let lower = shelf.open(below);
         let goes_through = spawn(&shelf, move |shelf| {
-            assert!(shelf.has(below), "what stays is found");
+            assert!(shelf.has(below), "the lookup missed a linked page");
             let beside = PageKey { number: below.number + 1, ..below };
             assert!(matches!(shelf.0.link(page(beside)), Link::Linked(_)));
         });
@@ -220,13 +221,14 @@ fn head_with_another_below_it() {
         goes_through.join().unwrap();
         assert_eq!(shelf.audit(), 2);
         let beside = PageKey { number: below.number + 1, ..below };
-        shelf.close(&shelf.0.find(beside).expect("what was linked is found"));
+        shelf.close(&shelf.0.find(beside).expect("the page should be linked"));
         shelf.close(&lower);
         shelf.end();
     });
 }
 
-/// I13: two heads, one below the other, lose their last leaves at once, and the lower one comes back.
+/// I13: a parent and a child head lose their last leaves concurrently, and the child's region is linked
+/// again.
 #[test]
 fn two_heads_go_at_once() {
     model("two heads go at once, one comes back", || {
@@ -239,14 +241,14 @@ fn two_heads_go_at_once() {
         drop(lower);
         let page = shelf.open(below);
         closes.join().unwrap();
-        assert!(shelf.has(below), "what was inserted is found");
+        assert!(shelf.has(below), "the insert should be visible");
         assert_eq!(shelf.audit(), 1);
         shelf.close(&page);
         shelf.end();
     });
 }
 
-/// I13: a head below another one is sealed and its sealer comes late to take it out: an inserter whose way goes there takes it out instead.
+/// I13: an inserter whose path crosses a sealed child head races with the sealing thread to unlink it.
 #[test]
 fn sealed_head_two_helpers() {
     model("sealed head, two helpers", || {
@@ -270,13 +272,13 @@ fn sealed_head_two_helpers() {
         opens.join().unwrap();
         assert_eq!(shelf.audit(), 3);
         shelf.close(&page);
-        shelf.close(&shelf.0.find(further).expect("what was inserted is found"));
+        shelf.close(&shelf.0.find(further).expect("the insert should be visible"));
         shelf.close(&upper[0]);
         shelf.end();
     });
 }
 
-/// I13: both heads on a reader's way go, and come back the other way round, while it is on its way.
+/// I13: during a lookup, both heads on its path are unlinked and then linked in the opposite order.
 #[test]
 fn heads_reused_under_a_reader() {
     model("heads re-used under a reader on its way down", || {
@@ -297,7 +299,7 @@ fn heads_reused_under_a_reader() {
     });
 }
 
-/// I13: the head above an inserter's own goes and is used again, for that region, while it is on its way.
+/// I13: during an insert, a head on its path is unlinked and reused for another region.
 #[test]
 fn heads_reused_under_an_inserter() {
     model("heads re-used under an inserter on its way down", || {
@@ -310,7 +312,7 @@ fn heads_reused_under_an_inserter() {
         opens.join().unwrap();
         assert_eq!(shelf.audit(), 2);
         shelf.close(&page);
-        shelf.close(&shelf.0.find(below).expect("what was inserted is found"));
+        shelf.close(&shelf.0.find(below).expect("the insert should be visible"));
         shelf.end();
     });
 }

@@ -1,5 +1,5 @@
-//! Pages and the words that name them: linked, unlinked, replaced and freed while others hold them.
-#![allow(clippy::disallowed_types, reason = "what the model must not see is kept in a standard type")]
+//! Loom models of pages that are linked, unlinked, replaced and freed while other threads hold them.
+#![allow(clippy::disallowed_types, reason = "std types hide test bookkeeping from loom")]
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -7,19 +7,19 @@ use folio_sync::test_util::{Model, model, spurious_every};
 
 use super::*;
 
-/// A page whose leaf stays, since another page of it is linked.
+/// The page under test. `BESIDE` shares its leaf and can keep that leaf linked.
 const AT: PageKey = key(0);
 const BESIDE: PageKey = key(1);
 
-/// A shelf whose leaf of `AT` stays until `BESIDE` is closed.
+/// Creates an index in which the leaf of `AT` stays linked until the returned page is closed.
 fn with_leaf() -> (Arc<Shelf>, Owned<Tracked<u32>>) {
     let shelf = Shelf::new();
     let beside = shelf.open(BESIDE);
     (shelf, beside)
 }
 
-/// I14: the removal of a page's last value seals it while another thread inserts: the value goes into this page or into the next one, and is
-/// found.
+/// I14: an insert races with the removal that seals its page. The value is found in the page or its
+/// successor.
 #[test]
 fn insert_against_seal() {
     model("insert against seal, through the index", || {
@@ -28,13 +28,13 @@ fn insert_against_seal() {
         let inserts = spawn(&shelf, |shelf| assert!(shelf.insert(AT, 1, 8)));
         assert_eq!(shelf.remove(AT, 1), 1);
         inserts.join().unwrap();
-        assert_eq!(shelf.get(AT, 1), Some(8), "what was inserted is found");
+        assert_eq!(shelf.get(AT, 1), Some(8), "the insert should be visible");
         assert_eq!(shelf.remove(AT, SLOTS), 2);
         shelf.end();
     });
 }
 
-/// I14: two inserters meet a page that is sealed: one makes the next page, and both have a reservation in it.
+/// I14: two inserters race with the sealing of a page, and both get a reservation in the same open page.
 #[test]
 fn two_inserters_meet_one_seal() {
     model("two inserters meet one seal", || {
@@ -44,7 +44,7 @@ fn two_inserters_meet_one_seal() {
         shelf.close(&open);
         drop(open);
         join(inserters);
-        let page = shelf.0.find(AT).expect("what was inserted is found");
+        let page = shelf.0.find(AT).expect("the insert should be visible");
         (0..2).for_each(|_| shelf.close(&page));
         drop(page);
         shelf.close(&beside);
@@ -52,7 +52,8 @@ fn two_inserters_meet_one_seal() {
     });
 }
 
-/// I14, I15: two inserters of one position and a remover: whoever is the last one to have something in the page takes it out.
+/// I14, I15: two inserts at one position race with a removal. The thread that releases the last slot or
+/// reservation unlinks the page.
 #[test]
 fn loser_is_last_out() {
     model("two inserters and a remover, the loser last out", || {
@@ -74,7 +75,8 @@ fn loser_is_last_out() {
     });
 }
 
-/// I14: a page is sealed and its sealer comes late to take it out: an inserter takes it out instead, and a reader sees the next one or none.
+/// I14: an inserter unlinks a sealed page if the sealing thread stalls. A reader sees the new value or
+/// misses.
 #[test]
 fn sealer_is_stalled() {
     model("sealed page, the sealer stalled", || {
@@ -87,14 +89,14 @@ fn sealer_is_stalled() {
         drop(sealed);
         inserts.join().unwrap();
         reads.join().unwrap();
-        assert_eq!(shelf.get(AT, 0), Some(7), "what was inserted is found");
+        assert_eq!(shelf.get(AT, 0), Some(7), "the insert should be visible");
         assert_eq!(shelf.remove(AT, 1), 1);
         shelf.close(&beside);
         shelf.end();
     });
 }
 
-/// I9, I13: a page is replaced by another one while a reader is between its word and its values.
+/// I9, I13: a page is replaced after a reader has loaded its page word and before it reads the value.
 #[test]
 fn replaced_under_a_reader() {
     model("page replaced while a reader is in the node", || {
@@ -102,7 +104,7 @@ fn replaced_under_a_reader() {
         assert!(shelf.insert(AT, 0, 7));
         let reads = spawn(&shelf, |shelf| assert!(matches!(shelf.get(AT, 0), None | Some(7 | 8))));
         assert_eq!(shelf.remove(AT, 1), 1);
-        // The slot is still claimed while the reader is inside.
+        // The insert can fail, because the slot stays claimed while the reader has the page pinned.
         let inserted = shelf.insert(AT, 0, 8);
         reads.join().unwrap();
         assert_eq!(shelf.remove(AT, 1) == 1, inserted);
@@ -111,7 +113,7 @@ fn replaced_under_a_reader() {
     });
 }
 
-/// I9: the same with two readers, who hold the page and look at nothing in it.
+/// I9: a page is replaced while two readers hold it without reading its values.
 #[test]
 fn replaced_under_two_readers() {
     model("page replaced while two readers are in the node", || {
@@ -129,7 +131,7 @@ fn replaced_under_two_readers() {
     });
 }
 
-/// I9: readers leave while the page is taken out: by its word or, when that names it no more, by a reference.
+/// I9: readers release a page while it is being unlinked, through either the page word or `refs`.
 #[test]
 fn counts_become_references() {
     model("counts become references while readers leave", || {
@@ -146,7 +148,7 @@ fn counts_become_references() {
     });
 }
 
-/// I9: the same, with every third weak compare-and-set failing.
+/// I9: a reader releases a page while it is being unlinked, and every third weak CAS fails spuriously.
 #[test]
 fn counts_with_spurious_failures() {
     Model::new("counts become references, with spurious failures").at_every_step().check(|| {
@@ -163,10 +165,10 @@ fn counts_with_spurious_failures() {
     });
 }
 
-/// How many readers had a reference of their own in all executions of a model.
+/// The number of readers that took an owned reference, across all executions of the model.
 static OWNED: AtomicUsize = AtomicUsize::new(0);
 
-/// I9: a reader that finds as many as can be counted takes a reference of its own, while the page is taken out.
+/// I9: a reader finds the reader count at its limit and takes a reference while the page is being unlinked.
 #[test]
 fn one_reader_too_many() {
     Model::new("a reader takes a reference, since many are counted").at_every_step().check(|| {
@@ -186,10 +188,10 @@ fn one_reader_too_many() {
         shelf.close(&beside);
         shelf.end();
     });
-    assert!(OWNED.load(Ordering::Relaxed) > 0, "some reader takes a reference of its own");
+    assert!(OWNED.load(Ordering::Relaxed) > 0, "no reader took an owned reference");
 }
 
-/// I15: an index is dropped that still has pages, by whoever has it last.
+/// I15: dropping a non-empty index frees its pages, whichever thread drops it.
 #[test]
 fn dropped_with_pages() {
     Model::new("drop of an index that still has pages").at_every_step().check(|| {

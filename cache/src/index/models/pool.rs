@@ -1,4 +1,4 @@
-//! The pool alone: growth, and the list of what is not in use.
+//! Loom models of the pool's growth and free list.
 
 use folio_sync::atomic::AtomicU32;
 use folio_sync::cell::UnsafeCell;
@@ -7,16 +7,16 @@ use folio_sync::{Arc, thread};
 
 use crate::index::{Pool, Pooled};
 
-/// A node whose user has it alone, as the model sees.
+/// A pooled node that lets loom check that its user has exclusive access.
 struct Item {
     next: AtomicU32,
-    /// Leaks with its chunk.
+    /// Detects a leaked chunk.
     _whole: Tracked<()>,
-    /// Written by who has the node.
+    /// The use count, written by the thread that holds the node.
     users: UnsafeCell<u32>,
 }
 
-// SAFETY: the cell is what the models watch: they fail when two threads use it at once.
+// SAFETY: loom tracks the cell and fails the model if two threads access it concurrently.
 unsafe impl Sync for Item {}
 
 impl Default for Item {
@@ -31,23 +31,24 @@ impl Pooled for Item {
     }
 }
 
-/// Uses a node that was taken; tells how many users it had with this one.
+/// Increments the use count of a taken node and returns the new count.
 fn touch(pool: &Pool<Item>, number: u32) -> u32 {
     pool.get(number).users.with_mut(|users| {
-        // SAFETY: the taker has the node alone; if not, the model has failed by now.
+        // SAFETY: the thread that took the node has exclusive access. Otherwise `with_mut` has failed the
+        // model.
         let users = unsafe { &mut *users };
         *users += 1;
         *users
     })
 }
 
-/// Takes a node and uses it.
+/// Takes and uses a node. Returns its number and use count.
 fn take(pool: &Pool<Item>) -> (u32, u32) {
     let number = pool.take();
     (number, touch(pool, number))
 }
 
-/// A pool in which as many nodes were used once and put back.
+/// Creates a pool with `count` nodes on its free list, each used once.
 fn with_unused(count: usize) -> Arc<Pool<Item>> {
     let pool = Arc::new(Pool::new());
     let taken: Vec<_> = (0..count).map(|_| take(&pool).0).collect();
@@ -65,32 +66,33 @@ fn spawn<R: Send + 'static>(
     thread::spawn(move || body(&pool))
 }
 
-/// Checks that these nodes are in use, and that all others are not.
+/// Asserts that the nodes in `taken` are in use and that all others are free.
 fn check(pool: &Pool<Item>, taken: &[u32]) {
     let (mut all, used) = pool.unused();
     all.extend(taken);
     all.sort_unstable();
-    assert!(all.iter().copied().eq(1..=used), "each node is in use once or not at all");
+    assert!(all.iter().copied().eq(1..=used), "each node must be taken or free, once");
 }
 
-/// Takers find no node at once, and allocate the same chunk: the nodes of one of them count.
+/// Two threads race to allocate the same chunk, and both use the winner's allocation.
 #[test]
 fn growth_under_two_takers() {
     Model::new("the pool grows under two takers").at_every_step().check(|| {
         let pool = Arc::new(Pool::new());
-        // A chunk of one node; the next has two.
+        // Use up the first chunk, which has one node. The second has two.
         let mut taken = vec![take(&pool).0];
         let other = spawn(&pool, take);
         for (number, users) in [take(&pool), other.join().unwrap()] {
-            assert_eq!((users, touch(&pool, number)), (1, 2), "a taker's node stays the same");
+            assert_eq!((users, touch(&pool, number)), (1, 2), "a taken node was replaced");
             taken.push(number);
         }
         check(&pool, &taken);
-        assert_eq!(pool.bytes(), 3 * size_of::<Item>(), "the last chunk was needed once");
+        assert_eq!(pool.bytes(), 3 * size_of::<Item>(), "the pool should have exactly two chunks");
     });
 }
 
-/// A take reads which node is next, and others take both and put the first one back: it must not take from what it read.
+/// ABA: while one thread pops the free list, another takes the first two nodes and returns the first. The
+/// stale CAS must fail.
 #[test]
 fn free_list_is_not_deceived() {
     Model::new("take, take, put against a take").at_every_step().check(|| {
@@ -104,7 +106,7 @@ fn free_list_is_not_deceived() {
     });
 }
 
-/// What the last user did with a node comes before the next one uses it, also when others were put on top of it.
+/// A node's previous use happens before its next use, even if other nodes were pushed on top of it.
 #[test]
 fn nodes_pass_from_hand_to_hand() {
     Model::new("two put, one takes").at_every_step().check(|| {

@@ -1,24 +1,24 @@
-//! Walks, while what they walk over changes.
+//! Loom models of range walks during concurrent changes to the index.
 
 use folio_sync::test_util::{Model, model};
 
 use super::*;
 use crate::range::Span;
 
-/// Pages of region 0 of ledger 1 in its two leaves.
+/// One page in each of the two leaves of region 0 of ledger 1.
 const AT: PageKey = key(0);
 const BESIDE: PageKey = key(4);
 
 impl Shelf {
-    /// The keys of the pages that a walk meets, in order, each at most once.
+    /// Returns the keys of the pages that a walk visits, and asserts that they are strictly ascending.
     fn met(&self, span: Span) -> Vec<PageKey> {
         let mut met = Vec::new();
         self.0.walk(span, |page, _| met.push(page.key));
-        assert!(met.is_sorted_by(|one, next| one < next), "in order, each at most once");
+        assert!(met.is_sorted_by(|one, next| one < next), "page keys must be strictly ascending");
         met
     }
 
-    /// The values that a walk sees, in order.
+    /// Returns the values in `span`, in order.
     fn seen(&self, span: Span) -> Vec<u32> {
         let mut seen = Vec::new();
         self.0.walk(span, |page, slots| {
@@ -28,7 +28,7 @@ impl Shelf {
         seen
     }
 
-    /// How many values a walk removes.
+    /// Removes the values in `span` and returns their number.
     fn clear(&self, span: Span) -> u32 {
         let mut removed = 0;
         self.0.walk(span, |page, slots| removed += self.remove_from(page, slots & SLOTS).count_ones());
@@ -36,7 +36,7 @@ impl Shelf {
     }
 }
 
-/// I12, I17: a leaf is used again, for another ledger, while a removal walk stands in it: nothing of that ledger is removed.
+/// I12, I17: a range removal whose leaf is reused for another ledger removes nothing from that ledger.
 #[test]
 fn leaf_reused_under_a_removal() {
     model("leaf re-used under a removal walk", || {
@@ -53,14 +53,14 @@ fn leaf_reused_under_a_removal() {
         assert!(shelf.insert(other, 0, 8));
         walks.join().unwrap();
         assert_eq!(shelf.get(AT, 0), None);
-        assert_eq!(shelf.remove(other, 1), 1, "the other ledger keeps its own");
+        assert_eq!(shelf.remove(other, 1), 1, "the other ledger's value was removed");
         shelf.close(&beside);
         shelf.close(&beside_other);
         shelf.end();
     });
 }
 
-/// I11, I12: two removal walks, and an insert by somebody who keeps a reservation: each value is removed once.
+/// I11, I12: two range removals race with an insert into a page that is held open. The value is removed once.
 #[test]
 fn two_walks_and_an_insert() {
     model("two removal walks, insert with an open run", || {
@@ -79,7 +79,7 @@ fn two_walks_and_an_insert() {
     });
 }
 
-/// I11, I17: a walk reads two pages while both are cleared: what it sees was there, in order.
+/// I11, I17: a walk over two pages that are being cleared sees only inserted values, in order.
 #[test]
 fn read_against_clear() {
     model("visit against clear, two pages", || {
@@ -96,7 +96,8 @@ fn read_against_clear() {
     });
 }
 
-/// I17: a walk over everything meets a page that stays, though the head above it loses its leaves and the leaf its other page.
+/// I17: a full walk visits a page that stays linked, while its sibling page and the leaves of the parent head
+/// are unlinked.
 #[test]
 fn what_stays_is_met() {
     model("a walk meets what stays", || {
@@ -104,8 +105,9 @@ fn what_stays_is_met() {
         let [above, below] = below_each_other();
         let beside = PageKey { number: below.number + 1, ..below };
         let pages = [above, beside, below].map(|key| shelf.open(key));
-        let walks =
-            spawn(&shelf, move |shelf| assert!(shelf.met(Span::ALL).contains(&below), "what stays is met"));
+        let walks = spawn(&shelf, move |shelf| {
+            assert!(shelf.met(Span::ALL).contains(&below), "the walk missed a linked page")
+        });
         shelf.close(&pages[0]);
         shelf.close(&pages[1]);
         let again = shelf.open(above);
@@ -117,7 +119,7 @@ fn what_stays_is_met() {
     });
 }
 
-/// I17: a walk over everything, while the first heads are linked, one below the other.
+/// I17: a full walk races with linking the first head and a child head.
 #[test]
 fn heads_linked_under_a_walk() {
     Model::new("heads linked under a walk").at_every_step().check(|| {
@@ -132,7 +134,7 @@ fn heads_linked_under_a_walk() {
         opens.join().unwrap();
         assert!(met.iter().all(|key| [above, below].contains(key)));
         for key in [above, below] {
-            shelf.close(&shelf.0.find(key).expect("what was linked is found"));
+            shelf.close(&shelf.0.find(key).expect("the page should be linked"));
         }
         shelf.end();
     });
