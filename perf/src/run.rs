@@ -1,6 +1,5 @@
 //! Runs a scenario.
 
-use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 use std::thread;
@@ -31,34 +30,21 @@ const LOOK: Duration = Duration::from_millis(5);
 const QUIET: Duration = Duration::from_millis(500);
 
 /// An error that prevented a run from starting or from producing a result.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RunError {
     /// The settings are invalid, or the broker rejected them.
+    #[error("{0}")]
     Settings(String),
     /// The stores or topics could not be created or closed.
+    #[error("{0}")]
     Storage(String),
     /// A thread could not be spawned.
-    Thread(std::io::Error),
+    #[error("cannot spawn a thread: {0}")]
+    Thread(#[from] std::io::Error),
     /// A producer thread exited unexpectedly, or delivery failed in the stage benchmark.
+    #[error("{0}")]
     Wrong(String),
-}
-
-impl fmt::Display for RunError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Settings(why) | Self::Wrong(why) | Self::Storage(why) => f.write_str(why),
-            Self::Thread(error) => write!(f, "cannot spawn a thread: {error}"),
-        }
-    }
-}
-
-impl std::error::Error for RunError {}
-
-impl From<std::io::Error> for RunError {
-    fn from(error: std::io::Error) -> Self {
-        Self::Thread(error)
-    }
 }
 
 /// Runs a scenario and returns its report.

@@ -9,8 +9,6 @@ mod known;
 mod overrides;
 mod tree;
 
-use std::fmt;
-
 pub use self::files::shipped;
 pub use self::tree::Origin;
 pub(crate) use self::tree::{Node, Value};
@@ -18,10 +16,11 @@ pub(crate) use self::tree::{Node, Value};
 use crate::settings::Settings;
 
 /// An error from loading a scenario or a run summary.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ScenarioError {
     /// The name matches neither a file nor a built-in scenario.
+    #[error("{by}: no file or built-in scenario named `{name}`{}", suggestion(*.near))]
     Missing {
         /// The location of the reference.
         by: Origin,
@@ -31,6 +30,7 @@ pub enum ScenarioError {
         near: Option<&'static str>,
     },
     /// A file could not be read.
+    #[error("{file}: cannot read the file: {why}")]
     Unreadable {
         /// The file.
         file: Origin,
@@ -38,6 +38,7 @@ pub enum ScenarioError {
         why: String,
     },
     /// The `extends` references form a cycle.
+    #[error("{at}: circular `extends`: {}", .files.join(" -> "))]
     Circle {
         /// The location of the reference that closes the cycle.
         at: Origin,
@@ -45,6 +46,7 @@ pub enum ScenarioError {
         files: Vec<String>,
     },
     /// A setting name is unknown.
+    #[error("{at}: unknown setting `{path}`{}", suggestion(.near.as_deref()))]
     Unknown {
         /// The location of the setting.
         at: Origin,
@@ -54,6 +56,7 @@ pub enum ScenarioError {
         near: Option<String>,
     },
     /// A value is invalid or a file is malformed.
+    #[error("{at}: {why}")]
     Wrong {
         /// The location of the error.
         at: Origin,
@@ -62,27 +65,10 @@ pub enum ScenarioError {
     },
 }
 
-impl fmt::Display for ScenarioError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Missing { by, name, near } => {
-                write!(f, "{by}: no file or built-in scenario named `{name}`")?;
-                near.map_or(Ok(()), |near| write!(f, "; did you mean `{near}`?"))
-            }
-            Self::Unreadable { file, why } => write!(f, "{file}: cannot read the file: {why}"),
-            Self::Circle { at, files } => {
-                write!(f, "{at}: circular `extends`: {}", files.join(" -> "))
-            }
-            Self::Unknown { at, path, near } => {
-                write!(f, "{at}: unknown setting `{path}`")?;
-                near.as_ref().map_or(Ok(()), |near| write!(f, "; did you mean `{near}`?"))
-            }
-            Self::Wrong { at, why } => write!(f, "{at}: {why}"),
-        }
-    }
+/// Returns the "did you mean" suffix of an error message, or an empty string if `near` is `None`.
+fn suggestion(near: Option<&str>) -> String {
+    near.map_or(String::new(), |near| format!("; did you mean `{near}`?"))
 }
-
-impl std::error::Error for ScenarioError {}
 
 impl Origin {
     /// Returns a [`ScenarioError::Wrong`] at this location.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{Node, Origin, ScenarioError, Value, known};
+use super::{Node, Origin, ScenarioError, Value, known, suggestion};
 
 /// Prefix of the environment variables. The all-lowercase form is also accepted.
 const PREFIX: &str = "FOLIO_PERF_";
@@ -22,7 +22,7 @@ pub(super) fn set(root: &mut Node, setting: &str) -> Result<(), ScenarioError> {
         section = match section.get_mut(name) {
             Some(found) if matches!(found.value, Value::Section(_)) => found,
             _ => {
-                let near = near.map_or(String::new(), |near| format!("; did you mean `{near}`?"));
+                let near = suggestion(near.as_deref());
                 return Err(origin.wrong(format!("unknown section `{name}{near}`")));
             }
         };
