@@ -178,7 +178,7 @@ fn a_run_that_is_interrupted_reports_what_was_done() {
     let out = String::from_utf8(output.stdout).unwrap();
     assert_eq!(output.status.code(), Some(1), "{out}");
     assert!(out.contains("\nINCOMPLETE: the run was interrupted. PASSED: all "), "{out}");
-    assert!(std::fs::read_to_string(folder.join("run-info.json")).unwrap().contains("\"complete\": false"));
+    assert!(std::fs::read_to_string(folder.join("run-info.json")).unwrap().contains("\"complete\":false"));
     std::fs::remove_dir_all(&folder).unwrap();
 }
 

@@ -69,6 +69,30 @@ fn overrides_keep_the_kind_of_what_they_replace() {
     }
 }
 
+#[test]
+fn strings_and_floats_round_trip_through_json_and_yaml() {
+    let characters = ('\0'..='\u{a0}').chain(['\u{2028}', '\u{feff}', '\u{ffff}', '\u{1f600}']);
+    let strings = characters.map(|character| format!(" a {character} b "));
+    let strings = strings.chain(["", "null", "1.0", "--- #: x"].map(str::to_owned));
+    let floats = [0.0, -3.0, 0.1, 1e-7, 1e16, 5e-324, f64::MAX];
+    for value in strings.map(Value::Text).chain(floats.map(Value::Number)) {
+        let node = Node::made(Value::Section(vec![("key".to_owned(), Node::made(value.clone()))]));
+        for text in [node.to_json(), node.to_yaml()] {
+            let parsed = Node::parse(&"test".into(), &text).unwrap();
+            assert_eq!(parsed.get("key").unwrap().value, value, "{text}");
+        }
+    }
+}
+
+#[test]
+fn json_keeps_key_order_and_writes_non_finite_numbers_as_null() {
+    let node = Node::parse(&"test".into(), r#"{"z": [1, 2.0, null], "a": {"b": true}}"#).unwrap();
+    assert_eq!(node.to_json(), r#"{"z":[1,2.0,null],"a":{"b":true}}"#);
+    for number in [f64::NAN, f64::INFINITY] {
+        assert_eq!(Node::made(Value::Number(number)).to_json(), "null");
+    }
+}
+
 /// A temporary directory of scenario files.
 struct Folder(PathBuf);
 

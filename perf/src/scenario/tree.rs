@@ -1,9 +1,10 @@
 //! A YAML or JSON value tree with source locations.
 
-use std::fmt::{self, Write};
+use std::fmt;
 use std::sync::Arc;
 
 use saphyr_parser::{Event, Parser, ScalarStyle, StrInput};
+use serde::{Serialize, Serializer};
 
 use super::ScenarioError;
 
@@ -196,7 +197,7 @@ impl Node {
                 text.push(' ');
                 match &node.value {
                     Value::Text(plain) if is_plain(plain) => text.push_str(plain),
-                    _ => node.write_json(text),
+                    _ => text.push_str(&node.to_json()),
                 }
                 text.push('\n');
             } else {
@@ -207,62 +208,26 @@ impl Node {
     }
 
     /// Returns this value as JSON, which [`Self::parse`] can read back.
+    ///
+    /// NaN and infinite numbers are written as `null`.
     pub(crate) fn to_json(&self) -> String {
-        let mut text = String::new();
-        self.write_json(&mut text);
-        text
-    }
-
-    fn write_json(&self, text: &mut String) {
-        // A string takes everything.
-        let _written = match &self.value {
-            Value::Null => write!(text, "null"),
-            Value::Flag(flag) => write!(text, "{flag}"),
-            Value::Whole(whole) => write!(text, "{whole}"),
-            Value::Number(number) if !number.is_finite() => write!(text, "null"),
-            // With a point, so that it is read again as what it is.
-            Value::Number(number) => write!(text, "{number:?}"),
-            Value::Text(other) => {
-                write_quoted(text, other);
-                Ok(())
-            }
-            Value::List(all) => {
-                text.push('[');
-                for (at, node) in all.iter().enumerate() {
-                    text.push_str(if at > 0 { ", " } else { "" });
-                    node.write_json(text);
-                }
-                text.push(']');
-                Ok(())
-            }
-            Value::Section(all) => {
-                text.push('{');
-                for (at, (name, node)) in all.iter().enumerate() {
-                    text.push_str(if at > 0 { ", " } else { "" });
-                    write_quoted(text, name);
-                    text.push_str(": ");
-                    node.write_json(text);
-                }
-                text.push('}');
-                Ok(())
-            }
-        };
+        serde_json::to_string(self).expect("a tree with string keys is always serializable")
     }
 }
 
-fn write_quoted(text: &mut String, quoted: &str) {
-    text.push('"');
-    for one in quoted.chars() {
-        match one {
-            '"' | '\\' => text.extend(['\\', one]),
-            '\n' => text.push_str("\\n"),
-            _ if one.is_control() => {
-                let _written = write!(text, "\\u{:04x}", u32::from(one));
-            }
-            _ => text.push(one),
+/// Serializes the value without its location, preserving key order.
+impl Serialize for Node {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match &self.value {
+            Value::Null => serializer.serialize_unit(),
+            Value::Flag(flag) => serializer.serialize_bool(*flag),
+            Value::Whole(whole) => serializer.serialize_i64(*whole),
+            Value::Number(number) => serializer.serialize_f64(*number),
+            Value::Text(text) => serializer.serialize_str(text),
+            Value::List(items) => serializer.collect_seq(items),
+            Value::Section(entries) => serializer.collect_map(entries.iter().map(|(key, node)| (key, node))),
         }
     }
-    text.push('"');
 }
 
 /// Returns `true` if `text` is safe to write as an unquoted YAML string.

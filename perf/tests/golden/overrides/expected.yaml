@@ -7,5 +7,5 @@ broker:
   cache:
     size: 4
   ledgerEntries: 50
-  new: ["a", "b"]
-list: [1, 2]
+  new: ["a","b"]
+list: [1,2]
