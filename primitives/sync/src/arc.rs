@@ -1,19 +1,20 @@
-//! `Arc`, with the coercion to trait objects that loom's lacks.
+//! `Arc` for each backend, and helpers for creating an `Arc<dyn Trait>` under loom.
 
 #[cfg(loom)]
 pub use loom::sync::Arc;
-/// A shared owner: `std::sync::Arc`, or loom's twin of it.
+/// A reference-counted pointer: `std::sync::Arc`, or `loom::sync::Arc` under loom.
 ///
-/// Loom's has no `Weak`, no const constructor and no coercion to `Arc<dyn Trait>`; for the last there is [`arc_dyn!`](crate::arc_dyn).
+/// Loom's version has no `Weak`, no const constructor and no coercion to `Arc<dyn Trait>`. Use
+/// [`arc_dyn!`](crate::arc_dyn) to create trait objects.
 #[cfg(not(any(loom, tsan)))]
 pub use std::sync::Arc;
 #[cfg(tsan)]
 pub use visible::Arc;
 
-/// Takes over a standard `Arc` that has no other owner yet.
+/// Converts a uniquely owned `std::sync::Arc` into this crate's [`Arc`].
 ///
 /// # Panics
-/// Under loom, when `arc` has another owner.
+/// Under loom, panics if `arc` is not the only reference.
 #[cfg_attr(loom, track_caller)]
 #[cfg_attr(not(loom), inline)]
 pub fn arc_from_std<T: ?Sized>(arc: crate::__private::StdArc<T>) -> Arc<T> {
@@ -27,7 +28,9 @@ pub fn arc_from_std<T: ?Sized>(arc: crate::__private::StdArc<T>) -> Arc<T> {
     }
 }
 
-/// An `Arc` whose last drop `ThreadSanitizer` can follow: the standard one ends in a fence, which it does not see.
+/// An `Arc` whose synchronization is visible to `ThreadSanitizer`.
+///
+/// The standard `Arc` synchronizes its final drop with a fence, which the sanitizer does not model.
 #[cfg(tsan)]
 mod visible {
     use std::fmt;
@@ -37,16 +40,16 @@ mod visible {
     use crate::__private::StdArc;
     use crate::atomic::{AtomicUsize, Ordering};
 
-    /// One standard `Arc`, shared by owners that are counted beside it.
+    /// A standard `Arc` with an external reference count.
     pub struct Arc<T: ?Sized> {
-        /// The same standard `Arc` in every owner; its own count stays at one.
+        /// Every clone holds a bitwise copy of the same standard `Arc`, whose own count stays at 1.
         value: ManuallyDrop<StdArc<T>>,
-        /// The number of owners. Leaked with the last: this is a build for tests.
+        /// The strong count. It is leaked, which is acceptable in this test-only build.
         owners: &'static AtomicUsize,
     }
 
     impl<T> Arc<T> {
-        /// As the standard one's.
+        /// Allocates a reference-counted value.
         pub fn new(value: T) -> Self {
             Self::from_std(StdArc::new(value))
         }
@@ -58,43 +61,45 @@ mod visible {
             Self { value: ManuallyDrop::new(value), owners }
         }
 
-        /// As the standard one's.
+        /// Returns `true` if both pointers refer to the same allocation.
         pub fn ptr_eq(this: &Self, other: &Self) -> bool {
             StdArc::ptr_eq(&this.value, &other.value)
         }
 
-        /// As the standard one's.
+        /// Creates a weak pointer to the allocation.
         pub fn downgrade(this: &Self) -> Weak<T> {
             Weak { value: ManuallyDrop::new(StdArc::downgrade(&this.value)), owners: this.owners }
         }
 
-        /// As the standard one's.
+        /// Returns a raw pointer to the value.
         pub fn as_ptr(this: &Self) -> *const T {
             StdArc::as_ptr(&this.value)
         }
 
-        /// As the standard one's.
+        /// Returns the number of strong references.
         pub fn strong_count(this: &Self) -> usize {
-            // Relaxed: a number that publishes nothing.
+            // Relaxed: the count is informational and publishes no data.
             this.owners.load(Ordering::Relaxed)
         }
     }
 
-    /// As the standard one; leaked, so that its last drop hides nothing either.
+    /// A weak pointer. The inner pointer is leaked, because its final drop also uses a fence.
     pub struct Weak<T: ?Sized> {
         value: ManuallyDrop<std::sync::Weak<T>>,
         owners: &'static AtomicUsize,
     }
 
     impl<T: ?Sized> Weak<T> {
-        /// As the standard one's.
+        /// Returns a strong reference, or `None` if the value has been dropped.
         pub fn upgrade(&self) -> Option<Arc<T>> {
-            // Acquire: what was done with the value before; Relaxed on failure: it is gone or tried again.
+            // Acquire: makes earlier accesses to the value visible. Relaxed on failure: either the value has
+            // been dropped or the update is retried.
             let one_more = |owners: usize| (owners > 0).then_some(owners + 1);
             self.owners.fetch_update(Ordering::Acquire, Ordering::Relaxed, one_more).ok()?;
-            // This owner is counted, so the one standard `Arc` is there.
+            // The increment above keeps the standard `Arc` alive.
             let value = self.value.upgrade()?;
-            // SAFETY: a copy of the one standard `Arc`, whose own count goes back to one as `value` is dropped.
+            // SAFETY: this makes another bitwise copy of the shared standard `Arc`. Dropping `value` restores
+            // its own count to 1.
             let copy = unsafe { std::ptr::read(&raw const value) };
             Some(Arc { value: ManuallyDrop::new(copy), owners: self.owners })
         }
@@ -108,9 +113,9 @@ mod visible {
 
     impl<T: ?Sized> Clone for Arc<T> {
         fn clone(&self) -> Self {
-            // Relaxed: a number that publishes nothing; this owner keeps it above zero.
+            // Relaxed: the increment publishes no data, and `self` keeps the count above 0.
             self.owners.fetch_add(1, Ordering::Relaxed);
-            // SAFETY: the copies of the standard `Arc` stand for one owner of it, which only the last of these drops.
+            // SAFETY: all bitwise copies represent one strong reference, and only the last one drops it.
             let value = unsafe { std::ptr::read(&raw const self.value) };
             Self { value, owners: self.owners }
         }
@@ -118,11 +123,12 @@ mod visible {
 
     impl<T: ?Sized> Drop for Arc<T> {
         fn drop(&mut self) {
-            // Release: what this owner did comes before the end of the value.
+            // Release: orders this owner's accesses before the value is dropped.
             if self.owners.fetch_sub(1, Ordering::Release) == 1 {
-                // Acquire: pairs with the Release of every other owner. A load, since a fence is not seen.
+                // Acquire: pairs with every other owner's Release. This is a load because the sanitizer does
+                // not model fences.
                 self.owners.load(Ordering::Acquire);
-                // SAFETY: this is the last owner, and it is dropped once.
+                // SAFETY: this is the last owner, so the inner `Arc` is dropped exactly once.
                 unsafe { ManuallyDrop::drop(&mut self.value) };
             }
         }
@@ -155,18 +161,18 @@ mod visible {
     }
 }
 
-/// Makes an `Arc<dyn Trait>` of a value: `arc_dyn!(value => dyn Trait)`.
+/// Creates an `Arc<dyn Trait>` from a value: `arc_dyn!(value => dyn Trait)`.
 ///
 /// ```
 /// use folio_sync::{Arc, arc_dyn};
 ///
-/// let shown: Arc<dyn std::fmt::Debug + Send + Sync> = arc_dyn!(7 => dyn std::fmt::Debug + Send + Sync);
-/// assert_eq!(format!("{shown:?}"), "7");
+/// let value: Arc<dyn std::fmt::Debug + Send + Sync> = arc_dyn!(7 => dyn std::fmt::Debug + Send + Sync);
+/// assert_eq!(format!("{value:?}"), "7");
 /// ```
 #[macro_export]
 macro_rules! arc_dyn {
     ($value:expr => $object:ty) => {{
-        #[allow(clippy::disallowed_types, reason = "taken over by the switch's own Arc at once")]
+        #[allow(clippy::disallowed_types, reason = "immediately converted to `folio_sync::Arc`")]
         let arc: $crate::__private::StdArc<$object> = $crate::__private::StdArc::new($value);
         $crate::arc_from_std(arc)
     }};

@@ -1,7 +1,7 @@
-//! Atomic integers, booleans, pointers and fences of the checker in use.
+//! Atomic types and fences for the active backend (std, loom or shuttle).
 //!
-//! Under loom and shuttle `compare_exchange_weak` can be made to fail as it may on real machines:
-//! see `test_util::spurious_every`.
+//! Under loom and shuttle, `test_util::spurious_every` makes `compare_exchange_weak` fail spuriously, as it
+//! can on real hardware.
 
 pub use std::sync::atomic::Ordering;
 
@@ -15,14 +15,14 @@ use shuttle::sync::atomic as raw;
 #[cfg(not(any(loom, shuttle)))]
 use std::sync::atomic as raw;
 
-/// A fence of the checker in use.
+/// Issues an atomic fence, like [`std::sync::atomic::fence`].
 #[inline]
 #[cfg_attr(loom, track_caller)]
 pub fn fence(order: Ordering) {
     raw::fence(order);
 }
 
-/// Whether the injector wants this weak compare-and-set to fail.
+/// Returns `true` if this `compare_exchange_weak` should fail spuriously.
 #[cfg(any(loom, shuttle))]
 fn fails_now() -> bool {
     #[cfg(feature = "test-util")]
@@ -37,31 +37,31 @@ fn fails_now() -> bool {
 
 macro_rules! switched {
     ($($name:ident $(<$param:ident>)? : $value:ty;)*) => {$(
-        /// The atomic of the checker in use.
+        /// An atomic that dereferences to the std, loom or shuttle type of the same name.
         ///
-        /// In models its weak compare-and-set also fails when the injector says so.
+        /// Under loom and shuttle, `compare_exchange_weak` supports injected spurious failures.
         #[repr(transparent)]
         pub struct $name $(<$param>)? (raw::$name $(<$param>)?);
 
         impl $(<$param>)? $name $(<$param>)? {
-            /// Makes an atomic with this value.
+            /// Creates an atomic initialized to `value`.
             #[cfg(not(any(loom, shuttle)))]
             #[inline]
             pub const fn new(value: $value) -> Self {
                 Self(raw::$name::new(value))
             }
 
-            /// Makes an atomic with this value.
+            /// Creates an atomic initialized to `value`.
             #[cfg(any(loom, shuttle))]
             #[track_caller]
             pub fn new(value: $value) -> Self {
                 Self(raw::$name::new(value))
             }
 
-            /// As the standard library's; fails also when the injector says so.
+            /// Stores `new` if the value equals `current`, and returns the previous value.
             ///
             /// # Errors
-            /// The value found, when it is another one or the injector intervened.
+            /// Returns the loaded value if it differs from `current` or a spurious failure was injected.
             #[cfg(any(loom, shuttle))]
             #[track_caller]
             pub fn compare_exchange_weak(
@@ -77,10 +77,10 @@ macro_rules! switched {
                 self.0.compare_exchange(current, new, success, failure)
             }
 
-            /// As the standard library's, by the weak compare-and-set.
+            /// Applies `f` in a `compare_exchange_weak` loop and returns the previous value.
             ///
             /// # Errors
-            /// The value found, when `f` returned `None` for it.
+            /// Returns the loaded value if `f` returned `None` for it.
             #[cfg(any(loom, shuttle))]
             #[track_caller]
             pub fn fetch_update(

@@ -1,4 +1,4 @@
-//! `UnsafeCell` with closure access, by which loom sees every read and write.
+//! An `UnsafeCell` accessed through closures, so that loom can track every read and write.
 
 #[cfg(loom)]
 pub use loom::cell::UnsafeCell;
@@ -7,19 +7,19 @@ pub use plain::UnsafeCell;
 
 #[cfg(not(loom))]
 mod plain {
-    /// The standard cell, reached through closures as loom's is.
+    /// A `std::cell::UnsafeCell` with loom's closure-based API.
     #[derive(Debug, Default)]
     #[repr(transparent)]
     pub struct UnsafeCell<T: ?Sized>(std::cell::UnsafeCell<T>);
 
     impl<T> UnsafeCell<T> {
-        /// Makes a cell that holds `value`.
+        /// Creates a cell containing `value`.
         #[inline]
         pub const fn new(value: T) -> Self {
             Self(std::cell::UnsafeCell::new(value))
         }
 
-        /// Takes the value out.
+        /// Consumes the cell and returns its value.
         #[inline]
         pub fn into_inner(self) -> T {
             self.0.into_inner()
@@ -27,13 +27,13 @@ mod plain {
     }
 
     impl<T: ?Sized> UnsafeCell<T> {
-        /// Calls `f` with a pointer for reading; loom reports a write that overlaps.
+        /// Calls `f` with a pointer for reading and returns its result. Loom reports any concurrent write.
         #[inline]
         pub fn with<R>(&self, f: impl FnOnce(*const T) -> R) -> R {
             f(self.0.get().cast_const())
         }
 
-        /// Calls `f` with a pointer for writing; loom reports any access that overlaps.
+        /// Calls `f` with a pointer for writing and returns its result. Loom reports any concurrent access.
         #[inline]
         pub fn with_mut<R>(&self, f: impl FnOnce(*mut T) -> R) -> R {
             f(self.0.get())

@@ -1,28 +1,29 @@
-//! Executors, and the jobs they are given.
+//! Executor traits and job types.
 
 use std::error::Error;
 use std::fmt;
 
 use crate::Arc;
 
-/// A job that can be submitted again and again without allocating.
+/// A job that can be submitted repeatedly without allocating.
 ///
-/// Made once as an `Arc<dyn SharedJob>` (see [`arc_dyn!`](crate::arc_dyn)) and wrapped by [`Job::shared`] for each submission.
+/// Create it once as an `Arc<dyn SharedJob>` (see [`arc_dyn!`](crate::arc_dyn)) and wrap it with
+/// [`Job::shared`] for each submission.
 pub trait SharedJob: Send + Sync {
     /// Runs the job.
     ///
-    /// `this` is the handle by which it was submitted, to clone for a further submission.
+    /// `this` is the submitted handle. Clone it to submit the job again.
     fn run(&self, this: &Arc<dyn SharedJob>);
 
-    /// Hears that one submission was dropped without having run.
+    /// Handles a submission that was dropped without running.
     ///
-    /// Called wherever the job is dropped, also while a thread unwinds: it must not panic.
+    /// This is called on the thread that drops the [`Job`], possibly during unwinding, so it must not panic.
     fn abandoned(&self, this: &Arc<dyn SharedJob>);
 }
 
-/// One piece of work for an [`Executor`].
+/// A unit of work for an [`Executor`].
 ///
-/// A job runs at most once. A shared job that is dropped unrun [tells](crate::SharedJob::abandoned) its owner.
+/// A job runs at most once. Dropping a shared job without running it calls [`SharedJob::abandoned`].
 pub struct Job(Option<Work>);
 
 enum Work {
@@ -31,23 +32,24 @@ enum Work {
 }
 
 impl Job {
-    /// A job of a closure.
+    /// Creates a job from a closure.
     ///
     /// # Memory
-    /// One allocation, unless the closure captures nothing.
+    /// Allocates once, unless the closure captures nothing.
     pub fn new(work: impl FnOnce() + Send + 'static) -> Self {
         Self(Some(Work::Boxed(Box::new(work))))
     }
 
-    /// One submission of a shared job; allocates nothing.
+    /// Creates one submission of a shared job, without allocating.
     pub fn shared(job: Arc<dyn SharedJob>) -> Self {
         Self(Some(Work::Shared(job)))
     }
 
-    /// Runs the job on this thread.
+    /// Runs the job on the current thread.
     ///
     /// # Panics
-    /// When the job does; executors that must survive it use [`unwind::catch`](crate::unwind::catch).
+    /// Panics if the job panics. Executors can guard against this with
+    /// [`unwind::catch`](crate::unwind::catch).
     pub fn run(mut self) {
         match self.0.take() {
             Some(Work::Boxed(work)) => work(),
@@ -56,7 +58,9 @@ impl Job {
         }
     }
 
-    /// Drops the job unrun without telling its owner, who has it back and knows.
+    /// Drops the job without running it or calling [`SharedJob::abandoned`].
+    ///
+    /// Use this when the submitter already knows that the job will not run, such as after a rejection.
     pub fn forget(mut self) {
         self.0 = None;
     }
@@ -80,30 +84,36 @@ impl fmt::Debug for Job {
     }
 }
 
-/// Runs jobs, on threads of its own or wherever it likes.
+/// Runs submitted jobs on any thread, possibly including the submitting thread.
 ///
-/// What a thread did before it submitted a job is visible to the job. A job that was taken runs once, or is dropped unrun.
+/// Submitting a job happens-before running it. An accepted job either runs once or is dropped without
+/// running.
 pub trait Executor: Send + Sync {
-    /// Takes a job to run it, now or later.
+    /// Submits a job to run immediately or later.
     ///
     /// # Errors
-    /// [`Rejected`] with the same job, unrun, when the executor is full, closed or unwilling.
+    /// Returns the job in [`Rejected`], without running it, if the executor is full, is closed or temporarily
+    /// refuses it.
     fn submit(&self, job: Job) -> Result<(), Rejected<Job>>;
 }
 
-/// An executor whose jobs never overlap and run in the order of their submission.
+/// An executor that runs jobs one at a time, in submission order.
 pub trait SerialExecutor: Executor {
-    /// Whether the calling thread is inside a job of this executor.
+    /// Returns `true` if the current thread is running a job of this executor.
     fn is_current(&self) -> bool;
 
-    /// Takes the continuation of the job that is running on this executor now.
+    /// Submits a continuation of the currently running job.
     ///
-    /// It queues behind everything submitted so far, and it inherits the running job's place: a bounded executor that is merely
-    /// full takes it, and one that is closed and still runs what is queued should too. Called from elsewhere it is the same as
-    /// [`submit`](Executor::submit), as it is by default.
+    /// The continuation runs after all previously submitted jobs. It reuses the running job's queue slot, so
+    /// a bounded executor accepts it even when full. A closed executor that is still draining its queue
+    /// should also accept it.
+    ///
+    /// Outside a job of this executor, this is equivalent to [`submit`](Executor::submit). The default
+    /// implementation always calls `submit`.
     ///
     /// # Errors
-    /// [`Rejected`] with the same job, unrun, when the executor is shut down or unwilling.
+    /// Returns the job in [`Rejected`], without running it, if the executor is shut down or temporarily
+    /// refuses it.
     fn resubmit(&self, job: Job) -> Result<(), Rejected<Job>> {
         self.submit(job)
     }
@@ -125,15 +135,15 @@ impl<E: SerialExecutor + ?Sized> SerialExecutor for Arc<E> {
     }
 }
 
-/// Why something was not taken.
+/// The reason a submission was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum RejectReason {
-    /// A bound is reached: try again when some of the queued work is done.
+    /// The queue is at capacity. Retry after some queued work completes.
     Full,
-    /// Closed or shut down: nothing will be taken again.
+    /// The receiver is closed or shut down and will reject all further submissions.
     Closed,
-    /// Unwilling just now; a later try may succeed.
+    /// The receiver cannot accept the submission at the moment. A retry may succeed.
     Refused,
 }
 
@@ -149,27 +159,27 @@ impl fmt::Display for RejectReason {
 
 impl Error for RejectReason {}
 
-/// Something that was not taken, given back unchanged.
+/// An error that returns a rejected value to the caller unchanged.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Rejected<T> {
-    /// What was offered.
+    /// The rejected value.
     pub value: T,
-    /// Why it was not taken.
+    /// The reason for the rejection.
     pub reason: RejectReason,
 }
 
 impl<T> Rejected<T> {
-    /// Gives `value` back for this reason.
+    /// Creates an error that holds the rejected `value`.
     pub fn new(value: T, reason: RejectReason) -> Self {
         Self { value, reason }
     }
 
-    /// What was offered.
+    /// Consumes the error and returns the rejected value.
     pub fn into_inner(self) -> T {
         self.value
     }
 
-    /// The same rejection of what `f` makes of the value.
+    /// Maps the rejected value with `f`, keeping the reason.
     pub fn map<U>(self, f: impl FnOnce(T) -> U) -> Rejected<U> {
         Rejected { value: f(self.value), reason: self.reason }
     }
@@ -183,7 +193,7 @@ impl<T> fmt::Debug for Rejected<T> {
 
 impl<T> fmt::Display for Rejected<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "not taken: {}", self.reason)
+        write!(f, "submission rejected: {}", self.reason)
     }
 }
 

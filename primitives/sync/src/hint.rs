@@ -1,4 +1,4 @@
-//! Hints for loops that wait a bounded moment.
+//! Spin hints and backoff for short busy-wait loops.
 
 #[cfg(loom)]
 use loom::hint as raw;
@@ -7,7 +7,7 @@ use shuttle::hint as raw;
 #[cfg(not(any(loom, shuttle)))]
 use std::hint as raw;
 
-/// Tells the processor, or the checker, that this thread waits for another one.
+/// Signals to the processor, or to loom or shuttle, that the current thread is busy-waiting.
 #[inline]
 pub fn spin_loop() {
     #[cfg(all(feature = "test-util", not(any(loom, shuttle))))]
@@ -15,22 +15,23 @@ pub fn spin_loop() {
     raw::spin_loop();
 }
 
-/// Waits a little longer at each call, for a loop whose compare-and-set failed.
+/// Exponential backoff for compare-and-swap retry loops.
 ///
-/// Who fails leaves the word to the other for a while, instead of taking its cache line back at once. The n-th call gives 2^n spin hints,
-/// at most 64. In models it does nothing: there is no time to wait for.
+/// Pausing after a failure lets the competing thread keep the cache line for a while. The first wait issues
+/// one spin hint, and each later wait doubles that, up to 64. Under loom and shuttle, which do not model
+/// time, waiting does nothing.
 #[derive(Debug, Default)]
 pub struct Backoff {
     step: u32,
 }
 
 impl Backoff {
-    /// A loop that has not failed yet.
+    /// Creates a backoff that starts at the shortest delay.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Waits, after a failure.
+    /// Spins for the current delay, then doubles it up to the maximum.
     #[inline]
     pub fn wait(&mut self) {
         if cfg!(any(loom, shuttle)) {

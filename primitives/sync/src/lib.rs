@@ -1,14 +1,16 @@
-//! The std/loom/shuttle switch of the Folio crates, and the traits they take their surroundings by.
+//! Synchronization types that run on std, loom or shuttle, and traits for executors, clocks and timers.
 //!
-//! # The switch
-//! Concurrent code that takes its atomics, cells, [`Arc`], [`Mutex`], threads and spin hints from here runs unchanged on the
-//! standard library, under the model checker loom (`RUSTFLAGS="--cfg loom"`) and under the random scheduler shuttle
-//! (`RUSTFLAGS="--cfg shuttle"`). Without those flags every item is the standard library's own, or inlines to it.
+//! # Backends
+//! Code that imports its atomics, cells, [`Arc`], [`Mutex`], threads and spin hints from this crate runs
+//! unchanged on the standard library, under the loom model checker (`RUSTFLAGS="--cfg loom"`) and under the
+//! shuttle randomized scheduler (`RUSTFLAGS="--cfg shuttle"`). Without those flags, each item re-exports or
+//! thinly wraps its standard library counterpart.
 //!
-//! # The surroundings
-//! A component does not spawn threads, read clocks or start timers: it is given an [`Executor`], a [`Clock`](time::Clock) and
-//! [`Timers`](timers::Timers). With the feature `test-util` each of them has a twin in `test_util` that a test steps by hand. That
-//! module is there for development only, so it is asked for beside the ordinary dependency:
+//! # Executors, clocks and timers
+//! Components take an [`Executor`], a [`Clock`](time::Clock) and [`Timers`](timers::Timers) as parameters
+//! instead of spawning threads or reading the system clock. The `test_util` module has a manually driven
+//! implementation of each. It requires the `test-util` feature, which should be enabled only in
+//! `dev-dependencies`:
 //!
 //! ```toml
 //! [dependencies]
@@ -18,10 +20,12 @@
 //! folio-sync = { version = "0.1", features = ["test-util"] }
 //! ```
 //!
+//! This example implements a minimal executor:
+//!
 //! ```
 //! use folio_sync::{Executor, Job, RejectReason, Rejected};
 //!
-//! /// Runs every job at once, on the thread that submits it.
+//! /// Runs every job immediately on the submitting thread.
 //! struct CallerRuns;
 //!
 //! impl Executor for CallerRuns {
@@ -31,25 +35,27 @@
 //!     }
 //! }
 //!
-//! let (tell, told) = std::sync::mpsc::channel();
-//! CallerRuns.submit(Job::new(move || tell.send(1).unwrap())).unwrap();
-//! assert_eq!(told.recv(), Ok(1));
+//! let (tx, rx) = std::sync::mpsc::channel();
+//! CallerRuns.submit(Job::new(move || tx.send(1).unwrap())).unwrap();
+//! assert_eq!(rx.recv(), Ok(1));
 //! ```
 //!
-//! # Models of your own
-//! What takes its parts from here, and what is built on such crates, can be modelled. With the two dependencies above, `Cargo.toml`
-//! names the flags and copies a profile, which belongs into the root of the workspace:
+//! # Writing models
+//! A *model* is a test that loom runs repeatedly under different thread interleavings. Each run is an
+//! *execution*. Any code that synchronizes through this crate, directly or through its dependencies, can be
+//! model-checked. Add the two dependencies above, declare the `cfg` flags, and define a profile in the
+//! workspace's root `Cargo.toml`:
 //!
 //! ```toml
 //! [lints.rust]
 //! unexpected_cfgs = { level = "warn", check-cfg = ["cfg(loom)", "cfg(shuttle)"] }
 //!
-//! [profile.loom] # optimised, with every assertion
+//! [profile.loom] # optimized, with debug assertions
 //! inherits = "release"
 //! debug-assertions = true
 //! ```
 //!
-//! Models are a file in `tests/` that is empty without the flag, here `tests/models.rs`:
+//! Put models in an integration test that is compiled only under loom, such as `tests/models.rs`:
 //!
 //! ```text
 //! #![cfg(loom)]
@@ -70,19 +76,23 @@
 //! }
 //! ```
 //!
+//! Run them with:
+//!
 //! ```sh
 //! RUSTFLAGS="--cfg loom" CARGO_TARGET_DIR=target/loom \
 //!     cargo test --profile loom --test models -- --test-threads=1 --nocapture
 //! ```
 //!
-//! The target folder is one of its own, since another flag would rebuild everything each time. The flag reaches every dependency,
-//! too: some crates leave parts out under it or do not compile, so keep those off the models' path, if need be by a package that
-//! holds nothing but models. A model that prints few executions has seen little: `model` fails below 20.
+//! The separate target directory avoids a full rebuild whenever `RUSTFLAGS` changes. The flag also applies to
+//! every dependency, and some crates omit APIs or fail to compile under it. Keep those out of the models'
+//! dependencies, if necessary by moving the models to their own package.
+//!
+//! A model with few executions has explored few interleavings, so `model` fails if there are fewer than 20.
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![allow(
     clippy::disallowed_types,
     clippy::disallowed_methods,
-    reason = "this crate is the one place where the standard library's own types are named"
+    reason = "this crate wraps the standard library types that other crates must not use directly"
 )]
 
 mod arc;
@@ -109,7 +119,7 @@ pub use executor::{Executor, Job, RejectReason, Rejected, SerialExecutor, Shared
 pub use mutex::{Mutex, MutexGuard};
 pub use once::OnceLock;
 
-/// What the macros of this crate expand to; not an interface.
+/// Items used by this crate's macros. Not public API.
 #[doc(hidden)]
 pub mod __private {
     pub use std::sync::Arc as StdArc;
@@ -120,7 +130,7 @@ pub mod __private {
     pub use shuttle;
 }
 
-/// The example of the README, which is run with those here.
+/// Runs the README example as a doctest.
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]
 struct Readme;

@@ -1,9 +1,10 @@
-//! Thread-local values of the checker in use.
+//! Thread-local storage for the active backend (std, loom or shuttle).
 
 /// Declares one thread-local value: `thread_local! { static NAME: Type = expression; }`.
 ///
-/// Without a checker the expression must be constant, so that reaching the value costs no lazy initialisation. Models run all their
-/// threads on one thread of the system: state that belongs to a thread must be declared by this macro.
+/// On std the expression must be constant, which avoids lazy initialization. Loom and shuttle run all
+/// simulated threads on one OS thread, so per-thread state must use this macro instead of
+/// `std::thread_local!`.
 #[macro_export]
 macro_rules! thread_local {
     ($(#[$attr:meta])* $vis:vis static $name:ident: $type:ty = $init:expr;) => {

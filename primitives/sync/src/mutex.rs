@@ -11,9 +11,9 @@ use shuttle::sync as raw;
 #[cfg(not(any(loom, shuttle)))]
 use std::sync as raw;
 
-/// A mutex whose lock survives a panic of its holder.
+/// A mutex that remains usable after a thread panics while holding it.
 ///
-/// For the cold paths of the crates; no user code runs while one of theirs is held.
+/// The Folio primitives use it on cold paths and do not call user code while holding it.
 ///
 /// ```
 /// use folio_sync::{Mutex, unwind};
@@ -22,22 +22,22 @@ use std::sync as raw;
 /// let mutex = Mutex::new(1);
 /// let panicked = unwind::catch(|| {
 ///     *mutex.lock() += 1;
-///     let _held = mutex.lock();
-///     panic!("while it is held");
+///     let _guard = mutex.lock();
+///     panic!("panic while holding the lock");
 /// });
 /// assert!(panicked.is_err());
 /// assert_eq!(*mutex.lock(), 2);
 /// # }
 /// ```
 pub struct Mutex<T> {
-    /// What `ThreadSanitizer` sees of the order in which the lock is held: it does not see into the standard library's.
+    /// Exposes lock synchronization to `ThreadSanitizer`, which does not instrument the standard library.
     #[cfg(tsan)]
     order: crate::atomic::AtomicBool,
     raw: raw::Mutex<T>,
 }
 
 impl<T> Mutex<T> {
-    /// Makes an unlocked mutex.
+    /// Creates an unlocked mutex.
     #[cfg_attr(loom, track_caller)]
     pub fn new(value: T) -> Self {
         Self {
@@ -47,7 +47,7 @@ impl<T> Mutex<T> {
         }
     }
 
-    /// Takes the lock if it is free.
+    /// Acquires the lock without blocking, or returns `None` if it is already held.
     #[cfg_attr(loom, track_caller)]
     pub fn try_lock(&self) -> Option<MutexGuard<'_, T>> {
         let raw = match self.raw.try_lock() {
@@ -58,15 +58,15 @@ impl<T> Mutex<T> {
         Some(self.guard(raw))
     }
 
-    /// Waits for the lock.
+    /// Blocks until the lock is acquired and returns its guard.
     #[cfg_attr(loom, track_caller)]
     pub fn lock(&self) -> MutexGuard<'_, T> {
         self.guard(self.raw.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    #[cfg_attr(not(tsan), allow(clippy::unused_self, reason = "only what ThreadSanitizer sees needs it"))]
+    #[cfg_attr(not(tsan), allow(clippy::unused_self, reason = "`self` is only used under ThreadSanitizer"))]
     fn guard<'a>(&'a self, raw: raw::MutexGuard<'a, T>) -> MutexGuard<'a, T> {
-        // Acquire: what the last holder did is visible; pairs with the Release of `Released`.
+        // Acquire: makes the previous holder's writes visible; pairs with the Release in `Released`.
         #[cfg(tsan)]
         self.order.load(crate::atomic::Ordering::Acquire);
         MutexGuard {
@@ -89,9 +89,9 @@ impl<T> fmt::Debug for Mutex<T> {
     }
 }
 
-/// The held lock of a [`Mutex`]; unlocks when dropped.
+/// A guard that unlocks its [`Mutex`] when dropped.
 pub struct MutexGuard<'a, T> {
-    /// Dropped before the lock is.
+    /// Declared first so that it is dropped before the lock is released.
     #[cfg(tsan)]
     _released: Released<'a>,
     raw: raw::MutexGuard<'a, T>,
@@ -103,7 +103,7 @@ struct Released<'a>(&'a crate::atomic::AtomicBool);
 #[cfg(tsan)]
 impl Drop for Released<'_> {
     fn drop(&mut self) {
-        // Release: publishes what this holder did; pairs with the Acquire of `lock`.
+        // Release: publishes this holder's writes; pairs with the Acquire in `Mutex::guard`.
         self.0.store(true, crate::atomic::Ordering::Release);
     }
 }

@@ -3,9 +3,9 @@
 use std::fmt;
 use std::sync as raw;
 
-/// A value that is set once and shared from then on: `std::sync::OnceLock`.
+/// A thread-safe cell that can be written only once, wrapping `std::sync::OnceLock`.
 ///
-/// It is the standard one in models, too, where nothing is seen of it: so none may have a thread wait for another one's
+/// Loom and shuttle do not track this type, so a thread in a model must never block on another thread's
 /// [`get_or_init`](Self::get_or_init).
 ///
 /// ```
@@ -17,14 +17,14 @@ use std::sync as raw;
 /// assert_eq!(title.set("Quarto"), Err("Quarto"));
 /// ```
 pub struct OnceLock<T> {
-    /// What `ThreadSanitizer` sees of the order in which the value is written and read: it does not see into the standard library's.
+    /// Exposes the synchronization to `ThreadSanitizer`, which does not instrument the standard library.
     #[cfg(tsan)]
     written: crate::atomic::AtomicBool,
     raw: raw::OnceLock<T>,
 }
 
 impl<T> OnceLock<T> {
-    /// Makes an empty one.
+    /// Creates an uninitialized cell.
     #[inline]
     pub const fn new() -> Self {
         Self {
@@ -34,7 +34,7 @@ impl<T> OnceLock<T> {
         }
     }
 
-    /// The value, if there is one.
+    /// Returns the value, or `None` if the cell is uninitialized.
     #[inline]
     pub fn get(&self) -> Option<&T> {
         let value = self.raw.get()?;
@@ -43,10 +43,10 @@ impl<T> OnceLock<T> {
         Some(value)
     }
 
-    /// Sets the value.
+    /// Initializes the cell to `value`.
     ///
     /// # Errors
-    /// Gives `value` back if there is one already.
+    /// Returns `value` if the cell is already initialized.
     #[inline]
     pub fn set(&self, value: T) -> Result<(), T> {
         self.raw.set(value)?;
@@ -55,12 +55,13 @@ impl<T> OnceLock<T> {
         Ok(())
     }
 
-    /// The value; made by `make` if there is none.
+    /// Returns the value, initializing it with `make` if necessary.
     ///
-    /// Of several threads one makes it, and the others wait for that. `make` must not ask for the value itself.
+    /// If several threads call this concurrently, one runs its `make` and the others block. `make` must not
+    /// initialize the cell reentrantly.
     ///
     /// # Panics
-    /// When `make` does; then there is still no value.
+    /// Panics if `make` panics. The cell then remains uninitialized.
     #[inline]
     pub fn get_or_init(&self, make: impl FnOnce() -> T) -> &T {
         #[cfg(not(tsan))]
@@ -90,7 +91,7 @@ impl<T> OnceLock<T> {
         self.written.store(true, crate::atomic::Ordering::Release);
     }
 
-    /// Waits for who wrote the value to say so, which it does right after.
+    /// Waits for the `written` flag, which the writer sets right after storing the value.
     #[cfg(tsan)]
     fn found(&self) {
         // Acquire: the value is visible; pairs with the Release of `wrote`.

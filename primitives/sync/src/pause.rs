@@ -1,11 +1,12 @@
-//! Pause points, where a test stops a thread before or after a named step.
+//! Pause points, where a test can stop a thread before or after a named step.
 //!
-//! Product code names its steps by [`step!`](crate::step); what a test does with them is in `test_util::pause`. In a model
-//! that asks for it, loom tries every order of the steps. Without the feature `test-util` a step is just its expression.
+//! Production code names its steps with [`step!`](crate::step), and tests control them through
+//! `test_util::pause`. With `Model::at_every_step`, loom explores the interleavings of the steps. Without the
+//! `test-util` feature, a step only evaluates its expression.
 
-/// Evaluates an expression as a named step: `step!("queue.claim", expression)`.
+/// Evaluates an expression as a named step and returns its value: `step!("queue.claim", expression)`.
 ///
-/// A test can stop a thread right before and right after it; the value is the expression's.
+/// A test can pause a thread immediately before or after the step.
 #[macro_export]
 macro_rules! step {
     ($name:literal, $step:expr) => {{
@@ -16,12 +17,12 @@ macro_rules! step {
     }};
 }
 
-/// Whether steps look for a thread that is to stop.
+/// Whether pause points are enabled in this build.
 ///
-/// That costs time: benchmarks refuse to be built so.
+/// They add overhead to every step, so benchmarks reject builds in which this is `true`.
 pub const COMPILED_IN: bool = cfg!(all(feature = "test-util", not(any(loom, shuttle))));
 
-/// Stops here if this thread is to stop right before the step.
+/// Blocks if a test has asked the current thread to pause before `step`.
 #[inline]
 pub fn before(step: &'static str) {
     #[cfg(all(feature = "test-util", not(any(loom, shuttle))))]
@@ -32,7 +33,7 @@ pub fn before(step: &'static str) {
     let _ = step;
 }
 
-/// Stops here if this thread is to stop right after the step.
+/// Blocks if a test has asked the current thread to pause after `step`.
 #[inline]
 pub fn after(step: &'static str) {
     #[cfg(all(feature = "test-util", not(any(loom, shuttle))))]

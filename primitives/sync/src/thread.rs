@@ -1,4 +1,4 @@
-//! Threads, parking and yielding of the checker in use.
+//! Thread spawning, parking and yielding for the active backend (std, loom or shuttle).
 
 use std::fmt;
 
@@ -12,13 +12,13 @@ use std::thread as raw;
 pub use raw::{Thread, ThreadId};
 pub use std::thread::panicking;
 
-/// The calling thread, for others to unpark it.
+/// Returns a handle to the current thread.
 #[cfg_attr(loom, track_caller)]
 pub fn current() -> Thread {
     raw::current()
 }
 
-/// Lets other threads run.
+/// Yields to the scheduler so that other threads can run.
 #[cfg_attr(loom, track_caller)]
 pub fn yield_now() {
     #[cfg(all(feature = "test-util", not(any(loom, shuttle))))]
@@ -26,10 +26,10 @@ pub fn yield_now() {
     raw::yield_now();
 }
 
-/// Starts a thread.
+/// Spawns a thread and returns its [`JoinHandle`].
 ///
 /// # Panics
-/// When the system starts none; [`Builder::spawn`] returns the error.
+/// Panics if the OS fails to create the thread. Use [`Builder::spawn`] to handle that error.
 #[cfg_attr(loom, track_caller)]
 pub fn spawn<F, T>(work: F) -> JoinHandle<T>
 where
@@ -39,34 +39,34 @@ where
     JoinHandle(raw::spawn(work))
 }
 
-/// Starts a thread that has a name or a stack of another size.
+/// A builder for a thread with a custom name or stack size.
 pub struct Builder(raw::Builder);
 
 impl Builder {
-    /// A builder of a thread without a name, with the usual stack.
+    /// Creates a builder for an unnamed thread with the default stack size.
     pub fn new() -> Self {
         Self(raw::Builder::new())
     }
 
-    /// Names the thread.
+    /// Sets the thread's name.
     #[must_use]
     pub fn name(self, name: String) -> Self {
         Self(self.0.name(name))
     }
 
-    /// Sets the size of its stack.
+    /// Sets the thread's stack size in bytes.
     #[must_use]
     pub fn stack_size(self, bytes: usize) -> Self {
         Self(self.0.stack_size(bytes))
     }
 
-    /// Starts the thread.
+    /// Spawns the thread and returns its [`JoinHandle`].
     ///
     /// # Errors
-    /// The system's, when it starts none.
+    /// Returns an error if the OS fails to create the thread.
     ///
     /// # Panics
-    /// When the name contains a zero byte.
+    /// Panics if the name contains a null byte.
     #[cfg_attr(loom, track_caller)]
     pub fn spawn<F, T>(self, work: F) -> std::io::Result<JoinHandle<T>>
     where
@@ -89,28 +89,28 @@ impl fmt::Debug for Builder {
     }
 }
 
-/// A thread that was started, to wait for its end.
+/// A handle for waiting until a spawned thread finishes.
 pub struct JoinHandle<T>(raw::JoinHandle<T>);
 
 impl<T> JoinHandle<T> {
-    /// Waits for the end of the thread and returns what it returned.
+    /// Waits for the thread to finish and returns its result.
     ///
-    /// In a callback that a test executor runs, the call is reported as blocking.
+    /// Test executors report this as a blocking call if a job makes it.
     ///
     /// # Errors
-    /// The payload of the panic that ended the thread.
+    /// Returns the panic payload if the thread panicked.
     #[cfg_attr(loom, track_caller)]
     pub fn join(self) -> std::thread::Result<T> {
         note_blocking("thread::join");
         self.0.join()
     }
 
-    /// The thread itself, to unpark it.
+    /// Returns a handle to the underlying thread.
     pub fn thread(&self) -> &Thread {
         self.0.thread()
     }
 
-    /// Whether the thread has ended. Not offered to models.
+    /// Returns `true` if the thread has finished. Not available under loom or shuttle.
     #[cfg(not(any(loom, shuttle)))]
     pub fn is_finished(&self) -> bool {
         self.0.is_finished()
@@ -123,27 +123,30 @@ impl<T> fmt::Debug for JoinHandle<T> {
     }
 }
 
-/// Blocks until [`Thread::unpark`] was called for this thread.
+/// Blocks until [`Thread::unpark`] is called for the current thread.
 ///
-/// It may also return without reason: callers look again. In a callback that a test executor runs, the call is reported as blocking.
+/// This may wake spuriously, so callers must recheck their condition. Test executors report it as a blocking
+/// call if a job makes it.
 #[cfg_attr(loom, track_caller)]
 pub fn park() {
     note_blocking("thread::park");
     raw::park();
 }
 
-/// Blocks until [`Thread::unpark`] was called for this thread or the time is over.
+/// Blocks until [`Thread::unpark`] is called for the current thread or `limit` elapses.
 ///
-/// In a callback that a test executor runs, the call is reported as blocking. Not offered under loom, which has no time.
+/// Test executors report this as a blocking call if a job makes it. Not available under loom, which does not
+/// model time.
 #[cfg(not(loom))]
 pub fn park_timeout(limit: std::time::Duration) {
     note_blocking("thread::park_timeout");
     raw::park_timeout(limit);
 }
 
-/// Blocks for a time.
+/// Blocks the current thread for at least `duration`.
 ///
-/// In a callback that a test executor runs, the call is reported as blocking. Not offered to models, which have no time.
+/// Test executors report this as a blocking call if a job makes it. Not available under loom or shuttle,
+/// which do not model time.
 #[cfg(not(any(loom, shuttle)))]
 pub fn sleep(duration: std::time::Duration) {
     note_blocking("thread::sleep");

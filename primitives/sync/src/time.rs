@@ -1,54 +1,54 @@
-//! Clocks that are given, not reached for.
+//! An injectable [`Clock`] trait and its system implementation.
 //!
 //! # Guarantees
-//! Monotonic times never go back, and the coarse one is never ahead of the exact one. `SystemClock` never waits and allocates nothing
-//! once made; its wall time is the machine's, which may jump.
+//! Monotonic time never decreases, and the coarse time is never ahead of the precise time. `SystemClock`
+//! never blocks or allocates. Its wall-clock time comes from the OS and may jump.
 //!
 //! # Protocol
-//! One word holds the latest time that any thread read: [`now`](Clock::now) raises it, [`coarse`](Clock::coarse) reads it. An `Upkeep`
-//! raises it at intervals, until a flag tells its thread to end.
+//! One atomic caches the latest time read by any thread. [`now`](Clock::now) advances it and
+//! [`coarse`](Clock::coarse) loads it. An `Upkeep` thread calls `now` periodically until its stop flag is
+//! set.
 //!
 //! # Orderings
-//! | operation | word | ordering | pairs with | why |
-//! |---|---|---|---|---|
-//! | `now` | the latest time | Relaxed | | a number that publishes nothing; the maximum alone keeps it from going back |
-//! | `coarse` | the latest time | Relaxed | | as above |
-//! | the drop of an `Upkeep`, its thread | the flag | Relaxed | | the thread need only end some time later; it is joined |
+//! All operations are Relaxed:
+//!
+//! * The cached time publishes no other data, and `fetch_max` alone keeps it monotonic.
+//! * The `Upkeep` thread only needs to observe its stop flag eventually, and is then joined.
 //!
 //! # Limits
-//! A time that one thread read says nothing about what another did before it. Without an `Upkeep` the coarse time stands still while
-//! nobody asks for the exact one. The nanoseconds of a clock last for centuries, and then saturate.
+//! Reading the clock does not synchronize threads. Without an `Upkeep`, the coarse time advances only when
+//! `now` is called. Times are `u64` nanoseconds and saturate after about 584 years.
 
 use std::ops::{Add, Sub};
 use std::time::{Duration, SystemTime};
 
-/// A moment of a monotonic [`Clock`], in nanoseconds since an origin of its own.
+/// A reading of a monotonic [`Clock`], in nanoseconds since that clock's origin.
 ///
-/// Moments of two clocks must not be compared. Arithmetic saturates.
+/// Instants from different clocks must not be compared. Arithmetic saturates.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Instant(u64);
 
 impl Instant {
-    /// The origin of every clock.
+    /// The instant at which a clock starts.
     pub const ORIGIN: Self = Self(0);
 
-    /// The moment this many nanoseconds after the origin.
+    /// Creates an instant `nanos` nanoseconds after the origin.
     pub const fn from_nanos(nanos: u64) -> Self {
         Self(nanos)
     }
 
-    /// Nanoseconds since the origin.
+    /// Returns the number of nanoseconds since the origin.
     pub const fn as_nanos(self) -> u64 {
         self.0
     }
 
-    /// The time since an earlier moment; zero if it is a later one.
+    /// Returns the time elapsed from `earlier` to `self`, or zero if `earlier` is later than `self`.
     pub const fn since(self, earlier: Self) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
 }
 
-/// Whole nanoseconds of a duration, at most what fits.
+/// Converts a duration to nanoseconds, saturating at `u64::MAX`.
 pub(crate) fn nanos(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
@@ -69,17 +69,18 @@ impl Sub<Duration> for Instant {
     }
 }
 
-/// Tells the time.
+/// A source of monotonic and wall-clock time.
 pub trait Clock: Send + Sync {
-    /// The monotonic time, exact; never going back.
+    /// Returns the precise monotonic time, which never decreases.
     fn now(&self) -> Instant;
 
-    /// A recent monotonic time, for one load instead of a clock read.
+    /// Returns a cached monotonic time, at the cost of one load instead of a clock read.
     ///
-    /// Never ahead of [`now`](Self::now), never going back on one thread; how far behind depends on who keeps the clock up.
+    /// The result is never ahead of [`now`](Self::now) and never decreases on a given thread. How far it lags
+    /// depends on how often the cache is refreshed.
     fn coarse(&self) -> Instant;
 
-    /// The time of day, which may jump.
+    /// Returns the wall-clock time, which may jump forward or backward.
     fn wall(&self) -> SystemTime;
 }
 
@@ -109,12 +110,10 @@ mod system {
     use crate::atomic::{AtomicBool, AtomicU64, Ordering};
     use crate::thread;
 
-    /// The machine's clocks.
+    /// A [`Clock`] backed by the operating system's clocks.
     ///
-    /// # Progress
-    /// Lock-free: one read of the machine's clock and one read-modify-write for `now`, one load for `coarse`.
-    ///
-    /// Its coarse time is the latest that any thread read by [`now`](Clock::now); an [`Upkeep`] reads it at regular intervals.
+    /// The coarse time is the latest value that [`now`](Clock::now) returned to any thread. Use an [`Upkeep`]
+    /// to refresh it periodically.
     ///
     /// ```
     /// use folio_sync::time::{Clock, SystemClock};
@@ -123,14 +122,17 @@ mod system {
     /// let now = clock.now();
     /// assert!(clock.coarse() >= now && clock.coarse() <= clock.now());
     /// ```
+    ///
+    /// # Progress
+    /// Lock-free. `now` costs one OS clock read and one read-modify-write. `coarse` costs one load.
     pub struct SystemClock {
         origin: std::time::Instant,
-        /// The latest time read, in nanoseconds; 0 before the first.
+        /// The latest reading in nanoseconds, or 0 if the clock has not been read yet.
         recent: AtomicU64,
     }
 
     impl SystemClock {
-        /// A clock whose origin is now.
+        /// Creates a clock whose origin is the current time.
         pub fn new() -> Self {
             Self { origin: std::time::Instant::now(), recent: AtomicU64::new(0) }
         }
@@ -151,13 +153,14 @@ mod system {
     impl Clock for SystemClock {
         fn now(&self) -> Instant {
             let now = nanos(self.origin.elapsed()).max(1);
-            // Relaxed: a number that publishes nothing; the maximum keeps both times from going back, whichever thread asks.
+            // Relaxed: publishes no other data. `fetch_max` keeps both the precise and the coarse time
+            // monotonic across threads.
             let before = self.recent.fetch_max(now, Ordering::Relaxed);
             Instant(now.max(before))
         }
 
         fn coarse(&self) -> Instant {
-            // Relaxed: a number that publishes nothing.
+            // Relaxed: publishes no other data.
             match self.recent.load(Ordering::Relaxed) {
                 0 => self.now(),
                 recent => Instant(recent),
@@ -169,7 +172,7 @@ mod system {
         }
     }
 
-    /// A thread that keeps a clock's coarse time up, until dropped.
+    /// A background thread that refreshes a clock's coarse time until this handle is dropped.
     ///
     /// ```
     /// use std::time::Duration;
@@ -191,15 +194,15 @@ mod system {
     }
 
     impl Upkeep {
-        /// Reads `clock` every `interval`; with an interval of zero without a pause.
+        /// Spawns a thread that reads `clock` every `interval`, or continuously if `interval` is zero.
         ///
         /// # Errors
-        /// The system's, when it starts no thread.
+        /// Returns an error if the OS fails to create the thread.
         pub fn start(clock: Arc<SystemClock>, interval: Duration) -> std::io::Result<Self> {
             let stop = Arc::new(AtomicBool::new(false));
             let stopped = Arc::clone(&stop);
             let thread = thread::Builder::new().name("folio-clock".into()).spawn(move || {
-                // Relaxed: the thread only has to end some time after the flag is set.
+                // Relaxed: the thread only needs to observe the flag eventually.
                 while !stopped.load(Ordering::Relaxed) {
                     clock.now();
                     thread::park_timeout(interval);
@@ -211,11 +214,11 @@ mod system {
 
     impl Drop for Upkeep {
         fn drop(&mut self) {
-            // Relaxed: the thread only has to end some time after the flag is set.
+            // Relaxed: the thread only needs to observe the flag eventually.
             self.stop.store(true, Ordering::Relaxed);
             if let Some(thread) = self.thread.take() {
                 thread.thread().unpark();
-                // The thread runs no user code, so it has no panic to tell of.
+                // The thread runs no user code, so there is no panic to propagate.
                 let _ended = thread.join();
             }
         }

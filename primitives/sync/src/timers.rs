@@ -1,4 +1,4 @@
-//! Timers that are given, not reached for.
+//! An injectable [`Timers`] trait and a thread-based implementation.
 
 use std::fmt;
 use std::time::Duration;
@@ -13,23 +13,23 @@ mod threaded;
 #[cfg(not(any(loom, shuttle)))]
 pub use threaded::{ThreadTimers, ThreadTimersBuilder};
 
-/// Names a timer that was set, for cancelling it.
+/// The ID of a scheduled timer, used to cancel it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TimerId(u64);
 
 impl TimerId {
-    /// The id of this number; for implementations of [`Timers`].
+    /// Creates an ID from a raw value. Intended for implementations of [`Timers`].
     pub const fn from_raw(raw: u64) -> Self {
         Self(raw)
     }
 
-    /// The number of this id; for implementations of [`Timers`].
+    /// Returns the raw value. Intended for implementations of [`Timers`].
     pub const fn as_raw(self) -> u64 {
         self.0
     }
 }
 
-/// Runs jobs later.
+/// A service that runs jobs after a delay.
 ///
 /// ```
 /// use std::time::Duration;
@@ -37,7 +37,7 @@ impl TimerId {
 /// use folio_sync::timers::{ThreadTimers, Timers};
 /// use folio_sync::{Executor, Job, Rejected};
 ///
-/// /// Submits a job again after a pause; who cannot be delayed is tried at once.
+/// /// Runs a job after a delay, or immediately if the timer is rejected.
 /// fn retry_later(timers: &impl Timers, job: Job) {
 ///     if let Err(rejected) = timers.once(Duration::from_millis(10), job) {
 ///         rejected.into_inner().run();
@@ -45,23 +45,23 @@ impl TimerId {
 /// }
 ///
 /// let timers = ThreadTimers::new();
-/// let (tell, told) = std::sync::mpsc::channel();
-/// retry_later(&timers, Job::new(move || tell.send("ran").unwrap()));
-/// assert_eq!(told.recv(), Ok("ran"));
+/// let (tx, rx) = std::sync::mpsc::channel();
+/// retry_later(&timers, Job::new(move || tx.send("ran").unwrap()));
+/// assert_eq!(rx.recv(), Ok("ran"));
 /// ```
 pub trait Timers: Send + Sync {
-    /// Runs `job` once, when at least `delay` has passed.
+    /// Schedules `job` to run once after at least `delay`, and returns the timer's ID.
     ///
-    /// It runs on the timers' own thread and must not block: it hands work on to an executor. Timers that are due at the same moment
-    /// run in the order in which they were set.
+    /// The job runs on the timer thread and must not block; it should pass longer work to an executor. Timers
+    /// with the same deadline fire in the order they were scheduled.
     ///
     /// # Errors
-    /// [`Rejected`] with the same job when no timer can be set.
+    /// Returns the job in [`Rejected`] if the timer cannot be scheduled.
     fn once(&self, delay: Duration, job: Job) -> Result<TimerId, Rejected<Job>>;
 
-    /// Takes a timer back; `None` when it has run, runs now or was cancelled before.
+    /// Cancels a timer and returns its job, which has not run.
     ///
-    /// Whoever gets the job back knows that it has not run and never will.
+    /// Returns `None` if the job has already started or the timer was already cancelled.
     fn cancel(&self, timer: TimerId) -> Option<Job>;
 }
 

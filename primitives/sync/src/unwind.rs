@@ -1,17 +1,15 @@
-//! Containing the panics of user code.
+//! Helpers for catching panics in user code.
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-/// What a panic carried.
+/// A panic payload.
 pub type Payload = Box<dyn Any + Send>;
 
-/// Runs user code and returns the payload if it panics.
+/// Calls `f` and returns its result, catching any panic.
 ///
-/// The caller restores its own invariants; nothing that `f` touched is used again unless its owner allows that.
-///
-/// # Errors
-/// What the panic carried.
+/// Unwind safety is not checked. After a panic, the caller must restore its own invariants and must not reuse
+/// state that `f` touched unless the owner of that state allows it.
 ///
 /// ```
 /// use folio_sync::unwind;
@@ -21,13 +19,17 @@ pub type Payload = Box<dyn Any + Send>;
 /// assert_eq!(unwind::message(&*payload), "out of ink");
 /// unwind::discard(payload);
 /// ```
+///
+/// # Errors
+/// Returns the panic payload if `f` panics.
 pub fn catch<R>(f: impl FnOnce() -> R) -> Result<R, Payload> {
     catch_unwind(AssertUnwindSafe(f))
 }
 
-/// Has panics printed at once, whichever thread of whichever test is the first.
+/// Installs a panic hook that writes directly to stderr, bypassing test output capture.
 ///
-/// What a test's threads print is gathered in one buffer, behind a lock that `ThreadSanitizer` does not see: two panics that a test wants would be a race.
+/// Captured output goes to a buffer whose lock is invisible to `ThreadSanitizer`, so two expected panics in
+/// one test would be reported as a data race.
 #[cfg(tsan)]
 extern "C" fn print_panics_at_once() {
     std::panic::set_hook(Box::new(|panic| {
@@ -36,16 +38,17 @@ extern "C" fn print_panics_at_once() {
     }));
 }
 
-/// Called before `main`, when there is one thread.
-// SAFETY: the linker gathers pointers to functions in this section, which the process calls as it starts; this one takes none of their arguments.
+/// Installs the panic hook before `main`, while the process is single-threaded.
+// SAFETY: `.init_array` holds function pointers that are called at process startup. This function ignores the
+// arguments passed to it.
 #[cfg(tsan)]
 #[used]
 #[unsafe(link_section = ".init_array")]
 static BEFORE_MAIN: extern "C" fn() = print_panics_at_once;
 
-/// Drops a payload whose own destructor may panic again.
+/// Drops a panic payload, catching any panic from its destructor.
 ///
-/// When it does, what that second panic carried is leaked: its destructor could panic again, and so on.
+/// The payload of such a second panic is leaked, because its destructor could panic too.
 pub fn discard(payload: Payload) {
     if let Err(again) = catch(move || drop(payload)) {
         std::mem::forget(again);
@@ -102,7 +105,7 @@ pub fn clear<T>(values: &mut Vec<T>) {
     }
 }
 
-/// The message of a panic, if it was a string.
+/// Returns the panic message, or a placeholder if the payload is not a string.
 pub fn message(payload: &(dyn Any + Send)) -> &str {
     if let Some(text) = payload.downcast_ref::<&'static str>() {
         text

@@ -113,7 +113,7 @@ fn jobs_and_rejections_say_what_they_are_without_their_content() {
     let job = Job::shared(shared);
     assert_eq!(format!("{job:?}"), "Job::Shared");
     let rejected = Rejected::new(job, RejectReason::Full);
-    assert_eq!(format!("{rejected}"), "not taken: the queue is full");
+    assert_eq!(format!("{rejected}"), "submission rejected: the queue is full");
     assert_eq!(format!("{rejected:?}"), "Rejected { reason: Full, .. }");
     assert!((&rejected as &dyn Error).source().is_none());
     rejected.into_inner().forget();

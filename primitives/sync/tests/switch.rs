@@ -184,7 +184,7 @@ fn injected_failures_are_for_models_only() {
 }
 
 #[test]
-#[should_panic(expected = "always fails never ends")]
+#[should_panic(expected = "`k` must be at least 2")]
 fn failing_every_time_is_refused() {
     drop(spurious_every(1));
 }

@@ -418,7 +418,7 @@ fn delays_without_end_are_accepted() {
 }
 
 #[test]
-#[should_panic(expected = "a thread's name contains no zero byte")]
+#[should_panic(expected = "thread name must not contain null bytes")]
 fn a_name_with_a_zero_byte_is_refused_when_given() {
     drop(ThreadTimers::builder().thread_name("a\0b"));
 }

@@ -1,31 +1,32 @@
-//! An allocator for models, which gives no address twice.
+//! An allocator that prevents address reuse within one execution of a loom model.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 use std::ptr;
 
-/// What is written into memory that waits for the end of its execution.
+/// A list node written into a block whose deallocation is deferred until the next execution.
 struct Kept {
     next: *mut Self,
     layout: Layout,
 }
 
-// A checker runs all threads of one execution on one thread of the system, so this is one list an execution.
+// Loom runs all threads of an execution on one OS thread, so they share this list.
 std::thread_local! {
-    /// Without a destructor: there until the thread's last free.
+    /// The head of the list. It has no destructor, so it remains accessible during thread exit.
     static KEPT: Cell<*mut Kept> = const { Cell::new(ptr::null_mut()) };
 }
 
-/// The least alignment of what is kept: a cache line.
+/// The minimum alignment at which deallocation is deferred: one cache line.
 const LEAST: usize = 64;
 
-/// The system's allocator, which gives memory that is aligned to 64 bytes or more no second time within an execution of a model.
+/// An allocator that never reuses a block aligned to 64 bytes or more within one execution of a model.
 ///
-/// A model must do the same again when loom runs a schedule again. A compare-and-set of a word that holds an address does not, if what it
-/// expects is an old value: whether that is the new one's address depends on where the allocator happened to put it. Loom then goes on by
-/// what it noted for another run, and fails in its own account (`assertion left != right failed` in its `atomic.rs`), or misses schedules.
+/// Loom requires a model to be deterministic when a schedule is replayed. Address reuse breaks this: a
+/// compare-and-swap that expects a stale pointer succeeds or fails depending on where the allocator placed
+/// the new block. Loom then misses schedules or fails an internal check (`assertion left != right failed` in
+/// its `atomic.rs`).
 ///
-/// There under `--cfg loom` only.
+/// Wraps the system allocator. Available only under `--cfg loom`.
 ///
 /// ```
 /// #[global_allocator]
@@ -34,35 +35,35 @@ const LEAST: usize = 64;
 #[derive(Debug)]
 pub struct FreshAddresses;
 
-// SAFETY: what `alloc` gives is the system's. What `dealloc` takes is given back to the system later, with the layout that it came with, or
-// at once.
+// SAFETY: all blocks come from `System`. `dealloc` returns each block to `System` with its original layout,
+// either immediately or through `reset`.
 unsafe impl GlobalAlloc for FreshAddresses {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        // SAFETY: the caller's obligation.
+        // SAFETY: the caller upholds the contract of `GlobalAlloc::alloc`.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, memory: *mut u8, layout: Layout) {
         if layout.align() < LEAST || layout.size() < size_of::<Kept>() {
-            // SAFETY: the caller's obligation.
+            // SAFETY: the caller upholds the contract of `GlobalAlloc::dealloc`.
             unsafe { System.dealloc(memory, layout) };
             return;
         }
         #[expect(clippy::cast_ptr_alignment, reason = "aligned to a cache line")]
         let kept = memory.cast::<Kept>();
-        // SAFETY: the memory is the caller's to free, large enough and aligned.
+        // SAFETY: the caller has given up the block, and its size and alignment were checked above.
         unsafe { kept.write(Kept { next: KEPT.get(), layout }) };
         KEPT.set(kept);
     }
 }
 
-/// Begins an execution: frees what was kept from the one before.
+/// Frees the blocks deferred by the previous execution.
 pub(crate) fn reset() {
     let mut next = KEPT.replace(ptr::null_mut());
     while !next.is_null() {
-        // SAFETY: written by `dealloc`, and in the list once.
+        // SAFETY: `dealloc` initialized this node, and it appears in the list only once.
         let kept = unsafe { next.read() };
-        // SAFETY: `dealloc` took it over, with this layout, and it is not in the list any more.
+        // SAFETY: `dealloc` took ownership of the block with this layout, and the block has been unlinked.
         unsafe { System.dealloc(next.cast(), kept.layout) };
         next = kept.next;
     }
@@ -72,11 +73,11 @@ pub(crate) fn reset() {
 mod tests {
     use super::*;
 
-    /// Allocates and frees as often; tells how many addresses there were.
+    /// Allocates and frees a block 100 times and returns the number of distinct addresses.
     fn addresses(layout: Layout) -> usize {
         let mut seen = std::collections::BTreeSet::new();
         for _ in 0..100 {
-            // SAFETY: the layout has a size.
+            // SAFETY: the layout has a non-zero size.
             let memory = unsafe { FreshAddresses.alloc(layout) };
             seen.insert(memory.addr());
             // SAFETY: allocated above, with this layout.
@@ -87,12 +88,12 @@ mod tests {
 
     #[test]
     fn an_address_comes_back_in_another_execution_alone() {
-        let line = Layout::from_size_align(1024, LEAST).expect("a layout");
+        let line = Layout::from_size_align(1024, LEAST).expect("layout should be valid");
         assert_eq!(addresses(line), 100);
         reset();
         assert_eq!(KEPT.get(), ptr::null_mut());
-        let less = Layout::from_size_align(1024, 8).expect("a layout");
-        assert!(addresses(less) < 100, "what is aligned to less comes back");
+        let less = Layout::from_size_align(1024, 8).expect("layout should be valid");
+        assert!(addresses(less) < 100, "blocks with a smaller alignment should be reused");
         reset();
     }
 }

@@ -1,4 +1,4 @@
-//! A global allocator that counts.
+//! A global allocator that counts allocations and deallocations.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
@@ -29,15 +29,15 @@ static NEXT: AtomicUsize = AtomicUsize::new(0);
 static PAUSED: AtomicBool = AtomicBool::new(false);
 
 std::thread_local! {
-    /// The shard of this thread; `SHARDS` before the first allocation.
+    /// This thread's shard index, or `SHARDS` if none has been assigned yet.
     static SHARD: Cell<usize> = const { Cell::new(SHARDS) };
 }
 
 fn shard() -> &'static Shard {
-    // Without a destructor the value is there until the thread's last allocation.
+    // `SHARD` has no destructor, so it remains accessible during thread exit.
     let index = SHARD.with(|shard| {
         if shard.get() == SHARDS {
-            // Relaxed: any even distribution of threads does.
+            // Relaxed: the counter only spreads threads evenly over the shards.
             shard.set(NEXT.fetch_add(1, Ordering::Relaxed) % SHARDS);
         }
         shard.get()
@@ -45,7 +45,7 @@ fn shard() -> &'static Shard {
     &COUNTS[index]
 }
 
-/// Counts the allocations of all threads and passes them on to another allocator.
+/// An allocator wrapper that counts the allocations of all threads.
 ///
 /// ```
 /// use folio_sync::test_util::alloc::{self, Counting, Counts};
@@ -68,26 +68,26 @@ fn shard() -> &'static Shard {
 pub struct Counting<A = System>(A);
 
 impl Counting<System> {
-    /// Counts in front of the system's allocator.
+    /// Creates a counting wrapper around the system allocator.
     pub const fn system() -> Self {
         Self(System)
     }
 }
 
 impl<A> Counting<A> {
-    /// Counts in front of another allocator.
+    /// Creates a counting wrapper around `allocator`.
     pub const fn new(allocator: A) -> Self {
         Self(allocator)
     }
 }
 
-/// Stops counting, on all threads: what is timed meanwhile does not pay for the counters.
+/// Pauses counting on all threads, so that timed code does not pay for counter updates.
 pub fn pause() {
-    // Relaxed: a switch that publishes nothing; a thread that runs now may see it late.
+    // Relaxed: the flag publishes no data, and running threads may observe it late.
     PAUSED.store(true, Ordering::Relaxed);
 }
 
-/// Counts again after a [`pause`].
+/// Resumes counting after a [`pause`].
 pub fn resume() {
     // Relaxed: as in `pause`.
     PAUSED.store(false, Ordering::Relaxed);
@@ -103,7 +103,7 @@ fn count_allocation(bytes: usize) {
         return;
     }
     let shard = shard();
-    // Relaxed: counts that publish nothing; who reads them has synchronised with the threads that it asks about.
+    // Relaxed: the counters publish no data. Readers synchronize with the measured threads separately.
     shard.allocations.fetch_add(1, Ordering::Relaxed);
     shard.allocated_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
 }
@@ -118,10 +118,10 @@ fn count_free(bytes: usize) {
     shard.freed_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
 }
 
-// SAFETY: every call is passed on unchanged to an allocator that keeps the contract; counting allocates nothing and does not unwind.
+// SAFETY: every call is forwarded unchanged to another `GlobalAlloc`. Counting neither allocates nor unwinds.
 unsafe impl<A: GlobalAlloc> GlobalAlloc for Counting<A> {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        // SAFETY: the caller's obligations are those of the inner call.
+        // SAFETY: the inner call has the same contract, which the caller upholds.
         let block = unsafe { self.0.alloc(layout) };
         if !block.is_null() {
             count_allocation(layout.size());
@@ -130,7 +130,7 @@ unsafe impl<A: GlobalAlloc> GlobalAlloc for Counting<A> {
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        // SAFETY: the caller's obligations are those of the inner call.
+        // SAFETY: the inner call has the same contract, which the caller upholds.
         let block = unsafe { self.0.alloc_zeroed(layout) };
         if !block.is_null() {
             count_allocation(layout.size());
@@ -139,7 +139,7 @@ unsafe impl<A: GlobalAlloc> GlobalAlloc for Counting<A> {
     }
 
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, new_size: usize) -> *mut u8 {
-        // SAFETY: the caller's obligations are those of the inner call.
+        // SAFETY: the inner call has the same contract, which the caller upholds.
         let moved = unsafe { self.0.realloc(block, layout, new_size) };
         if !moved.is_null() {
             count_free(layout.size());
@@ -150,17 +150,17 @@ unsafe impl<A: GlobalAlloc> GlobalAlloc for Counting<A> {
 
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
         count_free(layout.size());
-        // SAFETY: the caller's obligations are those of the inner call.
+        // SAFETY: the inner call has the same contract, which the caller upholds.
         unsafe { self.0.dealloc(block, layout) }
     }
 }
 
-/// What was counted up to a moment.
+/// A snapshot of the allocation counters.
 ///
-/// The difference of two is what happened between them.
+/// Subtract an earlier snapshot to get the activity between the two.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Blocks allocated; a reallocation counts as one more and one less.
+    /// Blocks allocated. A reallocation counts as one allocation and one free.
     pub allocations: u64,
     /// Blocks freed.
     pub frees: u64,
@@ -171,9 +171,9 @@ pub struct Counts {
 }
 
 impl Counts {
-    /// What all threads did up to now; zero unless [`Counting`] is the global allocator.
+    /// Returns the totals for all threads, which are zero unless [`Counting`] is the global allocator.
     ///
-    /// What a thread does at the same time may be missing: join it or hear from it first.
+    /// Concurrent allocations may be missed. Join or otherwise synchronize with the measured threads first.
     pub fn now() -> Self {
         let mut sum = Self::default();
         for shard in &COUNTS {
@@ -186,7 +186,7 @@ impl Counts {
         sum
     }
 
-    /// Bytes allocated and not freed.
+    /// Returns the bytes allocated minus the bytes freed.
     pub fn live_bytes(&self) -> i64 {
         self.allocated_bytes.cast_signed() - self.freed_bytes.cast_signed()
     }

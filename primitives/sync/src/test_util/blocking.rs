@@ -1,29 +1,31 @@
-//! Reporting callbacks that block.
+//! Detection of blocking calls in callbacks.
 
 use std::cell::RefCell;
 
 /// A blocking call that was made inside a callback.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Blocked {
-    /// The blocking function, or that the callback did not return within its limit.
+    /// The name of the blocking function, or [`Blocked::OVERDUE`].
     pub call: &'static str,
 }
 
 impl Blocked {
-    /// The [`call`](Self::call) of a callback that had not returned after its limit.
+    /// The value of [`call`](Self::call) for a callback that exceeded its time limit.
     pub const OVERDUE: &'static str = "not returned within the limit";
 }
 
 std::thread_local! {
-    /// The reports of the watch that is open on this thread, if one is.
+    /// The reports for this thread's innermost `watch_for_blocking` call, if one is active.
     static REPORTS: RefCell<Option<Vec<Blocked>>> = const { RefCell::new(None) };
 }
 
-/// Runs `callback` and returns with its result each blocking call of [`thread`](crate::thread) that it made.
+/// Runs `callback` and returns its result and the blocking [`thread`](crate::thread) calls that it made.
 ///
-/// Park, timed park, sleep and join of this crate are seen when they are called, whether or not they then had to wait; a lock is not.
-/// What blocks in other ways, such as a channel of the standard library, only a time limit sees: see `ManualExecutor::report_after`.
-/// Watches nest: the inner one has what happened inside it. In models nothing is reported.
+/// Every call to this crate's `park`, `park_timeout`, `sleep` and `join` is reported, even if it returned
+/// immediately. Locks, standard library channels and other ways of blocking are not detected; use
+/// `ManualExecutor::report_after` to catch those with a time limit.
+///
+/// If calls are nested, only the innermost receives a report. Nothing is reported under loom or shuttle.
 ///
 /// ```
 /// use folio_sync::test_util::watch_for_blocking;
@@ -51,13 +53,14 @@ pub fn watch_for_blocking<R>(callback: impl FnOnce() -> R) -> (R, Vec<Blocked>) 
     (result, reported)
 }
 
-/// Notes a blocking call, if this thread is inside a watched callback.
+/// Records a blocking call if the current thread is inside `watch_for_blocking`.
 pub(crate) fn note(call: &'static str) {
-    // A checker runs all its threads on one: what one of them calls says nothing about the callback of another.
+    // Loom and shuttle run all threads on one OS thread, so the call could be attributed to another thread's
+    // callback.
     if cfg!(any(loom, shuttle)) {
         return;
     }
-    // Thread-locals may be gone while the thread exits: then nothing is watched.
+    // The thread-local may already be destroyed during thread exit, when no callback is being watched.
     let _gone = REPORTS.try_with(|reports| {
         if let Some(reports) = reports.borrow_mut().as_mut() {
             reports.push(Blocked { call });

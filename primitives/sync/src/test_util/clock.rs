@@ -1,4 +1,4 @@
-//! The hand-set clock.
+//! A manually advanced clock for tests.
 
 use std::fmt;
 #[cfg(not(tsan))]
@@ -10,10 +10,11 @@ use std::time::{Duration, SystemTime};
 use crate::Arc;
 use crate::time::{Clock, Instant, nanos};
 
-/// A clock that stands still until the test moves it.
+/// A [`Clock`] that advances only when the test advances it.
 ///
-/// Its monotonic time begins at [`Instant::ORIGIN`], its wall time at the Unix epoch. Clones are the same clock. In models reading it is
-/// not a step of the schedule and orders nothing.
+/// Monotonic time starts at [`Instant::ORIGIN`] and wall-clock time at the Unix epoch. Clones share the same
+/// time. Under loom and shuttle, reading the clock is not a scheduling point and does not synchronize
+/// threads.
 ///
 /// ```
 /// use std::time::{Duration, SystemTime};
@@ -22,9 +23,9 @@ use crate::time::{Clock, Instant, nanos};
 /// use folio_sync::time::Clock;
 ///
 /// let clock = ManualClock::new();
-/// let began = clock.now();
+/// let start = clock.now();
 /// clock.advance(Duration::from_secs(2));
-/// assert_eq!(clock.now().since(began), Duration::from_secs(2));
+/// assert_eq!(clock.now().since(start), Duration::from_secs(2));
 /// assert_eq!(clock.coarse(), clock.now());
 ///
 /// clock.hold_coarse();
@@ -34,34 +35,36 @@ use crate::time::{Clock, Instant, nanos};
 /// assert_eq!(clock.coarse(), clock.now());
 ///
 /// clock.set_wall(SystemTime::UNIX_EPOCH);
-/// assert_eq!(clock.now().since(began), Duration::from_millis(2007), "setting the time of day moves no other");
+/// assert_eq!(clock.now().since(start), Duration::from_millis(2007), "monotonic time is unchanged");
 /// ```
 #[derive(Clone)]
 pub struct ManualClock {
     shared: Arc<Shared>,
 }
 
-// Relaxed everywhere: numbers that publish nothing. The standard atomics and `Arc`, in models too: the clock is not what is checked.
+// All accesses are Relaxed because the times publish no other data. The clock is not under test, so it uses
+// the standard atomics and `Arc` even under loom and shuttle.
 #[derive(Default)]
 struct Shared {
     /// The monotonic time in nanoseconds.
     now: AtomicU64,
-    /// The coarse time in nanoseconds; follows `now` unless it is held.
+    /// The coarse time in nanoseconds. Follows `now` unless `coarse_held` is set.
     coarse: AtomicU64,
     coarse_held: AtomicBool,
-    /// The time of day in nanoseconds since the Unix epoch.
+    /// The wall-clock time in nanoseconds since the Unix epoch.
     wall: AtomicU64,
 }
 
 impl ManualClock {
-    /// A clock at its origin.
+    /// Creates a clock set to [`Instant::ORIGIN`].
     pub fn new() -> Self {
         Self { shared: Arc::new(Shared::default()) }
     }
 
-    /// Moves the clock on: the monotonic, the wall and, unless held, the coarse time.
+    /// Advances the monotonic time, the wall-clock time and, unless it is frozen, the coarse time.
     ///
-    /// Fires no timers: [`ManualTimers::advance`](super::ManualTimers::advance) or [`fire_due`](super::ManualTimers::fire_due) does.
+    /// This does not fire timers. Use [`ManualTimers::advance`](super::ManualTimers::advance) or
+    /// [`fire_due`](super::ManualTimers::fire_due) for that.
     pub fn advance(&self, by: Duration) {
         let by = nanos(by);
         let later = |time: u64| Some(time.saturating_add(by));
@@ -73,39 +76,40 @@ impl ManualClock {
         }
     }
 
-    /// Moves the clock on to this moment; does nothing when it is past.
+    /// Advances the clock to `moment`. Does nothing if `moment` is in the past.
     pub fn advance_to(&self, moment: Instant) {
         self.advance(moment.since(self.now()));
     }
 
-    /// Lets the coarse time stand where it is while the clock moves on.
+    /// Freezes the coarse time until [`release_coarse`](Self::release_coarse) is called.
     pub fn hold_coarse(&self) {
         // Relaxed: see `Shared`.
         self.shared.coarse_held.store(true, Ordering::Relaxed);
     }
 
-    /// Sets the coarse time to this moment and holds it there.
+    /// Sets the coarse time to `moment` and freezes it.
     ///
     /// # Panics
-    /// When the moment is ahead of the clock or before the present coarse time: no clock does that.
+    /// Panics if `moment` is after the precise time or before the current coarse time, which would violate
+    /// the [`Clock`] contract.
     pub fn set_coarse(&self, moment: Instant) {
-        assert!(moment <= self.now(), "the coarse time is never ahead of the exact one");
-        assert!(moment >= self.coarse(), "the coarse time never goes back");
+        assert!(moment <= self.now(), "coarse time must not be ahead of the precise time");
+        assert!(moment >= self.coarse(), "coarse time must not decrease");
         self.hold_coarse();
         // Relaxed: see `Shared`.
         self.shared.coarse.store(moment.as_nanos(), Ordering::Relaxed);
     }
 
-    /// Lets the coarse time catch up and follow the clock again.
+    /// Unfreezes the coarse time and advances it to the precise time.
     pub fn release_coarse(&self) {
         // Relaxed: see `Shared`.
         self.shared.coarse_held.store(false, Ordering::Relaxed);
         self.catch_up();
     }
 
-    /// Sets the time of day, forward or back.
+    /// Sets the wall-clock time, which may move backward.
     ///
-    /// A time before the Unix epoch becomes the epoch.
+    /// Times before the Unix epoch are clamped to the epoch.
     pub fn set_wall(&self, time: SystemTime) {
         let since_epoch = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         // Relaxed: see `Shared`.
@@ -113,7 +117,7 @@ impl ManualClock {
     }
 
     fn catch_up(&self) {
-        // Relaxed: see `Shared`. The maximum keeps the time from going back when two threads move the clock.
+        // Relaxed: see `Shared`. `fetch_max` keeps the time monotonic if two threads advance the clock.
         self.shared.coarse.fetch_max(self.now().as_nanos(), Ordering::Relaxed);
     }
 }

@@ -1,4 +1,4 @@
-//! The hand-stepped executor.
+//! A manually driven executor for tests.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -11,14 +11,14 @@ use super::watchdog::Watchdog;
 use crate::{Arc, Executor, Job, Mutex, RejectReason, Rejected, SerialExecutor, unwind};
 
 crate::thread_local! {
-    /// The hand-stepped executors whose jobs this thread is inside of, the innermost last.
+    /// The manual executors that are running a job on this thread, innermost last.
     static CURRENT: RefCell<Vec<*const ()>> = RefCell::new(Vec::new());
 }
 
-/// A serial executor that runs a job when the test says so.
+/// A serial executor that queues jobs until the test runs them.
 ///
-/// It refuses on demand, counts what it was handed and reports jobs that block. Clones are the same executor. A test that steps it
-/// from several threads does so from one at a time: it is serial only as long as the test is.
+/// It can inject rejections, counts submissions and reports jobs that block. Clones share the same queue.
+/// Serial execution is not enforced, so the test must run jobs from only one thread at a time.
 ///
 /// ```
 /// use folio_sync::test_util::ManualExecutor;
@@ -28,7 +28,7 @@ crate::thread_local! {
 /// executor.submit(Job::new(|| ())).unwrap();
 /// assert_eq!(executor.queued(), 1);
 /// assert!(executor.run_next());
-/// assert!(!executor.run_next(), "nothing is left");
+/// assert!(!executor.run_next(), "the queue is empty");
 ///
 /// executor.refuse_next(1);
 /// assert!(executor.submit(Job::new(|| ())).is_err());
@@ -54,24 +54,24 @@ struct State {
 }
 
 impl ManualExecutor {
-    /// An executor with nothing queued that takes every job.
+    /// Creates an executor with an empty, unbounded queue.
     pub fn new() -> Self {
         Self { shared: Arc::new(Mutex::new(State::default())) }
     }
 
-    /// An executor that refuses a job when this many are queued.
+    /// Creates an executor that rejects submissions while `capacity` jobs are queued.
     ///
-    /// The continuation of its running job is taken all the same.
+    /// The running job can still [`resubmit`](SerialExecutor::resubmit) a continuation.
     pub fn bounded(capacity: usize) -> Self {
         let executor = Self::new();
         executor.shared.lock().capacity = Some(capacity);
         executor
     }
 
-    /// Runs the oldest job on this thread; whether there was one.
+    /// Runs the oldest job on the current thread. Returns `false` if the queue was empty.
     ///
     /// # Panics
-    /// When the job does; the executor can be used on.
+    /// Panics if the job panics. The executor remains usable.
     pub fn run_next(&self) -> bool {
         let Some(job) = self.take_next() else { return false };
         #[cfg(not(any(loom, shuttle)))]
@@ -86,7 +86,8 @@ impl ManualExecutor {
         drop(inside);
         #[cfg(not(any(loom, shuttle)))]
         drop(watch);
-        // Only then: in models, which report nothing, the lock would order what the code under test does not.
+        // Lock only if there are reports. Models produce none, and locking would add synchronization that the
+        // code under test does not have.
         if !blocked.is_empty() {
             self.shared.lock().blocked.append(&mut blocked);
         }
@@ -96,10 +97,10 @@ impl ManualExecutor {
         true
     }
 
-    /// Runs jobs until none is queued, those that they queue among them; how many.
+    /// Runs jobs, including newly submitted ones, until the queue is empty. Returns the number of jobs run.
     ///
     /// # Panics
-    /// When a job does.
+    /// Panics if a job panics.
     pub fn run_all(&self) -> usize {
         let mut count = 0;
         while self.run_next() {
@@ -108,49 +109,50 @@ impl ManualExecutor {
         count
     }
 
-    /// Takes the oldest job out without running it.
+    /// Removes and returns the oldest job, if any, without running it.
     pub fn take_next(&self) -> Option<Job> {
         self.shared.lock().queue.pop_front()
     }
 
-    /// Refuses the next `count` jobs that are offered.
+    /// Rejects the next `count` submissions with [`RejectReason::Refused`].
     pub fn refuse_next(&self, count: usize) {
         self.shared.lock().refuse_next = count;
     }
 
-    /// Refuses every `k`-th job that is offered from now on; 0 refuses none.
+    /// Rejects every `k`-th subsequent submission with [`RejectReason::Refused`]. Pass 0 to disable.
     pub fn refuse_every(&self, k: usize) {
         let mut state = self.shared.lock();
         state.refuse_every = k;
         state.offered = 0;
     }
 
-    /// Refuses every job from now on as closed; those queued can still be run.
+    /// Rejects all further submissions with [`RejectReason::Closed`]. Queued jobs can still be run.
     pub fn close(&self) {
         self.shared.lock().closed = true;
     }
 
-    /// How many jobs are queued.
+    /// Returns the number of queued jobs.
     pub fn queued(&self) -> usize {
         self.shared.lock().queue.len()
     }
 
-    /// How many jobs were taken so far.
+    /// Returns the total number of accepted jobs.
     pub fn submissions(&self) -> usize {
         self.shared.lock().submissions
     }
 
-    /// How many jobs were taken from outside of this executor.
+    /// Returns the number of accepted jobs that were submitted from outside this executor's jobs.
     ///
-    /// These are the hand-overs from one thread to another.
+    /// On a real executor, each would be a handoff between threads.
     pub fn handovers(&self) -> usize {
         self.shared.lock().handovers
     }
 
-    /// Reports each job that has not returned after this limit, while it is inside.
+    /// Reports each job that is still running after `limit`, without waiting for it to return.
     ///
-    /// It catches what blocks in ways that [`watch_for_blocking`] does not see. A job that must be seen to block need not be timed: let
-    /// it block until [`wait_for_blocked`](Self::wait_for_blocked) has returned. Not offered to models, which have no time.
+    /// This catches blocking that [`watch_for_blocking`] cannot detect. To test for a report without
+    /// depending on timing, keep the job blocked until [`wait_for_blocked`](Self::wait_for_blocked) returns.
+    /// Not available under loom or shuttle, which do not model time.
     ///
     /// ```
     /// use std::sync::mpsc;
@@ -176,7 +178,7 @@ impl ManualExecutor {
         drop(earlier);
     }
 
-    /// Waits until there are reports of jobs that blocked, and takes them.
+    /// Waits until a job is reported as blocking, then removes and returns all reports.
     #[cfg(not(any(loom, shuttle)))]
     pub fn wait_for_blocked(&self) -> Vec<Blocked> {
         loop {
@@ -188,7 +190,7 @@ impl ManualExecutor {
         }
     }
 
-    /// Takes the reports of jobs that blocked.
+    /// Removes and returns all reports of jobs that blocked.
     pub fn take_blocked(&self) -> Vec<Blocked> {
         std::mem::take(&mut self.shared.lock().blocked)
     }
@@ -248,7 +250,7 @@ impl Executor for ManualExecutor {
 impl SerialExecutor for ManualExecutor {
     fn is_current(&self) -> bool {
         let identity = self.identity();
-        // Thread-locals may be gone while the thread exits: then it is inside no job.
+        // The thread-local may already be destroyed during thread exit, when no job is running.
         CURRENT.try_with(|current| current.borrow().contains(&identity)).unwrap_or(false)
     }
 
@@ -257,7 +259,7 @@ impl SerialExecutor for ManualExecutor {
     }
 }
 
-/// Marks the thread as inside a job, until dropped.
+/// A guard that marks the current thread as running a job.
 struct Inside(());
 
 impl Inside {

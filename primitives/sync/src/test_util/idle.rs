@@ -1,8 +1,8 @@
-//! Counting how often a thread gave others a chance.
+//! Per-thread counts of spin hints and yields.
 
 use std::cell::Cell;
 
-/// How often a thread hinted that it spins, and yielded, through this crate.
+/// The number of spin hints and yields that a thread has issued through this crate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Idled {
@@ -16,7 +16,9 @@ std::thread_local! {
     static IDLED: Cell<Idled> = const { Cell::new(Idled { spins: 0, yields: 0 }) };
 }
 
-/// What this thread has spun and yielded since it began. Not offered to models, which run all threads on one.
+/// Returns the current thread's total spin and yield counts.
+///
+/// Not available under loom or shuttle, which run all threads on one OS thread.
 ///
 /// ```
 /// use folio_sync::test_util::idled;
@@ -32,7 +34,7 @@ pub fn idled() -> Idled {
 }
 
 pub(crate) fn note_spin() {
-    // Thread-locals that need no destructor are there until the thread is gone.
+    // `IDLED` has no destructor, so it remains accessible during thread exit.
     IDLED.with(|idled| idled.set(Idled { spins: idled.get().spins + 1, ..idled.get() }));
 }
 

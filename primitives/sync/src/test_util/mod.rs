@@ -1,11 +1,12 @@
-//! What tests and models of concurrent code need.
+//! Utilities for testing and model-checking concurrent code.
 //!
-//! Hand-stepped executors, clocks and timers, pause points, tracked payloads, the runners of models, a counting allocator.
-//! Public, so that whoever builds on these crates can test in the same way; behind the feature `test-util`, which belongs into
-//! development dependencies only. The counting allocator alone is behind `count-allocations`.
+//! This module provides a manually driven executor, clock and timers, pause points, tracked values, model
+//! runners and a counting allocator. Enable it with the `test-util` feature, in `dev-dependencies` only. The
+//! `count-allocations` feature enables just the counting allocator.
 //!
-//! `model`, `Model` and `FreshAddresses` are there under `--cfg loom`, `shuttle_check` under `--cfg shuttle`, `alloc` and `pause` without either: the
-//! [crate's page](crate#models-of-your-own) tells how to run models.
+//! `model`, `Model` and `FreshAddresses` require `--cfg loom`, and `shuttle_check` requires `--cfg shuttle`.
+//! `alloc` and `pause` are unavailable under either flag. See [Writing models](crate#writing-models) for
+//! setup.
 
 #[cfg(all(feature = "test-util", any(loom, all(doc, not(doctest)))))]
 mod addresses;
@@ -21,7 +22,7 @@ mod executor;
 pub(crate) mod idle;
 #[cfg(feature = "test-util")]
 pub(crate) mod inject;
-// Documented without a checker too, but not tested: its examples need one.
+// Included in rustdoc builds without loom, but not in doctests, because its examples need loom.
 #[cfg(all(feature = "test-util", any(loom, all(doc, not(doctest)))))]
 mod model;
 #[cfg(all(feature = "test-util", not(any(loom, shuttle))))]

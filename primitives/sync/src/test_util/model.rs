@@ -1,4 +1,4 @@
-//! The one way in which models are run.
+//! The runner for loom models.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
@@ -7,22 +7,23 @@ use std::time::Instant;
 use super::tracked::register;
 use super::{addresses, inject};
 
-/// The fewest executions below which a model is taken to see nothing.
+/// The minimum number of executions. Fewer suggests that loom is not tracking the code under test.
 const FEWEST: u64 = 20;
 
-/// The preemption bound that gates.
+/// The default and minimum preemption bound.
 const BOUND: usize = 3;
 
-/// One model: a body that loom runs under every schedule up to a bound.
+/// A test that loom runs under every thread schedule, up to a preemption bound.
 ///
-/// There under `--cfg loom` only. `FOLIO_LOOM_BOUND` sets a larger bound than 3 for a longer hunt.
+/// The bound defaults to 3. Set the `FOLIO_LOOM_BOUND` environment variable to a larger value for a deeper
+/// search. Available only under `--cfg loom`.
 ///
 /// ```
 /// use folio_sync::atomic::{AtomicUsize, Ordering};
 /// use folio_sync::test_util::Model;
 /// use folio_sync::{Arc, thread};
 ///
-/// Model::new("two additions").few_executions("one word, one operation a thread").check(|| {
+/// Model::new("two additions").few_executions("one atomic operation per thread").check(|| {
 ///     let count = Arc::new(AtomicUsize::new(0));
 ///     let other = Arc::clone(&count);
 ///     let thread = thread::spawn(move || other.fetch_add(1, Ordering::Relaxed));
@@ -40,44 +41,46 @@ pub struct Model {
 }
 
 impl Model {
-    /// A model of this name at the gating bound.
+    /// Creates a model that is identified by `name` in the test output.
     ///
     /// # Panics
-    /// When the environment caps loom's time or permutations or sets a bound below 3: such a run proves nothing.
+    /// Panics if `LOOM_MAX_DURATION`, `LOOM_MAX_PERMUTATIONS` or `LOOM_CHECKPOINT_FILE` is set, or if
+    /// `FOLIO_LOOM_BOUND` is not an integer of at least 3. A truncated search could pass despite a bug.
     pub fn new(name: &'static str) -> Self {
         for cap in ["LOOM_MAX_DURATION", "LOOM_MAX_PERMUTATIONS", "LOOM_CHECKPOINT_FILE"] {
-            assert!(std::env::var_os(cap).is_none(), "{cap} is set: a capped model proves nothing");
+            assert!(std::env::var_os(cap).is_none(), "{cap} must not be set: a capped model proves nothing");
         }
         let bound = match std::env::var("FOLIO_LOOM_BOUND") {
-            Ok(text) => text.parse().expect("FOLIO_LOOM_BOUND is a number"),
+            Ok(text) => text.parse().expect("FOLIO_LOOM_BOUND must be an unsigned integer"),
             Err(_) => BOUND,
         };
         assert!(bound >= BOUND, "FOLIO_LOOM_BOUND is {bound}: below {BOUND} real faults stay hidden");
         Self { name, bound, few: None, steps: false }
     }
 
-    /// Accepts fewer than 20 executions, for the reason given.
+    /// Allows the model to pass with fewer than 20 executions. `why` is printed with the result.
     #[must_use]
     pub fn few_executions(mut self, why: &'static str) -> Self {
         self.few = Some(why);
         self
     }
 
-    /// Also explores every order of the steps that are named by [`step!`](crate::step), within the bound.
+    /// Also explores every interleaving of [`step!`](crate::step) points within the preemption bound.
     ///
-    /// Loom reverses two accesses only if it remembers both, and of each word it remembers the last access alone: where two threads
-    /// load a word and then one of them stores to it, it never runs that store before the other's load. Steps make up for that, at the
-    /// price of many more executions.
+    /// Loom finds accesses to reorder by tracking only the last access to each atomic. If two threads load an
+    /// atomic and one then stores to it, loom never runs that store before the other thread's load. This
+    /// option covers such schedules at the cost of many more executions.
     #[must_use]
     pub fn at_every_step(mut self) -> Self {
         self.steps = true;
         self
     }
 
-    /// Runs the model to its end and prints how many executions that took.
+    /// Runs `body` under every schedule within the bound and prints the number of executions.
     ///
     /// # Panics
-    /// When an execution fails, or when there were fewer than 20 without a reason.
+    /// Panics if an execution fails, or if there are fewer than 20 executions and
+    /// [`few_executions`](Self::few_executions) was not called.
     pub fn check(self, body: impl Fn() + Send + Sync + 'static) {
         let executions = std::sync::Arc::new(AtomicU64::new(0));
         let counted = std::sync::Arc::clone(&executions);
@@ -91,9 +94,9 @@ impl Model {
         let steps = self.steps;
         let failing = Failing { name: self.name, executions: std::sync::Arc::clone(&executions) };
         builder.check(move || {
-            // Relaxed: a count that publishes nothing; all executions run on this thread.
+            // Relaxed: all executions run on this thread.
             counted.fetch_add(1, Ordering::Relaxed);
-            // An execution that failed may have left its injection and its values behind.
+            // Clear any state left by the previous execution, which may have failed.
             addresses::reset();
             inject::reset();
             register::reset();
@@ -112,13 +115,14 @@ impl Model {
         );
         assert!(
             executions >= FEWEST || self.few.is_some(),
-            "model {}: {executions} executions see nothing; fewer than {FEWEST} need a reason",
+            "model {}: too few executions ({executions}); fewer than {FEWEST} need a reason, \
+             set with `Model::few_executions`",
             self.name
         );
     }
 }
 
-/// Tells which model failed, and when.
+/// A guard that prints the model's name and execution number on panic.
 struct Failing {
     name: &'static str,
     executions: std::sync::Arc<AtomicU64>,
@@ -133,24 +137,24 @@ impl Drop for Failing {
     }
 }
 
-/// Runs a model at the gating bound: see [`Model::check`].
+/// Runs a loom model with the default settings. See [`Model::check`].
 ///
-/// There under `--cfg loom` only.
+/// Available only under `--cfg loom`.
 ///
 /// # Panics
-/// As [`Model::check`].
+/// Panics under the same conditions as [`Model::new`] and [`Model::check`].
 pub fn model(name: &'static str, body: impl Fn() + Send + Sync + 'static) {
     Model::new(name).check(body);
 }
 
-/// What makes loom try every order of named steps: each of them is an operation on one word that all share.
+/// Makes loom explore the interleavings of named steps by having each step update one shared atomic.
 #[cfg(loom)]
 pub(crate) mod pulse {
     use std::cell::Cell;
 
     use loom::sync::atomic::{AtomicUsize, Ordering};
 
-    // A checker runs all threads of one execution on one thread of the system.
+    // Loom runs all threads of an execution on one OS thread, so they share this flag.
     std::thread_local! {
         static ON: Cell<bool> = const { Cell::new(false) };
     }
@@ -159,16 +163,20 @@ pub(crate) mod pulse {
         static ref PULSE: AtomicUsize = AtomicUsize::new(0);
     }
 
-    /// Begins an execution; the word is made before there are threads that its making could order.
+    /// Enables or disables step exploration at the start of an execution.
+    ///
+    /// The atomic is initialized here, before any thread is spawned, so that its lazy initialization does not
+    /// synchronize threads.
     pub(super) fn reset(on: bool) {
         ON.set(on);
         beat();
     }
 
-    /// One step.
+    /// Adds a scheduling point if step exploration is enabled.
     pub(crate) fn beat() {
         if ON.get() {
-            // Relaxed: orders no memory; that it is a read-modify-write makes any two of them dependent.
+            // Relaxed: adds no synchronization, but loom treats any two read-modify-writes of one atomic as
+            // dependent.
             PULSE.fetch_add(1, Ordering::Relaxed);
         }
     }

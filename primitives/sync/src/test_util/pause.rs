@@ -1,4 +1,4 @@
-//! Stopping a thread at a named step of the code under test.
+//! Pauses a thread at a named step of the code under test.
 
 use std::cell::RefCell;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use crate::{Arc, OnceLock};
 
-/// On which side of a step a thread stops.
+/// Whether a thread pauses before or after a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum When {
-    /// The step has not happened yet.
+    /// Pause immediately before the step.
     Before,
-    /// The step has happened, and nothing after it.
+    /// Pause immediately after the step.
     After,
 }
 
@@ -24,9 +24,10 @@ const MISSED: u8 = 3;
 struct Shared {
     step: &'static str,
     when: When,
-    /// `ARMED`; then `STOPPED` by the thread that stops and `RELEASED` by the test; or `MISSED` when the operation ended before.
+    /// Starts as `ARMED`. The thread sets `STOPPED` when it pauses, and the test then sets `RELEASED`.
+    /// Becomes `MISSED` if the operation ends without reaching the step.
     phase: AtomicU8,
-    /// Where the thread stops after it has gone on from here.
+    /// The next stop, armed when the thread resumes from this one.
     next: OnceLock<Arc<Shared>>,
 }
 
@@ -35,12 +36,13 @@ impl Shared {
         Arc::new(Self { step, when, phase: AtomicU8::new(ARMED), next: OnceLock::new() })
     }
 
-    /// Looks again and again until the phase is another one.
+    /// Polls until the phase differs from `phase` and returns the new phase.
     ///
-    /// A condition variable would hide from `ThreadSanitizer` what it should see.
+    /// A condition variable would hide the synchronization from `ThreadSanitizer`.
     fn wait_while(&self, phase: u8) -> u8 {
         loop {
-            // Acquire: what the thread that changed the phase did before is visible; pairs with the Release of `leave` and `release`.
+            // Acquire: makes writes before the phase change visible; pairs with the Release in `leave` and
+            // `release`.
             let found = self.phase.load(Ordering::Acquire);
             if found != phase {
                 return found;
@@ -50,18 +52,18 @@ impl Shared {
     }
 
     fn is_armed(&self) -> bool {
-        // Relaxed: asked by the thread that would have stopped; what the test did before a release is none of its business.
+        // Relaxed: only the target thread calls this, and it does not need to observe the test's writes here.
         self.phase.load(Ordering::Relaxed) == ARMED
     }
 
-    /// This one, and those that come after it.
+    /// Returns an iterator over this stop and those chained after it.
     fn way(&self) -> impl Iterator<Item = &Self> {
         std::iter::successors(Some(self), |stop| stop.next.get().map(|next| &**next))
     }
 
     fn leave(&self, from: u8, to: u8) -> bool {
-        // Release: publishes what this thread did up to the stop; pairs with `wait_while`'s Acquire. Acquire: sees what the test did
-        // before a release that came first.
+        // Release: publishes this thread's writes; pairs with the Acquire in `wait_while`. Acquire: makes the
+        // test's writes visible if it called `release` first.
         self.phase.compare_exchange(from, to, Ordering::AcqRel, Ordering::Acquire).is_ok()
     }
 }
@@ -70,10 +72,11 @@ std::thread_local! {
     static STOP: RefCell<Option<Arc<Shared>>> = const { RefCell::new(None) };
 }
 
-/// Stops one thread once, at one step.
+/// A one-shot breakpoint that pauses a thread at a named step.
 ///
-/// The thread that is to stop runs its operation inside [`Stop::run`]; the test waits until it has stopped, does what it wants to
-/// do meanwhile, and lets it go on. A test that fails meanwhile lets it go on too if it holds the thread by [`Stop::stopped`].
+/// The target thread runs its operation inside [`Stop::run`]. The test waits for it to pause, performs the
+/// competing operations and then resumes it. The guard returned by [`Stop::stopped`] resumes the thread even
+/// if the test panics.
 ///
 /// ```
 /// use folio_sync::step;
@@ -94,12 +97,12 @@ pub struct Stop {
 }
 
 impl Stop {
-    /// A stop at this side of the step; nothing stops before [`Stop::run`].
+    /// Creates a stop before or after `step`. It is inactive until [`Stop::run`] or [`Stop::arm`] is called.
     pub fn new(step: &'static str, when: When) -> Self {
         Self { shared: Shared::new(step, when) }
     }
 
-    /// A stop of the same thread at another step, once it has gone on from this one.
+    /// Returns a second stop that applies to the same thread after it resumes from this one.
     ///
     /// ```
     /// use folio_sync::step;
@@ -120,73 +123,73 @@ impl Stop {
     /// ```
     ///
     /// # Panics
-    /// When it has one already.
+    /// Panics if `then` was already called on this stop.
     #[must_use]
     pub fn then(&self, step: &'static str, when: When) -> Self {
         let next = Shared::new(step, when);
-        assert!(self.shared.next.set(Arc::clone(&next)).is_ok(), "a thread goes one way");
+        assert!(self.shared.next.set(Arc::clone(&next)).is_ok(), "`then` was already called on this stop");
         Self { shared: next }
     }
 
-    /// Runs `operation`, stopping the calling thread the first time that it reaches the step.
+    /// Runs `operation` and returns its result, pausing the first time it reaches the step.
     ///
-    /// Runs nest: the inner one has the thread until it ends.
+    /// If calls are nested, only the innermost stop is active.
     ///
     /// # Panics
-    /// When the operation does, and when it ends without having reached the step: such a test shows nothing.
+    /// Panics if `operation` panics, or if it returns without reaching a stop that has not been released.
     pub fn run<R>(&self, operation: impl FnOnce() -> R) -> R {
         let outer = STOP.with_borrow_mut(|current| current.replace(Arc::clone(&self.shared)));
         let _leave = Leave { outer, running: &self.shared };
         let result = operation();
-        // Whoever waits hears of it when `_leave` goes, after this panic was told: both tell of it one after the other.
+        // Waiters wake when `_leave` is dropped, after this panic is printed, so their panic messages do not
+        // overlap with it.
         for stop in self.shared.way() {
             assert!(!stop.is_armed(), "step {:?} was never reached", stop.step);
         }
         result
     }
 
-    /// Has the calling thread stop the first time it reaches the step.
+    /// Makes the current thread pause the next time it reaches the step.
     ///
-    /// Whenever that is: for a step outside of every operation that a test could wrap, such as one of a worker's own loop. Nobody
-    /// notices when it is never reached. A [`run`](Self::run) on the same thread sets it aside until it ends.
+    /// Use this for steps that a test cannot wrap in [`run`](Self::run), such as those in a worker's main
+    /// loop. No failure is reported if the step is never reached. A `run` call on the same thread suspends
+    /// this stop until it returns.
     pub fn arm(&self) {
         STOP.with_borrow_mut(|current| *current = Some(Arc::clone(&self.shared)));
     }
 
-    /// Waits until the thread stands at the step.
+    /// Blocks until the target thread has paused at the step.
     ///
-    /// A thread that was released before it came there does not stop, and is not waited for.
+    /// Returns immediately if the stop has already been released.
     ///
     /// # Panics
-    /// When the operation ended without having reached the step, so that nobody waits forever.
+    /// Panics, instead of blocking forever, if the operation ends without reaching the step.
     pub fn wait_until_stopped(&self) {
         let phase = self.shared.wait_while(ARMED);
         assert!(phase != MISSED, "step {:?} was never reached", self.shared.step);
     }
 
-    /// Waits until the thread stands at the step, and holds it there.
-    ///
-    /// It goes on when the result is dropped.
+    /// Blocks until the target thread has paused, and returns a guard that resumes it when dropped.
     ///
     /// # Panics
-    /// As [`wait_until_stopped`](Self::wait_until_stopped).
+    /// Panics if the operation ends without reaching the step.
     pub fn stopped(&self) -> Stopped<'_> {
         self.wait_until_stopped();
         Stopped(self)
     }
 
-    /// Lets the thread go on.
+    /// Resumes the target thread.
     ///
-    /// One that has not reached the step yet will not stop.
+    /// If the thread has not reached the step yet, it will not pause there.
     pub fn release(&self) {
-        // Release: publishes what the test did while the thread stood; pairs with `wait_while`'s Acquire.
+        // Release: publishes the test's writes to the paused thread; pairs with the Acquire in `wait_while`.
         self.shared.phase.store(RELEASED, Ordering::Release);
     }
 }
 
-/// Holds a thread at its step; lets it go on when dropped.
+/// A guard that resumes a paused thread when dropped.
 #[derive(Debug)]
-#[must_use = "the thread goes on when this is dropped"]
+#[must_use = "the thread resumes when this guard is dropped"]
 pub struct Stopped<'a>(&'a Stop);
 
 impl Drop for Stopped<'_> {
@@ -195,7 +198,8 @@ impl Drop for Stopped<'_> {
     }
 }
 
-/// Ends a run, also when the operation panics.
+/// A guard that marks unreached stops as missed and restores the outer stop when `Stop::run` returns or
+/// unwinds.
 struct Leave<'a> {
     outer: Option<Arc<Shared>>,
     running: &'a Shared,
@@ -203,7 +207,7 @@ struct Leave<'a> {
 
 impl Drop for Leave<'_> {
     fn drop(&mut self) {
-        // One that has stopped, or was released before, stays what it is.
+        // Stops that were already reached or released keep their phase.
         for stop in self.running.way() {
             let _missed = stop.leave(ARMED, MISSED);
         }
@@ -211,9 +215,9 @@ impl Drop for Leave<'_> {
     }
 }
 
-/// Stops here if this thread runs inside a [`Stop`] for this step.
+/// Blocks until released if the current thread has an armed [`Stop`] for this step.
 pub(crate) fn reached(name: &'static str, when: When) {
-    // Thread-locals may be gone while the thread exits: then nothing stops it.
+    // The thread-local may already be destroyed during thread exit, in which case the thread does not pause.
     let Some(stop) = STOP.try_with(|current| current.borrow().clone()).ok().flatten() else { return };
     if stop.step == name && stop.when == when && stop.leave(ARMED, STOPPED) {
         stop.wait_while(STOPPED);

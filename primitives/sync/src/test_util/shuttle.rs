@@ -1,4 +1,4 @@
-//! The one way in which compositions are run under shuttle.
+//! The runner for shuttle tests.
 
 use std::fmt;
 use std::hash::{BuildHasher, RandomState};
@@ -12,28 +12,29 @@ use super::inject;
 #[cfg(shuttle)]
 use super::tracked::register;
 
-/// The variable that replays a run; shuttle's own schedulers obey it too.
+/// The environment variable that sets the seed. Shuttle's schedulers also read it.
 const SEED: &str = "SHUTTLE_RANDOM_SEED";
 
-/// How many changes of priority a PCT schedule makes, plus one: faults of this kind need few.
+/// The number of priority changes in a PCT schedule, plus 1. Most concurrency bugs need only a few.
 const PCT_DEPTH: usize = 3;
 
-/// A thread of a checked body needs more than shuttle's default in debug builds.
+/// The stack size of each simulated thread. Shuttle's default is too small for debug builds.
 const STACK_BYTES: usize = 256 * 1024;
 
-/// Runs a body under shuttle: `iterations` random schedules, then as many PCT schedules.
+/// Runs `body` under `iterations` random schedules, then under as many PCT (probabilistic concurrency
+/// testing) schedules.
 ///
-/// There under `--cfg shuttle` only.
+/// The seed is printed first. Set `SHUTTLE_RANDOM_SEED=<seed>` to replay both sets of schedules. A failing
+/// random schedule also prints its own seed, which replays that schedule first. `body` must be deterministic
+/// apart from scheduling.
 ///
-/// The seed of the whole run is printed before it begins. `SHUTTLE_RANDOM_SEED=<seed>` in the environment replays the run from there,
-/// random and PCT schedules both; a failing random schedule prints a seed of its own, which makes that schedule the first of the
-/// replay. The body must be deterministic apart from its schedule.
+/// Available only under `--cfg shuttle`.
 ///
 /// # Panics
-/// When a schedule fails, when it leaks a [`Tracked`](super::Tracked) value, when there are fewer than two iterations, or when the
-/// body never had two threads to choose from.
+/// Panics if an execution fails or leaks a [`Tracked`](super::Tracked) value, if `iterations` is less than 2,
+/// or if `body` never has two runnable threads.
 pub fn shuttle_check(name: &str, iterations: usize, body: impl Fn() + Send + Sync + 'static) {
-    assert!(iterations >= 2, "shuttle {name}: {iterations} iterations show nothing");
+    assert!(iterations >= 2, "shuttle {name}: `iterations` must be at least 2, got {iterations}");
     let seed = seed();
     println!(
         "shuttle {name}: seed {seed} ({SEED}={seed} replays), {iterations} random and {iterations} PCT schedules"
@@ -58,9 +59,9 @@ fn run(
     let body = std::sync::Arc::clone(body);
     register::reset();
     let ran = Runner::new(scheduler, config).run(move || {
-        // An execution that failed may have left its injection behind.
+        // A failed execution may have left failure injection enabled.
         inject::reset();
-        // Threads of the body may outlive it, so a leak shows at the end of the execution, which is here.
+        // Spawned threads may outlive `body`, so check each execution for leaks at the start of the next.
         register::assert_no_leak();
         body();
     });
@@ -68,10 +69,10 @@ fn run(
     assert_eq!(ran, iterations, "shuttle {name}: not every {kind} schedule was run");
 }
 
-/// The seed from the environment, or a fresh one.
+/// Returns the seed from the environment, or a random seed if none is set.
 fn seed() -> u64 {
     match std::env::var(SEED) {
-        Ok(text) => text.parse().expect("SHUTTLE_RANDOM_SEED is a number"),
+        Ok(text) => text.parse().expect("SHUTTLE_RANDOM_SEED must be an unsigned integer"),
         Err(_) => RandomState::new().hash_one(std::time::SystemTime::now()),
     }
 }

@@ -1,4 +1,4 @@
-//! The hand-stepped timers.
+//! Manually driven timers for tests.
 
 use std::fmt;
 use std::time::Duration;
@@ -12,9 +12,9 @@ use crate::timers::schedule::Schedule;
 use crate::timers::{TimerId, Timers};
 use crate::{Arc, Job, Mutex, RejectReason, Rejected, unwind};
 
-/// Timers that fire on the test's thread, when the test advances them.
+/// A [`Timers`] implementation that runs jobs on the calling thread when the test advances time.
 ///
-/// They refuse on demand, count, and report jobs that block. Clones are the same timers.
+/// It can inject rejections, counts timers and reports jobs that block. Clones share the same state.
 ///
 /// ```
 /// use std::time::Duration;
@@ -60,24 +60,25 @@ struct State {
 }
 
 impl ManualTimers {
-    /// Timers by this clock that take every job.
+    /// Creates timers that use `clock` and have no limit on pending jobs.
     pub fn new(clock: &ManualClock) -> Self {
         Self { clock: clock.clone(), state: Arc::new(Mutex::new(State::default())) }
     }
 
-    /// Timers by this clock that refuse a job when this many are pending.
+    /// Creates timers that use `clock` and reject new jobs while `capacity` jobs are pending.
     pub fn bounded(clock: &ManualClock, capacity: usize) -> Self {
         let timers = Self::new(clock);
         timers.state.lock().capacity = Some(capacity);
         timers
     }
 
-    /// Advances the clock and fires what becomes due, each job at its moment; how many.
+    /// Advances the clock, running each job at its deadline, and returns the number of jobs run.
     ///
-    /// Jobs that are due at the same moment fire in the order in which they were set. What a job sets fires too, if it is due in time.
+    /// Jobs with the same deadline run in the order they were scheduled. Timers scheduled by those jobs also
+    /// fire if they become due within the interval.
     ///
     /// # Panics
-    /// When a job does: the clock then stands at the moment at which it fired.
+    /// Panics if a job panics. The clock then stays at the time that job ran.
     pub fn advance(&self, by: Duration) -> usize {
         let end = self.clock.now() + by;
         let mut count = self.fire_due();
@@ -89,10 +90,10 @@ impl ManualTimers {
         count
     }
 
-    /// Fires what is due at the clock's present time; how many.
+    /// Runs all due jobs without advancing the clock, and returns the number of jobs run.
     ///
     /// # Panics
-    /// When a job does.
+    /// Panics if a job panics.
     pub fn fire_due(&self) -> usize {
         let mut count = 0;
         while self.fire_next() {
@@ -101,10 +102,10 @@ impl ManualTimers {
         count
     }
 
-    /// Fires the oldest job that is due now; whether there was one.
+    /// Runs the due job with the earliest deadline. Returns `false` if no job is due.
     ///
     /// # Panics
-    /// When the job does.
+    /// Panics if the job panics.
     pub fn fire_next(&self) -> bool {
         let now = self.clock.now();
         let job = {
@@ -123,7 +124,8 @@ impl ManualTimers {
         let (result, mut blocked) = watch_for_blocking(|| unwind::catch(|| job.run()));
         #[cfg(not(any(loom, shuttle)))]
         drop(watch);
-        // Only then: in models, which report nothing, the lock would order what the code under test does not.
+        // Lock only if there are reports. Models produce none, and locking would add synchronization that the
+        // code under test does not have.
         if !blocked.is_empty() {
             self.state.lock().blocked.append(&mut blocked);
         }
@@ -133,56 +135,56 @@ impl ManualTimers {
         true
     }
 
-    /// Refuses the next `count` jobs that are offered.
+    /// Rejects the next `count` timers with [`RejectReason::Refused`].
     pub fn refuse_next(&self, count: usize) {
         self.state.lock().refuse_next = count;
     }
 
-    /// Refuses every `k`-th job that is offered from now on; 0 refuses none.
+    /// Rejects every `k`-th subsequent timer with [`RejectReason::Refused`]. Pass 0 to disable.
     pub fn refuse_every(&self, k: usize) {
         let mut state = self.state.lock();
         state.refuse_every = k;
         state.offered = 0;
     }
 
-    /// Refuses every job from now on as closed and hands the pending ones back.
+    /// Closes the timers and returns the pending jobs in deadline order.
     ///
-    /// The next one due comes first.
-    #[must_use = "the pending jobs have not run and never will"]
+    /// Further timers are rejected with [`RejectReason::Closed`].
+    #[must_use = "the returned jobs have not been run"]
     pub fn close(&self) -> Vec<Job> {
         let mut state = self.state.lock();
         state.closed = true;
         state.schedule.take_all()
     }
 
-    /// The moment at which the next job is due.
+    /// Returns the earliest deadline, or `None` if no timers are pending.
     pub fn next_due(&self) -> Option<Instant> {
         self.state.lock().schedule.next_due()
     }
 
-    /// How many timers are pending.
+    /// Returns the number of pending timers.
     pub fn pending(&self) -> usize {
         self.state.lock().schedule.len()
     }
 
-    /// How many timers were set so far.
+    /// Returns the total number of timers scheduled.
     pub fn set(&self) -> usize {
         self.state.lock().set
     }
 
-    /// How many timers have fired so far.
+    /// Returns the total number of timers fired.
     pub fn fired(&self) -> usize {
         self.state.lock().fired
     }
 
-    /// How many timers were cancelled before they fired.
+    /// Returns the total number of timers cancelled before they fired.
     pub fn cancelled(&self) -> usize {
         self.state.lock().cancelled
     }
 
-    /// Reports each job that has not returned after this limit, while it is inside.
+    /// Reports each job that is still running after `limit`, without waiting for it to return.
     ///
-    /// As [`ManualExecutor::report_after`](super::ManualExecutor::report_after).
+    /// See [`ManualExecutor::report_after`](super::ManualExecutor::report_after).
     #[cfg(not(any(loom, shuttle)))]
     pub fn report_after(&self, limit: Duration) {
         let watchdog = Arc::new(Watchdog::new(limit));
@@ -190,7 +192,7 @@ impl ManualTimers {
         drop(earlier);
     }
 
-    /// Takes the reports of jobs that blocked.
+    /// Removes and returns all reports of jobs that blocked.
     pub fn take_blocked(&self) -> Vec<Blocked> {
         std::mem::take(&mut self.state.lock().blocked)
     }

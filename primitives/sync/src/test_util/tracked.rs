@@ -1,11 +1,11 @@
-//! A payload that the checker watches.
+//! A test payload that detects memory errors under loom and shuttle.
 
 use crate::cell::UnsafeCell;
 
-/// A value that the checkers watch.
+/// A value whose lifetime is checked under loom and shuttle.
 ///
-/// A leak, a second drop, a use after it and, under loom, an unsynchronised access fail the model.
-/// Without a checker it is the bare value, and sanitizers watch it.
+/// A leak, double drop or use after drop fails the model. Under loom, an unsynchronized access also fails it.
+/// In other builds this is a plain wrapper, and detection is left to sanitizers.
 ///
 /// ```
 /// use folio_sync::test_util::Tracked;
@@ -15,9 +15,9 @@ use crate::cell::UnsafeCell;
 /// ```
 #[derive(Debug)]
 pub struct Tracked<T> {
-    /// Read by every `get`, written by drop: loom reports those that do not happen one before the other.
+    /// Read by `get` and written by `drop`, so that loom reports a race between them.
     access: UnsafeCell<()>,
-    /// Which entry of the checker's register is this value's: a bitwise copy has the same.
+    /// This value's ID in the set of live values. A bitwise copy has the same ID.
     #[cfg(any(loom, shuttle))]
     id: u64,
     #[cfg(loom)]
@@ -27,7 +27,7 @@ pub struct Tracked<T> {
 }
 
 impl<T> Tracked<T> {
-    /// Begins to track `value`.
+    /// Wraps `value` and starts tracking it.
     #[cfg_attr(loom, track_caller)]
     pub fn new(value: T) -> Self {
         #[cfg(loom)]
@@ -40,10 +40,11 @@ impl<T> Tracked<T> {
         }
     }
 
-    /// Reads the value.
+    /// Returns a reference to the value.
     ///
     /// # Panics
-    /// In a model, when the value was dropped before, or is not synchronised with the thread that made it.
+    /// Under loom or shuttle, panics if the value was already dropped. Under loom, also panics if the read is
+    /// not synchronized with the value's creation.
     #[cfg_attr(any(loom, shuttle), track_caller)]
     pub fn get(&self) -> &T {
         #[cfg(any(loom, shuttle))]
@@ -63,7 +64,7 @@ impl<T> Tracked<T> {
 impl<T> Drop for Tracked<T> {
     #[cfg_attr(any(loom, shuttle), track_caller)]
     fn drop(&mut self) {
-        // A model that fails already unwinds through here: a second panic would abort it before it is reported.
+        // A second panic during unwinding would abort the process before the original failure is reported.
         if std::thread::panicking() {
             return;
         }
@@ -73,10 +74,10 @@ impl<T> Drop for Tracked<T> {
     }
 }
 
-// SAFETY: the cell holds `()`: there is nothing in it that two threads could race for. What is shared is the value.
+// SAFETY: the cell contains only `()`, so it cannot cause a data race. The only shared data is `T: Sync`.
 unsafe impl<T: Sync> Sync for Tracked<T> {}
 
-/// The tracked values of one execution.
+/// The set of live `Tracked` values in the current execution.
 #[cfg(any(loom, shuttle))]
 pub(crate) mod register {
     use std::cell::RefCell;
@@ -85,11 +86,11 @@ pub(crate) mod register {
     #[derive(Default)]
     struct Register {
         live: BTreeSet<u64>,
-        /// Never reused, so that a stale value of an execution that failed is no value of a later one.
+        /// IDs are never reused, so a value left by a failed execution cannot be mistaken for a later one.
         last_id: u64,
     }
 
-    // A checker runs all threads of one execution on one thread of the system, so this is one register an execution.
+    // Loom and shuttle run all threads of an execution on one OS thread, so they share this set.
     std::thread_local! {
         static REGISTER: RefCell<Register> = RefCell::default();
     }
@@ -119,12 +120,12 @@ pub(crate) mod register {
         );
     }
 
-    /// Forgets the values of an execution that failed.
+    /// Clears any IDs left by a failed execution.
     pub(crate) fn reset() {
         REGISTER.with_borrow_mut(|register| register.live.clear());
     }
 
-    /// Fails when a value outlived its execution; loom finds that out itself.
+    /// Panics if a value outlived its execution. Only shuttle needs this, because loom detects leaks itself.
     #[cfg(shuttle)]
     pub(crate) fn assert_no_leak() {
         let live = REGISTER.with_borrow(|register| register.live.len());

@@ -1,4 +1,4 @@
-//! A time limit for callbacks that block in ways that nobody sees.
+//! A time limit that catches blocking which `watch_for_blocking` cannot detect.
 
 use std::time::Duration;
 
@@ -6,17 +6,17 @@ use super::Blocked;
 use crate::timers::{ThreadTimers, TimerId, Timers};
 use crate::{Arc, Job, Mutex};
 
-/// Reports callbacks that do not return within a limit, while they are still inside.
+/// Reports callbacks that are still running after a time limit.
 pub(super) struct Watchdog {
     limit: Duration,
     timers: ThreadTimers,
 }
 
-/// The watch over one callback, until dropped.
+/// A guard that times one callback until dropped.
 pub(super) struct Watch<'a> {
     watchdog: &'a Watchdog,
     timer: TimerId,
-    /// Held while the report is made: after the watch is dropped there is none.
+    /// Whether the callback has returned. Locked while reporting, so no report follows the guard's drop.
     returned: Arc<Mutex<bool>>,
 }
 
@@ -25,7 +25,7 @@ impl Watchdog {
         Self { limit, timers: ThreadTimers::builder().thread_name("folio-watchdog").build() }
     }
 
-    /// Watches from now on; `report` is called once at most, on another thread.
+    /// Starts timing a callback and returns the guard. `report` is called at most once, on another thread.
     pub(super) fn begin(&self, report: impl FnOnce(Blocked) + Send + 'static) -> Watch<'_> {
         let returned = Arc::new(Mutex::new(false));
         let watched = Arc::clone(&returned);
@@ -35,14 +35,14 @@ impl Watchdog {
                 report(Blocked { call: Blocked::OVERDUE });
             }
         });
-        let timer = self.timers.once(self.limit, overdue).expect("the watchdog's thread starts");
+        let timer = self.timers.once(self.limit, overdue).expect("failed to spawn the watchdog thread");
         Watch { watchdog: self, timer, returned }
     }
 }
 
 impl Drop for Watchdog {
     fn drop(&mut self) {
-        // No watch is open: the thread has nothing to do, and ends before the test does.
+        // No `Watch` is alive, so the timer thread is idle. Join it so that it does not outlive the test.
         drop(self.timers.shutdown());
     }
 }

@@ -1,4 +1,4 @@
-//! Jobs in the order of the moments at which they are due.
+//! A queue of timer jobs ordered by deadline.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -6,20 +6,20 @@ use super::TimerId;
 use crate::Job;
 use crate::time::Instant;
 
-/// The pending jobs of timers; a plain structure that its owner locks.
+/// The pending timer jobs. The owner is responsible for locking.
 ///
-/// Both maps name the same timers: a job that was taken out or cancelled leaves nothing behind.
+/// Both maps always contain the same timers, so a fired or cancelled timer leaves no entry in either.
 #[derive(Debug, Default)]
 pub(crate) struct Schedule {
-    /// By due moment, then in the order in which they were set.
+    /// Jobs ordered by deadline, then by insertion order.
     jobs: BTreeMap<(Instant, TimerId), Job>,
-    /// When each pending timer is due.
+    /// The deadline of each pending timer.
     due: HashMap<TimerId, Instant>,
     last_id: u64,
 }
 
 impl Schedule {
-    /// Adds a job that is due at this moment.
+    /// Adds a job with the deadline `due` and returns its timer ID.
     pub(crate) fn insert(&mut self, due: Instant, job: Job) -> TimerId {
         self.last_id += 1;
         let timer = TimerId::from_raw(self.last_id);
@@ -28,18 +28,18 @@ impl Schedule {
         timer
     }
 
-    /// Takes a job out before it is due.
+    /// Removes and returns a timer's job, or returns `None` if the timer is not pending.
     pub(crate) fn cancel(&mut self, timer: TimerId) -> Option<Job> {
         let due = self.due.remove(&timer)?;
         self.jobs.remove(&(due, timer))
     }
 
-    /// The moment at which the next job is due.
+    /// Returns the earliest deadline, if any.
     pub(crate) fn next_due(&self) -> Option<Instant> {
         self.jobs.first_key_value().map(|(&(due, _), _)| due)
     }
 
-    /// Takes the oldest of the jobs that are due now.
+    /// Removes and returns the earliest job if its deadline is at or before `now`.
     pub(crate) fn pop_due(&mut self, now: Instant) -> Option<Job> {
         let first = self.jobs.first_entry()?;
         let (due, timer) = *first.key();
@@ -51,12 +51,12 @@ impl Schedule {
         Some(job)
     }
 
-    /// How many jobs are pending.
+    /// Returns the number of pending jobs.
     pub(crate) fn len(&self) -> usize {
         self.jobs.len()
     }
 
-    /// Takes all jobs out, in the order in which they are due.
+    /// Removes and returns all jobs in deadline order.
     pub(crate) fn take_all(&mut self) -> Vec<Job> {
         self.due = HashMap::new();
         std::mem::take(&mut self.jobs).into_values().collect()

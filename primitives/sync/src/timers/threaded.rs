@@ -1,27 +1,27 @@
-//! Timers with a thread of their own.
+//! Timers that run on a dedicated thread.
 //!
 //! # Guarantees
-//! A job that was taken runs once, is handed back once, or is dropped once: whoever takes it out of the schedule has it. No user code
-//! (a job, a destructor, a clock, a sink) runs while the lock is held, and the thread survives its panics. A timer is two map entries.
+//! An accepted job is run, returned or dropped exactly once, by the thread that removes it from the schedule.
+//! No user code (job, destructor, clock or panic handler) runs under the lock, and the timer thread catches
+//! all panics from user code.
 //!
 //! # Protocol
-//! | state of a timer | moved on by | to |
-//! |---|---|---|
-//! | pending | the thread, when it is due | runs |
-//! | pending | `cancel` | handed back |
-//! | pending | `close`, `shutdown` | handed back |
-//! | pending | the drop of the timers, or of a thread whose clock panicked | dropped |
+//! | Event | Effect on a pending job |
+//! |---|---|
+//! | Its deadline passes | Runs on the timer thread |
+//! | `cancel`, `close` or `shutdown` | Returned to the caller |
+//! | `ThreadTimers` is dropped, or the clock panics on the timer thread | Dropped |
 //!
-//! The thread looks under the lock and parks without it. Whoever makes it look earlier (a sooner timer, a close) changes the schedule
-//! first and unparks then: an unpark that comes between the look and the park makes the park return at once.
+//! The timer thread checks the schedule under the lock and parks after releasing it. A caller that adds an
+//! earlier deadline or closes the timers updates the state first and then unparks the thread. An unpark
+//! between the check and the park makes the park return immediately, so no wakeup is lost.
 //!
 //! # Orderings
-//! | operation | word | ordering | pairs with | why |
-//! |---|---|---|---|---|
-//! | all | the lock | of a mutex | itself | what the setter did is visible to the job |
+//! All shared state is guarded by the mutex, so scheduling a job happens-before running it.
 //!
 //! # Limits
-//! One lock and one thread for all timers. A job that blocks delays the others. The clock must go as real time does.
+//! All timers share one lock and one thread, so a job that blocks delays the others. The clock must advance
+//! in real time.
 
 use std::fmt;
 use std::time::Duration;
@@ -32,20 +32,16 @@ use crate::thread::{self, JoinHandle};
 use crate::time::{Clock, Instant, SystemClock};
 use crate::{Arc, Job, Mutex, RejectReason, Rejected, unwind};
 
-/// The longest time for which the thread sleeps without looking at its clock.
+/// The maximum time the timer thread waits for a deadline before reading the clock again.
 const LONGEST_SLEEP: Duration = Duration::from_secs(3600);
 
-/// Timers that run their jobs on one thread, started with the first timer.
+/// A [`Timers`] implementation that runs jobs on one lazily spawned thread.
 ///
-/// A job that panics harms nobody else: the payload goes to the sink given by [`on_panic`](ThreadTimersBuilder::on_panic). No job is
-/// run or dropped while a lock is held. Dropping the timers closes them and drops what is pending, and does not wait for a job that
-/// runs just now: a timer job may drop its own timers. [`shutdown`](Self::shutdown) waits.
+/// A panicking job does not affect other jobs. Its payload is passed to the
+/// [`on_panic`](ThreadTimersBuilder::on_panic) handler. Jobs are never run or dropped under the lock.
 ///
-/// # Memory
-/// Two map entries for each pending timer, gone when it runs or is cancelled; and one thread, none before the first timer.
-///
-/// # Progress
-/// Setting and cancelling take a lock for the time of a map operation, and once for starting the thread.
+/// Dropping this value closes it and drops the pending jobs. The drop does not wait for a running job, so a
+/// timer job can safely perform it. Use [`shutdown`](Self::shutdown) to wait.
 ///
 /// ```
 /// use std::time::Duration;
@@ -54,18 +50,26 @@ const LONGEST_SLEEP: Duration = Duration::from_secs(3600);
 /// use folio_sync::timers::{ThreadTimers, Timers};
 ///
 /// let timers = ThreadTimers::new();
-/// let (tell, told) = std::sync::mpsc::channel();
-/// timers.once(Duration::from_millis(1), Job::new(move || tell.send(7).unwrap())).unwrap();
-/// assert_eq!(told.recv(), Ok(7));
+/// let (tx, rx) = std::sync::mpsc::channel();
+/// timers.once(Duration::from_millis(1), Job::new(move || tx.send(7).unwrap())).unwrap();
+/// assert_eq!(rx.recv(), Ok(7));
 ///
-/// let never = timers.once(Duration::from_secs(3600), Job::new(|| unreachable!())).unwrap();
-/// assert!(timers.cancel(never).is_some(), "the job is back and will not run");
+/// let timer = timers.once(Duration::from_secs(3600), Job::new(|| unreachable!())).unwrap();
+/// assert!(timers.cancel(timer).is_some(), "a pending timer returns its job");
 /// ```
+///
+/// # Memory
+/// Each timer uses two map entries until it fires or is cancelled. The thread is spawned when the first timer
+/// is scheduled.
+///
+/// # Progress
+/// Scheduling and cancelling hold a lock while updating the maps. Scheduling the first timer also holds it
+/// while spawning the thread.
 pub struct ThreadTimers {
     shared: Arc<Shared>,
 }
 
-/// Receives what panicking jobs carried.
+/// A handler for panic payloads.
 type Sink = Box<dyn Fn(unwind::Payload) + Send + Sync>;
 
 struct Shared {
@@ -74,20 +78,20 @@ struct Shared {
     stack_bytes: Option<usize>,
     max_pending: usize,
     on_panic: Option<Sink>,
-    /// Held for operations on the schedule only: no clock is read, no job run or dropped under it.
+    /// Never locked while reading the clock, or while running or dropping a job.
     state: Mutex<State>,
 }
 
 #[derive(Default)]
 struct State {
     schedule: Schedule,
-    /// There from the first timer until someone joins the thread.
+    /// The timer thread. `None` before the first timer and after `shutdown` takes the handle.
     thread: Option<JoinHandle<()>>,
     closed: bool,
 }
 
-/// Settings of [`ThreadTimers`].
-#[must_use = "`build` makes the timers"]
+/// A builder for [`ThreadTimers`].
+#[must_use = "call `build` to create the timers"]
 pub struct ThreadTimersBuilder {
     clock: Option<Arc<dyn Clock>>,
     thread_name: String,
@@ -97,46 +101,48 @@ pub struct ThreadTimersBuilder {
 }
 
 impl ThreadTimersBuilder {
-    /// Takes the time from this clock, by default from a [`SystemClock`].
+    /// Sets the clock used for deadlines. Defaults to a [`SystemClock`].
     ///
-    /// A timer fires when the clock says that it is due. The thread sleeps for as long as the clock says is left and then looks
-    /// again: the clock must go as real time does. A clock that panics closes the timers.
+    /// The clock must advance in real time, because the timer thread sleeps for the remaining delay before
+    /// reading it again. If the clock panics on that thread, the timers are closed.
     pub fn clock(mut self, clock: Arc<dyn Clock>) -> Self {
         self.clock = Some(clock);
         self
     }
 
-    /// Refuses a timer when this many are pending; by default there is no limit.
+    /// Sets the maximum number of pending timers. Defaults to no limit.
+    ///
+    /// At the limit, new timers are rejected with [`RejectReason::Full`].
     pub fn max_pending(mut self, timers: usize) -> Self {
         self.max_pending = timers;
         self
     }
 
-    /// Names the thread, `folio-timers` by default.
+    /// Sets the timer thread's name. Defaults to `folio-timers`.
     ///
     /// # Panics
-    /// When the name contains a zero byte.
+    /// Panics if `name` contains a null byte.
     pub fn thread_name(mut self, name: impl Into<String>) -> Self {
         self.thread_name = name.into();
-        assert!(!self.thread_name.contains('\0'), "a thread's name contains no zero byte");
+        assert!(!self.thread_name.contains('\0'), "thread name must not contain null bytes");
         self
     }
 
-    /// Gives the thread a stack of this size instead of the usual one.
+    /// Sets the timer thread's stack size in bytes. Defaults to the standard library's stack size.
     pub fn stack_bytes(mut self, bytes: usize) -> Self {
         self.stack_bytes = Some(bytes);
         self
     }
 
-    /// Reports each panic of a job to `sink`, on the timers' thread.
+    /// Sets a handler that receives the payload of each panicking job on the timer thread.
     ///
-    /// Without a sink it is only printed, as every panic is.
+    /// By default the payload is discarded. The panic hook runs in either case.
     pub fn on_panic(mut self, sink: impl Fn(unwind::Payload) + Send + Sync + 'static) -> Self {
         self.on_panic = Some(Box::new(sink));
         self
     }
 
-    /// Makes the timers; their thread starts with the first timer.
+    /// Builds the timers. The thread is not spawned until the first timer is scheduled.
     pub fn build(self) -> ThreadTimers {
         ThreadTimers {
             shared: Arc::new(Shared {
@@ -162,12 +168,12 @@ impl fmt::Debug for ThreadTimersBuilder {
 }
 
 impl ThreadTimers {
-    /// Timers by the system's clock, without a limit.
+    /// Creates timers that use the system clock and have no limit on pending jobs.
     pub fn new() -> Self {
         Self::builder().build()
     }
 
-    /// Begins to set timers up.
+    /// Returns a builder with the default settings.
     pub fn builder() -> ThreadTimersBuilder {
         ThreadTimersBuilder {
             clock: None,
@@ -178,30 +184,30 @@ impl ThreadTimers {
         }
     }
 
-    /// How many timers are set and have not begun to run.
+    /// Returns the number of scheduled jobs that have not started.
     pub fn pending(&self) -> usize {
         self.shared.state.lock().schedule.len()
     }
 
-    /// Takes no timer again and hands the pending jobs back, the next one due first.
+    /// Stops accepting timers and returns the pending jobs in deadline order.
     ///
-    /// A job that runs just now runs to its end. The thread ends soon after.
-    #[must_use = "the pending jobs have not run and never will"]
+    /// Does not wait. The timer thread exits after finishing its current job, if any.
+    #[must_use = "the returned jobs have not been run"]
     pub fn close(&self) -> Vec<Job> {
         self.shared.close()
     }
 
-    /// Closes the timers and waits until their thread has ended; hands the pending jobs back.
+    /// Closes the timers, waits for the timer thread to exit and returns the pending jobs.
     ///
-    /// Called by a timer job it waits for nothing: that job is the last. Of several callers one waits. Whoever calls it must not hold
-    /// what a timer job waits for.
-    #[must_use = "the pending jobs have not run and never will"]
+    /// When called from a timer job, this does not wait, and that job is the last to run. If several threads
+    /// call it, only one waits. The caller must not hold a lock or other resource that a timer job needs.
+    #[must_use = "the returned jobs have not been run"]
     pub fn shutdown(&self) -> Vec<Job> {
         let pending = self.close();
         let own = thread::current().id();
         let running = self.shared.state.lock().thread.take_if(|running| running.thread().id() != own);
         if let Some(running) = running {
-            // The thread contains every panic of user code: there is none to tell of.
+            // The thread catches all panics from user code, so there is none to propagate.
             let _ended = running.join();
         }
         pending
@@ -260,15 +266,15 @@ impl fmt::Debug for ThreadTimers {
     }
 }
 
-/// What the thread finds when it looks.
+/// The timer thread's next action.
 enum Next {
     /// Run this job.
     Run(Job),
-    /// Nothing is due before this moment.
+    /// Park until this deadline.
     Wait(Instant),
-    /// Nothing is pending.
+    /// Park until woken, because no timers are pending.
     Idle,
-    /// Closed: the thread ends.
+    /// Exit, because the timers are closed.
     Ended,
 }
 
@@ -281,7 +287,8 @@ impl Shared {
         let shared = Arc::clone(shared);
         builder.spawn(move || {
             shared.contain(|| shared.serve());
-            // Nothing is left unless the clock panicked: then there is no time to go by, and the owners hear that nothing will run.
+            // Jobs remain only if the clock panicked. They can never fire, so drop them to notify their
+            // owners.
             shared.drop_pending();
         })
     }
@@ -301,7 +308,7 @@ impl Shared {
         }
     }
 
-    /// Runs what is due until the timers are closed.
+    /// Runs jobs as they become due, until the timers are closed.
     fn serve(&self) {
         let mut now = Instant::ORIGIN;
         loop {
@@ -334,9 +341,9 @@ impl Shared {
         }
     }
 
-    /// Runs user code and tells the sink if it panics.
+    /// Runs user code and passes any panic to the `on_panic` handler.
     ///
-    /// The sink's own panic is discarded.
+    /// A panic in the handler is discarded.
     fn contain(&self, user_code: impl FnOnce()) {
         let Err(payload) = unwind::catch(user_code) else { return };
         match &self.on_panic {
