@@ -1,10 +1,10 @@
-//! A shipper that sends batches in order: readers complete, acknowledgements come in, one owner does all the work.
+//! Ships batches in order, using a turn to serialize read completions and acknowledgements.
 //!
 //! Run with `cargo run -p folio-turn --example log_shipper`.
 #![allow(
     clippy::disallowed_types,
     clippy::disallowed_methods,
-    reason = "an example uses the standard library's own types"
+    reason = "the example is not model-checked, so it uses std types"
 )]
 
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -13,14 +13,14 @@ use std::sync::{Arc, Mutex, mpsc};
 use folio_sync::{Executor, Job, RejectReason, Rejected};
 use folio_turn::{Demand, Next, Scheduled, Stranded, Turn, Work};
 
-/// More may be sent: it can wait while a read is outstanding.
+/// There is capacity for another batch. Soft, because it can wait while a read is in flight.
 const MORE: Demand = Demand::soft(0);
-/// A read came back.
+/// A read has completed.
 const RESULT: Demand = Demand::urgent(0);
 
 const BATCHES: usize = 12;
 
-/// What comes back from reads; the demand only says that something is there.
+/// Holds the result of a completed read, since demand flags carry no data.
 #[derive(Default)]
 struct Mailbox(Mutex<Option<usize>>);
 
@@ -37,7 +37,7 @@ impl Work for Shipper {
     fn step(&mut self, _turn: &Turn<Self>, demand: Demand) -> Next {
         self.wanted |= demand.contains(MORE);
         if demand.contains(RESULT)
-            && let Some(batch) = self.mailbox.0.lock().expect("nothing panics under it").take()
+            && let Some(batch) = self.mailbox.0.lock().expect("mailbox lock poisoned").take()
         {
             println!("  {:<9} ships batch {batch}", thread_name());
             self.reading = false;
@@ -53,13 +53,13 @@ impl Work for Shipper {
         self.wanted = false;
         self.reading = true;
         println!("  {:<9} reads batch {}", thread_name(), self.next);
-        self.reads.send(self.next).expect("the reader outlives the shipper");
+        self.reads.send(self.next).expect("reader thread exited early");
         self.next += 1;
         Next::Again
     }
 
     fn stranded(stranded: Stranded<Self>) {
-        println!("  the worker is gone: {stranded}; the shipper lets go");
+        println!("  worker unavailable, releasing ownership: {stranded}");
     }
 }
 
@@ -101,8 +101,8 @@ fn main() {
     let (reader_turn, reader_mailbox) = (turn.clone(), Arc::clone(&mailbox));
     let reader = std::thread::Builder::new().name("reader".into()).spawn(move || {
         for batch in requests.iter().take(BATCHES) {
-            *reader_mailbox.0.lock().expect("nothing panics under it") = Some(batch);
-            // The result is here, and so is this thread: it may as well run the work.
+            *reader_mailbox.0.lock().expect("mailbox lock poisoned") = Some(batch);
+            // Run the work on the reader thread to avoid a handoff.
             if reader_turn.record(RESULT).must_run()
                 && let Err(stranded) = reader_turn.join()
             {
@@ -113,10 +113,10 @@ fn main() {
 
     println!("{BATCHES} batches, one at a time:");
     let mut queued = 0;
-    let mut asked = 0;
+    let mut acks = 0;
     while shipped.load(Ordering::Relaxed) < BATCHES {
-        // An acknowledgement: it frees room, and must not run the work on this thread.
-        asked += 1;
+        // Simulate an acknowledgement, which frees capacity but must not run the work on this thread.
+        acks += 1;
         if turn.record(MORE).must_run() {
             match turn.schedule(&worker) {
                 Ok(Scheduled::Queued) => queued += 1,
@@ -126,10 +126,10 @@ fn main() {
         }
         std::thread::yield_now();
     }
-    println!("{asked} acknowledgements queued {queued} turns and took no step themselves");
+    println!("{acks} acknowledgements scheduled {queued} jobs and ran no steps on the main thread");
 
-    let ended = reader.expect("a thread starts").join();
-    ended.expect("the reader does not panic");
+    let result = reader.expect("failed to spawn thread").join();
+    result.expect("reader thread panicked");
     drop((turn, worker));
-    work.expect("a thread starts").join().expect("the worker does not panic");
+    work.expect("failed to spawn thread").join().expect("worker thread panicked");
 }

@@ -1,15 +1,16 @@
-//! What is asked of a turn.
+//! Flags that request work from a turn.
 
 use std::fmt;
 use std::ops::{BitOr, BitOrAssign, Sub};
 
-/// How many kinds of demand there are of each urgency.
+/// The number of soft flags, and also the number of urgent flags.
 const KINDS: u8 = 15;
 
-/// A set of things that are asked of a turn: bits, not data.
+/// A set of flags that request work from a turn.
 ///
-/// A kind that is recorded twice before a step sees it is seen once. *Soft* demand leaves a turn alone that waits for something
-/// outstanding; *urgent* demand (a result, a cancellation, an end) takes ownership of it at once.
+/// Flags carry no data, and a flag recorded twice between steps is delivered once. *Soft* demand does not
+/// wake a turn that is [waiting](crate::Next::Wait) for an in-flight operation. *Urgent* demand, such as a
+/// completion, cancellation or shutdown, does.
 ///
 /// ```
 /// use folio_turn::Demand;
@@ -25,63 +26,63 @@ const KINDS: u8 = 15;
 pub struct Demand(u32);
 
 impl Demand {
-    /// Nothing.
+    /// The empty set.
     pub const NONE: Self = Self(0);
 
-    /// Every kind there is.
+    /// All flags.
     pub(crate) const ALL: Self = Self((1 << (2 * KINDS)) - 1);
 
-    /// Every urgent kind there is.
+    /// All urgent flags.
     const URGENT: Self = Self(Self::ALL.0 & !((1 << KINDS) - 1));
 
-    /// How many bits a set takes.
+    /// The number of bits needed to store a set.
     pub(crate) const BITS: u32 = 2 * KINDS as u32;
 
-    /// A kind of demand that a waiting turn may leave for later.
+    /// Returns the soft flag with index `kind`, which does not wake a waiting turn.
     ///
     /// # Panics
-    /// When `kind` is 15 or more.
+    /// Panics if `kind` is 15 or greater.
     pub const fn soft(kind: u8) -> Self {
-        assert!(kind < KINDS, "there are 15 kinds of soft demand, 0 to 14");
+        assert!(kind < KINDS, "soft demand `kind` must be less than 15");
         Self(1 << kind)
     }
 
-    /// A kind of demand that a waiting turn must see at once.
+    /// Returns the urgent flag with index `kind`, which wakes a waiting turn.
     ///
     /// # Panics
-    /// When `kind` is 15 or more.
+    /// Panics if `kind` is 15 or greater.
     pub const fn urgent(kind: u8) -> Self {
-        assert!(kind < KINDS, "there are 15 kinds of urgent demand, 0 to 14");
+        assert!(kind < KINDS, "urgent demand `kind` must be less than 15");
         Self(1 << (kind + KINDS))
     }
 
-    /// Both sets together; the same as `|`, for constants.
+    /// Returns the union of both sets. Equivalent to `|`, but usable in constants.
     #[must_use]
     pub const fn with(self, other: Self) -> Self {
         Self(self.0 | other.0)
     }
 
-    /// Whether all of `other` is in this set.
+    /// Returns `true` if this set contains every flag in `other`.
     pub const fn contains(self, other: Self) -> bool {
         self.0 & other.0 == other.0
     }
 
-    /// Whether nothing is in this set.
+    /// Returns `true` if no flags are set.
     pub const fn is_empty(self) -> bool {
         self.0 == 0
     }
 
-    /// Whether something urgent is in this set.
+    /// Returns `true` if any urgent flag is set.
     pub const fn is_urgent(self) -> bool {
         self.0 & Self::URGENT.0 != 0
     }
 
-    /// The bits, soft kinds first.
+    /// Returns the raw bits, with the soft flags in the low bits.
     pub(crate) const fn bits(self) -> u32 {
         self.0
     }
 
-    /// The set of these bits; others than `ALL` are ignored.
+    /// Creates a set from raw bits, ignoring any outside `ALL`.
     pub(crate) const fn from_bits(bits: u32) -> Self {
         Self(bits & Self::ALL.0)
     }

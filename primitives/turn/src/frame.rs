@@ -1,17 +1,18 @@
-//! Where a turn lands that an executor runs, or drops, inside the call that queues it.
+//! A trampoline that prevents recursion when an executor runs or drops a turn's job inside `submit`.
 //!
-//! A thread that drives a turn has a frame on its stack. A job of the same turn that comes to run further down, inside the executor's
-//! `submit`, leaves ownership at that frame and returns: the driver goes on when `submit` has returned, and the stack stays as it is.
+//! A thread registers a thread-local frame while it runs a turn. If the same turn's job is run or dropped
+//! deeper in that thread's stack, the job stores the ownership token in the frame and returns. The outer loop
+//! picks up the token after `submit` returns.
 
 use std::cell::RefCell;
 
 use crate::word::Held;
 
-/// How ownership came to a frame.
+/// An ownership token that a job returned to the enclosing frame.
 pub(crate) enum Landed {
-    /// The job ran here.
+    /// The executor ran the job inline.
     ToRun(Held),
-    /// The job was dropped here.
+    /// The executor dropped the job inline.
     Dropped(Held),
 }
 
@@ -21,13 +22,13 @@ struct Entry {
 }
 
 folio_sync::thread_local! {
-    /// The turns that this thread drives, innermost last.
+    /// The turns that this thread is running, innermost last.
     static FRAMES: RefCell<Vec<Entry>> = RefCell::new(Vec::new());
 }
 
-/// This thread drives a turn, until dropped.
+/// A guard that marks the current thread as running a turn.
 pub(crate) struct Frame {
-    /// False while the thread ends and its thread-locals are gone: then nothing lands, and inline executors nest.
+    /// `false` if `FRAMES` was already destroyed during thread exit. Inline executors then recurse.
     entered: bool,
 }
 
@@ -37,12 +38,12 @@ impl Frame {
         Self { entered: FRAMES.try_with(|frames| frames.borrow_mut().push(entry)).is_ok() }
     }
 
-    /// Takes what landed here.
+    /// Removes and returns the ownership token stored in this frame, if any.
     pub(crate) fn take_landed(&self) -> Option<Landed> {
         if !self.entered {
             return None;
         }
-        // Frames are made and dropped by scope, so the last entry is this one's.
+        // Frames are dropped in LIFO order, so the last entry belongs to this frame.
         FRAMES.try_with(|frames| frames.borrow_mut().last_mut().and_then(|entry| entry.landed.take())).ok()?
     }
 }
@@ -55,17 +56,20 @@ impl Drop for Frame {
     }
 }
 
-/// Whether this thread drives the turn.
+/// Returns `true` if the current thread has a frame for `turn`.
 pub(crate) fn is_driven_here(turn: usize) -> bool {
     FRAMES.try_with(|frames| frames.borrow().iter().any(|entry| entry.turn == turn)).unwrap_or(false)
 }
 
-/// Leaves ownership at the innermost frame of the turn, which [`is_driven_here`] has found.
+/// Stores the ownership token in the innermost frame for `turn`. Requires [`is_driven_here`] to be `true`.
 pub(crate) fn land(turn: usize, landed: Landed) {
     FRAMES.with(|frames| {
         let mut frames = frames.borrow_mut();
-        let entry = frames.iter_mut().rfind(|entry| entry.turn == turn).expect("the turn is driven here");
-        debug_assert!(entry.landed.is_none(), "a frame that holds ownership has no job queued");
+        let entry = frames
+            .iter_mut()
+            .rfind(|entry| entry.turn == turn)
+            .expect("the turn should have a frame on this thread");
+        debug_assert!(entry.landed.is_none(), "the frame already holds an ownership token");
         entry.landed = Some(landed);
     });
 }

@@ -1,11 +1,15 @@
-//! Many threads ask for work that exactly one of them does at a time.
+//! Coalesces requests from many threads into work that one thread runs at a time.
 //!
-//! A [`Turn`] owns a state. Any thread *records* demand on it: a few bits that say what is wanted. Whoever then *joins* runs the turn's
-//! steps here if nobody does already; whoever may not run them *schedules* the turn on an executor instead. While one thread
-//! takes steps, the others only leave their bits, and the owner looks at them before it lets go. After a budget of steps it yields
-//! through an executor and keeps ownership meanwhile, so that nothing can come between.
+//! A [`Turn`] wraps a state that implements [`Work`]. Any thread can [`record`](Turn::record) *demand* on it:
+//! bit flags that identify the requested work. The thread then calls [`join`](Turn::join) to run the work
+//! itself, or [`schedule`](Turn::schedule) to run it on an executor.
 //!
-//! Known as: strand, serial drain loop with a work-in-progress counter.
+//! The thread or queued job responsible for the work is the turn's *owner*. It calls [`Work::step`] in a loop
+//! and checks for new demand before releasing ownership, so other threads only need to set their flags. After
+//! a fixed number of steps, the *budget*, the owner yields by queuing a job on an executor. Ownership passes
+//! directly to that job.
+//!
+//! This pattern is also known as a strand, or a serial drain loop with a work-in-progress counter.
 //!
 //! ```
 //! use std::sync::atomic::{AtomicU32, Ordering};
@@ -16,7 +20,7 @@
 //!
 //! const MORE: Demand = Demand::soft(0);
 //!
-//! /// Adds up what is in the mailbox; the sum needs no lock, since only the owner reaches it.
+//! /// Sums the values in the mailbox. Only the owner accesses `sum`, so it needs no lock.
 //! struct Sum {
 //!     mailbox: Arc<AtomicU32>,
 //!     sum: u32,
@@ -32,7 +36,7 @@
 //!     }
 //!
 //!     fn stranded(stranded: Stranded<Self>) {
-//!         // The executor is gone. Let go: what was asked stays recorded, for the next who joins.
+//!         // The executor did not run the job. Release ownership and leave the demand pending.
 //!         drop(stranded.ownership);
 //!     }
 //! }
@@ -41,13 +45,13 @@
 //! let executor = ManualExecutor::new();
 //! let turn = Turn::builder(Sum { mailbox: Arc::clone(&mailbox), sum: 0 }).yield_to(executor.clone());
 //!
-//! // The data first, then the demand, then the call: run it here, if nobody does.
+//! // Write the data, record the demand, then run the turn if it has no owner.
 //! mailbox.fetch_add(3, Ordering::Relaxed);
 //! if turn.record(MORE).must_run() {
 //!     turn.join()?;
 //! }
 //!
-//! // A thread that must not run the work queues it; for any number of demands once.
+//! // A thread that must not run the work schedules it. Repeated requests share one job.
 //! for _ in 0..5 {
 //!     mailbox.fetch_add(1, Ordering::Relaxed);
 //!     if turn.record(MORE).must_run() {
@@ -59,69 +63,79 @@
 //! ```
 //!
 //! # Guarantees
-//! * **One owner.** At most one thread or queued job owns the turn at a time. The state is reached by the owner alone, as `&mut`, and no
-//!   lock is held while a step runs. Ownership survives yields.
-//! * **No demand is lost.** Demand that is recorded while an owner runs or is queued is given to one of its steps before it lets go, and
-//!   schedules nothing. What a thread did before it recorded is visible to that step.
-//! * **The wait.** A step that says [`Wait`](Next::Wait) lets go until *urgent* demand comes, though soft demand was recorded during
-//!   it: that stays for the next owner. Soft demand recorded in the wait answers
-//!   [`Waits`](Recorded::Waits), queues nothing and is seen by the owner that the urgent demand brings.
-//! * **Ownership is never lost.** A hand-over that an executor refuses comes back as a [`Stranded`] value that holds the [`Ownership`].
-//!   So does a queued turn that is dropped unrun, by [`Work::stranded`].
-//! * **Old owners have no say.** Ownership is a value that is consumed as it ends. The one error that can come later, an executor's
-//!   refusal of a job that it ran after all, is told from a true one by the generation in the word, and ignored.
-//! * **Panics.** A step that panics is followed by [`Work::panicked`], still under ownership. The demand that this leaves is published
-//!   in one step with the end of ownership. A panic is propagated only when nobody owns the turn or a queued job does.
-//! * **No nesting.** A step that joins or schedules its own turn is answered at once. An executor that runs, or drops, the yielded
-//!   job inside `submit` only gives it back to the thread that yielded, which goes on: the depth is 1 whatever the budget.
-//! * **Progress.** Recording is lock-free: one read-modify-write. No call waits for the owner: a thread that stops anywhere, in a step
-//!   or in this crate, holds up the work but none of the other threads' calls.
-//! * **Memory.** A turn makes three allocations when it is made (itself, its job, its executor's handle), and none later: a yield queues
-//!   the same job each time. The first turn that a thread drives allocates a few words for that thread, once.
+//! * **Exclusive access.** At most one thread or queued job owns the turn. Only the owner accesses the state,
+//!   through `&mut`, and no lock is held during a step. Yielding does not release ownership.
+//! * **No lost demand.** Demand recorded while the owner is running or queued schedules nothing, and is
+//!   passed to a step before the owner goes idle. Recording happens-before that step.
+//! * **Waiting.** A step that returns [`Wait`](Next::Wait) releases ownership until *urgent* demand arrives,
+//!   even if *soft* demand is pending. Recording soft demand on a waiting turn returns
+//!   [`Waits`](Recorded::Waits) and queues nothing. In both cases the next owner receives the soft demand.
+//! * **No lost ownership.** If an executor rejects the turn's job, the [`Ownership`] is returned in a
+//!   [`Stranded`] error. If it drops the job without running it, the error goes to [`Work::stranded`].
+//! * **No stale owners.** Releasing ownership consumes the ownership value. The only error that can arrive
+//!   later is a rejection of a job that the executor nevertheless ran. A generation counter detects this, and
+//!   the rejection is ignored.
+//! * **Panic recovery.** If a step panics, the owner calls [`Work::panicked`]. The demand that it returns is
+//!   recorded atomically with the release of ownership. A panic propagates only after the thread has released
+//!   or transferred ownership.
+//! * **No recursion.** Joining or scheduling a turn from its own step returns immediately. If an executor
+//!   runs or drops a yielded job inside `submit`, ownership returns to the yielding thread's loop, so the
+//!   stack does not grow.
+//! * **Progress.** Recording is lock-free: one read-modify-write. No call waits for the owner. A thread that
+//!   stalls in a step or in this crate delays the work, but not other threads' calls.
+//! * **Memory.** Building a turn allocates three times: the state, the job and the executor handle. Yields
+//!   reuse the job. Each thread also allocates a few words the first time it runs any turn.
 //!
 //! # Protocol
-//! One word decides: a phase, the demand, and a generation that counts the entries into *running*. Each row is one read-modify-write.
+//! One atomic word holds the phase, the pending demand, and a generation that counts transitions to
+//! *running*. Each operation below is one read-modify-write.
 //!
-//! | step | from | to | by | unless |
+//! | Operation | From | To | Performed by | Condition |
 //! |---|---|---|---|---|
-//! | `record` | any | the same, with more demand | anybody | |
-//! | `own` | idle, waiting | running | whoever joins | no demand calls for an owner |
-//! | `schedule` | idle, waiting | queued | whoever schedules | no demand calls for an owner |
-//! | `take` | running | the same, without demand | the owner, before a step | |
-//! | `leave` | running | idle | the owner, after [`Idle`](Next::Idle) | there is demand |
-//! | `leave` | running | waiting | the owner, after [`Wait`](Next::Wait) | there is urgent demand |
-//! | `yield` | running | queued | the owner, when its budget is used up | |
-//! | `claim` | queued | running | the queued job, as it runs or is dropped | somebody else did |
-//! | `take_back` | queued | running | whoever queued the job, as it is refused | the generation is another one |
-//! | `recover` | running | idle, with the demand to mend | the owner, after a panic | there is demand: it stays, with both |
-//! | `give_up` | running | idle, demand unchanged | an [`Ownership`] that is dropped | |
+//! | `record` | any | same, demand added | any thread | |
+//! | `own` | idle, waiting | running | `join` | the turn is runnable |
+//! | `schedule` | idle, waiting | queued | `schedule` | the turn is runnable |
+//! | `take` | running | same, demand cleared | the owner, before a step | |
+//! | `leave` | running | idle | the owner, after [`Idle`](Next::Idle) | no demand |
+//! | `leave` | running | waiting | the owner, after [`Wait`](Next::Wait) | no urgent demand |
+//! | `yield` | running | queued | the owner, when its budget is exhausted | |
+//! | `claim` | queued | running | the job, when run or dropped | not already claimed |
+//! | `take_back` | queued | running | the submitter, after a rejection | same generation |
+//! | `recover` | running | idle, recovery demand added | the owner, after a panic | no other demand |
+//! | `recover` | running | same, recovery demand added | the owner, after a panic | other demand pending |
+//! | `give_up` | running | idle, demand unchanged | dropping an [`Ownership`] | |
 //!
-//! In *idle* any demand calls for an owner, in *waiting* urgent demand does. `leave` that finds demand counts as a step of the budget.
-//! Every way into *running* makes one token that can be neither copied nor cloned, every way out of it consumes one; the state is
-//! reached by borrowing the token.
+//! A turn is *runnable* if it is idle with any demand, or waiting with urgent demand. A `leave` that fails
+//! because of new demand counts as one step of the budget.
+//!
+//! Every transition to *running* creates a token that is neither `Copy` nor `Clone`, and every transition
+//! from *running* consumes it. Accessing the state requires borrowing the token.
 //!
 //! # Orderings
-//! | operation | ordering | pairs with | why |
-//! |---|---|---|---|
-//! | `record` | Release | `take` | the step sees the mailbox as it was when the demand was recorded |
-//! | `take` | Acquire | `record` | |
-//! | `own`, `claim`, `take_back` | Acquire | `leave`, `yield`, `recover`, `give_up` | the owner sees the state as the last one left it |
-//! | `leave`, `yield`, `recover`, `give_up` | Release | `own`, `claim`, `take_back` | |
-//! | `schedule` | Relaxed | | does not touch the state, and continues the last owner's release sequence for `claim` and `take_back` |
-//! | a claim that finds nothing queued | Relaxed | | a read-modify-write, so that it reads the newest word whatever the executor orders |
-//! | loads before these | Relaxed | | guesses, which the read-modify-write confirms |
+//! * `record` (Release) pairs with `take` (Acquire), so a step sees data written before its demand was
+//!   recorded.
+//! * `leave`, `yield`, `recover` and `give_up` (Release) pair with `own`, `claim` and `take_back` (Acquire),
+//!   so each owner sees the previous owner's writes.
+//! * `schedule` is Relaxed. It does not access the state, and it continues the previous owner's release
+//!   sequence for `claim` and `take_back`.
+//! * A `claim` that does not see the *queued* phase checks again with a Relaxed read-modify-write, which
+//!   always reads the latest value.
+//! * The loads before these operations are Relaxed, because the read-modify-write validates them.
 //!
-//! Nothing leans on an ordering of the executor.
+//! Correctness does not depend on any synchronization provided by the executor.
 //!
 //! # Limits
-//! * There are 15 kinds of soft and 15 of urgent demand; they carry no data and no count.
-//! * A turn is neither fair nor fast to switch: under demand without end the thread that joined takes a whole budget of steps, and a
-//!   queued turn starts when its executor says so. Joining meanwhile does not take over.
-//! * An executor that runs jobs inside `submit` makes [`schedule`](Turn::schedule) run the turn on the calling thread. Give threads
-//!   that must not run it an executor of another kind. As the executor to yield to, it makes a turn go on until there is nothing to do.
-//! * A turn holds its executor and a queued turn is held by it: an executor that is given up must drop its jobs, or both stay.
-//! * While a thread ends and its thread-locals are gone, an executor that runs jobs inside `submit` does nest turns.
-//! * The generation has 32 bits. It matters only against an executor that reports a refusal of a job that it kept.
+//! * There are 15 soft and 15 urgent demand flags. They carry no data or count.
+//! * Scheduling is not fair. Under continuous demand, the joining thread runs a full budget of steps. A
+//!   queued turn waits for its executor, and `join` does not take it over.
+//! * An inline executor (one that runs jobs inside `submit`) makes [`schedule`](Turn::schedule) run the turn
+//!   on the calling thread, so do not use one from threads that must not run the work. A turn that yields to
+//!   an inline executor keeps running until no work remains.
+//! * A queued turn and its executor reference each other. An executor must drop its jobs on shutdown, or both
+//!   leak.
+//! * During thread exit, after thread-locals are destroyed, yielding to an inline executor does recurse.
+//! * The generation is 32 bits and wraps. It matters only if an executor reports a rejection but keeps the
+//!   job.
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
 mod demand;

@@ -1,4 +1,4 @@
-//! What the calls of a turn answer.
+//! Result and error types for turn operations.
 
 use std::error::Error;
 use std::fmt;
@@ -8,90 +8,92 @@ use folio_sync::RejectReason;
 use crate::ownership::Ownership;
 use crate::work::Work;
 
-/// What recording demand found.
+/// The result of [`Turn::record`](crate::Turn::record).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[must_use = "when somebody has to run, only the caller knows it: join or schedule"]
+#[must_use = "if this is `MustRun`, the caller must join or schedule the turn"]
 pub enum Recorded {
-    /// Nobody owns the turn: join it or schedule it.
+    /// The turn has no owner, so the caller must join or schedule it.
     ///
-    /// Until somebody does, the demand stays recorded and nothing happens.
+    /// The demand remains pending until the turn is joined or scheduled.
     MustRun,
-    /// An owner runs, or is queued: it sees the demand before it lets go.
+    /// The turn has a running or queued owner, which will receive the demand.
     ///
-    /// Unless its step goes into the wait: soft demand then stays recorded for the owner that urgent demand brings.
+    /// If the current step returns [`Wait`](crate::Next::Wait), soft demand remains pending until urgent
+    /// demand wakes the turn.
     Seen,
-    /// Nobody owns the turn, and the demand calls for no owner.
+    /// The turn has no owner and does not need to run: the demand is empty, or is soft and the turn is
+    /// waiting.
     ///
-    /// What is outstanding brings one, who sees the demand.
+    /// Soft demand remains pending until urgent demand wakes the turn.
     Waits,
 }
 
 impl Recorded {
-    /// Whether the caller has to join or schedule.
+    /// Returns `true` if the caller must join or schedule the turn.
     pub fn must_run(self) -> bool {
         self == Self::MustRun
     }
 }
 
-/// What joining came to.
+/// The result of [`Turn::join`](crate::Turn::join).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Joined {
-    /// This thread ran the turn until a step had nothing more to do.
+    /// The current thread ran the turn and released ownership.
     Ran,
-    /// This thread used up the budget and queued the rest; ownership went with it.
+    /// The current thread exhausted the budget and transferred ownership to a queued job.
     Yielded,
-    /// Somebody else owns the turn, or this thread itself further up.
+    /// The turn already has an owner, which may be the current thread in an enclosing call.
     ///
-    /// The owner sees all demand that was recorded before the call.
+    /// Demand recorded before this call is handled as described for [`Recorded::Seen`].
     Elsewhere,
-    /// No recorded demand calls for an owner.
+    /// No steps ran, because there is no demand or the turn is waiting and has only soft demand.
     Nothing,
 }
 
-/// What scheduling came to.
+/// The result of [`Turn::schedule`](crate::Turn::schedule).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Scheduled {
-    /// One job was queued, and owns the turn.
+    /// A job was submitted and took ownership of the turn.
     Queued,
-    /// Somebody else owns the turn, or a job that is queued already.
+    /// The turn is already owned by a thread or a queued job.
     Elsewhere,
-    /// No recorded demand calls for an owner.
+    /// No job was submitted, because there is no demand or the turn is waiting and has only soft demand.
     Nothing,
 }
 
-/// Why a queued owner was stranded.
+/// The reason an executor did not run a turn's job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Why {
-    /// The executor did not take the job.
+    /// The executor rejected the job.
     Refused(RejectReason),
-    /// The executor took the job and dropped it unrun.
+    /// The executor accepted the job but dropped it without running it.
     Dropped,
 }
 
 impl fmt::Display for Why {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Refused(reason) => write!(f, "refused, {reason}"),
-            Self::Dropped => f.write_str("dropped unrun"),
+            Self::Refused(reason) => write!(f, "rejected by the executor: {reason}"),
+            Self::Dropped => f.write_str("dropped by the executor without running"),
         }
     }
 }
 
-/// A hand-over to an executor that failed; ownership is in it.
+/// An error that returns ownership of a turn after an executor rejected or dropped its job.
 ///
-/// Whoever gets one decides: run the turn here, schedule it elsewhere, end what it works on, or pass it to [`Work::stranded`] by
-/// [`settle`](Self::settle).
-#[must_use = "ownership came back, and somebody has to act on it"]
+/// The receiver should run the turn, schedule it on another executor, shut the work down, or call
+/// [`settle`](Self::settle) to delegate to [`Work::stranded`].
+#[must_use = "this error owns the turn; run, reschedule or settle it"]
 pub struct Stranded<W: Work> {
-    /// The turn's ownership.
+    /// Exclusive ownership of the turn.
     pub ownership: Ownership<W>,
-    /// What became of the job.
+    /// The reason the job did not run.
     pub why: Why,
 }
 
 impl<W: Work> Stranded<W> {
-    /// Leaves it to the work's own [`stranded`](Work::stranded).
+    /// Passes this error to [`Work::stranded`].
     pub fn settle(self) {
         W::stranded(self);
     }
@@ -105,7 +107,7 @@ impl<W: Work> fmt::Debug for Stranded<W> {
 
 impl<W: Work> fmt::Display for Stranded<W> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the hand-over of a turn was {}", self.why)
+        write!(f, "the turn's job was {}", self.why)
     }
 }
 

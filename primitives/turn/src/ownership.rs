@@ -1,4 +1,4 @@
-//! Ownership of a turn as a value.
+//! The ownership guard for a turn.
 
 use std::fmt;
 
@@ -9,13 +9,13 @@ use crate::turn::Turn;
 use crate::word::{Held, Leave};
 use crate::work::Work;
 
-/// Ownership of a turn, held by this value; there is never a second one.
+/// A guard that holds exclusive ownership of a turn.
 ///
-/// Dropping it lets go with all demand still recorded, and nobody runs for that until somebody joins or schedules.
-#[must_use = "dropping it lets go, and recorded demand waits for the next who joins or schedules"]
+/// Dropping it releases ownership. Any demand remains pending until the turn is next joined or scheduled.
+#[must_use = "dropping this releases ownership without handling pending demand"]
 pub struct Ownership<W: Work> {
     turn: Turn<W>,
-    /// `None` once ownership was passed on.
+    /// `None` once ownership has been released or transferred.
     held: Option<Held>,
 }
 
@@ -24,45 +24,47 @@ impl<W: Work> Ownership<W> {
         Self { turn, held: Some(held) }
     }
 
-    /// The turn that is owned.
+    /// Returns the owned turn.
     pub fn turn(&self) -> &Turn<W> {
         &self.turn
     }
 
-    /// Reaches the state.
+    /// Calls `visit` with exclusive access to the state and returns its result.
     ///
     /// # Panics
-    /// When `visit` does. This is no step: [`panicked`](Work::panicked) is not called, and what the state needs is for the caller to see to.
+    /// Panics if `visit` panics. [`Work::panicked`] is not called, so the caller is responsible for restoring
+    /// the state's invariants.
     pub fn with<R>(&mut self, visit: impl FnOnce(&mut W) -> R) -> R {
-        let held = self.held.as_mut().expect("ownership is passed on only with the value");
+        let held = self.held.as_mut().expect("the token should be present until `self` is consumed");
         self.turn.work_on(held, visit)
     }
 
-    /// Runs a turn here, with a fresh budget.
+    /// Runs the turn on the current thread with a full budget, and returns whether it finished or yielded.
     ///
     /// # Errors
-    /// [`Stranded`] when the budget is used up and the rest cannot be queued.
+    /// Returns [`Stranded`] if the budget is exhausted and the continuation cannot be queued.
     ///
     /// # Panics
-    /// When a step does and its panic is propagated.
+    /// Panics if a step panics and [`Work::panicked`] propagates the panic.
     pub fn run(mut self) -> Result<Joined, Stranded<W>> {
         let held = self.take();
         self.turn.drive(held, false)
     }
 
-    /// Queues a turn, whose job takes the ownership over.
+    /// Submits the turn's job to `executor`, transferring ownership to the job.
     ///
     /// # Errors
-    /// [`Stranded`] when the executor does not take the job.
+    /// Returns [`Stranded`] if the executor rejects the job.
     pub fn schedule<E: Executor + ?Sized>(mut self, executor: &E) -> Result<(), Stranded<W>> {
         let held = self.take();
         self.turn.queue_held(held, executor)
     }
 
-    /// Lets go, as a step that says [`Idle`](crate::Next::Idle) does.
+    /// Releases ownership if no demand is pending, as when a step returns [`Idle`](crate::Next::Idle).
     ///
     /// # Errors
-    /// Ownership is given back when there is demand: whoever recorded it relies on this owner.
+    /// Returns `self` if demand is pending, because the thread that recorded it relies on this owner to
+    /// handle it.
     pub fn leave(mut self) -> Result<(), Self> {
         let held = self.take();
         match self.turn.word().leave(held, Leave::Idle) {
@@ -75,7 +77,7 @@ impl<W: Work> Ownership<W> {
     }
 
     fn take(&mut self) -> Held {
-        self.held.take().expect("ownership is passed on only with the value")
+        self.held.take().expect("the token should be present until `self` is consumed")
     }
 }
 

@@ -1,4 +1,4 @@
-//! The turn: its state, its word, and the loop that takes its steps.
+//! The `Turn` handle, its builder and its run loop.
 
 use std::fmt;
 use std::ptr;
@@ -14,21 +14,21 @@ use crate::ownership::Ownership;
 use crate::word::{Held, Leave, NotOwned, QueuedBy, Word};
 use crate::work::{Next, Panicked, Recovery, Work};
 
-/// How many steps a turn takes before it yields, unless its builder says otherwise.
+/// The default number of steps that a turn runs before yielding.
 const DEFAULT_BUDGET: u32 = 64;
 
-/// Work that many threads ask for and exactly one does at a time.
+/// A handle to work that any thread can request and that only one thread runs at a time.
 ///
-/// A clone is the same turn. See the [crate's page](crate) for an example and for what holds.
+/// Clones refer to the same turn. See the [crate documentation](crate) for an example and the guarantees.
 pub struct Turn<W: Work> {
     core: Arc<Core<W>>,
-    /// What is queued; made once, so that queuing allocates nothing.
+    /// The job submitted to executors. It is reused so that scheduling does not allocate.
     job: Arc<dyn SharedJob>,
 }
 
-/// Settings of a turn to be made: see [`Turn::builder`].
+/// A builder for a [`Turn`], created by [`Turn::builder`].
 #[derive(Debug)]
-#[must_use = "a builder makes no turn until it is told where to yield to"]
+#[must_use = "call `yield_to` or `yield_to_serial` to build the turn"]
 pub struct Builder<W> {
     work: W,
     budget: u32,
@@ -36,16 +36,17 @@ pub struct Builder<W> {
 
 struct Core<W> {
     word: Word,
-    /// Reached only by whoever has the one `Held` of `word`.
+    /// Accessed only by the holder of `word`'s `Held` token.
     work: UnsafeCell<W>,
-    /// At least 1.
+    /// The number of steps to run before yielding. Always at least 1.
     budget: u32,
     yields_to: Destination,
 }
 
-// SAFETY: `word` and `yields_to` are `Sync`. `work` is reached by one thread at a time, the one that has the only `Held` of `word`: the
-// transition that made it was an Acquire, and the one that consumed the one before it a Release, so accesses are ordered. The state
-// thereby moves between threads, which `W: Send` allows; it is never shared.
+// SAFETY: `word` and `yields_to` are `Sync`. Only the thread that holds `word`'s unique `Held` token accesses
+// `work`. A token is created by an Acquire transition and consumed by a Release transition, so the accesses
+// of successive owners are ordered. The state moves between threads but is never shared, so `W: Send`
+// suffices.
 unsafe impl<W: Send> Sync for Core<W> {}
 
 enum Destination {
@@ -62,14 +63,14 @@ impl Destination {
     }
 }
 
-/// Why the steps stopped.
+/// The reason the step loop exited.
 enum Stop {
     BudgetUsed,
     Leave(Leave),
     Panicked(Payload),
 }
 
-/// What became of a turn.
+/// The outcome of running a turn for up to one budget of steps.
 enum End {
     Ran,
     Yielded,
@@ -77,14 +78,15 @@ enum End {
 }
 
 impl<W: Work> Turn<W> {
-    /// Begins to make a turn around this state, with a budget of 64 steps.
+    /// Returns a builder for a turn whose state is `work`.
     pub fn builder(work: W) -> Builder<W> {
         Builder { work, budget: DEFAULT_BUDGET }
     }
 
-    /// Records demand; runs and queues nothing.
+    /// Records demand and returns whether the caller must join or schedule the turn.
     ///
-    /// Whatever this thread did before, above all what it put into a mailbox, is visible to the step that is given the demand.
+    /// This does not run or queue any work. The current thread's earlier writes, such as to a mailbox, are
+    /// visible to the step that receives the demand.
     ///
     /// # Progress
     /// Lock-free: one read-modify-write.
@@ -92,16 +94,19 @@ impl<W: Work> Turn<W> {
         self.core.word.record(demand)
     }
 
-    /// Runs the turn here, if demand calls for an owner and there is none.
+    /// Runs the turn on the current thread if it has pending demand and no owner.
+    ///
+    /// A waiting turn runs only for urgent demand. Returns whether the turn ran, yielded or was skipped.
     ///
     /// # Progress
-    /// Lock-free as far as this crate goes: it never waits for an owner, and runs steps only as the owner.
+    /// Lock-free, apart from the steps and the executor. This never waits for another owner.
     ///
     /// # Errors
-    /// [`Stranded`] when the budget is used up and the rest cannot be queued.
+    /// Returns [`Stranded`] if the budget is exhausted and the continuation cannot be queued.
     ///
     /// # Panics
-    /// When a step does and its panic is propagated. Nobody owns the turn then, or a queued job does.
+    /// Panics if a step panics and [`Work::panicked`] propagates the panic. Ownership is released or
+    /// transferred first.
     pub fn join(&self) -> Result<Joined, Stranded<W>> {
         match self.core.word.own() {
             Ok(held) => self.drive(held, false),
@@ -110,21 +115,23 @@ impl<W: Work> Turn<W> {
         }
     }
 
-    /// Queues the turn if demand calls for an owner.
+    /// Submits the turn to `executor` if it has pending demand and no owner.
     ///
-    /// Takes no step on this thread, and queues nothing where somebody owns the turn already.
+    /// A waiting turn is submitted only for urgent demand. Returns whether a job was submitted. No steps run
+    /// on the current thread unless the executor runs jobs inline.
     ///
     /// # Memory
-    /// Allocates nothing: each time the same job is queued.
+    /// Reuses the turn's job without allocating.
     ///
     /// # Progress
-    /// Lock-free as far as this crate goes: it never waits for an owner.
+    /// Lock-free, apart from the executor. This never waits for another owner.
     ///
     /// # Errors
-    /// [`Stranded`] when the executor does not take the job.
+    /// Returns [`Stranded`] if the executor rejects the job.
     ///
     /// # Panics
-    /// When the executor does. Ownership has then gone where the job went: to the executor, or to [`Work::stranded`].
+    /// Panics if the executor panics. Ownership stays with the job if the executor kept it, and passes to
+    /// [`Work::stranded`] if the job was dropped.
     pub fn schedule<E: Executor + ?Sized>(&self, executor: &E) -> Result<Scheduled, Stranded<W>> {
         match self.core.word.own_for_job() {
             Ok(by) => self.offer(by, |job| executor.submit(job)).map(|()| Scheduled::Queued),
@@ -146,10 +153,11 @@ impl<W: Work> Turn<W> {
         &self.core.word
     }
 
-    /// Reaches the state.
+    /// Calls `visit` with exclusive access to the state and returns its result.
     pub(crate) fn work_on<R>(&self, _held: &mut Held, visit: impl FnOnce(&mut W) -> R) -> R {
         self.core.work.with_mut(|work| {
-            // SAFETY: there is one `Held` of this word, and it is borrowed here for as long as the reference lives.
+            // SAFETY: this turn has only one `Held` token, and it is mutably borrowed for the lifetime of the
+            // reference.
             visit(unsafe { &mut *work })
         })
     }
@@ -169,7 +177,9 @@ impl<W: Work> Turn<W> {
         }
     }
 
-    /// What an executor's answer means. A refusal counts only as long as the job that was offered has found no owner.
+    /// Reclaims ownership after a rejected submission, and returns the token and the reason.
+    ///
+    /// Returns `None` if the job was accepted, or if it claimed ownership despite the rejection.
     fn refused(&self, by: QueuedBy, answer: Result<(), Rejected<Job>>) -> Option<(Held, RejectReason)> {
         let rejected = answer.err()?;
         let held = self.core.word.take_back(by)?;
@@ -177,9 +187,9 @@ impl<W: Work> Turn<W> {
         Some((held, rejected.reason))
     }
 
-    /// Runs the turn on this thread, and what comes back to this thread while it does.
+    /// Runs the turn on the current thread, including continuations that the executor runs inline.
     ///
-    /// With `settle`, a hand-over that fails goes to [`Work::stranded`] instead of the caller.
+    /// If `settle` is `true`, a failed yield is passed to [`Work::stranded`] instead of being returned.
     pub(crate) fn drive(&self, held: Held, settle: bool) -> Result<Joined, Stranded<W>> {
         let frame = Frame::enter(self.core.id());
         let mut panic = None;
@@ -189,7 +199,7 @@ impl<W: Work> Turn<W> {
                 Landed::ToRun(held) => self.run_turn(held, &mut panic),
                 Landed::Dropped(held) => End::Stranded(held, Why::Dropped),
             };
-            // A value cannot be returned beside a panic.
+            // `Stranded` cannot be returned if this call is going to resume a panic.
             if settle || panic.is_some() {
                 end = self.settle(end, &mut panic);
             }
@@ -218,7 +228,7 @@ impl<W: Work> Turn<W> {
         End::Yielded
     }
 
-    /// One turn: steps until there is nothing to do or the budget is used up.
+    /// Runs steps until ownership is released, or yields once the budget is exhausted.
     fn run_turn(&self, mut held: Held, panic: &mut Option<Payload>) -> End {
         let mut left = self.core.budget;
         while left > 0 {
@@ -235,7 +245,8 @@ impl<W: Work> Turn<W> {
                 Ok(()) => return End::Ran,
                 Err(still) => held = still,
             }
-            // A step after which demand was found counts like one that says so itself: demand without end must not hold the thread.
+            // A failed release counts against the budget like `Next::Again`. Otherwise continuous demand
+            // could occupy this thread forever.
             left -= 1;
         }
         self.hand_on(held, panic)
@@ -260,7 +271,8 @@ impl<W: Work> Turn<W> {
         stopped.unwrap_or_else(Stop::Panicked)
     }
 
-    /// Lets the work mend its state after a panic; what is left to do.
+    /// Calls [`Work::panicked`] and returns the demand to record. Saves the payload in `panic` if it must
+    /// propagate.
     fn mend(&self, held: &mut Held, demand: Demand, payload: Payload, panic: &mut Option<Payload>) -> Demand {
         let asked =
             catch(|| self.work_on(held, |work| work.panicked(self, Panicked { demand, payload: &payload })));
@@ -281,7 +293,7 @@ impl<W: Work> Turn<W> {
         }
     }
 
-    /// Yields: queues the rest, ownership with it.
+    /// Yields by submitting the turn's job to its executor, transferring ownership to the job.
     fn hand_on(&self, held: Held, panic: &mut Option<Payload>) -> End {
         let by = self.core.word.hand_on(held);
         let job = Job::shared(Arc::clone(&self.job));
@@ -291,7 +303,8 @@ impl<W: Work> Turn<W> {
                 None => End::Yielded,
             },
             Err(payload) => {
-                // Ownership went with the job, wherever that is: kept by the executor, or dropped and so landed at our frame.
+                // Ownership follows the job. The executor either kept it, or dropped it and thereby returned
+                // the token to this thread's frame.
                 keep_first(panic, payload);
                 End::Yielded
             }
@@ -299,7 +312,7 @@ impl<W: Work> Turn<W> {
     }
 }
 
-/// Keeps the first panic of a turn.
+/// Stores `payload` in `kept`, or discards it if an earlier panic is already stored.
 fn keep_first(kept: &mut Option<Payload>, payload: Payload) {
     match kept {
         None => *kept = Some(payload),
@@ -314,26 +327,30 @@ impl<W> Core<W> {
 }
 
 impl<W: Work> Builder<W> {
-    /// How many steps a turn takes before it yields; 0 is taken as 1.
+    /// Sets the number of steps that the turn runs before yielding. Defaults to 64.
+    ///
+    /// A value of 0 is treated as 1.
     pub fn budget(mut self, steps: u32) -> Self {
         self.budget = steps.max(1);
         self
     }
 
-    /// Makes a turn that yields to this executor.
+    /// Builds a turn that yields to `executor` when its budget is exhausted.
     ///
     /// # Memory
-    /// Three allocations: the turn, its job, and the executor's handle. Each thread makes one more when it first drives any turn.
+    /// Allocates three times: the state, the job and the executor handle. Each thread also allocates once
+    /// when it first runs any turn.
     pub fn yield_to<E: Executor + 'static>(self, executor: E) -> Turn<W> {
         self.build(Destination::Any(arc_dyn!(executor => dyn Executor)))
     }
 
-    /// Makes a turn that yields to this serial executor.
+    /// Builds a turn that yields to a serial executor when its budget is exhausted.
     ///
-    /// A yield continues the executor's running job where there is one.
+    /// Yields use [`SerialExecutor::resubmit`], so a turn that is already running on `executor` can yield
+    /// even if the queue is full.
     ///
     /// # Memory
-    /// Three allocations, as in [`yield_to`](Self::yield_to).
+    /// Allocates three times, like [`yield_to`](Self::yield_to).
     pub fn yield_to_serial<E: SerialExecutor + 'static>(self, executor: E) -> Turn<W> {
         self.build(Destination::Serial(arc_dyn!(executor => dyn SerialExecutor)))
     }
@@ -365,7 +382,7 @@ impl<W: Work> fmt::Debug for Turn<W> {
     }
 }
 
-/// The queued owner.
+/// The executor job that owns the turn while it is queued.
 struct TurnJob<W> {
     core: Arc<Core<W>>,
 }
@@ -384,7 +401,7 @@ impl<W: Work> SharedJob for TurnJob<W> {
             return;
         }
         let settled = self.turn(this).drive(held, true);
-        debug_assert!(settled.is_ok(), "a failed hand-over was settled");
+        debug_assert!(settled.is_ok(), "a failed yield should have been passed to `Work::stranded`");
     }
 
     fn abandoned(&self, this: &Arc<dyn SharedJob>) {

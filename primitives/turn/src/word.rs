@@ -1,4 +1,4 @@
-//! The one word that decides who owns the state, and what is asked of the owner.
+//! The atomic state word that tracks a turn's ownership and pending demand.
 //!
 //! ```text
 //!  63            32 31                       17 16                        2 1   0
@@ -6,8 +6,10 @@
 //! |   generation   |      urgent demand        |        soft demand        |phase|
 //! +----------------+---------------------------+---------------------------+-----+
 //! ```
-//! Anybody may set demand. Only the owner clears it, and only the owner changes the phase away from `RUNNING`. The generation counts the
-//! entries into `RUNNING`. Each way into `RUNNING` makes one [`Held`], each way out of it consumes one.
+//!
+//! Any thread may set demand bits. Only the owner clears them or moves the phase out of `RUNNING`. Every
+//! transition to `RUNNING` increments the generation and creates a [`Held`] token, and every transition from
+//! `RUNNING` consumes that token.
 
 use std::fmt;
 
@@ -18,22 +20,24 @@ use crate::demand::Demand;
 use crate::outcome::Recorded;
 
 const PHASE: u64 = 0b11;
-/// Nobody owns the state.
+/// The state has no owner, and any demand makes the turn runnable.
 const IDLE: u64 = 0b00;
 /// A thread owns the state.
 const RUNNING: u64 = 0b01;
 /// A queued job owns the state.
 const QUEUED: u64 = 0b10;
-/// Nobody owns the state, and only urgent demand calls for an owner.
+/// The state has no owner, and only urgent demand makes the turn runnable.
 const WAITING: u64 = 0b11;
 
 const DEMAND_SHIFT: u32 = 2;
 const DEMAND: u64 = (Demand::ALL.bits() as u64) << DEMAND_SHIFT;
 const GENERATION: u64 = 1 << (DEMAND_SHIFT + Demand::BITS);
 
-/// Ownership of the state by a thread. Neither `Copy` nor `Clone`: there is one of them exactly while the phase is `RUNNING`.
+/// A token that proves ownership of the state.
+///
+/// It is neither `Copy` nor `Clone`. Exactly one exists while the phase is `RUNNING`, and none otherwise.
 #[derive(Debug)]
-#[must_use = "ownership would be lost"]
+#[must_use = "dropping the token leaves the turn owned forever"]
 pub(crate) struct Held {
     generation: u64,
 }
@@ -44,21 +48,21 @@ impl Held {
     }
 }
 
-/// Names the owner that queued a job, for telling its refusal from that of a later one.
+/// The generation in which a job was queued, used to detect stale rejections.
 #[derive(Clone, Copy)]
 pub(crate) struct QueuedBy {
     generation: u64,
 }
 
-/// Why there is no ownership to be had.
+/// The reason ownership could not be acquired.
 pub(crate) enum NotOwned {
-    /// A thread or a queued job owns the state: it will see the demand.
+    /// A thread or queued job already owns the state and is responsible for the demand.
     Elsewhere,
-    /// No demand calls for an owner.
+    /// There is no demand, or the turn is waiting and has only soft demand.
     Nothing,
 }
 
-/// What letting go for good, or until something urgent comes, means.
+/// The phase to enter when releasing ownership.
 #[derive(Clone, Copy)]
 pub(crate) enum Leave {
     Idle,
@@ -68,31 +72,29 @@ pub(crate) enum Leave {
 pub(crate) struct Word(AtomicU64);
 
 fn demand(word: u64) -> Demand {
-    Demand::from_bits(
-        u32::try_from((word & DEMAND) >> DEMAND_SHIFT).expect("the mask leaves fewer than 32 bits"),
-    )
+    Demand::from_bits(u32::try_from((word & DEMAND) >> DEMAND_SHIFT).expect("demand should fit in 32 bits"))
 }
 
 fn bits(demand: Demand) -> u64 {
     u64::from(demand.bits()) << DEMAND_SHIFT
 }
 
-/// The generation of a word, in its place.
+/// Returns the generation bits of `word`, without shifting them.
 fn generation(word: u64) -> u64 {
     word & !(GENERATION - 1)
 }
 
-/// The same word in another phase.
+/// Returns `word` with its phase replaced.
 fn phased(word: u64, phase: u64) -> u64 {
     (word & !PHASE) | phase
 }
 
-/// The word after a thread became the owner.
+/// Returns `word` with the phase set to `RUNNING` and the generation incremented.
 fn entered(word: u64) -> u64 {
     phased(word.wrapping_add(GENERATION), RUNNING)
 }
 
-/// What somebody who wants to own finds.
+/// Returns `Ok` if the turn is runnable: idle with any demand, or waiting with urgent demand.
 fn ownable(word: u64) -> Result<(), NotOwned> {
     match word & PHASE {
         IDLE if !demand(word).is_empty() => Ok(()),
@@ -107,11 +109,12 @@ impl Word {
         Self(AtomicU64::new(IDLE))
     }
 
-    /// Adds demand, and says whether somebody has to run for it.
+    /// Adds demand and returns whether the caller must run the turn.
     pub(crate) fn record(&self, demand: Demand) -> Recorded {
-        // Release: publishes what the recorder put into its mailbox; pairs with take's Acquire.
+        // Release: publishes the caller's mailbox writes; pairs with the Acquire in `take`.
         let before = step!("turn.record", self.0.fetch_or(bits(demand), Ordering::Release));
-        // What others recorded is theirs to run for: soft demand joins nothing only because something urgent came before it.
+        // Consider only this call's demand. If urgent demand is already pending, the thread that recorded it
+        // is responsible for running the turn.
         match ownable(phased(bits(demand), before & PHASE)) {
             Ok(()) => Recorded::MustRun,
             Err(NotOwned::Elsewhere) => Recorded::Seen,
@@ -119,14 +122,15 @@ impl Word {
         }
     }
 
-    /// Takes ownership if nobody has it and demand calls for it: idle or waiting to running.
+    /// Acquires ownership of a runnable turn and returns the token (idle or waiting to running).
     pub(crate) fn own(&self) -> Result<Held, NotOwned> {
-        // Relaxed: only a guess for the exchange. It is at least as new as the caller's own record, so an owner seen here sees that.
+        // Relaxed: the CAS validates this value. It is at least as recent as the caller's `record`, so any
+        // owner observed here will see that demand.
         let mut word = self.0.load(Ordering::Relaxed);
         loop {
             ownable(word)?;
-            // Acquire: sees the state as the last owner left it; pairs with the Release of leave, recover and give_up.
-            // Relaxed on failure: the value is only the next guess.
+            // Acquire: makes the previous owner's writes visible; pairs with the Release in `leave`,
+            // `recover` and `give_up`. Relaxed on failure: the value is only used to retry.
             match step!(
                 "turn.own",
                 self.0.compare_exchange_weak(word, entered(word), Ordering::Acquire, Ordering::Relaxed)
@@ -137,14 +141,15 @@ impl Word {
         }
     }
 
-    /// Gives ownership to a job that is about to be queued: idle or waiting to queued.
+    /// Assigns ownership of a runnable turn to a job about to be submitted (idle or waiting to queued).
     pub(crate) fn own_for_job(&self) -> Result<QueuedBy, NotOwned> {
-        // Relaxed: only a guess for the exchange, as in own.
+        // Relaxed: as in `own`.
         let mut word = self.0.load(Ordering::Relaxed);
         loop {
             ownable(word)?;
-            // Relaxed: this thread does not touch the state. As a read-modify-write it goes on with the release sequence of the last
-            // owner, so that claim and take_back synchronise with that. Relaxed on failure: the value is only the next guess.
+            // Relaxed: this thread does not access the state. The read-modify-write continues the previous
+            // owner's release sequence, so `claim` and `take_back` synchronize with that owner. Relaxed on
+            // failure: the value is only used to retry.
             match step!(
                 "turn.schedule",
                 self.0.compare_exchange_weak(
@@ -160,23 +165,24 @@ impl Word {
         }
     }
 
-    /// Gives ownership to a job that is about to be queued: running to queued.
+    /// Transfers ownership to a job about to be submitted (running to queued).
     pub(crate) fn hand_on(&self, held: Held) -> QueuedBy {
-        // Release: publishes the state to whoever the job runs on; pairs with claim's Acquire.
+        // Release: publishes the state to the thread that runs the job; pairs with the Acquire in `claim`.
         let before = step!("turn.yield", self.0.fetch_xor(RUNNING ^ QUEUED, Ordering::Release));
         debug_assert_eq!(
             (before & PHASE, generation(before)),
             (RUNNING, held.generation),
-            "the owner hands on"
+            "only the current owner may transfer ownership"
         );
         QueuedBy { generation: held.into_generation() }
     }
 
-    /// Takes ownership for the queued job that runs or is dropped here: queued to running.
+    /// Acquires ownership for a job that is being run or dropped (queued to running).
     ///
-    /// `None` when somebody else took it: the executor had refused this job and kept it all the same.
+    /// Returns `None` if ownership was already taken, which happens if the executor reported a rejection but
+    /// kept the job.
     pub(crate) fn claim(&self) -> Option<Held> {
-        // Relaxed: only a guess for the exchange.
+        // Relaxed: the CAS validates this value.
         let mut word = self.0.load(Ordering::Relaxed);
         let mut newest = false;
         loop {
@@ -184,14 +190,14 @@ impl Word {
                 if newest {
                     return None;
                 }
-                // Relaxed: a read-modify-write reads the newest value, which is all it is for. It makes the claim independent of how
-                // the executor passes jobs on.
+                // Relaxed: a read-modify-write always reads the latest value, so the claim succeeds even if
+                // the executor passes jobs between threads without synchronization.
                 word = self.0.fetch_or(0, Ordering::Relaxed);
                 newest = true;
                 continue;
             }
-            // Acquire: sees the state as the last owner left it; pairs with the Release of hand_on, leave, recover and give_up.
-            // Relaxed on failure: the value is only the next guess.
+            // Acquire: makes the previous owner's writes visible; pairs with the Release in `hand_on`,
+            // `leave`, `recover` and `give_up`. Relaxed on failure: the value is only used to retry.
             match step!(
                 "turn.claim",
                 self.0.compare_exchange_weak(word, entered(word), Ordering::Acquire, Ordering::Relaxed)
@@ -202,18 +208,18 @@ impl Word {
         }
     }
 
-    /// Takes ownership back from a job that was refused: queued to running.
+    /// Reclaims ownership from a rejected job (queued to running).
     ///
-    /// `None` when that job found an owner all the same: the refusal is a late error of somebody who has nothing to say any more.
+    /// Returns `None` if the rejection is stale because the job has already claimed ownership.
     pub(crate) fn take_back(&self, by: QueuedBy) -> Option<Held> {
-        // Relaxed: only a guess for the exchange.
+        // Relaxed: the CAS validates this value.
         let mut word = self.0.load(Ordering::Relaxed);
         loop {
             if word & PHASE != QUEUED || generation(word) != by.generation {
                 return None;
             }
-            // Acquire: whoever scheduled sees the state as the last owner left it; pairs with the Release of leave, recover and give_up.
-            // Relaxed on failure: the value is only the next guess.
+            // Acquire: makes the previous owner's writes visible; pairs with the Release in `leave`,
+            // `recover` and `give_up`. Relaxed on failure: the value is only used to retry.
             match step!(
                 "turn.take_back",
                 self.0.compare_exchange_weak(word, entered(word), Ordering::Acquire, Ordering::Relaxed)
@@ -224,31 +230,33 @@ impl Word {
         }
     }
 
-    /// Takes all demand, for the next step of the owner.
+    /// Clears and returns the pending demand. Only the owner may call this.
     pub(crate) fn take(&self) -> Demand {
-        // Relaxed: demand that this load misses is seen by the next one, or by leave, which does not let go over it.
+        // Relaxed: if this load misses demand, a later `take` or the CAS in `leave` observes it.
         if demand(self.0.load(Ordering::Relaxed)).is_empty() {
             return Demand::NONE;
         }
-        // Acquire: sees what the recorders put into their mailboxes; pairs with record's Release.
+        // Acquire: makes the recording threads' mailbox writes visible; pairs with the Release in `record`.
         demand(step!("turn.take", self.0.fetch_and(!DEMAND, Ordering::Acquire)))
     }
 
-    /// Lets go, unless there is demand that the phase to come must not pass over: running to idle or waiting.
+    /// Releases ownership (running to idle or waiting).
+    ///
+    /// Returns the token in `Err` if pending demand would make the turn runnable in the new phase.
     pub(crate) fn leave(&self, held: Held, how: Leave) -> Result<(), Held> {
         let phase = match how {
             Leave::Idle => IDLE,
             Leave::Waiting => WAITING,
         };
-        // Relaxed: only a guess for the exchange.
+        // Relaxed: the CAS validates this value.
         let mut word = self.0.load(Ordering::Relaxed);
         loop {
             let left = phased(word, phase);
             if ownable(left).is_ok() {
                 return Err(held);
             }
-            // Release: publishes the state to the next owner; pairs with the Acquire of own, claim and take_back.
-            // Relaxed on failure: the value is only the next guess.
+            // Release: publishes the state to the next owner; pairs with the Acquire in `own`, `claim` and
+            // `take_back`. Relaxed on failure: the value is only used to retry.
             match step!(
                 "turn.leave",
                 self.0.compare_exchange_weak(word, left, Ordering::Release, Ordering::Relaxed)
@@ -259,16 +267,17 @@ impl Word {
         }
     }
 
-    /// Publishes what a panicked step leaves to do and lets go, both at once: running to idle. With demand that no step has seen, what
-    /// is left is added to it, and the owner stays.
+    /// Atomically records the demand `left` and releases ownership after a panic (running to idle).
+    ///
+    /// If other demand is pending, records `left` but keeps ownership and returns the token in `Err`.
     pub(crate) fn recover(&self, held: Held, left: Demand) -> Result<(), Held> {
-        // Relaxed: only a guess for the exchange.
+        // Relaxed: the CAS validates this value.
         let mut word = self.0.load(Ordering::Relaxed);
         loop {
             let unseen = !demand(word).is_empty();
             let next = phased(word, if unseen { RUNNING } else { IDLE }) | bits(left);
-            // Release: publishes the state with the demand to mend it; pairs with the Acquire of own, claim and take_back.
-            // Relaxed on failure: the value is only the next guess.
+            // Release: publishes the state together with the recovery demand; pairs with the Acquire in
+            // `own`, `claim` and `take_back`. Relaxed on failure: the value is only used to retry.
             match step!(
                 "turn.recover",
                 self.0.compare_exchange_weak(word, next, Ordering::Release, Ordering::Relaxed)
@@ -280,22 +289,23 @@ impl Word {
         }
     }
 
-    /// Lets go whatever demand there is, which stays: running to idle.
+    /// Releases ownership unconditionally, leaving any demand pending (running to idle).
     pub(crate) fn give_up(&self, held: Held) {
-        // Release: publishes the state to the next owner; pairs with the Acquire of own, claim and take_back.
+        // Release: publishes the state to the next owner; pairs with the Acquire in `own`, `claim` and
+        // `take_back`.
         let before = step!("turn.give_up", self.0.fetch_xor(RUNNING ^ IDLE, Ordering::Release));
         let generation_of_owner = held.into_generation();
         debug_assert_eq!(
             (before & PHASE, generation(before)),
             (RUNNING, generation_of_owner),
-            "the owner lets go"
+            "only the current owner may release ownership"
         );
     }
 }
 
 impl fmt::Debug for Word {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Relaxed: a number to look at.
+        // Relaxed: the value is only used for diagnostics.
         let word = self.0.load(Ordering::Relaxed);
         let phase = match word & PHASE {
             IDLE => "idle",

@@ -1,4 +1,4 @@
-//! What a turn does, as its user writes it.
+//! The trait that defines a turn's work.
 
 use folio_sync::unwind::Payload;
 
@@ -6,69 +6,73 @@ use crate::demand::Demand;
 use crate::outcome::Stranded;
 use crate::turn::Turn;
 
-/// What a step has to say at its end.
+/// The action a turn takes after a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Next {
-    /// One piece of work is done; there may be more. Counts against the budget.
+    /// Run another step, because more work may remain. Counts against the budget.
     Again,
-    /// There is nothing to do until something is asked.
+    /// Release ownership until any demand is recorded.
     Idle,
-    /// There is nothing to do until something outstanding comes back.
+    /// Release ownership until urgent demand is recorded.
     ///
-    /// Whatever brings it back records urgent demand.
+    /// Use this to wait for an in-flight operation. Its completion must record urgent demand.
     Wait,
 }
 
-/// A step that panicked.
+/// Information about a step that panicked.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Panicked<'a> {
-    /// The demand that the step had been given.
+    /// The demand passed to the step.
     pub demand: Demand,
-    /// What the panic carried.
+    /// The panic payload.
     pub payload: &'a Payload,
 }
 
-/// What becomes of a turn whose step panicked.
+/// The action a turn takes after a step panics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Recovery {
-    /// This demand is left to do, and the panic goes on.
+    /// Record this demand and propagate the panic.
     ///
-    /// It reaches whoever runs the turn, once nobody owns it or a queued job does.
+    /// The thread running the turn resumes unwinding after it releases or transfers ownership.
     Propagate(Demand),
-    /// This demand is left to do, and the panic ends here.
+    /// Record this demand and discard the panic.
     Contain(Demand),
 }
 
-/// The state of a turn, and the steps that its owner takes.
+/// The state of a [`Turn`] and the work that its owner performs on it.
 pub trait Work: Send + Sized + 'static {
-    /// Does one piece of work.
+    /// Performs one unit of work and returns what the turn should do next.
     ///
-    /// `demand` is what was recorded since the step before; a step that cannot act on it now remembers it in its state. No lock is held
-    /// and nobody else reaches the state. The step may record demand on its own turn, and join or schedule it: both answer
-    /// [`Elsewhere`](crate::Joined::Elsewhere) at once. It hands clones of `turn` to the callbacks that it leaves behind, rather
-    /// than keeping one in the state, which would keep the turn alive for ever.
+    /// `demand` contains the flags recorded since the previous step. They are delivered only once, so save
+    /// any that cannot be handled yet in `self`. The step has exclusive access to the state, and no lock is
+    /// held.
+    ///
+    /// A step may record demand on its own turn. Joining or scheduling that turn immediately returns
+    /// [`Elsewhere`](crate::Joined::Elsewhere). Clone `turn` into callbacks as needed, but do not store a
+    /// clone in `self`: the reference cycle would leak the turn.
     fn step(&mut self, turn: &Turn<Self>, demand: Demand) -> Next;
 
-    /// Mends the state after a step panicked, and says what is left to do.
+    /// Repairs the state after a step panics, and returns the demand that still needs handling.
     ///
-    /// The state is still owned. The demand that is left becomes visible in one step with the end of ownership, and nobody runs for it
-    /// by itself: a work that wants a later try sets a timer here, which records and joins. If it fires before ownership ends, the
-    /// owner sees its demand and goes on. Demand that came before the panic and that no step has seen makes the owner go on, too,
-    /// within its budget.
+    /// The current thread still owns the turn. The returned demand is recorded atomically with the release of
+    /// ownership, and does not itself cause another step. To retry later, set a timer that records demand and
+    /// joins the turn. If other demand is pending before the release, including from that timer, the owner
+    /// keeps running within its budget.
     ///
-    /// By default what the step had been given is left to do, and the panic goes on to whoever runs the turn. A panic of this function
-    /// has the same outcome.
+    /// The default implementation returns the failed step's demand in [`Recovery::Propagate`]. A panic in
+    /// this method has the same effect.
     fn panicked(&mut self, turn: &Turn<Self>, panicked: Panicked<'_>) -> Recovery {
         let _ = turn;
         Recovery::Propagate(panicked.demand)
     }
 
-    /// Receives the ownership of a queued turn that never ran.
+    /// Takes ownership of a turn whose job will not run.
     ///
-    /// It was dropped unrun, or could not be queued again by the job it ran in.
+    /// This is called when an executor drops the job without running it, or when a yield fails and the error
+    /// cannot be returned to a caller. It runs on the thread where that happened, which may be unwinding.
     ///
-    /// Called on the thread on which that happened: the executor's, or whichever drops its queue, perhaps while it unwinds. A panic
-    /// of this function ends there when the job was dropped, and goes on to the executor otherwise.
+    /// A panic in this method is discarded if it was called from the job's destructor. Otherwise the panic
+    /// propagates to the executor or caller that is running the turn.
     fn stranded(stranded: Stranded<Self>);
 }

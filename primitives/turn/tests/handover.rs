@@ -24,7 +24,7 @@ fn a_refused_schedule_comes_back_as_a_value() {
     executor.close();
     let stranded = turn.schedule(&executor).unwrap_err();
     assert_eq!(stranded.why, Why::Refused(RejectReason::Closed));
-    assert_eq!(stranded.to_string(), "the hand-over of a turn was refused, closed");
+    assert_eq!(stranded.to_string(), "the turn's job was rejected by the executor: closed");
     assert!(shared.given().is_empty(), "nothing runs on the thread that schedules");
     // As long as the value is there, nobody else gets the turn.
     assert_eq!(turn.join().unwrap(), Joined::Elsewhere);
