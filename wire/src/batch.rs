@@ -1,4 +1,4 @@
-//! The messages of a batch.
+//! Encoding and decoding of batched messages.
 
 use crate::error::EntryError;
 use crate::field::{Fields, Length, Out};
@@ -14,9 +14,10 @@ const ORDERING_KEY: u32 = 7;
 const SEQUENCE_ID: u32 = 8;
 const NULL_VALUE: u32 = 9;
 
-/// The messages of an entry that has several, one after the other.
+/// An iterator over the messages in a batch payload.
 ///
-/// It ends with the last message, or with the first error.
+/// Iteration ends after the last message or the first error. Trailing bytes after the last message yield
+/// [`EntryError::Leftover`].
 ///
 /// ```
 /// use folio_wire::{Batch, BatchMessage, Entry, Metadata};
@@ -42,9 +43,10 @@ pub struct Batch<'a> {
 }
 
 impl<'a> Batch<'a> {
-    /// So many messages in a payload as it was before it was compressed and encrypted.
+    /// Creates an iterator over `messages` messages in an uncompressed, unencrypted payload.
     ///
-    /// It is for entries whose [`messages_in_batch`](crate::Metadata::messages_in_batch) is set, be it to one: the payload of others is the message.
+    /// Use this whenever [`messages_in_batch`](crate::Metadata::messages_in_batch) is set, even to 1. If it
+    /// is `None`, the payload is a single message with no batch framing.
     pub fn new(messages: u32, payload: &'a [u8]) -> Self {
         Self { messages, rest: payload }
     }
@@ -84,41 +86,42 @@ impl<'a> Iterator for Batch<'a> {
 
 impl std::iter::FusedIterator for Batch<'_> {}
 
-/// A message of a batch.
+/// One message in a batch.
 ///
-/// What it does not say itself, its entry says for all.
+/// The entry's [`Metadata`](crate::Metadata) holds the values that apply to the whole batch. They are not
+/// copied into unset fields here.
 #[derive(Clone, Copy, Debug, Default)]
 #[non_exhaustive]
 pub struct BatchMessage<'a> {
-    /// What the producer noted beside it.
+    /// Application-defined key-value pairs.
     pub properties: Properties<'a>,
-    /// The key that partitions, and consumers that share keys, are chosen by.
+    /// The key used for partition routing and `Key_Shared` dispatch.
     pub partition_key: Option<&'a [u8]>,
-    /// Whether the partition key is written in base64.
+    /// Whether `partition_key` is base64-encoded.
     pub partition_key_is_base64: bool,
-    /// The key that consumers are chosen by instead of the partition key.
+    /// The key that overrides `partition_key` for `Key_Shared` dispatch.
     pub ordering_key: Option<&'a [u8]>,
-    /// When what it tells of took place, in milliseconds since 1970, as the producer says.
+    /// The application-defined event time, in milliseconds since the Unix epoch.
     pub event_time_ms: Option<u64>,
-    /// The producer's number for it.
+    /// The sequence ID assigned by the producer.
     pub sequence_id: Option<u64>,
-    /// Whether compaction took it out, and only its place is left.
+    /// Whether compaction removed the message, leaving a placeholder at its batch index.
     pub compacted_out: bool,
-    /// Whether it has no value, which is not the same as an empty one.
+    /// Whether the value is null, as opposed to empty.
     pub null_value: bool,
-    /// What was published.
+    /// The message body.
     pub payload: &'a [u8],
-    /// All fields, if it was read.
+    /// The original encoded metadata, used to preserve unknown fields. Empty unless the message was parsed.
     read: Fields<'a>,
 }
 
 impl<'a> BatchMessage<'a> {
-    /// A message to be written.
+    /// Creates a message with the given payload and no optional metadata.
     pub fn new(payload: &'a [u8]) -> Self {
         Self { payload, ..Self::default() }
     }
 
-    /// The message without its payload, and how long that is.
+    /// Parses per-message metadata. Returns the message, with an empty payload, and the payload's length.
     fn parse(bytes: &'a [u8]) -> Result<(Self, u32), EntryError> {
         let read = Fields(bytes);
         let properties = Properties::in_message(read, PROPERTIES);
@@ -142,13 +145,14 @@ impl<'a> BatchMessage<'a> {
         Ok((message, size.ok_or(EntryError::Missing { field: PAYLOAD_SIZE })?))
     }
 
-    /// Adds the message to the payload of a batch.
+    /// Appends the encoded message to a batch payload.
     ///
-    /// Fields of a message that was read and that are not looked at here are written as they were.
+    /// Unknown fields of a parsed message are written unchanged.
     ///
     /// # Errors
     ///
-    /// [`EntryError::TooLarge`]; nothing is added then.
+    /// Returns [`EntryError::TooLarge`] if the message's metadata exceeds `u32::MAX` bytes or its body
+    /// exceeds `i32::MAX` bytes. Nothing is appended in that case.
     pub fn encode_into(&self, payload: &mut Vec<u8>) -> Result<(), EntryError> {
         let mut length = Length::default();
         self.encode(&mut length);

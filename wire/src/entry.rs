@@ -1,18 +1,19 @@
-//! The stored entry.
+//! Entry framing and checksums.
 
 use crate::error::EntryError;
 use crate::field::Length;
 use crate::metadata::Metadata;
 
 const MAGIC: [u8; 2] = [0x0e, 0x01];
-/// Magic and checksum, which the checksum does not cover.
+/// The combined length of the magic number and checksum, which the checksum does not cover.
 const UNCOVERED: usize = 6;
-/// Bytes before the metadata.
+/// The length of the header: magic number, checksum and metadata size.
 const HEAD: usize = 10;
 
-/// A stored entry: what it says about its payload, and the payload.
+/// A stored entry, consisting of metadata and a payload.
 ///
-/// It borrows from the bytes it was read from. Where these are `bytes::Bytes`, `bytes.slice_ref(entry.payload)` shares the payload without copying.
+/// A parsed entry borrows from the input buffer. If that buffer is a `bytes::Bytes`,
+/// `bytes.slice_ref(entry.payload)` returns an owned handle to the payload without copying.
 ///
 /// ```
 /// use folio_wire::{Entry, Metadata};
@@ -25,23 +26,23 @@ const HEAD: usize = 10;
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct Entry<'a> {
-    /// What it says about its payload.
+    /// The message metadata.
     pub metadata: Metadata<'a>,
-    /// The payload as it was published: compressed and encrypted if it was.
+    /// The payload as published, which may be compressed or encrypted.
     pub payload: &'a [u8],
 }
 
 impl<'a> Entry<'a> {
-    /// An entry to be written.
+    /// Creates an entry from its metadata and payload.
     pub fn new(metadata: Metadata<'a>, payload: &'a [u8]) -> Self {
         Self { metadata, payload }
     }
 
-    /// Reads an entry, and looks at its checksum.
+    /// Parses an entry and verifies its checksum.
     ///
     /// # Errors
     ///
-    /// If it is damaged, or was never an entry.
+    /// Returns an error if the checksum does not match, or if the header or metadata is malformed.
     pub fn parse(bytes: &'a [u8]) -> Result<Self, EntryError> {
         let ([_, _, stored @ ..], covered) = head(bytes)?;
         let (stored, computed) = (u32::from_be_bytes(*stored), crc32c::crc32c(covered));
@@ -51,11 +52,13 @@ impl<'a> Entry<'a> {
         Self::covered(covered)
     }
 
-    /// Reads an entry without a look at its checksum, such as one from the broker's own log.
+    /// Parses an entry without verifying its checksum.
+    ///
+    /// Use this for trusted input, such as the broker's own log. Corruption may go undetected.
     ///
     /// # Errors
     ///
-    /// If it cannot be read. Damage may go unseen.
+    /// Returns an error if the header or metadata is malformed.
     pub fn parse_trusted(bytes: &'a [u8]) -> Result<Self, EntryError> {
         Self::covered(head(bytes)?.1)
     }
@@ -72,13 +75,14 @@ impl<'a> Entry<'a> {
         Ok(Self { metadata: Metadata::parse(metadata)?, payload })
     }
 
-    /// Writes the entry, into as many bytes as it needs.
+    /// Encodes the entry and returns a buffer with no spare capacity.
     ///
-    /// Fields of metadata that was read and that are not looked at here are written as they were.
+    /// Unknown fields of parsed metadata are written unchanged.
     ///
     /// # Errors
     ///
-    /// [`EntryError::Number`] and [`EntryError::TooLarge`], if it could not be read again.
+    /// Returns [`EntryError::Number`] if `messages_in_batch` is 0, or if it or a numeric chunk field exceeds
+    /// `i32::MAX`. Returns [`EntryError::TooLarge`] if the metadata exceeds `u32::MAX` bytes.
     pub fn encode(&self) -> Result<Vec<u8>, EntryError> {
         self.metadata.check()?;
         let mut length = Length::default();
@@ -98,7 +102,7 @@ impl<'a> Entry<'a> {
     }
 }
 
-/// Magic and checksum, and what the checksum covers.
+/// Checks the magic number and splits `bytes` after the checksum.
 fn head(bytes: &[u8]) -> Result<(&[u8; UNCOVERED], &[u8]), EntryError> {
     match bytes {
         [first, second, ..] if [*first, *second] != MAGIC => {

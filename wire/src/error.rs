@@ -1,113 +1,92 @@
-//! What can be wrong with an entry.
+//! The error type for entries and batches.
 
-use std::fmt;
-
-/// Why bytes are no entry, or what was to be written would be none.
+/// An error from parsing or encoding an entry or a batch.
 ///
-/// Fields are told by their numbers in the protocol.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// Fields are identified by their protobuf field numbers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum EntryError {
-    /// It ends before its head does.
+    /// The input ends within the entry header or a batch message's size prefix.
+    #[error("truncated header: expected at least {needed} bytes, found {bytes}")]
     CutOff {
-        /// How many bytes there are.
+        /// The number of bytes available.
         bytes: usize,
-        /// How many are needed at least.
+        /// The minimum number of bytes required.
         needed: usize,
     },
-    /// It begins with other bytes than an entry.
+    /// The input does not start with the magic number `0x0e01`.
+    #[error("invalid magic number: expected 0x0e01, found {:#06x}", u16::from_be_bytes(*.found))]
     Magic {
-        /// With these.
+        /// The first two bytes of the input.
         found: [u8; 2],
     },
-    /// It is not what was written.
+    /// The stored CRC-32C checksum does not match the entry's contents.
+    #[error("checksum mismatch: stored {stored:#010x}, computed {computed:#010x}")]
     Checksum {
-        /// The checksum that it has.
+        /// The checksum in the header.
         stored: u32,
-        /// The one that it should have.
+        /// The checksum computed from the contents.
         computed: u32,
     },
-    /// Something in it is longer than what is left of it.
+    /// A declared length exceeds the remaining input.
+    #[error("declared length of {bytes} bytes exceeds the {left} bytes remaining")]
     Length {
-        /// How long it says to be.
+        /// The declared length in bytes.
         bytes: u64,
-        /// How many bytes are left.
+        /// The number of bytes remaining.
         left: usize,
     },
-    /// A number is cut off, or has more than 64 bits.
+    /// A protobuf varint is truncated or exceeds 64 bits.
+    #[error("protobuf varint is truncated or exceeds 64 bits")]
     Varint,
-    /// No field has this key.
+    /// A protobuf field key has field number 0 or exceeds 32 bits.
+    #[error("invalid protobuf field key {key}")]
     Key {
-        /// The key: a field's number and wire type.
+        /// The key, which encodes the field number and wire type.
         key: u64,
     },
-    /// A field has a wire type that is unknown, or a group's.
+    /// A field has an unknown wire type or is a protobuf group, which is unsupported.
+    #[error("metadata field {field} has unsupported wire type {wire_type}")]
     WireType {
-        /// The field.
+        /// The field number.
         field: u32,
-        /// Its wire type.
+        /// The unsupported wire type.
         wire_type: u8,
     },
-    /// A field has another type than it should.
+    /// A known field has a wire type that does not match the schema.
+    #[error("metadata field {field} has the wrong wire type")]
     FieldType {
-        /// The field.
+        /// The field number.
         field: u32,
     },
-    /// A name is not UTF-8.
+    /// A string field is not valid UTF-8.
+    #[error("metadata field {field} is not valid UTF-8")]
     Text {
-        /// Its field.
+        /// The field number.
         field: u32,
     },
-    /// A number is beyond what its field can mean, such as a batch of no messages.
+    /// A numeric field is out of range, such as a negative size or a batch of 0 messages.
+    #[error("value of metadata field {field} is out of range")]
     Number {
-        /// Its field.
+        /// The field number.
         field: u32,
     },
-    /// A field is missing that every entry has.
+    /// A required field is missing.
+    #[error("required metadata field {field} is missing")]
     Missing {
-        /// The field.
+        /// The field number.
         field: u32,
     },
-    /// A batch goes on after its last message.
+    /// A batch has trailing bytes after its last message.
+    #[error("batch has {bytes} trailing bytes after its last message")]
     Leftover {
-        /// For so many bytes.
+        /// The number of trailing bytes.
         bytes: usize,
     },
-    /// What was to be written is larger than the format can say.
+    /// The metadata or batch message is too large for the format's length fields.
+    #[error("metadata or batch message of {bytes} bytes is too large to encode")]
     TooLarge {
-        /// How many bytes it has.
+        /// The size of the metadata or batch message in bytes.
         bytes: usize,
     },
 }
-
-impl fmt::Display for EntryError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::CutOff { bytes, needed } => {
-                write!(f, "cut off: {bytes} bytes where {needed} are needed")
-            }
-            Self::Magic { found: [first, second] } => {
-                write!(f, "no entry: begins with {first:#04x} {second:#04x}, not with 0x0e 0x01")
-            }
-            Self::Checksum { stored, computed } => {
-                write!(f, "damaged: its checksum is {computed:#010x}, not {stored:#010x}")
-            }
-            Self::Length { bytes, left } => write!(f, "a length of {bytes} bytes where {left} are left"),
-            Self::Varint => f.write_str("a number is cut off or has more than 64 bits"),
-            Self::Key { key } => write!(f, "no field has the key {key}"),
-            Self::WireType { field, wire_type } => {
-                write!(f, "field {field} has the wire type {wire_type}, which is unknown or a group's")
-            }
-            Self::FieldType { field } => write!(f, "field {field} has another type than it should"),
-            Self::Text { field } => write!(f, "field {field} is not UTF-8"),
-            Self::Number { field } => write!(f, "the number in field {field} cannot be"),
-            Self::Missing { field } => write!(f, "field {field} is missing"),
-            Self::Leftover { bytes } => {
-                write!(f, "the batch goes on for {bytes} bytes after its last message")
-            }
-            Self::TooLarge { bytes } => write!(f, "{bytes} bytes are more than an entry can hold"),
-        }
-    }
-}
-
-impl std::error::Error for EntryError {}

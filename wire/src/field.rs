@@ -1,8 +1,8 @@
-//! The fields of a protobuf message, read one after the other, and written.
+//! A minimal reader and writer for protobuf fields.
 
 use crate::error::EntryError;
 
-/// A field as it is read.
+/// A decoded protobuf field.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Field<'a> {
     pub(crate) number: u32,
@@ -13,7 +13,7 @@ pub(crate) struct Field<'a> {
 enum Value<'a> {
     Varint(u64),
     Bytes(&'a [u8]),
-    /// Of 4 or 8 bytes, as no field is that we read.
+    /// A fixed 32-bit or 64-bit value. It is discarded because no known field uses these types.
     Fixed,
 }
 
@@ -40,7 +40,7 @@ impl<'a> Field<'a> {
         Ok(self.u64()? != 0)
     }
 
-    /// The low 32 bits: what is above them does not count in protobuf.
+    /// Returns the varint truncated to 32 bits, as protobuf specifies.
     pub(crate) fn u32(self) -> Result<u32, EntryError> {
         let [.., a, b, c, d] = self.u64()?.to_be_bytes();
         Ok(u32::from_be_bytes([a, b, c, d]))
@@ -50,13 +50,13 @@ impl<'a> Field<'a> {
         self.u32().map(u32::cast_signed)
     }
 
-    /// A signed number on the wire that counts something.
+    /// Returns an `int32` field as a `u32`, or an error if it is negative.
     pub(crate) fn count(self) -> Result<u32, EntryError> {
         u32::try_from(self.i32()?).map_err(|_| EntryError::Number { field: self.number })
     }
 }
 
-/// What is left of a message.
+/// A reader over the remaining fields of an encoded protobuf message.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Fields<'a>(pub(crate) &'a [u8]);
 
@@ -126,7 +126,7 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// What the fields of one number hold, in a message that was looked through before.
+/// An iterator over the values of a repeated length-delimited field in an already validated message.
 #[derive(Clone, Debug)]
 pub(crate) struct Repeated<'a> {
     pub(crate) fields: Fields<'a>,
@@ -146,7 +146,7 @@ impl<'a> Iterator for Repeated<'a> {
     }
 }
 
-/// Where a message is written to: to bytes, or to a count of them.
+/// A sink for encoded protobuf fields: either a buffer or a byte counter.
 pub(crate) trait Out {
     fn put(&mut self, bytes: &[u8]);
 
@@ -195,7 +195,7 @@ pub(crate) trait Out {
         }
     }
 
-    /// The fields of a message that was read before, as they are, but for those that are written otherwise.
+    /// Copies the fields of `read` unchanged, skipping field numbers for which `written` returns `true`.
     fn others(&mut self, read: Fields<'_>, written: impl Fn(u32) -> bool) {
         let mut fields = read;
         loop {
@@ -214,7 +214,7 @@ impl Out for Vec<u8> {
     }
 }
 
-/// How many bytes it is.
+/// A sink that counts encoded bytes without storing them.
 #[derive(Debug, Default)]
 pub(crate) struct Length(pub(crate) usize);
 

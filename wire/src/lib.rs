@@ -1,21 +1,24 @@
-//! The stored entry of a log broker, as Pulsar's clients write it.
+//! Encoding and zero-copy parsing of log entries in the format that Apache Pulsar clients write.
 //!
-//! | bytes | what |
+//! | Bytes | Contents |
 //! |---|---|
-//! | 0..2 | `0x0e01` |
-//! | 2..6 | CRC-32C of all that follows |
-//! | 6..10 | size of the metadata |
-//! | 10.. | the metadata, a protobuf message |
-//! | then | the payload: one message, or a [`Batch`] |
+//! | 0..2 | Magic number `0x0e01` |
+//! | 2..6 | CRC-32C of all following bytes |
+//! | 6..10 | Metadata size `n` |
+//! | 10..10+n | Metadata, as a protobuf message |
+//! | 10+n.. | Payload: one message or a [`Batch`] |
 //!
-//! Numbers before the metadata are big-endian. [`Entry::parse`] reads such bytes and borrows from them, [`Entry::encode`] writes them.
+//! Header integers are big-endian. [`Entry::parse`] returns an entry that borrows from its input, and
+//! [`Entry::encode`] serializes one.
 //!
 //! # Limits
 //!
-//! Reading takes time in proportion to the metadata, and to the whole entry where the checksum is looked at; it allocates nothing, does not recurse, and panics on no
-//! bytes. How large an entry may be is for whoever takes it in to say: the format has room for 4 GiB of metadata, and for 2 GiB in a message of a batch.
+//! Parsing is linear in the size of the metadata, or of the whole entry if the checksum is verified. It does
+//! not allocate, recurse or panic on any input. Callers must enforce their own size limit: the format allows
+//! up to 4 GiB of metadata and 2 GiB per batch message.
 //!
-//! An entry without a checksum, or with a broker's own metadata in front, is refused, and so are protobuf's groups. Nothing is decompressed or decrypted.
+//! Entries without a checksum, entries prefixed with broker entry metadata, and protobuf groups are rejected.
+//! Payloads are not decompressed or decrypted.
 #![forbid(unsafe_code)]
 
 mod batch;
@@ -31,7 +34,7 @@ pub use error::EntryError;
 pub use metadata::Metadata;
 pub use properties::Properties;
 
-/// The example of the README, which is run with those here.
+/// Runs the README example as a doctest.
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]
 struct Readme;

@@ -1,4 +1,4 @@
-//! What an entry says about its payload.
+//! Encoding and decoding of entry metadata.
 
 use crate::error::EntryError;
 use crate::field::{Field, Fields, Out, Repeated};
@@ -29,9 +29,10 @@ const CHUNKS: u32 = 27;
 const CHUNKED_BYTES: u32 = 28;
 const CHUNK_ID: u32 = 29;
 
-/// What an entry says about its payload, as far as a broker looks at it.
+/// The fields of Pulsar's message metadata that a broker uses.
 ///
-/// Times are in milliseconds since 1970. Fields that are not here are skipped; they are kept if what was read is [written again](crate::Entry::encode).
+/// Other fields are skipped during parsing and preserved when the entry is
+/// [re-encoded](crate::Entry::encode).
 ///
 /// ```
 /// use folio_wire::Metadata;
@@ -43,77 +44,77 @@ const CHUNK_ID: u32 = 29;
 #[derive(Clone, Copy, Debug, Default)]
 #[non_exhaustive]
 pub struct Metadata<'a> {
-    /// Who published it.
+    /// The name of the producer that published the entry.
     pub producer_name: &'a str,
-    /// The producer's number for it; of a batch, the lowest.
+    /// The sequence ID assigned by the producer. For a batch, this is the lowest ID.
     pub sequence_id: u64,
-    /// When the producer sent it.
+    /// The time the producer sent the entry, in milliseconds since the Unix epoch.
     pub publish_time_ms: u64,
-    /// What the producer noted beside it.
+    /// Application-defined key-value pairs.
     pub properties: Properties<'a>,
-    /// The cluster that it was replicated from.
+    /// The source cluster, if the entry was replicated.
     pub replicated_from: Option<&'a str>,
-    /// The key that partitions, and consumers that share keys, are chosen by.
+    /// The key used for partition routing and `Key_Shared` dispatch.
     pub partition_key: Option<&'a [u8]>,
-    /// Whether the partition key is written in base64.
+    /// Whether `partition_key` is base64-encoded.
     pub partition_key_is_base64: bool,
-    /// The key that consumers are chosen by instead of the partition key.
+    /// The key that overrides `partition_key` for `Key_Shared` dispatch.
     pub ordering_key: Option<&'a [u8]>,
-    /// How the payload is compressed: 0 not at all, 1 LZ4, 2 zlib, 3 Zstandard, 4 Snappy.
+    /// The payload's compression codec: 0 (none), 1 (LZ4), 2 (zlib), 3 (Zstandard) or 4 (Snappy).
     pub compression: i32,
-    /// How many bytes the payload has when it is not compressed; 0 if that is not told.
+    /// The uncompressed payload size in bytes, or 0 if unspecified.
     pub uncompressed_bytes: u32,
-    /// How many messages the payload has; none if it is one message without a head of its own.
+    /// The number of messages in the batch, or `None` for a single message with no batch framing.
     pub messages_in_batch: Option<u32>,
-    /// When what it tells of took place, as the producer says.
+    /// The application-defined event time, in milliseconds since the Unix epoch.
     pub event_time_ms: Option<u64>,
-    /// Before when it is not to be delivered.
+    /// The earliest delivery time of a delayed message, in milliseconds since the Unix epoch.
     pub deliver_at_ms: Option<i64>,
-    /// What it marks, if it is for brokers and not for consumers.
+    /// The marker type, if the entry is a control message for brokers rather than consumers.
     pub marker_type: Option<i32>,
-    /// The lower half of its transaction's number.
+    /// The low 64 bits of the transaction ID.
     pub txn_least_bits: Option<u64>,
-    /// The upper half of its transaction's number.
+    /// The high 64 bits of the transaction ID.
     pub txn_most_bits: Option<u64>,
-    /// The producer's number for the last message of a batch.
+    /// The sequence ID of the last message in a batch.
     pub highest_sequence_id: Option<u64>,
-    /// Whether the message has no value, which is not the same as an empty one.
+    /// Whether the value is null, as opposed to empty.
     pub null_value: bool,
-    /// What all parts of a message share that was sent in several.
+    /// The ID shared by all chunks of a chunked message.
     pub chunk_uuid: Option<&'a str>,
-    /// In how many parts the message was sent.
+    /// The number of chunks in a chunked message.
     pub chunks: Option<u32>,
-    /// How many bytes all parts have together.
+    /// The total size of all chunks in bytes.
     pub chunked_bytes: Option<u32>,
-    /// Which part this is, from 0.
+    /// The zero-based index of this chunk.
     pub chunk_id: Option<u32>,
     encrypted: bool,
-    /// All fields, if it was read.
+    /// The original encoded metadata, including unknown fields. Empty unless the metadata was parsed.
     read: Fields<'a>,
 }
 
 impl<'a> Metadata<'a> {
-    /// What every entry says; the rest is not set.
+    /// Creates metadata with only the required fields set.
     pub fn new(producer_name: &'a str, sequence_id: u64, publish_time_ms: u64) -> Self {
         Self { producer_name, sequence_id, publish_time_ms, ..Self::default() }
     }
 
-    /// How many messages the entry has.
+    /// Returns the number of messages in the entry, which is 1 if it is not a batch.
     pub fn messages(&self) -> u32 {
         self.messages_in_batch.unwrap_or(1)
     }
 
-    /// The producer's highest number in the entry.
+    /// Returns the highest sequence ID in the entry.
     pub fn last_sequence_id(&self) -> u64 {
         self.highest_sequence_id.unwrap_or_default().max(self.sequence_id)
     }
 
-    /// Whether the payload is encrypted.
+    /// Returns `true` if the payload is encrypted, as indicated by encryption keys in the parsed metadata.
     pub fn is_encrypted(&self) -> bool {
         self.encrypted
     }
 
-    /// The clusters that it is to be replicated to, if the producer named some.
+    /// Returns an iterator over the clusters that the producer selected for replication, if any.
     pub fn replicate_to(&self) -> impl Iterator<Item = &'a str> + use<'a> {
         let named = Repeated { fields: self.read, number: REPLICATE_TO };
         named.filter_map(|name| std::str::from_utf8(name).ok())
@@ -175,7 +176,7 @@ impl<'a> Metadata<'a> {
         Ok(())
     }
 
-    /// Whether it can be read again once it is written.
+    /// Returns an error if a batch or chunk field is outside the range that `parse` accepts.
     pub(crate) fn check(&self) -> Result<(), EntryError> {
         let counts = [
             (MESSAGES_IN_BATCH, self.messages_in_batch),

@@ -1,13 +1,13 @@
-//! What producers note beside a message.
+//! Application-defined message properties.
 
 use std::fmt;
 
 use crate::error::EntryError;
 use crate::field::{Fields, Length, Out, Repeated};
 
-/// Names and values that a producer gave a message, in its order.
+/// The key-value pairs attached to a message, in the order the producer wrote them.
 ///
-/// They are text by convention only, and so bytes here.
+/// Names and values are returned as bytes, because they are UTF-8 only by convention.
 ///
 /// ```
 /// use folio_wire::Properties;
@@ -19,18 +19,18 @@ use crate::field::{Fields, Length, Out, Repeated};
 #[derive(Clone, Copy, Default)]
 pub struct Properties<'a> {
     given: &'a [(&'a str, &'a str)],
-    /// Or those of a message that was looked through, in the fields of this number.
+    /// The validated protobuf message that holds parsed properties under the field number `field`.
     read: Fields<'a>,
     field: u32,
 }
 
 impl<'a> Properties<'a> {
-    /// The value of this name, the first if there are several.
+    /// Returns the value of the first property called `name`, or `None` if there is none.
     pub fn get(&self, name: &str) -> Option<&'a [u8]> {
         self.iter().find(|(its, _)| *its == name.as_bytes()).map(|(_, value)| value)
     }
 
-    /// Each name with its value.
+    /// Returns an iterator over the `(name, value)` pairs.
     pub fn iter(&self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> + use<'a> {
         let given = self.given.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes()));
         let read = Repeated { fields: self.read, number: self.field };
@@ -57,7 +57,7 @@ fn put(out: &mut impl Out, name: &[u8], value: &[u8]) {
     out.bytes(2, value);
 }
 
-/// A name and its value; one that is left out is empty.
+/// Parses a property and returns its name and value. Either is empty if absent.
 pub(crate) fn parse(property: &[u8]) -> Result<(&[u8], &[u8]), EntryError> {
     let (mut name, mut value): (&[u8], &[u8]) = (&[], &[]);
     let mut fields = Fields(property);
