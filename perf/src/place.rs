@@ -15,10 +15,11 @@ use folio_ledger::{
 use folio_sync::Executor;
 use folio_sync::time::SystemClock;
 use folio_sync::timers::ThreadTimers;
+use tempfile::TempDir;
 
 use crate::run::RunError;
 use crate::settings::{Completion, Handover, Settings};
-use crate::stored::{self, Folder, Stores};
+use crate::stored::{self, Stores};
 
 /// The thread pools of a run.
 pub(crate) struct Pools {
@@ -69,7 +70,7 @@ impl Pools {
 pub(crate) struct Place {
     pub(crate) topics: Vec<Topic>,
     broker: Broker,
-    folder: Option<Folder>,
+    folder: Option<TempDir>,
 }
 
 impl Place {

@@ -254,7 +254,8 @@ fn settings_that_make_no_run_are_refused() {
 /// 12.4: a report contains the HTML, Markdown, chart and data files.
 #[test]
 fn a_report_has_all_its_files() {
-    let folder = std::env::temp_dir().join(format!("folio-perf-report-{}", std::process::id()));
+    let temporary = tempfile::TempDir::with_prefix("folio-perf-report-").unwrap();
+    let folder = temporary.path().join("report");
     let changes = Changes::set(["broker.storage=memory", "consumers.applications=2"]).small();
     let scenario = Scenario::find(KEY_SHARED, &changes).unwrap();
     let report = run(&scenario, &AtomicBool::new(false), &mut |_| ()).unwrap();
@@ -278,5 +279,4 @@ fn a_report_has_all_its_files() {
     assert!(read("scenario/02-key-shared-500x20.yaml").starts_with("extends: read-completion-isolation"));
     let info = folio_perf::report::RunInfo::read(&folder).unwrap();
     assert_eq!(info, folio_perf::report::RunInfo::of(&report));
-    std::fs::remove_dir_all(&folder).unwrap();
 }

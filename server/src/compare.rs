@@ -8,6 +8,7 @@ use clap::Args;
 use folio_perf::Scenario;
 use folio_perf::compare::Comparison;
 use folio_perf::report::{RunInfo, claim};
+use tempfile::TempDir;
 
 use crate::output::{Failure, print, tell};
 use crate::perf::{Change, MAIN, stop};
@@ -81,21 +82,6 @@ fn settings(named: &str) -> Vec<String> {
     all
 }
 
-/// A folder that is removed if it is not to stay.
-struct Folder {
-    path: PathBuf,
-    stays: bool,
-}
-
-impl Drop for Folder {
-    fn drop(&mut self) {
-        if !self.stays {
-            // What cannot be removed is left to whoever cleans up such folders.
-            let _removed = std::fs::remove_dir_all(&self.path);
-        }
-    }
-}
-
 impl Compare {
     pub(crate) fn run(self, good: &mut bool) -> Result<(), Failure> {
         let this = std::env::current_exe().map_err(Failure::begin)?;
@@ -110,19 +96,23 @@ impl Compare {
             change.set.extend(side.set.iter().cloned());
             Scenario::find(&side.scenario, &change.changes())?;
         }
-        let path = self
-            .out
-            .clone()
-            .unwrap_or_else(|| std::env::temp_dir().join(format!("folio-compare-{}", std::process::id())));
+        let path = self.out.clone().unwrap_or_else(std::env::temp_dir);
         let refused =
             |error| Failure::begin(format_args!("cannot write reports to {}: {error}", path.display()));
         let stop = stop()?;
-        claim(&path).map_err(refused)?;
-        let folder = Folder { path, stays: self.out.is_some() };
+        let temporary;
+        let folder = if self.out.is_some() {
+            claim(&path).map_err(refused)?;
+            path.as_path()
+        } else {
+            std::fs::create_dir_all(&path).map_err(refused)?;
+            temporary = TempDir::with_prefix_in("folio-compare-", &path).map_err(refused)?;
+            temporary.path()
+        };
         let mut comparison = Comparison::new(self.sides.iter().cloned());
         'all: for round in 0..self.runs {
             for at in comparison.order(round as usize) {
-                let out = folder.path.join(format!("{}-{}", at + 1, round + 1));
+                let out = folder.join(format!("{}-{}", at + 1, round + 1));
                 let info = self.run_one(&sides[at], &out)?;
                 if !self.quiet {
                     let delivered = info.metrics.first().map_or(0.0, |metric| metric.value);
@@ -139,8 +129,8 @@ impl Compare {
             }
         }
         *good = comparison.is_good() && !stop.load(Ordering::Relaxed);
-        if folder.stays {
-            comparison.write(&folder.path).map_err(Failure::begin)?;
+        if self.out.is_some() {
+            comparison.write(folder).map_err(Failure::begin)?;
         }
         print(&comparison)
     }

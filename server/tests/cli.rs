@@ -7,7 +7,6 @@
 )]
 
 use std::io::{BufRead, BufReader};
-use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::sync::mpsc;
 use std::time::Duration;
@@ -36,11 +35,6 @@ fn small(command: &str, more: &[&str]) -> (Option<i32>, String, String) {
     folio(&[&["perf", command], &SMALL[..], more].concat())
 }
 
-/// A path of this test's own, where nothing is.
-fn nowhere(name: &str) -> PathBuf {
-    std::env::temp_dir().join(format!("folio-cli-{name}-{}", std::process::id()))
-}
-
 #[test]
 fn a_run_prints_its_figures_and_exits_well() {
     let (code, out, err) = small("run", &[]);
@@ -55,9 +49,8 @@ fn a_run_prints_its_figures_and_exits_well() {
 /// 12.1, 12.4: `--out` writes the report and the resolved settings, and rejects a non-empty directory.
 #[test]
 fn a_report_is_written_where_it_is_wanted() {
-    let (folder, files) = (nowhere("report"), nowhere("files"));
-    std::fs::create_dir(&files).unwrap();
-    let mine = files.join("mine.yaml");
+    let temporary = TempDir::new("cli-report");
+    let (folder, mine) = (temporary.path().join("report"), temporary.path().join("mine.yaml"));
     std::fs::write(&mine, "extends: key-shared-500x20\ntopics: 2\n").unwrap();
     let (at, mine) = (folder.to_str().unwrap(), mine.to_str().unwrap());
     let allocations = ["--set", "allocations=true", "--set", "broker.storage=memory"];
@@ -70,8 +63,6 @@ fn a_report_is_written_where_it_is_wanted() {
     let (code, _, err) = folio(&run);
     assert_eq!(code, Some(2));
     assert!(err.contains(&format!("cannot write the report to {at}: directory is not empty")), "{err}");
-    std::fs::remove_dir_all(&folder).unwrap();
-    std::fs::remove_dir_all(&files).unwrap();
 }
 
 /// 12.1: `--set` takes precedence over environment variables.
@@ -131,7 +122,8 @@ fn what_makes_no_run_is_told_with_its_place_and_exits_with_2() {
 /// 12.5: runs are interleaved and summarized in one report.
 #[test]
 fn sides_are_compared_in_turns() {
-    let folder = nowhere("compare");
+    let temporary = TempDir::new("cli-compare");
+    let folder = temporary.path().join("report");
     let this = env!("CARGO_BIN_EXE_folio");
     let sides =
         ["perf", "compare", "key-shared-500x20", "broker.completion=affine,broker.handover=single", this];
@@ -150,7 +142,6 @@ fn sides_are_compared_in_turns() {
             .unwrap()
             .contains("Comparison: key-shared-500x20")
     );
-    std::fs::remove_dir_all(&folder).unwrap();
 }
 
 /// Sends SIGINT with the shell's builtin, because minimal systems have no `kill` program.
@@ -164,7 +155,8 @@ fn interrupt(child: &std::process::Child) {
 #[test]
 #[cfg(unix)]
 fn a_run_that_is_interrupted_reports_what_was_done() {
-    let folder = nowhere("interrupted");
+    let temporary = TempDir::new("cli-interrupted");
+    let folder = temporary.path().join("report");
     let mut command = Command::new(env!("CARGO_BIN_EXE_folio"));
     command.args(["perf", "run"]).args(SMALL).args(["--set", "messages=1000000000", "--out"]).arg(&folder);
     let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
@@ -179,7 +171,6 @@ fn a_run_that_is_interrupted_reports_what_was_done() {
     assert_eq!(output.status.code(), Some(1), "{out}");
     assert!(out.contains("\nINCOMPLETE: the run was interrupted. PASSED: all "), "{out}");
     assert!(std::fs::read_to_string(folder.join("run-info.json")).unwrap().contains("\"complete\":false"));
-    std::fs::remove_dir_all(&folder).unwrap();
 }
 
 #[test]
@@ -224,8 +215,8 @@ fn help_says_how_the_command_ends() {
 
 #[test]
 fn a_store_is_looked_at() {
-    let dir = std::env::temp_dir().join(format!("folio-cli-inspect-{}", std::process::id()));
-    std::fs::create_dir(&dir).unwrap();
+    let temporary = TempDir::new("cli-inspect");
+    let dir = temporary.path().to_owned();
     let at = dir.to_str().unwrap();
     let options = FileOptions { segment_bytes: 1 << 20, ..FileOptions::default() };
     let (store, _) = FileStorage::open(RealDirectory::new(&dir), options).unwrap();
@@ -287,7 +278,7 @@ fn a_store_is_looked_at() {
     let (code, _, err) = folio(&["inspect", other.to_str().unwrap()]);
     assert_eq!(code, Some(2), "the directory is not a store");
     assert!(err.contains("there is no store in"), "{err}");
-    std::fs::remove_dir_all(&dir).unwrap();
+    drop(temporary);
 
     let (code, _, err) = folio(&["inspect", at]);
     assert_eq!(code, Some(2), "there is no such directory");

@@ -1,5 +1,7 @@
 use std::path::{Path, PathBuf};
 
+use tempfile::TempDir;
+
 use super::*;
 
 fn golden(name: &str) -> PathBuf {
@@ -94,28 +96,21 @@ fn json_keeps_key_order_and_writes_non_finite_numbers_as_null() {
 }
 
 /// A temporary directory of scenario files.
-struct Folder(PathBuf);
+struct Folder(TempDir);
 
 impl Folder {
     fn with(name: &str, files: &[(&str, &str)]) -> Self {
-        let folder = std::env::temp_dir().join(format!("folio-scenario-{name}-{}", std::process::id()));
-        std::fs::create_dir(&folder).unwrap();
+        let folder = TempDir::with_prefix(format!("folio-scenario-{name}-")).unwrap();
         for (name, text) in files {
-            std::fs::write(folder.join(name), text).unwrap();
+            std::fs::write(folder.path().join(name), text).unwrap();
         }
         Self(folder)
     }
 
     /// Returns the error from loading `run.yaml`, with the directory stripped from paths.
     fn refuses(&self, changes: &Changes) -> String {
-        let error = Scenario::find(self.0.join("run.yaml").to_str().unwrap(), changes).unwrap_err();
-        error.to_string().replace(&format!("{}/", self.0.display()), "")
-    }
-}
-
-impl Drop for Folder {
-    fn drop(&mut self) {
-        std::fs::remove_dir_all(&self.0).unwrap();
+        let error = Scenario::find(self.0.path().join("run.yaml").to_str().unwrap(), changes).unwrap_err();
+        error.to_string().replace(&format!("{}/", self.0.path().display()), "")
     }
 }
 
@@ -178,7 +173,7 @@ fn files_of_the_users_extend_those_that_are_shipped() {
     let mut changes = Changes::set(["seed=9"]);
     changes.extends = vec!["more".to_owned()];
     changes.environment = vec![("FOLIO_PERF_PAYLOAD_BYTES".to_owned(), "256".to_owned())];
-    let scenario = Scenario::find(folder.0.join("run").to_str().unwrap(), &changes).unwrap();
+    let scenario = Scenario::find(folder.0.path().join("run").to_str().unwrap(), &changes).unwrap();
     let settings = &scenario.settings;
     assert_eq!((scenario.name.as_str(), settings.topics, settings.seed), ("run", 3, 9));
     assert_eq!((settings.payload_bytes, settings.consumers.count), (256, 20));
@@ -193,8 +188,9 @@ fn files_of_the_users_extend_those_that_are_shipped() {
     assert_eq!(names, all);
 
     // The resolved settings round-trip through YAML.
-    std::fs::write(folder.0.join("again.yaml"), scenario.to_yaml()).unwrap();
-    let again = Scenario::find(folder.0.join("again.yaml").to_str().unwrap(), &Changes::default()).unwrap();
+    std::fs::write(folder.0.path().join("again.yaml"), scenario.to_yaml()).unwrap();
+    let again =
+        Scenario::find(folder.0.path().join("again.yaml").to_str().unwrap(), &Changes::default()).unwrap();
     assert_eq!(again.to_yaml(), scenario.to_yaml());
 }
 
