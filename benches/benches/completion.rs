@@ -1,9 +1,9 @@
-//! Exploring inline completion with criterion; what is judged is in the ratio runner.
+//! Criterion benchmarks of inline completion. Targets are checked by the ratio runner, not here.
 #![allow(
     clippy::disallowed_types,
     clippy::disallowed_methods,
     missing_docs,
-    reason = "benchmarks run on real threads; the macros of criterion make undocumented functions"
+    reason = "benchmarks use OS threads, and Criterion's macros generate undocumented functions"
 )]
 
 use std::time::Instant;
@@ -12,7 +12,7 @@ use criterion::{Criterion, criterion_group, criterion_main};
 use folio_benches::groups::completion::bodies;
 use mimalloc::MiMalloc;
 
-/// The allocator of the judged runs, without their counter.
+/// The ratio runner's allocator, without allocation counting.
 #[global_allocator]
 static ALLOCATOR: MiMalloc = MiMalloc;
 

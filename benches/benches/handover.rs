@@ -1,9 +1,9 @@
-//! Exploring the hand-over with criterion; what is judged is in the ratio runner.
+//! Criterion benchmarks of task handover. Targets are checked by the ratio runner, not here.
 #![allow(
     clippy::disallowed_types,
     clippy::disallowed_methods,
     missing_docs,
-    reason = "benchmarks run on real threads; the macros of criterion make undocumented functions"
+    reason = "benchmarks use OS threads, and Criterion's macros generate undocumented functions"
 )]
 
 use std::time::Duration;
@@ -13,10 +13,10 @@ use folio_benches::groups::handover::{Regime, Setting, explored};
 use folio_benches::runner::{Metric, to_f64};
 use mimalloc::MiMalloc;
 
-/// Tasks a trial.
+/// Minimum number of tasks per trial.
 const TASKS: u64 = 20_000;
 
-/// The allocator of the judged runs, without their counter.
+/// The ratio runner's allocator, without allocation counting.
 #[global_allocator]
 static ALLOCATOR: MiMalloc = MiMalloc;
 

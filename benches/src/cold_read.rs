@@ -21,7 +21,9 @@ const MAX_RATIO: f64 = 3.0;
 
 type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
 
-/// Runs the benchmark in a new folder under `parent`. Fails if the reader raises the p99 more than threefold.
+/// Runs the benchmark in a temporary directory under `parent`.
+///
+/// Returns exit code 1 if the reader more than triples the p99 publish latency, and 2 on an error.
 pub fn run(parent: &Path) -> ExitCode {
     let folder = parent.join(format!("folio-cold-read-{}", std::process::id()));
     let ratio = std::fs::create_dir(&folder).map_err(Into::into).and_then(|()| {
@@ -60,7 +62,7 @@ fn measure(folder: &Path) -> Outcome<f64> {
     wait(producer.send(PAYLOAD)?)?;
     let (mut with, mut without, mut drains) = (Vec::new(), Vec::new(), Vec::new());
     for round in 0..ROUNDS {
-        // Unloading the topic empties its cache. The worker has finished that when the topic is open again.
+        // Unloading the topic empties its cache. Reopening it waits for the worker to finish doing so.
         wait(ask(|done| broker.unload("backlog", done)))?;
         wait(ask(|done| broker.topic("backlog", done)))?;
         let (consumer, start) = (join(&round.to_string()), Instant::now());

@@ -1,23 +1,25 @@
-//! The interleaved ratio runner, and the rows it judges.
+//! Benchmarks of the Folio crates, and the runner that checks them against targets.
 //!
-//! Times on a shared machine drift by more than the differences that matter. So every figure here is a *ratio inside one run*:
-//! the cases of a comparison take turns in one process, and a row is the median of the ratios of each turn (see [`runner`]).
+//! Timings on a shared machine drift by more than the differences of interest. The [`runner`] therefore
+//! interleaves the cases of a comparison in one process and reports the median of their per-round ratios.
 //!
 //! ```text
-//! cargo run --release -p folio-benches -- ratios                 every group
-//! cargo run --release -p folio-benches -- ratios handover        one group
-//! cargo run --release -p folio-benches -- ratios --smoke         does everything run? do the allocation rows hold?
-//! cargo run --release -p folio-benches -- open-large --dir DIR   opens logs of 1 and 10 GiB after a kill; see [`open_large`]
-//! cargo run --release -p folio-benches -- callgrind              instructions an operation, against the committed figures
-//! cargo bench -p folio-benches                                   criterion, to explore
+//! cargo run --release -p folio-benches -- ratios                # all groups
+//! cargo run --release -p folio-benches -- ratios handover       # one group
+//! cargo run --release -p folio-benches -- ratios --smoke        # short run; checks allocations only
+//! cargo run --release -p folio-benches -- open-large --dir DIR  # recovery of 1 GiB and 10 GiB logs
+//! cargo run --release -p folio-benches -- cold-read --dir DIR   # publish latency during backlog reads
+//! cargo run --release -p folio-benches -- callgrind             # instruction counts against baselines
+//! cargo bench -p folio-benches                                  # Criterion benchmarks, without targets
 //! ```
-//! Build it with `-p folio-benches` alone: a build of the whole workspace compiles the test features of the other crates into the
-//! code that is measured, and the command refuses to time such a build.
+//!
+//! Build with `-p folio-benches` and no other package. A workspace build can enable the other crates' test
+//! features in the measured code, and then `callgrind` and timed `ratios` runs refuse to start.
 #![forbid(unsafe_code)]
 #![allow(
     clippy::disallowed_types,
     clippy::disallowed_methods,
-    reason = "nothing here is model-checked: benchmarks run on the standard library's own threads, atomics and clock"
+    reason = "benchmarks are not model-checked, so they use std threads, atomics and clocks"
 )]
 
 pub mod callgrind;

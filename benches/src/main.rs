@@ -1,9 +1,9 @@
-//! The command that runs and judges the rows: see the library's documentation.
+//! The `folio-benches` command. See the library documentation for usage.
 #![forbid(unsafe_code)]
 #![allow(
     clippy::disallowed_types,
     clippy::disallowed_methods,
-    reason = "nothing here is model-checked: benchmarks run on the standard library's own threads, atomics and clock"
+    reason = "benchmarks are not model-checked, so they use std threads, atomics and clocks"
 )]
 
 use std::path::PathBuf;
@@ -20,7 +20,7 @@ use mimalloc::MiMalloc;
 #[global_allocator]
 static ALLOCATOR: Counting<MiMalloc> = Counting::new(MiMalloc);
 
-/// Interleaved ratios and instruction counts of the Folio crates.
+/// Benchmarks the Folio crates and checks the results against targets.
 #[derive(Debug, Parser)]
 #[command(name = "folio-benches")]
 struct Cli {
@@ -30,43 +30,43 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Run groups of cases in turns and judge their rows.
+    /// Run interleaved benchmarks and check them against their targets.
     Ratios(Ratios),
-    /// Count instructions an operation under valgrind and compare them with the committed figures.
+    /// Count instructions per operation with valgrind and compare them with the baselines.
     Callgrind {
-        /// Write the figures of this run as the expected ones.
+        /// Save this run's counts as the baselines in benches/callgrind.expected.
         #[arg(long)]
         bless: bool,
     },
-    /// Write large logs, kill the writer, open them again: how long, how much memory.
+    /// Measure the time and memory needed to open a large log after its writer is killed.
     OpenLarge {
-        /// Where the logs are made, and deleted again.
+        /// Existing directory in which to create the temporary logs.
         #[arg(long)]
         dir: PathBuf,
-        /// How large they are, in GiB; may be given more than once.
+        /// Log size in GiB. Can be repeated.
         #[arg(long, default_values_t = [1, 10])]
         gib: Vec<u64>,
     },
     /// Compare publish latency with and without a consumer that drains a backlog from a slow disk.
     ColdRead {
-        /// Where the store is created, and deleted again.
+        /// Existing directory in which to create the temporary store.
         #[arg(long)]
         dir: PathBuf,
     },
-    /// Write a log until killed; what `open-large` kills.
+    /// Write a log until killed (child process of `open-large`).
     #[command(hide = true)]
     WriteLog { gib: u64, dir: PathBuf },
-    /// Open a log whose entries are confirmed up to this one.
+    /// Open a log and verify entry 0 and entry LAST (child process of `open-large`).
     #[command(hide = true)]
     OpenLog { last: i64, dir: PathBuf },
-    /// Run the operations of one kernel; what `callgrind` executes under valgrind.
+    /// Run one kernel (child process of `callgrind`).
     #[command(hide = true)]
     Kernel { name: String, operations: u64 },
-    /// Run a planted group, to see that the command fails when it must.
+    /// Run a synthetic group with a known outcome, to test the runner.
     #[command(hide = true)]
     Selftest {
         planted: PlantedName,
-        /// As of `ratios`.
+        /// Number of timed rounds. Defaults to 15.
         #[arg(long)]
         rounds: Option<usize>,
     },
@@ -74,19 +74,19 @@ enum Command {
 
 #[derive(Debug, Args)]
 struct Ratios {
-    /// Show that everything runs and judge the allocation rows; no times.
+    /// Run every case briefly and check only the allocation targets.
     #[arg(long)]
     smoke: bool,
-    /// Timed rounds; of fewer than 15 only allocations are judged.
+    /// Number of timed rounds. Defaults to 15, or 1 with --smoke. Time targets need at least 15.
     #[arg(long)]
     rounds: Option<usize>,
-    /// Only cases whose `block/case` contains this text; may be given more than once.
+    /// Run only the cases whose `block/case` name contains this text. Can be repeated.
     #[arg(long)]
     only: Vec<String>,
-    /// A trial that takes longer is a hang.
+    /// Report a hang and exit with code 3 if a trial takes longer than this.
     #[arg(long, default_value_t = 60)]
     trial_limit_seconds: u64,
-    /// The groups to run; all of them without a name.
+    /// Groups to run. Defaults to all groups.
     groups: Vec<String>,
 }
 
@@ -128,18 +128,20 @@ fn main() -> ExitCode {
 
 fn ratios(options: &Ratios) -> ExitCode {
     if folio_sync::pause::COMPILED_IN && !options.smoke {
-        eprintln!(
-            "this build has the pause points of the test features in the code under test: build -p folio-benches alone"
-        );
+        eprintln!("cannot measure a build with test pause points: rebuild with only `-p folio-benches`");
         return ExitCode::from(2);
     }
     let mut settings = if options.smoke { Settings::smoke() } else { Settings::full() };
     settings.rounds = options.rounds.unwrap_or(settings.rounds).max(1);
     if !options.smoke && cfg!(debug_assertions) {
-        eprintln!("note: built with debug assertions; the times say nothing about a release");
+        eprintln!("note: debug assertions are enabled, so timings do not represent a release build");
     }
     if !options.smoke && settings.rounds < Settings::FULL_ROUNDS {
-        eprintln!("note: {} timed rounds are too few to judge times by", settings.rounds);
+        eprintln!(
+            "note: time targets are not checked: they need at least {} rounds, got {}",
+            Settings::FULL_ROUNDS,
+            settings.rounds
+        );
     }
     let names = if options.groups.is_empty() {
         groups::NAMES.map(str::to_owned).to_vec()
@@ -147,7 +149,7 @@ fn ratios(options: &Ratios) -> ExitCode {
         options.groups.clone()
     };
     if let Some(unknown) = names.iter().find(|name| !groups::NAMES.contains(&name.as_str())) {
-        eprintln!("there is no group {unknown:?}; there are {}", groups::NAMES.join(", "));
+        eprintln!("unknown group {unknown:?}; expected one of: {}", groups::NAMES.join(", "));
         return ExitCode::from(2);
     }
     let watchdog = Watchdog::exiting(Duration::from_secs(options.trial_limit_seconds.max(1)));
@@ -160,13 +162,13 @@ fn ratios(options: &Ratios) -> ExitCode {
         }
     }
     if ran.is_empty() {
-        eprintln!("no case of these groups contains {:?}", options.only);
+        eprintln!("no case in the selected groups matches --only {:?}", options.only);
         return ExitCode::from(2);
     }
     exit_code(report_targets(&ran, complete))
 }
 
-/// Runs, prints and judges one group.
+/// Runs one group, prints its measurements and returns the results of its targets.
 fn run_group(mut group: Group, settings: &Settings, watchdog: &Watchdog, complete: bool) -> Vec<Judged> {
     let name = group.name;
     let report = runner::run(&mut group, settings, watchdog, |round, total| {
@@ -175,7 +177,7 @@ fn run_group(mut group: Group, settings: &Settings, watchdog: &Watchdog, complet
     match settings.effort {
         Effort::Full => {
             println!(
-                "\n== {name}: figures of {} rounds, {}, scale {:.2} ==",
+                "\n== {name}: results of {} rounds, {}, scale {:.2} ==",
                 settings.rounds,
                 runner::machine(),
                 report.scale()
@@ -186,7 +188,7 @@ fn run_group(mut group: Group, settings: &Settings, watchdog: &Watchdog, complet
             }
         }
         Effort::Smoke => {
-            println!("\n== {name}: everything ran; allocations ==");
+            println!("\n== {name}: smoke run, allocations per operation ==");
             print!("{}", runner::allocations(&report));
         }
     }
@@ -195,7 +197,7 @@ fn run_group(mut group: Group, settings: &Settings, watchdog: &Watchdog, complet
     judged
 }
 
-/// Prints the targets of all groups in one table; whether no gate was missed.
+/// Prints the targets of all groups in one table. Returns `true` if no gate was missed.
 fn report_targets(groups: &[(&str, Vec<Judged>)], complete: bool) -> bool {
     let several = groups.len() > 1;
     let judged: Vec<Judged> = groups

@@ -1,13 +1,16 @@
-//! Opening a large log after a crash.
+//! Measures the time and memory needed to open a large log after a crash.
 //!
 //! ```text
-//! cargo run --release -p folio-benches -- open-large --dir FOLDER             logs of 1 and of 10 GiB
-//! cargo run --release -p folio-benches -- open-large --dir FOLDER --gib 3
+//! cargo run --release -p folio-benches -- open-large --dir DIR           # logs of 1 GiB and 10 GiB
+//! cargo run --release -p folio-benches -- open-large --dir DIR --gib 3
 //! ```
-//! A child process writes a log of that size through a `FileStorage`, synced, and goes on writing until it is killed: no clean close, something under way. Then
-//! another child opens it, says how long that took and the most memory it ever had, and reads the first entry and the last that was confirmed. It does so
-//! twice: with the log in the system's page cache, and after the system was told to forget it. It ends without closing the store, as if killed. The log is
-//! deleted in the end. Nothing of this is part of a run of the rows: it takes minutes and the disk's room.
+//!
+//! A child process makes synced appends to a `FileStorage`. Once the log has the requested size, the child is
+//! killed with appends in flight. A second child opens the log, reports the elapsed time and its peak memory,
+//! verifies the first and the last confirmed entry, and exits without closing the store. The open is repeated
+//! after evicting the log from the page cache, and the log is then deleted.
+//!
+//! This benchmark is separate from `ratios` because it needs minutes and gigabytes of disk space.
 
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Write};
@@ -25,39 +28,39 @@ use rustix::fs::{Advice, fadvise};
 
 use crate::runner::{Table, to_f64};
 
-/// Seconds that an open may take, and is to take.
+/// The gate and the goal for opening a log, in seconds.
 const GATE: f64 = 10.0;
 const GOAL: f64 = 2.0;
 
 const LEDGER: i64 = 1;
 const EPOCH: u64 = 1;
-/// Bytes of an entry, entries of an append, appends under way.
+/// Bytes per entry, entries per append, and maximum appends in flight.
 const ENTRY: usize = 1_024;
 const ENTRIES: usize = 1_000;
 const UNDER_WAY: usize = 4;
 
-/// A child that is killed, however this ends.
+/// A child process that is killed on drop.
 struct Killed(Child);
 
 impl Drop for Killed {
     fn drop(&mut self) {
-        // One that has ended already needs no killing.
+        // Ignore errors: the child may have exited already.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-/// A log that is deleted, however this ends.
+/// A log directory that is removed on drop.
 struct Deleted(PathBuf);
 
 impl Drop for Deleted {
     fn drop(&mut self) {
-        // What is gone already needs no removing.
+        // Cleanup is best effort.
         let _ = fs::remove_dir_all(&self.0);
     }
 }
 
-/// What a child says of an open.
+/// The measurements that the `open-log` child reports.
 struct Opened {
     seconds: f64,
     peak_kib: u64,
@@ -65,7 +68,9 @@ struct Opened {
     scanned: u64,
 }
 
-/// Writes, kills, opens, prints; a failure when an open took longer than the gate.
+/// Runs the benchmark under `folder` for each of `sizes`, in GiB, and prints the results.
+///
+/// Returns failure on an error, or if an open takes longer than 10 seconds.
 pub fn run(folder: &Path, sizes: &[u64]) -> ExitCode {
     match measure(folder, sizes) {
         Ok(true) => ExitCode::SUCCESS,
@@ -78,7 +83,7 @@ pub fn run(folder: &Path, sizes: &[u64]) -> ExitCode {
 }
 
 fn measure(folder: &Path, sizes: &[u64]) -> io::Result<bool> {
-    let titles = ["log", "page cache", "seconds", "peak MiB", "segments", "read whole", "gate", "goal"];
+    let titles = ["log", "page cache", "seconds", "peak MiB", "segments", "scanned", "gate", "goal"];
     let mut table = Table::new(&titles);
     let mut good = true;
     for &gib in sizes {
@@ -86,8 +91,8 @@ fn measure(folder: &Path, sizes: &[u64]) -> io::Result<bool> {
         fs::create_dir(&log.0)?;
         let began = Instant::now();
         let last = write_and_kill(&log.0, gib)?;
-        eprintln!("wrote {gib} GiB in {:.0} s, killed behind entry {last}", began.elapsed().as_secs_f64());
-        for (cache, forget) in [("as it was", false), ("without the log", true)] {
+        eprintln!("wrote {gib} GiB in {:.0} s, killed after entry {last}", began.elapsed().as_secs_f64());
+        for (cache, forget) in [("warm", false), ("cold", true)] {
             if forget {
                 forget_files(&log.0)?;
             }
@@ -110,35 +115,37 @@ fn measure(folder: &Path, sizes: &[u64]) -> io::Result<bool> {
     Ok(good)
 }
 
-/// This program again, with other arguments.
+/// Spawns this executable with `arguments` followed by `folder`, and pipes its standard output.
 fn child(arguments: &[&str], folder: &Path) -> io::Result<Killed> {
     let mut command = Command::new(std::env::current_exe()?);
     command.args(arguments).arg(folder).stdin(Stdio::null()).stdout(Stdio::piped());
     command.spawn().map(Killed)
 }
 
-/// What the child says first.
+/// Returns the first line of the child's standard output.
 fn first_line(child: &mut Killed) -> io::Result<String> {
-    let output = child.0.stdout.take().ok_or_else(|| io::Error::other("the child's output is piped"))?;
+    let output = child.0.stdout.take().ok_or_else(|| io::Error::other("the child's stdout is not piped"))?;
     let mut line = String::new();
     BufReader::new(output).read_line(&mut line)?;
-    if line.is_empty() { Err(io::Error::other("the child said nothing")) } else { Ok(line) }
+    if line.is_empty() { Err(io::Error::other("the child process produced no output")) } else { Ok(line) }
 }
 
-/// The last entry that was confirmed as the writer said that it has written enough.
+/// Runs a writer until the log holds `gib` GiB, then kills it. Returns the confirmed entry ID that it
+/// reported.
 fn write_and_kill(folder: &Path, gib: u64) -> io::Result<i64> {
     let mut writer = child(&["write-log", &gib.to_string()], folder)?;
     let line = first_line(&mut writer)?;
-    // Here it is killed, while it goes on writing.
+    // Kill the child while it is still appending.
     drop(writer);
-    line.trim().parse().map_err(|_| io::Error::other(format!("the writer said {line:?}")))
+    line.trim().parse().map_err(|_| io::Error::other(format!("invalid `write-log` output {line:?}")))
 }
 
 fn open_in_child(folder: &Path, last: i64) -> io::Result<Opened> {
     let line = first_line(&mut child(&["open-log", &last.to_string()], folder)?)?;
     let mut words = line.split_whitespace();
-    let mut next = || words.next().ok_or_else(|| io::Error::other(format!("the child said {line:?}")));
-    let number = |word: &str| word.parse().map_err(|_| io::Error::other(format!("{word:?} is no number")));
+    let mut next =
+        || words.next().ok_or_else(|| io::Error::other(format!("incomplete `open-log` output {line:?}")));
+    let number = |word: &str| word.parse().map_err(|_| io::Error::other(format!("invalid number {word:?}")));
     Ok(Opened {
         seconds: next()?.parse().map_err(io::Error::other)?,
         peak_kib: number(next()?)?,
@@ -147,18 +154,20 @@ fn open_in_child(folder: &Path, last: i64) -> io::Result<Opened> {
     })
 }
 
-/// Tells the system that nobody needs these files in memory.
+/// Asks the kernel to evict the files in `folder` from the page cache.
 fn forget_files(folder: &Path) -> io::Result<()> {
     for entry in fs::read_dir(folder)? {
         let file = File::open(entry?.path())?;
-        // What is not on disk yet cannot be forgotten.
+        // Dirty pages cannot be evicted.
         file.sync_all()?;
         fadvise(&file, 0, None, Advice::DontNeed)?;
     }
     Ok(())
 }
 
-/// Writes a log of so many GiB, says the last confirmed entry, and goes on; what is to be killed.
+/// Appends to a new log until the process is killed. Returns only on an error.
+///
+/// Prints the ID of the last confirmed entry once `gib` GiB have been written.
 pub fn write_log(folder: &Path, gib: u64) -> ExitCode {
     let bytes = gib << 30;
     let (store, _report) = match FileStorage::open(RealDirectory::new(folder), FileOptions::default()) {
@@ -170,7 +179,6 @@ pub fn write_log(folder: &Path, gib: u64) -> ExitCode {
     };
     let (tell, told) = channel();
     let made = tell.clone();
-    // Whoever asked waits below.
     store.create("large", LEDGER, EPOCH, Done::new(move |answer| drop(made.send(answer.map(|()| -1)))));
     let entries: Vec<Bytes> = (0..ENTRIES).map(|n| Bytes::from(payload(n as u64))).collect();
     let (mut first, mut under_way, mut said) = (0, 1, false);
@@ -179,14 +187,13 @@ pub fn write_log(folder: &Path, gib: u64) -> ExitCode {
         let written = u64::try_from(last + 1).unwrap_or(0) * ENTRY as u64;
         if last >= 0 && written >= bytes && !said {
             println!("{last}");
-            // The other side reads it, or is gone.
+            // Ignore errors: the parent may have exited.
             let _ = io::stdout().flush();
             said = true;
         }
         while under_way < UNDER_WAY {
             let append = Append { ledger: LEDGER, epoch: EPOCH, first, entries: entries.clone() };
             let tell = tell.clone();
-            // Whoever asked waits above.
             let done = Done::new(move |answer: Result<Appended, StoreError>| {
                 drop(tell.send(answer.map(|appended| appended.last)));
             });
@@ -195,11 +202,11 @@ pub fn write_log(folder: &Path, gib: u64) -> ExitCode {
             under_way += 1;
         }
     }
-    eprintln!("the store refused");
+    eprintln!("failed to create the ledger or append to it");
     ExitCode::FAILURE
 }
 
-/// What the entry of this number within its append holds.
+/// Returns the deterministic payload of the entry at index `n` of an append.
 fn payload(n: u64) -> Vec<u8> {
     let mut state = n.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1;
     let mut next = || {
@@ -211,7 +218,10 @@ fn payload(n: u64) -> Vec<u8> {
     (0..ENTRY / 8).flat_map(|_| next()).collect()
 }
 
-/// Opens a log, says how that went, and ends without closing it.
+/// Opens a log, verifies entries 0 and `last`, and exits the process without closing the log.
+///
+/// Prints the elapsed seconds, the peak memory in KiB, and the numbers of segments found and scanned. Returns
+/// only on an error.
 pub fn open_log(folder: &Path, last: i64) -> ExitCode {
     let began = Instant::now();
     let opened = FileStorage::open(RealDirectory::new(folder), FileOptions::default());
@@ -227,21 +237,20 @@ pub fn open_log(folder: &Path, last: i64) -> ExitCode {
     for entry in [0, last] {
         let (tell, told) = channel();
         let limits = ReadLimits { entries: 1, bytes: usize::MAX };
-        // Whoever asked waits below.
         store.read(LEDGER, entry, limits, Done::new(move |answer| drop(tell.send(answer))));
         let expected = payload(entry.unsigned_abs() % ENTRIES as u64);
         if !told.recv().is_ok_and(|read| read.is_ok_and(|read| read.iter().all(|read| **read == expected))) {
-            eprintln!("entry {entry} was confirmed and is not there");
+            eprintln!("confirmed entry {entry} is missing or corrupt");
             return ExitCode::FAILURE;
         }
     }
     println!("{seconds} {} {} {}", peak.unwrap_or(0), report.segments, report.scanned);
-    // The other side reads it, or is gone.
+    // Ignore errors: the parent may have exited.
     let _ = io::stdout().flush();
     std::process::exit(0)
 }
 
-/// The most memory that this process ever had.
+/// Returns the peak resident set size of this process in KiB, if `/proc` reports it.
 fn peak_kib() -> Option<u64> {
     let status = fs::read_to_string("/proc/self/status").ok()?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;

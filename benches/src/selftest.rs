@@ -1,4 +1,4 @@
-//! Planted groups by which the tests see that the command fails when it must.
+//! Synthetic groups with known outcomes, for testing the command's reports and exit codes.
 
 use std::hint::black_box;
 use std::thread;
@@ -6,20 +6,20 @@ use std::time::Duration;
 
 use crate::runner::{Against, Block, Case, Group, Metric, Row, Target};
 
-/// What is planted.
+/// The outcome that a synthetic group produces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Planted {
-    /// A case that does not end.
+    /// A case never returns.
     Hang,
-    /// A time far above its gate.
+    /// A case misses its time gate by a wide margin.
     SlowCase,
-    /// A time far below its gate.
+    /// A case meets its time gate by a wide margin.
     QuickCase,
-    /// One allocation an operation where none is allowed.
+    /// A case allocates once per operation and misses its allocation gate.
     Allocation,
 }
 
-/// The planted group.
+/// Returns a group that produces the given outcome.
 pub fn group(planted: Planted) -> Group {
     let reference = Case::looped("reference", 100_000, spin);
     let row = Row::case("planted", "case");

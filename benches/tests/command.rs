@@ -1,4 +1,4 @@
-//! The command fails when it must: run as a process, with planted groups.
+//! Runs `folio-benches` as a child process and checks its output and exit codes.
 #![allow(
     clippy::disallowed_types,
     clippy::disallowed_methods,
@@ -8,7 +8,7 @@
 use std::process::{Command, Output};
 
 fn folio_benches(arguments: &[&str]) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_folio-benches")).args(arguments).output().expect("the command starts")
+    Command::new(env!("CARGO_BIN_EXE_folio-benches")).args(arguments).output().expect("spawn failed")
 }
 
 fn stdout(output: &Output) -> String {
@@ -35,7 +35,7 @@ fn too_few_rounds_judge_no_time_but_allocations() {
     let output = folio_benches(&["selftest", "slow", "--rounds", "14"]);
     assert_eq!(output.status.code(), Some(0), "{}", stdout(&output));
     let text = stdout(&output);
-    assert!(text.contains("not judged") && !text.contains("MISSED"), "{text}");
+    assert!(text.contains("not checked") && !text.contains("MISSED"), "{text}");
     let output = folio_benches(&["selftest", "allocation", "--rounds", "1"]);
     assert_eq!(output.status.code(), Some(1), "{}", stdout(&output));
 }
@@ -47,8 +47,8 @@ fn the_targets_of_several_groups_are_one_table_at_the_end() {
     assert_eq!(output.status.code(), Some(0), "{}", stdout(&output));
     let text = stdout(&output);
     assert_eq!(text.matches(": targets ==").count(), 1, "{text}");
-    let (_, table) = text.split_once("== handover, completion: targets ==").expect("it is for both");
-    assert!(!table.contains("== "), "nothing comes after it: {text}");
+    let (_, table) = text.split_once("== handover, completion: targets ==").expect("missing heading");
+    assert!(!table.contains("== "), "the target table should come last: {text}");
     assert!(table.contains("\nhandover: ") && table.contains("\ncompletion: "), "{table}");
 }
 
@@ -105,16 +105,16 @@ fn the_storage_rows_compare_the_store_with_what_it_is_judged_by() {
     for case in ["raw loop", "FileStorage", "LMDB (heed)", "fjall", "redb"] {
         assert!(text.contains(&format!("\n1,000 entries of 128 B a commit/{case} ")), "{case}: {text}");
     }
-    let judged = "1,000 entries of 128 B a commit: entries a second, of LMDB (heed)'s";
+    let judged = "1,000 entries of 128 B a commit: entries/s vs LMDB (heed)";
     let row = text.lines().find(|line| line.starts_with(judged)).unwrap_or_default();
-    assert!(row.contains("gate") && row.contains("1.10") && row.contains("not judged"), "{text}");
+    assert!(row.contains("gate") && row.contains("1.10") && row.contains("not checked"), "{text}");
 }
 
 #[test]
 fn a_log_whose_writer_was_killed_is_opened_and_deleted() {
     let folder = std::env::temp_dir().join(format!("folio-open-large-{}", std::process::id()));
-    std::fs::create_dir(&folder).expect("the folder is new");
-    let path = folder.to_str().expect("the path is text");
+    std::fs::create_dir(&folder).expect("failed to create the store");
+    let path = folder.to_str().expect("the path should be UTF-8");
     let output = folio_benches(&["open-large", "--dir", path, "--gib", "0"]);
     let text = stdout(&output);
     let rows: Vec<&str> = text.lines().filter(|line| line.starts_with("0 GiB")).collect();
@@ -122,5 +122,5 @@ fn a_log_whose_writer_was_killed_is_opened_and_deleted() {
     // The time depends on the machine; the exit code must agree with the reported result.
     let is_met = rows.iter().all(|row| row.contains("met"));
     assert_eq!(output.status.code(), Some(i32::from(!is_met)), "{text}");
-    std::fs::remove_dir(&folder).expect("nothing is left in it");
+    std::fs::remove_dir(&folder).expect("the command should leave the directory empty");
 }

@@ -1,7 +1,7 @@
-//! LMDB as a peer of the benchmarks.
+//! Creates LMDB environments for the storage benchmarks.
 //!
-//! Opening an environment is unsafe, as it maps a file that others may change. The benchmarks forbid unsafe code, so that one call is here, behind a
-//! function that sees to what it asks for.
+//! Opening an environment is unsafe because it maps a file that could be modified externally. The benchmark
+//! crate forbids unsafe code, so this crate wraps that call.
 
 use std::convert::Infallible;
 use std::fs;
@@ -11,21 +11,24 @@ pub use heed;
 use heed::types::Bytes;
 use heed::{CommitOrAbort, Database, Env, EnvOpenOptions};
 
-/// Keys and values of bytes.
+/// An LMDB database with byte-string keys and values.
 pub type Table = Database<'static, Bytes, Bytes>;
 
-/// Makes a folder, and in it an environment of LMDB that may grow to so many bytes, with one table.
+/// Creates the directory `folder` and returns a new LMDB environment in it, with one table.
 ///
-/// It has the library's default flags, so a commit is on disk when it returns.
+/// The environment can grow to `most_bytes`. It uses the default flags, so a commit is durable when it
+/// returns.
 ///
 /// # Errors
-/// When there is something of this name already, or the system or LMDB says so.
+///
+/// Returns an error if `folder` already exists, or if a file system or LMDB call fails.
 pub fn create(folder: &Path, most_bytes: usize) -> heed::Result<(Env, Table)> {
     fs::create_dir(folder)?;
     let mut options = EnvOpenOptions::new();
     options.map_size(most_bytes);
-    // SAFETY: the mapped file is changed by LMDB alone. The folder did not exist a moment ago, so nobody else has it open, and nobody is told of it
-    // but the caller, who has no other function here to open it again; LMDB's own lock file stays on, as no flag is set.
+    // SAFETY: only LMDB modifies the mapped file. The directory was just created, so it is not open
+    // elsewhere. Only the caller knows its path, and this crate has no function that reopens it. No flags are
+    // set, so LMDB's lock file is enabled.
     let env = unsafe { options.open(folder) }?;
     let change = env.write_txn()?;
     let made = env.create_databases_and_commit(change, |opener, change| {

@@ -1,14 +1,14 @@
-//! The committed figures, and how those of a run compare.
+//! Reads and writes the baselines in `callgrind.expected`, and compares measurements with them.
 //!
-//! A build with debug assertions executes more than one without: each of the two has figures of its own.
+//! Debug assertions change instruction counts, so builds with and without them have separate baselines.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-/// Above its figure by more than this a kernel fails.
+/// The fraction by which a kernel's ratio may exceed its baseline.
 const TOLERANCE: f64 = 0.03;
 
-/// What was counted of one kernel.
+/// A kernel's instructions per operation, and their ratio to the reference kernel's.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Figure {
     pub(super) name: String,
@@ -21,7 +21,7 @@ impl Figure {
         Self { name: name.to_owned(), instructions, ratio }
     }
 
-    /// Takes another count for its own, if that is less.
+    /// Replaces the count and rescales the ratio if `instructions` is lower than the current count.
     pub(super) fn lower(&mut self, instructions: f64) {
         if instructions < self.instructions {
             self.ratio *= instructions / self.instructions;
@@ -30,20 +30,20 @@ impl Figure {
     }
 }
 
-/// The kinds of build that have figures.
+/// The build kinds that have baselines: without and with debug assertions.
 pub(super) const BUILDS: [&str; 2] = ["release", "checked"];
 
-/// Which of [`BUILDS`] this is.
+/// Returns the element of [`BUILDS`] that describes this executable.
 pub(super) fn this_build() -> &'static str {
     BUILDS[usize::from(cfg!(debug_assertions))]
 }
 
-/// The committed figures, by build and kernel.
+/// The baselines, keyed by build kind and kernel name.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Expected(BTreeMap<(String, String), Figure>);
 
 impl Expected {
-    /// Reads the file: a build, a kernel, instructions and a ratio a line.
+    /// Parses lines of the form `BUILD KERNEL INSTRUCTIONS RATIO`, skipping blank lines and `#` comments.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         let lines = text.lines().filter(|line| !line.trim().is_empty() && !line.starts_with('#'));
         let parse = |line: &str| {
@@ -53,38 +53,44 @@ impl Expected {
             Some(((build.to_owned(), name.to_owned()), figure))
         };
         lines
-            .map(|line| parse(line).ok_or_else(|| format!("not a figure: {line:?}")))
+            .map(|line| {
+                parse(line).ok_or_else(|| {
+                    format!("invalid baseline {line:?}: expected BUILD KERNEL INSTRUCTIONS RATIO")
+                })
+            })
             .collect::<Result<_, _>>()
             .map(Self)
     }
 
-    /// Replaces the figures of a build.
+    /// Replaces all baselines of `build` with `figures`.
     pub(super) fn bless(&mut self, build: &str, figures: &[Figure]) {
         self.0.retain(|(of, _), _| of != build);
         self.0.extend(figures.iter().map(|figure| ((build.to_owned(), figure.name.clone()), figure.clone())));
     }
 
-    /// What is committed.
+    /// Returns the baselines in the format of `callgrind.expected`.
     pub(super) fn to_text(&self) -> String {
         let mut text = String::from(
-            "# Instructions an operation, and their ratio to the reference kernel of the same run; the ratio is compared.\n\
+            "# Columns: build, kernel, instructions per operation, ratio to the reference kernel (checked).\n\
              # release: cargo run --release    -p folio-benches -- callgrind --bless\n\
              # checked: cargo run --profile ci -p folio-benches -- callgrind --bless\n",
         );
         for ((build, name), Figure { instructions, ratio, .. }) in &self.0 {
-            // Writing to a string does not fail.
+            // Writing to a `String` cannot fail.
             let _ = writeln!(text, "{build} {name} {instructions:.1} {ratio:.4}");
         }
         text
     }
 
-    /// The kernels that have a figure of a build.
+    /// Returns the names of the kernels that have a baseline for `build`.
     #[cfg(test)]
     pub(super) fn names(&self, build: &str) -> impl Iterator<Item = &str> {
         self.0.keys().filter(move |(of, _)| of == build).map(|(_, name)| name.as_str())
     }
 
-    /// Compares the figures of a run of this build; a committed kernel that was not counted fails as well.
+    /// Compares `figures` with the baselines of `build`, and returns one result per kernel.
+    ///
+    /// A measurement without a baseline is a failure, as is a baseline without a measurement.
     pub(super) fn compare(&self, build: &str, figures: &[Figure]) -> Vec<Compared> {
         let mut compared: Vec<Compared> = figures
             .iter()
@@ -123,7 +129,7 @@ enum Outcome {
     NotCounted,
 }
 
-/// One kernel of a run beside its committed figure.
+/// The result of comparing one kernel with its baseline.
 #[derive(Debug)]
 pub(super) struct Compared {
     figure: Figure,
@@ -132,12 +138,12 @@ pub(super) struct Compared {
 }
 
 impl Compared {
-    /// Whether the run may pass.
+    /// Returns `true` if the kernel is within the tolerance of its baseline, or below it.
     pub(super) fn is_good(&self) -> bool {
         matches!(self.outcome, Outcome::Same | Outcome::Better)
     }
 
-    /// Whether it was counted, and is above its figure.
+    /// Returns `true` if the kernel exceeds its baseline by more than the tolerance.
     pub(super) fn is_worse(&self) -> bool {
         self.outcome == Outcome::Worse
     }
@@ -146,14 +152,14 @@ impl Compared {
         &self.figure.name
     }
 
-    /// The row of the table.
+    /// Returns the kernel's row of the result table.
     pub(super) fn cells(&self) -> Vec<String> {
         let verdict = match self.outcome {
             Outcome::Same => "as expected",
-            Outcome::Better => "better: bless it",
-            Outcome::Worse => "WORSE by more than 3 %",
-            Outcome::Unknown => "NO FIGURE: bless it",
-            Outcome::NotCounted => "NOT COUNTED",
+            Outcome::Better => "improved: rerun with --bless",
+            Outcome::Worse => "WORSE by more than 3%",
+            Outcome::Unknown => "NO BASELINE: rerun with --bless",
+            Outcome::NotCounted => "NOT MEASURED",
         };
         vec![
             self.figure.name.clone(),

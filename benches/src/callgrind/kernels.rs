@@ -1,4 +1,4 @@
-//! What is counted: single-threaded paths, on executors that are stepped by the kernel itself.
+//! The kernels: single-threaded workloads that run their executors' jobs on the calling thread.
 
 use std::collections::VecDeque;
 use std::hint::black_box;
@@ -14,13 +14,13 @@ use super::ledger;
 use crate::groups::cache::bodies as cache;
 use crate::groups::completion::bodies;
 
-/// One path.
+/// A named workload. `run` takes the number of operations to perform.
 pub(super) struct Kernel {
     pub(super) name: &'static str,
     pub(super) run: fn(u64),
 }
 
-/// What all others are divided by.
+/// The kernel whose instruction count is the denominator of every ratio.
 pub(super) const REFERENCE: &str = "reference-locked-deque";
 
 /// All kernels.
@@ -49,7 +49,7 @@ pub(super) const ALL: &[Kernel] = &[
 
 type Task = [u64; 3];
 
-/// Tasks by value through a deque behind a lock, a lock each way.
+/// Pushes and pops tasks by value on a `Mutex<VecDeque>`, locking once for each push and each pop.
 fn locked_deque(operations: u64) {
     let deque = Mutex::new(VecDeque::<Task>::with_capacity(16));
     let lock = || black_box(&deque).lock().unwrap_or_else(PoisonError::into_inner);
@@ -59,7 +59,7 @@ fn locked_deque(operations: u64) {
     }
 }
 
-/// Tasks by value through crossbeam's queue.
+/// Pushes and pops tasks by value on a `SegQueue`.
 fn segqueue(operations: u64) {
     let queue = SegQueue::<Task>::new();
     for operation in 0..operations {
@@ -68,7 +68,7 @@ fn segqueue(operations: u64) {
     }
 }
 
-/// Keeps jobs until it is told to run them.
+/// An executor that queues jobs until `run_all` is called.
 #[derive(Clone, Default)]
 pub(super) struct Stepped(Arc<Mutex<VecDeque<Job>>>);
 
@@ -99,7 +99,7 @@ impl SerialExecutor for Stepped {
     }
 }
 
-/// Submits this many tasks, then lets the delegate run, again and again.
+/// Submits tasks to a `BatchingExecutor`, and runs its delegate after every `burst` tasks.
 fn batching(operations: u64, burst: u64) {
     let delegate = Stepped::default();
     let batching = BatchingExecutor::builder(|task: Task| {
@@ -107,9 +107,9 @@ fn batching(operations: u64, burst: u64) {
     })
     .linger(Linger::OFF)
     .build(delegate.clone())
-    .expect("these settings are valid");
+    .expect("the settings should be valid");
     for operation in 1..=operations {
-        assert!(black_box(&batching).submit([operation; 3]).is_ok(), "an open executor takes every task");
+        assert!(black_box(&batching).submit([operation; 3]).is_ok(), "the executor should be open");
         if operation % burst == 0 {
             delegate.run_all();
         }
@@ -127,7 +127,7 @@ fn completer_inline(operations: u64) {
     }
 }
 
-/// A chain that goes on in a stepped executor at the limit.
+/// Runs a chain of nested completions that overflows to a [`Stepped`] executor at depth `limit`.
 fn completer_chain(operations: u64, limit: u32) {
     fn hop(completer: &InlineCompleter, left: u64) {
         if left > 0 {
@@ -145,7 +145,7 @@ fn completer_chain(operations: u64, limit: u32) {
     overflow.run_all();
 }
 
-/// Work of so many steps.
+/// Work that becomes idle after the given number of steps.
 struct Countdown(u64);
 
 impl Work for Countdown {
@@ -159,11 +159,11 @@ impl Work for Countdown {
     }
 
     fn stranded(_: Stranded<Self>) {
-        unreachable!("a stepped executor refuses nothing and drops nothing")
+        unreachable!("`Stepped` never rejects or drops a job")
     }
 }
 
-/// Demand that finds nobody, and a turn with nothing to do.
+/// Records demand on an idle turn and joins it, once per operation. The turn has no work to do.
 fn turn_joined(operations: u64) {
     let turn = Turn::builder(Countdown(0)).yield_to(Stepped::default());
     for _ in 0..operations {
@@ -172,7 +172,7 @@ fn turn_joined(operations: u64) {
     }
 }
 
-/// Steps of a turn that yields after every 64.
+/// Runs one step per operation on a turn that yields every 64 steps.
 fn turn_steps(operations: u64) {
     let executor = Stepped::default();
     let turn = Turn::builder(Countdown(operations)).budget(64).yield_to(executor.clone());

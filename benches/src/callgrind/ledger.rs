@@ -1,4 +1,4 @@
-//! Appends to a managed ledger in memory, and cached reads of it, on a worker that is stepped by the kernel.
+//! Kernels that append, read and acknowledge entries of an in-memory managed ledger.
 
 use std::hint::black_box;
 use std::sync::mpsc::channel;
@@ -17,12 +17,12 @@ use folio_sync::{Arc, Job, RejectReason, Rejected};
 
 use super::kernels::Stepped;
 
-/// Entries that are appended with one submission.
+/// Number of appends between runs of the worker.
 const BURST: u64 = 1_000;
-/// Entries that are read over and over.
+/// Number of entries that the read and delete kernels cycle through.
 const ENTRIES: u64 = 10_000;
 
-/// Sets none: nothing here takes so long.
+/// A timer service that rejects every timer. The kernels need no timeouts.
 struct Never;
 
 impl Timers for Never {
@@ -43,20 +43,20 @@ impl AppendSink<u64> for Deaf {
     }
 }
 
-/// A ledger, and a cursor for which all of it is cached.
+/// Returns a new ledger and a cursor at its start, which causes all appended entries to be cached.
 fn open(worker: &Stepped) -> (ManagedLedger<u64>, ManagedCursor) {
     let mut options = CacheOptions::default();
     options.budget = 1 << 40;
     let cache = CacheManager::new(options, worker.clone(), Never, SystemClock::new());
-    let cache = cache.expect("the options are good");
+    let cache = cache.expect("the options should be valid");
     let (log, metadata) = (MemoryStorage::new(), MemoryMetadata::new());
     let parts = FactoryParts::new(log, metadata, &cache, Never, Workers::one(worker.clone()));
     let options = LedgerOptions { completion: Policy::Inline, ..LedgerOptions::default() };
-    let factory = LedgerFactory::new(options, parts).expect("the options are good");
+    let factory = LedgerFactory::new(options, parts).expect("the options should be valid");
     let (tell, told) = channel();
     factory.open("kernel", Deaf, Done::new(move |ledger| drop(tell.send(ledger))));
     worker.run_all();
-    let ledger = told.recv().expect("it is answered").expect("memory does not fail");
+    let ledger = told.recv().expect("the callback should run").expect("in-memory storage should not fail");
     let cursor = ledger.cursor(Position::EARLIEST, || ());
     (ledger, cursor)
 }
@@ -72,14 +72,14 @@ fn fill(worker: &Stepped, ledger: &ManagedLedger<u64>, entries: u64) {
     worker.run_all();
 }
 
-/// One operation is an entry that is appended, cached, confirmed and told.
+/// Appends one entry per operation, including caching, confirmation and the completion callback.
 pub(super) fn append(operations: u64) {
     let worker = Stepped::default();
     let (ledger, _cursor) = open(&worker);
     fill(&worker, &ledger, operations);
 }
 
-/// One operation is an entry that is read, so many with one call.
+/// Reads one cached entry per operation, in batches of up to `most`.
 pub(super) fn read(operations: u64, most: usize) {
     let worker = Stepped::default();
     let (ledger, cursor) = open(&worker);
@@ -90,7 +90,7 @@ pub(super) fn read(operations: u64, most: usize) {
         let buffer = std::mem::take(&mut *slot.lock().unwrap_or_else(PoisonError::into_inner));
         let back = Arc::clone(&slot);
         black_box(&cursor).read(most, buffer, move |read| {
-            *back.lock().unwrap_or_else(PoisonError::into_inner) = read.expect("it is cached");
+            *back.lock().unwrap_or_else(PoisonError::into_inner) = read.expect("the read should succeed");
         });
         let read = slot.lock().unwrap_or_else(PoisonError::into_inner).len() as u64;
         if read == 0 {
@@ -100,7 +100,7 @@ pub(super) fn read(operations: u64, most: usize) {
     }
 }
 
-/// One operation is an entry that a durable cursor deletes: each in order, or those so many apart.
+/// Acknowledges one entry per operation on a durable cursor, in order and with a stride of `apart`.
 pub(super) fn delete(operations: u64, apart: usize) {
     let worker = Stepped::default();
     let (ledger, reader) = open(&worker);
@@ -110,7 +110,7 @@ pub(super) fn delete(operations: u64, apart: usize) {
     let opened = Done::new(move |cursor| drop(tell.send(cursor)));
     ledger.open_cursor("kernel", CursorOptions::default(), || (), opened);
     worker.run_all();
-    let cursor = told.recv().expect("it is answered").expect("memory does not fail");
+    let cursor = told.recv().expect("the callback should run").expect("in-memory storage should not fail");
     let entries = (0..ENTRIES.cast_signed()).skip(apart - 1).step_by(apart);
     let mut left = operations;
     while left > 0 {

@@ -1,12 +1,12 @@
-//! Instructions an operation, counted by callgrind.
+//! Counts instructions per operation with callgrind.
 //!
-//! The count of a single-threaded path is the same run after run, where its time is not. Each [kernel](kernels) runs twice under
-//! `valgrind --tool=callgrind`, with n and with 2n operations; the difference, divided by n, is what one more operation costs, without
-//! the start of the process. What is compared with the committed figure is its ratio to a reference kernel of the same run, so that
-//! another compiler or standard library moves both.
+//! The instruction count of single-threaded code is repeatable, unlike its run time. Each kernel runs under
+//! `valgrind --tool=callgrind` with n and with 2n operations. The difference divided by n is the cost of one
+//! operation, excluding process startup. The check compares the ratio of that cost to a reference kernel's,
+//! because a change of compiler or standard library affects both.
 //!
-//! Valgrind is started directly, not through gungraun: that one needs a runner binary of the very same version installed on every
-//! machine, and the two subtractions above are all that is wanted of it.
+//! This module runs valgrind directly because gungraun would require a runner binary of exactly the same
+//! version on every machine, and only the totals are needed.
 
 mod expected;
 mod kernels;
@@ -21,18 +21,20 @@ use folio_sync::test_util::alloc;
 
 use crate::runner::{Table, to_f64};
 
-/// Operations of the shorter run.
+/// Number of operations in the shorter of a kernel's two runs.
 const OPERATIONS: u64 = 100_000;
 
-/// The committed figures.
+/// Returns the path of the baseline file.
 fn expected_path() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("callgrind.expected")
 }
 
-/// Runs one kernel in this process; what valgrind executes.
+/// Runs the kernel `name` in this process. Returns exit code 2 if there is no such kernel.
+///
+/// This is the entry point of the child process that runs under valgrind.
 pub fn run_kernel(name: &str, operations: u64) -> ExitCode {
     let Some(kernel) = kernels::ALL.iter().find(|kernel| kernel.name == name) else {
-        eprintln!("there is no kernel {name:?}");
+        eprintln!("unknown kernel {name:?}");
         return ExitCode::from(2);
     };
     alloc::pause();
@@ -40,10 +42,11 @@ pub fn run_kernel(name: &str, operations: u64) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// Counts all kernels and compares them with the committed figures, or commits them if `bless`.
+/// Measures all kernels and compares them with their baselines. If `bless` is set, updates the baselines
+/// first.
 ///
-/// The exit code is a failure when a kernel is more than 3 % above its figure or has none. Without valgrind it is a success, and the
-/// output says skipped.
+/// Returns failure if a kernel exceeds its baseline by more than 3% or has no baseline. If valgrind is not
+/// installed, prints a notice and returns success.
 pub fn run(bless: bool) -> ExitCode {
     let installed =
         Command::new("valgrind").arg("--version").stdout(Stdio::null()).stderr(Stdio::null()).status();
@@ -52,9 +55,7 @@ pub fn run(bless: bool) -> ExitCode {
         return ExitCode::SUCCESS;
     }
     if folio_sync::pause::COMPILED_IN {
-        eprintln!(
-            "this build has the pause points of the test features in the code under test: build -p folio-benches alone"
-        );
+        eprintln!("cannot measure a build with test pause points: rebuild with only `-p folio-benches`");
         return ExitCode::from(2);
     }
     match count_all().and_then(|figures| conclude(figures, bless)) {
@@ -76,11 +77,11 @@ fn conclude(mut figures: Vec<Figure>, bless: bool) -> io::Result<ExitCode> {
     let worse = expected.compare(build, &figures).into_iter().filter(Compared::is_worse);
     let worse: Vec<_> = worse.map(|compared| compared.name().to_owned()).collect();
     for figure in figures.iter_mut().filter(|figure| worse.contains(&figure.name)) {
-        // Where memory lies, and how hash maps are seeded, may add instructions: the least of two counts is the kernel's own.
-        eprintln!("callgrind: {} once more", figure.name);
+        // Memory layout and hash seeds can add instructions, so use the lower of two measurements.
+        eprintln!("callgrind: {} exceeds its baseline, measuring again", figure.name);
         figure.lower(marginal(&figure.name)?);
     }
-    let mut table = Table::new(&["kernel", "instructions/op", "of reference", "expected", "verdict"]);
+    let mut table = Table::new(&["kernel", "instructions/op", "vs reference", "expected", "verdict"]);
     let mut good = true;
     for verdict in expected.compare(build, &figures) {
         good &= verdict.is_good();
@@ -90,7 +91,7 @@ fn conclude(mut figures: Vec<Figure>, bless: bool) -> io::Result<ExitCode> {
     Ok(if good { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Marginal instructions of every kernel, with the ratio to the reference.
+/// Returns every kernel's instructions per operation and its ratio to the reference kernel.
 fn count_all() -> io::Result<Vec<Figure>> {
     let mut counted = Vec::new();
     for kernel in kernels::ALL {
@@ -99,21 +100,21 @@ fn count_all() -> io::Result<Vec<Figure>> {
     }
     let reference = counted.iter().find(|(name, _)| *name == kernels::REFERENCE).map(|&(_, count)| count);
     let Some(reference) = reference.filter(|&count| count > 0.0) else {
-        return Err(io::Error::other("the reference kernel was not counted"));
+        return Err(io::Error::other("the reference kernel has no instruction count"));
     };
     let figure =
         |(name, instructions): (&str, f64)| Figure::new(name, instructions, instructions / reference);
     Ok(counted.into_iter().map(figure).collect())
 }
 
-/// Instructions of one operation more.
+/// Returns the instruction count of one additional operation of `kernel`.
 fn marginal(kernel: &str) -> io::Result<f64> {
     let once = instructions(kernel, OPERATIONS)?;
     let twice = instructions(kernel, 2 * OPERATIONS)?;
     Ok(to_f64(twice.saturating_sub(once)) / to_f64(OPERATIONS))
 }
 
-/// Instructions of one run of a kernel, as callgrind counts them.
+/// Runs `kernel` under callgrind and returns the total instruction count.
 fn instructions(kernel: &str, operations: u64) -> io::Result<u64> {
     let out = env::temp_dir().join(format!("folio-callgrind-{}-{kernel}-{operations}", std::process::id()));
     let output = Command::new("valgrind")
@@ -124,7 +125,7 @@ fn instructions(kernel: &str, operations: u64) -> io::Result<u64> {
         .output()?;
     if !output.status.success() {
         return Err(io::Error::other(format!(
-            "valgrind ended with {}: {}",
+            "valgrind failed with {}: {}",
             output.status,
             String::from_utf8_lossy(&output.stderr)
         )));
@@ -134,7 +135,7 @@ fn instructions(kernel: &str, operations: u64) -> io::Result<u64> {
     total(&text).ok_or_else(|| io::Error::other(format!("{} has no totals line", out.display())))
 }
 
-/// The count in the last line of a callgrind file that begins with `totals:`.
+/// Returns the count on the last `totals:` line of a callgrind output file.
 fn total(text: &str) -> Option<u64> {
     let line = text.lines().rev().find_map(|line| line.strip_prefix("totals:"))?;
     line.split_whitespace().next()?.parse().ok()

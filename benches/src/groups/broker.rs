@@ -1,11 +1,16 @@
-//! Topics: what it costs to give a message to a consumer and to hear that it is done with.
+//! Benchmarks of message dispatch, acknowledgement and consumer membership changes.
 //!
-//! # The rows
-//! An operation is a message that was published before, is read from the cache, and is acknowledged. A *consumer* has an Exclusive subscription, and acknowledges in the call that brings its
-//! messages; beside it a *cursor* of the same ledger reads and deletes them on one thread. Several consumers share them by turns, or by key: of as many keys as the row says, otherwise a thousand, and of more consumers than that a hundred
-//! for each.
+//! In the dispatch cases, one operation reads an already published message from the cache and acknowledges
+//! it. Consumers acknowledge inside the delivery callback.
 //!
-//! A consumer that *comes and goes* joins a subscription by key among others, is told that it has, and leaves.
+//! - `cursor`: the baseline, which reads and acknowledges directly on a cursor, on one thread.
+//! - `consumer`: an Exclusive subscription.
+//! - `20 in turns`: a Shared subscription with 20 consumers.
+//! - `N by key`: a `Key_Shared` subscription with N consumers and 1,000 keys (100,000 for 1,000 consumers).
+//! - `N keys`: a `Key_Shared` subscription with 20 consumers and N keys.
+//!
+//! In the `among N` cases, one operation adds a consumer to a `Key_Shared` subscription that has N others,
+//! waits until it is active, and removes it.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::channel;
@@ -34,11 +39,11 @@ use crate::runner::{Block, Case, Effort, Group, Mark, Metric, Row, Sample, Targe
 const DISPATCH: &str = "dispatched and acknowledged";
 const KEYS: &str = "by key, 20 consumers";
 const MEMBERS: &str = "a consumer comes and goes";
-/// Messages of a full trial, and those of one read.
+/// Messages per full trial, and messages per read.
 const MESSAGES: u64 = 400_000;
 const BATCH: usize = 1_000;
 
-/// The rows of topics. Those of the whole system judge a subscription that has one consumer.
+/// Returns the `broker` group. It has no gates: dispatch is covered by the end-to-end targets.
 pub fn group() -> Group {
     let by_key = |consumers: usize, keys| {
         move |effort| by_consumers(effort, Kind::KeyShared(KeyShared::by(key_of)), consumers, keys)
@@ -57,33 +62,43 @@ pub fn group() -> Group {
     let (consumer, cursor) = (Row::case(DISPATCH, "consumer"), Row::case(DISPATCH, "cursor"));
     let shared = Row::case(DISPATCH, "20 by key");
     let targets = vec![
-        Target::shown(format!("{DISPATCH}: consumer, of cursor"), consumer.clone(), cursor, Metric::Cpu),
-        Target::shown(format!("{DISPATCH}: 20 by key, of one consumer"), shared, consumer, Metric::Cpu),
+        Target::shown(
+            format!("{DISPATCH}: Exclusive consumer vs cursor"),
+            consumer.clone(),
+            cursor,
+            Metric::Cpu,
+        ),
+        Target::shown(
+            format!("{DISPATCH}: 20 Key_Shared consumers vs Exclusive"),
+            shared,
+            consumer,
+            Metric::Cpu,
+        ),
     ];
     let blocks = [(DISPATCH, dispatch), (KEYS, keys.into()), (MEMBERS, members.into())];
     let blocks = blocks.into_iter().map(|(name, cases)| Block::new(name, cases)).collect();
     Group { name: "broker", blocks, targets, floor: None }
 }
 
-/// The key of a payload: its first four bytes.
+/// Returns the message key, which is the first four bytes of the payload.
 fn key_of(payload: &[u8]) -> &[u8] {
     payload.first_chunk::<4>().map_or(payload, |key| key)
 }
 
-/// Counts messages that are stored.
+/// Counts successful publishes.
 struct Stored(AtomicU64);
 
 impl Receipts for Stored {
     fn published(&self, _sequence: u64, told: Result<Published, PublishError>, _at: Instant) {
-        told.expect("memory takes every message");
+        told.expect("the publish should succeed");
         self.0.fetch_add(1, Ordering::Release);
     }
 }
 
-/// A topic with messages, all of them in the cache.
+/// A broker with one topic whose messages are all cached.
 struct World {
     topic: Topic,
-    /// Has them cached, and kept.
+    /// Causes the messages to be cached, and prevents trimming.
     keeps: ManagedCursor,
     broker: Broker,
     pool: OrderedExecutor,
@@ -91,19 +106,20 @@ struct World {
 
 impl World {
     fn open(messages: u64, keys: u32) -> Self {
-        let pool = OrderedExecutor::builder().threads(3).build().expect("threads can be started");
+        let pool = OrderedExecutor::builder().threads(3).build().expect("failed to spawn the workers");
         let [appends, dispatches, evicts] = [0, 1, 2].map(|thread| pool.workers()[thread].clone());
         let (timers, clock) = (Arc::new(ThreadTimers::new()), Arc::new(SystemClock::new()));
         let cache =
             CacheManager::new(CacheOptions::default(), evicts, Arc::clone(&timers), Arc::clone(&clock));
         let (log, metadata, workers) = (MemoryStorage::new(), MemoryMetadata::new(), Workers::one(appends));
-        let cache = cache.expect("the options are good");
+        let cache = cache.expect("the options should be valid");
         let parts = FactoryParts::new(log, metadata, &cache, Arc::clone(&timers), workers);
-        let factory = LedgerFactory::new(LedgerOptions::default(), parts).expect("the options are good");
+        let factory =
+            LedgerFactory::new(LedgerOptions::default(), parts).expect("the options should be valid");
         let mut options = BrokerOptions::default();
         (options.topic.contents, options.topic.ledger.max_entries_per_ledger) = (Contents::Raw, 1_000_000);
         let parts = BrokerParts::new(&factory, Dispatchers::one(dispatches), timers, clock);
-        let broker = Broker::new(options, parts).expect("the options are good");
+        let broker = Broker::new(options, parts).expect("the options should be valid");
         let topic = answer(|done| broker.topic("benchmark", done));
         let keeps = topic.ledger().cursor(Position::EARLIEST, || ());
         let stored = Arc::new(Stored(AtomicU64::new(0)));
@@ -111,8 +127,8 @@ impl World {
             answer(|done| topic.producer(ProducerOptions::default(), Arc::clone(&stored), done));
         let payloads = Bytes::from((0..keys).flat_map(u32::to_le_bytes).chain([7; 128]).collect::<Vec<_>>());
         for n in 0..messages {
-            // Each begins with its key.
-            let key = usize::try_from(n % u64::from(keys)).expect("there is memory for them") * 4;
+            // Each payload starts with its key.
+            let key = usize::try_from(n % u64::from(keys)).expect("the key should fit in usize") * 4;
             if producer.publish(Publish::new(n, payloads.slice(key..key + 128))) == Pressure::Wait {
                 while stored.0.load(Ordering::Acquire) + 500 < n {
                     thread::yield_now();
@@ -133,12 +149,12 @@ impl World {
     }
 }
 
-/// Acknowledges what it gets.
+/// A consumer that acknowledges every message on delivery.
 struct Client {
     handle: OnceLock<Weak<ConsumerHandle>>,
-    /// How many consumers have joined.
+    /// Number of consumers that have joined.
     joined: Arc<AtomicU64>,
-    /// Messages of all consumers.
+    /// Number of messages received by all consumers.
     received: Arc<AtomicU64>,
     wanted: u64,
     waits: thread::Thread,
@@ -146,9 +162,9 @@ struct Client {
 
 impl Consumer for Client {
     fn deliver(&self, Batch { messages, .. }: Batch<'_>) -> Handed {
-        let handle = self.handle.get().and_then(Weak::upgrade).expect("it is there before its first permits");
+        let handle = self.handle.get().and_then(Weak::upgrade).expect("the handle is set before `flow`");
         let positions: Vec<_> = messages.iter().map(|message| message.position).collect();
-        handle.acknowledge(&positions).expect("they were delivered");
+        handle.acknowledge(&positions).expect("the acknowledgement should succeed");
         let received = self.received.fetch_add(positions.len() as u64, Ordering::Release);
         if received + positions.len() as u64 == self.wanted {
             self.waits.unpark();
@@ -184,7 +200,7 @@ fn by_consumers(effort: Effort, kind: Kind, consumers: usize, keys: u32) -> Samp
             });
             let options = ConsumerOptions::named(format!("consumer {number}"));
             let handle = subscription.consumer(options, Arc::clone(&client));
-            let handle = Arc::new(handle.expect("there are as many as may be"));
+            let handle = Arc::new(handle.expect("the subscription should accept the consumer"));
             client.handle.get_or_init(|| Arc::downgrade(&handle));
             handle
         })
@@ -194,7 +210,7 @@ fn by_consumers(effort: Effort, kind: Kind, consumers: usize, keys: u32) -> Samp
     }
     let start = Mark::now();
     for handle in &handles {
-        handle.flow(u32::try_from(messages).expect("they are few"));
+        handle.flow(u32::try_from(messages).expect("the permit count should fit in u32"));
     }
     while received.load(Ordering::Acquire) < messages {
         thread::park();
@@ -205,7 +221,7 @@ fn by_consumers(effort: Effort, kind: Kind, consumers: usize, keys: u32) -> Samp
     with_rate(sample)
 }
 
-/// Says when it has joined.
+/// A consumer that sets a flag and unparks a thread once it has joined.
 struct Guest(thread::Thread, AtomicBool);
 
 impl Consumer for Guest {
@@ -229,7 +245,7 @@ fn comes_and_goes(effort: Effort, others: usize) -> Sample {
         while !guest.1.load(Ordering::Acquire) {
             thread::park();
         }
-        handle.expect("there are as many as may be")
+        handle.expect("the subscription should accept the consumer")
     };
     let others: Vec<_> = (0..others).map(|number| join(format!("consumer {number}"))).collect();
     let start = Mark::now();
@@ -250,12 +266,11 @@ fn by_cursor(effort: Effort) -> Sample {
     while left > 0 {
         let tell = tell.clone();
         cursor.read(BATCH, buffer, move |read: Result<Vec<Entry>, ReadError>| {
-            // Whoever asked waits below.
             let _ = tell.send(read);
         });
-        buffer = told.recv().expect("it is answered").expect("nothing fails here");
+        buffer = told.recv().expect("the callback should run").expect("the read should succeed");
         let positions: Vec<_> = buffer.iter().map(|entry| entry.position).collect();
-        cursor.delete(&positions).expect("they were read");
+        cursor.delete(&positions).expect("the acknowledgement should succeed");
         left -= positions.len() as u64;
         buffer.clear();
     }

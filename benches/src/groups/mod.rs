@@ -1,4 +1,7 @@
-//! The groups of rows, one module each.
+//! The benchmark groups, one per module.
+//!
+//! A *peer* is an alternative implementation that Folio is compared with. A *floor* is a minimal workload
+//! that serves as a cost baseline.
 
 pub mod broker;
 pub mod cache;
@@ -15,7 +18,7 @@ use crate::runner::Group;
 pub const NAMES: [&str; 8] =
     ["floors", "handover", "completion", "cache", "storage", "ledger", "cursors", "broker"];
 
-/// The group of this name.
+/// Returns the group called `name`, or `None` if there is no such group.
 pub fn by_name(name: &str) -> Option<Group> {
     match name {
         "floors" => Some(floors::group()),

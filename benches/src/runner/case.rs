@@ -1,20 +1,20 @@
-//! Cases, the blocks in which they are compared, and groups of blocks.
+//! Benchmark definitions: cases, blocks and groups.
 
 use std::fmt;
 
 use super::{Mark, Metric, Sample, Target, sample_between};
 
-/// How much a trial does.
+/// The size of a trial's workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effort {
-    /// Enough to time.
+    /// Large enough for timing.
     Full,
-    /// Enough to see that it runs and to count allocations.
+    /// Only large enough to exercise the code and count allocations.
     Smoke,
 }
 
 impl Effort {
-    /// `full` operations, or a hundredth of them in a smoke run, at least one.
+    /// Returns `full` in a full run, and 1% of it, rounded up, in a smoke run.
     pub fn scale(self, full: u64) -> u64 {
         match self {
             Self::Full => full,
@@ -22,7 +22,7 @@ impl Effort {
         }
     }
 
-    /// One of two numbers.
+    /// Returns `full` in a full run and `smoke` in a smoke run.
     pub fn pick<T>(self, full: T, smoke: T) -> T {
         match self {
             Self::Full => full,
@@ -31,7 +31,7 @@ impl Effort {
     }
 }
 
-/// One way to do the work of a block.
+/// One benchmark: an implementation or variant of its block's workload.
 pub struct Case {
     name: String,
     documented: Option<(Metric, f64)>,
@@ -39,14 +39,14 @@ pub struct Case {
 }
 
 impl Case {
-    /// A case whose body runs one trial and says what it measured.
+    /// Creates a case whose `body` runs one trial and returns the measurements.
     pub fn new(name: impl Into<String>, body: impl FnMut(Effort) -> Sample + 'static) -> Self {
         Self { name: name.into(), documented: None, body: Box::new(body) }
     }
 
-    /// A case whose body does its operation as often as it is told, on the calling thread.
+    /// Creates a case that times `body` on the calling thread. `body` takes the number of operations to run.
     ///
-    /// An eighth more of them runs first, unmeasured, to fill the caches that other cases emptied.
+    /// Each trial starts with an untimed warm-up of one eighth as many operations, to refill the CPU caches.
     pub fn looped(name: impl Into<String>, operations: u64, mut body: impl FnMut(u64) + 'static) -> Self {
         Self::new(name, move |effort| {
             let operations = effort.scale(operations);
@@ -57,24 +57,26 @@ impl Case {
         })
     }
 
-    /// Adds the figure that the performance document gives for this case on the reference machine.
+    /// Sets the case's reference value: its result on a reference machine, in the unit of `metric`.
+    ///
+    /// Reference values are printed for comparison and do not affect the exit code.
     #[must_use]
     pub fn documented(mut self, metric: Metric, nanoseconds: f64) -> Self {
         self.documented = Some((metric, nanoseconds));
         self
     }
 
-    /// What the table calls it.
+    /// Returns the name used in reports and filters.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// The documented figure, if there is one.
+    /// Returns the case's reference value and its metric, if set.
     pub fn documented_figure(&self) -> Option<(Metric, f64)> {
         self.documented
     }
 
-    /// Runs one trial.
+    /// Runs one trial and returns its measurements.
     pub fn trial(&mut self, effort: Effort) -> Sample {
         (self.body)(effort)
     }
@@ -86,46 +88,47 @@ impl fmt::Debug for Case {
     }
 }
 
-/// Cases that are compared with each other, in one setting.
+/// A set of cases that are compared on the same workload.
 #[derive(Debug)]
 pub struct Block {
-    /// The setting.
+    /// The name used in reports and filters.
     pub name: String,
-    /// The ways to do the work.
+    /// The cases to compare.
     pub cases: Vec<Case>,
 }
 
 impl Block {
-    /// A block of these cases.
+    /// Creates a block from `cases`.
     pub fn new(name: impl Into<String>, cases: Vec<Case>) -> Self {
         Self { name: name.into(), cases }
     }
 }
 
-/// The row by which documented nanoseconds are scaled to the machine of this run.
+/// Identifies the calibration case, which scales reference values to the current machine.
 #[derive(Clone, Debug)]
 pub struct Floor {
-    /// Its block.
+    /// The name of the block that contains the case.
     pub block: String,
-    /// Its case, which has a documented figure.
+    /// The name of the case, which must have a reference value.
     pub case: String,
 }
 
-/// Blocks that run together, and the targets that their rows are judged by.
+/// A set of blocks that run together, with their targets.
 #[derive(Debug)]
 pub struct Group {
-    /// What the command line calls it.
+    /// The name that selects the group on the command line.
     pub name: &'static str,
-    /// The settings.
+    /// The blocks to run.
     pub blocks: Vec<Block>,
-    /// What is asked of the rows.
+    /// The targets to check the results against.
     pub targets: Vec<Target>,
-    /// What documented figures are scaled by.
+    /// The calibration case, or `None` to leave reference values unscaled.
     pub floor: Option<Floor>,
 }
 
 impl Group {
-    /// Keeps only the cases whose `block/case` contains one of `wanted`; all of them when `wanted` is empty.
+    /// Retains only the cases whose `block/case` name contains one of `wanted`. Does nothing if `wanted` is
+    /// empty.
     pub fn keep_only(&mut self, wanted: &[String]) {
         if wanted.is_empty() {
             return;

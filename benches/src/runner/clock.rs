@@ -1,4 +1,4 @@
-//! The clocks of a trial.
+//! Measures wall time, CPU time and allocations.
 
 use std::time::{Duration, Instant};
 
@@ -8,7 +8,7 @@ use rustix::time::{ClockId, clock_gettime};
 use super::ratio::to_f64;
 use super::{Metric, Sample};
 
-/// One moment: elapsed time, CPU time of all threads so far, allocations so far.
+/// A snapshot of the monotonic clock, the process's CPU time and the allocation counters.
 #[derive(Clone, Copy, Debug)]
 pub struct Mark {
     wall: Instant,
@@ -17,26 +17,26 @@ pub struct Mark {
 }
 
 impl Mark {
-    /// This moment.
+    /// Takes a snapshot.
     pub fn now() -> Self {
         Self { counts: Counts::now(), cpu: process_cpu(), wall: Instant::now() }
     }
 }
 
-/// CPU time that all threads of this process have used, the ended ones too.
+/// Returns the CPU time used by all threads of this process, including those that have exited.
 fn process_cpu() -> Duration {
     cpu_time(ClockId::ProcessCPUTime)
 }
 
 fn cpu_time(clock: ClockId) -> Duration {
     let time = clock_gettime(clock);
-    // Such a clock starts at zero and its nanoseconds are below 10^9.
+    // A CPU clock is never negative, and `tv_nsec` is below 10^9.
     Duration::new(time.tv_sec.unsigned_abs(), u32::try_from(time.tv_nsec).unwrap_or(0))
 }
 
-/// One moment of one thread: elapsed time, and the CPU time of the calling thread so far.
+/// A snapshot of the monotonic clock and one thread's CPU time.
 ///
-/// For a trial whose threads do different work, each of which has a figure of its own. Allocations are not told apart by thread.
+/// Use it to measure the threads of a trial separately. Allocations are not counted per thread.
 #[derive(Clone, Copy, Debug)]
 pub struct ThreadMark {
     wall: Instant,
@@ -44,19 +44,19 @@ pub struct ThreadMark {
 }
 
 impl ThreadMark {
-    /// This moment of the calling thread.
+    /// Takes a snapshot for the calling thread.
     pub fn now() -> Self {
         Self { cpu: cpu_time(ClockId::ThreadCPUTime), wall: Instant::now() }
     }
 
-    /// From an earlier moment of the calling thread until now.
+    /// Returns the time used since the snapshot, which must have been taken on the calling thread.
     pub fn elapsed(self) -> ThreadTime {
         let now = Self::now();
         ThreadTime { cpu: now.cpu.saturating_sub(self.cpu), wall: now.wall.duration_since(self.wall) }
     }
 }
 
-/// What a thread has used.
+/// The CPU time and wall time used by one thread.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ThreadTime {
     cpu: Duration,
@@ -64,35 +64,37 @@ pub struct ThreadTime {
 }
 
 impl ThreadTime {
-    /// Without a part of it.
+    /// Returns `self - part`, saturating at zero.
     #[must_use]
     pub fn without(self, part: Self) -> Self {
         Self { cpu: self.cpu.saturating_sub(part.cpu), wall: self.wall.saturating_sub(part.wall) }
     }
 
-    /// Both together.
+    /// Returns `self + other`.
     #[must_use]
     pub fn and(self, other: Self) -> Self {
         Self { cpu: self.cpu + other.cpu, wall: self.wall + other.wall }
     }
 
-    /// For each of `operations`.
+    /// Returns the CPU time and wall time per operation.
     ///
     /// # Panics
-    /// When `operations` is 0.
+    ///
+    /// Panics if `operations` is 0.
     pub fn sample(self, operations: u64) -> Sample {
-        assert!(operations > 0, "a trial without an operation measures nothing");
+        assert!(operations > 0, "`operations` must be greater than 0");
         let each = |total: Duration| nanoseconds(total) / to_f64(operations);
         Sample::new().with(Metric::Cpu, each(self.cpu)).with(Metric::Wall, each(self.wall))
     }
 }
 
-/// What happened between two marks, for each of `operations`.
+/// Returns the times and allocations per operation between `start` and `end`.
 ///
 /// # Panics
-/// When `operations` is 0.
+///
+/// Panics if `operations` is 0.
 pub fn sample_between(start: Mark, end: Mark, operations: u64) -> Sample {
-    assert!(operations > 0, "a trial without an operation measures nothing");
+    assert!(operations > 0, "`operations` must be greater than 0");
     let each = |total: f64| total / to_f64(operations);
     let counts = end.counts - start.counts;
     Sample::new()

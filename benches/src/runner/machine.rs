@@ -1,9 +1,9 @@
-//! Which machine the figures are of.
+//! Describes the hardware in reports.
 
 use std::fs;
 use std::thread;
 
-/// The processor and how many of it there are, as far as the system says.
+/// Returns the number of available CPUs and their model, formatted as `COUNT x MODEL`.
 pub fn machine() -> String {
     let cpuinfo = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let count = thread::available_parallelism().map_or(1, usize::from);

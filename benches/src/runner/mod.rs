@@ -1,22 +1,25 @@
 //! The interleaved ratio runner.
 //!
-//! # How a row comes about
-//! A [`Group`] has [`Block`]s of [`Case`]s. The cases of a block do the same work in different ways. In one *round* each case runs
-//! once, one after the other; the case that starts changes from round to round. The first round is thrown away: it warms up.
-//! Each round gives one ratio a row, from two trials that ran within moments of each other, and the row is the median of these
-//! ratios, with the least and the greatest.
+//! # Method
 //!
-//! Wall time and the CPU time of *all* threads of the process are both taken: CPU time does not see that a thread was pre-empted or
-//! asleep, wall time does not see what a second thread burns. Allocations are counted in rounds of their own, because the counters
-//! cost time.
+//! A [`Group`] contains [`Block`]s of [`Case`]s. The cases of a block run the same workload in different
+//! ways. A *trial* is one run of a case, and a *round* is one trial of every case, in an order that rotates
+//! between rounds. The first round is a warm-up and is discarded. A ratio compares two trials of the same
+//! round, and the runner reports its median, minimum and maximum over the rounds.
 //!
-//! # Judging
-//! A [`Target`] names a row, what it is divided by, a *gate* and a *goal*. A missed gate makes the command fail; a missed goal is
-//! printed. A smoke run, or one of fewer than fifteen timed rounds, judges only what does not depend on time. The targets of all
-//! groups of a run are one table at its end.
+//! The runner records both wall time and the CPU time of all threads: CPU time omits sleep and preemption,
+//! while wall time omits parallel work. Allocations are counted in separate rounds because counting adds
+//! overhead.
+//!
+//! # Targets
+//!
+//! A [`Target`] sets up to two thresholds on a ratio or an absolute value. A missed *gate* fails the command,
+//! and a missed *goal* is only reported. Smoke runs and runs of fewer than 15 timed rounds check only
+//! allocation targets. The targets of all groups are printed in one table at the end.
 //!
 //! # Hangs
-//! A trial that takes longer than the limit ends the process with the name of the case, see [`Watchdog`].
+//!
+//! If a trial exceeds the time limit, the [`Watchdog`] prints the name of the case and exits the process.
 
 mod case;
 mod clock;

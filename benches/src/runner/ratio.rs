@@ -1,18 +1,18 @@
 //! Medians, means and ranges.
 
-/// The median of a row's rounds, with the least and the greatest.
+/// The median and range of a series of measurements.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Spread {
-    /// The middle value; the mean of the two middle ones of an even number.
+    /// The middle value, or the mean of the two middle values if the count is even.
     pub median: f64,
-    /// The least value.
+    /// The minimum.
     pub min: f64,
-    /// The greatest value.
+    /// The maximum.
     pub max: f64,
 }
 
 impl Spread {
-    /// Of some values; `None` when there are none.
+    /// Returns the median and range of `values`, or `None` if it is empty.
     pub fn of(values: &[f64]) -> Option<Self> {
         let mut sorted = values.to_vec();
         sorted.sort_by(f64::total_cmp);
@@ -27,7 +27,7 @@ impl Spread {
     }
 }
 
-/// The geometric mean; `None` of nothing.
+/// Returns the geometric mean of `values`, or `None` if it is empty.
 pub fn geometric_mean(values: &[f64]) -> Option<f64> {
     if values.is_empty() {
         return None;
@@ -36,10 +36,10 @@ pub fn geometric_mean(values: &[f64]) -> Option<f64> {
     Some((logs / to_f64(values.len() as u64)).exp())
 }
 
-/// A count as a floating-point number.
+/// Converts a count to `f64`.
 #[expect(
     clippy::cast_precision_loss,
-    reason = "counts of trials stay far below 2^52, and figures need three digits"
+    reason = "counts stay far below 2^52, and reports need only three significant digits"
 )]
 pub fn to_f64(count: u64) -> f64 {
     count as f64

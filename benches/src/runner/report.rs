@@ -1,10 +1,10 @@
-//! What all rounds of a group measured.
+//! Collects the measurements of a group.
 
 use std::collections::BTreeMap;
 
 use super::{Floor, Group, Metric, Sample, Spread};
 
-/// A case in its block.
+/// Identifies a case within a group.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Key {
     /// The block's name.
@@ -14,25 +14,25 @@ pub struct Key {
 }
 
 impl Key {
-    /// The key of these names.
+    /// Creates a key from a block name and a case name.
     pub fn new(block: impl Into<String>, case: impl Into<String>) -> Self {
         Self { block: block.into(), case: case.into() }
     }
 }
 
-/// The figures of every round.
+/// The per-round measurements of every case in a group.
 #[derive(Debug)]
 pub struct Report {
-    /// Keys in the order of the group, by block and case.
+    /// Indexed by block, then by case, in the group's order.
     keys: Vec<Vec<Key>>,
     documented: BTreeMap<Key, (Metric, f64)>,
     floor: Option<Floor>,
-    /// A value a round; a metric that is counted has its counted rounds only, any other its timed rounds only.
+    /// One value per round: allocation metrics from the counting rounds, all others from the timed rounds.
     values: BTreeMap<(Key, Metric), Vec<f64>>,
 }
 
 impl Report {
-    /// Nothing measured yet.
+    /// Creates an empty report for `group`.
     pub fn new(group: &Group) -> Self {
         let mut documented = BTreeMap::new();
         let mut keys = Vec::new();
@@ -50,7 +50,9 @@ impl Report {
         Self { keys, documented, floor: group.floor.clone(), values: BTreeMap::new() }
     }
 
-    /// Adds a round's figures of the case at this place of the group.
+    /// Records one trial of the case at the indexes `block` and `case`.
+    ///
+    /// Records only the allocation metrics if `counted` is set, and only the other metrics otherwise.
     pub fn add(&mut self, block: usize, case: usize, sample: &Sample, counted: bool) {
         for (metric, value) in sample.iter() {
             if metric.is_counted() == counted {
@@ -59,27 +61,27 @@ impl Report {
         }
     }
 
-    /// All cases.
+    /// Returns the keys of all cases, in the group's order.
     pub fn keys(&self) -> impl Iterator<Item = &Key> {
         self.keys.iter().flatten()
     }
 
-    /// The figures of a case, a round each; none if it was not run or does not report them.
+    /// Returns a case's per-round values, which are empty if it did not run or does not report `metric`.
     pub fn values(&self, key: &Key, metric: Metric) -> &[f64] {
         self.values.get(&(key.clone(), metric)).map_or(&[], Vec::as_slice)
     }
 
-    /// Median and range of a case's figures.
+    /// Returns the median and range of a case's values, or `None` if there are none.
     pub fn spread(&self, key: &Key, metric: Metric) -> Option<Spread> {
         Spread::of(self.values(key, metric))
     }
 
-    /// The documented figure of a case.
+    /// Returns a case's reference value and its metric, if set.
     pub fn documented(&self, key: &Key) -> Option<(Metric, f64)> {
         self.documented.get(key).copied()
     }
 
-    /// By how much this machine is slower than the documented one, by the floor row; 1 without one.
+    /// Returns the calibration case's median divided by its reference value, or 1 if either is missing.
     pub fn scale(&self) -> f64 {
         let scale = self.floor.as_ref().and_then(|floor| {
             let key = Key::new(&floor.block, &floor.case);

@@ -1,46 +1,46 @@
-//! Running the rounds of a group.
+//! Runs the rounds of a group.
 
 use folio_sync::test_util::alloc;
 
 use super::{Effort, Group, Report, Watchdog};
 
-/// How a group runs.
+/// The workload size and round counts of a run.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// How much each trial does.
+    /// The size of each trial's workload.
     pub effort: Effort,
-    /// Rounds that are timed, after the one that is thrown away.
+    /// Number of timed rounds, excluding the warm-up round.
     pub rounds: usize,
-    /// Rounds after these, in which allocations are counted and no time is taken.
+    /// Number of allocation-counting rounds. They follow the timed rounds, and their timings are discarded.
     pub counted_rounds: usize,
 }
 
 impl Settings {
-    /// Timed rounds of a full run unless the caller says otherwise; fewer are not judged.
+    /// The default number of timed rounds, which is also the minimum for checking time targets.
     pub const FULL_ROUNDS: usize = 15;
 
-    /// A run whose times are judged.
+    /// Returns the settings of a full run, which checks all targets.
     pub fn full() -> Self {
         Self { effort: Effort::Full, rounds: Self::FULL_ROUNDS, counted_rounds: 3 }
     }
 
-    /// A run that shows that everything runs, and counts allocations.
+    /// Returns the settings of a smoke run, which runs every case briefly and checks only allocations.
     pub fn smoke() -> Self {
         Self { effort: Effort::Smoke, rounds: 1, counted_rounds: 1 }
     }
 
-    /// Whether times are judged; allocations always are.
+    /// Returns `true` if time targets are checked. Allocation targets are always checked.
     pub fn judges_times(&self) -> bool {
         self.effort == Effort::Full && self.rounds >= Self::FULL_ROUNDS
     }
 }
 
-/// The order in which `count` things run in a round: the one that starts changes every round.
+/// Returns the indexes `0..count` rotated left by `round`, so that consecutive rounds start differently.
 pub fn rotated(count: usize, round: usize) -> impl Iterator<Item = usize> {
     (0..count).map(move |step| (round + step) % count)
 }
 
-/// Which kind a round is.
+/// The purpose of a round.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Round {
     WarmUp,
@@ -48,9 +48,9 @@ enum Round {
     Counted,
 }
 
-/// Runs all rounds of a group.
+/// Runs all rounds of `group` and returns the measurements.
 ///
-/// `progress` hears of each round before it begins.
+/// Calls `progress` before each round with its zero-based index and the total number of rounds.
 pub fn run(
     group: &mut Group,
     settings: &Settings,
@@ -148,7 +148,7 @@ mod tests {
         assert_eq!(*log.borrow(), ["a", "b", "b", "a", "a", "b", "b", "a"]);
         assert_eq!(seen, [(0, 4), (1, 4), (2, 4), (3, 4)]);
         let key = Key::new("one", "a");
-        assert_eq!(report.values(&key, Metric::Cpu), [2.0, 3.0], "times: the timed rounds only");
-        assert_eq!(report.values(&key, Metric::Allocations), [4.0], "allocations: the counted round only");
+        assert_eq!(report.values(&key, Metric::Cpu), [2.0, 3.0], "times come from the timed rounds");
+        assert_eq!(report.values(&key, Metric::Allocations), [4.0], "allocations come from the last round");
     }
 }

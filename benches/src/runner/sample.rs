@@ -1,42 +1,43 @@
-//! What one trial measured.
+//! The measurements of a single trial.
 
 use std::collections::BTreeMap;
 
-/// A quantity that a trial reports, an operation unless said otherwise.
+/// A quantity that a trial reports. Values are per operation unless stated otherwise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Metric {
     /// CPU time of all threads of the process, in nanoseconds.
     Cpu,
     /// Elapsed time, in nanoseconds.
     Wall,
-    /// Operations a second of elapsed time.
+    /// Operations per second of elapsed time.
     Rate,
-    /// Blocks allocated.
+    /// Number of heap allocations.
     Allocations,
     /// Bytes allocated.
     AllocatedBytes,
-    /// Submissions to the delegate for every thousand operations.
+    /// Submissions to the delegate executor per 1,000 operations.
     Batches,
-    /// Median of the times of single operations, in nanoseconds.
+    /// Median latency, in nanoseconds.
     P50,
-    /// 99th percentile of the times of single operations, in nanoseconds.
+    /// 99th percentile latency, in nanoseconds.
     P99,
-    /// The time that one single operation in a thousand exceeds, in nanoseconds.
+    /// 99.9th percentile latency, in nanoseconds.
     P999,
 }
 
 impl Metric {
-    /// Whether the figure comes from the rounds in which allocations are counted, and so does not depend on time.
+    /// Returns `true` for allocation metrics, which come from the counting rounds instead of the timed
+    /// rounds.
     pub fn is_counted(self) -> bool {
         matches!(self, Self::Allocations | Self::AllocatedBytes)
     }
 
-    /// What the table calls it.
+    /// Returns the label used in reports.
     pub fn label(self) -> &'static str {
         match self {
             Self::Cpu => "CPU ns",
             Self::Wall => "wall ns",
-            Self::Rate => "a second",
+            Self::Rate => "ops/s",
             Self::Allocations => "allocations",
             Self::AllocatedBytes => "bytes",
             Self::Batches => "batches/1000",
@@ -47,29 +48,29 @@ impl Metric {
     }
 }
 
-/// The figures of one trial of one case.
+/// The measurements of one trial, by metric.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Sample(BTreeMap<Metric, f64>);
 
 impl Sample {
-    /// No figure yet.
+    /// Creates an empty sample.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The same with one more figure.
+    /// Returns the sample with `metric` set to `value`.
     #[must_use]
     pub fn with(mut self, metric: Metric, value: f64) -> Self {
         self.0.insert(metric, value);
         self
     }
 
-    /// The figure, if the trial reported it.
+    /// Returns the value of `metric`, if the trial reported it.
     pub fn get(&self, metric: Metric) -> Option<f64> {
         self.0.get(&metric).copied()
     }
 
-    /// All figures.
+    /// Returns an iterator over the metrics and their values.
     pub fn iter(&self) -> impl Iterator<Item = (Metric, f64)> + '_ {
         self.0.iter().map(|(&metric, &value)| (metric, value))
     }

@@ -1,15 +1,15 @@
-//! Tables that a person can read.
+//! Formats plain-text tables.
 
 use std::fmt;
 
-/// A table of text; the first column is aligned to the left, the others to the right.
+/// A text table whose first column is left-aligned and whose other columns are right-aligned.
 #[derive(Clone, Debug, Default)]
 pub struct Table {
     rows: Vec<Vec<String>>,
 }
 
 impl Table {
-    /// A table with these column titles.
+    /// Creates a table with the given column titles.
     pub fn new(titles: &[&str]) -> Self {
         let mut table = Self::default();
         table.row(titles.iter().map(ToString::to_string).collect());
@@ -21,7 +21,7 @@ impl Table {
         self.rows.push(cells);
     }
 
-    /// Whether there is nothing below the titles.
+    /// Returns `true` if the table has no rows other than the titles.
     pub fn is_empty(&self) -> bool {
         self.rows.len() <= 1
     }
@@ -55,7 +55,7 @@ impl fmt::Display for Table {
     }
 }
 
-/// A figure with about three digits.
+/// Formats `value` with about three significant digits.
 pub(super) fn short(value: f64) -> String {
     let size = value.abs();
     let digits = if size >= 100.0 {

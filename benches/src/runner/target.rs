@@ -1,27 +1,27 @@
-//! Targets, and whether the rows meet them.
+//! Checks measurements against targets and builds the result tables.
 
 use super::ratio::geometric_mean;
 use super::table::short;
 use super::{Effort, Key, Metric, Report, Settings, Spread, Table};
 
-/// What a target looks at, one value a round.
+/// Selects a series of measurements with one value per round.
 #[derive(Clone, Debug)]
 pub enum Row {
     /// One case in one block.
     Case(Key),
-    /// The geometric mean of a case over all blocks that have it.
+    /// The geometric mean over all cases with this name, across blocks.
     Mean(String),
-    /// The greatest value of a case in any block.
+    /// The maximum over all cases with this name, across blocks.
     Worst(String),
 }
 
 impl Row {
-    /// One case in one block.
+    /// Selects one case in one block.
     pub fn case(block: impl Into<String>, case: impl Into<String>) -> Self {
         Self::Case(Key::new(block, case))
     }
 
-    /// The case it is about.
+    /// Returns the case name.
     fn label(&self) -> String {
         match self {
             Self::Case(key) => key.case.clone(),
@@ -51,47 +51,47 @@ impl Row {
     }
 }
 
-/// What a row is divided by, round by round.
+/// The denominator of a target's per-round ratio.
 #[derive(Clone, Debug)]
 pub enum Against {
-    /// Nothing: the target is an absolute figure.
+    /// No denominator: the target applies to the absolute value.
     Nothing,
-    /// Another row.
+    /// Another series of measurements.
     Row(Row),
-    /// That one of these rows whose median over all rounds is the least.
+    /// The series with the lowest median.
     BestOf(Vec<Row>),
 }
 
-/// Which way is good.
+/// Whether a target's thresholds are upper or lower bounds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Better {
-    /// At most the value.
+    /// The result must be at most the threshold.
     Lower,
-    /// At least the value.
+    /// The result must be at least the threshold.
     Higher,
 }
 
-/// What is asked of a row.
+/// A ratio or absolute value to report, with optional thresholds.
 #[derive(Clone, Debug)]
 pub struct Target {
-    /// What the table calls it.
+    /// The name used in reports.
     pub name: String,
-    /// What is judged.
+    /// The measurements to check.
     pub row: Row,
-    /// What it is divided by.
+    /// The measurements to divide `row` by.
     pub against: Against,
-    /// The figure of both.
+    /// The metric taken from both `row` and `against`.
     pub metric: Metric,
-    /// Which way is good.
+    /// Whether lower or higher values are better.
     pub better: Better,
-    /// Must be met.
+    /// The required threshold. Missing it fails the run.
     pub gate: Option<f64>,
-    /// What we are here for.
+    /// The desired threshold. Missing it is only reported.
     pub goal: Option<f64>,
 }
 
 impl Target {
-    /// A target of which lower is better, with a gate and a goal.
+    /// Creates a target whose `gate` and `goal` are upper bounds.
     pub fn lower(
         name: impl Into<String>,
         row: Row,
@@ -104,7 +104,7 @@ impl Target {
         Self { name: name.into(), row, against, metric, better, gate: Some(gate), goal: Some(goal) }
     }
 
-    /// A target of which higher is better, with a gate and a goal.
+    /// Creates a target whose `gate` and `goal` are lower bounds.
     pub fn higher(
         name: impl Into<String>,
         row: Row,
@@ -116,27 +116,29 @@ impl Target {
         Self { better: Better::Higher, ..Self::lower(name, row, against, metric, gate, goal) }
     }
 
-    /// A row divided by another one, of which nothing is asked.
+    /// Creates a target that reports the ratio of `row` to `against`, without thresholds.
     pub fn shown(name: impl Into<String>, row: Row, against: Row, metric: Metric) -> Self {
         let (better, against) = (Better::Lower, Against::Row(against));
         Self { name: name.into(), row, against, metric, better, gate: None, goal: None }
     }
 }
 
-/// How a row stands to a gate or a goal.
+/// The outcome of checking a gate or a goal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// The median is as good as asked.
+    /// The median meets the threshold.
     Met,
-    /// The median is not, but the gate is within 15 % of 1 and the range of the rounds reaches it: no difference that can be told.
+    /// The median misses a ratio gate within 15% of 1, but at least one round meets it.
+    ///
+    /// This counts as met, because the difference is indistinguishable from noise.
     Overlaps,
-    /// Not as good as asked.
+    /// The median misses the threshold.
     Missed,
     /// One of the cases did not run.
     NotMeasured,
-    /// A smoke run does not judge times, nor does one of too few rounds.
+    /// The time target was not checked, because this is a smoke run or has too few rounds.
     NotJudged,
-    /// Nothing is asked of it.
+    /// The value has no threshold and is only reported.
     Shown,
 }
 
@@ -147,31 +149,31 @@ impl Verdict {
             Self::Overlaps => "met (ranges overlap)",
             Self::Missed => "MISSED",
             Self::NotMeasured => "not measured",
-            Self::NotJudged => "not judged",
-            Self::Shown => "shown",
+            Self::NotJudged => "not checked",
+            Self::Shown => "no target",
         }
     }
 }
 
-/// A gate or a goal of a target, judged; or a row of which nothing is asked.
+/// The result for one gate, one goal, or one target without thresholds.
 #[derive(Clone, Debug)]
 pub struct Judged {
     /// The target's name.
     pub name: String,
-    /// Whether this is the gate.
+    /// Whether the threshold is a gate.
     pub is_gate: bool,
-    /// The value asked for; none if the row is only shown.
+    /// The threshold, or `None` if the measurement is only reported.
     pub value: Option<f64>,
-    /// What was measured.
+    /// The measured median and range, or `None` if not measured or if it is a timing of a smoke run.
     pub spread: Option<Spread>,
-    /// How it stands.
+    /// The outcome of the check.
     pub verdict: Verdict,
 }
 
-/// Ratios this far from 1 cannot be told from 1 on a shared machine.
+/// Ratios within this distance of 1 are indistinguishable from 1 on a shared machine.
 const INDISTINCT: f64 = 0.15;
 
-/// Judges the gate and the goal of each target.
+/// Checks `targets` and returns one result per gate, per goal and per target without thresholds.
 pub fn judge(report: &Report, targets: &[Target], settings: &Settings) -> Vec<Judged> {
     let mut judged = Vec::new();
     for target in targets {
@@ -180,7 +182,7 @@ pub fn judge(report: &Report, targets: &[Target], settings: &Settings) -> Vec<Ju
             Some((values, None)) => (target.name.clone(), Spread::of(&values)),
             None => (target.name.clone(), None),
         };
-        // The times of a smoke run are not worth a look.
+        // Omit the timings of a smoke run, which is too short to be meaningful.
         let worth = |judged: bool| judged || target.metric.is_counted() || settings.effort == Effort::Full;
         for (is_gate, value) in [(true, target.gate), (false, target.goal)] {
             let Some(value) = value else { continue };
@@ -197,7 +199,9 @@ pub fn judge(report: &Report, targets: &[Target], settings: &Settings) -> Vec<Ju
     judged
 }
 
-/// The row divided by what it is judged against, round by round, and which row was the best of several.
+/// Returns the target's per-round values and, for [`Against::BestOf`], the name of the selected case.
+///
+/// Returns `None` if a required case was not measured.
 fn ratios(report: &Report, target: &Target) -> Option<(Vec<f64>, Option<String>)> {
     let values = target.row.values(report, target.metric)?;
     let against = match &target.against {
@@ -242,7 +246,9 @@ fn verdict(
     }
 }
 
-/// Whether the command has to fail: a gate is missed, or was not measured although `complete` says that every case ran.
+/// Returns `true` if any gate was missed.
+///
+/// Set `complete` if the run was unfiltered. An unmeasured gate then also counts as missed.
 pub fn any_gate_missed(judged: &[Judged], complete: bool) -> bool {
     judged.iter().any(|row| {
         let unmeasured = complete && row.verdict == Verdict::NotMeasured;
@@ -250,7 +256,7 @@ pub fn any_gate_missed(judged: &[Judged], complete: bool) -> bool {
     })
 }
 
-/// The table of targets.
+/// Returns the table of target results.
 pub fn verdicts(judged: &[Judged]) -> Table {
     let mut table = Table::new(&["target", "kind", "value", "median", "min", "max", "verdict"]);
     for row in judged {
@@ -274,7 +280,7 @@ pub fn verdicts(judged: &[Judged]) -> Table {
     table
 }
 
-/// The table of allocations an operation, which is all that a smoke run has to show.
+/// Returns the table of allocations per operation, which smoke runs print instead of timings.
 pub fn allocations(report: &Report) -> Table {
     let mut table = Table::new(&["case", "allocations", "bytes"]);
     for key in report.keys() {
@@ -289,23 +295,24 @@ pub fn allocations(report: &Report) -> Table {
     table
 }
 
-/// What the table of absolute figures shows.
+/// The metrics in the table of absolute measurements.
 const FIGURES: [Metric; 7] =
     [Metric::Cpu, Metric::Wall, Metric::Rate, Metric::P50, Metric::P99, Metric::P999, Metric::Batches];
 
-/// Further than this from the documented figure a case is marked.
+/// The relative deviation from its reference value beyond which a case is flagged.
 const REPRODUCED: f64 = 0.4;
 
-/// Whether a figure is near the documented one, as it stands or scaled to this machine, or between the two.
+/// Returns `true` if `measured` lies between the raw and the scaled reference value, or near either.
 ///
-/// No one factor turns one machine into another: what the floor row measures may be dear here, and everything else cheap.
+/// The whole range is accepted because machines do not differ by a single factor: the calibration case may be
+/// slow on a machine where everything else is fast.
 fn is_reproduced(measured: f64, documented: f64, scale: f64) -> bool {
     let scaled = documented * scale;
     let (low, high) = (documented.min(scaled), documented.max(scaled));
     (low * (1.0 - REPRODUCED)..=high * (1.0 + REPRODUCED)).contains(&measured)
 }
 
-/// Whether the documented figure of a case is one of this metric that this machine does not reproduce.
+/// Returns `true` if the case has a reference value for `metric` and its median is outside the tolerance.
 fn differs(report: &Report, key: &Key, metric: Metric) -> bool {
     let documented = report.documented(key).filter(|(of, _)| *of == metric);
     documented
@@ -313,22 +320,22 @@ fn differs(report: &Report, key: &Key, metric: Metric) -> bool {
         .is_some_and(|((_, documented), spread)| !is_reproduced(spread.median, documented, report.scale()))
 }
 
-/// Why rows of the figures are marked, in one line; none if no row is.
+/// Returns a one-line explanation of the `differs` flag, or `None` if no case is flagged.
 pub fn why_marked(report: &Report) -> Option<String> {
     report.keys().find(|key| FIGURES.iter().any(|metric| differs(report, key, *metric)))?;
     let scale = report.scale();
     let how = if scale > 1.0 + REPRODUCED {
-        format!("locked operations cost {scale:.1} times as much, malloc less")
+        format!("atomic operations cost {scale:.1} times as much here, but other costs may not")
     } else {
-        "no one factor turns the one into the other".to_owned()
+        "costs do not scale uniformly between machines".to_owned()
     };
-    Some(format!("differs: this machine is another one than the documented: {how}"))
+    Some(format!("differs: the result is far from the reference machine's; {how}"))
 }
 
-/// The table of absolute figures, beside the documented ones: as they are, and scaled by the floor row of this run.
+/// Returns the table of absolute measurements, with the raw and scaled reference values.
 pub fn figures(report: &Report) -> Table {
     let titles =
-        ["case", "figure", "median", "min", "max", "allocations", "documented", "scaled", "of scaled", ""];
+        ["case", "metric", "median", "min", "max", "allocations", "reference", "scaled", "vs scaled", ""];
     let mut table = Table::new(&titles);
     let scale = report.scale();
     for key in report.keys() {

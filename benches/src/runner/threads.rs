@@ -5,12 +5,14 @@ use std::thread;
 
 use super::{Mark, Sample, sample_between};
 
-/// Runs the bodies at once, each on a thread of its own, and measures from their common start until all have ended.
+/// Runs each of `bodies` on its own thread and returns the cost per operation.
 ///
-/// The start of the threads is not measured. `operations` is what all bodies do together.
+/// The measurement starts after the threads are spawned and ends when all have finished. `operations` is the
+/// total over all bodies.
 ///
 /// # Panics
-/// When a body panics.
+///
+/// Panics if a body panics or `operations` is 0.
 pub fn together(operations: u64, bodies: Vec<Box<dyn FnOnce() + Send + '_>>) -> Sample {
     let start_line = Barrier::new(bodies.len() + 1);
     thread::scope(|scope| {
@@ -27,7 +29,7 @@ pub fn together(operations: u64, bodies: Vec<Box<dyn FnOnce() + Send + '_>>) -> 
         let start = Mark::now();
         start_line.wait();
         for thread in threads {
-            thread.join().expect("a body of a trial does not panic");
+            thread.join().expect("a benchmark thread panicked");
         }
         sample_between(start, Mark::now(), operations)
     })

@@ -5,11 +5,11 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-/// The exit code of a process whose case hung.
+/// The process exit code when a trial hangs.
 pub const HANG_EXIT_CODE: i32 = 3;
 
 struct State {
-    /// The trial that runs, and since when.
+    /// The name and start time of the running trial.
     running: Option<(String, Instant)>,
     stopping: bool,
 }
@@ -25,27 +25,29 @@ impl Shared {
     }
 }
 
-/// A thread that notices a trial which does not end.
+/// A background thread that detects hung trials.
 ///
-/// It looks now and then instead of being told of each trial, so that it takes no time from one.
+/// It polls instead of being woken for each trial, to avoid disturbing the measurements.
 pub struct Watchdog {
     shared: Arc<Shared>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Watchdog {
-    /// Ends the process with [`HANG_EXIT_CODE`] when a trial takes longer than `limit`, and says which.
+    /// Starts a watchdog that prints the case name and exits with [`HANG_EXIT_CODE`] if a trial exceeds
+    /// `limit`.
     pub fn exiting(limit: Duration) -> Self {
         Self::start(limit, move |case| {
-            eprintln!("hang: {case} has not ended within {limit:?}");
+            eprintln!("hang: {case} did not finish within {limit:?}");
             process::exit(HANG_EXIT_CODE);
         })
     }
 
-    /// Calls `on_hang` once for each trial that takes longer than `limit`.
+    /// Starts a watchdog that calls `on_hang` with the case name, once for each trial that exceeds `limit`.
     ///
     /// # Panics
-    /// When no thread can be started.
+    ///
+    /// Panics if the thread cannot be spawned.
     pub fn start(limit: Duration, on_hang: impl Fn(&str) + Send + 'static) -> Self {
         let shared = Arc::new(Shared {
             state: Mutex::new(State { running: None, stopping: false }),
@@ -55,7 +57,7 @@ impl Watchdog {
         let thread = thread::Builder::new()
             .name("watchdog".into())
             .spawn(move || look(&watched, limit, &on_hang))
-            .expect("the system starts one more thread");
+            .expect("failed to spawn a thread");
         Self { shared, thread: Some(thread) }
     }
 
@@ -86,7 +88,7 @@ impl Drop for Watchdog {
         self.shared.lock().stopping = true;
         self.shared.stop.notify_all();
         if let Some(thread) = self.thread.take() {
-            // The thread panics only if `on_hang` did, and then it has said so.
+            // The thread panics only if `on_hang` does, and the panic hook has already reported that.
             let _ = thread.join();
         }
     }
@@ -98,9 +100,9 @@ impl std::fmt::Debug for Watchdog {
     }
 }
 
-/// A trial under watch; dropped when it ends.
+/// A guard that stops watching a trial when dropped.
 #[derive(Debug)]
-#[must_use = "the watch ends when this is dropped"]
+#[must_use = "the trial is only watched until this guard is dropped"]
 pub struct Watched<'a> {
     watchdog: &'a Watchdog,
 }
@@ -136,6 +138,6 @@ mod tests {
             drop(watchdog.watch("block/quick"));
         }
         drop(watchdog);
-        assert!(told.recv().is_err(), "nothing was reported before the watchdog went");
+        assert!(told.recv().is_err(), "no hang should be reported");
     }
 }

@@ -1,9 +1,11 @@
-//! B8: reading a batch whose bytes in flight are counted.
+//! Benchmarks of accounting for in-flight bytes in batch reads.
 //!
-//! An operation has a batch of entries of 128 bytes, and drops them in reverse; then as many bytes may be in flight as before. *Shared
-//! guard*: a permit for the whole batch, which each entry keeps by a counted guard; the guard is one allocation. *Guard an entry*: each
-//! entry has a permit of its own. Both clone the entries out of a list; the floor does that alone. *Entry cache*: a read through the cache
-//! of a ledger, in which all entries are; *without permits* the same, uncounted.
+//! One operation reads a batch of 128-byte entries and drops them in reverse order, releasing all permits.
+//!
+//! - `floor: clones`: clones the entries from a vector, without permits.
+//! - `shared guard`: also acquires one permit, which the entries share through an `Arc` (one allocation).
+//! - `guard an entry`: acquires one permit per entry instead.
+//! - `entry cache`: reads through an `EntryCache` that holds all entries, with or without permits.
 
 use std::cell::Cell;
 use std::hint::black_box;
@@ -28,13 +30,13 @@ const EACH: &str = "guard an entry";
 const CACHE: &str = "entry cache";
 const WITHOUT: &str = "entry cache, without permits";
 
-/// Bytes of an entry.
+/// Bytes per entry.
 const BYTES: u64 = 128;
 
-/// Bytes that may be in flight.
+/// Maximum bytes in flight.
 const BUDGET: u64 = 16 << 20;
 
-/// Entries of a batch.
+/// The batch sizes to measure, in entries.
 const BATCHES: [u32; 3] = [1, 100, 1_000];
 
 /// Entries read in a full trial.
@@ -44,13 +46,13 @@ fn name(batch: u32) -> String {
     format!("batch of {batch}, read and dropped")
 }
 
-/// Timers whose time never comes.
+/// A timer service whose timers never fire.
 #[derive(Debug, Default)]
 struct Never(Mutex<Vec<Job>>);
 
 impl Timers for Never {
     fn once(&self, _delay: std::time::Duration, job: Job) -> Result<TimerId, Rejected<Job>> {
-        self.0.lock().expect("nothing panics here").push(job);
+        self.0.lock().expect("the lock should not be poisoned").push(job);
         Ok(TimerId::from_raw(0))
     }
 
@@ -69,7 +71,7 @@ impl Executor for CallerRuns {
     }
 }
 
-/// Storage of which nothing is read.
+/// A storage stub that is never read, because every read hits the cache.
 struct Nothing;
 
 impl ReadStorage<Bytes> for Nothing {
@@ -78,7 +80,7 @@ impl ReadStorage<Bytes> for Nothing {
     }
 }
 
-/// A batch of entries, and permits for them.
+/// A batch of entries and the permit pool that limits reads of them.
 struct Batch {
     entries: Vec<Bytes>,
     permits: ReadPermits,
@@ -95,11 +97,11 @@ impl Batch {
     fn acquire(&self, bytes: u64) -> Permit {
         match self.permits.acquire(bytes, |_| ()) {
             Ok(Acquired::Now(permit)) => permit,
-            other => unreachable!("there is room: {other:?}"),
+            other => unreachable!("expected an immediate permit, got {other:?}"),
         }
     }
 
-    /// Has the batch, and drops it in reverse.
+    /// Clones the entries into `buffer` with one guard each, then drops them in reverse order.
     fn read<G>(&self, buffer: &mut Vec<(Bytes, G)>, mut guard: impl FnMut() -> G) {
         buffer.extend(self.entries.iter().map(|entry| (entry.clone(), guard())));
         while let Some(entry) = buffer.pop() {
@@ -108,13 +110,13 @@ impl Batch {
     }
 }
 
-/// A shared buffer of the size of an entry.
+/// Returns a reference-counted payload of [`BYTES`] bytes.
 fn entry() -> Bytes {
-    // The clone makes it a shared one.
-    Bytes::from(vec![7_u8; usize::try_from(BYTES).expect("small")]).clone()
+    // The first clone promotes the buffer to its reference-counted representation.
+    Bytes::from(vec![7_u8; usize::try_from(BYTES).expect("the entry size should fit in usize")]).clone()
 }
 
-/// A case of a batch without a cache, with a guard for each entry.
+/// Returns a case that calls `guard` once per operation to read a batch without a cache.
 fn guarded<G: 'static>(
     name: &str,
     batch: u32,
@@ -126,11 +128,11 @@ fn guarded<G: 'static>(
         for _ in 0..operations {
             guard(batch, buffer);
         }
-        assert_eq!(batch.permits.available(), BUDGET, "all is given back");
+        assert_eq!(batch.permits.available(), BUDGET, "all permits should be released");
     })
 }
 
-/// A cache in which a batch is, and the buffer on its way from a read to the next.
+/// An entry cache that holds one batch.
 struct Cached {
     manager: CacheManager<Bytes>,
     cache: EntryCache<Bytes>,
@@ -151,13 +153,13 @@ impl Cached {
             Arc::new(Never::default()),
             Arc::new(SystemClock::new()),
         )
-        .expect("the default is valid");
+        .expect("the options should be valid");
         let mut options = EntryCacheOptions::default();
         options.permits = permits;
         let cache = EntryCache::new(&manager, Nothing, |_| 0, options);
         let mut inserter = cache.inserter();
         for id in 0..batch.into() {
-            assert!(inserter.insert((1, id), entry(), 0, Instant::ORIGIN), "there is room");
+            assert!(inserter.insert((1, id), entry(), 0, Instant::ORIGIN), "the insert should succeed");
         }
         drop(inserter);
         Self { manager, cache, batch }
@@ -166,7 +168,7 @@ impl Cached {
     fn read(&self) {
         let request = ReadRequest { ledger: 1, first: 0, count: self.batch, last_confirmed: (1, i64::MAX) };
         self.cache.read(request, BUFFER.take(), |entries| {
-            let mut entries = entries.expect("all are cached");
+            let mut entries = entries.expect("the read should succeed");
             while let Some(entry) = entries.pop() {
                 drop(black_box(entry));
             }
@@ -183,13 +185,13 @@ fn cached(name: &str, batch: u32, permits: PermitsFor) -> Case {
         for _ in 0..operations {
             cached.read();
         }
-        assert_eq!(cached.cache.snapshot().hits - hits, operations, "all are hits");
-        assert_eq!(cached.manager.permits().in_use(), 0, "all is given back");
+        assert_eq!(cached.cache.snapshot().hits - hits, operations, "every read should hit the cache");
+        assert_eq!(cached.manager.permits().in_use(), 0, "all permits should be released");
         opened.set(Some(cached));
     })
 }
 
-/// The rows of B8.
+/// Returns one block per batch size.
 pub(super) fn blocks() -> Vec<Block> {
     BATCHES
         .map(|batch| {
@@ -208,10 +210,10 @@ pub(super) fn blocks() -> Vec<Block> {
         .into()
 }
 
-/// What is asked of them.
+/// Returns the CPU time and allocation targets for batches of 100.
 pub(super) fn targets() -> Vec<Target> {
     let row = |case: &str| Row::case(name(100), case);
-    let what = format!("{}: {SHARED}, of {EACH}", name(100));
+    let what = format!("{}: {SHARED} vs {EACH}", name(100));
     vec![
         Target::lower(what, row(SHARED), Against::Row(row(EACH)), Metric::Cpu, 0.9, 0.7),
         Target::lower(

@@ -1,11 +1,13 @@
-//! B2: inserting at the tail while another thread inserts and removes what a reader behind it needs.
+//! Benchmarks of tail inserts while another thread caches entries for a lagging reader.
 //!
-//! *Tail*: 10,000 entries of ledger 2 are cached; an operation inserts the next one by a writer that lives as long as the trial, and
-//! once in a hundred the head is trimmed and the removal queue drops what it has at its head. *Run*: an operation chooses a place below
-//! 49,900 at random, inserts 100 consecutive entries of ledger 1 by a writer of its own, and removes them. The two go on until the
-//! time is over and have a figure each, of the CPU time of its own thread. *Alone*: the same without the other thread.
+//! - The *tail* thread keeps 10,000 entries of ledger 2 cached. One operation inserts the next entry through
+//!   a long-lived writer. Every 100 operations, it trims the oldest entries and drains the removal queue.
+//! - The *run* thread works on ledger 1. One operation inserts 100 consecutive entries through a new writer,
+//!   starting at a random ID below 49,900, and removes them.
 //!
-//! Both figures come from one trial: whichever case of the two comes first in a round runs it, the other one takes what it left.
+//! Both threads run for a fixed time and report their own CPU time. The *alone* cases run only one of them.
+//!
+//! The two cases share a trial: whichever comes first in a round runs it and saves the other's sample.
 
 use std::cell::Cell;
 use std::hint::black_box;
@@ -31,11 +33,11 @@ const CACHED: i64 = 10_000;
 const EVERY: i64 = 100;
 const COUNT: i64 = 100;
 
-/// Documented CPU nanoseconds of the peers.
+/// The peers' reference CPU times, in nanoseconds.
 const TAIL_DOCUMENTED: [f64; 7] = [603.0, 391.0, 263.0, 282.0, 699.0, 1001.0, 3159.0];
 const RUN_DOCUMENTED: [f64; 7] = [79_600.0, 31_300.0, 24_000.0, 25_000.0, 52_000.0, 70_000.0, 231_000.0];
 
-/// Tail operations of a full trial without the other thread, and runs.
+/// Operations per full trial in the single-threaded tail and run cases.
 const TAIL_ALONE: u64 = 500_000;
 const RUNS_ALONE: u64 = 5_000;
 
@@ -64,7 +66,7 @@ impl<'a, C: Tested> TailWriter<'a, C> {
         self.next += 1;
     }
 
-    /// A hundred operations.
+    /// Inserts 100 entries, then trims the oldest 100 and drains them from the removal queue.
     #[inline]
     fn hundred(&mut self) {
         for _ in 0..EVERY {
@@ -77,7 +79,7 @@ impl<'a, C: Tested> TailWriter<'a, C> {
     }
 }
 
-/// Inserts and removes runs.
+/// Inserts and removes runs of consecutive entries.
 struct RunWriter<'a, C: Tested> {
     cache: &'a C,
     data: Bytes,
@@ -102,13 +104,13 @@ impl<'a, C: Tested> RunWriter<'a, C> {
     }
 }
 
-/// Both at once, for this long; the figures of the tail and of the run.
+/// Runs both writers concurrently for `time`. Returns the tail sample and the run sample.
 fn together<C: Tested>(time: Duration) -> (Sample, Sample) {
     let cache = C::open(Options::default());
     let (start_line, over) = (Barrier::new(3), AtomicBool::new(false));
     let mut tail = TailWriter::open(&cache);
     let mut runs = RunWriter::open(&cache);
-    // Relaxed: nothing is read after the end.
+    // Relaxed: the stop flag publishes no data.
     let is_over = || over.load(Ordering::Relaxed);
     thread::scope(|scope| {
         let tail = scope.spawn(|| {
@@ -133,9 +135,9 @@ fn together<C: Tested>(time: Duration) -> (Sample, Sample) {
         });
         start_line.wait();
         thread::sleep(time);
-        // Relaxed: as `is_over`.
+        // Relaxed: the stop flag publishes no data.
         over.store(true, Ordering::Relaxed);
-        (tail.join().expect("the tail does not panic"), runs.join().expect("the runs do not panic"))
+        (tail.join().expect("the tail writer panicked"), runs.join().expect("the run writer panicked"))
     })
 }
 
@@ -143,10 +145,10 @@ fn time(effort: Effort) -> Duration {
     effort.pick(Duration::from_millis(60), Duration::from_millis(2))
 }
 
-/// What one case of a pair has left for the other.
+/// A sample that one case of a pair has saved for the other.
 type Left = Rc<Cell<Option<Sample>>>;
 
-/// The two cases of one trial.
+/// Returns the tail case and the run case, which share their trials.
 pub(super) fn pair<C: Tested>(name: &'static str) -> (Case, Case) {
     let (for_tail, for_run) = (Left::default(), Left::default());
     let case = |own: &Left, other: &Left, pick: fn((Sample, Sample)) -> (Sample, Sample)| {
@@ -164,7 +166,7 @@ pub(super) fn pair<C: Tested>(name: &'static str) -> (Case, Case) {
     (tail, run)
 }
 
-/// A pair of cases.
+/// Builds the tail and run cases for a cache type.
 struct Pair;
 
 impl Make for Pair {
@@ -175,13 +177,13 @@ impl Make for Pair {
     }
 }
 
-/// The blocks of both roles, of the peers, with room for ours in front.
+/// Returns the tail cases and the run cases of all peers.
 pub(super) fn of_peers() -> (Vec<Case>, Vec<Case>) {
     let (tails, runs) = every_peer(&Pair).into_iter().unzip();
     (documented(tails, TAIL_DOCUMENTED), documented(runs, RUN_DOCUMENTED))
 }
 
-/// The tail without the other thread.
+/// Returns a case that runs only the tail writer.
 pub(super) fn tail_alone<C: Tested>(name: &'static str) -> Case {
     Case::new(name, move |effort| {
         let cache = C::open(Options::default());
@@ -194,7 +196,9 @@ pub(super) fn tail_alone<C: Tested>(name: &'static str) -> Case {
     })
 }
 
-/// Runs without the other thread, drained by themselves; an operation is an insert here, not a run.
+/// Returns a case that runs only the run writer, which then also drains the removal queue.
+///
+/// One operation is a single insert, not a whole run.
 pub(super) fn runs_alone<C: Tested>(name: &'static str) -> Case {
     Case::new(name, move |effort| {
         let cache = C::open(Options::default());
@@ -222,9 +226,9 @@ mod tests {
         let (mut tail, mut run) = pair::<Tree>("tree");
         for _ in 0..2 {
             let (one, other) = (tail.trial(Effort::Smoke), run.trial(Effort::Smoke));
-            assert!(one.get(Metric::Cpu) < other.get(Metric::Cpu), "a run is a hundred inserts");
+            assert!(one.get(Metric::Cpu) < other.get(Metric::Cpu), "a run should cost more than one insert");
             let (other, one) = (run.trial(Effort::Smoke), tail.trial(Effort::Smoke));
-            assert!(one.get(Metric::Cpu) < other.get(Metric::Cpu), "a run is a hundred inserts");
+            assert!(one.get(Metric::Cpu) < other.get(Metric::Cpu), "a run should cost more than one insert");
         }
     }
 

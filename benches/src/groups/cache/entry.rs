@@ -1,17 +1,17 @@
-//! What is cached, and where.
+//! Entries, positions and payloads for the cache benchmarks.
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
 
 use bytes::Bytes;
 
-/// A ledger and an entry of it.
+/// A ledger ID and an entry ID.
 pub(super) type Position = (i64, i64);
 
-/// Entries of a ledger before the next one begins.
+/// Entries per ledger.
 const LEDGER: u64 = 50_000;
 
-/// The position of the entry that is inserted as this number, from 0.
+/// Returns the position of the entry with zero-based index `number` in the log.
 #[inline]
 pub(super) fn numbered(number: u64) -> Position {
     ((number / LEDGER).cast_signed(), (number % LEDGER).cast_signed())
@@ -20,14 +20,14 @@ pub(super) fn numbered(number: u64) -> Position {
 /// Consecutive entries of one ledger.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Run {
-    /// The first of them.
+    /// The position of the first entry.
     pub(super) first: Position,
-    /// How many there are.
+    /// The number of entries.
     pub(super) count: i64,
 }
 
 impl Run {
-    /// What follows the last one.
+    /// Returns the position after the last entry.
     pub(super) fn end(self) -> Position {
         (self.first.0, self.first.1 + self.count)
     }
@@ -41,23 +41,23 @@ impl Run {
     }
 }
 
-/// What is removed.
+/// A range of entries to remove.
 #[derive(Clone, Debug)]
 pub(super) struct Cut {
-    /// What is named.
+    /// The requested range, which may extend beyond the cached entries.
     pub(super) range: Range<Position>,
-    /// What there is in it: a map without order has to be told.
+    /// The cached entries within `range`. Unordered maps need it because they cannot scan a range.
     pub(super) found: Run,
 }
 
 impl Cut {
-    /// Names what there is.
+    /// Returns a cut that covers exactly `run`.
     pub(super) fn run(run: Run) -> Self {
         Self { range: run.range(), found: run }
     }
 }
 
-/// An entry as an object of its own: its position, its data, and how often it will be read.
+/// A cached entry with its position, payload and eviction state.
 #[derive(Debug)]
 pub(super) struct Entry {
     position: Position,
@@ -87,7 +87,7 @@ impl Entry {
         self.data.len() as u64
     }
 
-    /// Makes it ready to be inserted, with so many reads expected.
+    /// Resets the eviction state before an insert, and sets the number of expected reads.
     pub(super) fn renew(&self, expected: u32) {
         // Relaxed: the map publishes the entry afterwards.
         self.expected.store(expected.cast_signed(), Ordering::Relaxed);
@@ -95,9 +95,9 @@ impl Entry {
         self.accessed.store(false, Ordering::Relaxed);
     }
 
-    /// Counts one read.
+    /// Decrements the number of expected reads.
     pub(super) fn mark_read(&self) {
-        // Relaxed: a count that publishes nothing.
+        // Relaxed: the counter publishes no data.
         self.expected.fetch_sub(1, Ordering::Relaxed);
     }
 
@@ -106,9 +106,9 @@ impl Entry {
         self.expected.load(Ordering::Relaxed) > 0
     }
 
-    /// Says that the entry is in no map any more.
+    /// Marks the entry as removed from its map.
     pub(super) fn set_removed(&self) {
-        // Relaxed: the removal queue may learn of it late.
+        // Relaxed: the removal queue tolerates a stale value.
         self.removed.store(true, Ordering::Relaxed);
     }
 
@@ -117,20 +117,20 @@ impl Entry {
         self.removed.load(Ordering::Relaxed)
     }
 
-    /// Says that the entry was looked up.
+    /// Marks the entry as recently accessed.
     pub(super) fn set_accessed(&self) {
-        // Relaxed: a hint.
+        // Relaxed: the flag is only an eviction hint.
         self.accessed.store(true, Ordering::Relaxed);
     }
 
-    /// Whether it was looked up since the last call.
+    /// Clears the accessed flag and returns its previous value.
     pub(super) fn take_accessed(&self) -> bool {
         // Relaxed: as in `set_accessed`.
         self.accessed.load(Ordering::Relaxed) && self.accessed.swap(false, Ordering::Relaxed)
     }
 }
 
-/// The owner of a buffer of no bytes, whose count has a cache line to itself: two threads that each have a buffer share nothing by it.
+/// The owner of an empty buffer, aligned to prevent false sharing between reference counts.
 #[derive(Debug)]
 #[repr(align(128))]
 struct Nothing;
@@ -141,17 +141,17 @@ impl AsRef<[u8]> for Nothing {
     }
 }
 
-/// An empty buffer that is counted all the same: a clone of it costs what a clone of any shared buffer costs.
+/// Returns an empty reference-counted buffer, which costs as much to clone as any shared buffer.
 pub(super) fn empty() -> Bytes {
     Bytes::from_owner(Nothing)
 }
 
-/// A shared buffer of one byte.
+/// Returns a reference-counted buffer of one byte.
 pub(super) fn one_byte() -> Bytes {
     Bytes::from(vec![7_u8]).clone()
 }
 
-/// A seeded generator.
+/// A seeded xorshift random number generator.
 #[derive(Clone, Debug)]
 pub(in crate::groups) struct Random(u64);
 
@@ -160,7 +160,7 @@ impl Random {
         Self(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1)
     }
 
-    /// A number below this one, which is far below 2^32.
+    /// Returns a number in `0..limit`. `limit` must be much smaller than 2^32.
     #[inline]
     pub(in crate::groups) fn below(&mut self, limit: u64) -> u64 {
         self.0 ^= self.0 << 13;
@@ -176,7 +176,7 @@ mod tests {
 
     use super::*;
 
-    /// An owner whose end is seen.
+    /// A buffer owner whose drop is observable through an `Arc` count.
     struct Told {
         _count: Arc<()>,
     }

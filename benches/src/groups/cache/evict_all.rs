@@ -1,14 +1,16 @@
-//! B7: evicting a million entries by time.
+//! Benchmarks of evicting one million entries by age.
 //!
-//! A trial inserts the entries of one ledger, unmeasured, then evicts round after round what was inserted, or put off, before the round
-//! before began, until nothing waits. *Requeued*: each entry is expected to be read once; nine of ten are marked read, the tenth is looked
-//! up and kept, so that it is put off for having been looked up and then as often as the queue allows. An operation is one entry.
+//! A trial fills one ledger without timing it, then repeats eviction passes with an advancing cutoff until
+//! the queue is empty. One operation is one entry.
+//!
+//! In the *requeued* variant, every entry expects one read and 90% are marked as read. The others are looked
+//! up and held, so they are requeued for the recent access and then until they reach the requeue limit.
 
 use super::entry::empty;
 use super::tested::{Make, Options, Tested};
 use crate::runner::{Case, Effort, Mark, Sample, sample_between};
 
-/// Whether entries are put off.
+/// Selects whether a tenth of the entries are requeued.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Setting {
     pub(super) requeue: bool,
@@ -44,7 +46,7 @@ impl Setting {
         while !cache.is_drained() {
             evicted += cache.evict_before(now, now + ROUND);
             now += ROUND;
-            assert!(now < 100 * ROUND, "every entry leaves within a few rounds");
+            assert!(now < 100 * ROUND, "eviction should finish within 100 passes");
         }
         let end = Mark::now();
         assert_eq!(evicted, entries, "each entry is evicted once");
@@ -52,7 +54,7 @@ impl Setting {
     }
 }
 
-/// A case that evicts everything.
+/// Builds a case that evicts all entries.
 impl Make for Setting {
     type Made = Case;
 

@@ -1,17 +1,17 @@
-//! B3: filling a cache and evicting all of it.
+//! Benchmarks of repeatedly filling a cache and evicting it by weight.
 //!
-//! An operation makes a new writer, inserts the entries of a batch, which were made before and have one byte each, and evicts by weight
-//! as many bytes as there are entries. That must evict every entry and leave the queue empty. *Requeue*: each entry is expected to be
-//! read once, so it is put off once and leaves in the second round.
+//! A cycle inserts a batch of preallocated one-byte entries through a new writer, then evicts their total
+//! weight, which must empty the queue. In the *requeued* variant, every entry expects one read, so it is
+//! requeued once before it is evicted.
 //!
-//! The [floor](floor::cycle) allocates as many entries and drops them, whether they are put off here or not.
+//! In both variants, the [floor](floor::cycle) allocates and drops the same number of entries.
 
 use super::entry::{Position, one_byte};
 use super::floor;
 use super::tested::{Make, Options, Tested};
 use crate::runner::{Case, Mark, sample_between};
 
-/// How many entries, and whether they are put off once.
+/// The batch size, and whether each entry is requeued once.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Setting {
     pub(super) batch: u64,
@@ -30,12 +30,12 @@ impl Setting {
         format!("insert and evict {}{}", self.batch, if self.requeue { ", requeued once" } else { "" })
     }
 
-    /// The floor, with as many entries.
+    /// Returns the floor case for this batch size.
     pub(super) fn floor(self, name: &str) -> Case {
         floor::cycle(name, self.batch, ENTRIES)
     }
 
-    /// Gate and goal of ours, divided by the floor.
+    /// Returns the gate and the goal for the ratio of `RangeCache` to the floor.
     pub(super) fn bounds(self) -> (f64, f64) {
         if self.requeue { (2.2, 1.8) } else { (1.2, 1.0) }
     }
@@ -44,7 +44,7 @@ impl Setting {
 /// Entries inserted in a full trial.
 const ENTRIES: u64 = 200_000;
 
-/// A case that fills and evicts; its operation is one entry.
+/// Builds a case that fills and evicts the cache. One operation is one entry.
 impl Make for Setting {
     type Made = Case;
 
@@ -88,7 +88,7 @@ impl<C: Tested> Cycle<C> {
         let count = self.entries.len() as u64;
         let evicted = self.cache.evict_weight(count, 2);
         assert_eq!(evicted, count, "every entry is evicted");
-        assert!(self.cache.is_drained(), "and none waits");
+        assert!(self.cache.is_drained(), "the removal queue should be empty");
     }
 }
 

@@ -1,10 +1,10 @@
-//! The floor rows: what an insert costs that is none.
+//! The baseline for cache inserts: a single-threaded ring buffer.
 //!
-//! An operation makes the entry object of B1, which is an allocation and a clone of the shared buffer, and writes it into a plain ring
-//! of as many places as entries are cached. The entry that it overwrites is dropped there and then: its count, its buffer, its
-//! memory. Nothing is found by position, nothing is removed by range, nothing waits to be evicted, and there is one thread.
+//! One operation allocates an entry, clones the shared payload into it and stores it in the ring, dropping
+//! the entry that it overwrites. The ring has one slot per cached entry, and has no lookup, range removal or
+//! eviction queue.
 //!
-//! The [cycle] of B3 fills the ring with entries of one byte, and takes all of them out again, in that order.
+//! The [`cycle`] variant fills the ring with one-byte entries and then removes them in insertion order.
 
 use std::hint::black_box;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use bytes::Bytes;
 use super::entry::{Entry, empty, numbered, one_byte};
 use crate::runner::{Case, Mark, sample_between};
 
-/// The ring and the number of the next entry.
+/// A fixed-size ring of consecutively numbered entries.
 #[derive(Debug)]
 struct Ring {
     places: Vec<Option<Arc<Entry>>>,
@@ -25,7 +25,7 @@ struct Ring {
 
 impl Ring {
     fn new(places: u64, data: Bytes) -> Self {
-        let places = usize::try_from(places).expect("a ring fits into memory");
+        let places = usize::try_from(places).expect("the ring size should fit in usize");
         Self { places: vec![None; places], at: 0, next: 0, data }
     }
 
@@ -37,7 +37,7 @@ impl Ring {
         self.at = if self.at + 1 == self.places.len() { 0 } else { self.at + 1 };
     }
 
-    /// Takes out what is in the place of the next entry, which is the oldest of a full ring.
+    /// Removes and returns the entry in the next slot, which is the oldest if the ring is full.
     #[inline]
     fn take(&mut self) -> Option<Arc<Entry>> {
         let taken = self.places[self.at].take();
@@ -46,7 +46,7 @@ impl Ring {
     }
 }
 
-/// The case with this many places.
+/// Returns a case that overwrites entries in a ring of `places` slots.
 pub(super) fn case(name: &str, places: u64, operations: u64) -> Case {
     let mut ring = None;
     Case::looped(name, operations, move |operations| {
@@ -61,7 +61,9 @@ pub(super) fn case(name: &str, places: u64, operations: u64) -> Case {
     })
 }
 
-/// The case that fills a ring of so many places and empties it; its operation is one entry, and it does whole rings.
+/// Returns a case that fills and empties a ring of `places` slots.
+///
+/// One operation is one entry. `entries` is rounded up to whole cycles.
 pub(super) fn cycle(name: &str, places: u64, entries: u64) -> Case {
     let mut ring = None;
     Case::new(name, move |effort| {
@@ -97,7 +99,7 @@ mod tests {
         let mut ring = Ring::new(3, one_byte());
         for first in [0, 3] {
             (0..3).for_each(|_| ring.insert());
-            let taken: Vec<_> = (0..3).map(|_| ring.take().expect("it is full")).collect();
+            let taken: Vec<_> = (0..3).map(|_| ring.take().expect("the ring should be full")).collect();
             let positions = taken.iter().map(|entry| entry.position());
             assert!(positions.eq([(0, first), (0, first + 1), (0, first + 2)]));
             assert!(taken.iter().all(|entry| Arc::strong_count(entry) == 1 && entry.weight() == 1));

@@ -1,13 +1,15 @@
-//! Looking single entries up.
+//! Benchmarks of single-entry lookups.
 //!
-//! *Get*: a million cached entries, looked up in random order by one thread, so that the entry is seldom in a near cache: with that many
-//! the peers need about what the reference machine needed, with a tenth of them much less. *Threads*: each thread looks up what is in 64
-//! pages of its own, of the 1,024 that are cached, so that one thread has as much to keep near as each of many. They are neighbours, or,
-//! in the rows called interleaved, the pages beside them are those of the other threads. *Beside a writer*: the time of single lookups, clock
-//! included, while another thread inserts at the tail and trims; no target.
+//! - `get`: one thread looks up random entries among one million, so most lookups miss the CPU caches. The
+//!   peers' reference values are only comparable at this size.
+//! - `get, pages differing`: each thread reads its own 64 of the 1,024 cached pages, so its working set does
+//!   not depend on the thread count. Its pages are adjacent, or *interleaved* with those of the other
+//!   threads.
+//! - `get beside a writer`: lookup latency, including the clock reads, while another thread inserts at the
+//!   tail and trims. It has no target.
 //!
-//! The values are an `Arc` of an entry, but for one row of ours that has the buffer in the slot, which is not judged. A lookup clones and
-//! drops the value.
+//! A lookup clones and drops the value. Values are `Arc<Entry>`, except in one `RangeCache` case without a
+//! target, which stores `Bytes` directly.
 
 use std::hint::black_box;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -27,14 +29,14 @@ pub(super) const THREADS: &str = "get, pages differing";
 const INTERLEAVED: &str = "get, pages differing and interleaved";
 const BESIDE: &str = "get beside a writer";
 
-/// Documented CPU nanoseconds of the peers.
+/// The peers' reference CPU times, in nanoseconds.
 const DOCUMENTED: [f64; 7] = [1014.0, 652.0, 440.0, 352.0, 534.0, 741.0, 1513.0];
 
 /// Cached entries in a full trial and in a smoke run.
 const CACHED: (u64, u64) = (1_000_000, 20_000);
 const GETS: u64 = 400_000;
 
-/// A case that looks up at random.
+/// Builds a single-threaded case of random lookups.
 struct OneThread;
 
 impl Make for OneThread {
@@ -49,7 +51,7 @@ impl Make for OneThread {
             let mut look_up = |gets: u64| {
                 for _ in 0..gets {
                     let found = cache.get(black_box(numbered(random.below(cached))));
-                    assert!(found.is_some(), "everything is cached");
+                    assert!(found.is_some(), "the entry should be cached");
                     black_box(found);
                 }
             };
@@ -76,13 +78,13 @@ fn fill<C: Tested>(entries: u64) -> C {
 const PAGE: u64 = 64;
 const PAGES: u64 = 1_024;
 
-/// Lookups of all threads in a full trial: many for each, since a thread begins with nothing near.
+/// Total lookups per full trial, enough to amortize each thread's initially cold CPU caches.
 const GETS_OF_ALL: u64 = 1_600_000;
 
-/// Pages that a thread looks into.
+/// Pages read by each thread.
 const OWN: u64 = 64;
 
-/// Threads that look up, and whose pages are whose.
+/// The number of reader threads, and whether their pages are interleaved.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Threads {
     pub(super) threads: u64,
@@ -92,7 +94,7 @@ pub(super) struct Threads {
 impl Threads {
     const COUNTS: [u64; 3] = [1, 4, 16];
 
-    /// The name of a case, with its threads.
+    /// Returns `name` with the thread count appended.
     pub(super) fn case_name(name: &str, threads: u64) -> String {
         format!("{name}, {threads} thread{}", if threads == 1 { "" } else { "s" })
     }
@@ -116,18 +118,18 @@ impl Threads {
             let page = random.below(OWN);
             let page = if self.interleaved { page * self.threads + thread } else { thread * OWN + page };
             let found = cache.get(numbered(page * PAGE + random.below(PAGE)));
-            assert!(found.is_some(), "everything is cached");
+            assert!(found.is_some(), "the entry should be cached");
             black_box(found);
         }
     }
 }
 
-/// All rows of one cache in one of the two settings.
+/// Returns one case per thread count for the cache type `C`.
 fn with_threads<C: Tested>(name: &str, interleaved: bool) -> Vec<Case> {
     Threads::COUNTS.map(|threads| Threads { threads, interleaved }.case::<C>(name)).into()
 }
 
-/// A case that takes the time of each lookup.
+/// Returns a case that records lookup latencies while another thread writes.
 fn beside<C: Tested>(name: &'static str) -> Case {
     let mut tail = None;
     Case::new(name, move |effort| {
@@ -142,19 +144,19 @@ fn latencies<C: Tested>(tail: &mut Tail<C>, effort: Effort) -> Sample {
     let cache = &*cache;
     let (written, over) = (AtomicU64::new(head.total()), AtomicBool::new(false));
     let mut histogram = Histogram::<u64>::new_with_bounds(1, 60_000_000_000, 3)
-        .expect("these bounds and three digits are valid");
+        .expect("the histogram bounds and precision should be valid");
     let (mut random, mut found) = (Random::new(5), 0_u64);
     thread::scope(|scope| {
         scope.spawn(|| {
-            // Relaxed: nothing is read after the end.
+            // Relaxed: the stop flag publishes no data.
             while !over.load(Ordering::Relaxed) {
                 head.run(cache, 100);
-                // Relaxed: what lies before is looked for, and may be gone.
+                // Relaxed: the count only selects positions to look up, and misses are allowed.
                 written.store(head.total(), Ordering::Relaxed);
             }
         });
         for _ in 0..effort.scale(100_000) {
-            // Relaxed: as above.
+            // Relaxed: see the store to `written`.
             let position = numbered(written.load(Ordering::Relaxed) - 1 - random.below(1_000));
             let start = Instant::now();
             let value = black_box(cache.get(position));
@@ -162,15 +164,15 @@ fn latencies<C: Tested>(tail: &mut Tail<C>, effort: Effort) -> Sample {
             histogram.saturating_record(u64::try_from(time.as_nanos()).unwrap_or(u64::MAX).max(1));
             found += u64::from(value.is_some());
         }
-        // Relaxed: as the writer's load.
+        // Relaxed: the stop flag publishes no data.
         over.store(true, Ordering::Relaxed);
     });
-    assert!(found > 0, "not every lookup comes too late");
+    assert!(found > 0, "at least one lookup should hit");
     let at = |quantile| to_f64(histogram.value_at_quantile(quantile));
     Sample::new().with(Metric::P50, at(0.5)).with(Metric::P99, at(0.99)).with(Metric::P999, at(0.999))
 }
 
-/// The blocks, with one more cache in front, and in the first one the same cache with other values.
+/// Returns the lookup blocks, which compare `C` with the peers. The first block also includes `S`.
 pub(super) fn blocks<C: Tested, S: Tested>(name: &'static str, in_slot: &'static str) -> Vec<Block> {
     let mut one = vec![OneThread.make::<S>(in_slot), OneThread.make::<C>(name)];
     one.extend(documented(every_peer(&OneThread), DOCUMENTED));

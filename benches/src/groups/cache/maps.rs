@@ -1,7 +1,7 @@
-//! The maps of the peers, an `Arc` of an entry a position.
+//! Adapters for the peer maps, which store one `Arc<Entry>` per position.
 //!
-//! A map without order finds a range by looking for each position of it. Maps with a hasher have that of the standard library, with fixed
-//! keys so that every run is the same. Caches have room for everything: what leaves them was removed.
+//! Unordered maps read a range by looking up every position in it. Hash maps use the standard hasher with
+//! fixed keys, for repeatable runs. Cache libraries have enough capacity that they never evict on their own.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasherDefault, DefaultHasher};
@@ -17,9 +17,9 @@ use super::entry::{Entry, Position, Run};
 
 pub(super) type Hasher = BuildHasherDefault<DefaultHasher>;
 
-/// What a peer keeps its entries in.
+/// A concurrent map from positions to entries.
 ///
-/// Nothing here is inserted twice at one position, so no map is asked to look before it inserts.
+/// The benchmarks never insert at an occupied position, so `insert` need not check for one.
 pub(super) trait Map: Send + Sync + 'static {
     fn new() -> Self;
 
@@ -50,7 +50,7 @@ pub(super) trait Map: Send + Sync + 'static {
     }
 }
 
-/// A lock-free ordered map, one node an entry.
+/// A lock-free ordered map with one node per entry.
 impl Map for SkipMap<Position, Arc<Entry>> {
     fn new() -> Self {
         Self::new()
@@ -88,7 +88,7 @@ impl Map for SkipMap<Position, Arc<Entry>> {
     }
 }
 
-/// The plain way: an ordered map behind a lock.
+/// A `BTreeMap` protected by an `RwLock`.
 #[derive(Debug, Default)]
 pub(super) struct Locked(RwLock<BTreeMap<Position, Arc<Entry>>>);
 
@@ -129,7 +129,7 @@ impl Map for Locked {
         }
     }
 
-    /// What is removed is nearly always the beginning of the map, which needs no search.
+    /// Pops from the front first: the run is nearly always a prefix of the map, which needs no search.
     #[inline]
     fn remove_run(&self, run: Run, mut removed: impl FnMut(&Entry)) {
         let mut map = self.write();
@@ -164,7 +164,7 @@ impl Map for DashMap<Position, Arc<Entry>, Hasher> {
     }
 }
 
-/// A cache by S3-FIFO, of a capacity that is never reached.
+/// An S3-FIFO cache whose capacity is never reached.
 pub(super) struct QuickCache(quick_cache::sync::Cache<Position, Arc<Entry>, UnitWeighter, Hasher>);
 
 impl Map for QuickCache {
@@ -229,10 +229,10 @@ impl Map for papaya::HashMap<Position, Arc<Entry>, Hasher> {
     }
 }
 
-/// An ordered tree whose readers take no lock.
+/// An ordered tree with lock-free reads.
 ///
-/// A removal tells whether there was an entry, not which, so it is looked up first. Its removal of a whole range is not used: ranges that
-/// begin in what it removed come out empty afterwards.
+/// `remove_sync` does not return the value, so `remove` looks it up first. The tree's range removal is not
+/// used, because later scans that start inside the removed range return nothing.
 impl Map for TreeIndex<Position, Arc<Entry>> {
     fn new() -> Self {
         Self::new()
@@ -240,7 +240,7 @@ impl Map for TreeIndex<Position, Arc<Entry>> {
 
     #[inline]
     fn insert(&self, position: Position, entry: Arc<Entry>) {
-        assert!(self.insert_sync(position, entry).is_ok(), "nothing is inserted twice");
+        assert!(self.insert_sync(position, entry).is_ok(), "the position should be vacant");
     }
 
     #[inline]

@@ -1,9 +1,11 @@
-//! What a page and an index node take, by the bytes that are allocated.
+//! Measures the bytes allocated per cache page and per index node.
 //!
-//! *Page*: entries are inserted into new pages of leaves of the index that are there already, one each. What that allocates for each page,
-//! less 64 times the size of the value and 24 bytes, is the row; it is below zero if slots are smaller. *Node*: the same in leaves that are
-//! new, less what the pages took. There are as many leaves as fill the chunks of their pool: one that has just grown has room for twice as
-//! many. Places for keys in the eviction queue are there before, since a queue that is drained uses them again.
+//! - *Page*: inserts one entry into each of several new pages under an existing index leaf. The result is the
+//!   bytes per page minus `64 * (value size + 24)`, and can be negative if slots are smaller than that.
+//! - *Node*: does the same under new leaves, and subtracts the cost of the pages.
+//!
+//! The leaves exactly fill their pool's chunks, which double in size, so spare capacity is not counted. The
+//! eviction queue's key storage is allocated beforehand, because a drained queue reuses it.
 
 use std::ops::Range;
 
@@ -16,14 +18,14 @@ use crate::runner::{Against, Block, Case, Metric, Row, Sample, Target, to_f64};
 const BLOCK: &str = "memory";
 const NODE: &str = "index node of 4,096 ids";
 
-/// Pages, and leaves, that are made beside two that are there: all together fill chunks of 2, 4, 8, 16 and 32 leaves.
+/// Number of pages or leaves measured. With the initial two, they fill chunks of 2, 4, 8, 16 and 32 leaves.
 const COUNT: u32 = 60;
 
-/// Entries of a page, and what a slot may have beside its value.
+/// Slots per page, and the overhead allowed per slot in bytes.
 const SLOTS: usize = 64;
 const BESIDE: usize = 24;
 
-/// A value of so many bytes.
+/// A value of `BYTES` bytes.
 #[derive(Clone, Copy)]
 struct Large<const BYTES: usize>([u8; BYTES]);
 
@@ -33,19 +35,19 @@ impl<const BYTES: usize> Weigh for Large<BYTES> {
     }
 }
 
-/// Bytes allocated for each of some new pages at ids this far apart, beside two that are there.
+/// Returns the bytes allocated per new page for entry IDs `step` apart, excluding the first two pages.
 fn allocated<const BYTES: usize>(step: i64) -> f64 {
     let queue = EvictionQueue::<Large<BYTES>>::default();
     let cache = RangeCache::new(&queue);
     let mut inserter = cache.inserter();
     let mut insert = |ledger, id| {
         let taken = inserter.insert((ledger, id), Large([0; BYTES]), 0, Instant::from_nanos(1));
-        assert!(taken.is_ok(), "nothing is there");
+        assert!(taken.is_ok(), "the position should be vacant");
     };
-    // Leaves places for as many keys, empty ones.
+    // Preallocate the eviction queue's key storage.
     (0..COUNT + 2).for_each(|page| insert(6, i64::from(page) * 64));
     let drained = queue.evict_before(Instant::ORIGIN, Instant::ORIGIN);
-    assert_eq!(drained.map(|evicted| evicted.entries), Ok(0), "nothing is as old");
+    assert_eq!(drained.map(|evicted| evicted.entries), Ok(0), "no entry should have expired");
     cache.remove_ledger(6);
     let mut insert_pages = |pages: Range<u32>| pages.for_each(|page| insert(7, i64::from(page) * step));
     insert_pages(0..2);
@@ -67,10 +69,10 @@ fn page<const BYTES: usize>() -> Case {
     })
 }
 
-/// The sizes of values whose pages are measured.
+/// The value sizes to measure, in bytes.
 const SIZES: [usize; 4] = [8, 32, 48, 256];
 
-/// The memory rows.
+/// Returns the block of page and index node sizes.
 pub(super) fn block() -> Block {
     let node = Case::new(NODE, |_| {
         Sample::new().with(Metric::AllocatedBytes, allocated::<32>(4_096) - allocated::<32>(64))
@@ -80,7 +82,7 @@ pub(super) fn block() -> Block {
     Block::new(BLOCK, vec![a, b, c, d, node])
 }
 
-/// What is asked of them.
+/// Returns the targets for page overhead and index node size.
 pub(super) fn targets() -> Vec<Target> {
     let lower = |name: String, gate, goal| {
         let row = Row::case(BLOCK, &name);

@@ -1,8 +1,11 @@
-//! B9: metadata of cached entries, parsed at once or when somebody asks.
+//! Benchmarks of eager and lazy metadata parsing for cached entries.
 //!
-//! An operation copies a message of 128 bytes, makes a cached entry of it, inserts it at the tail, has so many readers read it as a range
-//! of one and look at its sequence number and its key, and evicts it. *Eager*: its metadata are parsed before it is inserted. *Lazy*: the
-//! first reader parses them, the others have what he has. *By each reader*: the cache holds the bytes alone, and every reader parses.
+//! One operation copies a 128-byte message, inserts it at the tail, reads it once per reader and evicts it.
+//! Each read fetches a one-entry range and accesses the sequence ID and the key.
+//!
+//! - `eager`: the metadata is parsed before the insert.
+//! - `lazy`: the first reader parses it, and the others reuse the result.
+//! - `by each reader`: the cache holds only the bytes, and every reader parses them.
 
 use std::hint::black_box;
 
@@ -17,17 +20,17 @@ const EAGER: &str = "eager";
 const LAZY: &str = "lazy";
 const BY_EACH: &str = "by each reader";
 
-/// How many readers there are.
+/// The reader counts to measure.
 const READERS: [u32; 3] = [0, 1, 20];
 
-/// Messages of a full trial.
+/// Messages per full trial.
 const MESSAGES: u64 = 50_000;
 
 fn name(readers: u32) -> String {
     format!("metadata, {readers} readers")
 }
 
-/// What a message has before its payload.
+/// The metadata that precedes a message's payload.
 #[derive(Debug, PartialEq, Eq)]
 struct Header {
     producer: Bytes,
@@ -51,11 +54,11 @@ impl Metadata<Bytes> for Header {
     }
 }
 
-/// A message of 128 bytes.
+/// Returns an encoded message of 128 bytes.
 fn message() -> Vec<u8> {
     let mut message = Vec::new();
     let text = |message: &mut Vec<u8>, text: &[u8]| {
-        message.extend((u16::try_from(text.len()).expect("short")).to_be_bytes());
+        message.extend((u16::try_from(text.len()).expect("the length should fit in u16")).to_be_bytes());
         message.extend(text);
     };
     text(&mut message, b"standalone-0-17");
@@ -67,7 +70,7 @@ fn message() -> Vec<u8> {
     message
 }
 
-/// How an entry is kept, and how its header is had.
+/// A cached representation of a message that gives access to its header.
 trait Kept: Weigh + Clone + 'static {
     fn keep(message: Bytes) -> Self;
     fn header<R>(&self, look: impl FnOnce(&Header) -> R) -> R;
@@ -93,7 +96,7 @@ impl Kept for Bytes {
     }
 }
 
-/// A cache at whose tail messages come and go.
+/// A cache in which one message at a time is inserted, read and evicted.
 struct Tail<V> {
     queue: EvictionQueue<V>,
     cache: RangeCache<V>,
@@ -119,14 +122,14 @@ impl<V: Kept> Tail<V> {
             });
         }
         let now = Instant::from_nanos(1);
-        assert!(self.inserter.insert(position, entry, readers, now).is_ok(), "nothing is there");
+        assert!(self.inserter.insert(position, entry, readers, now).is_ok(), "the position should be vacant");
         for _ in 0..readers {
             let read = self.cache.range(position..=position);
-            let [(_, entry)] = &read[..] else { unreachable!("it is there") };
+            let [(_, entry)] = &read[..] else { unreachable!("the inserted entry should be cached") };
             entry.header(|header| black_box((header.sequence, header.key.len())));
         }
         self.cache.mark_read(position);
-        let evicted = self.queue.evict_weight(u64::MAX, now).expect("nobody else evicts");
+        let evicted = self.queue.evict_weight(u64::MAX, now).expect("no other eviction should be running");
         assert_eq!(evicted.entries, 1);
     }
 }
@@ -141,7 +144,7 @@ fn case<V: Kept>(name: &str, eager: bool, readers: u32) -> Case {
     })
 }
 
-/// The rows of B9.
+/// Returns one block per reader count.
 pub(super) fn blocks() -> Vec<Block> {
     READERS
         .map(|readers| {
@@ -155,12 +158,12 @@ pub(super) fn blocks() -> Vec<Block> {
         .into()
 }
 
-/// What is asked of them.
+/// Returns the targets for lazy parsing relative to the other strategies.
 pub(super) fn targets() -> Vec<Target> {
     [(0, LAZY, EAGER, 1.0, 0.9), (1, LAZY, EAGER, 1.1, 1.0), (20, LAZY, BY_EACH, 0.9, 0.7)]
         .map(|(readers, case, other, gate, goal)| {
             let block = name(readers);
-            of_row(&format!("{block}: {case}, of {other}"), (&block, case), (&block, other), gate, goal)
+            of_row(&format!("{block}: {case} vs {other}"), (&block, case), (&block, other), gate, goal)
         })
         .into()
 }

@@ -1,17 +1,21 @@
-//! The range cache: inserting at the tail of a log, catching up, reading, evicting; CPU of each, and memory.
+//! Benchmarks of the CPU time and memory use of `RangeCache`.
 //!
-//! # The rows
-//! The module of each benchmark says what an operation is: [tail] (B1), [`catch_up`] (B2), [`evict_cycle`] (B3), [read] (B4),
-//! [`evict_all`] (B7), [batch] (B8), [metadata] (B9), [get], [memory]. [floor] says what the floor row does.
+//! The workloads cover tail inserts, catch-up inserts, lookups, range reads and eviction. Each submodule
+//! describes its workload and defines one operation.
 //!
-//! # The entry
-//! An entry's data is an empty shared buffer, retained by each entry: a clone and a drop of a count. The floor and the peers keep the
-//! entry as an object, an `Arc` that its writer allocates. Ours comes in two cases: with the buffer itself in the slot, as the cache is
-//! meant to be used, since it keeps what the object has beside it; and with the object of the peers. The first one is judged for what
-//! is inserted, the second one for what is read.
+//! # Entries
 //!
-//! # The peers
-//! A [map](maps) that is the heart of such a cache, and a removal queue, which is [the same](queue) for all of them.
+//! By default, the payload is an empty shared buffer, so each entry costs one reference count increment and
+//! decrement. The floor and the peers store an `Arc<Entry>` that the writer allocates. `RangeCache` has two
+//! variants:
+//!
+//! - `Bytes` stored directly in the slot. This is the intended use, since the cache already tracks the
+//!   position and the eviction state. Insert targets use this variant.
+//! - `Arc<Entry>`, as in the peers. Read targets use this variant.
+//!
+//! # Peers
+//!
+//! Each peer combines a concurrent map with a removal queue. All peers use the same queue implementation.
 
 mod batch;
 mod catch_up;
@@ -45,26 +49,26 @@ use crate::runner::{Against, Block, Case, Group, Metric, Row, Target};
 
 const FLOOR: &str = "floor: allocate and plain ring";
 
-/// Ours, as it is meant to be used.
+/// `RangeCache` with payloads stored directly in its slots.
 type InSlot = Ours<Bytes>;
 
-/// Ours, with the values of the peers.
+/// `RangeCache` with the same value type as the peers.
 type InArc = Ours<Arc<Entry>>;
 
-/// Operations of a full trial of ours and of the floor, and of a peer.
+/// Operations per full trial: for `RangeCache` and the floor, and for the peers.
 const TAIL: u64 = 1_000_000;
 const TAIL_OF_PEERS: u64 = 100_000;
 
-/// The rows of B1 that have peers: how much is cached, and the documented figures of the floor and of the peers.
+/// Tail blocks that include peers: name, cached entries, and the floor's and the peers' reference values.
 const TAILS: [(&str, u64, f64, [f64; 7]); 2] = [
     ("tail, 1k cached", 1_000, 41.0, [563.0, 165.0, 173.0, 150.0, 292.0, 628.0, 1726.0]),
     ("tail, 100k cached", 100_000, 47.0, [692.0, 259.0, 510.0, 440.0, 828.0, 853.0, 5411.0]),
 ];
 
-/// The row that those of [`OTHER_TAILS`] are divided by, beside them.
+/// The baseline block for [`OTHER_TAILS`], repeated so that it runs next to them.
 const AGAIN: &str = "tail, 1k cached, once more";
 
-/// Rows of B1 of ours alone: entries cached, inserts before a trim, gate and goal.
+/// Tail blocks without peers: name, cached entries, inserts per trim, gate and goal.
 const OTHER_TAILS: [(&str, u64, u64, f64, f64); 4] = [
     ("tail, 1 cached", 1, 100, 1.3, 1.1),
     ("tail, 10 cached", 10, 100, 1.3, 1.1),
@@ -76,7 +80,7 @@ const TWO_READERS: &str = "tail, marked by two readers";
 const TAIL_ALONE: &str = "catch-up: tail alone";
 const RUN_ALONE: &str = "catch-up: runs alone, an insert";
 
-/// The range cache rows.
+/// Returns the `cache` group.
 pub fn group() -> Group {
     let mut blocks: Vec<Block> = TAILS.map(tail_block).into();
     blocks.extend(tails_of_ours());
@@ -108,7 +112,7 @@ pub fn group() -> Group {
     Group { name: "cache", blocks, targets: targets(), floor: Some(floors::scale_floor()) }
 }
 
-/// Both cases of ours.
+/// Returns a case for each of the two `RangeCache` variants.
 fn ours(make: &impl Make<Made = Case>) -> Vec<Case> {
     vec![make.make::<InSlot>(OURS), make.make::<InArc>(OURS_ARC)]
 }
@@ -146,7 +150,7 @@ fn catch_ups() -> Vec<Block> {
     ]
 }
 
-/// A target on the CPU time of a row, divided by that of another.
+/// Returns a target on the CPU time of `row` divided by that of `other`. Both are `(block, case)` names.
 fn of_row(what: &str, row: (&str, &str), other: (&str, &str), gate: f64, goal: f64) -> Target {
     let against = Against::Row(Row::case(other.0, other.1));
     Target::lower(what, Row::case(row.0, row.1), against, Metric::Cpu, gate, goal)
@@ -156,16 +160,22 @@ fn targets() -> Vec<Target> {
     let mut targets = Vec::new();
     for (block, ..) in TAILS {
         for (peer, gate, goal) in [(FLOOR, 1.2, 0.9), (SKIP_MAP, 0.12, 0.07), (LOCKED, 0.40, 0.25)] {
-            let name = format!("{block}, of {}", if peer == FLOOR { "the floor" } else { peer });
+            let name = format!("{block} vs {}", if peer == FLOOR { "the floor" } else { peer });
             targets.push(of_row(&name, (block, OURS), (block, peer), gate, goal));
         }
     }
     for (block, _, _, gate, goal) in OTHER_TAILS {
-        targets.push(of_row(&format!("{block}, of 1k"), (block, OURS), (AGAIN, OURS), gate, goal));
+        targets.push(of_row(&format!("{block} vs 1k cached"), (block, OURS), (AGAIN, OURS), gate, goal));
     }
-    targets.push(of_row(&format!("{TWO_READERS}, of 1k"), (TWO_READERS, OURS), (AGAIN, OURS), 1.5, 1.2));
+    targets.push(of_row(
+        &format!("{TWO_READERS} vs 1k cached"),
+        (TWO_READERS, OURS),
+        (AGAIN, OURS),
+        1.5,
+        1.2,
+    ));
     targets.push(Target::lower(
-        "allocations an insert, the worst row",
+        "allocations per insert, worst case",
         Row::Worst(OURS.into()),
         Against::Nothing,
         Metric::Allocations,
@@ -173,9 +183,15 @@ fn targets() -> Vec<Target> {
         0.02,
     ));
     targets.extend([
-        of_row("catch-up: tail, of alone", (catch_up::TAIL, OURS), (TAIL_ALONE, OURS), 1.5, 1.25),
         of_row(
-            &format!("catch-up: run of 100, of {SKIP_MAP}"),
+            "catch-up: concurrent tail vs tail alone",
+            (catch_up::TAIL, OURS),
+            (TAIL_ALONE, OURS),
+            1.5,
+            1.25,
+        ),
+        of_row(
+            &format!("catch-up: run of 100 vs {SKIP_MAP}"),
             (catch_up::RUN, OURS),
             (catch_up::RUN, SKIP_MAP),
             0.08,
@@ -184,7 +200,7 @@ fn targets() -> Vec<Target> {
     ]);
     targets.extend(evict_cycle::Setting::ALL.map(|setting| {
         let (block, (gate, goal)) = (setting.name(), setting.bounds());
-        of_row(&format!("{block}, of the floor"), (&block, OURS), (&block, FLOOR), gate, goal)
+        of_row(&format!("{block} vs the floor"), (&block, OURS), (&block, FLOOR), gate, goal)
     }));
     targets.extend(reads());
     targets.extend(gets());
@@ -204,7 +220,7 @@ fn reads() -> Vec<Target> {
     ]
     .map(|(hits, case, how, gate, goal)| {
         let block = read::Setting { batch: 100, hits }.name();
-        of_row(&format!("{block}, {how}, of {LOCKED}"), (&block, case), (&block, LOCKED), gate, goal)
+        of_row(&format!("{block}, {how} vs {LOCKED}"), (&block, case), (&block, LOCKED), gate, goal)
     })
     .into()
 }
@@ -212,20 +228,20 @@ fn reads() -> Vec<Target> {
 fn gets() -> Vec<Target> {
     let name = |threads| Threads::case_name(OURS_ARC, threads);
     let mut targets = vec![of_row(
-        &format!("get, of {DASH_MAP}"),
+        &format!("get vs {DASH_MAP}"),
         (get::BLOCK, OURS_ARC),
         (get::BLOCK, DASH_MAP),
         0.6,
         0.35,
     )];
     targets.extend([4, 16].map(|threads| {
-        let what = format!("get, pages differing, {threads} threads, of 1");
+        let what = format!("get, pages differing, {threads} threads vs 1 thread");
         of_row(&what, (get::THREADS, &name(threads)), (get::THREADS, &name(1)), 2.0, 1.5)
     }));
     targets
 }
 
-/// Bodies of single-threaded paths of ours, for other harnesses.
+/// Single-threaded `RangeCache` workloads for the callgrind kernels.
 pub mod bodies {
     use std::hint::black_box;
 
@@ -235,14 +251,14 @@ pub mod bodies {
     use super::tested::{Options, Tested};
     use super::{InArc, InSlot};
 
-    /// B1 with 1,000 entries cached.
+    /// Inserts at the tail, trimming to 1,000 entries after every 100 inserts.
     pub fn tail(operations: u64) {
         let setting = Setting { cached: 1_000, every: 100, operations };
         let Tail { cache, mut head } = Tail::<InSlot>::open(setting);
         head.run(&cache, operations);
     }
 
-    /// A cache with so many entries, each an `Arc`.
+    /// Returns a cache that holds `entries` values of type `Arc<Entry>`.
     fn filled(entries: u64) -> InArc {
         let cache = InArc::open(Options::default());
         let data = empty();
@@ -253,7 +269,7 @@ pub mod bodies {
         cache
     }
 
-    /// Lookups of random entries out of 4,096.
+    /// Looks up random entries in a cache of 4,096.
     pub fn get(operations: u64) {
         let cache = filled(4_096);
         let mut random = Random::new(1);
@@ -262,7 +278,7 @@ pub mod bodies {
         }
     }
 
-    /// Visits to ranges of a hundred entries, all there.
+    /// Visits one fully cached range of 100 entries per operation.
     pub fn range_of_100(operations: u64) {
         let cache = filled(4_096);
         let mut random = Random::new(2);
@@ -274,7 +290,7 @@ pub mod bodies {
         }
     }
 
-    /// Batches of a hundred entries at the tail, each of which is removed and drained; an operation is an entry.
+    /// Inserts, removes and drains batches of 100 entries at the tail. One operation is one entry.
     pub fn insert_batch(operations: u64) {
         let cache = InSlot::open(Options::default());
         let data = empty();

@@ -1,7 +1,7 @@
-//! Ours: a range cache with its eviction queue.
+//! Adapts `RangeCache` and its eviction queue to the cache benchmarks.
 //!
-//! *In the slot*: the value is the shared buffer itself, which is all that is left of an entry when the cache knows its position and
-//! counts its reads. *`Arc` entries*: the value is the entry object of the peers, which its writer allocates.
+//! The value is either `Bytes`, which suffices because the cache tracks positions and read counts, or the
+//! `Arc<Entry>` that the peers use.
 
 use std::sync::Arc;
 
@@ -12,10 +12,10 @@ use folio_sync::time::Instant;
 use super::entry::{Cut, Entry, Position, Run};
 use super::tested::{Options, Tested};
 
-/// Our case, values in the slots.
+/// The case name for `RangeCache<Bytes>`.
 pub(super) const OURS: &str = "RangeCache";
 
-/// Our case with the values of the peers.
+/// The case name for `RangeCache<Arc<Entry>>`.
 pub(super) const OURS_ARC: &str = "RangeCache, Arc entries";
 
 impl Weigh for Entry {
@@ -24,7 +24,7 @@ impl Weigh for Entry {
     }
 }
 
-/// What is cached.
+/// A cache value that can be built from a position and a payload.
 pub(super) trait Payload: Weigh + Clone + Send + Sync + 'static {
     fn make(position: Position, data: &Bytes) -> Self;
 }
@@ -43,20 +43,20 @@ impl Payload for Arc<Entry> {
     }
 }
 
-/// A cache and the queue that it is evicted by.
+/// A `RangeCache` and its eviction queue.
 pub(super) struct Ours<P> {
     cache: RangeCache<P>,
     queue: EvictionQueue<P>,
 }
 
-/// Inserts where there is nothing.
+/// Inserts `batch` at vacant positions. Panics if any entry is refused.
 #[inline]
 pub(super) fn insert_batch<P: Payload>(
     by: &mut Inserter<P>,
     batch: impl IntoIterator<Item = (Position, P, u32)>,
 ) {
     let refused = by.insert_batch(batch, Instant::from_nanos(1));
-    assert!(refused.is_empty(), "nothing else is there, and there is no budget");
+    assert!(refused.is_empty(), "an unbounded cache should accept entries at vacant positions");
 }
 
 impl<P: Payload> Tested for Ours<P> {
@@ -85,8 +85,8 @@ impl<P: Payload> Tested for Ours<P> {
     fn insert(&self, by: &mut Inserter<P>, position: Position, value: P, expected: u32, now: u64) {
         let inserted = by.insert(position, value, expected, Instant::from_nanos(now));
         if let Err(refused) = inserted {
-            // The evictor of another thread may be looking into the page from which the last run was removed just now.
-            assert_eq!(refused.reason, Reason::Busy, "nothing else is there, and there is no budget");
+            // An evictor on another thread may still be inspecting the page of the run that was just removed.
+            assert_eq!(refused.reason, Reason::Busy, "only a busy page should refuse this insert");
         }
     }
 
@@ -118,13 +118,13 @@ impl<P: Payload> Tested for Ours<P> {
     #[inline]
     fn evict_before(&self, before: u64, now: u64) -> u64 {
         let evicted = self.queue.evict_before(Instant::from_nanos(before), Instant::from_nanos(now));
-        evicted.expect("nobody else evicts").entries
+        evicted.expect("no other eviction should be running").entries
     }
 
     #[inline]
     fn evict_weight(&self, weight: u64, now: u64) -> u64 {
         let evicted = self.queue.evict_weight(weight, Instant::from_nanos(now));
-        evicted.expect("nobody else evicts").entries
+        evicted.expect("no other eviction should be running").entries
     }
 
     fn is_drained(&self) -> bool {

@@ -1,7 +1,7 @@
-//! The peers: a [map](super::maps) and a [removal queue](super::queue), an `Arc` of an entry in both.
+//! The peer caches: a [map](super::maps) and a [removal queue](super::queue) that share each `Arc<Entry>`.
 //!
-//! An insert puts the entry into the map and then into the queue. A removal takes it out of the map and says so in the entry; the
-//! eviction after it drops the entry from the head of the queue.
+//! An insert adds the entry to the map and then to the queue. A removal takes it out of the map and marks it
+//! as removed. A later eviction drops it when it reaches the head of the queue.
 
 use std::sync::Arc;
 
@@ -28,7 +28,7 @@ pub(super) type Skip = Cached<SkipMap<Position, Arc<Entry>>>;
 pub(super) type Tree = Cached<Locked>;
 pub(super) type Dash = Cached<DashMap<Position, Arc<Entry>, Hasher>>;
 
-/// Something of every peer; the order is that of documented figures.
+/// Calls `make` for every peer and returns the results, in the order of the reference value arrays.
 pub(super) fn every_peer<K: Make>(make: &K) -> Vec<K::Made> {
     vec![
         make.make::<Skip>(SKIP_MAP),
@@ -41,7 +41,7 @@ pub(super) fn every_peer<K: Make>(make: &K) -> Vec<K::Made> {
     ]
 }
 
-/// The cases with the CPU nanoseconds that the reference machine has measured, where it has.
+/// Returns `cases` with `figures` set as their reference CPU times, in nanoseconds. NaN means no value.
 pub(super) fn documented(cases: Vec<Case>, figures: [f64; 7]) -> Vec<Case> {
     let add = |(case, figure): (Case, f64)| {
         if figure.is_finite() { case.documented(Metric::Cpu, figure) } else { case }
@@ -59,7 +59,7 @@ impl<M: Map> Cached<M> {
     fn evict(&self, evict: Evict, now: u64) -> u64 {
         self.queue.evict(evict, now, |entry| {
             let removed = self.map.remove(entry.position());
-            debug_assert!(removed.is_some(), "an entry that no removal has marked is in the map");
+            debug_assert!(removed.is_some(), "an entry not marked as removed should be in the map");
             entry.set_removed();
         })
     }

@@ -1,8 +1,8 @@
-//! The removal queue of the peers: entries in the order in which they were inserted.
+//! The FIFO removal queue of the peer caches.
 //!
-//! An entry that is removed stays in the queue until it comes to the head, where the next eviction drops it, whatever has expired. Of
-//! the ways tried, a queue behind a lock was dearer than `SegQueue`; the one consumer, who has to look at the head before taking it,
-//! keeps the head outside.
+//! A removed entry stays queued until it reaches the head, where any eviction drops it regardless of age. The
+//! queue is a `SegQueue`, which is cheaper here than a locked queue. `SegQueue` cannot peek, so the single
+//! consumer stores the head separately.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -11,7 +11,7 @@ use crossbeam_queue::SegQueue;
 use super::entry::Entry;
 use super::tested::Options;
 
-/// An entry that waits to be evicted.
+/// An entry queued for eviction.
 #[derive(Debug)]
 struct Waiting {
     entry: Arc<Entry>,
@@ -19,20 +19,20 @@ struct Waiting {
     requeues: u32,
 }
 
-/// What an eviction takes.
+/// Selects the entries to evict.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Evict {
-    /// What is older than this.
+    /// Evicts entries older than this timestamp.
     Before(u64),
-    /// At least so much.
+    /// Evicts at least this much weight.
     Weight(u64),
 }
 
-/// Entries that wait to be evicted.
+/// Eviction candidates, in insertion order.
 #[derive(Debug)]
 pub(super) struct RemovalQueue {
     waiting: SegQueue<Waiting>,
-    /// Evictions take turns; the head is peeked at by taking it out and leaving it here.
+    /// The entry that was popped but not yet evicted. The lock also serializes evictions.
     head: Mutex<Option<Waiting>>,
     options: Options,
 }
@@ -56,7 +56,7 @@ impl RemovalQueue {
         head.is_none() && self.waiting.is_empty()
     }
 
-    /// Evicts, calling `remove` for each entry that has to leave its map; how many did.
+    /// Evicts entries and returns their number. Calls `remove` to take each one out of its map.
     pub(super) fn evict(&self, evict: Evict, now: u64, mut remove: impl FnMut(&Entry)) -> u64 {
         let mut kept = self.head.lock().unwrap_or_else(PoisonError::into_inner);
         let (mut entries, mut weight) = (0, 0);

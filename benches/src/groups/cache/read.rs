@@ -1,12 +1,13 @@
-//! B4: reading a range.
+//! Benchmarks of range reads.
 //!
-//! There are 16 ledgers with the entries of a range each; of every hundred entries the first so many are cached. An operation reads the
-//! whole range of the next ledger. *Owned*: into a vector of positions and clones, which is dropped. *Visited*: each value in its place,
-//! without a clone; the map behind a lock holds the lock meanwhile, which no cache could allow its callers. So ours is judged against
-//! the owned range of that map either way. *Copied*: owned, and then a list with a place for every entry, with a copy of each that was
-//! found, as the answer of a read has it; both are dropped.
+//! Each of 16 ledgers has one range, in which the first `hits` of every 100 entries are cached. One operation
+//! reads the whole range of the next ledger. All values are `Arc<Entry>`.
 //!
-//! All values are an `Arc` of an entry.
+//! - *Owned*: collects positions and clones into a vector, and drops it.
+//! - *Visited*: passes each value to a callback without cloning it. `RwLock<BTreeMap>` holds its lock during
+//!   the callback, which a real cache could not allow, so the target compares with its owned read instead.
+//! - *Copied*: does an owned read, then clones the hits into a vector with one slot per requested entry, as
+//!   in a read response. Both vectors are dropped.
 
 use std::hint::black_box;
 
@@ -20,10 +21,10 @@ const COPIED: &str = ", copied";
 
 const LEDGERS: i64 = 16;
 
-/// Documented CPU nanoseconds of the peers, of a range of 100 with all hits.
+/// The peers' reference CPU times for a fully cached range of 100, in nanoseconds.
 const DOCUMENTED: [f64; 7] = [3310.0, 1083.0, 5568.0, 2524.0, 6913.0, 6417.0, 24_885.0];
 
-/// A length of ranges, and how much of each hundred entries is there.
+/// The range length, and the percentage of entries that are cached.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Setting {
     pub(super) batch: i64,
@@ -49,7 +50,7 @@ impl Setting {
         format!("range of {}, {hits}", self.batch)
     }
 
-    /// Ranges read in a full trial.
+    /// Returns the number of ranges read in a full trial.
     fn operations(self) -> u64 {
         let hundreds = self.batch.unsigned_abs() / 100;
         match self.hits {
@@ -72,7 +73,7 @@ impl Setting {
         cache
     }
 
-    /// A case that reads all ranges in turn; `read` says how many entries it found.
+    /// Returns a case that cycles through the ranges. `read` must return the number of entries it found.
     fn case<C: Tested>(self, name: String, mut read: impl FnMut(&C, Run) -> u64 + 'static) -> Case {
         let found = self.batch.unsigned_abs() * self.hits.unsigned_abs() / 100;
         let mut cache = None;
@@ -104,7 +105,7 @@ impl Setting {
         })
     }
 
-    /// Into a list with a place for every entry.
+    /// Returns a case that copies the hits into a vector with one slot per requested entry.
     pub(super) fn copied<C: Tested>(self, name: &str) -> Case {
         self.case(format!("{name}{COPIED}"), |cache: &C, run| {
             let mut list: Vec<Option<C::Value>> = Vec::new();
@@ -118,7 +119,7 @@ impl Setting {
         })
     }
 
-    /// The block with these cases of ours in front.
+    /// Returns a block of `ours` followed by the peers' cases.
     pub(super) fn block(self, ours: Vec<Case>) -> Block {
         let mut cases = ours;
         match (self.batch, self.hits) {
@@ -127,7 +128,7 @@ impl Setting {
                 cases.extend(documented(every_peer(&self), figures));
             }
             (batch, hits) => {
-                // A map without order looks for a hundred positions to find ten or none: nobody would use it so.
+                // Skip unordered maps: probing every position of a sparse range is not a realistic use.
                 let (skip, tree) = match (batch, hits) {
                     (100, 0) => (Some(35.0), Some(21.0)),
                     (100, _) => (Some(333.0), Some(136.0)),
@@ -147,7 +148,7 @@ impl Setting {
     }
 }
 
-/// A case that collects.
+/// Builds a case that collects each range into a vector.
 impl Make for Setting {
     type Made = Case;
 

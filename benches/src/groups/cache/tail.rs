@@ -1,10 +1,13 @@
-//! B1: inserting at the tail of a log while its head is trimmed.
+//! Benchmarks of inserts at the tail of a log whose oldest entries are trimmed.
 //!
-//! An operation makes an entry and inserts it at the next position: entries 0 to 49,999 of ledger 0, then those of ledger 1, and so on.
-//! Once in a hundred operations everything before the cached entries is removed, by a range from before the first ledger, and the
-//! removal queue drops what it then has at its head; nothing expires. *Trimmed at every insert*: one entry is cached, as of a reader
-//! that has caught up, and the range names the ledger of the entry that goes. *Two readers*: each entry is expected to be read once, and
-//! two threads that follow the tail mark it, each every other entry; the figure is of the writer's thread alone.
+//! One operation creates an entry and inserts it at the next position, with 50,000 entries per ledger. Every
+//! 100 operations, a range removal that starts before the first ledger trims the cache to its configured
+//! size, and the removed entries are drained from the removal queue. Nothing expires by age.
+//!
+//! - *Trimmed at every insert* models a caught-up reader: one entry is cached, and each removal covers only
+//!   the previous entry.
+//! - *Two readers*: every entry expects one read, and two threads follow the tail and mark alternate entries
+//!   as read. Only the writer thread is timed.
 
 use std::hint::{black_box, spin_loop};
 use std::sync::Barrier;
@@ -18,18 +21,18 @@ use super::entry::{Cut, Run, empty, numbered};
 use super::tested::{Make, Options, Tested};
 use crate::runner::{Case, Effort, Mark, Sample, ThreadMark, ThreadTime, sample_between};
 
-/// How much is cached, and how often it is trimmed to that.
+/// The cache size, trim interval and trial length.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Setting {
     /// Entries that are cached after a trim.
     pub(super) cached: u64,
-    /// Inserts before each trim.
+    /// Inserts per trim.
     pub(super) every: u64,
-    /// Operations of a full trial.
+    /// Operations per full trial.
     pub(super) operations: u64,
 }
 
-/// Where a log grows.
+/// The state of the writer that inserts and trims.
 pub(super) struct Head<C: Tested> {
     writer: C::Writer,
     data: Bytes,
@@ -39,7 +42,7 @@ pub(super) struct Head<C: Tested> {
 }
 
 impl<C: Tested> Head<C> {
-    /// The number of the next entry; the cached ones are those before it.
+    /// Returns the number of entries inserted, which is the index of the next entry.
     pub(super) fn total(&self) -> u64 {
         self.total
     }
@@ -52,7 +55,7 @@ impl<C: Tested> Head<C> {
         self.total += 1;
     }
 
-    /// Trims, and drops what was removed.
+    /// Trims the cache to its configured size and drains the removed entries from the queue.
     #[inline]
     fn trim(&self, cache: &C) {
         let end = self.total - self.setting.cached;
@@ -70,7 +73,7 @@ impl<C: Tested> Head<C> {
         cache.evict_before(0, 1);
     }
 
-    /// As many inserts as a trim needs.
+    /// Inserts the entries of one trim interval.
     #[inline]
     pub(super) fn insert_some(&mut self, cache: &C, expected: u32) {
         for _ in 0..self.setting.every {
@@ -78,7 +81,8 @@ impl<C: Tested> Head<C> {
         }
     }
 
-    /// Inserts this many, a multiple of the inserts before a trim.
+    /// Inserts `operations` entries, trimming periodically. The count is rounded down to whole trim
+    /// intervals.
     #[inline]
     pub(super) fn run(&mut self, cache: &C, operations: u64) {
         for _ in 0..operations / self.setting.every {
@@ -88,14 +92,14 @@ impl<C: Tested> Head<C> {
     }
 }
 
-/// A cache and where it grows.
+/// A cache and its writer.
 pub(super) struct Tail<C: Tested> {
     pub(super) cache: C,
     pub(super) head: Head<C>,
 }
 
 impl<C: Tested> Tail<C> {
-    /// Filled as after a trim.
+    /// Creates a cache that holds `setting.cached` entries.
     pub(super) fn open(setting: Setting) -> Self {
         let cache = C::open(Options::default());
         let mut head = Head { writer: cache.writer(), data: empty(), total: 0, setting };
@@ -111,12 +115,12 @@ impl<C: Tested> Tail<C> {
     }
 }
 
-/// The operations of a trial, whole trims of them.
+/// Returns the number of operations per trial, rounded up to whole trim intervals.
 fn whole(setting: Setting, effort: Effort) -> u64 {
     effort.scale(setting.operations).next_multiple_of(setting.every)
 }
 
-/// A case that inserts.
+/// Builds a case of tail inserts.
 impl Make for Setting {
     type Made = Case;
 
@@ -134,12 +138,12 @@ impl Make for Setting {
     }
 }
 
-/// A reader that marks every other entry.
+/// A reader that marks every other entry as read.
 struct Marking<'a, C> {
     cache: &'a C,
     written: &'a AtomicU64,
     over: &'a AtomicBool,
-    /// How far this reader is.
+    /// The index of the first entry that this reader has not processed.
     marked: &'a AtomicU64,
     parity: u64,
 }
@@ -148,9 +152,9 @@ impl<C: Tested> Marking<'_, C> {
     fn run(&self, from: u64) {
         let mut next = from;
         let mut idle = 0_u32;
-        // Relaxed: nothing is read after the end.
+        // Relaxed: the stop flag publishes no data.
         while !self.over.load(Ordering::Relaxed) {
-            // Acquire: the entries below were inserted; pairs with the writer's Release.
+            // Acquire: pairs with the writer's Release, so the entries before `end` are visible.
             let end = self.written.load(Ordering::Acquire);
             if next == end {
                 idle += 1;
@@ -165,15 +169,16 @@ impl<C: Tested> Marking<'_, C> {
                 .filter(|number| number % 2 == self.parity)
                 .for_each(|number| self.cache.mark_read(numbered(number)));
             next = end;
-            // Release: the writer may remove these; pairs with its Acquire.
+            // Release: pairs with the writer's Acquire, after which it may remove these entries.
             self.marked.store(next, Ordering::Release);
         }
     }
 }
 
-/// A case that inserts entries which two readers mark.
+/// Returns a case that inserts entries while two readers mark them as read.
 ///
-/// The writer waits, unmeasured, for a reader that is half of the cached entries behind, so that each entry is marked before it goes.
+/// The writer waits when a reader lags by more than half the cache size, so every entry is marked before it
+/// is trimmed. The wait is not timed.
 pub(super) fn read_by_two<C: Tested>(name: &'static str, setting: Setting) -> Case {
     let mut tail = None;
     Case::new(name, move |effort| {
@@ -204,7 +209,7 @@ fn trial_with_readers<C: Tested>(tail: &mut Tail<C>, operations: u64) -> Sample 
         let start = ThreadMark::now();
         for _ in 0..operations / every {
             head.insert_some(cache, 1);
-            // Release: readers may look for these; pairs with their Acquire.
+            // Release: publishes the inserts. Pairs with the readers' Acquire.
             written.store(head.total, Ordering::Release);
             head.trim(cache);
             // Acquire: pairs with the readers' Release.
@@ -220,7 +225,7 @@ fn trial_with_readers<C: Tested>(tail: &mut Tail<C>, operations: u64) -> Sample 
         }
         let used = start.elapsed().without(waited).sample(operations);
         let counted = sample_between(counted, Mark::now(), operations);
-        // Relaxed: as the reader's load.
+        // Relaxed: the stop flag publishes no data.
         over.store(true, Ordering::Relaxed);
         let counted = counted.iter().filter(|(metric, _)| metric.is_counted());
         counted.fold(used, |sample, (metric, value)| sample.with(metric, value))
@@ -233,7 +238,8 @@ mod tests {
     use super::*;
 
     fn trims_to_what_is_cached<C: Tested>() {
-        // A map without order is told of one ledger's entries, so only whole hundreds may go on into the next.
+        // `Cut::found` cannot span ledgers, so only settings whose trims align with the ledger boundary cross
+        // it.
         for (cached, every, operations) in
             [(1_000, 100, 51_300), (1, 100, 700), (63, 100, 700), (1, 1, 51_300)]
         {

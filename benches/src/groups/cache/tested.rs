@@ -1,69 +1,72 @@
-//! What every cache under test can do.
+//! The common interface of the benchmarked caches.
 
 use bytes::Bytes;
 
 use super::entry::{Cut, Position, Run};
 
-/// How entries are evicted.
+/// Eviction settings.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Options {
-    /// How often an entry with expected reads is put off.
+    /// Maximum number of times that an entry with expected reads is requeued. Defaults to 0.
     pub(super) max_requeues: u32,
-    /// Whether an entry that was looked up is put off.
+    /// Whether a recently accessed entry is requeued. Defaults to `false`.
     pub(super) extend_recently_accessed: bool,
 }
 
-/// A cache with its removal queue. Times are nanoseconds.
+/// A cache with its removal queue. Timestamps are in nanoseconds.
 pub(super) trait Tested: Send + Sync + Sized + 'static {
-    /// What is cached at a position.
+    /// The cached value.
     type Value: Clone + Send + Sync + 'static;
 
-    /// What one writer inserts by.
+    /// A per-writer handle for inserts.
     type Writer: Send + 'static;
 
-    /// An empty cache.
+    /// Creates an empty cache.
     fn open(options: Options) -> Self;
 
-    /// A new writer.
+    /// Returns a new insert handle.
     fn writer(&self) -> Self::Writer;
 
-    /// The value of a position, which retains the data.
+    /// Creates the value for `position`, holding a clone of `data`.
     fn value(position: Position, data: &Bytes) -> Self::Value;
 
-    /// Inserts at a position where there is nothing.
+    /// Inserts `value` at a vacant position, with `expected` reads outstanding.
     ///
     /// # Panics
-    /// When the cache does not take it.
+    ///
+    /// Panics if the cache refuses the value for a reason other than a busy page.
     fn insert(&self, by: &mut Self::Writer, position: Position, value: Self::Value, expected: u32, now: u64);
 
     /// Removes a range.
     fn remove(&self, cut: &Cut);
 
-    /// Looks a value up.
+    /// Returns a clone of the value at `position`, if cached.
     fn get(&self, position: Position) -> Option<Self::Value>;
 
-    /// Collects what there is of a run.
+    /// Returns the positions and clones of the cached values in `run`.
     fn owned(&self, run: Run) -> Vec<(Position, Self::Value)>;
 
-    /// Visits what there is of a run.
+    /// Calls `visit` for each cached value in `run`.
     fn visited(&self, run: Run, visit: impl FnMut(&Self::Value));
 
-    /// Counts a read.
+    /// Decrements the expected reads of the entry at `position`.
     fn mark_read(&self, position: Position);
 
-    /// Evicts what is older; how many entries. From 0 it only drops what was removed.
+    /// Evicts entries older than `before` and returns their number.
+    ///
+    /// If `before` is 0, only drains entries that were already removed.
     fn evict_before(&self, before: u64, now: u64) -> u64;
 
-    /// Evicts at least so much weight; how many entries.
+    /// Evicts entries that weigh at least `weight` in total, and returns their number.
     fn evict_weight(&self, weight: u64, now: u64) -> u64;
 
-    /// Whether nothing waits to be evicted.
+    /// Returns `true` if the removal queue is empty.
     fn is_drained(&self) -> bool;
 }
 
-/// Makes something of any of the caches, usually a case.
+/// A factory that is generic over the cache type.
 pub(super) trait Make {
-    /// What it makes.
+    /// The factory's output, usually a benchmark case.
     type Made;
 
     fn make<C: Tested>(&self, name: &'static str) -> Self::Made;

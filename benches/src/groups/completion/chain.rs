@@ -1,6 +1,6 @@
-//! A chain of completions, each of which asks for the next.
+//! Benchmarks of a chain in which each completion triggers the next.
 //!
-//! The chain runs in rayon's pool from its first hop to its last, which take the marks: waking the pool is not measured.
+//! The whole chain runs and is timed inside the rayon pool, so the initial wake-up of the pool is excluded.
 
 use std::sync::mpsc;
 
@@ -12,10 +12,10 @@ use crate::runner::{Against, Block, Case, Effort, Mark, Metric, Row, Sample, Tar
 
 const BLOCK: &str = "chain of 20,000";
 
-/// Completions of a chain.
+/// Completions per chain.
 const HOPS: u64 = 20_000;
 
-/// Runs a completion at once, or elsewhere when the thread is at its limit.
+/// Runs a completion inline, or submits it to an executor if the thread is at its depth limit.
 pub(super) trait Completer: Send + Sync + 'static {
     fn complete(&'static self, completion: impl FnOnce() + Send + 'static);
 }
@@ -24,17 +24,17 @@ impl Completer for InlineCompleter {
     #[inline]
     fn complete(&'static self, completion: impl FnOnce() + Send + 'static) {
         let completed = Self::complete(self, completion);
-        assert!(completed.is_ok(), "the executors of a benchmark refuse nothing");
+        assert!(completed.is_ok(), "the executor should accept the job");
     }
 }
 
-/// Where the completer written by hand goes at the limit.
+/// The executor that the baseline completer uses at the depth limit.
 pub(super) enum Overflow {
     Rayon,
     Serial(Arc<dyn SerialExecutor>),
 }
 
-/// The completer written by hand.
+/// A minimal baseline completer built on a thread-local depth counter.
 pub(super) struct HandWritten {
     pub(super) limit: u32,
     pub(super) overflow: Overflow,
@@ -48,7 +48,7 @@ impl Completer for HandWritten {
                 Overflow::Rayon => rayon::spawn_fifo(move || self.complete_landed(completion)),
                 Overflow::Serial(executor) => executor
                     .submit(Job::new(move || self.complete_landed(completion)))
-                    .expect("the executors of a benchmark refuse nothing"),
+                    .expect("the executor should accept the job"),
             }
             return;
         };
@@ -57,15 +57,15 @@ impl Completer for HandWritten {
 }
 
 impl HandWritten {
-    /// Runs what was queued, on the thread where it landed, one level deep.
+    /// Runs a queued completion on the overflow thread, at depth 1.
     fn complete_landed(&self, completion: impl FnOnce()) {
         let level = Level::enter(self.limit);
-        assert!(level.is_some(), "what lands has a fresh stack");
+        assert!(level.is_some(), "a queued completion should start below the depth limit");
         completion();
     }
 }
 
-/// One hop: asks for the next, or ends the chain.
+/// Triggers the next completion, or calls `end` if `left` is 0.
 pub(super) fn hop<C: Completer>(completer: &'static C, left: u64, end: impl FnOnce() + Send + 'static) {
     if left == 0 {
         end();
@@ -74,7 +74,7 @@ pub(super) fn hop<C: Completer>(completer: &'static C, left: u64, end: impl FnOn
     }
 }
 
-/// A completer that lives as long as the process, so that a hop carries no count of its owners.
+/// Leaks `completer` and returns a reference to it, so that hops need no reference counting.
 pub(super) fn forever<C>(completer: C) -> &'static C {
     Box::leak(Box::new(completer))
 }
@@ -84,9 +84,9 @@ fn trial<C: Completer>(completer: &'static C, effort: Effort) -> Sample {
     let (tell, told) = mpsc::channel();
     rayon::spawn_fifo(move || {
         let start = Mark::now();
-        hop(completer, hops, move || tell.send((start, Mark::now())).expect("the driver waits for the end"));
+        hop(completer, hops, move || tell.send((start, Mark::now())).expect("the receiver should be alive"));
     });
-    let (start, end) = told.recv().expect("a chain comes to its end");
+    let (start, end) = told.recv().expect("the chain should finish");
     sample_between(start, end, hops)
 }
 
@@ -103,7 +103,7 @@ fn hand_written(limit: u32, documented: f64) -> Case {
         .documented(Metric::Wall, documented)
 }
 
-/// The chain rows.
+/// Returns the block of completion chains at depth limits 1, 10 and 64.
 pub(super) fn block() -> Block {
     Block::new(
         BLOCK,
@@ -118,9 +118,9 @@ pub(super) fn block() -> Block {
     )
 }
 
-/// What is asked of them.
+/// Returns the target for depth limit 10 relative to depth limit 1.
 pub(super) fn targets() -> Vec<Target> {
     let limit = |limit: u32| Row::case(BLOCK, format!("InlineCompleter, limit {limit}"));
     let one = Against::Row(limit(1));
-    vec![Target::lower("chain at limit 10, of limit 1", limit(10), one, Metric::Wall, 0.4, 0.3)]
+    vec![Target::lower("chain at limit 10 vs limit 1", limit(10), one, Metric::Wall, 0.4, 0.3)]
 }

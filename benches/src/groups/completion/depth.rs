@@ -1,6 +1,7 @@
-//! B6: a chain of 100 completions, with each kind of overflow and limits 10 and 1.
+//! Benchmarks of 100-completion chains with each overflow executor, at depth limits 10 and 1 (the `B6`
+//! blocks).
 //!
-//! An operation is one chain, begun by the driver, who waits for its end.
+//! One operation starts a chain on the benchmark thread and waits for it to finish.
 
 use std::sync::Arc;
 
@@ -12,7 +13,7 @@ use crate::runner::{Block, Case};
 
 const HOPS: u64 = 100;
 
-/// Chains a trial.
+/// Chains per full trial.
 const CHAINS: u64 = 300;
 
 fn case<C: Completer>(name: &str, completer: &'static C) -> Case {
@@ -43,7 +44,7 @@ fn block(pool: bool, limit: u32) -> Block {
     )
 }
 
-/// The rows of B6.
+/// Returns one block per combination of overflow executor and depth limit.
 pub(super) fn blocks() -> [Block; 4] {
     [(false, 10), (false, 1), (true, 10), (true, 1)].map(|(pool, limit)| block(pool, limit))
 }

@@ -1,4 +1,4 @@
-//! A thread that runs what a channel brings, the depth counter written by hand, and what a change of threads costs.
+//! Executors and a depth guard for the completion benchmarks, and benchmarks of cross-thread round trips.
 
 use std::cell::Cell;
 use std::hint::spin_loop;
@@ -11,7 +11,7 @@ use folio_sync::{Executor, Job, RejectReason, Rejected, SerialExecutor};
 
 use crate::runner::{Block, Case, Metric};
 
-/// A serial executor: one thread, one channel. The thread ends with the last handle.
+/// A serial executor whose thread drains a channel. The thread exits after the last handle is dropped.
 #[derive(Clone)]
 pub(super) struct ChannelExecutor {
     jobs: crossbeam_channel::Sender<Job>,
@@ -42,7 +42,7 @@ impl SerialExecutor for ChannelExecutor {
     }
 }
 
-/// One worker of an ordered executor, which ends with the last handle.
+/// A single-worker `OrderedExecutor` that shuts down when the last handle is dropped.
 #[derive(Clone)]
 pub(super) struct OrderedWorker {
     pool: Arc<OrderedExecutor>,
@@ -50,11 +50,8 @@ pub(super) struct OrderedWorker {
 
 impl OrderedWorker {
     pub(super) fn start() -> Self {
-        let pool = OrderedExecutor::builder()
-            .name("bench")
-            .threads(1)
-            .build()
-            .expect("the system starts one more thread");
+        let pool =
+            OrderedExecutor::builder().name("bench").threads(1).build().expect("failed to spawn a thread");
         Self { pool: Arc::new(pool) }
     }
 }
@@ -79,11 +76,11 @@ thread_local! {
     static DEPTH: Cell<u32> = const { Cell::new(0) };
 }
 
-/// One level of the counter written by hand; leaves it when dropped.
+/// A guard that decrements the thread-local nesting depth when dropped.
 pub(super) struct Level;
 
 impl Level {
-    /// One level deeper, unless `limit` levels are entered.
+    /// Increments the depth and returns a guard, or returns `None` if the depth has reached `limit`.
     #[inline]
     pub(super) fn enter(limit: u32) -> Option<Self> {
         let depth = DEPTH.get();
@@ -101,7 +98,7 @@ impl Drop for Level {
     }
 }
 
-/// Where a driver waits for one result after the other: it spins a moment, then parks.
+/// A completion counter that one thread waits on, by spinning briefly and then parking.
 #[derive(Debug)]
 pub(super) struct Waiter {
     results: AtomicU64,
@@ -109,19 +106,19 @@ pub(super) struct Waiter {
 }
 
 impl Waiter {
-    /// For the calling thread.
+    /// Creates a waiter for the calling thread.
     pub(super) fn new() -> Self {
         Self { results: AtomicU64::new(0), driver: thread::current() }
     }
 
-    /// One more result is there.
+    /// Counts one completion and wakes the waiting thread.
     pub(super) fn complete(&self) {
-        // Release: what led to the result is visible to the driver.
+        // Release: publishes the completed work to the waiting thread.
         self.results.fetch_add(1, Ordering::Release);
         self.driver.unpark();
     }
 
-    /// Waits for result number `wanted`.
+    /// Blocks until the count reaches `wanted`.
     pub(super) fn wait(&self, wanted: u64) {
         const SPINS: u32 = 200;
         let mut tries = 0;
@@ -137,7 +134,7 @@ impl Waiter {
     }
 }
 
-/// What it costs to have something done by another thread and to hear of it.
+/// Returns the block that measures a round trip to another thread.
 pub(super) fn block() -> Block {
     let channel = Case::looped("channel there and back", 20_000, |turns| {
         let (ask, asked) = crossbeam_channel::unbounded::<u64>();
@@ -145,12 +142,12 @@ pub(super) fn block() -> Block {
         thread::scope(|scope| {
             scope.spawn(move || {
                 for turn in asked {
-                    answer.send(turn).expect("the driver listens");
+                    answer.send(turn).expect("the receiver should be alive");
                 }
             });
             for turn in 0..turns {
-                ask.send(turn).expect("the other thread listens");
-                answered.recv().expect("the other thread answers");
+                ask.send(turn).expect("the receiver should be alive");
+                answered.recv().expect("the other thread should reply");
             }
             drop(ask);
         });

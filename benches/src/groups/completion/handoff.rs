@@ -1,8 +1,8 @@
-//! B5: the completion of a read, at once or through the ledger's thread.
+//! Benchmarks of completing a read inline or on the ledger's thread (the `B5` blocks).
 //!
-//! There is a driver and two serial executors, of the ledger and of the dispatcher. One operation: the driver gives the dispatcher a
-//! task that makes a read; the read is completed where it is, or by the ledger; its result is then given to the driver from there, or
-//! by a further task of the dispatcher. The driver waits for it.
+//! The ledger and the dispatcher each have a serial executor. In one operation, the benchmark thread submits
+//! a read to the dispatcher and waits for the result. The read completes inline or on the ledger's executor.
+//! Its continuation then wakes the benchmark thread, directly or through another dispatcher task.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -14,7 +14,7 @@ use crate::runner::{Against, Block, Case, Metric, Row, Target};
 
 const OPERATIONS: u64 = 2_000;
 
-/// A read: its value and its continuation, whichever is there first.
+/// The state of a read, which holds its value or its continuation, whichever arrives first.
 #[derive(Default)]
 enum State {
     #[default]
@@ -48,14 +48,14 @@ impl Read {
     }
 }
 
-/// Who completes a read.
+/// Selects the thread that completes a read.
 #[derive(Clone)]
 enum Completes {
-    /// The thread that has it, without any bound.
+    /// The calling thread, without a depth limit.
     AtOnce,
-    /// The ledger's thread: at once there, queued elsewhere.
+    /// The ledger's thread: inline if already on it, otherwise queued.
     Ledger(Arc<dyn SerialExecutor>),
-    /// Ours, by its policy.
+    /// The thread chosen by the completer's policy.
     Completer(InlineCompleter),
 }
 
@@ -74,7 +74,7 @@ impl Completes {
             Self::Ledger(ledger) => ledger.submit(Job::new(completion)).is_ok(),
             Self::Completer(completer) => completer.complete(completion).is_ok(),
         };
-        assert!(taken, "the executors of a benchmark refuse nothing");
+        assert!(taken, "the executor should accept the job");
     }
 }
 
@@ -105,7 +105,7 @@ impl Shape {
 }
 
 fn submit(executor: &dyn Executor, job: Job) {
-    executor.submit(job).expect("the executors of a benchmark refuse nothing");
+    executor.submit(job).expect("the executor should accept the job");
 }
 
 fn case(name: &str, shape: Shape) -> Case {
@@ -151,17 +151,17 @@ fn block(dispatcher_handoff: bool) -> Block {
     )
 }
 
-/// The rows of B5.
+/// Returns the blocks without and with an extra dispatcher task.
 pub(super) fn blocks() -> [Block; 2] {
     [block(false), block(true)]
 }
 
-/// What is asked of them.
+/// Returns the targets for inline completion relative to completion on the ledger's thread.
 pub(super) fn targets() -> [Target; 2] {
     [false, true].map(|dispatcher_handoff| {
         let block = block_name(dispatcher_handoff);
         Target::lower(
-            format!("{block}: inline, of the hand-off shape"),
+            format!("{block}: inline vs on the ledger's thread"),
             Row::case(&block, OURS_INLINE),
             Against::Row(Row::case(&block, OURS_AFFINE)),
             Metric::Wall,

@@ -1,7 +1,7 @@
-//! One completion that may run at once.
+//! Benchmarks of a single inline completion.
 //!
-//! Twice: with a completion that is a plain value, which shows what the way to it costs and is judged; and with one that holds an
-//! `Arc` and adds to a counter behind it, whose own atomic operations every way to it has to pay.
+//! A completion that captures a plain value isolates the call overhead, and has the time target. A second
+//! variant captures an `Arc` and increments a counter, which adds the same atomic operations to every case.
 
 use std::hint::black_box;
 use std::sync::Arc;
@@ -19,25 +19,25 @@ const BOXED: &str = "plain boxed call";
 const BOXED_GUARDED: &str = "boxed call, hand-written guard";
 const TYPED_GUARDED: &str = "typed call, hand-written guard";
 
-/// Completions a trial.
+/// Completions per full trial.
 const MANY: u64 = 500_000;
 
-/// The levels that the guard written by hand allows.
+/// The depth limit of the baseline guard.
 const LIMIT: u32 = 10;
 
-/// What a completion holds; made anew for each.
+/// Creates and consumes the state that each completion captures.
 pub trait Payload: Send + Sync + 'static {
-    /// What one completion holds.
+    /// The state captured by one completion.
     type Held: Send + 'static;
 
-    /// For completion number `turn`.
+    /// Returns the state for completion number `turn`.
     fn hold(&self, turn: u64) -> Self::Held;
 
-    /// What the completion does with it.
+    /// Consumes the state. This is the body of the completion.
     fn deliver(held: Self::Held);
 }
 
-/// Three numbers.
+/// A payload of three integers.
 #[derive(Debug)]
 pub struct Plain;
 
@@ -55,7 +55,7 @@ impl Payload for Plain {
     }
 }
 
-/// A clone of an `Arc`, behind which a counter is raised.
+/// A payload that clones an `Arc` and increments the counter in it.
 #[derive(Debug, Default)]
 pub struct Counted(Arc<AtomicU64>);
 
@@ -73,7 +73,7 @@ impl Payload for Counted {
     }
 }
 
-/// Calls of a boxed closure.
+/// Returns a workload that boxes and calls one closure per operation.
 pub fn boxed_call<P: Payload>(payload: P) -> impl FnMut(u64) {
     move |turns| {
         for turn in 0..turns {
@@ -84,7 +84,7 @@ pub fn boxed_call<P: Payload>(payload: P) -> impl FnMut(u64) {
     }
 }
 
-/// Calls of a boxed closure, inside the depth counter written by hand.
+/// Returns a workload that boxes a closure and calls it under the baseline depth guard.
 fn boxed_guarded_call<P: Payload>(payload: P) -> impl FnMut(u64) {
     move |turns| {
         for turn in 0..turns {
@@ -97,7 +97,7 @@ fn boxed_guarded_call<P: Payload>(payload: P) -> impl FnMut(u64) {
     }
 }
 
-/// Calls of a typed closure, inside the depth counter written by hand.
+/// Returns a workload that makes unboxed calls under the baseline depth guard.
 pub fn guarded_call<P: Payload>(payload: P) -> impl FnMut(u64) {
     move |turns| {
         for turn in 0..turns {
@@ -109,7 +109,7 @@ pub fn guarded_call<P: Payload>(payload: P) -> impl FnMut(u64) {
     }
 }
 
-/// Completions by ours, whose serial executor is not used.
+/// Returns a workload that completes through an `InlineCompleter`, without ever using its executor.
 pub fn inline_completer<P: Payload>(payload: P) -> impl FnMut(u64) {
     let completer = InlineCompleter::inline(ChannelExecutor::start());
     move |turns| {
@@ -121,7 +121,7 @@ pub fn inline_completer<P: Payload>(payload: P) -> impl FnMut(u64) {
     }
 }
 
-/// The inline rows.
+/// Returns one block per payload type.
 pub(super) fn blocks() -> [Block; 2] {
     let plain = vec![
         Case::looped(OURS, MANY, inline_completer(Plain)),
@@ -138,11 +138,11 @@ pub(super) fn blocks() -> [Block; 2] {
     [Block::new(PLAIN, plain), Block::new(COUNTED, counted)]
 }
 
-/// What is asked of them.
+/// Returns the CPU time and allocation targets for inline completion.
 pub(super) fn targets() -> Vec<Target> {
     let boxed = Against::Row(Row::case(PLAIN, BOXED));
     let time = Target::lower(
-        "inline completion, of a plain boxed call",
+        "inline completion vs a plain boxed call",
         Row::case(PLAIN, OURS),
         boxed,
         Metric::Cpu,
@@ -152,7 +152,7 @@ pub(super) fn targets() -> Vec<Target> {
     let allocations = Target {
         goal: None,
         ..Target::lower(
-            "inline completion: allocations, the worst",
+            "allocations per inline completion, worst case",
             Row::Worst(OURS.into()),
             Against::Nothing,
             Metric::Allocations,

@@ -1,9 +1,12 @@
-//! Completing an operation where its result is.
+//! Benchmarks of `InlineCompleter`.
 //!
-//! *Inline*: one completion that may run here, against a boxed call. *Chain*: each completion asks for the next, to a depth limit, then
-//! goes on in rayon's pool. *B5*: a read whose result is completed by a dispatcher, at once or through the ledger's thread. *B6*: a
-//! chain of 100 with every kind of overflow. The completer written by hand here is a thread-local counter and nothing else: it
-//! contains no panic and gives nothing back when refused.
+//! - `inline`: a single inline completion, compared with a boxed call.
+//! - `chain`: each completion triggers the next, overflowing to the rayon pool at the depth limit.
+//! - `B5`: a dispatcher's read, completed inline or on the ledger's thread.
+//! - `B6`: a chain of 100 completions with each overflow executor.
+//!
+//! The baseline, `hand-written guard`, is only a thread-local depth counter. It does not catch panics or
+//! return rejected completions.
 
 mod chain;
 mod depth;
@@ -14,7 +17,7 @@ mod inline;
 use super::floors;
 use crate::runner::{Block, Group};
 
-/// The completion rows.
+/// Returns the `completion` group.
 pub fn group() -> Group {
     let mut blocks: Vec<Block> = inline::blocks().into();
     blocks.push(chain::block());
@@ -28,7 +31,7 @@ pub fn group() -> Group {
     Group { name: "completion", blocks, targets, floor: Some(floors::scale_floor()) }
 }
 
-/// Bodies of the inline cases, for other harnesses.
+/// The inline workloads, for the Criterion benchmarks and the callgrind kernels.
 pub mod bodies {
     pub use super::inline::{Counted, Payload, Plain, boxed_call, guarded_call, inline_completer};
 }

@@ -1,4 +1,4 @@
-//! Deleting entries on one thread: one after the other, all before one, every second one, and in no order.
+//! Benchmarks of single-threaded acknowledgement: in order, cumulative, alternating and in random order.
 
 use folio_ledger::{ManagedCursor, Position};
 
@@ -14,10 +14,10 @@ const CUMULATIVE: &str = "all before it, in order";
 const EVERY_SECOND: &str = "every second one";
 const SHUFFLED: &str = "in no order";
 
-/// Entries that nobody has deleted.
+/// The initial backlog of a full trial, in entries.
 const ENTRIES: u64 = 1_000_000;
 
-/// All of them.
+/// Returns the block of acknowledgement patterns and their compare-and-set baseline.
 pub(super) fn block() -> Block {
     let cases = vec![
         compare_exchange(CAS),
@@ -29,11 +29,11 @@ pub(super) fn block() -> Block {
     Block::new(BLOCK, cases)
 }
 
-/// What is asked of them.
+/// Returns the CPU time targets, in multiples of an uncontended compare-and-set.
 pub(super) fn targets() -> Vec<Target> {
     let row = |case: &str| Row::case(BLOCK, case);
     let judged = |case: &str, gate| {
-        let name = format!("{BLOCK}, {case}: CPU time, of a compare-and-set");
+        let name = format!("{BLOCK}, {case}: CPU time vs a compare-and-set");
         Target {
             goal: None,
             ..Target::lower(name, row(case), Against::Row(row(CAS)), Metric::Cpu, gate, gate)
@@ -44,11 +44,11 @@ pub(super) fn targets() -> Vec<Target> {
 }
 
 fn one(cursor: &ManagedCursor, position: Position) -> u64 {
-    cursor.delete([position]).expect("it is there")
+    cursor.delete([position]).expect("the position should be valid")
 }
 
 fn all_before(cursor: &ManagedCursor, position: Position) -> u64 {
-    cursor.mark_delete(position).expect("it is there")
+    cursor.mark_delete(position).expect("the position should be valid")
 }
 
 fn every_second(all: Vec<Position>) -> Vec<Position> {
@@ -59,13 +59,13 @@ fn shuffled(mut all: Vec<Position>) -> Vec<Position> {
     let mut state = 1_u64;
     for at in (1..all.len()).rev() {
         state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        let other = usize::try_from(state >> 33).expect("31 bits fit") % (at + 1);
+        let other = usize::try_from(state >> 33).expect("31 bits should fit in usize") % (at + 1);
         all.swap(at, other);
     }
     all
 }
 
-/// Deletes the chosen ones by a new cursor, an eighth of them as a warm-up.
+/// Times the acknowledgement of the chosen positions on a new cursor. The first eighth is a warm-up.
 fn trial(
     effort: Effort,
     choose: fn(Vec<Position>) -> Vec<Position>,
@@ -82,7 +82,7 @@ fn trial(
     let start = Mark::now();
     let deleted = each(rest);
     let sample = sample_between(start, Mark::now(), rest.len() as u64);
-    assert!(deleted + 1 >= rest.len() as u64, "each was there");
+    assert!(deleted + 1 >= rest.len() as u64, "every position should be newly acknowledged");
     drop((cursor, keeper));
     world.shut();
     sample

@@ -1,4 +1,4 @@
-//! What cursors take, by the bytes that are allocated and not freed.
+//! Measures the live heap memory of cursors.
 
 use folio_ledger::ManagedCursor;
 use folio_sync::test_util::alloc::Counts;
@@ -9,22 +9,22 @@ use crate::runner::{Against, Better, Block, Case, Effort, Metric, Row, Sample, T
 
 const BLOCK: &str = "memory";
 const CURSOR: &str = "a durable cursor, with its value in memory";
-/// Where holes are: between deleted entries, so many apart.
+/// The cases with acknowledgement holes: name, and stride between acknowledged entries.
 const HOLES: [(&str, usize); 2] =
     [("a million holes, every second entry", 2), ("a million holes, every twentieth entry", 20)];
 
-/// Cursors that are made, and entries that are there.
+/// Numbers of cursors and entries in a full trial.
 const CURSORS: u32 = 1_000;
 const ENTRIES: u64 = 1_000_000;
 
-/// All of them.
+/// Returns the block that measures memory per cursor and per million acknowledgement holes.
 pub(super) fn block() -> Block {
     let mut cases = vec![Case::new(CURSOR, each_cursor)];
     cases.extend(HOLES.map(|(name, apart)| Case::new(name, move |effort| a_million_holes(apart, effort))));
     Block::new(BLOCK, cases)
 }
 
-/// Nothing is asked of them but to be seen.
+/// Returns targets that report the memory use without thresholds.
 pub(super) fn targets() -> Vec<Target> {
     let shown = |case: &str| Target {
         name: format!("{BLOCK}: {case}, bytes"),
@@ -38,7 +38,7 @@ pub(super) fn targets() -> Vec<Target> {
     [CURSOR].into_iter().chain(HOLES.map(|(name, _)| name)).map(shown).collect()
 }
 
-/// Bytes that are there after something, and were not before.
+/// Runs `something` and returns the increase in live heap bytes, or 0 if they decreased.
 fn left_by(something: impl FnOnce()) -> f64 {
     let before = Counts::now();
     something();
@@ -50,7 +50,7 @@ fn each_cursor(effort: Effort) -> Sample {
     let count = effort.pick(CURSORS, CURSORS / 10);
     let world = world(Storage::Memory, effort);
     let mut cursors = Vec::with_capacity(count as usize);
-    // What the ledger has for the first one alone.
+    // Exclude the ledger's one-time allocations for its first cursor.
     cursors.push(durable(&world.ledger, "first"));
     let bytes =
         left_by(|| cursors.extend((1..count).map(|number| durable(&world.ledger, &number.to_string()))));
@@ -61,7 +61,7 @@ fn each_cursor(effort: Effort) -> Sample {
 
 fn a_million_holes(apart: usize, effort: Effort) -> Sample {
     let world = world(Storage::Memory, effort);
-    // Without names: the store in memory would keep the same once more.
+    // Use non-durable cursors, or the in-memory metadata store would hold a second copy of the state.
     let cursors = [(); 3].map(|()| keeper(&world.ledger));
     let positions = fill(&world.ledger, effort.pick(ENTRIES, ENTRIES / 5));
     let deleted: Vec<_> = positions.into_iter().skip(1).step_by(apart).collect();
@@ -70,7 +70,8 @@ fn a_million_holes(apart: usize, effort: Effort) -> Sample {
             assert_eq!(cursor.delete([*position]), Ok(1));
         }
     };
-    // When that is done nothing of the appends is on its way any more; the last one deletes none, so that no entry leaves the cache meanwhile.
+    // The unmeasured first pass lets in-flight append work finish. The third cursor acknowledges nothing, so
+    // no entry is freed during the measurement.
     delete(&cursors[0]);
     let bytes = left_by(|| delete(&cursors[1]));
     drop(cursors);

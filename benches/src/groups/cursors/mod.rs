@@ -1,9 +1,10 @@
-//! Cursors: what it costs to delete an entry, to keep what many of them have deleted, and what memory they take.
+//! Benchmarks of cursor acknowledgement, persistence and memory use.
 //!
-//! # The rows
-//! All cursors are durable, with the options that a ledger has by default but for its store. [ack] deletes entries of a million that nobody has deleted, on one thread, and is judged by
-//! uncontended compare-and-sets of the same run; [persist] has what many cursors have deleted written, [memory] counts bytes. Ledgers have 50,000 entries; another cursor keeps them,
-//! so that letting go of entries is no part of any row.
+//! The measured cursors are durable and have default options, except where the memory of acknowledgement
+//! holes is measured. Acknowledgement runs on one thread over a backlog of one million entries, and is
+//! compared with an uncontended compare-and-set in the same run.
+//!
+//! Ledgers roll over at 50,000 entries. An extra cursor retains all entries, so trimming is not measured.
 
 mod ack;
 mod memory;
@@ -19,29 +20,28 @@ use folio_sync::time::Instant;
 use super::ledger::{Storage, World, answer};
 use crate::runner::{Effort, Group};
 
-/// The rows of cursors.
+/// Returns the `cursors` group.
 pub fn group() -> Group {
     let blocks = vec![ack::block(), persist::block(), memory::block()];
     let targets = [ack::targets(), persist::targets(), memory::targets()].concat();
     Group { name: "cursors", blocks, targets, floor: None }
 }
 
-/// Where entries are that are being appended.
+/// Collects the positions of appended entries, to be sent once there are `wanted` of them.
 struct Places {
     wanted: usize,
     there: Mutex<Vec<Position>>,
     tell: Sender<Vec<Position>>,
 }
 
-/// Notes where each entry is.
+/// An append sink that records each entry's position.
 struct Note;
 
 impl AppendSink<Arc<Places>> for Note {
     fn appended(&self, places: Arc<Places>, result: Result<Position, AppendError>, _at: Instant) {
         let mut there = places.there.lock().unwrap_or_else(PoisonError::into_inner);
-        there.push(result.expect("nothing fails here"));
+        there.push(result.expect("the append should succeed"));
         if there.len() == places.wanted {
-            // Whoever appends waits for it.
             let _ = places.tell.send(std::mem::take(&mut there));
         }
     }
@@ -49,28 +49,28 @@ impl AppendSink<Arc<Places>> for Note {
 
 type Ledger = ManagedLedger<Arc<Places>>;
 
-/// A world whose ledgers are filled.
+/// Returns a fixture with an empty, uncached managed ledger that rolls over at 50,000 entries.
 fn world(storage: Storage, effort: Effort) -> World<Arc<Places>> {
     World::of(50_000, storage, 0, effort, Note)
 }
 
-/// Appends so many entries; where they are.
+/// Appends `entries` entries and returns their positions once all are confirmed.
 fn fill(ledger: &Ledger, entries: u64) -> Vec<Position> {
     let (tell, told) = channel();
-    let wanted = usize::try_from(entries).expect("they fit into memory");
+    let wanted = usize::try_from(entries).expect("the entry count should fit in usize");
     let places = Arc::new(Places { wanted, there: Mutex::new(Vec::with_capacity(wanted)), tell });
     for _ in 0..entries {
         ledger.append(Bytes::from_static(b"entry"), Arc::clone(&places));
     }
-    told.recv().expect("they are appended")
+    told.recv().expect("all appends should complete")
 }
 
-/// What keeps all entries of a ledger as long as it is there.
+/// Returns a non-durable cursor at the start of `ledger`, which prevents trimming until it is dropped.
 fn keeper(ledger: &Ledger) -> ManagedCursor {
     ledger.cursor(Position::EARLIEST, || ())
 }
 
-/// A new durable cursor.
+/// Opens and returns a durable cursor with default options.
 fn durable(ledger: &Ledger, name: &str) -> ManagedCursor {
     answer(|done| ledger.open_cursor(name, CursorOptions::default(), || (), done))
 }

@@ -1,4 +1,4 @@
-//! What many cursors have deleted is written: 100 ledgers with 100 cursors each.
+//! Benchmarks of persisting acknowledgement state for 100 ledgers with 100 cursors each.
 
 use std::sync::mpsc::channel;
 
@@ -13,24 +13,24 @@ const BLOCK: &str = "10,000 cursors written";
 const MEMORY: &str = "in memory";
 const REDB: &str = "by redb, synced";
 
-/// Ledgers, and cursors of each.
+/// The number of ledgers, and of cursors per ledger.
 const EACH: u32 = 100;
-/// How often each cursor is written in a trial, after once as a warm-up.
+/// Timed flushes per cursor in a trial, after one warm-up flush.
 const TIMES: usize = 4;
 
-/// All of them.
+/// Returns the block that compares the in-memory and redb metadata stores.
 pub(super) fn block() -> Block {
     let case = |name, storage| Case::new(name, move |effort| trial(storage, effort));
     Block::new(BLOCK, vec![case(MEMORY, Storage::Memory), case(REDB, Storage::Synced)])
 }
 
-/// Nothing is asked of them but to be seen.
+/// Returns a target that reports the ratio of the two stores' flush rates, without thresholds.
 pub(super) fn targets() -> Vec<Target> {
-    let name = format!("{BLOCK}: cursors a second, {REDB}, of {MEMORY}");
+    let name = format!("{BLOCK}: cursors/s, {REDB} vs {MEMORY}");
     vec![Target::shown(name, Row::case(BLOCK, REDB), Row::case(BLOCK, MEMORY), Metric::Rate)]
 }
 
-/// Each cursor deletes an entry behind its mark, and all of them are written, again and again.
+/// Times passes in which every cursor acknowledges an entry after its mark-delete position and is flushed.
 fn trial(storage: Storage, effort: Effort) -> Sample {
     let each = effort.pick(EACH, EACH / 10);
     let world = world(storage, effort);
@@ -40,22 +40,21 @@ fn trial(storage: Storage, effort: Effort) -> Sample {
     let open = |ledger| (0..each).map(|number| durable(ledger, &number.to_string())).collect::<Vec<_>>();
     let cursors: Vec<Vec<ManagedCursor>> = std::thread::scope(|scope| {
         let opening: Vec<_> = ledgers.iter().map(|ledger| scope.spawn(move || open(ledger))).collect();
-        opening.into_iter().map(|opening| opening.join().expect("nothing fails here")).collect()
+        opening.into_iter().map(|opening| opening.join().expect("opening cursors should not panic")).collect()
     });
     let write = |time: usize| {
         let (tell, told) = channel();
         for (cursors, places) in cursors.iter().zip(&places) {
             for cursor in cursors {
-                cursor.delete([places[2 * time + 1]]).expect("it is there");
+                cursor.delete([places[2 * time + 1]]).expect("the position should be valid");
                 let tell = tell.clone();
                 cursor.flush(Done::new(move |kept| {
-                    // Whoever asked waits below.
                     let _ = tell.send(kept);
                 }));
             }
         }
         drop(tell);
-        assert!(told.iter().all(|kept| kept == Ok(Kept::Persisted)), "nothing fails here");
+        assert!(told.iter().all(|kept| kept == Ok(Kept::Persisted)), "every cursor should be persisted");
     };
     write(0);
     let start = Mark::now();

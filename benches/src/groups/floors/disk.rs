@@ -1,4 +1,4 @@
-//! The floor of a durable write.
+//! The baseline cost of a durable write.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -9,18 +9,18 @@ use crate::runner::{Case, Effort, Mark, Metric, Sample, sample_between};
 
 const BLOCK: [u8; 4096] = [7; 4096];
 
-/// Blocks of the file, which is written full before the first trial.
+/// The file size in blocks. The whole file is written before the first trial.
 const BLOCKS: u64 = 256;
 
-/// All of them.
+/// Returns the case that writes and syncs one block per operation.
 pub(super) fn cases() -> Vec<Case> {
     let mut file = None;
     let sync = Case::new("fdatasync of 4 KiB, pre-allocated", move |effort| {
         if file.is_none() {
-            file = Some(Scratch::create().expect("a scratch file can be made beside the executable"));
+            file = Some(Scratch::create().expect("failed to create a file next to the executable"));
         }
-        let scratch = file.as_ref().expect("made above");
-        trial(&scratch.file, effort).expect("the scratch file can be written and synced")
+        let scratch = file.as_ref().expect("the file was created above");
+        trial(&scratch.file, effort).expect("failed to write or sync the scratch file")
     });
     vec![sync.documented(Metric::Wall, 200_000.0)]
 }
@@ -35,7 +35,7 @@ fn trial(file: &File, effort: Effort) -> io::Result<Sample> {
     Ok(sample_between(start, Mark::now(), writes))
 }
 
-/// A file beside the executable, which is on a real disk where the folder for temporary files may be memory.
+/// A temporary file next to the executable, because the system's temporary directory may be in memory.
 struct Scratch {
     file: File,
     path: PathBuf,
@@ -56,7 +56,7 @@ impl Scratch {
 
 impl Drop for Scratch {
     fn drop(&mut self) {
-        // A file that is gone already needs no removing.
+        // Cleanup is best effort.
         let _ = fs::remove_file(&self.path);
     }
 }

@@ -1,7 +1,7 @@
-//! Floors of allocation and of memory.
+//! The baseline costs of allocation and memory access.
 //!
-//! The global allocator of the command is mimalloc behind the counter, which is paused while times are taken: what is left of it is
-//! one load and one branch. The system's allocator is reached beside it, through a box that names its allocator.
+//! The global allocator is mimalloc with a counting wrapper. Counting is paused in timed rounds, where the
+//! wrapper costs one load and one branch. The system allocator is measured through `allocator_api2`.
 
 use std::hint::black_box;
 use std::sync::mpsc;
@@ -11,12 +11,12 @@ use allocator_api2::boxed::Box as BoxIn;
 
 use crate::runner::{Case, Effort, Mark, Metric, Sample, sample_between, together};
 
-/// 128 bytes, as a small message.
+/// A 128-byte value, the size of a small message.
 type Payload = [u64; 16];
 
 const ALLOCATIONS: u64 = 200_000;
 
-/// All of them.
+/// Returns the allocation and memory latency cases.
 pub(super) fn cases() -> Vec<Case> {
     vec![
         Case::looped("malloc and free 128 B, system", ALLOCATIONS, |turns| {
@@ -44,7 +44,7 @@ pub(super) fn cases() -> Vec<Case> {
     ]
 }
 
-/// One thread allocates, a second one frees, a thousand blocks at a time.
+/// Times allocating on one thread and freeing on another, in batches of 1,000.
 fn freed_elsewhere<B: Send>(effort: Effort, allocate: impl Fn(u64) -> B + Send) -> Sample {
     const HANDFUL: u64 = 1_000;
     let handfuls = effort.scale(ALLOCATIONS).div_ceil(HANDFUL);
@@ -54,7 +54,7 @@ fn freed_elsewhere<B: Send>(effort: Effort, allocate: impl Fn(u64) -> B + Send) 
         vec![
             Box::new(move || {
                 for _ in 0..handfuls {
-                    give.send((0..HANDFUL).map(&allocate).collect()).expect("the other thread takes all");
+                    give.send((0..HANDFUL).map(&allocate).collect()).expect("the receiver should be alive");
                 }
             }),
             Box::new(move || {
@@ -66,14 +66,15 @@ fn freed_elsewhere<B: Send>(effort: Effort, allocate: impl Fn(u64) -> B + Send) 
     )
 }
 
-/// One cache line of a chain.
+/// A linked-list node that fills one cache line.
 #[derive(Clone, Copy)]
 #[repr(align(64))]
 struct Line {
     next: u32,
 }
 
-/// Follows a chain of cache lines in random order through this many bytes; the next line is known only when this one has come.
+/// Returns a case that chases pointers randomly through `bytes` of memory. Each load depends on the previous
+/// one.
 fn chase(name: &str, bytes: usize) -> Case {
     let mut chain: Vec<Line> = Vec::new();
     let mut lines = 0;
@@ -93,7 +94,7 @@ fn chase(name: &str, bytes: usize) -> Case {
     })
 }
 
-/// One cycle through all lines, by a seeded shuffle.
+/// Returns `lines` nodes linked into a single cycle by a seeded shuffle.
 fn shuffled(lines: usize) -> Vec<Line> {
     let count = u32::try_from(lines).expect("a chain has fewer than 2^32 lines");
     let mut order: Vec<u32> = (0..count).collect();
@@ -102,7 +103,7 @@ fn shuffled(lines: usize) -> Vec<Line> {
         state ^= state << 13;
         state ^= state >> 7;
         state ^= state << 17;
-        let other = usize::try_from(state % (place as u64 + 1)).expect("smaller than a place");
+        let other = usize::try_from(state % (place as u64 + 1)).expect("the index should fit in usize");
         order.swap(place, other);
     }
     let mut chain = vec![Line { next: 0 }; lines];

@@ -1,7 +1,7 @@
-//! What the machine charges for the things that everything else is made of.
+//! The baseline costs of atomics, allocation, memory access, thread wake-ups and disk syncs.
 //!
-//! No row is judged. The documented figures are those of the reference machine; the uncontended `fetch_add` scales all of them,
-//! here and in the other groups.
+//! This group has no targets. Its uncontended `fetch_add` is the calibration case, which scales reference
+//! values to the current machine here and in other groups.
 
 mod disk;
 mod memory;
@@ -10,13 +10,13 @@ mod threads;
 
 use crate::runner::{Block, Case, Floor, Group, Metric};
 
-/// Name of the block, in every group, that has the scaling row.
+/// The name of the block that contains the calibration case.
 const SCALE_BLOCK: &str = "floor";
 
-/// Name of the scaling case.
+/// The name of the calibration case.
 const SCALE_CASE: &str = "fetch_add";
 
-/// The floor rows.
+/// Returns the `floors` group.
 pub fn group() -> Group {
     Group {
         name: "floors",
@@ -31,17 +31,17 @@ pub fn group() -> Group {
     }
 }
 
-/// The block by which another group scales its documented figures.
+/// Returns a block with only the calibration case, for use in other groups.
 pub fn scale_block() -> Block {
     Block::new(SCALE_BLOCK, vec![scale_case()])
 }
 
-/// The row by which documented figures are scaled.
+/// Returns the block and case names of the calibration case.
 pub fn scale_floor() -> Floor {
     Floor { block: SCALE_BLOCK.into(), case: SCALE_CASE.into() }
 }
 
-/// What an uncontended compare-and-set takes, for groups that are judged by it.
+/// Returns a case that times an uncontended compare-and-set, as a baseline for other groups.
 pub(super) fn compare_exchange(name: &str) -> Case {
     single::compare_exchange(name)
 }

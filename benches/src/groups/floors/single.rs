@@ -1,6 +1,6 @@
-//! Floors of one thread.
+//! The baseline costs of single-threaded operations.
 //!
-//! Nothing depends on the operation before: what the processor can overlap, it does.
+//! No iteration uses the result of the previous one, so the processor may overlap them.
 
 use std::cell::Cell;
 use std::hint::black_box;
@@ -12,10 +12,10 @@ use bytes::Bytes;
 
 use crate::runner::{Case, Metric};
 
-/// Operations a trial of those that take a few nanoseconds.
+/// Iterations per full trial for operations that take a few nanoseconds.
 const MANY: u64 = 1_000_000;
 
-/// All of them.
+/// Returns the single-threaded cases.
 pub(super) fn cases() -> Vec<Case> {
     vec![
         atomic("load", |word, _| {
@@ -41,14 +41,14 @@ pub(super) fn cases() -> Vec<Case> {
     ]
 }
 
-/// An uncontended read-modify-write.
+/// Returns a case that times an uncontended `fetch_add`.
 pub(super) fn fetch_add(name: &str) -> Case {
     atomic(name, |word, _| {
         black_box(word.fetch_add(1, Ordering::AcqRel));
     })
 }
 
-/// The same that is made only if nobody else was there.
+/// Returns a case that times an uncontended, successful `compare_exchange`.
 pub(super) fn compare_exchange(name: &str) -> Case {
     atomic(name, |word, turn| {
         let _ = black_box(word.compare_exchange(turn, turn + 1, Ordering::AcqRel, Ordering::Relaxed));
@@ -103,7 +103,7 @@ fn arc_clone() -> Case {
 
 fn bytes_clone() -> Case {
     let bytes = Bytes::from(vec![0_u8; 128]);
-    // The first clone makes the buffer a shared one.
+    // The first clone promotes the buffer to its reference-counted representation.
     let shared = bytes.clone();
     Case::looped("Bytes clone and drop", MANY, move |turns| {
         for _ in 0..turns {
@@ -117,7 +117,7 @@ fn mutex() -> Case {
     let mutex = Mutex::new(0_u64);
     Case::looped("uncontended Mutex", MANY, move |turns| {
         for _ in 0..turns {
-            let mut guard = black_box(&mutex).lock().expect("no holder panics");
+            let mut guard = black_box(&mutex).lock().expect("the lock should not be poisoned");
             *guard += 1;
         }
     })

@@ -1,4 +1,4 @@
-//! Floors of two threads.
+//! The baseline costs of synchronizing two threads.
 
 use std::hint::{black_box, spin_loop};
 use std::sync::Condvar;
@@ -10,7 +10,7 @@ use crossbeam_utils::CachePadded;
 
 use crate::runner::{Case, Effort, Metric, Sample, together};
 
-/// All of them.
+/// Returns the contention and wake-up cases.
 pub(super) fn cases() -> Vec<Case> {
     vec![
         Case::new("contended fetch_add, two threads", contended).documented(Metric::Cpu, 8.0),
@@ -39,9 +39,9 @@ fn contended(effort: Effort) -> Sample {
     together(2 * each, vec![Box::new(body), Box::new(body)])
 }
 
-/// How a thread waits for its turn, and passes it on.
+/// A strategy for waiting on the other thread and waking it.
 trait Waiting: Sync {
-    /// Waits a moment, for the `tries`-th time this turn.
+    /// Waits once. `tries` is the number of previous waits for this turn.
     fn wait(&self, tries: u32);
     fn wake(&self, other: &Thread);
 }
@@ -50,7 +50,7 @@ struct Spinning;
 
 impl Waiting for Spinning {
     fn wait(&self, tries: u32) {
-        // Where both threads share a core, the other one must run.
+        // Yield occasionally, in case both threads share a core.
         if tries % 1024 == 1023 { thread::yield_now() } else { spin_loop() }
     }
 
@@ -69,24 +69,24 @@ impl Waiting for Parking {
     }
 }
 
-/// Two threads take turns; an operation is one turn, so that a message there and back is two.
+/// Times two threads that take turns. One operation is one turn, so a round trip counts as two.
 fn ping_pong(turns: u64, waiting: &impl Waiting) -> Sample {
     let turn = CachePadded::new(AtomicU64::new(0));
     let (to_even, even) = mpsc::channel::<Thread>();
     let (to_odd, odd) = mpsc::channel::<Thread>();
     let turn = &turn;
     let body = move |parity: u64, tell: mpsc::Sender<Thread>, told: mpsc::Receiver<Thread>| {
-        tell.send(thread::current()).expect("the other thread listens");
-        let other = told.recv().expect("the other thread has told");
+        tell.send(thread::current()).expect("the receiver should be alive");
+        let other = told.recv().expect("the other thread should send its handle");
         let mut tries = 0;
         loop {
-            // Acquire: sees what the other thread did in its turn.
+            // Acquire: pairs with the other thread's Release at the end of its turn.
             let now = turn.load(Ordering::Acquire);
             if now >= turns {
                 break;
             }
             if now % 2 == parity {
-                // Release: hands the turn over; only its holder stores.
+                // Release: passes the turn. Only the thread whose turn it is writes the counter.
                 turn.store(now + 1, Ordering::Release);
                 waiting.wake(&other);
                 tries = 0;

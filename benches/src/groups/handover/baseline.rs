@@ -1,8 +1,9 @@
-//! Batches over a `SegQueue`: the plain way to batch, which ours must beat.
+//! A simple batching executor over a `SegQueue`, as a baseline for `BatchingExecutor`.
 //!
-//! A producer pushes its task, passes a fence and looks at a flag; whoever raises the flag submits one batch. A batch takes at most
-//! [`MAX_ITEMS`] tasks, lowers the flag, passes a fence and looks at the queue again. The fences order each side's write before its
-//! look at the other's: one of the two sees the other, and no task stays behind.
+//! A producer pushes its task, issues a fence and checks the `scheduled` flag. The thread that sets the flag
+//! submits a batch. The batch handles up to [`MAX_ITEMS`] tasks, clears the flag, issues a fence and rechecks
+//! the queue. The fences order each side's write before its read, so at least one side sees the other's write
+//! and no task is stranded.
 
 use std::sync::atomic::{AtomicBool, Ordering, fence};
 use std::sync::{Mutex, PoisonError};
@@ -14,14 +15,14 @@ use folio_sync::{Arc, Job, SerialExecutor, SharedJob};
 use super::delegate::{Counted, MutexDelegate, MutexWorker};
 use super::{Open, Peer, Sink, Task, ours};
 
-/// Tasks a batch.
+/// Maximum tasks per batch.
 const MAX_ITEMS: usize = 1024;
 
-/// The queue, its flag and its handler; as a job it is one batch.
+/// The executor's shared state. Running it as a job processes one batch.
 pub(super) struct Batched<E> {
     queue: SegQueue<Task>,
     scheduled: AtomicBool,
-    /// Taken once a batch, by the one batch that runs.
+    /// Locked once per batch. Only one batch runs at a time.
     sink: Mutex<Sink>,
     delegate: E,
 }
@@ -33,9 +34,10 @@ impl<E: SerialExecutor + 'static> Batched<E> {
 
     /// Submits a batch unless one is submitted or running.
     fn schedule(&self, this: &Arc<dyn SharedJob>) {
-        // Relaxed load: the fence before this call orders it. AcqRel: whoever raises the flag sees what the last batch did.
+        // Relaxed load: the caller's fence orders it. AcqRel: the thread that sets the flag sees the previous
+        // batch's writes.
         if !self.scheduled.load(Ordering::Relaxed) && !self.scheduled.swap(true, Ordering::AcqRel) {
-            self.delegate.submit(Job::shared(Arc::clone(this))).expect("the delegate takes every batch");
+            self.delegate.submit(Job::shared(Arc::clone(this))).expect("the delegate should be open");
         }
     }
 }
@@ -48,9 +50,9 @@ impl<E: SerialExecutor + 'static> SharedJob for Batched<E> {
             sink.handle(task);
         }
         drop(sink);
-        // Release: pairs with the next holder's AcqRel.
+        // Release: pairs with the AcqRel swap in `schedule`.
         self.scheduled.store(false, Ordering::Release);
-        // SeqCst: orders the lowered flag before the look at the queue; pairs with the fence in `send`.
+        // SeqCst: orders clearing the flag before checking the queue. Pairs with the fence in `send`.
         fence(Ordering::SeqCst);
         if !self.queue.is_empty() {
             self.schedule(this);
@@ -60,7 +62,7 @@ impl<E: SerialExecutor + 'static> SharedJob for Batched<E> {
     fn abandoned(&self, _: &Arc<dyn SharedJob>) {}
 }
 
-/// A producer's end.
+/// A producer's handle for submitting tasks.
 pub(super) struct Sender<E> {
     batched: Arc<Batched<E>>,
     job: Arc<dyn SharedJob>,
@@ -76,7 +78,7 @@ impl<E: SerialExecutor + 'static> Sender<E> {
     #[inline]
     fn send(&self, task: Task) {
         self.batched.queue.push(task);
-        // SeqCst: orders the push before the look at the flag; pairs with the fence in `run`.
+        // SeqCst: orders the push before checking the flag. Pairs with the fence in `run`.
         fence(Ordering::SeqCst);
         self.batched.schedule(&self.job);
     }
@@ -88,7 +90,7 @@ impl<E> Clone for Sender<E> {
     }
 }
 
-/// Over a worker with a mutex and a condition variable.
+/// Runs the baseline on a worker that uses a mutex and a condition variable.
 #[derive(Debug)]
 pub(super) struct OverMutex;
 
@@ -116,7 +118,7 @@ impl Peer for OverMutex {
     }
 }
 
-/// Over a worker of the ordered executor, as ours.
+/// Runs the baseline on an `OrderedExecutor` worker, as in the `BatchingExecutor` case.
 #[derive(Debug)]
 pub(super) struct OverOrdered;
 

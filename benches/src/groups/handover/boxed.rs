@@ -1,4 +1,4 @@
-//! A boxed job a task.
+//! Peers that allocate one boxed job per task.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
@@ -6,14 +6,14 @@ use std::thread;
 
 use super::{Open, Peer, Sink, Task};
 
-/// A boxed closure, which needs no lock to reach the handler.
+/// A job that receives the handler as an argument, so it needs no lock to access it.
 type BoxedJob = Box<dyn FnOnce(&mut Sink) + Send>;
 
 fn boxed(task: Task) -> BoxedJob {
     Box::new(move |sink| sink.handle(task))
 }
 
-/// Starts the thread that runs jobs until the last task.
+/// Spawns a thread that runs jobs until all tasks are handled. Returns a closure that joins it.
 fn run_all(
     mut sink: Sink,
     mut next: impl FnMut() -> BoxedJob + Send + 'static,
@@ -24,12 +24,12 @@ fn run_all(
         }
     });
     Box::new(move || {
-        consumer.join().expect("the consumer does not panic");
+        consumer.join().expect("the consumer panicked");
         None
     })
 }
 
-/// The queue of a plain executor: one lock and one wake-up a job.
+/// A simple job queue that locks and notifies on every push.
 #[derive(Default)]
 pub(super) struct JobQueue {
     jobs: Mutex<VecDeque<BoxedJob>>,
@@ -82,14 +82,14 @@ impl Peer for Crossbeam {
 
     fn open(sink: Sink, producers: u64) -> Open<Self::Sender> {
         let (sender, receiver) = crossbeam_channel::unbounded::<BoxedJob>();
-        let close = run_all(sink, move || receiver.recv().expect("a producer holds the other end"));
+        let close = run_all(sink, move || receiver.recv().expect("the channel closed early"));
         Open { senders: (0..producers).map(|_| sender.clone()).collect(), close }
     }
 
     #[inline]
     fn send(sender: &mut Self::Sender, task: Task) {
         if sender.send(boxed(task)).is_err() {
-            unreachable!("the consumer takes every task");
+            unreachable!("the consumer exited early");
         }
     }
 }

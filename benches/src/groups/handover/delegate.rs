@@ -1,4 +1,4 @@
-//! Serial executors under the batched peers.
+//! The delegate executors that run the batches.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -38,7 +38,7 @@ impl Shared {
     }
 }
 
-/// One thread and a queue behind a mutex and a condition variable.
+/// A worker thread whose queue uses a mutex and a condition variable.
 pub(super) struct MutexWorker {
     shared: Arc<Shared>,
     thread: JoinHandle<()>,
@@ -57,16 +57,16 @@ impl MutexWorker {
         Self { shared, thread }
     }
 
-    /// What jobs are submitted by.
+    /// Returns a handle for submitting jobs.
     pub(super) fn handle(&self) -> MutexDelegate {
         MutexDelegate { shared: Arc::clone(&self.shared), thread: self.thread.thread().id() }
     }
 
-    /// Runs what is queued and ends the thread.
+    /// Closes the queue and joins the thread once it has run the queued jobs.
     pub(super) fn close(self) {
         self.shared.lock().closed = true;
         self.shared.filled.notify_one();
-        self.thread.join().expect("a job of a benchmark does not panic");
+        self.thread.join().expect("a job panicked");
     }
 }
 
@@ -96,7 +96,7 @@ impl SerialExecutor for MutexDelegate {
     }
 }
 
-/// Counts what is submitted to another executor.
+/// An executor wrapper that counts submissions.
 #[derive(Clone)]
 pub(super) struct Counted<E> {
     inner: E,
@@ -104,12 +104,12 @@ pub(super) struct Counted<E> {
 }
 
 impl<E> Counted<E> {
-    /// Counts the submissions to `inner`.
+    /// Wraps `inner`, starting the count at 0.
     pub(super) fn new(inner: E) -> Self {
         Self { inner, submissions: Arc::default() }
     }
 
-    /// The count, to read after `self` has been given away.
+    /// Returns the shared counter, which remains readable after `self` is moved.
     pub(super) fn counter(&self) -> Arc<AtomicU64> {
         Arc::clone(&self.submissions)
     }

@@ -1,7 +1,7 @@
-//! One task submitted to an idle executor, until it runs.
+//! Benchmarks of the latency from submitting a task to an idle executor until the task runs.
 //!
-//! The driver sleeps a moment, so that the consumer has given up spinning and is parked, then takes the time, submits and spins until
-//! the task has run. The task takes the time again: what lies between is the latency of a wake-up, with the way there.
+//! The benchmark thread sleeps until the consumer has parked, submits a timestamp, and spins until the task
+//! reports the elapsed time. The result includes both the submission and the wake-up.
 
 use std::hint::spin_loop;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,22 +16,22 @@ use crate::runner::{Against, Block, Case, Effort, Metric, Row, Sample, Target, t
 
 const BLOCK: &str = "one task to an idle executor";
 
-/// Longer than any of the executors spins before it parks.
+/// The pause between tasks, longer than any of the executors spins before parking.
 const IDLE: Duration = Duration::from_millis(1);
 
-/// Where a task says how long it took to reach the consumer.
+/// A slot through which the consumer reports a task's latency.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Arrival(Arc<AtomicU64>);
 
 impl Arrival {
-    /// The task, run by the consumer.
+    /// Records the time elapsed since `submitted`. Called by the consumer.
     pub(super) fn arrived(&self, submitted: Instant) {
         let nanoseconds = u64::try_from(submitted.elapsed().as_nanos()).unwrap_or(u64::MAX).max(1);
-        // Release: the driver goes on; pairs with its Acquire.
+        // Release: pairs with the Acquire in `wait`.
         self.0.store(nanoseconds, Ordering::Release);
     }
 
-    /// Waits for the task.
+    /// Waits for the task to run and returns its latency in nanoseconds.
     fn wait(&self) -> u64 {
         let mut tries = 0_u32;
         loop {
@@ -48,10 +48,10 @@ impl Arrival {
     }
 }
 
-/// Submits one task after the other to an executor that has become idle.
+/// Submits tasks one at a time, letting the executor go idle before each. Returns the p50 and p99 latency.
 pub(super) fn measure(effort: Effort, arrival: &Arrival, mut submit: impl FnMut(Instant)) -> Sample {
     let mut histogram = Histogram::<u64>::new_with_bounds(1, 60_000_000_000, 3)
-        .expect("these bounds and three digits are valid");
+        .expect("the histogram bounds and precision should be valid");
     for _ in 0..effort.pick(300, 5) {
         thread::sleep(IDLE);
         submit(Instant::now());
@@ -61,7 +61,7 @@ pub(super) fn measure(effort: Effort, arrival: &Arrival, mut submit: impl FnMut(
     Sample::new().with(Metric::P50, at(0.5)).with(Metric::P99, at(0.99))
 }
 
-/// Drains a channel of submission times until it is closed.
+/// Builds a latency case for a channel that a dedicated thread drains.
 macro_rules! channel {
     ($name:expr, $open:expr) => {
         Case::new($name, |effort| {
@@ -73,15 +73,16 @@ macro_rules! channel {
                     tell.arrived(submitted);
                 }
             });
-            let sample = measure(effort, &arrival, |now| sender.send(now).expect("the consumer listens"));
+            let sample =
+                measure(effort, &arrival, |now| sender.send(now).expect("the consumer exited early"));
             drop(sender);
-            consumer.join().expect("the consumer does not panic");
+            consumer.join().expect("the consumer panicked");
             sample
         })
     };
 }
 
-/// The latency rows.
+/// Returns the block of wake-up latencies.
 pub(super) fn block() -> Block {
     Block::new(
         BLOCK,
@@ -95,12 +96,12 @@ pub(super) fn block() -> Block {
     )
 }
 
-/// What is asked of them.
+/// Returns the p50 and p99 latency targets, relative to crossfire.
 pub(super) fn targets() -> Vec<Target> {
     [(Metric::P50, "p50"), (Metric::P99, "p99")]
         .map(|(metric, label)| {
             Target::lower(
-                format!("{BLOCK}, {label}, of {CROSSFIRE}"),
+                format!("{BLOCK}, {label} vs {CROSSFIRE}"),
                 Row::case(BLOCK, OURS),
                 Against::Row(Row::case(BLOCK, CROSSFIRE)),
                 metric,

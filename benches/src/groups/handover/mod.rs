@@ -1,14 +1,20 @@
-//! Handing tasks to one consumer: CPU a task, and the latency of a single one.
+//! Benchmarks of the CPU time and latency of handing tasks to a single consumer.
 //!
-//! # The workload
-//! Producer threads, started once a trial, hand over empty tasks of 24 bytes as fast as they can; a trial ends when the consumer has
-//! handled the last. CPU a task is the CPU time of the whole process over the number of tasks. *Unbounded*: producers never wait.
-//! *512 outstanding*: all producers together have at most 512 tasks that were not handled, an equal share each; a producer at its
-//! share spins a little and then yields. Every way to hand over has the same producers, tasks, windows and handler.
+//! # Workload
 //!
-//! # The peers
-//! *Boxed*: a boxed closure a task, over a mutex and a condition variable or a channel. *Typed*: a channel of tasks, drained by a thread
-//! of its own. *Batched*: tasks by value in a queue, and one submission a batch to a serial executor.
+//! Each trial spawns producer threads that submit 24-byte no-op tasks as fast as possible, and ends when the
+//! consumer has handled the last one. The result is the process's CPU time divided by the number of tasks.
+//! All implementations use the same producers, tasks, flow control and handler.
+//!
+//! - `unbounded`: producers never wait.
+//! - `512 outstanding`: at most 512 tasks are in flight, divided equally among the producers. A producer at
+//!   its limit spins briefly and then yields.
+//!
+//! # Peers
+//!
+//! - `boxed`: one boxed closure per task, sent through a locked queue or a channel.
+//! - `typed`: a channel of tasks, drained by a dedicated thread.
+//! - `batched`: a queue of tasks, with one submission to a serial executor per batch.
 
 mod baseline;
 mod boxed;
@@ -23,7 +29,7 @@ pub use trial::{Open, Peer, Regime, Setting, Sink, Task, trial};
 use super::floors;
 use crate::runner::{Against, Block, Case, Group, Metric, Row, Sample, Target};
 
-/// Our case's name.
+/// The case names.
 const OURS: &str = "BatchingExecutor";
 const CROSSBEAM: &str = "typed crossbeam-channel";
 const CROSSFIRE: &str = "typed crossfire";
@@ -35,10 +41,10 @@ const BOXED_CROSSBEAM: &str = "boxed, crossbeam-channel";
 const SEGQUEUE: &str = "batched SegQueue, Mutex delegate";
 const SEGQUEUE_ORDERED: &str = "batched SegQueue, OrderedExecutor";
 
-/// Peers from which the best typed channel is taken.
+/// The typed channels. The target for the mean CPU time compares with the fastest of them.
 const TYPED: [&str; 5] = [KANAL, CROSSFIRE, CROSSBEAM, STD_MPSC, FLUME];
 
-/// Documented CPU nanoseconds a task on the reference machine, in the order of [`Setting::ALL`].
+/// Reference CPU times per task, in nanoseconds and in the order of [`Setting::ALL`].
 const DOCUMENTED: [(&str, [f64; 8]); 8] = [
     (KANAL, [25.0, 26.0, 48.0, 131.0, 151.0, 368.0, 238.0, 297.0]),
     (CROSSFIRE, [90.0, 82.0, 83.0, 131.0, 182.0, 116.0, 107.0, 246.0]),
@@ -50,7 +56,7 @@ const DOCUMENTED: [(&str, [f64; 8]); 8] = [
     (SEGQUEUE, [103.0, 85.0, 83.0, 117.0, 161.0, 168.0, 146.0, 212.0]),
 ];
 
-/// The hand-over rows.
+/// Returns the `handover` group.
 pub fn group() -> Group {
     let mut blocks: Vec<Block> = Setting::ALL
         .iter()
@@ -62,10 +68,10 @@ pub fn group() -> Group {
     Group { name: "handover", blocks, targets: targets(), floor: Some(floors::scale_floor()) }
 }
 
-/// A trial of one way to hand over, of about so many tasks.
+/// A function that runs one trial, given a setting and an approximate number of tasks.
 pub type Run = fn(Setting, u64) -> Sample;
 
-/// Every way to hand over.
+/// All implementations, by case name.
 const WAYS: [(&str, Run); 10] = [
     (OURS, trial::<ours::Batching>),
     (KANAL, trial::<typed::Kanal>),
@@ -79,7 +85,7 @@ const WAYS: [(&str, Run); 10] = [
     (SEGQUEUE_ORDERED, trial::<baseline::OverOrdered>),
 ];
 
-/// The ways that are worth exploring in another harness.
+/// Returns the implementations that the Criterion benchmark runs.
 pub fn explored() -> impl Iterator<Item = (&'static str, Run)> {
     WAYS.into_iter().filter(|(name, _)| [OURS, KANAL, CROSSFIRE, CROSSBEAM, SEGQUEUE_ORDERED].contains(name))
 }
@@ -101,7 +107,7 @@ fn targets() -> Vec<Target> {
     let best = Against::BestOf(TYPED.iter().map(|name| mean(name)).collect());
     let saturated = Setting { producers: 8, regime: Regime::Unbounded }.name();
     let mut targets = vec![Target::lower(
-        "mean of eight settings, of the best typed channel's",
+        "mean of eight settings vs the best typed channel",
         mean(OURS),
         best,
         Metric::Cpu,
@@ -111,7 +117,7 @@ fn targets() -> Vec<Target> {
     for setting in Setting::ALL {
         let name = setting.name();
         targets.push(Target::lower(
-            format!("{name}, of {CROSSBEAM}"),
+            format!("{name} vs {CROSSBEAM}"),
             Row::case(&name, OURS),
             Against::Row(Row::case(&name, CROSSBEAM)),
             Metric::Cpu,
@@ -120,7 +126,7 @@ fn targets() -> Vec<Target> {
         ));
     }
     targets.push(Target::lower(
-        format!("{saturated}, of {BOXED_MUTEX}"),
+        format!("{saturated} vs {BOXED_MUTEX}"),
         Row::case(&saturated, OURS),
         Against::Row(Row::case(&saturated, BOXED_MUTEX)),
         Metric::Cpu,
@@ -128,7 +134,7 @@ fn targets() -> Vec<Target> {
         0.15,
     ));
     targets.push(Target::lower(
-        "allocations a task, the worst setting",
+        "allocations per task, worst setting",
         Row::Worst(OURS.into()),
         Against::Nothing,
         Metric::Allocations,

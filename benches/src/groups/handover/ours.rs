@@ -1,4 +1,4 @@
-//! Ours: batches over one worker of an ordered executor, with the default settings of both.
+//! Runs `BatchingExecutor` on one `OrderedExecutor` worker, both with default settings.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -11,15 +11,15 @@ use super::latency::{Arrival, measure};
 use super::{Open, Peer, Sink, Task};
 use crate::runner::{Effort, Sample};
 
-/// One worker thread.
+/// Returns a pool with one worker thread.
 pub(super) fn pool() -> OrderedExecutor {
-    OrderedExecutor::builder().name("bench").threads(1).build().expect("the system starts one more thread")
+    OrderedExecutor::builder().name("bench").threads(1).build().expect("failed to spawn a thread")
 }
 
-/// Ends the pool when everything has run.
+/// Joins the pool and asserts that every job ran.
 pub(super) fn end(pool: OrderedExecutor) {
-    let unrun = pool.join().expect("the driver is no worker");
-    assert!(unrun.is_empty(), "a graceful end runs everything");
+    let unrun = pool.join().expect("`join` should not be called from a worker");
+    assert!(unrun.is_empty(), "a graceful shutdown should run every job");
 }
 
 /// [`BatchingExecutor`] over a worker of [`OrderedExecutor`].
@@ -49,11 +49,11 @@ impl Peer for Batching {
 
     #[inline]
     fn send(sender: &mut Self::Sender, task: Task) {
-        sender.submit(task).expect("an open executor takes every task");
+        sender.submit(task).expect("the executor should be open");
     }
 }
 
-/// A trial of the latency rows.
+/// Runs one trial of the wake-up latency and returns its percentiles.
 pub(super) fn latency(effort: Effort) -> Sample {
     let pool = pool();
     let arrival = Arrival::default();
@@ -61,8 +61,7 @@ pub(super) fn latency(effort: Effort) -> Sample {
     let batching = BatchingExecutor::builder(move |submitted: Instant| tell.arrived(submitted))
         .build(pool.worker("latency").clone())
         .expect("the default settings are valid");
-    let sample =
-        measure(effort, &arrival, |now| batching.submit(now).expect("an open executor takes every task"));
+    let sample = measure(effort, &arrival, |now| batching.submit(now).expect("the executor should be open"));
     drop(batching);
     end(pool);
     sample

@@ -1,4 +1,4 @@
-//! One trial: producers, windows, the consumer's handler, and the marks.
+//! Runs one handover trial: producer threads, flow control, the task handler and timing.
 
 use std::fmt;
 use std::hint::{black_box, spin_loop};
@@ -10,7 +10,7 @@ use crossbeam_utils::CachePadded;
 
 use crate::runner::{Mark, Metric, Sample, sample_between, to_f64};
 
-/// An empty task of 24 bytes.
+/// A 24-byte no-op task.
 #[derive(Clone, Copy, Debug)]
 pub struct Task {
     producer: u64,
@@ -21,18 +21,18 @@ pub struct Task {
 /// Whether producers wait for the consumer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Regime {
-    /// They never do.
+    /// Producers never wait.
     Unbounded,
-    /// All together have at most 512 unhandled tasks.
+    /// At most 512 tasks are in flight across all producers.
     Outstanding512,
 }
 
-/// How many producers, and whether they wait.
+/// The producer count and flow control of a trial.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Setting {
-    /// Producer threads; a divisor of 512.
+    /// The number of producer threads, which must divide 512.
     pub producers: u64,
-    /// Whether they wait.
+    /// The limit on tasks in flight.
     pub regime: Regime,
 }
 
@@ -49,7 +49,7 @@ impl Setting {
         Self { producers: 64, regime: Regime::Outstanding512 },
     ];
 
-    /// What the table calls it.
+    /// Returns the block name used in reports and filters.
     pub fn name(self) -> String {
         let regime = match self.regime {
             Regime::Unbounded => "unbounded",
@@ -59,12 +59,12 @@ impl Setting {
         format!("{} producer{plural}, {regime}", self.producers)
     }
 
-    /// Tasks of a full trial.
+    /// Returns the number of tasks in a full trial.
     pub fn tasks(self) -> u64 {
         400_000
     }
 
-    /// Unhandled tasks that each producer may have.
+    /// Returns the maximum number of in-flight tasks per producer, or `None` if unbounded.
     fn window(self) -> Option<u64> {
         match self.regime {
             Regime::Unbounded => None,
@@ -73,10 +73,10 @@ impl Setting {
     }
 }
 
-/// How many tasks of each producer were handled; a word each, written by the consumer alone.
+/// The number of handled tasks per producer. Only the consumer writes the counters.
 type Handled = Arc<[CachePadded<AtomicU64>]>;
 
-/// The consumer's side of a trial: the handler of all tasks.
+/// The task handler, which runs on the consumer thread.
 #[derive(Debug)]
 pub struct Sink {
     left: u64,
@@ -93,28 +93,28 @@ impl Sink {
         if let Some(handled) = &self.handled
             && let Some(word) = usize::try_from(task.producer).ok().and_then(|producer| handled.get(producer))
         {
-            // Release: the producer may go on; pairs with its Acquire.
+            // Release: advances the producer's window. Pairs with the Acquire in `Credit::wait`.
             word.store(task.sequence + 1, Ordering::Release);
         }
         self.left -= 1;
         if self.left == 0 {
-            // The trial is over at this mark; telling it is not measured. The driver is there until it hears this.
+            // The measurement ends before the send, which cannot fail because `trial` waits for it.
             let _ = self.finish.send((Mark::now(), self.sum));
         }
     }
 
-    /// Whether the last task has been handled.
+    /// Returns `true` if all tasks have been handled.
     #[inline]
     pub fn is_finished(&self) -> bool {
         self.left == 0
     }
 }
 
-/// A hand-over that is ready for its producers.
+/// The handles of a running consumer.
 pub struct Open<S> {
-    /// The sending ends, one a producer.
+    /// One sender per producer.
     pub senders: Vec<S>,
-    /// Ends the consumer after the last task; how many batches it had, where that is counted.
+    /// Stops the consumer after the last task. Returns the number of batches, if they are counted.
     pub close: Box<dyn FnOnce() -> Option<u64>>,
 }
 
@@ -124,22 +124,25 @@ impl<S> fmt::Debug for Open<S> {
     }
 }
 
-/// One way to hand tasks to a consumer.
+/// An implementation of task handover from several producers to one consumer.
 pub trait Peer {
-    /// What a producer sends by.
+    /// A producer's handle for submitting tasks.
     type Sender: Send + 'static;
 
-    /// Starts the consumer, which calls `sink` for each task.
+    /// Starts a consumer that passes each task to `sink`, and returns its handles.
     fn open(sink: Sink, producers: u64) -> Open<Self::Sender>;
 
-    /// Hands a task over.
+    /// Submits `task` to the consumer.
     fn send(sender: &mut Self::Sender, task: Task);
 }
 
-/// Hands about this many tasks over and measures until the last one has been handled.
+/// Submits `tasks` tasks, waits until all are handled, and returns the cost per task.
+///
+/// The count is rounded up to a multiple of the number of producers.
 ///
 /// # Panics
-/// When a task was lost or handled twice.
+///
+/// Panics if the checksum shows that a task was lost or handled twice.
 pub fn trial<P: Peer>(setting: Setting, tasks: u64) -> Sample {
     let each = tasks.div_ceil(setting.producers);
     let total = each * setting.producers;
@@ -174,9 +177,9 @@ pub fn trial<P: Peer>(setting: Setting, tasks: u64) -> Sample {
 
     let start = Mark::now();
     start_line.wait();
-    let (end, sum) = finished.recv().expect("the consumer ends after the last task");
+    let (end, sum) = finished.recv().expect("the consumer should handle every task");
     for producer in producers {
-        producer.join().expect("a producer does not panic");
+        producer.join().expect("a producer panicked");
     }
     let batches = (open.close)();
 
@@ -200,7 +203,7 @@ fn produce(count: u64, mut send: impl FnMut(u64)) {
     }
 }
 
-/// A producer's view of how far it may go.
+/// A producer's flow control window.
 struct Credit<'a> {
     limit: u64,
     window: u64,
@@ -209,11 +212,12 @@ struct Credit<'a> {
 
 impl<'a> Credit<'a> {
     fn new(window: u64, handled: &'a Handled, producer: u64) -> Self {
-        let place = usize::try_from(producer).expect("a producer's number is small");
+        let place = usize::try_from(producer).expect("the producer index should fit in usize");
         Self { limit: window, window, handled: &handled[place] }
     }
 
-    /// Waits until task `sequence` is inside the window; looks at the shared word only at the window's end.
+    /// Waits until task `sequence` is inside the window. Reads the shared counter only if the window is
+    /// exhausted.
     #[inline]
     fn wait(&mut self, sequence: u64) {
         const SPINS: u32 = 64;

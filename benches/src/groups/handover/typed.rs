@@ -1,11 +1,11 @@
-//! Typed channels, each drained by a thread of its own.
+//! Peers that send tasks by value through a channel to a dedicated thread.
 
 use std::sync::mpsc;
 use std::thread;
 
 use super::{Open, Peer, Sink, Task};
 
-/// Starts the thread that drains a channel until the last task.
+/// Spawns a thread that receives until all tasks are handled. Returns a closure that joins it.
 pub(super) fn drain(
     mut sink: Sink,
     mut next: impl FnMut() -> Task + Send + 'static,
@@ -17,7 +17,7 @@ pub(super) fn drain(
         }
     });
     Box::new(move || {
-        consumer.join().expect("the consumer does not panic");
+        consumer.join().expect("the consumer panicked");
         None
     })
 }
@@ -33,36 +33,36 @@ macro_rules! typed_channel {
 
             fn open(sink: Sink, producers: u64) -> Open<Self::Sender> {
                 let (sender, receiver) = $open;
-                // The senders are all there before the first task: the channel is not closed while a task is awaited.
-                let close = drain(sink, move || receiver.recv().expect("a producer holds the other end"));
+                // Each sender lives until it has sent its tasks, so `recv` cannot fail before the last task.
+                let close = drain(sink, move || receiver.recv().expect("the channel closed early"));
                 Open { senders: (0..producers).map(|_| sender.clone()).collect(), close }
             }
 
             #[inline]
             fn send(sender: &mut Self::Sender, task: Task) {
-                sender.send(task).expect("the consumer takes every task");
+                sender.send(task).expect("the consumer exited early");
             }
         }
     };
 }
 
 typed_channel!(
-    /// A ring behind a spinning lock.
+    /// The kanal channel: a ring buffer protected by a spin lock.
     Kanal, kanal::Sender<Task>, kanal::unbounded::<Task>()
 );
 typed_channel!(
-    /// Linked blocks, one consumer.
+    /// The crossfire channel: linked blocks with a single consumer.
     Crossfire, crossfire::MTx<crossfire::mpsc::List<Task>>, crossfire::mpsc::unbounded_blocking::<Task>()
 );
 typed_channel!(
-    /// Linked blocks, many consumers.
+    /// The crossbeam channel: linked blocks with multiple consumers.
     Crossbeam, crossbeam_channel::Sender<Task>, crossbeam_channel::unbounded::<Task>()
 );
 typed_channel!(
-    /// The standard library's.
+    /// The standard library's channel.
     StdMpsc, mpsc::Sender<Task>, mpsc::channel::<Task>()
 );
 typed_channel!(
-    /// A deque behind a lock.
+    /// The flume channel: a deque protected by a lock.
     Flume, flume::Sender<Task>, flume::unbounded::<Task>()
 );

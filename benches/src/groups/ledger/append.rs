@@ -1,7 +1,7 @@
-//! Appends of many threads, each with a few under way.
+//! Benchmarks of concurrent appends.
 //!
-//! Nobody reads: what is appended is confirmed, told, and not cached. Each thread has at most [`UNDER_WAY`] entries of 128 B that it has not been told of, as
-//! the producers of the whole system have, and sleeps when it has that many.
+//! There are no readers, and entries are not cached. Like the producers of the end-to-end scenarios, each
+//! thread has at most [`UNDER_WAY`] appends of 128 bytes in flight. It parks at that limit.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -18,7 +18,7 @@ use crate::runner::{Block, Case, Effort, Mark, Sample, Target, sample_between};
 
 const THREADS: [usize; 4] = [1, 8, 64, 500];
 const UNDER_WAY: u64 = 40;
-/// Entries of a full trial, by where they are kept.
+/// The storage backend, name and entries per full trial of each block.
 const ENTRIES: [(Storage, &str, u64); 2] =
     [(Storage::Memory, "appends in memory", 2_000_000), (Storage::Synced, "appends, synced", 400_000)];
 
@@ -44,7 +44,7 @@ pub(super) fn targets() -> Vec<Target> {
         .collect()
 }
 
-/// One thread that appends.
+/// The completion count and wake-up state of an appending thread.
 #[derive(Debug)]
 pub(super) struct Producer {
     told: AtomicU64,
@@ -52,13 +52,14 @@ pub(super) struct Producer {
     thread: Thread,
 }
 
-/// Counts what a thread is told, and wakes it if it sleeps.
+/// An append sink that counts a producer's completions and unparks it if necessary.
 pub(super) struct Told;
 
 impl AppendSink<Arc<Producer>> for Told {
     fn appended(&self, producer: Arc<Producer>, result: Result<Position, AppendError>, _at: Instant) {
-        assert!(result.is_ok(), "nothing fails here");
-        // SeqCst, both, with those of the thread: it sees the count, or is seen to sleep.
+        assert!(result.is_ok(), "the append should succeed");
+        // SeqCst here and in `produce`: either the producer sees the new count, or this thread sees its
+        // `sleeps` flag.
         producer.told.fetch_add(1, Ordering::SeqCst);
         if producer.sleeps.load(Ordering::SeqCst) && producer.sleeps.swap(false, Ordering::SeqCst) {
             producer.thread.unpark();
@@ -66,7 +67,7 @@ impl AppendSink<Arc<Producer>> for Told {
     }
 }
 
-/// Appends so many entries on this thread, and waits until all of them are told.
+/// Appends `entries` entries from the calling thread and waits for all of them to complete.
 pub(super) fn produce(ledger: &ManagedLedger<Arc<Producer>>, payload: &Bytes, entries: u64) {
     let producer = Arc::new(Producer {
         told: AtomicU64::new(0),
@@ -90,7 +91,7 @@ pub(super) fn produce(ledger: &ManagedLedger<Arc<Producer>>, payload: &Bytes, en
 }
 
 fn trial(storage: Storage, threads: usize, entries: u64, effort: Effort) -> Sample {
-    // With few threads a synced entry takes its share of a sync.
+    // With few threads, each sync covers few entries, so shorten the trial.
     let slow = if storage == Storage::Synced && threads < 64 { 8 } else { 1 };
     let each = (effort.scale(entries) / slow).div_ceil(threads as u64);
     let world = World::open(storage, 0, effort, Told);

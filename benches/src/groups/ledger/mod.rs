@@ -1,9 +1,8 @@
-//! Managed ledgers: appends of many threads, readers at the tail, a reader that catches up.
+//! Benchmarks of managed ledgers: concurrent appends, tailing reads and catch-up reads.
 //!
-//! # The rows
-//! An operation of [append] is an entry that was told to be appended; of [read] one that a reader was given. In memory the stores are `MemoryStorage` and
-//! `MemoryMetadata`; synced they are a `FileStorage` and a `RedbMetadata` in a folder of their own. Ledgers roll at a million entries, and go when they are read, or
-//! when they are behind and nobody reads.
+//! One operation is one completed append, or one entry delivered to a reader. In-memory cases use
+//! `MemoryStorage` and `MemoryMetadata`. Synced cases use `FileStorage` and `RedbMetadata` in a temporary
+//! directory. Ledgers roll over at one million entries, and are trimmed once no cursor needs them.
 
 mod append;
 mod read;
@@ -12,7 +11,7 @@ mod world;
 pub(super) use self::world::{Storage, World, answer};
 use crate::runner::{Group, Metric, Row, Target};
 
-/// The rows of managed ledgers. Nothing is asked of them but to be seen: their gates are those of the whole system.
+/// Returns the `ledger` group. It has no gates: these paths are covered by the end-to-end targets.
 pub fn group() -> Group {
     let blocks = append::blocks().into_iter().chain([read::tail(), read::catch_up()]).collect();
     let mut targets: Vec<Target> = append::targets();
@@ -20,8 +19,8 @@ pub fn group() -> Group {
     Group { name: "ledger", blocks, targets, floor: None }
 }
 
-/// A row beside another one of its block.
+/// Returns a target that reports the throughput of `case` divided by that of `of`, without thresholds.
 fn beside(block: &str, case: &str, of: &str) -> Target {
-    let name = format!("{block}: {case}, of {of}");
+    let name = format!("{block}: {case} vs {of}");
     Target::shown(name, Row::case(block, case), Row::case(block, of), Metric::Rate)
 }

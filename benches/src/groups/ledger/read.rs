@@ -1,4 +1,4 @@
-//! Readers: at the tail, while a thread appends; and one that comes late, and catches up.
+//! Benchmarks of tailing reads during appends, and of catch-up reads of a backlog.
 
 use std::sync::Arc;
 use std::sync::mpsc::channel;
@@ -16,10 +16,10 @@ use crate::runner::{Block, Case, Effort, Mark, Sample, Target, sample_between};
 const TAIL: &str = "cached reads at the tail, beside a thread that appends";
 const CATCH_UP: &str = "catching up";
 const READERS: [usize; 2] = [1, 20];
-/// Entries that are appended in a full trial, and those of one read.
+/// Entries per full trial, and entries per read.
 const ENTRIES: u64 = 400_000;
 const BATCH: usize = 100;
-/// As much is cached as may be.
+/// The cache budget in bytes, large enough for all entries.
 const CACHED: u64 = 256 << 20;
 
 fn name(readers: usize) -> String {
@@ -48,7 +48,7 @@ pub(super) fn targets() -> Vec<Target> {
     ]
 }
 
-/// Reads until it has so many entries, and sleeps where there is nothing more.
+/// Reads and acknowledges `left` entries, parking whenever the cursor has caught up.
 fn follow(cursor: &ManagedCursor, mut left: u64) {
     let (tell, told) = channel();
     let mut buffer = Vec::new();
@@ -57,14 +57,13 @@ fn follow(cursor: &ManagedCursor, mut left: u64) {
             Wait::More => {
                 let tell = tell.clone();
                 cursor.read(BATCH, buffer, move |read: Result<Vec<Entry>, ReadError>| {
-                    // Whoever asked waits below.
                     let _ = tell.send(read);
                 });
-                buffer = told.recv().expect("it is answered").expect("nothing fails here");
-                assert!(!buffer.is_empty(), "there was more");
+                buffer = told.recv().expect("the callback should run").expect("the read should succeed");
+                assert!(!buffer.is_empty(), "a read after `Wait::More` should return entries");
                 left -= buffer.len() as u64;
                 buffer.clear();
-                cursor.mark_delete(cursor.position()).expect("it has been read");
+                cursor.mark_delete(cursor.position()).expect("the acknowledgement should succeed");
             }
             _ => thread::park(),
         }
@@ -82,12 +81,12 @@ fn at_the_tail(readers: usize, effort: Effort) -> Sample {
             scope.spawn(move || {
                 let reader = thread::current();
                 let cursor = ledger.cursor(Position::EARLIEST, move || reader.unpark());
-                begins.send(()).expect("the trial waits");
+                begins.send(()).expect("the receiver should be alive");
                 follow(&cursor, entries);
             });
         }
         for _ in 0..readers {
-            begin.recv().expect("a reader begins");
+            begin.recv().expect("every reader should start");
         }
         let start = Mark::now();
         produce(&world.ledger, &payload, entries);

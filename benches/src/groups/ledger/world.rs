@@ -1,4 +1,4 @@
-//! A managed ledger of a trial's own, and what it runs on.
+//! The per-trial fixture for managed ledger benchmarks.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -16,21 +16,23 @@ use folio_sync::timers::ThreadTimers;
 use crate::groups::storage::{Folder, open_store};
 use crate::runner::Effort;
 
-/// Where entries are kept.
+/// The storage backend of a trial.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::groups) enum Storage {
     Memory,
     Synced,
 }
 
-/// Waits for an answer, which is good.
+/// Starts `call`, blocks until it completes and returns its result. Panics if it fails.
 pub(in crate::groups) fn answer<R: Send + 'static, E: Unanswered + Debug + Send + 'static>(
     call: impl FnOnce(Done<R, E>),
 ) -> R {
-    wait(ask(call)).expect("nothing fails here")
+    wait(ask(call)).expect("the operation should succeed")
 }
 
-/// What is dropped last comes last: files after what writes to them.
+/// A managed ledger with its factory, workers and directory.
+///
+/// Fields drop in declaration order, so the directory outlives its writers.
 pub(in crate::groups) struct World<T: Send + 'static> {
     pub(in crate::groups) ledger: ManagedLedger<T>,
     factory: LedgerFactory,
@@ -39,12 +41,12 @@ pub(in crate::groups) struct World<T: Send + 'static> {
 }
 
 impl<T: Send + 'static> World<T> {
-    /// A new ledger, which caches so many bytes.
+    /// Opens a managed ledger with a cache budget of `cached` bytes that rolls over at one million entries.
     pub(super) fn open(storage: Storage, cached: u64, effort: Effort, sink: impl AppendSink<T>) -> Self {
         Self::of(1_000_000, storage, cached, effort, sink)
     }
 
-    /// The same, whose ledgers have so many entries each.
+    /// Opens a managed ledger with a cache budget of `cached` bytes and the given rollover size.
     pub(in crate::groups) fn of(
         max_entries_per_ledger: u64,
         storage: Storage,
@@ -52,20 +54,20 @@ impl<T: Send + 'static> World<T> {
         effort: Effort,
         sink: impl AppendSink<T>,
     ) -> Self {
-        let pool = OrderedExecutor::builder().threads(2).build().expect("threads can be started");
+        let pool = OrderedExecutor::builder().threads(2).build().expect("failed to spawn the workers");
         let [appends, evicts] = [0, 1].map(|thread| pool.workers()[thread].clone());
         let timers = Arc::new(ThreadTimers::new());
         let mut options = CacheOptions::default();
         options.budget = cached;
         let cache = CacheManager::new(options, evicts, Arc::clone(&timers), SystemClock::new());
-        let cache = cache.expect("the options are good");
+        let cache = cache.expect("the options should be valid");
         let workers = Workers::one(appends);
         let folder = (storage == Storage::Synced).then(Folder::create);
         let parts = match &folder {
             None => FactoryParts::new(MemoryStorage::new(), MemoryMetadata::new(), &cache, timers, workers),
             Some(folder) => {
                 let metadata = RedbMetadata::open(folder.path().join(METADATA_FILE), &RedbOptions::default());
-                let metadata = metadata.expect("the folder is new");
+                let metadata = metadata.expect("failed to create the store");
                 FactoryParts::new(open_store(folder, effort), metadata, &cache, timers, workers)
             }
         };
@@ -75,17 +77,17 @@ impl<T: Send + 'static> World<T> {
             min_roll_age: Duration::ZERO,
             ..LedgerOptions::default()
         };
-        let factory = LedgerFactory::new(options, parts).expect("the options are good");
+        let factory = LedgerFactory::new(options, parts).expect("the options should be valid");
         let ledger = answer(|done| factory.open("benchmark", sink, done));
         Self { ledger, factory, pool, _folder: folder }
     }
 
-    /// Another ledger beside it.
+    /// Opens and returns another managed ledger from the same factory.
     pub(in crate::groups) fn another(&self, name: &str, sink: impl AppendSink<T>) -> ManagedLedger<T> {
         answer(|done| self.factory.open(name, sink, done))
     }
 
-    /// Closes all, and waits until nothing runs any more.
+    /// Closes all ledgers, joins the workers and removes the directory.
     pub(in crate::groups) fn shut(self) {
         let Self { ledger, factory, pool, _folder: folder } = self;
         answer(|done| factory.shutdown(done));

@@ -1,8 +1,11 @@
-//! A reader beside a writer that keeps the disk busy.
+//! Benchmarks of reads while a writer saturates the disk.
 //!
-//! The writer appends a thousand entries of 128 B at a time, four such appends under way. With each that is confirmed the reader reads a thousand entries, a hundred at a
-//! time: the newest ones, or the first ones of the ledger; what was confirmed while it read it passes over. Rates are the writer's entries, times those of a read of a
-//! hundred. Each trial has a ledger of its own, and deletes the one before, unmeasured. The reader alone reads a ledger that nobody writes, without a pause.
+//! The writer keeps four appends in flight, each of 1,000 entries of 128 bytes. After a confirmation, the
+//! reader reads the newest or the first 1,000 entries of the ledger in batches of 100. Confirmations that
+//! arrive in the meantime are coalesced. In the reader-only case, it reads an idle ledger continuously.
+//!
+//! Rates count written entries, and latencies are per read of 100 entries. Before timing starts, each trial
+//! deletes the previous ledger and creates a new one.
 
 use std::sync::mpsc::{Receiver, channel};
 use std::thread;
@@ -19,20 +22,20 @@ use crate::runner::{Block, Case, Effort, Mark, Metric, Row, Sample, Target, samp
 
 const BLOCK: &str = "a reader beside a writer";
 
-/// Entries of an append and of a read, appends under way, appends of a full trial.
+/// Entries per append, entries per read, maximum appends in flight, and appends per full trial.
 const ENTRIES: i64 = 1_000;
 const READ: i64 = 100;
 const UNDER_WAY: usize = 4;
 const APPENDS: u64 = 300;
 
-/// Where a reader reads.
+/// The end of the ledger that the reader reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Place {
     Newest,
     First,
 }
 
-/// Who is there.
+/// Selects whether a case runs the writer, the reader or both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Who {
     Writer,
@@ -54,21 +57,21 @@ impl Who {
     }
 }
 
-/// The rows of writers and readers.
+/// Returns the block of writer-only, reader-only and concurrent cases.
 pub(super) fn block() -> Block {
     Block::new(BLOCK, Who::ALL.map(case).into())
 }
 
-/// What is shown of them.
+/// Returns targets that report the concurrent cases relative to each side alone, without thresholds.
 pub(super) fn targets() -> Vec<Target> {
     let row = |who: Who| Row::case(BLOCK, who.name());
     let mut targets = Vec::new();
     for (place, what) in [(Place::Newest, "newest"), (Place::First, "first")] {
         let both = row(Who::Both(place));
-        let name = format!("{BLOCK}, the {what} read: entries a second, of the writer alone");
+        let name = format!("{BLOCK}, reading the {what} entries: entries/s vs the writer alone");
         targets.push(Target::shown(name, both.clone(), row(Who::Writer), Metric::Rate));
         for (metric, label) in [(Metric::P50, "p50"), (Metric::P99, "p99")] {
-            let name = format!("{BLOCK}, the {what} read: {label} of a read, of the reader alone");
+            let name = format!("{BLOCK}, reading the {what} entries: read {label} vs the reader alone");
             targets.push(Target::shown(name, both.clone(), row(Who::Reader), metric));
         }
     }
@@ -80,7 +83,7 @@ struct Log {
     store: FileStorage,
     ledger: i64,
     payloads: Vec<Bytes>,
-    /// After the store, which is done with it then.
+    /// Declared last so that the store closes before its directory is removed.
     _folder: Folder,
 }
 
@@ -99,7 +102,7 @@ impl Log {
         wait(|done| self.store.create("benchmark", self.ledger, EPOCH, done));
     }
 
-    /// So many appends; `confirmed` hears of the last entry of each.
+    /// Makes `appends` appends and waits for them. Calls `confirmed` with the last entry ID of each.
     fn write(&self, appends: u64, confirmed: impl Fn(i64) + Clone + Send + 'static) {
         let mut under_way = Appends::new();
         for append in 0..appends.cast_signed() {
@@ -110,7 +113,7 @@ impl Log {
         under_way.finish();
     }
 
-    /// A thousand entries from this one on, each read timed.
+    /// Reads and verifies 1,000 entries starting at `from`, and records the latency of each batch.
     fn read(&self, from: i64, times: &mut Times) {
         for part in 0..ENTRIES / READ {
             let began = Instant::now();
@@ -123,7 +126,7 @@ impl Log {
         }
     }
 
-    /// Reads with each that is confirmed.
+    /// Reads after each confirmation until the channel closes, and returns the read latencies.
     fn follow(&self, place: Place, confirmed: &Receiver<i64>) -> Times {
         let mut times = Times::new();
         while let Ok(last) = confirmed.recv() {
@@ -169,12 +172,12 @@ fn trial(log: &Log, who: Who, effort: Effort) -> Sample {
             thread::scope(|scope| {
                 let reader = scope.spawn(|| log.follow(place, &{ confirmed }));
                 let start = Mark::now();
-                // Whoever follows is there until the last of these is gone.
+                // The send cannot fail: the reader runs until every sender is dropped.
                 log.write(appends, move |last| {
                     let _ = tell.send(last);
                 });
                 let sample = with_rate(sample_between(start, Mark::now(), operations));
-                reader.join().expect("the reader does not panic").add_to(sample)
+                reader.join().expect("the reader panicked").add_to(sample)
             })
         }
     }

@@ -1,9 +1,11 @@
-//! One writer that commits and waits until it is on disk.
+//! Benchmarks of a single writer that waits for each commit to become durable.
 //!
-//! An operation is an entry. A commit hands over a run of entries that follow the last one, in buffers that are there before the clock starts, and returns when all
-//! of them would survive a loss of power; each commit is timed for itself, too. An eighth more commits come first, unmeasured. Each trial writes a ledger of its own,
-//! and after it some entries are read again, unmeasured: they are what was put in. Where a log is trimmed, some trials come before the first one: what is used
-//! again has been used.
+//! One operation is one entry. A commit appends consecutive entries from preallocated buffers, and returns
+//! once they would survive a power loss. The latency of each commit is also recorded.
+//!
+//! Each trial writes a new ledger. It starts with an untimed warm-up of one eighth as many commits, and ends
+//! with an untimed check of a sample of the entries. Trimmed logs first run extra trials, so that the
+//! measured trials reuse space.
 
 use std::time::Instant;
 
@@ -13,37 +15,37 @@ use hdrhistogram::Histogram;
 use crate::groups::cache::Random;
 use crate::runner::{Case, Effort, Mark, Metric, Sample, sample_between, to_f64};
 
-/// Something that keeps the entries of ledgers.
+/// The common interface of the benchmarked stores.
 pub(super) trait Log: 'static {
-    /// A new one.
+    /// Creates an empty store.
     fn open(effort: Effort) -> Self;
 
-    /// Begins this ledger; what is in the others goes, if they are trimmed.
+    /// Starts writing to `ledger`. If `trimmed` is set, deletes the previous ledger first.
     fn begin(&mut self, ledger: i64, trimmed: bool);
 
-    /// Appends entries of the newest ledger, which it may keep; they are on disk when it returns.
+    /// Appends `entries` to the current ledger and blocks until they are durable. May empty the vector.
     fn commit(&mut self, first: i64, entries: &mut Vec<Bytes>);
 
-    /// An entry of the newest ledger; none if it cannot be had any more.
+    /// Returns an entry of the current ledger, or `None` if it is unavailable.
     fn read(&mut self, entry: i64) -> Option<Vec<u8>>;
 }
 
-/// What a commit is.
+/// The parameters of a commit workload.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Setting {
-    /// What the block is called.
+    /// The block name.
     pub(super) name: &'static str,
-    /// Of an entry.
+    /// Bytes per entry.
     pub(super) bytes: usize,
-    /// Of a commit.
+    /// Entries per commit.
     pub(super) entries: usize,
-    /// Of a full trial.
+    /// Commits per full trial.
     pub(super) commits: u64,
-    /// Whether each trial begins by deleting what the one before wrote.
+    /// Whether each trial first deletes the previous trial's entries.
     pub(super) trimmed: bool,
 }
 
-/// The key of an entry, in whose order entries are put in.
+/// Returns a big-endian key that sorts in append order.
 pub(super) fn key(ledger: i64, entry: i64) -> [u8; 16] {
     let mut key = [0; 16];
     key[..8].copy_from_slice(&ledger.to_be_bytes());
@@ -51,26 +53,26 @@ pub(super) fn key(ledger: i64, entry: i64) -> [u8; 16] {
     key
 }
 
-/// How many entries, as entries are numbered.
+/// Converts an entry count to the type of entry IDs.
 pub(super) fn count(entries: usize) -> i64 {
-    i64::try_from(entries).expect("entries are few")
+    i64::try_from(entries).expect("the entry count should fit in i64")
 }
 
-/// Different entries that cannot be compressed, each a buffer of its own.
+/// Returns `count` random, incompressible payloads of `bytes` bytes, each in its own buffer.
 pub(super) fn payloads(bytes: usize, count: usize) -> Vec<Bytes> {
     let mut random = Random::new(7);
     let mut one = || (0..bytes).map(|_| u8::try_from(random.below(256)).unwrap_or(0)).collect::<Vec<u8>>();
     (0..count).map(|_| Bytes::from(one())).collect()
 }
 
-/// The times of single operations.
+/// A histogram of latencies, in nanoseconds.
 pub(super) struct Times(Histogram<u64>);
 
 impl Times {
     pub(super) fn new() -> Self {
         Self(
             Histogram::new_with_bounds(1, 60_000_000_000, 3)
-                .expect("these bounds and three digits are valid"),
+                .expect("the histogram bounds and precision should be valid"),
         )
     }
 
@@ -78,14 +80,14 @@ impl Times {
         self.0.saturating_record(u64::try_from(began.elapsed().as_nanos()).unwrap_or(u64::MAX));
     }
 
-    /// A sample with the median and the 99th percentile.
+    /// Returns `sample` with the p50 and p99 latency added.
     pub(super) fn add_to(&self, sample: Sample) -> Sample {
         let at = |quantile| to_f64(self.0.value_at_quantile(quantile));
         sample.with(Metric::P50, at(0.5)).with(Metric::P99, at(0.99))
     }
 }
 
-/// A sample with operations a second, from its wall time.
+/// Returns `sample` with operations per second added, derived from its wall time.
 pub(in crate::groups) fn with_rate(sample: Sample) -> Sample {
     match sample.get(Metric::Wall) {
         Some(nanoseconds) if nanoseconds > 0.0 => sample.with(Metric::Rate, 1e9 / nanoseconds),
@@ -93,10 +95,10 @@ pub(in crate::groups) fn with_rate(sample: Sample) -> Sample {
     }
 }
 
-/// Trials before the first one of a log that is trimmed.
+/// The number of discarded warm-up trials for a trimmed log.
 const BEFORE: u64 = 3;
 
-/// The case of a log, which is opened when it first runs.
+/// Returns a case for the store `L`, which is opened in the first trial.
 pub(super) fn case<L: Log>(name: &'static str, setting: Setting) -> Case {
     let entries = payloads(setting.bytes, setting.entries);
     let mut log = None;
@@ -123,7 +125,7 @@ fn trial(log: &mut impl Log, entries: &[Bytes], commits: u64) -> Sample {
     let mut batches: Vec<_> = (0..before + commits).map(|_| entries.to_vec()).collect();
     let mut batches = batches.iter_mut();
     let mut commit = |times: Option<&mut Times>| {
-        let batch = batches.next().expect("there is one for each commit");
+        let batch = batches.next().expect("every commit should have a prepared batch");
         let began = Instant::now();
         log.commit(first, batch);
         if let Some(times) = times {
@@ -157,7 +159,7 @@ mod tests {
         assert!(keys.is_sorted());
     }
 
-    /// Keeps entries in memory.
+    /// An in-memory log.
     struct Kept(Vec<Bytes>, i64);
 
     impl Log for Kept {
@@ -171,7 +173,7 @@ mod tests {
         }
 
         fn commit(&mut self, first: i64, entries: &mut Vec<Bytes>) {
-            assert_eq!(first, count(self.0.len()), "they follow each other");
+            assert_eq!(first, count(self.0.len()), "entry IDs should be consecutive");
             self.0.append(entries);
         }
 

@@ -1,7 +1,8 @@
-//! Many ledgers that share one store.
+//! Benchmarks of many ledgers that share one store.
 //!
-//! An operation is an entry. Appends of ten entries of 128 B go to the ledgers in turn, a thousand of them under way; a sync serves all that came meanwhile. The
-//! ledgers stay, with all that was ever appended to them.
+//! One operation is one entry. Appends of ten 128-byte entries go to the ledgers round-robin, with 1,000
+//! appends in flight. Each sync covers all appends that arrived since the previous one. Nothing is deleted
+//! between trials.
 
 use bytes::Bytes;
 use folio_ledger::storage::{Append, Done, FileStorage, LogStorage};
@@ -16,7 +17,7 @@ const BLOCK: &str = "ledgers that share a store";
 
 const LEDGERS: [i64; 3] = [1, 100, 10_000];
 
-/// Entries of an append, appends under way, appends of a full trial.
+/// Entries per append, maximum appends in flight, and appends per full trial.
 const ENTRIES: usize = 10;
 const UNDER_WAY: usize = 1_000;
 const APPENDS: u64 = 20_000;
@@ -25,29 +26,29 @@ fn name(ledgers: i64) -> String {
     format!("{OURS}, {ledgers} ledgers")
 }
 
-/// The rows of one, a hundred and ten thousand ledgers.
+/// Returns the block of cases with 1, 100 and 10,000 ledgers.
 pub(super) fn block() -> Block {
     Block::new(BLOCK, LEDGERS.map(case).into())
 }
 
-/// What is shown of them.
+/// Returns targets that report throughput relative to one ledger, without thresholds.
 pub(super) fn targets() -> Vec<Target> {
     LEDGERS[1..]
         .iter()
         .map(|&ledgers| {
-            let what = format!("{BLOCK}: entries a second, {ledgers} ledgers, of one");
+            let what = format!("{BLOCK}: entries/s, {ledgers} ledgers vs 1 ledger");
             let row = |ledgers| Row::case(BLOCK, name(ledgers));
             Target::shown(what, row(ledgers), row(LEDGERS[0]), Metric::Rate)
         })
         .collect()
 }
 
-/// Ledgers of a store, numbered from 0, and what comes next in each.
+/// A store and the next entry ID of each of its ledgers, which are numbered from 0.
 struct Ledgers {
     store: FileStorage,
     next: Vec<i64>,
     turn: usize,
-    /// After the store, which is done with it then.
+    /// Declared last so that the store closes before its directory is removed.
     _folder: Folder,
 }
 
@@ -58,16 +59,15 @@ impl Ledgers {
         let (tell, told) = std::sync::mpsc::channel();
         for ledger in 0..ledgers {
             let tell = tell.clone();
-            // Whoever asked waits below.
             let done = Done::new(move |made| drop(tell.send(made)));
             store.create("benchmark", ledger, EPOCH, done);
         }
         drop(tell);
-        assert!(told.iter().all(|made| made.is_ok()), "they are new");
+        assert!(told.iter().all(|made| made.is_ok()), "every ledger should be created");
         Self { store, next: vec![0; usize::try_from(ledgers).unwrap_or(0)], turn: 0, _folder: folder }
     }
 
-    /// So many appends, one a ledger in turn.
+    /// Distributes `appends` appends round-robin over the ledgers and waits for them.
     fn append(&mut self, payloads: &[Bytes], appends: u64) {
         let mut under_way = Appends::new();
         for _ in 0..appends {

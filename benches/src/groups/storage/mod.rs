@@ -1,18 +1,22 @@
-//! Storage on disk: entries a second in synced commits, what one costs at worst, many ledgers in one store, readers beside a writer.
+//! Benchmarks of disk storage: synced commits, many ledgers in one store, and reads during writes.
 //!
-//! # The rows
-//! [commit] says what an operation is where one writer commits and waits; [many] spreads the same over ledgers, [beside] has a reader beside the writer.
-//! A rate is judged as a rate: of a peer's, more is better.
+//! Throughput targets divide the rate of `FileStorage` by a peer's, so higher is better.
 //!
-//! # Ours and the peers
-//! Ours is a `FileStorage` behind the public trait, synced, with its default options. The [raw loop](raw) is what a disk gives to whoever asks for nothing else:
-//! a file that is there already, written over and over. The [stores](peers) keep the same entries under the ledger and the entry in big-endian order, put in that order,
-//! each with the way of its own to put them quickly.
+//! # Implementations
 //!
-//! # What is kept
-//! In the first block nothing is ever deleted: ours makes its segments while it is timed, as LMDB grows its file and fjall writes new ones; the rows of these two
-//! are judged there. In the second one each trial begins by deleting the trial before, unmeasured, as a log does that is trimmed as it grows: ours uses its segments
-//! again. The raw loop's file is there before it starts, so its row is judged there; in a log that only grows each sync notes, too, what is written for the first time.
+//! `FileStorage` runs through the public trait, synced and with default options. The raw loop overwrites a
+//! preallocated file and shows the disk's limit. LMDB, fjall and redb store the same entries keyed by ledger
+//! ID and entry ID, inserted in key order with each store's bulk method.
+//!
+//! # Growing and trimmed logs
+//!
+//! The first block deletes nothing, so `FileStorage` creates segments while it is timed, just as LMDB grows
+//! its file and fjall creates files. The gates against LMDB and fjall use this block.
+//!
+//! In the second block, each trial first deletes the previous trial's entries without timing that, so
+//! `FileStorage` reuses segments. The gate against the raw loop uses this block because the raw loop also
+//! overwrites existing space. In a growing log, each sync must also persist file system metadata for the
+//! newly written blocks.
 
 mod beside;
 mod commit;
@@ -36,7 +40,7 @@ const RAW: &str = "raw loop";
 const LMDB: &str = "LMDB (heed)";
 const FJALL: &str = "fjall";
 
-/// The settings of one writer that waits, with the documented entries a second of the raw loop, LMDB, fjall and redb.
+/// The commit workloads, with reference rates in entries per second for the raw loop, LMDB, fjall and redb.
 const SETTINGS: [(Setting, [Option<f64>; 4]); 4] = [
     (
         Setting { name: BLOCK, bytes: 128, entries: 1_000, commits: 300, trimmed: false },
@@ -65,7 +69,7 @@ const SETTINGS: [(Setting, [Option<f64>; 4]); 4] = [
 const BLOCK: &str = "1,000 entries of 128 B a commit";
 const TRIMMED: &str = "the same, the trial before deleted";
 
-/// The storage rows.
+/// Returns the `storage` group.
 pub fn group() -> Group {
     let mut blocks: Vec<Block> = SETTINGS.into_iter().map(block).collect();
     blocks.push(many::block());
@@ -124,9 +128,9 @@ fn targets() -> Vec<Target> {
 }
 
 fn rate(block: &str, peer: &str) -> String {
-    format!("{block}: entries a second, of {peer}'s")
+    format!("{block}: entries/s vs {peer}")
 }
 
 fn p99(block: &str) -> String {
-    format!("{block}: p99 of a commit, of {LMDB}'s")
+    format!("{block}: commit p99 vs {LMDB}")
 }

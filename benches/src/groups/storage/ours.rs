@@ -1,4 +1,4 @@
-//! A `FileStorage`, asked through the trait and waited for.
+//! A blocking adapter for `FileStorage`, which calls it through the `LogStorage` trait.
 
 use std::mem::take;
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -13,30 +13,30 @@ use super::commit::Log;
 use super::folder::Folder;
 use crate::runner::Effort;
 
-/// The one owner there is.
+/// The epoch of all writes. Ownership never changes in these benchmarks.
 pub(super) const EPOCH: u64 = 1;
 
-/// A store in a folder of its own, synced; of smaller segments where little is written.
+/// Opens and returns a synced store in `folder`. Smoke runs use smaller segments.
 pub(in crate::groups) fn open(folder: &Folder, effort: Effort) -> FileStorage {
     let options = FileOptions::default();
     let segment_bytes = effort.pick(options.segment_bytes, 8 << 20);
     let options = FileOptions { durability: Durability::Synced, segment_bytes, ..options };
     let (store, _report) =
-        FileStorage::open(RealDirectory::new(folder.path()), options).expect("the folder is new");
+        FileStorage::open(RealDirectory::new(folder.path()), options).expect("failed to create the store");
     store
 }
 
-/// Asks and waits for the answer.
+/// Starts `call`, blocks until it completes and returns its result. Panics if it fails.
 pub(super) fn wait<T: Send + 'static>(call: impl FnOnce(Done<T>)) -> T {
-    folio_ledger::wait(folio_ledger::ask(call)).expect("nothing fails here")
+    folio_ledger::wait(folio_ledger::ask(call)).expect("the operation should succeed")
 }
 
-/// The entries from one on, at most so many.
+/// Returns up to `entries` entries of `ledger`, starting at `first`.
 pub(super) fn read(store: &dyn LogStorage, ledger: i64, first: i64, entries: usize) -> Vec<Bytes> {
     wait(|done| store.read(ledger, first, ReadLimits { entries, bytes: usize::MAX }, done))
 }
 
-/// Many ledgers' appends, of which some are under way.
+/// Tracks and limits in-flight appends across ledgers.
 pub(super) struct Appends {
     tell: Sender<Appended>,
     told: Receiver<Appended>,
@@ -49,7 +49,9 @@ impl Appends {
         Self { tell, told, under_way: 0 }
     }
 
-    /// Asks for one more, once less than this many are under way; `also` hears of it first.
+    /// Waits until fewer than `most` appends are in flight, then submits `append`.
+    ///
+    /// Calls `also` with the last entry ID before the append counts as complete.
     pub(super) fn ask(
         &mut self,
         store: &dyn LogStorage,
@@ -62,17 +64,16 @@ impl Appends {
         }
         let tell = self.tell.clone();
         let done = Done::new(move |answer: Result<Appended, StoreError>| {
-            let appended = answer.expect("nothing fails here");
+            let appended = answer.expect("the operation should succeed");
             assert_eq!(appended.durability, Durability::Synced);
             also(appended.last);
-            // Whoever asked waits.
             let _ = tell.send(appended);
         });
         self.under_way += 1;
         store.append(append, done);
     }
 
-    /// Waits for all.
+    /// Blocks until all in-flight appends have completed.
     pub(super) fn finish(&mut self) {
         while self.under_way > 0 {
             self.wait_for_one();
@@ -80,7 +81,7 @@ impl Appends {
     }
 
     fn wait_for_one(&mut self) {
-        let _appended = self.told.recv().expect("a store answers");
+        let _appended = self.told.recv().expect("the append should complete");
         self.under_way -= 1;
     }
 }
@@ -89,7 +90,7 @@ pub(super) struct Ours {
     store: FileStorage,
     ledger: i64,
     appends: Appends,
-    /// After the store, which is done with it then.
+    /// Declared last so that the store closes before its directory is removed.
     _folder: Folder,
 }
 

@@ -1,7 +1,8 @@
-//! The raw loop: what a disk gives to one that asks for nothing but that.
+//! The raw loop: a minimal log that shows the disk's limit for synced writes.
 //!
-//! A file full of zeros, on disk before the first trial. A commit is one buffer of frames, each the length and the entry, written behind the last one, and a
-//! `fdatasync`. Where the file ends it goes on at the beginning, so it never grows. No checksum, nothing that finds an entry; it is read by counting.
+//! The file is zero-filled and synced before the first trial. A commit writes one buffer of length-prefixed
+//! entries after the previous one and calls `fdatasync`. Writes wrap around at the end, so the file never
+//! grows. There are no checksums and no index: reads scan the length prefixes.
 
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::FileExt;
@@ -12,10 +13,10 @@ use super::commit::Log;
 use super::folder::Folder;
 use crate::runner::Effort;
 
-/// Of the length that comes before an entry.
+/// The size of an entry's length prefix, in bytes.
 const LENGTH: usize = 4;
 
-/// Zeros are written so many at once.
+/// Bytes per write when zero-filling the file.
 const ZEROS: usize = 1 << 20;
 
 pub(super) struct Raw {
@@ -23,10 +24,10 @@ pub(super) struct Raw {
     bytes: u64,
     offset: u64,
     buffer: Vec<u8>,
-    /// Where this ledger begins, and whether the file came to its end since.
+    /// The start offset of the current ledger, and whether writes have wrapped around since it started.
     begin: u64,
     wrapped: bool,
-    /// The entry that was read last, and where it is: entries are read in order.
+    /// The ID and offset of the last entry read, from which sequential reads resume scanning.
     last: (i64, u64),
     _folder: Folder,
 }
@@ -36,12 +37,16 @@ impl Log for Raw {
         let folder = Folder::create();
         let bytes = effort.pick(64, 4) << 20;
         let path = folder.path().join("log");
-        let file =
-            OpenOptions::new().read(true).write(true).create_new(true).open(path).expect("the folder is new");
+        let file = OpenOptions::new()
+            .read(true)
+            .write(true)
+            .create_new(true)
+            .open(path)
+            .expect("failed to create the log file");
         for part in 0..bytes / ZEROS as u64 {
-            file.write_all_at(&vec![0; ZEROS], part * ZEROS as u64).expect("the disk has room");
+            file.write_all_at(&vec![0; ZEROS], part * ZEROS as u64).expect("failed to write the log file");
         }
-        file.sync_all().expect("the disk takes it");
+        file.sync_all().expect("failed to sync the log file");
         Self {
             file,
             bytes,
@@ -63,7 +68,7 @@ impl Log for Raw {
     fn commit(&mut self, _first: i64, entries: &mut Vec<Bytes>) {
         self.buffer.clear();
         for entry in &*entries {
-            let length = u32::try_from(entry.len()).expect("entries are small");
+            let length = u32::try_from(entry.len()).expect("the entry length should fit in u32");
             self.buffer.extend_from_slice(&length.to_le_bytes());
             self.buffer.extend_from_slice(entry);
         }
@@ -71,8 +76,8 @@ impl Log for Raw {
             self.offset = 0;
             self.wrapped = true;
         }
-        self.file.write_all_at(&self.buffer, self.offset).expect("the disk has room");
-        self.file.sync_data().expect("the disk takes it");
+        self.file.write_all_at(&self.buffer, self.offset).expect("failed to write the log file");
+        self.file.sync_data().expect("failed to sync the log file");
         self.offset += self.buffer.len() as u64;
     }
 
@@ -87,7 +92,7 @@ impl Log for Raw {
         }
         self.last = (next, at);
         let mut read = vec![0; self.length(at) as usize];
-        self.file.read_exact_at(&mut read, at + LENGTH as u64).expect("it was written");
+        self.file.read_exact_at(&mut read, at + LENGTH as u64).expect("failed to read the log file");
         Some(read)
     }
 }
@@ -95,7 +100,7 @@ impl Log for Raw {
 impl Raw {
     fn length(&self, at: u64) -> u32 {
         let mut length = [0; LENGTH];
-        self.file.read_exact_at(&mut length, at).expect("it was written");
+        self.file.read_exact_at(&mut length, at).expect("failed to read the log file");
         u32::from_le_bytes(length)
     }
 }

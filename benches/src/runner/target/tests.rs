@@ -1,9 +1,9 @@
-//! Judging rows.
+//! Tests of target checking.
 
 use super::super::{Block, Case, Floor, Group, Sample};
 use super::*;
 
-/// A group of two blocks, with a floor that is documented as 2.
+/// Returns a group of two blocks whose calibration case has a reference value of 2.
 fn group() -> Group {
     let case = |name: &str| Case::new(name, |_| Sample::new());
     let floor = Case::new("floor", |_| Sample::new()).documented(Metric::Cpu, 2.0);
@@ -18,7 +18,7 @@ fn group() -> Group {
     }
 }
 
-/// A report with these CPU times, a round each.
+/// Builds a report from tuples of block index, case index and per-round CPU times.
 fn report(rows: &[(usize, usize, &[f64])]) -> Report {
     let mut report = Report::new(&group());
     for &(block, case, values) in rows {
@@ -43,7 +43,7 @@ fn ours_of_peer(gate: f64) -> Target {
 
 #[test]
 fn ratios_are_taken_round_by_round() {
-    // The machine was slow in the second round: the ratio of the medians would be 2.
+    // The second round simulates a slow machine. The ratio of the medians would be 1.5.
     let report = report(&[(0, 0, &[10.0, 100.0, 30.0]), (0, 1, &[20.0, 200.0, 15.0])]);
     let judged = gate_of(&report, ours_of_peer(0.6));
     assert_eq!(judged.spread, Some(Spread { median: 0.5, min: 0.5, max: 2.0 }));
@@ -70,9 +70,9 @@ fn a_missed_goal_alone_is_no_failure() {
 fn near_one_a_gate_is_met_when_the_range_reaches_it() {
     let report = report(&[(0, 0, &[10.5, 12.0, 12.0]), (0, 1, &[10.0, 10.0, 10.0])]);
     assert_eq!(gate_of(&report, ours_of_peer(1.15)).verdict, Verdict::Overlaps);
-    assert_eq!(gate_of(&report, ours_of_peer(1.0)).verdict, Verdict::Missed, "the range stays above it");
+    assert_eq!(gate_of(&report, ours_of_peer(1.0)).verdict, Verdict::Missed, "no round meets the gate");
     let goal = &judge(&report, &[ours_of_peer(2.3)], &Settings::full())[1];
-    assert_eq!(goal.verdict, Verdict::Missed, "a goal goes by its median");
+    assert_eq!(goal.verdict, Verdict::Missed, "only the median counts for a goal");
 }
 
 #[test]
@@ -155,8 +155,8 @@ fn a_run_of_too_few_rounds_judges_allocations_and_no_times() {
 
     let few = Settings { rounds: 3, ..Settings::full() };
     let times = judge(&report, &targets[..1], &few);
-    assert!(!any_gate_missed(&times, true), "a time that is not judged fails nothing");
-    assert!(times[0].spread.is_some(), "and is shown all the same");
+    assert!(!any_gate_missed(&times, true), "an unchecked time target should not fail the run");
+    assert!(times[0].spread.is_some(), "an unchecked time should still be reported");
     assert_eq!(judge(&report, &targets[..1], &Settings::smoke())[0].spread, None);
 }
 
@@ -173,7 +173,7 @@ fn marked_figures_say_why() {
         report.add(1, 0, &Sample::new().with(Metric::Cpu, ours), false);
         report
     };
-    assert_eq!(why_marked(&report_of(6.0, 30.0)), None, "within what both machines allow");
+    assert_eq!(why_marked(&report_of(6.0, 30.0)), None, "the result matches the scaled reference value");
     let why = why_marked(&report_of(6.0, 1.0)).unwrap();
     assert!(why.starts_with("differs: ") && why.contains("cost 3.0 times as much"), "{why}");
     assert!(!why_marked(&report_of(2.0, 1.0)).unwrap().contains("times as much"));
@@ -218,10 +218,10 @@ fn a_rate_is_judged_the_other_way_round() {
 fn a_row_of_which_nothing_is_asked_is_shown_and_fails_nothing() {
     let shown = || Target::shown("planted", Row::case("one", "ours"), Row::case("one", "peer"), Metric::Cpu);
     let measured = report(&[(0, 0, &[5.0]), (0, 1, &[10.0])]);
-    let [row] = &judge(&measured, &[shown()], &Settings::full())[..] else { panic!("one row") };
+    let [row] = &judge(&measured, &[shown()], &Settings::full())[..] else { panic!("expected one row") };
     assert_eq!((row.verdict, row.value), (Verdict::Shown, None));
     assert_eq!(row.spread.map(|spread| spread.median), Some(0.5));
-    let [row] = &judge(&measured, &[shown()], &Settings::smoke())[..] else { panic!("one row") };
+    let [row] = &judge(&measured, &[shown()], &Settings::smoke())[..] else { panic!("expected one row") };
     assert_eq!(row.spread, None, "the times of a smoke run are not shown");
     let missing = judge(&report(&[]), &[shown()], &Settings::full());
     assert_eq!(missing[0].verdict, Verdict::NotMeasured);
