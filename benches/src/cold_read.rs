@@ -12,6 +12,7 @@ use folio_executor::OrderedExecutor;
 use folio_ledger::CacheOptions;
 use folio_ledger::storage::layer::{Directory, Hold, Mode, RealDirectory, RealFile, RealLock, StoreFile};
 use folio_ledger::storage::{FileOptions, FileStorage, METADATA_FILE, RedbMetadata, RedbOptions};
+use tempfile::TempDir;
 
 const MESSAGES: usize = 300_000;
 const PAYLOAD: &[u8] = &[7; 128];
@@ -25,16 +26,15 @@ type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
 ///
 /// Returns exit code 1 if the reader more than triples the p99 publish latency, and 2 on an error.
 pub fn run(parent: &Path) -> ExitCode {
-    let folder = parent.join(format!("folio-cold-read-{}", std::process::id()));
-    let ratio = std::fs::create_dir(&folder).map_err(Into::into).and_then(|()| {
-        let ratio = measure(&folder);
-        std::fs::remove_dir_all(&folder)?;
+    let ratio = TempDir::with_prefix_in("folio-cold-read-", parent).map_err(Into::into).and_then(|folder| {
+        let ratio = measure(folder.path());
+        folder.close()?;
         ratio
     });
     match ratio {
         Ok(ratio) => ExitCode::from(u8::from(ratio > MAX_RATIO)),
         Err(error) => {
-            eprintln!("{}: {error}", folder.display());
+            eprintln!("{}: {error}", parent.display());
             ExitCode::from(2)
         }
     }

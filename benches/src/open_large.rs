@@ -14,7 +14,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Write};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Child, Command, ExitCode, Stdio};
 use std::sync::mpsc::channel;
 use std::time::Instant;
@@ -25,6 +25,7 @@ use folio_ledger::storage::{
     Append, Appended, Done, FileOptions, FileStorage, LogStorage, ReadLimits, StoreError,
 };
 use rustix::fs::{Advice, fadvise};
+use tempfile::TempDir;
 
 use crate::runner::{Table, to_f64};
 
@@ -47,16 +48,6 @@ impl Drop for Killed {
         // Ignore errors: the child may have exited already.
         let _ = self.0.kill();
         let _ = self.0.wait();
-    }
-}
-
-/// A log directory that is removed on drop.
-struct Deleted(PathBuf);
-
-impl Drop for Deleted {
-    fn drop(&mut self) {
-        // Cleanup is best effort.
-        let _ = fs::remove_dir_all(&self.0);
     }
 }
 
@@ -87,16 +78,15 @@ fn measure(folder: &Path, sizes: &[u64]) -> io::Result<bool> {
     let mut table = Table::new(&titles);
     let mut good = true;
     for &gib in sizes {
-        let log = Deleted(folder.join(format!("open-large-{}-{gib}", std::process::id())));
-        fs::create_dir(&log.0)?;
+        let log = TempDir::with_prefix_in("open-large-", folder)?;
         let began = Instant::now();
-        let last = write_and_kill(&log.0, gib)?;
+        let last = write_and_kill(log.path(), gib)?;
         eprintln!("wrote {gib} GiB in {:.0} s, killed after entry {last}", began.elapsed().as_secs_f64());
         for (cache, forget) in [("warm", false), ("cold", true)] {
             if forget {
-                forget_files(&log.0)?;
+                forget_files(log.path())?;
             }
-            let Opened { seconds, peak_kib, segments, scanned } = open_in_child(&log.0, last)?;
+            let Opened { seconds, peak_kib, segments, scanned } = open_in_child(log.path(), last)?;
             let label = |most| if seconds <= most { "met" } else { "MISSED" };
             good &= seconds <= GATE;
             table.row(vec![

@@ -112,9 +112,8 @@ fn the_storage_rows_compare_the_store_with_what_it_is_judged_by() {
 
 #[test]
 fn a_log_whose_writer_was_killed_is_opened_and_deleted() {
-    let folder = std::env::temp_dir().join(format!("folio-open-large-{}", std::process::id()));
-    std::fs::create_dir(&folder).expect("failed to create the store");
-    let path = folder.to_str().expect("the path should be UTF-8");
+    let folder = tempfile::tempdir().expect("failed to create a temporary directory");
+    let path = folder.path().to_str().expect("the path should be UTF-8");
     let output = folio_benches(&["open-large", "--dir", path, "--gib", "0"]);
     let text = stdout(&output);
     let rows: Vec<&str> = text.lines().filter(|line| line.starts_with("0 GiB")).collect();
@@ -122,5 +121,6 @@ fn a_log_whose_writer_was_killed_is_opened_and_deleted() {
     // The time depends on the machine; the exit code must agree with the reported result.
     let is_met = rows.iter().all(|row| row.contains("met"));
     assert_eq!(output.status.code(), Some(i32::from(!is_met)), "{text}");
-    std::fs::remove_dir(&folder).expect("the command should leave the directory empty");
+    let left = std::fs::read_dir(&folder).expect("the directory should still exist").count();
+    assert_eq!(left, 0, "the command should delete its log");
 }

@@ -48,7 +48,8 @@ mod tests {
 
     #[test]
     fn what_is_committed_is_read_and_a_folder_is_used_once() {
-        let folder = std::env::temp_dir().join(format!("folio-lmdb-{}", std::process::id()));
+        let parent = tempfile::tempdir().unwrap();
+        let folder = parent.path().join("lmdb");
         let (env, table) = create(&folder, 1 << 20).unwrap();
         let mut change = env.write_txn().unwrap();
         table.put(&mut change, b"key", b"value").unwrap();
@@ -58,6 +59,6 @@ mod tests {
         assert!(create(&folder, 1 << 20).is_err());
         drop(look);
         drop(env);
-        fs::remove_dir_all(folder).unwrap();
+        parent.close().unwrap();
     }
 }

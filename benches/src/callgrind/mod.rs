@@ -116,7 +116,7 @@ fn marginal(kernel: &str) -> io::Result<f64> {
 
 /// Runs `kernel` under callgrind and returns the total instruction count.
 fn instructions(kernel: &str, operations: u64) -> io::Result<u64> {
-    let out = env::temp_dir().join(format!("folio-callgrind-{}-{kernel}-{operations}", std::process::id()));
+    let out = tempfile::NamedTempFile::with_prefix(format!("folio-callgrind-{kernel}-"))?.into_temp_path();
     let output = Command::new("valgrind")
         .arg("--tool=callgrind")
         .arg(format!("--callgrind-out-file={}", out.display()))
@@ -131,7 +131,6 @@ fn instructions(kernel: &str, operations: u64) -> io::Result<u64> {
         )));
     }
     let text = fs::read_to_string(&out)?;
-    fs::remove_file(&out)?;
     total(&text).ok_or_else(|| io::Error::other(format!("{} has no totals line", out.display())))
 }
 

@@ -1,9 +1,10 @@
 //! The baseline cost of a durable write.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
-use std::path::PathBuf;
+
+use tempfile::NamedTempFile;
 
 use crate::runner::{Case, Effort, Mark, Metric, Sample, sample_between};
 
@@ -20,7 +21,7 @@ pub(super) fn cases() -> Vec<Case> {
             file = Some(Scratch::create().expect("failed to create a file next to the executable"));
         }
         let scratch = file.as_ref().expect("the file was created above");
-        trial(&scratch.file, effort).expect("failed to write or sync the scratch file")
+        trial(scratch.file.as_file(), effort).expect("failed to write or sync the scratch file")
     });
     vec![sync.documented(Metric::Wall, 200_000.0)]
 }
@@ -37,26 +38,18 @@ fn trial(file: &File, effort: Effort) -> io::Result<Sample> {
 
 /// A temporary file next to the executable, because the system's temporary directory may be in memory.
 struct Scratch {
-    file: File,
-    path: PathBuf,
+    file: NamedTempFile,
 }
 
 impl Scratch {
     fn create() -> io::Result<Self> {
-        let path = std::env::current_exe()?.with_extension(format!("scratch-{}", std::process::id()));
-        let file = OpenOptions::new().write(true).create(true).truncate(true).open(&path)?;
-        let scratch = Self { file, path };
+        let mut parent = std::env::current_exe()?;
+        parent.pop();
+        let file = NamedTempFile::with_prefix_in("folio-benches.scratch-", parent)?;
         for block in 0..BLOCKS {
-            scratch.file.write_all_at(&BLOCK, block * 4096)?;
+            file.as_file().write_all_at(&BLOCK, block * 4096)?;
         }
-        scratch.file.sync_all()?;
-        Ok(scratch)
-    }
-}
-
-impl Drop for Scratch {
-    fn drop(&mut self) {
-        // Cleanup is best effort.
-        let _ = fs::remove_file(&self.path);
+        file.as_file().sync_all()?;
+        Ok(Self { file })
     }
 }
