@@ -3,7 +3,7 @@
 use folio_ledger::{Entry, ReadError};
 use folio_sync::Arc;
 
-use crate::producer::Closed;
+use crate::error::Closed;
 
 /// A message as a consumer gets it, or several that are stored as one: an entry of the topic's ledger, its payload shared.
 pub type Message = Entry;

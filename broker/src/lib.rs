@@ -25,41 +25,33 @@
 //! acknowledged is deleted, unless a retention keeps it.
 #![forbid(unsafe_code)]
 
+mod backlog;
 mod broker;
 pub mod client;
 mod consumer;
-mod dedup;
 mod dispatch;
-mod hash;
-mod load;
-mod members;
-mod notifier;
+mod error;
 mod options;
-mod producer;
-mod retry;
-mod senders;
-mod sharing;
+mod publish;
 mod subscription;
-mod subscriptions;
 mod topic;
+mod util;
 
-pub use broker::{Broker, BrokerParts, Dispatchers};
+pub use broker::{Broker, BrokerParts};
 pub use consumer::{Batch, Consumer, Filter, Filtered, Handed, Message};
-pub use members::{ConsumerOptions, KeyShared, Kind};
+pub use error::{
+    AckError, Closed, MAX_PRODUCER_NAME_BYTES, OptionsError, ProducerError, PublishError, SubscribeError,
+    TopicError,
+};
 pub use options::{
-    BacklogQuota, BrokerOptions, Contents, Deduplication, OptionsError, OverQuota, TopicOptions,
+    BacklogQuota, BrokerOptions, ConsumerOptions, Contents, Deduplication, KeyOf, KeyShared, Kind, OverQuota,
+    PublishRate, Start, SubscriptionOptions, TopicOptions,
 };
-pub use producer::{
-    Access, Closed, MAX_PRODUCER_NAME_BYTES, OnItsWay, Pressure, Producer, ProducerError, ProducerOptions,
-    Publish, PublishError, PublishRate, Published, Receipts, Stored,
+pub use publish::{
+    Access, OnItsWay, Pressure, Producer, ProducerOptions, Publish, Published, Receipts, Stored,
 };
-pub use sharing::KeyOf;
-pub use subscription::{
-    AckError, ConsumerHandle, ConsumerStatistics, Start, SubscribeError, Subscription, SubscriptionOptions,
-    SubscriptionStatistics,
-};
-pub use subscriptions::SubscriptionInfo;
-pub use topic::{Topic, TopicError, TopicStatistics};
+pub use subscription::{ConsumerHandle, ConsumerStatistics, Subscription, SubscriptionStatistics};
+pub use topic::{Dispatchers, SubscriptionInfo, Topic, TopicStatistics};
 
 /// The example of the README, which is run with those here.
 #[cfg(doctest)]

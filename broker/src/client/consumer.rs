@@ -12,8 +12,9 @@ use super::queue::Inner;
 use super::receiving::{ConsumerSettings, ReceiveError, Received};
 use super::wake;
 use crate::broker::Broker;
-use crate::retry::{Backoff, later};
-use crate::subscription::{AckError, ConsumerHandle, Subscription};
+use crate::error::AckError;
+use crate::subscription::{ConsumerHandle, Subscription};
+use crate::util::retry::{Backoff, later};
 
 /// Receives the messages of a subscription through a queue.
 ///

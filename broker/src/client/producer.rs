@@ -14,11 +14,10 @@ use folio_turn::{Demand, Turn};
 
 use super::pump::Pump;
 use super::sending::{Full, Outgoing, ProducerSettings, SendError};
-use crate::broker::Broker;
+use crate::broker::{Broker, Busy, Senders};
+use crate::error::{Closed, PublishError, TopicError};
 use crate::options::Contents;
-use crate::producer::{self as broker, Closed, PublishError, Published, Receipts};
-use crate::senders::{Busy, Senders};
-use crate::topic::TopicError;
+use crate::publish::{self as broker, Published, Receipts};
 
 pub(super) type Told = Result<Published, SendError>;
 

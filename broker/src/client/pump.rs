@@ -15,10 +15,11 @@ use super::producer::{Event, Mail, Message, Post, Told};
 use super::sending::{Outgoing, ProducerSettings, SendError};
 use super::wake;
 use crate::broker::Broker;
+use crate::error::{Closed, PublishError, TopicError};
 use crate::options::Contents;
-use crate::producer::{self as broker, Closed, Pressure, ProducerOptions, Publish, PublishError, Published};
-use crate::retry::{Backoff, cancel, later};
-use crate::topic::{Topic, TopicError};
+use crate::publish::{self as broker, Pressure, ProducerOptions, Publish, Published};
+use crate::topic::Topic;
+use crate::util::retry::{Backoff, cancel, later};
 
 /// A message with its number.
 struct Numbered {

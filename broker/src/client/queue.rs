@@ -13,10 +13,10 @@ use super::receiving::{ConsumerSettings, ReceiveError, Received};
 use super::wake;
 use crate::broker::Broker;
 use crate::consumer::{Batch, Consumer as Outlet, Handed, Message};
-use crate::producer::Closed;
-use crate::retry::{Backoff, later};
-use crate::subscription::{ConsumerHandle, SubscribeError, Subscription};
-use crate::topic::{Topic, TopicError};
+use crate::error::{Closed, SubscribeError, TopicError};
+use crate::subscription::{ConsumerHandle, Subscription};
+use crate::topic::Topic;
+use crate::util::retry::{Backoff, later};
 
 #[derive(Default)]
 pub(super) struct Queue {

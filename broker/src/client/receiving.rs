@@ -6,10 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use folio_ledger::Position;
 
-use crate::members::{ConsumerOptions, Kind};
-use crate::producer::Closed;
-use crate::subscription::{Start, SubscribeError, SubscriptionOptions};
-use crate::topic::TopicError;
+use crate::error::{Closed, SubscribeError, TopicError};
+use crate::options::{ConsumerOptions, Kind, Start, SubscriptionOptions};
 
 /// Settings of a [`Consumer`](super::Consumer).
 #[derive(Clone, Debug)]

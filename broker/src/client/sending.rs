@@ -6,8 +6,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use bytes::Bytes;
 use folio_ledger::Unanswered;
 
-use crate::producer::{Closed, ProducerError, PublishError};
-use crate::topic::TopicError;
+use crate::error::{Closed, ProducerError, PublishError, TopicError};
 
 /// Settings of a [`Producer`](super::Producer).
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -17,29 +17,36 @@
 //! | `close` | a consumer's flag | whoever has it leave, before MEMBERS or CLOSE |
 //! | `acknowledge` | a consumer's flag | whoever acknowledges; a subscription that goes to another place waits for those that have begun |
 //!
-//! Either one consumer gets [all](single), or several [share](many) them. When another one is chosen than before, nobody gets anything for a while, so that what the old one acknowledges has its time: a timer leaves SWITCH. Another one leaves DUE when a
+//! Either one consumer gets [all](single), or several [share](shared) them. When another one is chosen than before, nobody gets anything for a while, so that what the old one acknowledges has its time: a timer leaves SWITCH. Another one leaves DUE when a
 //! delayed message is.
 //!
 //! After a read that failed a timer leaves RETRY; any other reason to dispatch may read again before. From a ledger that is closed, or has another owner,
 //! nothing is read any more, and the end is told. A turn that the executor does not take keeps its
 //! demand, and nobody's ownership: the next demand schedules it, or a timer that is set then, at most one at a time.
 
-mod many;
+mod acking;
+mod load;
+mod members;
+mod notifier;
 mod outlet;
 mod reads;
 mod shared;
 mod single;
+mod state;
 
 use folio_sync::{Arc, Executor, RejectReason};
 use folio_turn::{Demand, Next, Panicked, Recovery, Stranded, Turn, Why, Work};
 
-use crate::notifier::Notifier;
-use crate::subscription::SubscriptionOptions;
-
-use self::many::Many;
 use self::reads::Reads;
-pub(crate) use self::shared::{Around, Counts, Shared};
+use self::shared::Many;
 use self::single::Single;
+use crate::options::SubscriptionOptions;
+
+pub(crate) use self::acking::{Acking, Behind};
+pub(crate) use self::load::Load;
+pub(crate) use self::members::{Member, State};
+pub(crate) use self::notifier::Notifier;
+pub(crate) use self::state::{Around, Counts, Shared};
 
 /// The ledger has more entries.
 pub(crate) const MORE: Demand = Demand::soft(0);

@@ -4,8 +4,8 @@ use folio_sync::Arc;
 use folio_sync::atomic::Ordering;
 use folio_sync::unwind::contained;
 
+use super::members::Member;
 use crate::consumer::{Batch, Handed, Message};
-use crate::members::Member;
 
 /// A consumer that gets messages, as the owner of the turn sees it.
 pub(super) struct Outlet {

@@ -8,9 +8,9 @@ use folio_turn::Turn;
 
 use super::{Dispatch, RESULT, RETRY, Shared, demand};
 use crate::consumer::{Consumer, Message};
-use crate::producer::Closed;
-use crate::retry::{Backoff, cancel, later};
-use crate::subscription::SubscriptionOptions;
+use crate::error::Closed;
+use crate::options::SubscriptionOptions;
+use crate::util::retry::{Backoff, cancel, later};
 
 /// What a read has brought: the next entries, or some that were read before.
 pub(crate) enum Brought {

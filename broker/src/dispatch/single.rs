@@ -5,12 +5,13 @@ use folio_sync::Arc;
 use folio_sync::atomic::Ordering;
 use folio_turn::{Demand, Next, Turn};
 
+use super::members::Member;
 use super::outlet::Outlet;
 use super::reads::{Outcome, Reads};
 use super::{BACK, Dispatch, MEMBERS, RESULT, SWITCH};
 use crate::consumer::Message;
-use crate::members::{Kind, Member};
-use crate::retry::later;
+use crate::options::{Kind, SubscriptionOptions};
+use crate::util::retry::later;
 
 /// Who gets all messages, if anybody does.
 #[derive(Default)]
@@ -143,7 +144,7 @@ impl Single {
 }
 
 /// Has somebody take over later; false if no timer can be set.
-fn switch_later(reads: &Reads, options: &crate::subscription::SubscriptionOptions) -> bool {
+fn switch_later(reads: &Reads, options: &SubscriptionOptions) -> bool {
     let notifier = Arc::clone(&reads.shared.notifier);
     later(&*reads.shared.timers, options.takeover_delay, move || notifier.tell(SWITCH)).is_some()
 }

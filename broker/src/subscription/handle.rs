@@ -6,10 +6,9 @@ use folio_ledger::{ManagedCursor, Position};
 use folio_sync::atomic::Ordering;
 use folio_sync::{Arc, step};
 
-use super::acking::Acking;
-use super::{AckError, Subscription};
-use crate::dispatch::{ACKED, BACK, FLOW, Shared};
-use crate::members::Member;
+use super::Subscription;
+use crate::dispatch::{ACKED, Acking, BACK, FLOW, Member, Shared};
+use crate::error::AckError;
 
 /// A consumer that has joined a subscription; dropped, it leaves. Nothing is delivered to it then but what is at this moment.
 pub struct ConsumerHandle {

@@ -1,9 +1,8 @@
 //! Subscriptions: a cursor, a dispatcher, and consumers that come and go.
 
-mod acking;
 mod handle;
 mod letting_go;
-mod options;
+mod statistics;
 
 use std::fmt;
 
@@ -12,19 +11,16 @@ use folio_sync::unwind::contained;
 use folio_sync::{Arc, arc_dyn};
 use folio_turn::Turn;
 
-use self::acking::Behind;
 use crate::consumer::Consumer;
-use crate::dispatch::{Around, CLOSE, Dispatch, MEMBERS, MORE, SKIPPED, Shared, demand};
-use crate::members::{ConsumerOptions, Member, State};
-use crate::notifier::Notifier;
-use crate::producer::Closed;
+use crate::dispatch::{
+    Around, Behind, CLOSE, Dispatch, MEMBERS, MORE, Member, Notifier, SKIPPED, Shared, State, demand,
+};
+use crate::error::{Closed, SubscribeError};
+use crate::options::{ConsumerOptions, SubscriptionOptions};
 
-pub(crate) use self::acking::Acks;
 pub use self::handle::ConsumerHandle;
 pub(crate) use self::letting_go::BytesFrom;
-pub use self::options::{
-    AckError, ConsumerStatistics, Start, SubscribeError, SubscriptionOptions, SubscriptionStatistics,
-};
+pub use self::statistics::{ConsumerStatistics, SubscriptionStatistics};
 
 pub(crate) struct Inner {
     pub(crate) shared: Arc<Shared>,

@@ -6,6 +6,7 @@
 
 mod dealing;
 mod joining;
+mod routing;
 mod waiting;
 mod words;
 
@@ -16,14 +17,16 @@ use folio_ledger::{Position, Wait};
 use folio_sync::timers::TimerId;
 use folio_turn::{Demand, Next, Turn};
 
+use self::routing::{Delayed, Found, Holders, Keys, Lane, Owners, Pending, Rota, Waiting};
+use super::load::Load;
 use super::outlet::Outlet;
 use super::reads::{Outcome, Reads};
-use super::shared::{Mail, Shared};
+use super::state::{Mail, Shared};
 use super::{DUE, Dispatch, FLOW, MEMBERS, MORE, RESULT, RETRY, SKIPPED};
 use crate::consumer::Message;
-use crate::load::Load;
-use crate::members::Kind;
-use crate::sharing::{Delayed, Found, Holders, Keys, Lane, Owners, Pending, Rota, Seat, Waiting};
+use crate::options::Kind;
+
+pub(super) use self::routing::{MOST_SEATS, Seat};
 
 /// A consumer that has joined.
 struct Place {

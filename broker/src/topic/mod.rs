@@ -1,89 +1,29 @@
 //! Topics.
 
+mod context;
+mod statistics;
+mod subscriptions;
+
 use std::fmt;
 
-use folio_ledger::{
-    CursorError, CursorOptions, Done, LedgerError, LedgerOpenError, LedgerState, ManagedLedger, Position,
-    ScanError, Unanswered,
-};
+use folio_ledger::{CursorError, CursorOptions, Done, LedgerState, ManagedLedger, Position};
 use folio_sync::time::{Clock, Instant};
 use folio_sync::timers::Timers;
 use folio_sync::{Arc, Counter, Executor, Mutex};
 
-use crate::broker::{Around, SharedOptions};
-use crate::dedup::{self, Dedup};
-use crate::load::Load;
+use self::subscriptions::Subscriptions;
+use crate::backlog::DEDUP_CURSOR;
+use crate::dispatch::Load;
+use crate::error::{Closed, ProducerError, TopicError};
 use crate::options::TopicOptions;
-use crate::producer::{
-    Budget, Closed, OnItsWay, Pace, Producer, ProducerError, ProducerOptions, Receipts, Roster, Seats, Told,
-    Wanted,
+use crate::publish::{
+    Budget, Dedup, OnItsWay, Pace, Producer, ProducerOptions, Receipts, Roster, Seats, Told, Wanted,
 };
-use crate::subscriptions::Subscriptions;
 
-/// Why a topic did not do what it was asked.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum TopicError {
-    /// Its ledger was not opened.
-    Open(LedgerOpenError),
-    /// It could not be read which messages are there. It is not open, since it might take one twice.
-    Deduplication(ScanError),
-    /// Its ledger did not do its part.
-    Ledger(LedgerError),
-    /// What is kept of a reader could not be had.
-    Cursor(CursorError),
-    /// Somebody publishes to it, or reads from it.
-    InUse,
-    /// The broker is shut.
-    Shut,
-    /// The topic is gone, or its threads are.
-    Unanswered,
-}
-
-impl TopicError {
-    /// Whether it would be the same again, however often it is tried.
-    pub(crate) fn is_final(&self) -> bool {
-        match self {
-            Self::Shut => true,
-            Self::Open(error) => matches!(
-                error,
-                LedgerOpenError::Name { .. }
-                    | LedgerOpenError::Config(_)
-                    | LedgerOpenError::NotFound
-                    | LedgerOpenError::Shut
-                    | LedgerOpenError::Damaged
-                    | LedgerOpenError::Mismatch(_)
-                    | LedgerOpenError::Version { .. }
-            ),
-            Self::Cursor(error) => matches!(error, CursorError::Damaged { .. }),
-            _ => false,
-        }
-    }
-}
-
-impl fmt::Display for TopicError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Open(error) => write!(f, "the topic could not be opened: {error}"),
-            Self::Deduplication(error) => {
-                write!(f, "it could not be read which messages the topic has: {error}")
-            }
-            Self::Ledger(error) => error.fmt(f),
-            Self::Cursor(error) => error.fmt(f),
-            Self::InUse => f.write_str("the topic is in use"),
-            Self::Shut => f.write_str("the broker is shut"),
-            Self::Unanswered => f.write_str("the topic is gone"),
-        }
-    }
-}
-
-impl std::error::Error for TopicError {}
-
-impl Unanswered for TopicError {
-    fn unanswered() -> Self {
-        Self::Unanswered
-    }
-}
+pub use self::context::Dispatchers;
+pub(crate) use self::context::{Around, SharedOptions};
+pub use self::statistics::TopicStatistics;
+pub use self::subscriptions::SubscriptionInfo;
 
 /// Limits that hold back producers.
 pub(crate) struct Limits {
@@ -103,36 +43,6 @@ pub(crate) struct Counts {
     pub(crate) fences: Counter,
     pub(crate) held_producers: Counter,
     pub(crate) failed_cleanups: Counter,
-}
-
-/// What a topic has done and has.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct TopicStatistics {
-    /// Messages that were stored since it was opened.
-    pub messages: u64,
-    /// Bytes of payload that were stored since it was opened.
-    pub bytes: u64,
-    /// Messages that were there already.
-    pub duplicates: u64,
-    /// Messages of which it was not known whether they are there.
-    pub undecided: u64,
-    /// Messages that were refused: they were too large, or their producer was closed.
-    pub refused: u64,
-    /// Messages that were not stored.
-    pub not_stored: u64,
-    /// How often all producers were closed since a message was not stored.
-    pub fences: u64,
-    /// How often a producer was told to wait.
-    pub held_producers: u64,
-    /// Entries of which it could not be read who had published them, as the topic was opened.
-    pub unreadable_entries: u64,
-    /// How often the numbers by which duplicates are known were not kept; it is tried again.
-    pub failed_snapshots: u64,
-    /// How often something that is not needed any more was not let go of; it is tried again.
-    pub failed_cleanups: u64,
-    /// Its producers: their names, and how many messages each has on their way.
-    pub producers: Vec<(String, u64)>,
 }
 
 /// What a topic's handle and its producers share.
@@ -207,7 +117,7 @@ impl Topic {
         // What was published before anybody wanted to know duplicates is none's: there may have been any number of names.
         let repair = deduplication.repair;
         let from_now = CursorOptions { first: Position::LATEST, repair, ..CursorOptions::default() };
-        of.open_cursor(dedup::CURSOR, from_now, || (), cursor);
+        of.open_cursor(DEDUP_CURSOR, from_now, || (), cursor);
     }
 
     /// The ledger is closed before it is told, so that the topic can be opened again.
@@ -415,7 +325,7 @@ impl Shared {
 
     /// Whether there is something to know duplicates by though nobody wants to know them any more: it would keep all messages.
     fn has_left_over(&self) -> bool {
-        self.dedup.is_none() && self.ledger.cursors().iter().any(|cursor| cursor.name == dedup::CURSOR)
+        self.dedup.is_none() && self.ledger.cursors().iter().any(|cursor| cursor.name == DEDUP_CURSOR)
     }
 
     /// Lets go of that.
@@ -427,7 +337,7 @@ impl Shared {
         let done = Done::new(move |gone: Result<(), CursorError>| {
             topic.counts.failed_cleanups.add(gone.is_err().into());
         });
-        self.ledger.delete_cursor(dedup::CURSOR, done);
+        self.ledger.delete_cursor(DEDUP_CURSOR, done);
     }
 }
 

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use std::ops::RangeInclusive;
 
 use super::{HASHES, Seat};
-use crate::hash::murmur3_32;
+use crate::util::hash::murmur3_32;
 
 /// How many places each consumer has on the ring.
 const PLACES: u32 = 100;

@@ -6,15 +6,11 @@ use std::time::UNIX_EPOCH;
 use folio_ledger::{CursorError, CursorInfo, CursorOptions, Done, LedgerError, ManagedCursor, Position};
 use folio_sync::{Arc, arc_dyn};
 
-use crate::dedup;
-use crate::dispatch::{Around, MORE};
-use crate::members::Kind;
-use crate::notifier::Notifier;
-use crate::options::{OverQuota, TopicOptions};
-use crate::producer::Closed;
-use crate::subscription::{
-    BytesFrom, Start, SubscribeError, Subscription, SubscriptionOptions, SubscriptionStatistics,
-};
+use crate::backlog::{self, DEDUP_CURSOR};
+use crate::dispatch::{Around, MORE, Notifier};
+use crate::error::{Closed, SubscribeError};
+use crate::options::{Kind, OverQuota, Start, SubscriptionOptions, TopicOptions};
+use crate::subscription::{BytesFrom, Subscription, SubscriptionStatistics};
 use crate::topic::{Shared, Topic};
 
 /// Who asked for a subscription that is being opened, and with which options if they matter.
@@ -74,7 +70,7 @@ impl Topic {
         if let Err(error) = options.validate() {
             return done.tell(Err(error));
         }
-        if name == dedup::CURSOR {
+        if name == DEDUP_CURSOR {
             return done.tell(Err(SubscribeError::Cursor(CursorError::AlreadyOpen)));
         }
         let all = this.subscriptions.lock();
@@ -110,7 +106,7 @@ impl Topic {
 
     /// Deletes the subscription of this name, if it has no consumers; `done` hears when it is gone.
     pub fn unsubscribe(&self, name: &str, done: Done<(), SubscribeError>) {
-        if name == dedup::CURSOR {
+        if name == DEDUP_CURSOR {
             return done.tell(Err(SubscribeError::Cursor(CursorError::AlreadyOpen)));
         }
         let mut all = self.0.subscriptions.lock();
@@ -140,7 +136,7 @@ impl Topic {
             });
             open.collect()
         };
-        let cursors = self.0.ledger.cursors().into_iter().filter(|cursor| cursor.name != dedup::CURSOR);
+        let cursors = backlog::subscription_cursors(&self.0.ledger);
         let info = |cursor: CursorInfo| {
             let statistics = open.remove(&cursor.name).map(|subscription| subscription.statistics());
             SubscriptionInfo { name: cursor.name, backlog: cursor.backlog, statistics }
@@ -189,18 +185,6 @@ impl Shared {
         }
     }
 
-    /// How many bytes a durable subscription has to read, whose mark is here.
-    fn bytes_left(&self, cursor: &CursorInfo) -> u64 {
-        if cursor.name == dedup::CURSOR { 0 } else { self.ledger.bytes_from(cursor.mark_deleted) }
-    }
-
-    /// What is to be done since a subscription has more to read than it may, if one has.
-    pub(crate) fn over_quota(&self) -> Option<OverQuota> {
-        let quota = self.options.backlog_quota?;
-        let is_over = |cursor: &CursorInfo| self.bytes_left(cursor) > quota.bytes;
-        self.ledger.cursors().iter().any(is_over).then_some(quota.then)
-    }
-
     /// Lets go of what is too old, or too much, for each durable subscription.
     pub(crate) fn let_go_of_messages(this: &Arc<Self>) {
         let TopicOptions { message_ttl, backlog_quota, .. } = *this.options;
@@ -210,9 +194,8 @@ impl Shared {
         }
         let wall = this.clock.wall().duration_since(UNIX_EPOCH).unwrap_or_default();
         let before = message_ttl.map(|ttl| u64::try_from(wall.saturating_sub(ttl).as_millis()).unwrap_or(0));
-        for cursor in this.ledger.cursors().into_iter().filter(|cursor| cursor.name != dedup::CURSOR) {
-            let bytes = this.bytes_left(&cursor);
-            let over = drops.filter(|quota| bytes > quota.bytes);
+        for cursor in backlog::subscription_cursors(&this.ledger) {
+            let over = drops.filter(|quota| backlog::exceeds(&this.ledger, &cursor, *quota));
             let ledger = Arc::clone(&this.ledger);
             let bytes_from = move |position| ledger.bytes_from(position);
             let lets_go = Done::new(move |subscription: Result<Subscription, _>| {

@@ -9,8 +9,8 @@ use folio_ledger::Position;
 use folio_wire::{Entry, Metadata};
 
 use super::*;
-use crate::hash::murmur3_32;
 use crate::options::Contents;
+use crate::util::hash::murmur3_32;
 
 /// xorshift64
 struct Random(u64);

@@ -18,8 +18,6 @@ pub(crate) use self::owners::Owners;
 pub(crate) use self::pending::Pending;
 pub(crate) use self::rota::Rota;
 
-pub use self::keys::KeyOf;
-
 /// A consumer, as long as it has joined.
 pub(crate) type Seat = u16;
 

@@ -1,11 +1,14 @@
 //! Settings of topics and brokers.
 
-use std::fmt;
+mod subscription;
+
 use std::time::Duration;
 
-use folio_ledger::{CacheOptionsError, ConfigError, LedgerOptions, Policy};
+use folio_ledger::{LedgerOptions, Policy};
 
-use crate::producer::PublishRate;
+use crate::error::OptionsError;
+
+pub use self::subscription::{ConsumerOptions, KeyOf, KeyShared, Kind, Start, SubscriptionOptions};
 
 /// What the payloads of a topic's messages are.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -154,34 +157,11 @@ pub struct BrokerOptions {
     pub max_unacked: Option<u64>,
 }
 
-/// Which settings cannot be.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum OptionsError {
-    /// One of the ledger's.
-    Ledger(ConfigError),
-    /// One of the cache's.
-    Cache(CacheOptionsError),
-    /// A limit that lets nothing through.
-    Nothing,
-    /// Something that has to know what the payloads are, where they are anything.
-    RawContents,
-    /// One that does not change as long as the broker is there, by its name.
-    Fixed(&'static str),
+/// How much may be published in a second; 0 for any number.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct PublishRate {
+    /// Messages.
+    pub messages: u64,
+    /// Bytes of payload.
+    pub bytes: u64,
 }
-
-impl fmt::Display for OptionsError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Ledger(error) => error.fmt(f),
-            Self::Cache(error) => error.fmt(f),
-            Self::Nothing => f.write_str("max_message_bytes, max_pending_messages, max_producers and max_names are not 0"),
-            Self::RawContents => f.write_str(
-                "deduplication, message_ttl and max_delay need entries: of raw contents it is not known who published them, and when",
-            ),
-            Self::Fixed(name) => write!(f, "{name} does not change while the broker is there"),
-        }
-    }
-}
-
-impl std::error::Error for OptionsError {}

@@ -3,8 +3,8 @@
 use folio_sync::atomic::{AtomicU64, Ordering};
 use folio_sync::{Arc, Mutex};
 
+use super::notifier::Notifier;
 use crate::dispatch::MORE;
-use crate::notifier::Notifier;
 
 /// A subscription that has more than this part of what there may be, in hundredths, is held when there is too much.
 const GREAT_PART: u64 = 16;

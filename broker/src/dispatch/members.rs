@@ -6,97 +6,12 @@ use folio_sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU32, AtomicU64, 
 use folio_sync::unwind::{self, contained};
 use folio_sync::{Arc, Counter, arc_dyn, step};
 
+use super::acking::Acks;
+use super::shared::{MOST_SEATS, Seat};
 use crate::consumer::{Batch, Consumer, Handed};
-use crate::hash::murmur3_32;
-use crate::producer::Closed;
-use crate::sharing::{KeyOf, MOST_SEATS, Seat};
-use crate::subscription::{Acks, SubscribeError, SubscriptionOptions};
-
-/// How a subscription shares its messages out.
-#[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
-pub enum Kind {
-    /// There is one consumer, which gets all of them, in order; another one is refused.
-    ///
-    /// Nothing is read that it has no permits for, so nothing is held for it. It is alone in this subscription only: another one of the same topic has
-    /// all messages, too.
-    Exclusive,
-    /// One consumer gets all of them, in order, and the others wait to take over.
-    ///
-    /// It is one of those with the lowest priority number: of a topic whose name ends with `-partition-` and a number, the one of this number, in the order of their names; of another topic, one
-    /// that the hashes of the names choose.
-    Failover,
-    /// Several consumers share them: each message goes to one that has permits, in turns.
-    ///
-    /// What a consumer has not acknowledged comes again to others when it leaves, or when it [says so](crate::ConsumerHandle::redeliver_only). All parts of a message that was sent in several go to the same one.
-    Shared,
-    /// Several consumers share them, and each gets those of its own keys, in order, while they come and go.
-    ///
-    /// When a key is another consumer's than before, that one gets nothing of it until the one before has acknowledged all that it has, or left. Reading goes on while any of them has permits; what comes for others meanwhile is held, as much as
-    /// [`max_held`](crate::SubscriptionOptions::max_held) and its like say.
-    KeyShared(KeyShared),
-}
-
-/// How consumers share keys.
-#[derive(Clone, Copy, Debug)]
-pub struct KeyShared {
-    /// Finds the key in a payload, where payloads are [raw](crate::Contents::Raw). Entries say it themselves: their ordering key, or their partition key; without one each counts as having its own.
-    pub key_of: KeyOf,
-    /// Each consumer says which [hashes](ConsumerOptions::hashes) are its own; not by default: then all are split among those who are there, and as few as possible change hands when one comes or goes.
-    pub is_sticky: bool,
-    /// Whether the messages of a key come in order, to one consumer at a time, when it changes hands; true by default.
-    pub is_ordered: bool,
-}
-
-impl KeyShared {
-    /// By the keys that this finds in payloads.
-    pub const fn by(key_of: KeyOf) -> Self {
-        Self { key_of, is_sticky: false, is_ordered: true }
-    }
-}
-
-impl Default for KeyShared {
-    fn default() -> Self {
-        Self::by(|payload| payload)
-    }
-}
-
-impl Kind {
-    /// Whether consumers of the one are consumers of the other.
-    pub(crate) fn is(&self, other: &Self) -> bool {
-        match (self, other) {
-            (Self::KeyShared(one), Self::KeyShared(other)) => {
-                (one.is_sticky, one.is_ordered) == (other.is_sticky, other.is_ordered)
-            }
-            _ => std::mem::discriminant(self) == std::mem::discriminant(other),
-        }
-    }
-
-    /// Whether several consumers get messages at a time.
-    pub(crate) fn is_shared(&self) -> bool {
-        matches!(self, Self::Shared | Self::KeyShared(_))
-    }
-}
-
-/// How a consumer joins a subscription.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ConsumerOptions {
-    /// Its name. It need not be its own.
-    pub name: String,
-    /// Where others wait to take over, or share messages whatever their keys: only those with the lowest number are chosen from; of those who share, as long as one of them has permits.
-    pub priority: i32,
-    /// Its client's [epoch](crate::ConsumerHandle::redeliver).
-    pub epoch: u64,
-    /// The hashes that are its own, where each consumer [says so](KeyShared::is_sticky): the lower 16 bits of the key's `MurmurHash3`, and 1 for 0. What is nobody's waits.
-    pub hashes: Vec<RangeInclusive<u16>>,
-}
-
-impl ConsumerOptions {
-    /// Of this name.
-    pub fn named(name: impl Into<String>) -> Self {
-        Self { name: name.into(), ..Self::default() }
-    }
-}
+use crate::error::{Closed, SubscribeError};
+use crate::options::{ConsumerOptions, KeyShared, Kind, SubscriptionOptions};
+use crate::util::hash::murmur3_32;
 
 /// A consumer that has joined.
 pub(crate) struct Member {

@@ -4,8 +4,8 @@ use folio_ledger::Position;
 use folio_sync::atomic::Ordering;
 
 use super::Many;
+use super::routing::{Seat, Waiting};
 use crate::dispatch::reads::Reads;
-use crate::sharing::{Seat, Waiting};
 
 impl Many {
     /// Reads what consumers have said.

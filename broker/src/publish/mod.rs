@@ -1,6 +1,6 @@
 //! Producers: who may publish to a topic, and what becomes of their messages.
 
-mod gate;
+mod dedup;
 mod limits;
 mod outcome;
 mod roster;
@@ -15,18 +15,15 @@ use folio_sync::atomic::{AtomicU8, Ordering};
 use folio_sync::unwind::contained;
 use folio_sync::{Arc, arc_dyn};
 
-use self::gate::Left;
+use self::dedup::{Sequences, Verdict};
 use self::outcome::Nobody;
-use crate::dedup::{Sequences, Verdict};
+use crate::error::{Closed, ProducerError, PublishError};
 use crate::topic::Shared;
+use crate::util::gate::{Gate, Left};
 
-pub(crate) use self::gate::Gate;
-
-pub use self::limits::PublishRate;
+pub(crate) use self::dedup::Dedup;
 pub(crate) use self::limits::{Budget, Pace};
-pub use self::outcome::{
-    Closed, MAX_PRODUCER_NAME_BYTES, Pressure, ProducerError, PublishError, Published, Receipts,
-};
+pub use self::outcome::{Pressure, Published, Receipts};
 pub(crate) use self::roster::Roster;
 pub(crate) use self::seats::Seats;
 pub(crate) use self::told::Told;

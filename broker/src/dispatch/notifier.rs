@@ -7,7 +7,7 @@ use folio_sync::{Arc, Executor, Mutex};
 use folio_turn::{Demand, Turn};
 
 use crate::dispatch::{Dispatch, MORE, demand};
-use crate::retry::{Backoff, later};
+use crate::util::retry::{Backoff, later};
 
 /// A turn that the executor did not take is offered again after so long, at first and at most.
 const OFFER_AGAIN: [Duration; 2] = [Duration::from_millis(1), Duration::from_secs(1)];

@@ -10,7 +10,8 @@ use folio_sync::timers::Timers;
 use folio_sync::{Arc, Mutex, step};
 
 use super::Core;
-use crate::retry::later;
+use crate::options::PublishRate;
+use crate::util::retry::later;
 
 /// Producers that wait, each once.
 #[derive(Default)]
@@ -90,15 +91,6 @@ impl fmt::Debug for Budget {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Budget").field("most", &self.most).finish_non_exhaustive()
     }
-}
-
-/// How much may be published in a second; 0 for any number.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct PublishRate {
-    /// Messages.
-    pub messages: u64,
-    /// Bytes of payload.
-    pub bytes: u64,
 }
 
 /// What may be published at once after a pause: as much as in this time.

@@ -6,13 +6,12 @@ use folio_sync::time::Clock;
 use folio_sync::timers::Timers;
 use folio_sync::{Arc, Counter, Executor, Mutex};
 
+use super::load::Load;
+use super::members::{Member, Members};
+use super::notifier::Notifier;
 use super::reads::Brought;
 use crate::consumer::Message;
-use crate::load::Load;
-use crate::members::{Member, Members};
-use crate::notifier::Notifier;
-use crate::options::Contents;
-use crate::subscription::SubscriptionOptions;
+use crate::options::{Contents, SubscriptionOptions};
 
 /// What a subscription counts.
 #[derive(Debug, Default)]

@@ -5,12 +5,13 @@ use std::collections::{BTreeSet, HashMap};
 use folio_sync::Arc;
 use folio_sync::unwind::contained;
 
+use super::routing::{Holders, Lane, Seat, Waiting};
 use super::{Many, Place};
+use crate::dispatch::members::{Meeting, Member};
 use crate::dispatch::outlet::Outlet;
 use crate::dispatch::reads::Reads;
-use crate::members::{Kind, Meeting, Member};
-use crate::retry::cancel;
-use crate::sharing::{Holders, Lane, Seat, Waiting};
+use crate::options::Kind;
+use crate::util::retry::cancel;
 
 impl Many {
     /// Looks who has left and who has joined.

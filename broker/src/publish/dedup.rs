@@ -18,9 +18,6 @@ use folio_sync::{Arc, Counter, Mutex};
 
 use crate::options::Deduplication;
 
-/// The cursor that has the numbers. It keeps the entries behind its mark.
-pub(crate) const CURSOR: &str = "folio.deduplication";
-
 /// How many bytes of names and numbers fit into what is kept with the mark of a cursor.
 const MOST_BYTES: usize = MAX_PROPERTIES_BYTES;
 /// After so many entries for each name the numbers are kept at the earliest, so that each entry pays for little.

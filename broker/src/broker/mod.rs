@@ -1,69 +1,35 @@
 //! A namespace of topics.
 
+mod senders;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
 use folio_executor::OrderedExecutor;
-#[cfg(not(any(loom, shuttle)))]
-use folio_ledger::{
-    CacheOptions, FactoryParts,
-    storage::{LogStorage, MetadataStore},
-};
 use folio_ledger::{Done, LedgerError, LedgerFactory, LedgerOptions};
 use folio_sync::atomic::{AtomicU64, Ordering};
 use folio_sync::time::Clock;
 use folio_sync::timers::Timers;
 use folio_sync::{Arc, Executor, Mutex, arc_dyn};
 
-use crate::load::Load;
-use crate::options::{BrokerOptions, OptionsError, TopicOptions};
-use crate::producer::{Budget, Pace};
-use crate::retry::later;
-use crate::senders::Senders;
-use crate::topic::{Shared, Topic, TopicError};
+use crate::dispatch::Load;
+use crate::error::{OptionsError, TopicError};
+use crate::options::BrokerOptions;
+use crate::publish::{Budget, Pace};
+use crate::topic::{Around, Dispatchers, Shared, SharedOptions, Topic};
+use crate::util::retry::later;
+
+#[cfg(not(any(loom, shuttle)))]
+use folio_ledger::{
+    CacheOptions, FactoryParts,
+    storage::{LogStorage, MetadataStore},
+};
+
+pub(crate) use self::senders::{Busy, Senders};
 
 /// How often topics are looked after.
 const INTERVAL: Duration = Duration::from_secs(60);
-
-/// Where the dispatchers of topics run: an executor for each, by its name; many may share one.
-///
-/// Consumers are called there. It need not be serial: each dispatcher is its own turn.
-#[derive(Clone)]
-pub struct Dispatchers(Arc<Find>);
-
-type Find = dyn Fn(&str) -> Arc<dyn Executor> + Send + Sync;
-
-impl Dispatchers {
-    /// All on this one.
-    pub fn one(executor: impl Executor + 'static) -> Self {
-        let executor = arc_dyn!(executor => dyn Executor);
-        Self::by(move |_| Arc::clone(&executor))
-    }
-
-    /// Each on the worker of this pool that its name falls to.
-    ///
-    /// The pool is the caller's to keep until the broker is shut, and then to join: without it nothing goes on, and whoever waits for a message waits for ever.
-    pub fn ordered(pool: &OrderedExecutor) -> Self {
-        let workers = pool.workers().to_vec();
-        Self::by(move |name| arc_dyn!(OrderedExecutor::choose(&workers, name).clone() => dyn Executor))
-    }
-
-    /// Each on the one that this finds.
-    pub fn by(find: impl Fn(&str) -> Arc<dyn Executor> + Send + Sync + 'static) -> Self {
-        Self(arc_dyn!(find => Find))
-    }
-
-    pub(crate) fn find(&self, name: &str) -> Arc<dyn Executor> {
-        (self.0)(name)
-    }
-}
-
-impl fmt::Debug for Dispatchers {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Dispatchers").finish_non_exhaustive()
-    }
-}
 
 /// What a broker works with.
 #[derive(Clone)]
@@ -120,18 +86,6 @@ impl fmt::Debug for BrokerParts {
     }
 }
 
-/// What topics share.
-#[derive(Clone)]
-pub(crate) struct Around {
-    pub(crate) factory: LedgerFactory,
-    pub(crate) dispatchers: Dispatchers,
-    pub(crate) timers: Arc<dyn Timers>,
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) budget: Option<Arc<Budget>>,
-    pub(crate) pace: Option<Arc<Pace>>,
-    pub(crate) load: Option<Arc<Load>>,
-}
-
 type Asked = Done<Topic, TopicError>;
 
 /// What there is of a name.
@@ -167,13 +121,6 @@ struct Inner {
 struct Options {
     given: BrokerOptions,
     topics: SharedOptions,
-}
-
-/// The options of topics, and of their ledgers, which share them.
-#[derive(Clone)]
-pub(crate) struct SharedOptions {
-    pub(crate) topic: Arc<TopicOptions>,
-    pub(crate) ledger: Arc<LedgerOptions>,
 }
 
 impl Options {

@@ -5,11 +5,8 @@ use std::io::Write as _;
 use folio_sync::unwind;
 use folio_wire::{Entry, Metadata};
 
-use crate::hash::murmur3_32;
-use crate::options::Contents;
-
-/// Finds the key in a payload.
-pub type KeyOf = fn(&[u8]) -> &[u8];
+use crate::options::{Contents, KeyOf};
+use crate::util::hash::murmur3_32;
 
 /// What a message says.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

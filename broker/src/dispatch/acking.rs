@@ -3,13 +3,13 @@
 use folio_sync::unwind::contained;
 use folio_sync::{Arc, Mutex};
 
-use crate::producer::Gate;
+use crate::util::gate::Gate;
 
 /// Calls something when the last one that has it lets go of it.
-pub(super) struct Behind(Mutex<Option<Box<dyn FnOnce() + Send>>>);
+pub(crate) struct Behind(Mutex<Option<Box<dyn FnOnce() + Send>>>);
 
 impl Behind {
-    pub(super) fn new(then: impl FnOnce() + Send + 'static) -> Self {
+    pub(crate) fn new(then: impl FnOnce() + Send + 'static) -> Self {
         Self(Mutex::new(Some(Box::new(then))))
     }
 }
@@ -32,16 +32,16 @@ pub(crate) struct Acks {
 }
 
 /// One that is on its way.
-pub(super) struct Acking<'a>(&'a Acks);
+pub(crate) struct Acking<'a>(&'a Acks);
 
 impl Acks {
     /// Begins one; not once the subscription goes to another place.
-    pub(super) fn begin(&self) -> Option<Acking<'_>> {
+    pub(crate) fn begin(&self) -> Option<Acking<'_>> {
         self.gate.enter(1).map(|_| Acking(self))
     }
 
     /// Lets none begin any more, and keeps this until those are done that have.
-    pub(super) fn end(&self, behind: &Arc<Behind>) {
+    pub(crate) fn end(&self, behind: &Arc<Behind>) {
         *self.behind.lock() = Some(Arc::clone(behind));
         if self.gate.close() != Some(true) {
             self.let_go();

@@ -16,13 +16,12 @@ use folio_sync::Arc;
 use folio_sync::atomic::AtomicU8;
 use folio_sync::unwind::contained;
 
-use super::gate::Gate;
-use super::{
-    Access, Closed, Core, MAX_PRODUCER_NAME_BYTES, OnItsWay, Producer, ProducerError, ProducerOptions,
-    PublishError, Receipts, Wanted,
-};
+use super::{Access, Core, OnItsWay, Producer, ProducerOptions, Receipts, Wanted};
+use crate::backlog::over_quota;
+use crate::error::{Closed, MAX_PRODUCER_NAME_BYTES, ProducerError, PublishError};
 use crate::options::OverQuota;
 use crate::topic::Shared;
+use crate::util::gate::Gate;
 
 /// The property of the ledger that has the topic's epoch.
 const EPOCH: &str = "folio.topic-epoch";
@@ -244,7 +243,7 @@ impl Shared {
     /// Lets in those who wait and need not any more.
     fn admit(this: &Arc<Self>) {
         let (mut news, mut raise) = (News::default(), None);
-        let limits = (this.options.max_producers, this.over_quota());
+        let limits = (this.options.max_producers, over_quota(&this.ledger, this.options.backlog_quota));
         let mut roster = this.roster.lock();
         for wanted in std::mem::take(&mut roster.waiting) {
             match roster.decide(&wanted.options, limits, &mut news) {
@@ -443,7 +442,9 @@ impl Shared {
 
     /// Closes the producers if there is more to read than may be, and lets those in who waited for there to be less.
     pub(crate) fn keep_quota(this: &Arc<Self>) {
-        if let Some(OverQuota::HoldProducers | OverQuota::RefuseProducers) = this.over_quota() {
+        if let Some(OverQuota::HoldProducers | OverQuota::RefuseProducers) =
+            over_quota(&this.ledger, this.options.backlog_quota)
+        {
             let mut news = News::default();
             this.roster.lock().close_all(Closed::Quota, &mut news);
             news.tell();

@@ -3,10 +3,10 @@
 use folio_ledger::Replayed;
 use folio_sync::unwind::contained;
 
+use super::routing::{Facts, Found, Holders, Seat, Waiting};
 use super::{Many, Place, due_by};
 use crate::consumer::{Filtered, Message};
 use crate::dispatch::reads::Reads;
-use crate::sharing::{Facts, Found, Holders, Seat, Waiting};
 
 /// How many messages a consumer gets before it is another one's turn.
 const ROUND: u32 = 20;

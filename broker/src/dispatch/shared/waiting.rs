@@ -6,11 +6,11 @@ use folio_ledger::Position;
 use folio_sync::Arc;
 use folio_sync::unwind::contained;
 
+use super::routing::{Lane, Seat, Waiting};
 use super::{Many, due_by, now};
 use crate::dispatch::DUE;
 use crate::dispatch::reads::Reads;
-use crate::retry::{cancel, later};
-use crate::sharing::{Lane, Seat, Waiting};
+use crate::util::retry::{cancel, later};
 
 impl Many {
     /// Has an entry wait.

@@ -1,0 +1,33 @@
+//! Classifies the durable cursors of a topic and checks their backlog against the quota.
+
+use folio_ledger::{CursorInfo, ManagedLedger};
+
+use crate::options::{BacklogQuota, OverQuota};
+
+/// Name of the cursor that stores the deduplication snapshot. It is not a subscription.
+pub(crate) const DEDUP_CURSOR: &str = "folio.deduplication";
+
+/// Returns the durable cursors that belong to subscriptions.
+pub(crate) fn subscription_cursors<T: Send + 'static>(
+    ledger: &ManagedLedger<T>,
+) -> impl Iterator<Item = CursorInfo> {
+    ledger.cursors().into_iter().filter(|cursor| cursor.name != DEDUP_CURSOR)
+}
+
+/// Returns `true` if the payload bytes from the cursor's first unacknowledged entry on exceed `quota`.
+pub(crate) fn exceeds<T: Send + 'static>(
+    ledger: &ManagedLedger<T>,
+    cursor: &CursorInfo,
+    quota: BacklogQuota,
+) -> bool {
+    ledger.bytes_from(cursor.mark_deleted) > quota.bytes
+}
+
+/// Returns the policy to apply if any subscription exceeds `quota`.
+pub(crate) fn over_quota<T: Send + 'static>(
+    ledger: &ManagedLedger<T>,
+    quota: Option<BacklogQuota>,
+) -> Option<OverQuota> {
+    let quota = quota?;
+    subscription_cursors(ledger).any(|cursor| exceeds(ledger, &cursor, quota)).then_some(quota.then)
+}
