@@ -5,8 +5,8 @@ use folio_sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use folio_sync::unwind::contained;
 use folio_sync::{Arc, Job, OnceLock, RejectReason, Rejected, SerialExecutor};
 
-use crate::append::{Add, Appender, Refuse};
-use crate::managed::{Batch, Desk};
+use crate::append::{AppendRejecter, AppendRequest, Appender};
+use crate::managed::{Batch, WriterHandle};
 
 /// How appends go to the ledger's worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,111 +32,111 @@ impl Default for Handover {
 }
 
 /// Appends are queued in small blocks, since each ledger that was written to keeps one.
-type Executor<T> = BatchingExecutor<Add<T>, 32>;
+type Executor<T> = BatchingExecutor<AppendRequest<T>, 32>;
 
 /// Takes appends to the worker.
-pub(crate) struct Adds<T: Send + 'static> {
-    pub(crate) desk: Desk<T>,
-    pub(crate) refuse: Refuse<T>,
+pub(crate) struct AppendSubmitter<T: Send + 'static> {
+    pub(crate) writer: WriterHandle<T>,
+    pub(crate) rejecter: AppendRejecter<T>,
     worker: Arc<dyn SerialExecutor>,
     max_queued: usize,
-    way: Way<T>,
+    mode: SubmitMode<T>,
 }
 
-enum Way<T: Send + 'static> {
+enum SubmitMode<T: Send + 'static> {
     /// There is no executor before the first append.
     Batched {
         items: usize,
         bytes: u64,
         executor: OnceLock<Executor<T>>,
     },
-    Single(Arc<Door>),
+    Single(Arc<SingleModeState>),
 }
 
-impl<T: Send + 'static> Adds<T> {
+impl<T: Send + 'static> AppendSubmitter<T> {
     /// The options of the ledger allow that so many are queued.
     pub(crate) fn new(
         handover: Handover,
         max_queued: usize,
         worker: Arc<dyn SerialExecutor>,
-        desk: Desk<T>,
-        refuse: Refuse<T>,
+        desk: WriterHandle<T>,
+        refuse: AppendRejecter<T>,
     ) -> Self {
         let way = match handover {
             Handover::Batched { items: items @ 2.., bytes } => {
-                Way::Batched { items, bytes, executor: OnceLock::new() }
+                SubmitMode::Batched { items, bytes, executor: OnceLock::new() }
             }
-            Handover::Batched { .. } | Handover::Single => Way::Single(Arc::default()),
+            Handover::Batched { .. } | Handover::Single => SubmitMode::Single(Arc::default()),
         };
-        Self { desk, refuse, worker, max_queued, way }
+        Self { writer: desk, rejecter: refuse, worker, max_queued, mode: way }
     }
 
-    fn executor(&self, items: usize, bytes: u64) -> Executor<T> {
-        let refuses = self.refuse.clone();
-        let appender = Appender::new(self.desk.clone(), self.refuse.clone());
+    fn build_executor(&self, items: usize, bytes: u64) -> Executor<T> {
+        let refuses = self.rejecter.clone();
+        let appender = Appender::new(self.writer.clone(), self.rejecter.clone());
         let mut builder = Builder::handled_by(appender).max_items(items).max_queued(self.max_queued);
         if bytes > 0 {
-            builder = builder.max_weight(bytes).weigh(|add: &Add<T>| add.payload.len() as u64);
+            builder = builder.max_weight(bytes).weigh(|add: &AppendRequest<T>| add.payload.len() as u64);
         }
-        let built = builder.on_rejected(move |rejected| refuses.rejected(rejected));
+        let built = builder.on_rejected(move |rejected| refuses.on_rejected(rejected));
         built.build(Arc::clone(&self.worker)).expect("the ledger's options are valid")
     }
 
     #[inline]
-    pub(crate) fn submit(&self, add: Add<T>) {
-        match &self.way {
-            Way::Batched { items, bytes, executor } => {
-                let executor = executor.get_or_init(|| self.executor(*items, *bytes));
+    pub(crate) fn submit(&self, add: AppendRequest<T>) {
+        match &self.mode {
+            SubmitMode::Batched { items, bytes, executor } => {
+                let executor = executor.get_or_init(|| self.build_executor(*items, *bytes));
                 if let Err(rejected) = executor.submit(add) {
-                    self.refuse.rejected(rejected);
+                    self.rejecter.on_rejected(rejected);
                 }
             }
-            Way::Single(door) => self.submit_alone(door, add),
+            SubmitMode::Single(door) => self.submit_single(door, add),
         }
     }
 
     /// Takes entries in their order; none is left.
-    pub(crate) fn submit_all(&self, adds: &mut Vec<Add<T>>) {
+    pub(crate) fn submit_all(&self, adds: &mut Vec<AppendRequest<T>>) {
         if adds.is_empty() {
             return;
         }
-        match &self.way {
-            Way::Batched { items, bytes, executor } => {
-                let executor = executor.get_or_init(|| self.executor(*items, *bytes));
+        match &self.mode {
+            SubmitMode::Batched { items, bytes, executor } => {
+                let executor = executor.get_or_init(|| self.build_executor(*items, *bytes));
                 if let Err(reason) = executor.submit_all(adds) {
                     for value in adds.drain(..) {
-                        self.refuse.rejected(Rejected { value, reason });
+                        self.rejecter.on_rejected(Rejected { value, reason });
                     }
                 }
             }
-            Way::Single(door) => adds.drain(..).for_each(|add| self.submit_alone(door, add)),
+            SubmitMode::Single(door) => adds.drain(..).for_each(|add| self.submit_single(door, add)),
         }
     }
 
     /// How many appends are on their way: queued for the worker, or given to the store and not settled.
     pub(crate) fn queued(&self) -> usize {
         // In this order: what leaves the first is in the second before that.
-        let queued = match &self.way {
-            Way::Batched { executor, .. } => executor.get().map_or(0, BatchingExecutor::queued),
+        let queued = match &self.mode {
+            SubmitMode::Batched { executor, .. } => executor.get().map_or(0, BatchingExecutor::queued),
             // Relaxed: a number.
-            Way::Single(door) => door.queued.load(Ordering::Relaxed),
+            SubmitMode::Single(door) => door.queued.load(Ordering::Relaxed),
         };
-        queued + self.desk.len()
+        queued + self.writer.pending_entries()
     }
 
     /// Takes no more; then calls `then`, after what was taken.
     pub(crate) fn close(&self, then: impl FnOnce() + Send + 'static) {
-        match &self.way {
-            Way::Batched { items, bytes, executor } => {
-                executor.get_or_init(|| self.executor(*items, *bytes)).close();
+        match &self.mode {
+            SubmitMode::Batched { items, bytes, executor } => {
+                executor.get_or_init(|| self.build_executor(*items, *bytes)).close();
                 self.flush(then);
             }
-            Way::Single(door) => {
-                let (desk, worker, door) = (self.desk.clone(), Arc::clone(&self.worker), Arc::clone(door));
-                self.after(move || {
+            SubmitMode::Single(door) => {
+                let (desk, worker, door) = (self.writer.clone(), Arc::clone(&self.worker), Arc::clone(door));
+                self.run_after_queued(move || {
                     // Relaxed: the worker's alone, unless that is shut.
-                    door.ended.store(true, Ordering::Relaxed);
-                    desk.call(&*worker, then);
+                    door.is_closed.store(true, Ordering::Relaxed);
+                    desk.flush(&*worker, then);
                 });
             }
         }
@@ -144,23 +144,28 @@ impl<T: Send + 'static> Adds<T> {
 
     /// Calls `done` when everything before has been settled.
     pub(crate) fn flush(&self, done: impl FnOnce() + Send + 'static) {
-        let (desk, worker) = (self.desk.clone(), Arc::clone(&self.worker));
-        let call = move || desk.call(&*worker, done);
-        match &self.way {
-            Way::Batched { executor, .. } => match executor.get() {
+        let (desk, worker) = (self.writer.clone(), Arc::clone(&self.worker));
+        let call = move || desk.flush(&*worker, done);
+        match &self.mode {
+            SubmitMode::Batched { executor, .. } => match executor.get() {
                 Some(executor) => executor.flush_with(call),
                 None => call(),
             },
-            Way::Single(_) => self.after(call),
+            SubmitMode::Single(_) => self.run_after_queued(call),
         }
     }
 
     /// An append that is a job of its own.
-    fn submit_alone(&self, door: &Arc<Door>, add: Add<T>) {
+    fn submit_single(&self, door: &Arc<SingleModeState>, add: AppendRequest<T>) {
         // Relaxed: a number.
         let queued = door.queued.fetch_add(1, Ordering::Relaxed);
-        let (door, desk, refuse) = (Arc::clone(door), self.desk.clone(), self.refuse.clone());
-        let mut one = One { add: Some(add), door, refuse, reason: RejectReason::Refused };
+        let (door, desk, refuse) = (Arc::clone(door), self.writer.clone(), self.rejecter.clone());
+        let mut one = SingleAppendJob {
+            request: Some(add),
+            state: door,
+            rejecter: refuse,
+            reason: RejectReason::Refused,
+        };
         if queued >= self.max_queued {
             one.reason = RejectReason::Full;
             return;
@@ -171,25 +176,25 @@ impl<T: Send + 'static> Adds<T> {
     }
 
     /// Does this after the jobs that were taken: on the worker, or here if that takes nothing.
-    fn after(&self, call: impl FnOnce() + Send + 'static) {
-        let call = Late(Some(call));
+    fn run_after_queued(&self, call: impl FnOnce() + Send + 'static) {
+        let call = CallOnDrop(Some(call));
         let _taken = self.worker.submit(Job::new(move || drop(call)));
     }
 }
 
 /// What the jobs of single appends share.
 #[derive(Default)]
-struct Door {
+struct SingleModeState {
     /// Jobs that the worker has not run.
     queued: AtomicUsize,
     /// Nothing more is taken.
-    ended: AtomicBool,
+    is_closed: AtomicBool,
 }
 
 /// Is called when it is dropped, whether its job ran or not.
-struct Late<F: FnOnce()>(Option<F>);
+struct CallOnDrop<F: FnOnce()>(Option<F>);
 
-impl<F: FnOnce()> Drop for Late<F> {
+impl<F: FnOnce()> Drop for CallOnDrop<F> {
     fn drop(&mut self) {
         if let Some(call) = self.0.take() {
             contained(call);
@@ -198,35 +203,38 @@ impl<F: FnOnce()> Drop for Late<F> {
 }
 
 /// One append; refused if it is dropped before it ran.
-struct One<T: Send + 'static> {
-    add: Option<Add<T>>,
-    door: Arc<Door>,
-    refuse: Refuse<T>,
+struct SingleAppendJob<T: Send + 'static> {
+    request: Option<AppendRequest<T>>,
+    state: Arc<SingleModeState>,
+    rejecter: AppendRejecter<T>,
     reason: RejectReason,
 }
 
-impl<T: Send + 'static> One<T> {
-    fn run(mut self, desk: &Desk<T>) {
+impl<T: Send + 'static> SingleAppendJob<T> {
+    fn run(mut self, desk: &WriterHandle<T>) {
         // Relaxed: as where it is written.
-        if self.door.ended.load(Ordering::Relaxed) {
+        if self.state.is_closed.load(Ordering::Relaxed) {
             self.reason = RejectReason::Closed;
-        } else if let Some(add) = self.add.take() {
+        } else if let Some(add) = self.request.take() {
             let mut batch = Batch::default();
             batch.push(add.payload, add.token);
-            if let Err(batch) = desk.hand_in(&mut batch) {
-                batch.into_tokens().into_iter().for_each(|token| self.refuse.one(token, RejectReason::Full));
+            if let Err(batch) = desk.submit_batch(&mut batch) {
+                batch
+                    .into_tokens()
+                    .into_iter()
+                    .for_each(|token| self.rejecter.reject(token, RejectReason::Full));
             }
         }
     }
 }
 
-impl<T: Send + 'static> Drop for One<T> {
+impl<T: Send + 'static> Drop for SingleAppendJob<T> {
     fn drop(&mut self) {
         // Relaxed: a number.
-        self.door.queued.fetch_sub(1, Ordering::Relaxed);
-        if let Some(Add { payload, token }) = self.add.take() {
+        self.state.queued.fetch_sub(1, Ordering::Relaxed);
+        if let Some(AppendRequest { payload, token }) = self.request.take() {
             contained(|| drop(payload));
-            self.refuse.one(token, self.reason);
+            self.rejecter.reject(token, self.reason);
         }
     }
 }

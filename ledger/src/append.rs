@@ -10,7 +10,7 @@ use folio_sync::unwind::{self, contained, drop_all, for_each_contained};
 use folio_sync::{Arc, RejectReason, Rejected};
 
 use crate::error::AppendError;
-use crate::managed::{Batch, Desk};
+use crate::managed::{Batch, WriterHandle};
 use crate::position::Position;
 
 /// Hears what becomes of entries, by the token that each was appended with.
@@ -77,46 +77,46 @@ impl<F: FnOnce(Result<Position, AppendError>, Instant) + Send + 'static> AppendS
 }
 
 /// An entry on its way to the worker.
-pub(crate) struct Add<T> {
+pub(crate) struct AppendRequest<T> {
     pub(crate) payload: Bytes,
     pub(crate) token: T,
 }
 
 /// Gathers batches for storage, on the ledger's worker.
 pub(crate) struct Appender<T: Send + 'static> {
-    desk: Desk<T>,
-    refuse: Refuse<T>,
+    writer: WriterHandle<T>,
+    rejecter: AppendRejecter<T>,
     batch: Batch<T>,
 }
 
 impl<T: Send + 'static> Appender<T> {
-    pub(crate) fn new(desk: Desk<T>, refuse: Refuse<T>) -> Self {
-        Self { desk, refuse, batch: Batch::default() }
+    pub(crate) fn new(desk: WriterHandle<T>, refuse: AppendRejecter<T>) -> Self {
+        Self { writer: desk, rejecter: refuse, batch: Batch::default() }
     }
 
-    fn hand_in(&mut self) {
-        if let Err(batch) = self.desk.hand_in(&mut self.batch) {
+    fn submit_batch(&mut self) {
+        if let Err(batch) = self.writer.submit_batch(&mut self.batch) {
             let full = AppendError::Rejected(RejectReason::Full);
-            self.refuse.all(batch.into_tokens(), &full);
+            self.rejecter.reject_all(batch.into_tokens(), &full);
         }
     }
 }
 
-impl<T: Send + 'static> Handler<Add<T>> for Appender<T> {
-    fn run(&mut self, add: Add<T>) {
-        if !self.batch.has_room_for(add.payload.len(), self.desk.room) {
-            self.hand_in();
+impl<T: Send + 'static> Handler<AppendRequest<T>> for Appender<T> {
+    fn run(&mut self, add: AppendRequest<T>) {
+        if !self.batch.can_fit_entry(add.payload.len(), self.writer.limits) {
+            self.submit_batch();
         }
         self.batch.push(add.payload, add.token);
     }
 
     fn batch_ended(&mut self) {
-        self.hand_in();
+        self.submit_batch();
     }
 }
 
 /// Tells of entries that were appended together, from this position on.
-pub(crate) fn tell_appended<T: 'static>(
+pub(crate) fn notify_appended<T: 'static>(
     sink: &dyn AppendSink<T>,
     tokens: Drain<'_, T>,
     next: Position,
@@ -140,13 +140,13 @@ pub(crate) fn tell_appended<T: 'static>(
 }
 
 /// Tells of entries that never came to storage.
-pub(crate) struct Refuse<T> {
+pub(crate) struct AppendRejecter<T> {
     pub(crate) sink: Arc<dyn AppendSink<T>>,
     pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) stop: Stop,
+    pub(crate) stop: StopFlag,
 }
 
-impl<T> Clone for Refuse<T> {
+impl<T> Clone for AppendRejecter<T> {
     fn clone(&self) -> Self {
         Self { sink: Arc::clone(&self.sink), clock: Arc::clone(&self.clock), stop: self.stop.clone() }
     }
@@ -156,9 +156,9 @@ impl<T> Clone for Refuse<T> {
 ///
 /// It is raised before anybody hears of the refusal, and before the queue is anybody else's: whatever is queued behind what was refused finds it raised.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Stop(Option<Arc<AtomicBool>>);
+pub(crate) struct StopFlag(Option<Arc<AtomicBool>>);
 
-impl Stop {
+impl StopFlag {
     pub(crate) fn new(matters: bool) -> Self {
         Self(matters.then(Arc::default))
     }
@@ -176,31 +176,31 @@ impl Stop {
     }
 }
 
-impl<T: 'static> Refuse<T> {
+impl<T: 'static> AppendRejecter<T> {
     /// One that the executor did not take.
-    pub(crate) fn rejected(&self, rejected: Rejected<Add<T>>) {
-        let Add { payload, token } = rejected.value;
+    pub(crate) fn on_rejected(&self, rejected: Rejected<AppendRequest<T>>) {
+        let AppendRequest { payload, token } = rejected.value;
         contained(|| drop(payload));
-        self.one(token, rejected.reason);
+        self.reject(token, rejected.reason);
     }
 
-    pub(crate) fn one(&self, token: T, reason: RejectReason) {
+    pub(crate) fn reject(&self, token: T, reason: RejectReason) {
         let error = match reason {
             RejectReason::Closed => AppendError::Closed,
             reason => AppendError::Rejected(reason),
         };
-        self.all([token], &error);
+        self.reject_all([token], &error);
     }
 
     /// One that is larger than storage takes.
-    pub(crate) fn too_large(&self, add: Add<T>, most: usize) {
-        let Add { payload, token } = add;
+    pub(crate) fn reject_too_large(&self, add: AppendRequest<T>, most: usize) {
+        let AppendRequest { payload, token } = add;
         let bytes = payload.len();
         contained(|| drop(payload));
-        self.all([token], &AppendError::TooLarge { bytes, most });
+        self.reject_all([token], &AppendError::TooLarge { bytes, most });
     }
 
-    fn all(&self, tokens: impl IntoIterator<Item = T>, error: &AppendError) {
+    fn reject_all(&self, tokens: impl IntoIterator<Item = T>, error: &AppendError) {
         self.stop.set(true);
         let at = self.clock.now();
         for_each_contained(tokens, |token| self.sink.appended(token, Err(error.clone()), at));

@@ -5,8 +5,10 @@ use std::path::Path;
 
 use bytes::Bytes;
 
-use crate::cursor::{Head, VERSION, count_deleted, key_of, parse_key};
-use crate::managed::{LedgerList, PAGE_PREFIX, PAIRING_KEY, Pairing, Record, Unreadable, name_of};
+use crate::cursor::{CursorHead, VERSION, count_acks, cursor_key, parse_cursor_key};
+use crate::managed::{
+    DecodeError, LedgerList, LedgerRecord, PAGE_PREFIX, PAIRING_KEY, Pairing, parse_record_key,
+};
 use crate::storage::{METADATA_FILE, MetadataReport, OpenError, RedbMetadata, value_damage};
 
 /// The values of a cursor by piece number; `None` for one with a wrong checksum.
@@ -14,7 +16,7 @@ type Pieces = BTreeMap<usize, Option<Bytes>>;
 
 pub(crate) struct StoredCursor {
     pub(crate) name: String,
-    pub(crate) head: Head,
+    pub(crate) head: CursorHead,
     /// The encoded individual acknowledgements, or `None` if they are damaged.
     pub(crate) acks: Option<Vec<u8>>,
 }
@@ -24,13 +26,13 @@ pub(crate) struct Catalog {
     pub(crate) report: MetadataReport,
     pub(crate) pairing: Option<Pairing>,
     /// By name. A record with a damaged page lists only its newest ledgers.
-    pub(crate) records: BTreeMap<String, Record>,
+    pub(crate) records: BTreeMap<String, LedgerRecord>,
     /// By the id of their managed ledger.
     pub(crate) cursors: BTreeMap<u64, Vec<StoredCursor>>,
     /// The keys of cursor pieces that no cursor refers to.
-    pub(crate) strays: Vec<String>,
+    pub(crate) orphan_keys: Vec<String>,
     /// All other intact values, including an application's own.
-    pub(crate) others: BTreeMap<String, Bytes>,
+    pub(crate) other_values: BTreeMap<String, Bytes>,
 }
 
 impl Catalog {
@@ -43,11 +45,11 @@ impl Catalog {
         }
         let mut cursors = BTreeMap::<_, Pieces>::new();
         let (mut records, mut pages, mut others) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-        let checked = RedbMetadata::check_each(path, |key, value| {
-            if let Some((id, piece, name)) = parse_key(key) {
+        let checked = RedbMetadata::check_and_visit(path, |key, value| {
+            if let Some((id, piece, name)) = parse_cursor_key(key) {
                 cursors.entry((id, name.to_owned())).or_default().insert(piece, value);
             } else if let Some(value) = value {
-                let kind = match name_of(key) {
+                let kind = match parse_record_key(key) {
                     Some(_) => &mut records,
                     None if key.starts_with(PAGE_PREFIX) => &mut pages,
                     None => &mut others,
@@ -60,7 +62,7 @@ impl Catalog {
             report => report?,
         };
         let pairing = others.remove(PAIRING_KEY).and_then(|value| Pairing::decode(&value));
-        let mut catalog = Self { report, pairing, others, ..Self::default() };
+        let mut catalog = Self { report, pairing, other_values: others, ..Self::default() };
         for ((id, name), pieces) in cursors {
             catalog.add_cursor(id, name, pieces);
         }
@@ -70,42 +72,44 @@ impl Catalog {
         Ok(Some(catalog))
     }
 
-    fn damaged(&mut self, key: String, what: &'static str) {
+    fn report_damage(&mut self, key: String, what: &'static str) {
         self.report.damages.push(value_damage(METADATA_FILE, key, what));
     }
 
     fn add_record(&mut self, key: String, value: &[u8], pages: &BTreeMap<String, Bytes>) {
-        let mut record = match Record::decode(value) {
+        let mut record = match LedgerRecord::decode(value) {
             Ok(record) => record,
-            Err(Unreadable::Version(_)) => return self.damaged(key, "it is of another format"),
-            Err(Unreadable::Damaged) => return self.damaged(key, "it is no managed ledger"),
+            Err(DecodeError::Version(_)) => return self.report_damage(key, "it is of another format"),
+            Err(DecodeError::Damaged) => return self.report_damage(key, "it is no managed ledger"),
         };
         let values = record.ledgers.page_keys(record.id).map_while(|key| pages.get(&key).cloned());
         if record.ledgers.load_pages(values).is_none() {
             record.ledgers = LedgerList::new(record.ledgers.tail);
-            self.damaged(key.clone(), "a page of its ledger list is missing or invalid");
+            self.report_damage(key.clone(), "a page of its ledger list is missing or invalid");
         }
-        self.records.extend(name_of(&key).map(|name| (name.to_owned(), record)));
+        self.records.extend(parse_record_key(&key).map(|name| (name.to_owned(), record)));
     }
 
     fn add_cursor(&mut self, id: u64, name: String, mut pieces: Pieces) {
-        let key = |piece| key_of(id, &name, piece);
-        let Some(head) = pieces.remove(&0) else { return self.strays.extend(pieces.into_keys().map(key)) };
+        let key = |piece| cursor_key(id, &name, piece);
+        let Some(head) = pieces.remove(&0) else {
+            return self.orphan_keys.extend(pieces.into_keys().map(key));
+        };
         // A wrong checksum is already reported.
         let Some(head) = head else { return };
-        let Some((head, inside)) = Head::decode(&head) else {
+        let Some((head, inside)) = CursorHead::decode(&head) else {
             let is_newer = head.first().is_some_and(|&version| version > VERSION);
             return self
-                .damaged(key(0), if is_newer { "it is of another format" } else { "it is no cursor" });
+                .report_damage(key(0), if is_newer { "it is of another format" } else { "it is no cursor" });
         };
-        self.strays.extend(pieces.split_off(&head.pieces.saturating_add(1)).into_keys().map(key));
+        self.orphan_keys.extend(pieces.split_off(&head.pieces.saturating_add(1)).into_keys().map(key));
         if let Some(missing) = (1..=head.pieces).find(|piece| !pieces.contains_key(piece)) {
-            self.damaged(key(missing), "it is missing");
+            self.report_damage(key(missing), "it is missing");
         }
         let intact: Vec<_> = pieces.values().filter_map(Option::as_deref).collect();
         let mut acks = (intact.len() == head.pieces).then(|| [inside, &intact.concat()].concat());
-        if acks.take_if(|acks| count_deleted(acks).is_none()).is_some() {
-            self.damaged(key(0), "what it has deleted cannot be read");
+        if acks.take_if(|acks| count_acks(acks).is_none()).is_some() {
+            self.report_damage(key(0), "what it has deleted cannot be read");
         }
         self.cursors.entry(id).or_default().push(StoredCursor { name, head, acks });
     }

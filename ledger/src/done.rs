@@ -22,9 +22,9 @@ pub trait Unanswered {
 /// done.tell(Ok(7));
 /// assert_eq!(told.recv(), Ok(Ok(7)));
 /// ```
-pub struct Done<T, E: Unanswered>(Option<Call<T, E>>);
+pub struct Done<T, E: Unanswered>(Option<Callback<T, E>>);
 
-type Call<T, E> = Box<dyn FnOnce(Result<T, E>) + Send>;
+type Callback<T, E> = Box<dyn FnOnce(Result<T, E>) + Send>;
 
 impl<T, E: Unanswered> Done<T, E> {
     /// Calls this with the answer. It must not block.
@@ -34,10 +34,10 @@ impl<T, E: Unanswered> Done<T, E> {
 
     /// Answers.
     pub fn tell(mut self, answer: Result<T, E>) {
-        self.call(answer);
+        self.invoke(answer);
     }
 
-    fn call(&mut self, answer: Result<T, E>) {
+    fn invoke(&mut self, answer: Result<T, E>) {
         let Some(call) = self.0.take() else { return };
         unwind::contained(move || call(answer));
     }
@@ -45,7 +45,7 @@ impl<T, E: Unanswered> Done<T, E> {
 
 impl<T, E: Unanswered> Drop for Done<T, E> {
     fn drop(&mut self) {
-        self.call(Err(E::unanswered()));
+        self.invoke(Err(E::unanswered()));
     }
 }
 

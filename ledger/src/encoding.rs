@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use crate::managed::Properties;
 
-pub(crate) fn put(out: &mut Vec<u8>, mut number: u64) {
+pub(crate) fn put_varint(out: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
         out.push(u8::try_from(number & 0x7f).unwrap_or(0) | 0x80);
         number >>= 7;
@@ -15,7 +15,7 @@ pub(crate) fn put(out: &mut Vec<u8>, mut number: u64) {
     out.push(u8::try_from(number).unwrap_or(0));
 }
 
-pub(crate) fn number(from: &mut &[u8]) -> Option<u64> {
+pub(crate) fn read_varint(from: &mut &[u8]) -> Option<u64> {
     let mut number = 0;
     for at in 0..10 {
         let (&byte, rest) = from.split_first()?;
@@ -33,11 +33,11 @@ pub(crate) fn number(from: &mut &[u8]) -> Option<u64> {
 }
 
 /// A number that is not negative.
-pub(crate) fn signed(from: &mut &[u8]) -> Option<i64> {
-    number(from)?.try_into().ok()
+pub(crate) fn read_varint_i64(from: &mut &[u8]) -> Option<i64> {
+    read_varint(from)?.try_into().ok()
 }
 
-pub(crate) fn flag(from: &mut &[u8]) -> Option<bool> {
+pub(crate) fn read_bool(from: &mut &[u8]) -> Option<bool> {
     let (&byte, rest) = from.split_first()?;
     *from = rest;
     match byte {
@@ -47,29 +47,29 @@ pub(crate) fn flag(from: &mut &[u8]) -> Option<bool> {
     }
 }
 
-pub(crate) fn text(from: &mut &[u8]) -> Option<String> {
-    let length = usize::try_from(number(from)?).ok()?;
+pub(crate) fn read_string(from: &mut &[u8]) -> Option<String> {
+    let length = usize::try_from(read_varint(from)?).ok()?;
     let (text, rest) = from.split_at_checked(length)?;
     *from = rest;
     String::from_utf8(text.to_vec()).ok()
 }
 
-pub(crate) fn put_text(out: &mut Vec<u8>, text: &str) {
-    put(out, text.len() as u64);
+pub(crate) fn put_string(out: &mut Vec<u8>, text: &str) {
+    put_varint(out, text.len() as u64);
     out.extend_from_slice(text.as_bytes());
 }
 
 pub(crate) fn put_properties(out: &mut Vec<u8>, properties: &Properties) {
-    put(out, properties.len() as u64);
+    put_varint(out, properties.len() as u64);
     for text in properties.iter().flat_map(|(name, value)| [name, value]) {
-        put_text(out, text);
+        put_string(out, text);
     }
 }
 
-pub(crate) fn properties(from: &mut &[u8]) -> Option<Properties> {
+pub(crate) fn read_properties(from: &mut &[u8]) -> Option<Properties> {
     let mut properties = BTreeMap::new();
-    for _ in 0..number(from)? {
-        let (name, value) = (text(from)?, text(from)?);
+    for _ in 0..read_varint(from)? {
+        let (name, value) = (read_string(from)?, read_string(from)?);
         properties.insert(name, value);
     }
     Some(properties)

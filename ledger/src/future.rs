@@ -16,7 +16,7 @@ use crate::position::Position;
 
 enum State<T, E> {
     Waiting(Option<Waker>),
-    Told(Result<T, E>),
+    Ready(Result<T, E>),
     Taken,
 }
 
@@ -35,15 +35,15 @@ impl<T, E: Unanswered> Promise<T, E> {
 
     /// Tells it; wakes who waits.
     pub fn tell(self, result: Result<T, E>) {
-        self.settle(result);
+        self.set_result(result);
     }
 
     /// Tells it, unless it was told before.
-    fn settle(&self, told: Result<T, E>) {
+    fn set_result(&self, told: Result<T, E>) {
         let mut state = self.0.lock();
         let State::Waiting(waker) = &mut *state else { return };
         let waker = waker.take();
-        *state = State::Told(told);
+        *state = State::Ready(told);
         drop(state);
         if let Some(waker) = waker {
             contained(|| waker.wake());
@@ -53,7 +53,7 @@ impl<T, E: Unanswered> Promise<T, E> {
 
 impl<T, E: Unanswered> Drop for Promise<T, E> {
     fn drop(&mut self) {
-        self.settle(Err(E::unanswered()));
+        self.set_result(Err(E::unanswered()));
     }
 }
 
@@ -108,8 +108,8 @@ impl<T, E> Future for Answer<T, E> {
                     drop(old);
                     return Poll::Pending;
                 }
-                State::Told(_) => {
-                    let State::Told(told) = std::mem::replace(&mut *state, State::Taken) else { continue };
+                State::Ready(_) => {
+                    let State::Ready(told) = std::mem::replace(&mut *state, State::Taken) else { continue };
                     drop(state);
                     return Poll::Ready(told);
                 }

@@ -3,9 +3,9 @@
 use std::path::Path;
 
 use crate::catalog::{Catalog, StoredCursor};
-use crate::cursor::{count_deleted, key_of};
+use crate::cursor::{count_acks, cursor_key};
 use crate::error::Mismatch;
-use crate::managed::{Listed, Pairing, Record};
+use crate::managed::{LedgerRecord, ListedLedger, Pairing};
 use crate::position::Position;
 use crate::storage::layer::RealDirectory;
 use crate::storage::{CursorReport, Inspection, LedgerReport, ManagedReport, OpenError, inspect_log};
@@ -33,11 +33,11 @@ pub fn inspect(path: impl AsRef<Path>) -> Result<Inspection, OpenError> {
     }
     for (name, record) in catalog.records {
         let cursors = catalog.cursors.remove(&record.id).unwrap_or_default();
-        inspection.managed.push(managed(name, &record, cursors));
+        inspection.managed.push(managed_report(name, &record, cursors));
     }
-    inspection.strays = catalog.strays;
+    inspection.strays = catalog.orphan_keys;
     for (id, cursors) in catalog.cursors {
-        inspection.strays.extend(cursors.iter().map(|cursor| key_of(id, &cursor.name, 0)));
+        inspection.strays.extend(cursors.iter().map(|cursor| cursor_key(id, &cursor.name, 0)));
     }
     inspection.metadata = Some(catalog.report);
     Ok(inspection)
@@ -51,7 +51,7 @@ fn cross_check(catalog: &Catalog, inspection: &mut Inspection) {
         return mismatches.extend((store_id.is_some() || damages.is_empty()).then(|| mismatch.to_string()));
     }
     for LedgerReport { group, info, .. } in ledgers.iter().filter(|report| report.info.last >= 0) {
-        if catalog.records.get(group).is_some_and(|record| record.knows(info.ledger)) {
+        if catalog.records.get(group).is_some_and(|record| record.references(info.ledger)) {
             continue;
         }
         unlisted.push(info.ledger);
@@ -63,7 +63,7 @@ fn cross_check(catalog: &Catalog, inspection: &mut Inspection) {
         mismatches.push(Mismatch::MissingMetadata.to_string());
     }
     for (name, record) in catalog.records.iter().filter(|(_, record)| !record.is_deleted) {
-        for &Listed { ledger, entries, .. } in record.ledgers.iter() {
+        for &ListedLedger { ledger, entries, .. } in record.ledgers.iter() {
             let found =
                 ledgers.binary_search_by_key(&ledger, |report| report.info.ledger).map(|at| &ledgers[at]);
             let problem = match found {
@@ -79,11 +79,11 @@ fn cross_check(catalog: &Catalog, inspection: &mut Inspection) {
     }
 }
 
-fn managed(name: String, record: &Record, cursors: Vec<StoredCursor>) -> ManagedReport {
+fn managed_report(name: String, record: &LedgerRecord, cursors: Vec<StoredCursor>) -> ManagedReport {
     let cursor = |StoredCursor { name, head, acks }| CursorReport {
         name,
-        mark_deleted: Position { ledger: head.first_left.0, entry: head.first_left.1 },
-        deleted_behind: acks.as_deref().and_then(count_deleted),
+        mark_deleted: Position { ledger: head.first_unacked.0, entry: head.first_unacked.1 },
+        deleted_behind: acks.as_deref().and_then(count_acks),
         properties: head.properties.len(),
         epoch: head.epoch,
     };

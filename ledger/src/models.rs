@@ -10,7 +10,7 @@ use folio_sync::time::Instant;
 use folio_sync::{Arc, Executor, Mutex, arc_dyn, thread};
 use std::time::Duration;
 
-use crate::append::{Add, AppendSink, Appender};
+use crate::append::{AppendRequest, AppendSink, Appender};
 use crate::cursor::ManagedCursor;
 use crate::error::AppendError;
 use crate::managed::{FactoryParts, LedgerFactory, LedgerOptions, ManagedLedger, Workers};
@@ -163,7 +163,7 @@ fn close(ledger: Ledger, worker: &ManualExecutor) {
 }
 
 fn append(appender: &mut Appender<Tracked<()>>) {
-    appender.run(Add { payload: Bytes::new(), token: Tracked::new(()) });
+    appender.run(AppendRequest { payload: Bytes::new(), token: Tracked::new(()) });
     appender.batch_ended();
 }
 

@@ -74,13 +74,13 @@ impl Tail {
     }
 
     /// Whether the reader wants to be told; if not, it sees what was done here when it waits next.
-    pub(crate) fn is_waited_for(&self) -> bool {
+    pub(crate) fn has_waiter(&self) -> bool {
         // AcqRel: a write, so that whoever waits next comes after it; pairs with the AcqRel of `wait`.
         step!("tail.is_waited_for", self.0.fetch_or(0, Ordering::AcqRel)) & WAITING != 0
     }
 
     /// Takes the wish to be told; whether there was one.
-    pub(crate) fn take_wish(&self) -> bool {
+    pub(crate) fn take_waiter(&self) -> bool {
         // AcqRel: as in `confirm`.
         step!("tail.take_wish", self.0.fetch_and(!WAITING, Ordering::AcqRel)) & WAITING != 0
     }

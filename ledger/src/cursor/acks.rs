@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, VecDeque};
 
 use roaring::RoaringBitmap;
 
-use super::entries::Entries;
-use crate::managed::Segment;
+use super::entries::EntrySet;
+use crate::managed::LedgerSpan;
 use crate::position::Position;
 
 /// Deleted entries: all below the mark, and single ones above it.
@@ -19,151 +19,158 @@ use crate::position::Position;
 #[derive(Clone, Debug)]
 pub(crate) struct Acks {
     /// The offset of the first entry that is not deleted.
-    first_left: i64,
+    first_unacked: i64,
     /// How many entries behind that one are deleted.
-    ahead: u64,
+    individual_count: u64,
     /// None from here on is deleted.
-    end: i64,
+    acked_end: i64,
     /// Those, in order.
-    chunks: VecDeque<Chunk>,
+    chunks: VecDeque<AckChunk>,
     /// By offset, entries of which some messages are deleted.
-    parts: BTreeMap<i64, Part>,
+    batch_acks: BTreeMap<i64, BatchAck>,
 }
 
 /// An entry of which some messages are deleted.
 #[derive(Clone, Debug)]
-pub(crate) struct Part {
+pub(crate) struct BatchAck {
     pub(crate) position: Position,
     /// A bit for each message that is left.
-    pub(crate) left: Box<[u64]>,
+    pub(crate) ack_set: Box<[u64]>,
 }
 
 /// The deleted entries of one ledger.
 #[derive(Clone, Debug)]
-pub(crate) struct Chunk {
+pub(crate) struct AckChunk {
     pub(crate) ledger: i64,
     /// Which 2³² entries of it, from 0 on.
-    pub(crate) high: u32,
+    pub(crate) high_bits: u32,
     /// The offset of the first entry that may be in it.
     pub(crate) base: i64,
-    pub(crate) deleted: Entries,
+    pub(crate) acked: EntrySet,
 }
 
 impl Acks {
     /// All entries before this one are deleted.
     pub(crate) fn new(first: i64) -> Self {
-        Self { first_left: first, ahead: 0, end: first, chunks: VecDeque::new(), parts: BTreeMap::new() }
+        Self {
+            first_unacked: first,
+            individual_count: 0,
+            acked_end: first,
+            chunks: VecDeque::new(),
+            batch_acks: BTreeMap::new(),
+        }
     }
 
     /// The offset of the first entry that is not deleted.
-    pub(crate) fn first_left(&self) -> i64 {
-        self.first_left
+    pub(crate) fn first_unacked(&self) -> i64 {
+        self.first_unacked
     }
 
     /// How many entries behind that one are deleted.
-    pub(crate) fn ahead(&self) -> u64 {
-        self.ahead
+    pub(crate) fn individual_count(&self) -> u64 {
+        self.individual_count
     }
 
     /// The offset from which on no entry is deleted.
-    pub(crate) fn end(&self) -> i64 {
-        self.end.max(self.first_left)
+    pub(crate) fn acked_end(&self) -> i64 {
+        self.acked_end.max(self.first_unacked)
     }
 
     /// Deletes an entry of this ledger; whether it was not before.
-    pub(crate) fn delete(&mut self, offset: i64, segment: &Segment) -> bool {
-        if offset < self.first_left {
+    pub(crate) fn ack(&mut self, offset: i64, segment: &LedgerSpan) -> bool {
+        if offset < self.first_unacked {
             return false;
         }
-        if !self.parts.is_empty() {
-            self.parts.remove(&offset);
+        if !self.batch_acks.is_empty() {
+            self.batch_acks.remove(&offset);
         }
-        if offset == self.first_left {
-            self.first_left += 1;
-            self.follow();
+        if offset == self.first_unacked {
+            self.first_unacked += 1;
+            self.advance_first_unacked();
             return true;
         }
-        let (high, low) = split(offset - segment.base);
-        let first_left = self.first_left;
-        let chunk = self.chunk(segment.ledger, high, segment.base);
+        let (high, low) = split_entry_id(offset - segment.base);
+        let first_left = self.first_unacked;
+        let chunk = self.get_or_insert_chunk(segment.ledger, high, segment.base);
         let least = u32::try_from((first_left - chunk.base).max(0)).unwrap_or(low);
-        let fresh = chunk.deleted.insert(low, least);
-        self.ahead += u64::from(fresh);
-        self.end = self.end.max(offset + 1);
+        let fresh = chunk.acked.insert(low, least);
+        self.individual_count += u64::from(fresh);
+        self.acked_end = self.acked_end.max(offset + 1);
         fresh
     }
 
     /// Deletes so many entries of this ledger from one on; how many were not before.
-    pub(crate) fn delete_run(&mut self, first: i64, count: usize, segment: &Segment) -> u64 {
+    pub(crate) fn ack_range(&mut self, first: i64, count: usize, segment: &LedgerSpan) -> u64 {
         let end = first.saturating_add(i64::try_from(count).unwrap_or(i64::MAX));
-        if first <= self.first_left {
-            return self.delete_before(end);
+        if first <= self.first_unacked {
+            return self.ack_before(end);
         }
-        (first..end).map(|offset| u64::from(self.delete(offset, segment))).sum()
+        (first..end).map(|offset| u64::from(self.ack(offset, segment))).sum()
     }
 
     /// Deletes all entries before this one; how many were not before.
-    pub(crate) fn delete_before(&mut self, end: i64) -> u64 {
-        let Ok(count @ 1..) = u64::try_from(end - self.first_left) else { return 0 };
+    pub(crate) fn ack_before(&mut self, end: i64) -> u64 {
+        let Ok(count @ 1..) = u64::try_from(end - self.first_unacked) else { return 0 };
         let mut before = 0;
         while let Some(chunk) = self.chunks.front_mut()
             && chunk.base < end
         {
             before += match u32::try_from(end - chunk.base) {
-                Ok(low) => chunk.deleted.remove_before(low),
-                Err(_) => std::mem::take(&mut chunk.deleted).len(),
+                Ok(low) => chunk.acked.remove_before(low),
+                Err(_) => std::mem::take(&mut chunk.acked).len(),
             };
-            if !chunk.deleted.is_empty() {
+            if !chunk.acked.is_empty() {
                 break;
             }
             self.chunks.pop_front();
         }
-        self.parts = self.parts.split_off(&end);
-        self.ahead -= before;
-        self.first_left = end;
-        self.follow();
+        self.batch_acks = self.batch_acks.split_off(&end);
+        self.individual_count -= before;
+        self.first_unacked = end;
+        self.advance_first_unacked();
         count - before
     }
 
     /// Deletes messages of an entry, a bit each for those that are `left`; whether there are none, so that the entry is deleted.
-    pub(crate) fn delete_part(&mut self, offset: i64, left: &[u64], segment: &Segment) -> bool {
-        if self.is_deleted(offset) {
+    pub(crate) fn ack_batch_indexes(&mut self, offset: i64, left: &[u64], segment: &LedgerSpan) -> bool {
+        if self.is_acked(offset) {
             return false;
         }
-        let mut both: Vec<u64> = match self.parts.get(&offset) {
-            Some(before) => before.left.iter().zip(left).map(|(before, left)| before & left).collect(),
+        let mut both: Vec<u64> = match self.batch_acks.get(&offset) {
+            Some(before) => before.ack_set.iter().zip(left).map(|(before, left)| before & left).collect(),
             None => left.to_vec(),
         };
         let words = both.iter().rposition(|&word| word != 0).map_or(0, |last| last + 1);
         if words == 0 {
-            return self.delete(offset, segment);
+            return self.ack(offset, segment);
         }
         both.truncate(words);
-        self.parts.insert(offset, Part { position: segment.position(offset), left: both.into() });
+        self.batch_acks.insert(offset, BatchAck { position: segment.position(offset), ack_set: both.into() });
         false
     }
 
     /// The messages that are left of an entry, a bit each, if some of it are deleted.
-    pub(crate) fn left_of(&self, offset: i64) -> Option<&[u64]> {
-        self.parts.get(&offset).map(|part| &*part.left)
+    pub(crate) fn ack_set(&self, offset: i64) -> Option<&[u64]> {
+        self.batch_acks.get(&offset).map(|part| &*part.ack_set)
     }
 
     /// Whether an entry is deleted.
-    pub(crate) fn is_deleted(&self, offset: i64) -> bool {
-        offset < self.first_left || self.run_from(offset) > offset
+    pub(crate) fn is_acked(&self, offset: i64) -> bool {
+        offset < self.first_unacked || self.acked_run_end(offset) > offset
     }
 
     /// The first entry from this one on that is not deleted.
-    pub(crate) fn next_left(&self, offset: i64) -> i64 {
-        self.run_from(offset.max(self.first_left))
+    pub(crate) fn next_unacked(&self, offset: i64) -> i64 {
+        self.acked_run_end(offset.max(self.first_unacked))
     }
 
     /// The entry behind so many from this one on that are not deleted.
-    pub(crate) fn after_left(&self, offset: i64, count: u64) -> i64 {
-        let (mut offset, mut count) = (offset.max(self.first_left), i64::try_from(count).unwrap_or(i64::MAX));
+    pub(crate) fn offset_after_unacked(&self, offset: i64, count: u64) -> i64 {
+        let (mut offset, mut count) =
+            (offset.max(self.first_unacked), i64::try_from(count).unwrap_or(i64::MAX));
         for chunk in &self.chunks {
             let low = u32::try_from((offset - chunk.base).max(0)).unwrap_or(u32::MAX);
-            for run in chunk.deleted.runs(low) {
+            for run in chunk.acked.runs(low) {
                 let (first, last) =
                     (chunk.base + i64::from(*run.start()), chunk.base + i64::from(*run.end()));
                 if first >= offset.saturating_add(count) {
@@ -177,14 +184,14 @@ impl Acks {
     }
 
     /// Which of so many entries from this one on are not deleted.
-    pub(crate) fn left_in(&self, first: i64, count: usize) -> Vec<bool> {
+    pub(crate) fn unacked_mask(&self, first: i64, count: usize) -> Vec<bool> {
         let mut left = vec![true; count];
         let at = |offset: i64| usize::try_from(offset - first).unwrap_or(0).min(count);
-        left[..at(self.first_left)].fill(false);
+        left[..at(self.first_unacked)].fill(false);
         let behind = self.chunks.partition_point(|chunk| chunk.base <= first);
         for chunk in self.chunks.range(behind.saturating_sub(1)..) {
             let Ok(low) = u32::try_from((first - chunk.base).max(0)) else { continue };
-            for run in chunk.deleted.runs(low) {
+            for run in chunk.acked.runs(low) {
                 let [begin, end] = [*run.start(), *run.end()].map(|low| at(chunk.base + i64::from(low)));
                 if begin == count {
                     return left;
@@ -196,11 +203,11 @@ impl Acks {
     }
 
     /// Behind the deleted entries that begin with this one.
-    fn run_from(&self, mut offset: i64) -> i64 {
+    fn acked_run_end(&self, mut offset: i64) -> i64 {
         let behind = self.chunks.partition_point(|chunk| chunk.base <= offset);
         for chunk in self.chunks.range(behind.saturating_sub(1)..) {
             let Ok(low) = u32::try_from(offset - chunk.base) else { break };
-            match chunk.deleted.next_run(low) {
+            match chunk.acked.next_run(low) {
                 Some(run) if *run.start() == low => offset = chunk.base + i64::from(*run.end()) + 1,
                 _ => break,
             }
@@ -209,28 +216,28 @@ impl Acks {
     }
 
     /// Moves the mark behind what is deleted from there on.
-    fn follow(&mut self) {
-        while self.ahead > 0 {
+    fn advance_first_unacked(&mut self) {
+        while self.individual_count > 0 {
             let Some(chunk) = self.chunks.front_mut() else { return };
-            let Ok(low) = u32::try_from(self.first_left - chunk.base) else { return };
-            match chunk.deleted.next_run(low) {
+            let Ok(low) = u32::try_from(self.first_unacked - chunk.base) else { return };
+            match chunk.acked.next_run(low) {
                 Some(run) if *run.start() == low => {
-                    self.first_left = chunk.base + i64::from(*run.end()) + 1;
-                    self.ahead -= match run.end().checked_add(1) {
-                        Some(end) => chunk.deleted.remove_before(end),
-                        None => std::mem::take(&mut chunk.deleted).len(),
+                    self.first_unacked = chunk.base + i64::from(*run.end()) + 1;
+                    self.individual_count -= match run.end().checked_add(1) {
+                        Some(end) => chunk.acked.remove_before(end),
+                        None => std::mem::take(&mut chunk.acked).len(),
                     };
                 }
                 _ => return,
             }
-            if chunk.deleted.is_empty() {
+            if chunk.acked.is_empty() {
                 self.chunks.pop_front();
             }
         }
     }
 
     /// The chunk with these entries of a ledger that begins at `base`.
-    fn chunk(&mut self, ledger: i64, high: u32, base: i64) -> &mut Chunk {
+    fn get_or_insert_chunk(&mut self, ledger: i64, high: u32, base: i64) -> &mut AckChunk {
         let base = base + (i64::from(high) << 32);
         // Most entries go to the last ledger that has some.
         let at = match self.chunks.back() {
@@ -238,22 +245,27 @@ impl Acks {
             _ => self.chunks.partition_point(|chunk| chunk.base < base),
         };
         if self.chunks.get(at).is_none_or(|chunk| chunk.base != base) {
-            self.chunks.insert(at, Chunk { ledger, high, base, deleted: Entries::default() });
+            self.chunks.insert(at, AckChunk { ledger, high_bits: high, base, acked: EntrySet::default() });
         }
         &mut self.chunks[at]
     }
 
     /// What is deleted behind the mark, in order.
     #[cfg(all(test, not(any(loom, shuttle, tsan))))]
-    fn chunks(&self) -> impl ExactSizeIterator<Item = &Chunk> {
+    fn chunks(&self) -> impl ExactSizeIterator<Item = &AckChunk> {
         self.chunks.iter()
     }
 
     /// What is deleted behind the mark, in order: each chunk with the entries of which a part is, up to the next chunk.
-    pub(crate) fn into_chunks(self) -> impl Iterator<Item = (Chunk, BTreeMap<i64, Part>)> {
-        let Self { first_left, mut chunks, mut parts, .. } = self;
+    pub(crate) fn into_chunks(self) -> impl Iterator<Item = (AckChunk, BTreeMap<i64, BatchAck>)> {
+        let Self { first_unacked: first_left, mut chunks, batch_acks: mut parts, .. } = self;
         if chunks.is_empty() {
-            chunks.push_back(Chunk { ledger: 0, high: 0, base: first_left, deleted: Entries::default() });
+            chunks.push_back(AckChunk {
+                ledger: 0,
+                high_bits: 0,
+                base: first_left,
+                acked: EntrySet::default(),
+            });
         }
         let ends: Vec<_> = chunks.iter().skip(1).map(|chunk| chunk.base).chain([i64::MAX]).collect();
         chunks.into_iter().zip(ends).map(move |(chunk, end)| {
@@ -263,12 +275,12 @@ impl Acks {
     }
 
     /// The entries of which a part is deleted, in order.
-    pub(crate) fn parts(&self) -> impl ExactSizeIterator<Item = &Part> {
-        self.parts.values()
+    pub(crate) fn batch_acks(&self) -> impl ExactSizeIterator<Item = &BatchAck> {
+        self.batch_acks.values()
     }
 
     /// Deletes what was deleted of a ledger when it was kept, as far as that has it: it has entries up to `end`.
-    pub(crate) fn restore(&mut self, segment: &Segment, end: i64, high: u32, mut deleted: RoaringBitmap) {
+    pub(crate) fn restore(&mut self, segment: &LedgerSpan, end: i64, high: u32, mut deleted: RoaringBitmap) {
         let base = segment.base + (i64::from(high) << 32);
         let end = end.min(segment.end());
         if let Ok(low) = u32::try_from(end - base) {
@@ -276,22 +288,22 @@ impl Acks {
         } else if end < base {
             return;
         }
-        match u32::try_from(self.first_left - base) {
+        match u32::try_from(self.first_unacked - base) {
             Ok(low) => {
                 deleted.remove_range(..low);
             }
-            Err(_) if self.first_left > base => return,
+            Err(_) if self.first_unacked > base => return,
             Err(_) => {}
         }
         if !deleted.is_empty() {
-            let chunk = self.chunk(segment.ledger, high, segment.base);
-            let all = chunk.deleted.as_bitmap();
+            let chunk = self.get_or_insert_chunk(segment.ledger, high, segment.base);
+            let all = chunk.acked.flush_to_bitmap();
             let before = all.len();
             *all |= deleted;
             let (more, last) = (all.len() - before, all.max().map_or(0, i64::from));
-            self.end = self.end.max(base + last + 1);
-            self.ahead += more;
-            self.follow();
+            self.acked_end = self.acked_end.max(base + last + 1);
+            self.individual_count += more;
+            self.advance_first_unacked();
         }
     }
 }
@@ -302,7 +314,7 @@ impl Acks {
     clippy::cast_sign_loss,
     reason = "both halves are wanted, of a number that is not negative"
 )]
-fn split(entry: i64) -> (u32, u32) {
+fn split_entry_id(entry: i64) -> (u32, u32) {
     ((entry >> 32) as u32, entry as u32)
 }
 

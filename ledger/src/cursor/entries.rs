@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use roaring::RoaringBitmap;
 
 /// How many words of bits there are at most.
-const MOST_WORDS: u32 = 1024;
+const MAX_WINDOW_WORDS: u32 = 1024;
 
 /// Entries of a ledger: the last ones are a bit each, so that one more costs next to nothing wherever it is among them; those before are in a
 /// [roaring bitmap](https://roaringbitmap.org).
@@ -14,116 +14,116 @@ const MOST_WORDS: u32 = 1024;
 /// # Memory
 /// Up to 8 KiB beside the bitmap.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Entries {
+pub(crate) struct EntrySet {
     /// All that are before the first word.
-    early: RoaringBitmap,
+    bitmap: RoaringBitmap,
     /// Which word of the set is the first one of `late`.
     first_word: u32,
-    late: VecDeque<u64>,
+    window: VecDeque<u64>,
     /// How many are in these.
-    late_count: u64,
+    window_count: u64,
 }
 
-impl Entries {
+impl EntrySet {
     pub(crate) fn len(&self) -> u64 {
-        self.early.len() + self.late_count
+        self.bitmap.len() + self.window_count
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.late_count == 0 && self.early.is_empty()
+        self.window_count == 0 && self.bitmap.is_empty()
     }
 
     /// Adds an entry; whether it was not there. None is expected before `least`.
     #[inline]
     pub(crate) fn insert(&mut self, entry: u32, least: u32) -> bool {
         let word = entry / u64::BITS;
-        if self.late.is_empty() {
-            let behind = self.early.max().map_or(0, |last| last / u64::BITS + 1);
-            self.first_word = (least / u64::BITS).max(word.saturating_sub(MOST_WORDS / 2)).max(behind);
+        if self.window.is_empty() {
+            let behind = self.bitmap.max().map_or(0, |last| last / u64::BITS + 1);
+            self.first_word = (least / u64::BITS).max(word.saturating_sub(MAX_WINDOW_WORDS / 2)).max(behind);
         }
         let Some(mut at) = word.checked_sub(self.first_word) else {
-            return self.early.insert(entry);
+            return self.bitmap.insert(entry);
         };
-        if at >= MOST_WORDS {
+        if at >= MAX_WINDOW_WORDS {
             // Half of them, so that this is seldom.
-            self.put_away((at - MOST_WORDS / 2).min(self.words()));
-            if self.late.is_empty() {
+            self.spill_to_bitmap((at - MAX_WINDOW_WORDS / 2).min(self.window_words()));
+            if self.window.is_empty() {
                 self.first_word = word;
             }
             at = word - self.first_word;
         }
         let at = at as usize;
-        if at >= self.late.len() {
-            self.late.resize(at + 1, 0);
+        if at >= self.window.len() {
+            self.window.resize(at + 1, 0);
         }
         let bit = 1 << (entry % u64::BITS);
-        let is_new = self.late[at] & bit == 0;
-        self.late[at] |= bit;
-        self.late_count += u64::from(is_new);
+        let is_new = self.window[at] & bit == 0;
+        self.window[at] |= bit;
+        self.window_count += u64::from(is_new);
         is_new
     }
 
     /// How many words there are.
-    fn words(&self) -> u32 {
-        u32::try_from(self.late.len()).unwrap_or(MOST_WORDS)
+    fn window_words(&self) -> u32 {
+        u32::try_from(self.window.len()).unwrap_or(MAX_WINDOW_WORDS)
     }
 
     /// The first entry that may be among the last ones.
-    fn first_late(&self) -> u32 {
+    fn window_start(&self) -> u32 {
         // Behind the last entry that can be there is none.
         self.first_word.saturating_mul(u64::BITS)
     }
 
     /// Puts the first words to the others.
-    fn put_away(&mut self, words: u32) {
-        let bytes: Vec<u8> = self.late.drain(..words as usize).flat_map(u64::to_le_bytes).collect();
+    fn spill_to_bitmap(&mut self, words: u32) {
+        let bytes: Vec<u8> = self.window.drain(..words as usize).flat_map(u64::to_le_bytes).collect();
         if !bytes.is_empty() {
-            let early = RoaringBitmap::from_lsb0_bytes(self.first_late(), &bytes);
-            self.late_count -= early.len();
-            self.early |= early;
+            let early = RoaringBitmap::from_lsb0_bytes(self.window_start(), &bytes);
+            self.window_count -= early.len();
+            self.bitmap |= early;
             self.first_word += words;
         }
     }
 
     /// All of them as a bitmap, which may be changed.
-    pub(crate) fn as_bitmap(&mut self) -> &mut RoaringBitmap {
-        self.put_away(self.words());
-        &mut self.early
+    pub(crate) fn flush_to_bitmap(&mut self) -> &mut RoaringBitmap {
+        self.spill_to_bitmap(self.window_words());
+        &mut self.bitmap
     }
 
     /// Takes out those before this one; how many there were.
     pub(crate) fn remove_before(&mut self, end: u32) -> u64 {
-        let early = if self.early.is_empty() { 0 } else { self.early.remove_range(..end) };
-        let (word, before) = (end / u64::BITS, self.late_count);
+        let early = if self.bitmap.is_empty() { 0 } else { self.bitmap.remove_range(..end) };
+        let (word, before) = (end / u64::BITS, self.window_count);
         while self.first_word < word
-            && let Some(gone) = self.late.pop_front()
+            && let Some(gone) = self.window.pop_front()
         {
-            self.late_count -= u64::from(gone.count_ones());
+            self.window_count -= u64::from(gone.count_ones());
             self.first_word += 1;
         }
         if self.first_word == word
-            && let Some(first) = self.late.front_mut()
+            && let Some(first) = self.window.front_mut()
         {
             let gone = *first & !(!0 << (end % u64::BITS));
-            self.late_count -= u64::from(gone.count_ones());
+            self.window_count -= u64::from(gone.count_ones());
             *first ^= gone;
         }
-        early + before - self.late_count
+        early + before - self.window_count
     }
 
     /// The first entries from this one on that follow each other.
     #[inline]
     pub(crate) fn next_run(&self, from: u32) -> Option<RangeInclusive<u32>> {
-        let first_late = self.first_late();
-        if !self.early.is_empty()
-            && let Some(run) = self.early.range(from..).next_range()
+        let first_late = self.window_start();
+        if !self.bitmap.is_empty()
+            && let Some(run) = self.bitmap.range(from..).next_range()
         {
             let goes_on = run.end().checked_add(1) == Some(first_late);
-            let more = if goes_on { self.late_run(first_late) } else { None };
+            let more = if goes_on { self.next_window_run(first_late) } else { None };
             let last = more.filter(|more| *more.start() == first_late).map_or(*run.end(), |more| *more.end());
             return Some(*run.start()..=last);
         }
-        self.late_run(from.max(first_late))
+        self.next_window_run(from.max(first_late))
     }
 
     /// The same, and all others behind them.
@@ -133,18 +133,20 @@ impl Entries {
     }
 
     /// The same of the last ones.
-    fn late_run(&self, from: u32) -> Option<RangeInclusive<u32>> {
-        let first = self.find(from, |word| word)?;
+    fn next_window_run(&self, from: u32) -> Option<RangeInclusive<u32>> {
+        let first = self.find_bit(from, |word| word)?;
         // Up to the last bit if all are set.
-        let last = self.find(first, |word| !word).map(|end| end - 1);
-        Some(first..=last.unwrap_or((self.first_word + self.words() - 1) * u64::BITS + (u64::BITS - 1)))
+        let last = self.find_bit(first, |word| !word).map(|end| end - 1);
+        Some(
+            first..=last.unwrap_or((self.first_word + self.window_words() - 1) * u64::BITS + (u64::BITS - 1)),
+        )
     }
 
     /// The first entry from this one on whose bit this shows.
     #[inline]
-    fn find(&self, from: u32, shown: impl Fn(u64) -> u64) -> Option<u32> {
+    fn find_bit(&self, from: u32, shown: impl Fn(u64) -> u64) -> Option<u32> {
         let (mut word, mut mask) = (from / u64::BITS, !0 << (from % u64::BITS));
-        while let Some(bits) = self.late.get(word.checked_sub(self.first_word)? as usize) {
+        while let Some(bits) = self.window.get(word.checked_sub(self.first_word)? as usize) {
             let found = shown(*bits) & mask;
             if found != 0 {
                 return Some(word * u64::BITS + found.trailing_zeros());
@@ -188,7 +190,7 @@ mod tests {
         /// I56, I61: a set that keeps its last entries apart is a set.
         #[test]
         fn entries_near_and_far_are_those_of_a_plain_set(steps in steps(), begin in prop_oneof![Just(0), any::<u32>()]) {
-            let (mut entries, mut plain) = (Entries::default(), BTreeSet::new());
+            let (mut entries, mut plain) = (EntrySet::default(), BTreeSet::new());
             let (mut next, mut least) = (begin, 0);
             for step in steps {
                 match step {
@@ -205,7 +207,7 @@ mod tests {
                         (plain, least) = (left, end);
                     }
                     Step::Fold => {
-                        prop_assert!(entries.as_bitmap().iter().eq(plain.iter().copied()));
+                        prop_assert!(entries.flush_to_bitmap().iter().eq(plain.iter().copied()));
                     }
                 }
                 prop_assert_eq!((entries.len(), entries.is_empty()), (plain.len() as u64, plain.is_empty()));

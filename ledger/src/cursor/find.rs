@@ -11,16 +11,16 @@ use super::delete::reset;
 use super::error::CursorError;
 use crate::done::Done;
 use crate::error::{LedgerError, ReadError};
-use crate::managed::Core;
+use crate::managed::LedgerCore;
 use crate::position::{Entry, Position};
 use crate::storage::StoreError;
 
 /// A search that halves what is left with each entry that it reads.
-struct Search<S, D> {
-    ledger: Arc<Core>,
+struct BinarySearch<S, D> {
+    ledger: Arc<LedgerCore>,
     /// The first entry that is behind, if there is one, is here or at the end.
-    left: Range<i64>,
-    is_behind: S,
+    range: Range<i64>,
+    predicate: S,
     done: D,
 }
 
@@ -33,9 +33,9 @@ impl ManagedCursor {
         is_behind: impl FnMut(&Entry) -> bool + Send + 'static,
         done: impl FnOnce(Result<Position, ReadError>) + Send + 'static,
     ) {
-        let first = self.ledger.segments.lock().first().base;
+        let first = self.ledger.spans.lock().first().base;
         let (ledger, left) = (Arc::clone(&self.ledger), first..self.core.tail.confirmed());
-        Search { ledger, left, is_behind, done }.go_on();
+        BinarySearch { ledger, range: left, predicate: is_behind, done }.step();
     }
 
     /// [Resets](Self::reset) it to the first entry of which `is_behind` says yes, as [`find`](Self::find) finds it.
@@ -54,66 +54,66 @@ impl ManagedCursor {
     }
 }
 
-impl<S, D> Search<S, D>
+impl<S, D> BinarySearch<S, D>
 where
     S: FnMut(&Entry) -> bool + Send + 'static,
     D: FnOnce(Result<Position, ReadError>) + Send + 'static,
 {
-    fn go_on(self) {
-        let Range { start, end } = self.left;
-        if let Err(error) = self.ledger.readable() {
-            return self.end(Err(error));
+    fn step(self) {
+        let Range { start, end } = self.range;
+        if let Err(error) = self.ledger.check_readable() {
+            return self.complete(Err(error));
         }
         if start >= end {
             let position = self.ledger.position_of(start);
-            return self.end(Ok(position));
+            return self.complete(Ok(position));
         }
-        self.look_at(start.midpoint(end));
+        self.probe(start.midpoint(end));
     }
 
     /// Reads one of the entries that are left.
-    fn look_at(self, offset: i64) {
-        let segment = self.ledger.segment_of(offset);
+    fn probe(self, offset: i64) {
+        let segment = self.ledger.span_at(offset);
         if offset < segment.base {
-            return self.go_on_behind(segment.base);
+            return self.resume_from(segment.base);
         }
         let Position { ledger, entry } = segment.position(offset);
         let request = ReadRequest { ledger, first: entry, count: 1, last_confirmed: (ledger, entry) };
         let (core, completes) = (Arc::clone(&self.ledger), Arc::clone(&self.ledger));
-        core.entries().read(request, Vec::new(), move |read: Result<Vec<ReadEntry<_>>, _>| {
+        core.entry_cache().read(request, Vec::new(), move |read: Result<Vec<ReadEntry<_>>, _>| {
             let read = read.map(|read| read.into_iter().next().map(Entry::from)).map_err(ReadError::from);
-            completes.complete(read, move |read| self.came(offset, read));
+            completes.complete_read(read, move |read| self.on_read(offset, read));
         });
     }
 
     /// What is before this entry is gone, or says nothing.
-    fn go_on_behind(mut self, offset: i64) {
-        self.left.start = offset.min(self.left.end);
-        self.go_on();
+    fn resume_from(mut self, offset: i64) {
+        self.range.start = offset.min(self.range.end);
+        self.step();
     }
 
     /// An entry could not be read.
-    fn pass_over(self, offset: i64, error: ReadError) {
-        let segment = self.ledger.segment_of(offset);
+    fn on_read_error(self, offset: i64, error: ReadError) {
+        let segment = self.ledger.span_at(offset);
         if offset < segment.base {
             // It was trimmed meanwhile.
-            self.go_on_behind(segment.base);
+            self.resume_from(segment.base);
         } else if !matches!(error, ReadError::Storage(StoreError::NoSuchLedger(_))) {
-            self.end(Err(error));
-        } else if self.left.start < segment.base {
+            self.complete(Err(error));
+        } else if self.range.start < segment.base {
             // The entry before a ledger that is lost says on which side of it to go on.
-            self.look_at(segment.base - 1);
+            self.probe(segment.base - 1);
         } else {
-            self.go_on_behind(segment.end());
+            self.resume_from(segment.end());
         }
     }
 
-    fn came(mut self, offset: i64, read: Result<Option<Entry>, ReadError>) {
+    fn on_read(mut self, offset: i64, read: Result<Option<Entry>, ReadError>) {
         let entry = match read {
             Ok(entry) => entry,
-            Err(error) => return self.pass_over(offset, error),
+            Err(error) => return self.on_read_error(offset, error),
         };
-        let is_behind = &mut self.is_behind;
+        let is_behind = &mut self.predicate;
         // Without an entry, or an answer, what is looked for is not before it.
         let mut behind = false;
         if let Some(entry) = &entry
@@ -121,12 +121,12 @@ where
         {
             unwind::discard(payload);
         }
-        self.left = if behind { self.left.start..offset } else { offset + 1..self.left.end };
+        self.range = if behind { self.range.start..offset } else { offset + 1..self.range.end };
         contained(|| drop(entry));
-        self.go_on();
+        self.step();
     }
 
-    fn end(self, result: Result<Position, ReadError>) {
+    fn complete(self, result: Result<Position, ReadError>) {
         let done = self.done;
         contained(|| done(result));
     }

@@ -23,12 +23,12 @@ use folio_sync::{Arc, Counter, Mutex, MutexGuard};
 
 use super::acks::Acks;
 use super::error::CursorError;
-use super::record::key_of;
+use super::record::cursor_key;
 use crate::done::Done;
-use crate::managed::{Properties, Segment};
+use crate::managed::{LedgerSpan, Properties};
 
 /// How many deleted entries it takes to drop them from the cache again.
-const UNCACHE_EVERY: i64 = 1024;
+const EVICT_INTERVAL_ENTRIES: i64 = 1024;
 
 /// How far what was deleted is kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,109 +46,109 @@ pub enum Kept {
 }
 
 /// What a cursor has deleted.
-pub(crate) struct Marks {
+pub(crate) struct AckState {
     /// The offset of the first entry that is not deleted.
-    first_left: AtomicI64,
+    first_unacked: AtomicI64,
     /// None from here on is deleted.
-    end: AtomicI64,
+    acked_end: AtomicI64,
     /// From here on a cursor with a name needs entries, whatever it has deleted since: what is written of it begins here, or a reset that is on its way goes back to here.
-    held: AtomicI64,
-    deleted: Mutex<Deleted>,
+    pinned_from: AtomicI64,
+    inner: Mutex<AckStateInner>,
 }
 
-pub(crate) struct Deleted {
+pub(crate) struct AckStateInner {
     pub(crate) acks: Acks,
     /// Drops them from the cache again when the mark comes to here.
-    uncache_at: i64,
+    evict_at: i64,
     /// The ledger of the last entry that was deleted.
-    pub(super) segment: Arc<Segment>,
+    pub(super) span: Arc<LedgerSpan>,
     pub(crate) properties: Arc<Properties>,
     /// Of the mark.
     pub(crate) mark_properties: Arc<Properties>,
     /// Of a durable cursor.
-    pub(crate) keeping: Option<Box<Keeping>>,
+    pub(crate) persist: Option<Box<PersistState>>,
 }
 
 /// How what is deleted is kept.
-pub(crate) struct Keeping {
+pub(crate) struct PersistState {
     pub(crate) name: String,
-    pub(crate) phase: Phase,
+    pub(crate) phase: PersistPhase,
     /// Something has changed that is not being written.
-    pub(crate) is_changed: bool,
+    pub(crate) is_dirty: bool,
     /// Who waits for what is not being written.
-    pub(crate) waiting: Vec<Done<Kept, CursorError>>,
+    pub(crate) next_write_waiters: Vec<Done<Kept, CursorError>>,
     /// Who waits for what is.
-    pub(crate) told: Vec<Done<Kept, CursorError>>,
-    pub(crate) reset: Option<Reset>,
+    pub(crate) in_flight_waiters: Vec<Done<Kept, CursorError>>,
+    pub(crate) pending_reset: Option<PendingReset>,
     /// Why nothing changes any more.
-    pub(crate) ended: Option<CursorError>,
+    pub(crate) close_reason: Option<CursorError>,
     /// Who waits for it to be gone.
-    pub(crate) deleting: Vec<Done<(), CursorError>>,
+    pub(crate) delete_waiters: Vec<Done<(), CursorError>>,
     /// Whether somebody reads by it.
     pub(crate) is_open: bool,
     /// The version of the head, if it is known.
     pub(crate) version: Option<u64>,
     /// The number of the last change that was tried.
-    pub(crate) change: u64,
+    pub(crate) revision: u64,
     /// Up to which number there may be pieces.
     pub(crate) pieces: usize,
     /// Deleted entries that the last write had no room for.
-    pub(crate) left_out: u64,
+    pub(crate) unpersisted_acks: u64,
     /// The number of the timer of its rest.
-    pub(crate) rest: u64,
+    pub(crate) throttle_id: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Phase {
+pub(crate) enum PersistPhase {
     Idle,
     Queued,
     Writing,
-    Resting,
+    Throttled,
 }
 
 /// Going to another place, whatever was deleted.
-pub(crate) struct Reset {
-    pub(crate) to: i64,
+pub(crate) struct PendingReset {
+    pub(crate) target: i64,
     pub(crate) done: Done<(), CursorError>,
 }
 
-impl Keeping {
+impl PersistState {
     pub(crate) fn new(name: String) -> Self {
         Self {
             name,
-            phase: Phase::Idle,
-            is_changed: false,
-            waiting: Vec::new(),
-            told: Vec::new(),
-            reset: None,
-            ended: None,
-            deleting: Vec::new(),
+            phase: PersistPhase::Idle,
+            is_dirty: false,
+            next_write_waiters: Vec::new(),
+            in_flight_waiters: Vec::new(),
+            pending_reset: None,
+            close_reason: None,
+            delete_waiters: Vec::new(),
             is_open: false,
             version: None,
-            change: 0,
+            revision: 0,
             pieces: 0,
-            left_out: 0,
-            rest: 0,
+            unpersisted_acks: 0,
+            throttle_id: 0,
         }
     }
 
     /// The keys of all values that it may have.
     pub(crate) fn keys(&self, id: u64) -> impl Iterator<Item = String> {
-        (0..=self.pieces).map(move |piece| key_of(id, &self.name, piece))
+        (0..=self.pieces).map(move |piece| cursor_key(id, &self.name, piece))
     }
 
     /// Nothing changes any more, for the first such reason; those that are to be told.
-    pub(crate) fn end(&mut self, why: CursorError) -> Ended {
-        let why = self.ended.get_or_insert(why).clone();
-        let mut waiting = std::mem::take(&mut self.told);
-        waiting.append(&mut self.waiting);
-        Ended { waiting, reset: self.reset.take(), why }
+    pub(crate) fn close(&mut self, why: CursorError) -> AbortedWaiters {
+        let why = self.close_reason.get_or_insert(why).clone();
+        let mut waiting = std::mem::take(&mut self.in_flight_waiters);
+        waiting.append(&mut self.next_write_waiters);
+        AbortedWaiters { waiters: waiting, reset: self.pending_reset.take(), reason: why }
     }
 
     /// Notes how many deleted entries a write had no room for, here and in the ledger's `count`, and logs when there begin to be some.
-    pub(crate) fn note_left_out(&mut self, left_out: u64, count: &Counter) {
+    pub(crate) fn set_unpersisted_acks(&mut self, left_out: u64, count: &Counter) {
         #[cfg(not(any(loom, shuttle)))]
-        if left_out > 0 && self.left_out == 0 {
+        if left_out > 0 && self.unpersisted_acks == 0 {
             tracing::warn!(
                 cursor = self.name,
                 left_out,
@@ -156,54 +156,59 @@ impl Keeping {
             );
         }
         // It wraps, and so goes down, too.
-        count.add(left_out.wrapping_sub(self.left_out));
-        self.left_out = left_out;
+        count.add(left_out.wrapping_sub(self.unpersisted_acks));
+        self.unpersisted_acks = left_out;
     }
 
     /// How far what was written last is kept.
-    pub(crate) fn written(&self) -> Kept {
-        match self.left_out {
+    pub(crate) fn last_write_status(&self) -> Kept {
+        match self.unpersisted_acks {
             0 => Kept::Persisted,
             left_out => Kept::Partly { left_out },
         }
     }
 
     /// Whether something can be deleted now.
-    pub(super) fn may_change(&self) -> Result<(), CursorError> {
-        match &self.ended {
+    pub(super) fn check_writable(&self) -> Result<(), CursorError> {
+        match &self.close_reason {
             Some(why) => Err(why.clone()),
-            None if self.reset.is_some() => Err(CursorError::Resetting),
+            None if self.pending_reset.is_some() => Err(CursorError::Resetting),
             None => Ok(()),
         }
     }
 
     /// Who asks how far all is kept that has changed: told now, or by the owner, who may have to be asked for it. What is `urgent` waits for no rest.
-    pub(super) fn tell(&mut self, urgent: bool, rests: bool, done: Done<Kept, CursorError>) -> Answer<Kept> {
-        if let Some(why) = &self.ended {
-            return Answer::Now(done, Err(why.clone()));
+    pub(super) fn request_status(
+        &mut self,
+        urgent: bool,
+        rests: bool,
+        done: Done<Kept, CursorError>,
+    ) -> Reply<Kept> {
+        if let Some(why) = &self.close_reason {
+            return Reply::Ready(done, Err(why.clone()));
         }
         match self.phase {
-            Phase::Writing if !self.is_changed => self.told.push(done),
-            _ if !self.is_changed => return Answer::Now(done, Ok(self.written())),
-            Phase::Writing | Phase::Resting if rests && !urgent => {
-                return Answer::Now(done, Ok(Kept::InMemory));
+            PersistPhase::Writing if !self.is_dirty => self.in_flight_waiters.push(done),
+            _ if !self.is_dirty => return Reply::Ready(done, Ok(self.last_write_status())),
+            PersistPhase::Writing | PersistPhase::Throttled if rests && !urgent => {
+                return Reply::Ready(done, Ok(Kept::InMemory));
             }
-            _ => self.waiting.push(done),
+            _ => self.next_write_waiters.push(done),
         }
-        Answer::Later { asks: self.queue(urgent) }
+        Reply::Deferred { wake_writer: self.queue_write(urgent) }
     }
 
     /// Notes that something has changed; whether the owner is to be asked to write it.
-    pub(super) fn changed(&mut self) -> bool {
-        self.is_changed = true;
-        self.queue(false)
+    pub(super) fn mark_dirty(&mut self) -> bool {
+        self.is_dirty = true;
+        self.queue_write(false)
     }
 
     /// Has it written; whether the owner is to be asked for that. One that rests is disturbed only if it is `urgent`.
-    pub(crate) fn queue(&mut self, urgent: bool) -> bool {
-        let is_asked = self.phase == Phase::Idle || urgent && self.phase == Phase::Resting;
+    pub(crate) fn queue_write(&mut self, urgent: bool) -> bool {
+        let is_asked = self.phase == PersistPhase::Idle || urgent && self.phase == PersistPhase::Throttled;
         if is_asked {
-            self.phase = Phase::Queued;
+            self.phase = PersistPhase::Queued;
         }
         is_asked
     }
@@ -211,151 +216,153 @@ impl Keeping {
 
 /// Whether who asks is told now, or when something is written; then the owner may have to be asked for that.
 #[must_use]
-pub(super) enum Answer<T> {
-    Now(Done<T, CursorError>, Result<T, CursorError>),
-    Later { asks: bool },
+pub(super) enum Reply<T> {
+    Ready(Done<T, CursorError>, Result<T, CursorError>),
+    Deferred { wake_writer: bool },
 }
 
 /// Who is told that nothing changes any more.
 #[must_use]
-pub(crate) struct Ended {
-    waiting: Vec<Done<Kept, CursorError>>,
-    reset: Option<Reset>,
-    why: CursorError,
+pub(crate) struct AbortedWaiters {
+    waiters: Vec<Done<Kept, CursorError>>,
+    reset: Option<PendingReset>,
+    reason: CursorError,
 }
 
-impl Ended {
+impl AbortedWaiters {
     /// Tells them; not under a lock.
-    pub(crate) fn tell(self) {
-        for done in self.waiting {
-            done.tell(Err(self.why.clone()));
+    pub(crate) fn notify(self) {
+        for done in self.waiters {
+            done.tell(Err(self.reason.clone()));
         }
         if let Some(reset) = self.reset {
-            reset.done.tell(Err(self.why));
+            reset.done.tell(Err(self.reason));
         }
     }
 }
 
 /// What a change asks for, once the lock is free.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Wanted {
+pub(super) struct AckEffects {
     /// The owner is to write it.
-    pub(super) save: bool,
+    pub(super) persist: bool,
     /// What no cursor needs any more is to leave the cache.
-    pub(super) uncache: bool,
+    pub(super) evict: bool,
     /// Where the mark was, and where it is.
-    pub(super) moved: (i64, i64),
+    pub(super) mark_move: (i64, i64),
 }
 
-impl Deleted {
+impl AckStateInner {
     /// How many of so many confirmed entries are left; the count is looked at under the lock, so that it has all that are deleted.
     pub(crate) fn backlog(&self, confirmed: i64) -> u64 {
-        u64::try_from(confirmed - self.acks.first_left()).unwrap_or(0).saturating_sub(self.acks.ahead())
+        u64::try_from(confirmed - self.acks.first_unacked())
+            .unwrap_or(0)
+            .saturating_sub(self.acks.individual_count())
     }
 }
 
-impl Marks {
-    pub(crate) fn new(acks: Acks, segment: Arc<Segment>, keeping: Option<Keeping>) -> Self {
-        let first = acks.first_left();
+impl AckState {
+    pub(crate) fn new(acks: Acks, segment: Arc<LedgerSpan>, keeping: Option<PersistState>) -> Self {
+        let first = acks.first_unacked();
         Self {
-            first_left: AtomicI64::new(first),
-            end: AtomicI64::new(acks.end()),
-            held: AtomicI64::new(if keeping.is_some() { first } else { i64::MAX }),
-            deleted: Mutex::new(Deleted {
+            first_unacked: AtomicI64::new(first),
+            acked_end: AtomicI64::new(acks.acked_end()),
+            pinned_from: AtomicI64::new(if keeping.is_some() { first } else { i64::MAX }),
+            inner: Mutex::new(AckStateInner {
                 acks,
-                uncache_at: first.saturating_add(UNCACHE_EVERY),
-                segment,
+                evict_at: first.saturating_add(EVICT_INTERVAL_ENTRIES),
+                span: segment,
                 properties: Arc::default(),
                 mark_properties: Arc::default(),
-                keeping: keeping.map(Box::new),
+                persist: keeping.map(Box::new),
             }),
         }
     }
 
     /// The offset of the first entry that is not deleted.
     #[inline]
-    pub(crate) fn first_left(&self) -> i64 {
+    pub(crate) fn first_unacked(&self) -> i64 {
         // Relaxed: a number; what is trimmed by it was deleted before, whoever did that.
-        self.first_left.load(Ordering::Relaxed)
+        self.first_unacked.load(Ordering::Relaxed)
     }
 
     /// The offset from which on no entry is deleted.
     #[inline]
-    pub(crate) fn end(&self) -> i64 {
+    pub(crate) fn acked_end(&self) -> i64 {
         // Relaxed: a number.
-        self.end.load(Ordering::Relaxed)
+        self.acked_end.load(Ordering::Relaxed)
     }
 
     /// The offset of the first entry that is needed: by whoever reads now, or by whoever finds after a crash what is written.
-    pub(crate) fn needed(&self) -> i64 {
+    pub(crate) fn first_needed(&self) -> i64 {
         // Relaxed: written and read under the lock of all cursors.
-        self.first_left().min(self.held.load(Ordering::Relaxed))
+        self.first_unacked().min(self.pinned_from.load(Ordering::Relaxed))
     }
 
     /// Whether entries before this one are needed only until it is written that they are deleted.
-    pub(crate) fn holds(&self, end: i64) -> bool {
+    pub(crate) fn blocks_trim_until_persisted(&self, end: i64) -> bool {
         // Relaxed: as above.
-        self.held.load(Ordering::Relaxed) < end && end <= self.first_left()
+        self.pinned_from.load(Ordering::Relaxed) < end && end <= self.first_unacked()
     }
 
     /// Holds what a reset goes back to, until something is written; under the lock of all cursors.
-    pub(crate) fn hold(&self, from: i64) {
+    pub(crate) fn pin_from(&self, from: i64) {
         // Relaxed: as where it is read.
-        self.held.fetch_min(from, Ordering::Relaxed);
+        self.pinned_from.fetch_min(from, Ordering::Relaxed);
     }
 
     /// What is written begins here now: none before it is held any more; under the lock of all cursors. From where on entries were needed before.
-    pub(crate) fn hold_written(&self, from: i64) -> i64 {
-        let before = self.needed();
+    pub(crate) fn replace_pin(&self, from: i64) -> i64 {
+        let before = self.first_needed();
         // Relaxed: as where it is read.
-        self.held.store(from, Ordering::Relaxed);
+        self.pinned_from.store(from, Ordering::Relaxed);
         before
     }
 
     /// How many deleted entries the last write had no room for.
-    pub(crate) fn left_out(&self) -> u64 {
-        self.lock().keeping.as_ref().map_or(0, |keeping| keeping.left_out)
+    pub(crate) fn unpersisted_acks(&self) -> u64 {
+        self.lock().persist.as_ref().map_or(0, |keeping| keeping.unpersisted_acks)
     }
 
-    pub(crate) fn lock(&self) -> MutexGuard<'_, Deleted> {
-        self.deleted.lock()
+    pub(crate) fn lock(&self) -> MutexGuard<'_, AckStateInner> {
+        self.inner.lock()
     }
 
     /// Deletes something, if that can be now: how many entries, and what is to be done then.
-    pub(super) fn change(
+    pub(super) fn update(
         &self,
-        change: impl FnOnce(&mut Deleted) -> Result<u64, CursorError>,
-    ) -> Result<(u64, Wanted), CursorError> {
-        let mut deleted = self.deleted.lock();
-        if let Some(keeping) = &deleted.keeping {
-            keeping.may_change()?;
+        change: impl FnOnce(&mut AckStateInner) -> Result<u64, CursorError>,
+    ) -> Result<(u64, AckEffects), CursorError> {
+        let mut deleted = self.inner.lock();
+        if let Some(keeping) = &deleted.persist {
+            keeping.check_writable()?;
         }
         let count = change(&mut deleted)?;
-        let wanted = if count == 0 { Wanted::default() } else { self.settle(&mut deleted) };
+        let wanted = if count == 0 { AckEffects::default() } else { self.publish_update(&mut deleted) };
         Ok((count, wanted))
     }
 
     /// Publishes what was changed under the lock.
-    fn settle(&self, deleted: &mut Deleted) -> Wanted {
-        let (before, left) = (self.first_left(), deleted.acks.first_left());
+    fn publish_update(&self, deleted: &mut AckStateInner) -> AckEffects {
+        let (before, left) = (self.first_unacked(), deleted.acks.first_unacked());
         // Relaxed: numbers; under the lock, so that they never go back.
-        self.first_left.store(left, Ordering::Relaxed);
-        self.end.store(deleted.acks.end(), Ordering::Relaxed);
-        let uncache = left >= deleted.uncache_at;
+        self.first_unacked.store(left, Ordering::Relaxed);
+        self.acked_end.store(deleted.acks.acked_end(), Ordering::Relaxed);
+        let uncache = left >= deleted.evict_at;
         if uncache {
-            deleted.uncache_at = left.saturating_add(UNCACHE_EVERY);
+            deleted.evict_at = left.saturating_add(EVICT_INTERVAL_ENTRIES);
         }
-        let save = deleted.keeping.as_deref_mut().is_some_and(Keeping::changed);
-        Wanted { save, uncache, moved: (before, left) }
+        let save = deleted.persist.as_deref_mut().is_some_and(PersistState::mark_dirty);
+        AckEffects { persist: save, evict: uncache, mark_move: (before, left) }
     }
 
     /// Begins anew at another place.
-    pub(crate) fn restart(&self, deleted: &mut Deleted, first: i64, segment: Arc<Segment>) {
+    pub(crate) fn reset_to(&self, deleted: &mut AckStateInner, first: i64, segment: Arc<LedgerSpan>) {
         deleted.acks = Acks::new(first);
-        deleted.segment = segment;
-        deleted.uncache_at = first.saturating_add(UNCACHE_EVERY);
+        deleted.span = segment;
+        deleted.evict_at = first.saturating_add(EVICT_INTERVAL_ENTRIES);
         // Relaxed: as in `settle`; only here it may go back.
-        self.first_left.store(first, Ordering::Relaxed);
-        self.end.store(first, Ordering::Relaxed);
+        self.first_unacked.store(first, Ordering::Relaxed);
+        self.acked_end.store(first, Ordering::Relaxed);
     }
 }

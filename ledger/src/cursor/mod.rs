@@ -20,19 +20,20 @@ use folio_cache::{ActiveCursor, ReadEntry};
 use folio_sync::atomic::{AtomicI64, Ordering};
 use folio_sync::{Arc, Job, Mutex};
 
-use crate::managed::{Core, Cursors, LedgerState, Segment};
+use crate::managed::{CursorRegistry, LedgerCore, LedgerSpan, LedgerState};
 use crate::position::{Entry, Position};
 use crate::tail::{Tail, Wait};
 
 pub(crate) use self::acks::Acks;
-pub(crate) use self::image::Image;
-pub(crate) use self::marks::{Deleted, Keeping, Marks, Phase};
+pub(crate) use self::image::CursorSnapshot;
+pub(crate) use self::marks::{AckState, AckStateInner, PersistPhase, PersistState};
 pub(crate) use self::record::{
-    Head, VERSION, check_properties, fence_of, key_of, keys_of, parse_key, restore_deleted,
+    CursorHead, VERSION, check_properties, cursor_fence_key, cursor_key, cursor_key_prefix, parse_cursor_key,
+    restore_acks,
 };
 #[cfg(not(any(loom, shuttle)))]
-pub(crate) use self::record::{count_deleted, renumber_deleted};
-use self::wait::Waiting;
+pub(crate) use self::record::{count_acks, renumber_acks};
+use self::wait::WaitSlot;
 
 pub use self::error::CursorError;
 pub use self::marks::Kept;
@@ -47,55 +48,55 @@ pub(crate) type Listener = dyn Fn() + Send + Sync;
 /// What the ledger knows of who reads by a cursor. Entries are numbered by their offsets.
 pub(crate) struct CursorCore {
     pub(crate) tail: Tail,
-    more: Arc<Listener>,
+    listener: Arc<Listener>,
     /// The offset of the next entry to read; written by one read at a time, and by whoever moves it, under the reader's lock.
-    next: AtomicI64,
-    pub(crate) marks: Arc<Marks>,
-    reader: Mutex<Reader>,
+    read_offset: AtomicI64,
+    pub(crate) ack_state: Arc<AckState>,
+    reader: Mutex<ReaderState>,
     /// Locked for a look only.
-    waiting: Mutex<Waiting>,
+    wait_slot: Mutex<WaitSlot>,
 }
 
 /// What a reader has from one read to the next.
-struct Reader {
+struct ReaderState {
     /// How many readers still come to an entry, this one among them.
     active: ActiveCursor,
     /// Room for the next read.
-    spare: Vec<ReadEntry<Bytes>>,
+    spare_buffer: Vec<ReadEntry<Bytes>>,
     /// The ledger that was read last.
-    segment: Arc<Segment>,
+    span: Arc<LedgerSpan>,
     /// How often the place was changed otherwise than by reading: a read that began before that leaves it.
-    moves: u32,
+    seek_generation: u32,
     /// It is deleted: nothing is read by it any more.
-    is_gone: bool,
+    is_closed: bool,
 }
 
 impl CursorCore {
     /// The offset of the next entry to read, which is not before the first that is not deleted.
     #[inline]
-    fn next(&self) -> i64 {
+    fn read_offset(&self) -> i64 {
         // Relaxed: a number.
-        self.next.load(Ordering::Relaxed).max(self.marks.first_left())
+        self.read_offset.load(Ordering::Relaxed).max(self.ack_state.first_unacked())
     }
 
     /// The offset of the next entry that is not deleted.
     #[inline]
-    fn next_left(&self) -> i64 {
-        let next = self.next();
-        if self.marks.end() <= next { next } else { self.marks.lock().acks.next_left(next) }
+    fn next_unacked(&self) -> i64 {
+        let next = self.read_offset();
+        if self.ack_state.acked_end() <= next { next } else { self.ack_state.lock().acks.next_unacked(next) }
     }
 
     /// How many confirmed entries are not read yet.
     pub(crate) fn unread(&self) -> u64 {
-        u64::try_from(self.tail.confirmed() - self.next()).unwrap_or(0)
+        u64::try_from(self.tail.confirmed() - self.read_offset()).unwrap_or(0)
     }
 
     /// Whether there is more to read; if not, the reader is told when there is.
     fn wait(&self) -> Wait {
         loop {
-            let wait = self.tail.wait(self.next_left());
+            let wait = self.tail.wait(self.next_unacked());
             // Whoever moves it meanwhile sees the wish, or has moved it before that was left, which is seen here.
-            if wait != Wait::Waiting || !self.has_more() || !self.tail.take_wish() {
+            if wait != Wait::Waiting || !self.has_more() || !self.tail.take_waiter() {
                 return wait;
             }
         }
@@ -103,22 +104,22 @@ impl CursorCore {
 
     /// Whether there is something to read now.
     fn has_more(&self) -> bool {
-        self.next_left() < self.tail.confirmed()
+        self.next_unacked() < self.tail.confirmed()
     }
 
     /// Reads on from another place; a reader that waits is told if there is more to read there.
-    pub(crate) fn move_to(core: &Arc<Self>, ledger: &Core, next: i64, position: Position) {
+    pub(crate) fn seek_to(core: &Arc<Self>, ledger: &LedgerCore, next: i64, position: Position) {
         let mut reader = core.reader.lock();
-        reader.moves = reader.moves.wrapping_add(1);
+        reader.seek_generation = reader.seek_generation.wrapping_add(1);
         // Relaxed: a number; the look at the wish publishes it.
-        core.next.store(next, Ordering::Relaxed);
+        core.read_offset.store(next, Ordering::Relaxed);
         reader.active.advance_to((position.ledger, position.entry));
         drop(reader);
-        if core.tail.is_waited_for() {
+        if core.tail.has_waiter() {
             let told = Arc::clone(core);
             let tell = move || {
-                if told.has_more() && told.tail.take_wish() {
-                    Self::tell(&told);
+                if told.has_more() && told.tail.take_waiter() {
+                    Self::notify_reader(&told);
                 }
             };
             // Without a worker nobody is told of anything.
@@ -127,8 +128,8 @@ impl CursorCore {
     }
 
     /// Nothing is read by it any more; whether its reader is to be told.
-    pub(crate) fn leave(&self) -> bool {
-        self.reader.lock().is_gone = true;
+    pub(crate) fn close(&self) -> bool {
+        self.reader.lock().is_closed = true;
         self.tail.close()
     }
 }
@@ -193,30 +194,36 @@ impl CursorCore {
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub struct ManagedCursor {
-    ledger: Arc<Core>,
+    ledger: Arc<LedgerCore>,
     core: Arc<CursorCore>,
 }
 
 impl ManagedCursor {
     /// Reads from the first entry on that these marks have not deleted; the ledger's cursors are locked, and so many entries confirmed.
-    pub(crate) fn begin(
-        ledger: &Arc<Core>,
-        cursors: &mut Cursors,
-        marks: Arc<Marks>,
+    pub(crate) fn attach(
+        ledger: &Arc<LedgerCore>,
+        cursors: &mut CursorRegistry,
+        marks: Arc<AckState>,
         confirmed: i64,
         more: Arc<Listener>,
     ) -> Self {
-        let first = marks.first_left();
-        let segment = ledger.segment_of(first);
+        let first = marks.first_unacked();
+        let segment = ledger.span_at(first);
         let position = segment.position(first);
-        let active = ledger.active.add((position.ledger, position.entry));
+        let active = ledger.active_cursors.add((position.ledger, position.entry));
         let core = Arc::new(CursorCore {
             tail: Tail::new(confirmed),
-            more,
-            next: AtomicI64::new(first),
-            marks,
-            reader: Mutex::new(Reader { active, spare: Vec::new(), segment, moves: 0, is_gone: false }),
-            waiting: Mutex::new(Waiting::default()),
+            listener: more,
+            read_offset: AtomicI64::new(first),
+            ack_state: marks,
+            reader: Mutex::new(ReaderState {
+                active,
+                spare_buffer: Vec::new(),
+                span: segment,
+                seek_generation: 0,
+                is_closed: false,
+            }),
+            wait_slot: Mutex::new(WaitSlot::default()),
         });
         cursors.add(&core);
         Self { ledger: Arc::clone(ledger), core }
@@ -233,7 +240,7 @@ impl ManagedCursor {
         see: impl FnMut(&Entry) -> bool + Send + 'static,
         done: impl FnOnce(Result<ScanOutcome, ScanError>) + Send + 'static,
     ) {
-        scan::begin(&self.ledger, &self.core, options, see, done);
+        scan::start_scan(&self.ledger, &self.core, options, see, done);
     }
 
     /// Whether there is more to read; if not, the listener is called once when there is.
@@ -248,16 +255,16 @@ impl ManagedCursor {
 
     /// The position of the next entry to read, which is not before the first that is not deleted.
     pub fn position(&self) -> Position {
-        self.ledger.position_of(self.core.next())
+        self.ledger.position_of(self.core.read_offset())
     }
 
     /// Reads from this position on, or from the first entry that is not deleted if that is later. A read that is on its way has what it has, and leaves the place as it is.
     pub fn seek(&self, position: Position) {
-        let segments = self.ledger.segments.lock();
-        let next = segments.offset(position).min(self.core.tail.confirmed());
-        let position = segments.of(next).position(next);
+        let segments = self.ledger.spans.lock();
+        let next = segments.offset_at_or_after(position).min(self.core.tail.confirmed());
+        let position = segments.span_at(next).position(next);
         drop(segments);
-        CursorCore::move_to(&self.core, &self.ledger, next, position);
+        CursorCore::seek_to(&self.core, &self.ledger, next, position);
     }
 
     /// Reads from the first entry on that is not deleted.
@@ -272,22 +279,22 @@ impl ManagedCursor {
 
     /// How many deleted entries the last write had no room for: after a restart they come again.
     pub fn left_out(&self) -> u64 {
-        self.core.marks.left_out()
+        self.core.ack_state.unpersisted_acks()
     }
 
     /// How many confirmed entries are not deleted: exactly, under a short lock.
     pub fn backlog(&self) -> u64 {
-        self.core.marks.lock().backlog(self.core.tail.confirmed())
+        self.core.ack_state.lock().backlog(self.core.tail.confirmed())
     }
 }
 
 impl Drop for ManagedCursor {
     fn drop(&mut self) {
         // First: a read that finds nothing left does not wait any more.
-        let _told_below = self.core.leave();
-        self.stop_waiting();
-        self.leave();
-        self.ledger.forget(&self.core);
+        let _told_below = self.core.close();
+        self.fail_waiting_read();
+        self.release_durable();
+        self.ledger.unregister_cursor(&self.core);
     }
 }
 

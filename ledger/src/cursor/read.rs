@@ -11,7 +11,7 @@ use folio_sync::{Arc, Job, Mutex};
 
 use super::{CursorCore, ManagedCursor};
 use crate::error::ReadError;
-use crate::managed::{Core, Segment};
+use crate::managed::{LedgerCore, LedgerSpan};
 use crate::position::{Entry, Position};
 
 /// How much one read brings, and how far it goes. A number is so many entries.
@@ -40,11 +40,11 @@ impl From<usize> for ReadBounds {
 }
 
 /// What bounds a read beside the number of its entries, if anything does.
-pub(super) type Limits = Option<Box<(u64, Position)>>;
+pub(super) type ExtraBounds = Option<Box<(u64, Position)>>;
 
 impl ReadBounds {
     #[inline]
-    pub(super) fn split(self) -> (i64, Limits) {
+    pub(super) fn split(self) -> (i64, ExtraBounds) {
         let Self { max_entries, max_bytes, max_position } = self;
         let is_limited = max_bytes != u64::MAX || max_position != Position::LATEST;
         let limits = is_limited.then(|| Box::new((max_bytes, max_position)));
@@ -70,34 +70,44 @@ impl ManagedCursor {
     ) {
         unwind::clear(&mut buffer);
         let (left, limits) = bounds.into().split();
-        begin(&self.ledger, &self.core, left, limits, buffer, done);
+        start_read(&self.ledger, &self.core, left, limits, buffer, done);
     }
 }
 
 /// Begins a read of at most so many entries.
 #[inline]
-pub(super) fn begin(
-    ledger: &Arc<Core>,
+pub(super) fn start_read(
+    ledger: &Arc<LedgerCore>,
     core: &Arc<CursorCore>,
     left: i64,
-    limits: Limits,
+    limits: ExtraBounds,
     buffer: Vec<Entry>,
     done: impl FnOnce(Result<Vec<Entry>, ReadError>) + Send + 'static,
 ) {
     let (ledger, core) = (Arc::clone(ledger), Arc::clone(core));
     match ledger.read_timeout {
-        None => Reading { ledger, core, moves: None, left, limits, buffer, asker: Direct(done) }.go_on(),
+        None => ReadOp {
+            ledger,
+            core,
+            seek_generation: None,
+            remaining: left,
+            limits,
+            buffer,
+            callback: DirectCallback(done),
+        }
+        .read_next(),
         Some(most) => {
-            let asker = Timed::new(&ledger, most, done);
-            Reading { ledger, core, moves: None, left, limits, buffer, asker }.go_on();
+            let asker = TimedCallback::new(&ledger, most, done);
+            ReadOp { ledger, core, seek_generation: None, remaining: left, limits, buffer, callback: asker }
+                .read_next();
         }
     }
 }
 
 /// Who hears of a read.
-pub(super) trait Asker: Send + 'static {
+pub(super) trait ReadCompletion: Send + 'static {
     /// Whether a read that comes to the end of a ledger goes on.
-    const GOES_ON: bool;
+    const CROSSES_LEDGERS: bool;
 
     /// Makes sure that nobody else makes the call; false if it has been made.
     fn claim(&mut self) -> bool;
@@ -106,10 +116,10 @@ pub(super) trait Asker: Send + 'static {
     fn take(self) -> Option<impl FnOnce(Result<Vec<Entry>, ReadError>) + Send + 'static>;
 }
 
-pub(super) struct Direct<F>(pub(super) F);
+pub(super) struct DirectCallback<F>(pub(super) F);
 
-impl<F: FnOnce(Result<Vec<Entry>, ReadError>) + Send + 'static> Asker for Direct<F> {
-    const GOES_ON: bool = true;
+impl<F: FnOnce(Result<Vec<Entry>, ReadError>) + Send + 'static> ReadCompletion for DirectCallback<F> {
+    const CROSSES_LEDGERS: bool = true;
 
     #[inline]
     fn claim(&mut self) -> bool {
@@ -121,41 +131,41 @@ impl<F: FnOnce(Result<Vec<Entry>, ReadError>) + Send + 'static> Asker for Direct
     }
 }
 
-type Call = Box<dyn FnOnce(Result<Vec<Entry>, ReadError>) + Send>;
+type ReadCallback = Box<dyn FnOnce(Result<Vec<Entry>, ReadError>) + Send>;
 
 /// Hears of it within some time: the timer or the read, whichever takes the call.
-pub(super) struct Timed {
-    ledger: Arc<Core>,
-    call: Arc<Mutex<Option<Call>>>,
-    claimed: Option<Call>,
+pub(super) struct TimedCallback {
+    ledger: Arc<LedgerCore>,
+    pending: Arc<Mutex<Option<ReadCallback>>>,
+    claimed: Option<ReadCallback>,
     timer: Option<TimerId>,
 }
 
-impl Timed {
+impl TimedCallback {
     pub(super) fn new(
-        ledger: &Arc<Core>,
+        ledger: &Arc<LedgerCore>,
         most: Duration,
         done: impl FnOnce(Result<Vec<Entry>, ReadError>) + Send + 'static,
     ) -> Self {
-        let call: Arc<Mutex<Option<Call>>> = Arc::new(Mutex::new(Some(Box::new(done))));
+        let call: Arc<Mutex<Option<ReadCallback>>> = Arc::new(Mutex::new(Some(Box::new(done))));
         let (late, core) = (Arc::clone(&call), Arc::clone(ledger));
         let job = Job::new(move || {
             let call = late.lock().take();
             if let Some(call) = call {
-                core.counts.failed_reads.add(1);
-                core.complete(Err(ReadError::TimedOut), call);
+                core.counters.failed_reads.add(1);
+                core.complete_read(Err(ReadError::TimedOut), call);
             }
         });
         let timer = ledger.timers.once(most, job).ok();
-        Self { ledger: Arc::clone(ledger), call, claimed: None, timer }
+        Self { ledger: Arc::clone(ledger), pending: call, claimed: None, timer }
     }
 }
 
-impl Asker for Timed {
-    const GOES_ON: bool = false;
+impl ReadCompletion for TimedCallback {
+    const CROSSES_LEDGERS: bool = false;
 
     fn claim(&mut self) -> bool {
-        self.claimed = self.call.lock().take();
+        self.claimed = self.pending.lock().take();
         if let (Some(timer), true) = (self.timer, self.claimed.is_some()) {
             let _unrun = self.ledger.timers.cancel(timer);
         }
@@ -172,63 +182,67 @@ impl Asker for Timed {
 
 /// The ledger that a read is of, as it was when that began.
 #[derive(Clone, Copy)]
-struct Place {
+struct SpanSnapshot {
     ledger: i64,
     base: i64,
     end: i64,
     /// How often the reader had been moved.
-    moves: u32,
+    seek_generation: u32,
 }
 
-impl Place {
+impl SpanSnapshot {
     #[inline]
-    fn of(segment: &Segment, moves: u32) -> Self {
-        Self { ledger: segment.ledger, base: segment.base, end: segment.end(), moves }
+    fn new(segment: &LedgerSpan, moves: u32) -> Self {
+        Self { ledger: segment.ledger, base: segment.base, end: segment.end(), seek_generation: moves }
     }
 }
 
 /// A read on its way.
-struct Reading<A> {
-    ledger: Arc<Core>,
+struct ReadOp<A> {
+    ledger: Arc<LedgerCore>,
     core: Arc<CursorCore>,
     /// How often the reader had been moved when it began.
-    moves: Option<u32>,
+    seek_generation: Option<u32>,
     /// How many entries more.
-    left: i64,
-    limits: Limits,
+    remaining: i64,
+    limits: ExtraBounds,
     buffer: Vec<Entry>,
-    asker: A,
+    callback: A,
 }
 
-impl<A: Asker> Reading<A> {
+impl<A: ReadCompletion> ReadOp<A> {
     /// Reads of one ledger.
     #[inline]
-    fn go_on(mut self) {
-        if let Err(error) = self.ledger.readable() {
+    fn read_next(mut self) {
+        if let Err(error) = self.ledger.check_readable() {
             return self.fail(error);
         }
-        let first = self.core.next_left();
+        let first = self.core.next_unacked();
         let mut confirmed = self.core.tail.confirmed();
         if let Some(limits) = &self.limits {
-            confirmed = confirmed.min(self.ledger.behind(limits.1));
+            confirmed = confirmed.min(self.ledger.offset_after(limits.1));
         }
         let mut reader = self.core.reader.lock();
-        if reader.is_gone {
+        if reader.is_closed {
             drop(reader);
             return self.fail(ReadError::Closed);
         }
-        if *self.moves.get_or_insert(reader.moves) != reader.moves {
+        if *self.seek_generation.get_or_insert(reader.seek_generation) != reader.seek_generation {
             drop(reader);
-            return self.end();
+            return self.complete();
         }
-        if !reader.segment.covers(first) {
-            reader.segment = self.ledger.segment_of(first);
+        if !reader.span.contains(first) {
+            reader.span = self.ledger.span_at(first);
         }
-        let place = Place::of(&reader.segment, reader.moves);
-        let most = if self.limits.is_some() { self.most(&reader.segment, confirmed) } else { self.left };
+        let place = SpanSnapshot::new(&reader.span, reader.seek_generation);
+        let most = if self.limits.is_some() {
+            self.estimate_max_entries(&reader.span, confirmed)
+        } else {
+            self.remaining
+        };
         // What was deleted meanwhile may be gone.
         let first = first.max(place.base);
-        let spare = std::mem::take(&mut reader.spare);
+        let spare = std::mem::take(&mut reader.spare_buffer);
         drop(reader);
         let there = confirmed.min(place.end);
         let end = there.min(first.saturating_add(most)).max(first);
@@ -241,85 +255,85 @@ impl<A: Asker> Reading<A> {
         };
         let ledger = Arc::clone(&self.ledger);
         if self.buffer.is_empty() {
-            ledger.entries().read(request, spare, move |result| self.came(first, result, place));
+            ledger.entry_cache().read(request, spare, move |result| self.on_read(first, result, place));
         } else {
             // What it has holds a permit that no wait brings back: it ends with that instead.
-            let came = move |result| self.came(first, result, place);
-            ledger.entries().read_without_waiting(request, spare, came);
+            let came = move |result| self.on_read(first, result, place);
+            ledger.entry_cache().read_without_waiting(request, spare, came);
         }
     }
 
     /// What was read comes.
     #[inline]
-    fn came(
+    fn on_read(
         mut self,
         first: i64,
         result: Result<Vec<ReadEntry<Bytes>>, folio_cache::ReadError>,
-        place: Place,
+        place: SpanSnapshot,
     ) {
         let mut read = match result {
             Ok(read) => read,
             // What was deleted meanwhile may have gone: it reads on behind that, unless the cursor has gone itself.
-            Err(_) if self.core.next_left() > first || self.core.reader.lock().is_gone => {
-                return self.go_on();
+            Err(_) if self.core.next_unacked() > first || self.core.reader.lock().is_closed => {
+                return self.read_next();
             }
             Err(error) => return self.fail(error.into()),
         };
         if self.limits.is_some() {
-            self.cut(&mut read);
+            self.truncate_to_max_bytes(&mut read);
         }
         let count = i64::try_from(read.len()).unwrap_or(0);
         let next = first + count;
-        let has_deleted = self.core.marks.end() > first;
-        if has_deleted && count > 0 && self.core.marks.lock().acks.next_left(first) >= next {
-            return self.pass_over(read);
+        let has_deleted = self.core.ack_state.acked_end() > first;
+        if has_deleted && count > 0 && self.core.ack_state.lock().acks.next_unacked(first) >= next {
+            return self.skip_acked(read);
         }
-        if !self.asker.claim() {
+        if !self.callback.claim() {
             return drop_all(read);
         }
-        self.ledger.entries().mark_read(&read);
-        self.ledger.counts.read_entries.add(count.cast_unsigned());
+        self.ledger.entry_cache().mark_read(&read);
+        self.ledger.counters.read_entries.add(count.cast_unsigned());
         if has_deleted {
-            self.take_left(first, &mut read);
+            self.collect_unacked(first, &mut read);
         } else {
             self.buffer.extend(read.drain(..).map(Entry::from));
         }
-        self.leave(next, read, place);
-        if A::GOES_ON && next == place.end && 0 < count && count < self.left {
-            self.left -= count;
-            return self.go_on_with_next();
+        self.advance_cursor(next, read, place);
+        if A::CROSSES_LEDGERS && next == place.end && 0 < count && count < self.remaining {
+            self.remaining -= count;
+            return self.schedule_next_ledger();
         }
-        let Self { ledger, buffer, asker, .. } = self;
+        let Self { ledger, buffer, callback: asker, .. } = self;
         if let Some(done) = asker.take() {
-            ledger.complete(Ok(buffer), done);
+            ledger.complete_read(Ok(buffer), done);
         }
     }
 
     /// Goes behind what was read, unless the reader was moved meanwhile.
     #[inline]
-    fn leave(&self, next: i64, read: Vec<ReadEntry<Bytes>>, place: Place) {
+    fn advance_cursor(&self, next: i64, read: Vec<ReadEntry<Bytes>>, place: SpanSnapshot) {
         let mut reader = self.core.reader.lock();
-        if reader.moves == place.moves {
+        if reader.seek_generation == place.seek_generation {
             // Relaxed: whoever reads next comes after this one.
-            self.core.next.store(next, Ordering::Relaxed);
+            self.core.read_offset.store(next, Ordering::Relaxed);
             reader.active.advance_to((place.ledger, next - place.base));
         }
-        reader.spare = read;
+        reader.spare_buffer = read;
     }
 
     /// Reads on behind entries that were deleted since they were asked for. The place stays: nobody reads what is deleted, and who asked may have given up.
     #[cold]
-    fn pass_over(self, read: Vec<ReadEntry<Bytes>>) {
-        self.ledger.entries().mark_read(&read);
+    fn skip_acked(self, read: Vec<ReadEntry<Bytes>>) {
+        self.ledger.entry_cache().mark_read(&read);
         // Its permit first: the next read may wait for one.
         drop_all(read);
-        self.go_on();
+        self.read_next();
     }
 
     /// Takes what is not deleted.
     #[cold]
-    fn take_left(&mut self, first: i64, read: &mut Vec<ReadEntry<Bytes>>) {
-        let is_left = self.core.marks.lock().acks.left_in(first, read.len());
+    fn collect_unacked(&mut self, first: i64, read: &mut Vec<ReadEntry<Bytes>>) {
+        let is_left = self.core.ack_state.lock().acks.unacked_mask(first, read.len());
         for (entry, is_left) in read.drain(..).zip(is_left) {
             if is_left {
                 self.buffer.push(entry.into());
@@ -331,25 +345,25 @@ impl<A: Asker> Reading<A> {
 
     /// How many entries there may be for the bytes that are left, by what those of this ledger have on average.
     #[cold]
-    fn most(&self, segment: &Segment, confirmed: i64) -> i64 {
+    fn estimate_max_entries(&self, segment: &LedgerSpan, confirmed: i64) -> i64 {
         let entries = u64::try_from(confirmed.min(segment.end()) - segment.base).unwrap_or(0);
         let average = segment.bytes().checked_div(entries).unwrap_or(0);
         let fits = self
-            .bytes_left()
+            .remaining_bytes()
             .checked_div(average)
             .map_or(i64::MAX, |fits| i64::try_from(fits).unwrap_or(i64::MAX));
-        self.left.min(fits.max(1))
+        self.remaining.min(fits.max(1))
     }
 
-    fn bytes_left(&self) -> u64 {
+    fn remaining_bytes(&self) -> u64 {
         let most = self.limits.as_ref().map_or(u64::MAX, |limits| limits.0);
         most.saturating_sub(self.buffer.iter().map(|entry| entry.payload.len() as u64).sum())
     }
 
     /// Leaves out what is beyond the bytes that there may be, but for the first entry of all.
     #[cold]
-    fn cut(&self, read: &mut Vec<ReadEntry<Bytes>>) {
-        let mut left = self.bytes_left();
+    fn truncate_to_max_bytes(&self, read: &mut Vec<ReadEntry<Bytes>>) {
+        let mut left = self.remaining_bytes();
         let fits = read.iter().take_while(|entry| {
             let bytes = entry.value.len() as u64;
             let fits = bytes <= left;
@@ -362,22 +376,22 @@ impl<A: Asker> Reading<A> {
 
     /// Goes on with the ledger behind, if something of it is confirmed.
     #[cold]
-    fn go_on_with_next(self) {
-        if self.core.next() >= self.core.tail.confirmed() {
-            return self.end();
+    fn schedule_next_ledger(self) {
+        if self.core.read_offset() >= self.core.tail.confirmed() {
+            return self.complete();
         }
         let worker = Arc::clone(&self.ledger.worker);
-        let leg = Leg(Some(self));
+        let leg = ReadContinuation(Some(self));
         // One that is not taken is dropped, and ends with what there is.
         let _taken = worker.submit(Job::new(move || leg.run()));
     }
 
     /// Tells what there is.
     #[cold]
-    fn end(self) {
-        let Self { ledger, buffer, asker, .. } = self;
+    fn complete(self) {
+        let Self { ledger, buffer, callback: asker, .. } = self;
         if let Some(done) = asker.take() {
-            ledger.complete(Ok(buffer), done);
+            ledger.complete_read(Ok(buffer), done);
         }
     }
 
@@ -385,31 +399,31 @@ impl<A: Asker> Reading<A> {
     #[cold]
     fn fail(self, error: ReadError) {
         if !self.buffer.is_empty() {
-            return self.end();
+            return self.complete();
         }
-        let Self { ledger, asker, .. } = self;
+        let Self { ledger, callback: asker, .. } = self;
         if let Some(done) = asker.take() {
-            ledger.counts.failed_reads.add(1);
-            ledger.complete(Err(error), done);
+            ledger.counters.failed_reads.add(1);
+            ledger.complete_read(Err(error), done);
         }
     }
 }
 
 /// A read that goes on with the next ledger, or ends with what it has if it is dropped.
-struct Leg<A: Asker>(Option<Reading<A>>);
+struct ReadContinuation<A: ReadCompletion>(Option<ReadOp<A>>);
 
-impl<A: Asker> Leg<A> {
+impl<A: ReadCompletion> ReadContinuation<A> {
     fn run(mut self) {
         if let Some(reading) = self.0.take() {
-            reading.go_on();
+            reading.read_next();
         }
     }
 }
 
-impl<A: Asker> Drop for Leg<A> {
+impl<A: ReadCompletion> Drop for ReadContinuation<A> {
     fn drop(&mut self) {
         if let Some(reading) = self.0.take() {
-            reading.end();
+            reading.complete();
         }
     }
 }

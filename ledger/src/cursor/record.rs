@@ -32,10 +32,10 @@
 use bytes::Bytes;
 use roaring::RoaringBitmap;
 
-use super::acks::{Acks, Part};
+use super::acks::{Acks, BatchAck};
 use super::error::CursorError;
-use crate::encoding::{number, properties, put, put_properties, signed};
-use crate::managed::{Properties, Segments};
+use crate::encoding::{put_properties, put_varint, read_properties, read_varint, read_varint_i64};
+use crate::managed::{LedgerSpans, Properties};
 use crate::position::Position;
 use crate::storage::{Change, Expected, MAX_KEY_BYTES, MAX_VALUE_BYTES};
 
@@ -56,62 +56,62 @@ pub(crate) fn check_properties(properties: &Properties) -> Result<(), CursorErro
 }
 
 /// What is before the name in a key.
-const BEFORE_NAME: usize = "cursors/0123456789abcdef/0000/".len();
-const _: () = assert!(BEFORE_NAME + MAX_CURSOR_NAME_BYTES <= MAX_KEY_BYTES);
+const KEY_PREFIX_LEN: usize = "cursors/0123456789abcdef/0000/".len();
+const _: () = assert!(KEY_PREFIX_LEN + MAX_CURSOR_NAME_BYTES <= MAX_KEY_BYTES);
 
 /// The most pieces that there are numbers for.
-const MOST_PIECES: usize = 0xffff;
+const MAX_PIECES: usize = 0xffff;
 
 /// No ledger has so many times 2³² entries.
-const MOST_HIGH: u32 = 1 << 20;
+const HIGH_BITS_LIMIT: u32 = 1 << 20;
 
 /// How much the numbers beside a bitmap, or beside the messages of an entry, may take.
-const NUMBERS: usize = 32;
+const MAX_HEADER_BYTES: usize = 32;
 
 /// What the keys of all cursors of a managed ledger begin with.
-pub(crate) fn keys_of(id: u64) -> String {
+pub(crate) fn cursor_key_prefix(id: u64) -> String {
     format!("cursors/{id:016x}/")
 }
 
 /// The key of a piece, the head being number 0.
-pub(crate) fn key_of(id: u64, name: &str, piece: usize) -> String {
+pub(crate) fn cursor_key(id: u64, name: &str, piece: usize) -> String {
     format!("cursors/{id:016x}/{piece:04x}/{name}")
 }
 
 /// The key whose value keeps the owner of an epoch from writing cursors.
-pub(crate) fn fence_of(id: u64, epoch: u64) -> String {
-    format!("{}fence/{epoch:016x}", keys_of(id))
+pub(crate) fn cursor_fence_key(id: u64, epoch: u64) -> String {
+    format!("{}fence/{epoch:016x}", cursor_key_prefix(id))
 }
 
 /// The number of the managed ledger, the number of the piece, and the name that a key is of.
-pub(crate) fn parse_key(key: &str) -> Option<(u64, usize, &str)> {
-    let (before, name) = key.split_at_checked(BEFORE_NAME)?;
+pub(crate) fn parse_cursor_key(key: &str) -> Option<(u64, usize, &str)> {
+    let (before, name) = key.split_at_checked(KEY_PREFIX_LEN)?;
     let (id, piece) = before.strip_prefix("cursors/")?.strip_suffix('/')?.split_once('/')?;
     Some((u64::from_str_radix(id, 16).ok()?, usize::from_str_radix(piece, 16).ok()?, name))
 }
 
 /// The first value of a cursor.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Head {
+pub(crate) struct CursorHead {
     pub(crate) epoch: u64,
-    pub(crate) change: u64,
+    pub(crate) revision: u64,
     /// The ledger, and the entry, of the first entry that is not deleted.
-    pub(crate) first_left: (i64, i64),
+    pub(crate) first_unacked: (i64, i64),
     pub(crate) properties: Properties,
     pub(crate) mark_properties: Properties,
     pub(crate) pieces: usize,
 }
 
-impl Head {
+impl CursorHead {
     fn encode(&self) -> Vec<u8> {
         let mut out = vec![VERSION];
-        let (ledger, entry) = self.first_left;
-        for number in [self.epoch, self.change, ledger.cast_unsigned(), entry.cast_unsigned()] {
-            put(&mut out, number);
+        let (ledger, entry) = self.first_unacked;
+        for number in [self.epoch, self.revision, ledger.cast_unsigned(), entry.cast_unsigned()] {
+            put_varint(&mut out, number);
         }
         put_properties(&mut out, &self.properties);
         put_properties(&mut out, &self.mark_properties);
-        put(&mut out, self.pieces as u64);
+        put_varint(&mut out, self.pieces as u64);
         out
     }
 
@@ -120,12 +120,12 @@ impl Head {
         let (&VERSION, mut rest) = value.split_first()? else { return None };
         let from = &mut rest;
         let head = Self {
-            epoch: number(from)?,
-            change: number(from)?,
-            first_left: (signed(from)?, signed(from)?),
-            properties: properties(from)?,
-            mark_properties: properties(from)?,
-            pieces: usize::try_from(number(from)?).ok()?,
+            epoch: read_varint(from)?,
+            revision: read_varint(from)?,
+            first_unacked: (read_varint_i64(from)?, read_varint_i64(from)?),
+            properties: read_properties(from)?,
+            mark_properties: read_properties(from)?,
+            pieces: usize::try_from(read_varint(from)?).ok()?,
         };
         Some((head, rest))
     }
@@ -133,7 +133,7 @@ impl Head {
     /// The values of a cursor, of which `deleted` is what is deleted behind its mark; those of the pieces up to number `before` that are not needed any more go.
     ///
     /// The head stands first. It may be too large, if the properties are.
-    pub(crate) fn changes(
+    pub(crate) fn build_changes(
         &mut self,
         (id, name): (u64, &str),
         expected: Expected,
@@ -141,7 +141,7 @@ impl Head {
         before: usize,
     ) -> Vec<Change> {
         // As large as it can be, whatever the number of pieces is.
-        self.pieces = MOST_PIECES;
+        self.pieces = MAX_PIECES;
         let room = MAX_VALUE_BYTES.saturating_sub(self.encode().len());
         let inside = room.min(deleted.len());
         let pieces = deleted[inside..].chunks(MAX_VALUE_BYTES);
@@ -151,33 +151,34 @@ impl Head {
         let gone = (self.pieces..before).map(|_| None);
         let expected = std::iter::once(expected).chain(std::iter::repeat(Expected::Any));
         let values = std::iter::once(Some(head)).chain(pieces).chain(gone);
-        let change = |(number, (expected, value))| Change { key: key_of(id, name, number), expected, value };
+        let change =
+            |(number, (expected, value))| Change { key: cursor_key(id, name, number), expected, value };
         expected.zip(values).enumerate().map(change).collect()
     }
 }
 
 /// What is deleted behind a mark, in at most so many bytes; and how many entries that are deleted, or a part of them, did not fit in: those that are farthest from the mark.
-pub(crate) fn encode_deleted(acks: Acks, most: usize) -> (Bytes, u64) {
-    if acks.ahead() == 0 && acks.parts().len() == 0 {
+pub(crate) fn encode_acks(acks: Acks, most: usize) -> (Bytes, u64) {
+    if acks.individual_count() == 0 && acks.batch_acks().len() == 0 {
         return (Bytes::new(), 0);
     }
-    let most = most.min(MOST_PIECES * MAX_VALUE_BYTES);
+    let most = most.min(MAX_PIECES * MAX_VALUE_BYTES);
     let (mut bitmaps, mut out) = (0, Vec::new());
     let (mut count, mut parts) = (0, Vec::new());
     let mut left_out = 0;
     for (mut chunk, partly) in acks.into_chunks() {
         let base = chunk.base;
-        let deleted = chunk.deleted.as_bitmap();
+        let deleted = chunk.acked.flush_to_bitmap();
         deleted.optimize();
         // Where each of them ends in `parts`.
         let begin = parts.len();
         let mut ends = Vec::with_capacity(partly.len());
-        for (offset, Part { position, left }) in partly {
-            put_part(&mut parts, position, &left);
+        for (offset, BatchAck { position, ack_set: left }) in partly {
+            put_batch_ack(&mut parts, position, &left);
             ends.push((offset, parts.len()));
         }
         // What is behind the first that was left out is left out, too.
-        let room = if left_out > 0 { 0 } else { most.saturating_sub(out.len() + begin + NUMBERS) };
+        let room = if left_out > 0 { 0 } else { most.saturating_sub(out.len() + begin + MAX_HEADER_BYTES) };
         while !(deleted.is_empty() && ends.is_empty())
             && deleted.serialized_size() + parts.len() - begin > room
         {
@@ -200,30 +201,30 @@ pub(crate) fn encode_deleted(acks: Acks, most: usize) -> (Bytes, u64) {
             continue;
         }
         bitmaps += 1;
-        put_bitmap(&mut out, chunk.ledger, chunk.high, deleted);
+        put_bitmap(&mut out, chunk.ledger, chunk.high_bits, deleted);
     }
     (join_sections([(bitmaps, out), (count, parts)]), left_out)
 }
 
 fn put_bitmap(out: &mut Vec<u8>, ledger: i64, high: u32, bitmap: &RoaringBitmap) {
     for number in [ledger.cast_unsigned(), high.into(), bitmap.serialized_size() as u64] {
-        put(out, number);
+        put_varint(out, number);
     }
     bitmap.serialize_into(out).expect("writing to a vector cannot fail");
 }
 
-fn put_part(out: &mut Vec<u8>, position: Position, left: &[u64]) {
+fn put_batch_ack(out: &mut Vec<u8>, position: Position, left: &[u64]) {
     for number in [position.ledger.cast_unsigned(), position.entry.cast_unsigned(), left.len() as u64] {
-        put(out, number);
+        put_varint(out, number);
     }
     out.extend(left.iter().flat_map(|word| word.to_le_bytes()));
 }
 
 /// Joins the encoded bitmaps and the encoded partly acknowledged entries, each preceded by their count.
 fn join_sections(sections: [(u64, Vec<u8>); 2]) -> Bytes {
-    let mut all = Vec::with_capacity(sections[0].1.len() + sections[1].1.len() + NUMBERS);
+    let mut all = Vec::with_capacity(sections[0].1.len() + sections[1].1.len() + MAX_HEADER_BYTES);
     for (count, mut section) in sections {
-        put(&mut all, count);
+        put_varint(&mut all, count);
         all.append(&mut section);
     }
     all.into()
@@ -231,19 +232,19 @@ fn join_sections(sections: [(u64, Vec<u8>); 2]) -> Bytes {
 
 /// Re-encodes valid acknowledgements with the entry numbers that `renumber` returns. `None` drops an entry.
 #[cfg(not(any(loom, shuttle)))]
-pub(crate) fn renumber_deleted(kept: &[u8], renumber: impl Fn(Position) -> Option<i64>) -> Bytes {
+pub(crate) fn renumber_acks(kept: &[u8], renumber: impl Fn(Position) -> Option<i64>) -> Bytes {
     let mut ledgers = std::collections::BTreeMap::<i64, roaring::RoaringTreemap>::new();
     let (mut bitmaps, mut parts) = ((0, Vec::new()), (0, Vec::new()));
-    read_deleted(kept, |deleted| match deleted {
-        Deleted::Entries(ledger, high, entries) => {
+    decode_acks(kept, |deleted| match deleted {
+        StoredAck::Entries(ledger, high, entries) => {
             let old =
                 entries.iter().map(|low| Position { ledger, entry: i64::from(high) << 32 | i64::from(low) });
             ledgers.entry(ledger).or_default().extend(old.filter_map(&renumber).map(i64::cast_unsigned));
         }
-        Deleted::Part(position, left) => {
+        StoredAck::BatchIndexes(position, left) => {
             if let Some(entry) = renumber(position) {
                 parts.0 += 1;
-                put_part(&mut parts.1, Position { entry, ..position }, &left);
+                put_batch_ack(&mut parts.1, Position { entry, ..position }, &left);
             }
         }
     });
@@ -257,25 +258,25 @@ pub(crate) fn renumber_deleted(kept: &[u8], renumber: impl Fn(Position) -> Optio
 }
 
 /// What is deleted behind a mark, as it is kept.
-enum Deleted {
+enum StoredAck {
     /// Entries of this ledger, of which 2³² entries of it.
     Entries(i64, u32, RoaringBitmap),
     /// A part of an entry: a bit for each message that is left.
-    Part(Position, Vec<u64>),
+    BatchIndexes(Position, Vec<u64>),
 }
 
 /// Deletes behind the mark what was kept as deleted, of the entries that there are, up to `end`; false if it cannot be read.
-pub(crate) fn restore_deleted(acks: &mut Acks, segments: &Segments, end: i64, kept: &[u8]) -> bool {
-    let restored = read_deleted(kept, |deleted| match deleted {
-        Deleted::Entries(ledger, high, deleted) => {
+pub(crate) fn restore_acks(acks: &mut Acks, segments: &LedgerSpans, end: i64, kept: &[u8]) -> bool {
+    let restored = decode_acks(kept, |deleted| match deleted {
+        StoredAck::Entries(ledger, high, deleted) => {
             // What was deleted of a ledger that is gone is before the mark.
-            if let Some(segment) = segments.with_ledger(ledger) {
+            if let Some(segment) = segments.by_ledger_id(ledger) {
                 acks.restore(segment, end, high, deleted);
             }
         }
-        Deleted::Part(position, left) => {
-            if let Some(offset) = segments.find(position).filter(|&offset| offset < end) {
-                acks.delete_part(offset, &left, segments.of(offset));
+        StoredAck::BatchIndexes(position, left) => {
+            if let Some(offset) = segments.exact_offset(position).filter(|&offset| offset < end) {
+                acks.ack_batch_indexes(offset, &left, segments.span_at(offset));
             }
         }
     });
@@ -284,37 +285,39 @@ pub(crate) fn restore_deleted(acks: &mut Acks, segments: &Segments, end: i64, ke
 
 /// How many entries were kept as deleted behind the mark; none if that cannot be read.
 #[cfg(not(any(loom, shuttle)))]
-pub(crate) fn count_deleted(kept: &[u8]) -> Option<u64> {
+pub(crate) fn count_acks(kept: &[u8]) -> Option<u64> {
     let mut count = 0;
-    read_deleted(kept, |deleted| {
-        if let Deleted::Entries(_, _, deleted) = deleted {
+    decode_acks(kept, |deleted| {
+        if let StoredAck::Entries(_, _, deleted) = deleted {
             count += deleted.len();
         }
     })?;
     Some(count)
 }
 
-fn read_deleted(mut kept: &[u8], mut see: impl FnMut(Deleted)) -> Option<()> {
+fn decode_acks(mut kept: &[u8], mut see: impl FnMut(StoredAck)) -> Option<()> {
     if kept.is_empty() {
         return Some(());
     }
     let from = &mut kept;
-    for _ in 0..number(from)? {
-        let (ledger, high) =
-            (signed(from)?, u32::try_from(number(from)?).ok().filter(|&high| high < MOST_HIGH)?);
-        let bytes = usize::try_from(number(from)?).ok()?;
+    for _ in 0..read_varint(from)? {
+        let (ledger, high) = (
+            read_varint_i64(from)?,
+            u32::try_from(read_varint(from)?).ok().filter(|&high| high < HIGH_BITS_LIMIT)?,
+        );
+        let bytes = usize::try_from(read_varint(from)?).ok()?;
         let (bitmap, rest) = from.split_at_checked(bytes)?;
         *from = rest;
-        see(Deleted::Entries(ledger, high, RoaringBitmap::deserialize_from(bitmap).ok()?));
+        see(StoredAck::Entries(ledger, high, RoaringBitmap::deserialize_from(bitmap).ok()?));
     }
-    for _ in 0..number(from)? {
-        let position = Position { ledger: signed(from)?, entry: signed(from)? };
-        let bytes = usize::try_from(number(from)?).ok()?.checked_mul(8)?;
+    for _ in 0..read_varint(from)? {
+        let position = Position { ledger: read_varint_i64(from)?, entry: read_varint_i64(from)? };
+        let bytes = usize::try_from(read_varint(from)?).ok()?.checked_mul(8)?;
         let (words, rest) = from.split_at_checked(bytes)?;
         *from = rest;
         let words =
             words.chunks_exact(8).map(|word| u64::from_le_bytes(word.try_into().expect("it has 8 bytes")));
-        see(Deleted::Part(position, words.collect()));
+        see(StoredAck::BatchIndexes(position, words.collect()));
     }
     kept.is_empty().then_some(())
 }

@@ -5,7 +5,7 @@ use folio_sync::{Arc, Mutex};
 
 use super::ManagedCursor;
 use crate::error::ReadError;
-use crate::managed::Core;
+use crate::managed::LedgerCore;
 use crate::position::{Entry, Position};
 use crate::storage::StoreError;
 
@@ -18,31 +18,31 @@ pub struct Replayed {
     pub deleted: Vec<Position>,
 }
 
-type Call = Box<dyn FnOnce(Result<Replayed, ReadError>) + Send>;
+type ReplayCallback = Box<dyn FnOnce(Result<Replayed, ReadError>) + Send>;
 
 /// Several reads whose results are told as one.
-struct Gathering {
+struct ReplayOp {
     /// Reads that have not ended.
-    left: usize,
+    pending_reads: usize,
     /// What each of them has brought.
-    read: Vec<Vec<Entry>>,
+    results: Vec<Vec<Entry>>,
     error: Option<ReadError>,
-    end: Option<(Vec<Position>, Call)>,
+    completion: Option<(Vec<Position>, ReplayCallback)>,
 }
 
 /// Entries that follow each other in one ledger.
-struct Run {
+struct EntryRange {
     ledger: i64,
     first: i64,
     count: u32,
     last_confirmed: i64,
 }
 
-impl Run {
+impl EntryRange {
     /// Reads them all, however many come at once.
     fn read(
         self,
-        core: &Arc<Core>,
+        core: &Arc<LedgerCore>,
         mut before: Vec<Entry>,
         done: impl FnOnce(Result<Vec<Entry>, ReadError>) + Send + 'static,
     ) {
@@ -67,16 +67,16 @@ impl Run {
                 let rest = Self { ledger, first, count: left, last_confirmed };
                 let core = Arc::clone(&again);
                 // As deeply nested as completions may be, however little comes at once.
-                again.complete(Ok(before), move |before| match before {
+                again.complete_read(Ok(before), move |before| match before {
                     Ok(before) => rest.read(&core, before, done),
                     Err(error) => done(Err(error)),
                 });
             }
         };
         if waits {
-            core.entries().read(request, Vec::new(), came);
+            core.entry_cache().read(request, Vec::new(), came);
         } else {
-            core.entries().read_without_waiting(request, Vec::new(), came);
+            core.entry_cache().read_without_waiting(request, Vec::new(), came);
         }
     }
 }
@@ -94,45 +94,50 @@ impl ManagedCursor {
         let mut positions = positions.into();
         positions.sort_unstable();
         positions.dedup();
-        let (runs, deleted) = match self.sort_out(positions) {
+        let (runs, deleted) = match self.plan_replay(positions) {
             Ok(sorted) => sorted,
-            Err(error) => return self.ledger.complete(Err(error), done),
+            Err(error) => return self.ledger.complete_read(Err(error), done),
         };
         if runs.is_empty() {
-            return self.ledger.complete(Ok(Replayed { entries: Vec::new(), deleted }), done);
+            return self.ledger.complete_read(Ok(Replayed { entries: Vec::new(), deleted }), done);
         }
-        let done: Call = Box::new(done);
+        let done: ReplayCallback = Box::new(done);
         let read = runs.iter().map(|_| Vec::new()).collect();
-        let all = Gathering { left: runs.len(), read, error: None, end: Some((deleted, done)) };
+        let all = ReplayOp {
+            pending_reads: runs.len(),
+            results: read,
+            error: None,
+            completion: Some((deleted, done)),
+        };
         let all = Arc::new(Mutex::new(all));
         for (number, run) in runs.into_iter().enumerate() {
             let (all, core) = (Arc::clone(&all), Arc::clone(&self.ledger));
             let (ledger, entries) = (run.ledger, run.first..run.first + i64::from(run.count));
             run.read(&self.ledger, Vec::new(), move |read| {
                 // Only what was deleted goes.
-                let has_gone = read.is_err() && core.segments.lock().has_gone(ledger);
+                let has_gone = read.is_err() && core.spans.lock().is_removed(ledger);
                 let gone = entries.filter(|_| has_gone).map(|entry| Position { ledger, entry }).collect();
                 let read = if has_gone { Ok(Vec::new()) } else { read };
-                came(&core, &all, number, (read, gone));
+                on_range_read(&core, &all, number, (read, gone));
             });
         }
     }
 
     /// What is to be read, and what is deleted.
-    fn sort_out(&self, positions: Vec<Position>) -> Result<(Vec<Run>, Vec<Position>), ReadError> {
-        self.ledger.readable()?;
-        if self.core.reader.lock().is_gone {
+    fn plan_replay(&self, positions: Vec<Position>) -> Result<(Vec<EntryRange>, Vec<Position>), ReadError> {
+        self.ledger.check_readable()?;
+        if self.core.reader.lock().is_closed {
             return Err(ReadError::Closed);
         }
         let confirmed = self.core.tail.confirmed();
-        let (mut runs, mut deleted): (Vec<Run>, _) = (Vec::new(), Vec::new());
-        let marks = self.core.marks.lock();
-        let segments = self.ledger.segments.lock();
+        let (mut runs, mut deleted): (Vec<EntryRange>, _) = (Vec::new(), Vec::new());
+        let marks = self.core.ack_state.lock();
+        let segments = self.ledger.spans.lock();
         for position in positions {
             let Position { ledger, entry } = position;
-            let offset = match segments.find(position).filter(|&offset| offset < confirmed) {
-                Some(offset) if marks.acks.is_deleted(offset) => None,
-                None if segments.has_gone(ledger) => None,
+            let offset = match segments.exact_offset(position).filter(|&offset| offset < confirmed) {
+                Some(offset) if marks.acks.is_acked(offset) => None,
+                None if segments.is_removed(ledger) => None,
                 None => return Err(ReadError::Storage(StoreError::NoSuchEntry(position))),
                 found => found,
             };
@@ -145,8 +150,8 @@ impl ManagedCursor {
                     run.count += 1;
                 }
                 _ => {
-                    let last_confirmed = confirmed.min(segments.of(offset).end()) - 1 - offset + entry;
-                    runs.push(Run { ledger, first: entry, count: 1, last_confirmed });
+                    let last_confirmed = confirmed.min(segments.span_at(offset).end()) - 1 - offset + entry;
+                    runs.push(EntryRange { ledger, first: entry, count: 1, last_confirmed });
                 }
             }
         }
@@ -155,33 +160,34 @@ impl ManagedCursor {
 }
 
 /// One of the reads has ended, of entries that are gone by now if there are such; the last one tells.
-fn came(
-    core: &Core,
-    all: &Mutex<Gathering>,
+fn on_range_read(
+    core: &LedgerCore,
+    all: &Mutex<ReplayOp>,
     number: usize,
     (read, mut gone): (Result<Vec<Entry>, ReadError>, Vec<Position>),
 ) {
     let mut gathered = all.lock();
-    if let Some((deleted, _)) = &mut gathered.end
+    if let Some((deleted, _)) = &mut gathered.completion
         && !gone.is_empty()
     {
         deleted.append(&mut gone);
         deleted.sort_unstable();
     }
     match read {
-        Ok(entries) => gathered.read[number] = entries,
+        Ok(entries) => gathered.results[number] = entries,
         Err(error) => gathered.error = Some(error),
     }
-    gathered.left -= 1;
-    if gathered.left > 0 {
+    gathered.pending_reads -= 1;
+    if gathered.pending_reads > 0 {
         return;
     }
-    let (read, error, end) = (std::mem::take(&mut gathered.read), gathered.error.take(), gathered.end.take());
+    let (read, error, end) =
+        (std::mem::take(&mut gathered.results), gathered.error.take(), gathered.completion.take());
     drop(gathered);
     let Some((deleted, done)) = end else { return };
     let result = match error {
         None => Ok(Replayed { entries: read.into_iter().flatten().collect(), deleted }),
         Some(error) => Err(error),
     };
-    core.complete(result, done);
+    core.complete_read(result, done);
 }

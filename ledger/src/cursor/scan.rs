@@ -10,7 +10,7 @@ use folio_sync::unwind::{self, contained, drop_all};
 
 use super::CursorCore;
 use crate::error::ReadError;
-use crate::managed::Core;
+use crate::managed::LedgerCore;
 use crate::position::{Entry, Position};
 
 /// Where a scan begins, and how far it goes.
@@ -77,38 +77,43 @@ impl fmt::Display for ScanError {
 impl std::error::Error for ScanError {}
 
 struct Scan<S, D> {
-    ledger: Arc<Core>,
+    ledger: Arc<LedgerCore>,
     core: Arc<CursorCore>,
     /// The offset of the next entry.
-    next: i64,
-    batch: i64,
-    left: u64,
-    until: Option<Instant>,
+    next_offset: i64,
+    batch_size: i64,
+    remaining: u64,
+    deadline: Option<Instant>,
     last: Option<Position>,
-    see: S,
+    visitor: S,
     done: D,
 }
 
 /// Begins one.
-pub(super) fn begin<S, D>(ledger: &Arc<Core>, core: &Arc<CursorCore>, options: ScanOptions, see: S, done: D)
-where
+pub(super) fn start_scan<S, D>(
+    ledger: &Arc<LedgerCore>,
+    core: &Arc<CursorCore>,
+    options: ScanOptions,
+    see: S,
+    done: D,
+) where
     S: FnMut(&Entry) -> bool + Send + 'static,
     D: FnOnce(Result<ScanOutcome, ScanError>) + Send + 'static,
 {
-    let first = ledger.segments.lock().offset(options.first).max(core.marks.first_left());
+    let first = ledger.spans.lock().offset_at_or_after(options.first).max(core.ack_state.first_unacked());
     let scan = Scan {
         ledger: Arc::clone(ledger),
         core: Arc::clone(core),
-        next: first,
-        batch: i64::try_from(options.batch.max(1)).unwrap_or(i64::MAX),
-        left: options.max_entries,
-        until: options.time.map(|time| ledger.clock.now() + time),
+        next_offset: first,
+        batch_size: i64::try_from(options.batch.max(1)).unwrap_or(i64::MAX),
+        remaining: options.max_entries,
+        deadline: options.time.map(|time| ledger.clock.now() + time),
         last: None,
-        see,
+        visitor: see,
         done,
     };
     // Its ledgers may be gone.
-    if core.reader.lock().is_gone { scan.fail(Some(ReadError::Closed)) } else { scan.go_on() }
+    if core.reader.lock().is_closed { scan.fail(Some(ReadError::Closed)) } else { scan.read_next() }
 }
 
 impl<S, D> Scan<S, D>
@@ -116,25 +121,25 @@ where
     S: FnMut(&Entry) -> bool + Send + 'static,
     D: FnOnce(Result<ScanOutcome, ScanError>) + Send + 'static,
 {
-    fn go_on(mut self) {
+    fn read_next(mut self) {
         // What was deleted meanwhile may be gone.
-        self.next = self.next.max(self.core.marks.first_left());
-        if let Err(error) = self.ledger.readable() {
+        self.next_offset = self.next_offset.max(self.core.ack_state.first_unacked());
+        if let Err(error) = self.ledger.check_readable() {
             return self.fail(Some(error));
         }
         let confirmed = self.ledger.confirmed();
-        if self.next >= confirmed {
-            return self.end(ScanOutcome::Completed);
+        if self.next_offset >= confirmed {
+            return self.complete(ScanOutcome::Completed);
         }
-        if self.left == 0 || self.until.is_some_and(|until| self.ledger.clock.now() >= until) {
-            return self.end(ScanOutcome::Aborted);
+        if self.remaining == 0 || self.deadline.is_some_and(|until| self.ledger.clock.now() >= until) {
+            return self.complete(ScanOutcome::Aborted);
         }
-        let segment = self.ledger.segment_of(self.next);
-        self.next = self.next.max(segment.base);
+        let segment = self.ledger.span_at(self.next_offset);
+        self.next_offset = self.next_offset.max(segment.base);
         let there = confirmed.min(segment.end());
-        let most = self.batch.min(i64::try_from(self.left).unwrap_or(i64::MAX));
-        let count = (there - self.next).min(most).max(0);
-        let (first, last) = (segment.position(self.next), segment.position(there - 1));
+        let most = self.batch_size.min(i64::try_from(self.remaining).unwrap_or(i64::MAX));
+        let count = (there - self.next_offset).min(most).max(0);
+        let (first, last) = (segment.position(self.next_offset), segment.position(there - 1));
         let request = ReadRequest {
             ledger: first.ledger,
             first: first.entry,
@@ -143,31 +148,31 @@ where
         };
         let ledger = Arc::clone(&self.ledger);
         let completes = Arc::clone(&ledger);
-        ledger.entries().read(request, Vec::new(), move |read| {
+        ledger.entry_cache().read(request, Vec::new(), move |read| {
             let read: Result<Vec<ReadEntry<_>>, _> = read;
             let read = read.map(|read| read.into_iter().map(Entry::from).collect()).map_err(ReadError::from);
-            completes.complete(read, move |read| self.came(read));
+            completes.complete_read(read, move |read| self.on_read(read));
         });
     }
 
-    fn came(mut self, read: Result<Vec<Entry>, ReadError>) {
+    fn on_read(mut self, read: Result<Vec<Entry>, ReadError>) {
         let entries = match read {
             // There was something to read: without any the scan would not get on.
-            Ok(entries) if entries.is_empty() => return self.end(ScanOutcome::Completed),
+            Ok(entries) if entries.is_empty() => return self.complete(ScanOutcome::Completed),
             Ok(entries) => entries,
             // What was deleted meanwhile may have gone: it goes on behind that.
-            Err(_) if self.core.marks.first_left() > self.next => return self.go_on(),
+            Err(_) if self.core.ack_state.first_unacked() > self.next_offset => return self.read_next(),
             Err(error) => return self.fail(Some(error)),
         };
         let mut entries = entries.into_iter();
         while let Some(entry) = entries.next() {
-            let offset = self.next;
-            self.next += 1;
-            self.left -= 1;
+            let offset = self.next_offset;
+            self.next_offset += 1;
+            self.remaining -= 1;
             let mut seen = Ok(true);
-            if !self.core.marks.lock().acks.is_deleted(offset) {
+            if !self.core.ack_state.lock().acks.is_acked(offset) {
                 self.last = Some(entry.position);
-                let see = &mut self.see;
+                let see = &mut self.visitor;
                 seen = unwind::catch(|| see(&entry));
             }
             contained(|| drop(entry));
@@ -175,15 +180,15 @@ where
                 continue;
             }
             drop_all(entries);
-            let Err(payload) = seen else { return self.end(ScanOutcome::Stopped) };
+            let Err(payload) = seen else { return self.complete(ScanOutcome::Stopped) };
             unwind::discard(payload);
             return self.fail(None);
         }
         // Of the entries nothing is kept while others are read.
-        self.go_on();
+        self.read_next();
     }
 
-    fn end(self, outcome: ScanOutcome) {
+    fn complete(self, outcome: ScanOutcome) {
         let done = self.done;
         contained(|| done(Ok(outcome)));
     }

@@ -3,60 +3,60 @@
 use folio_sync::Arc;
 use folio_sync::unwind::{self, contained};
 
-use super::read::{Limits, ReadBounds};
+use super::read::{ExtraBounds, ReadBounds};
 use super::{CursorCore, ManagedCursor};
 use crate::error::ReadError;
-use crate::managed::Core;
+use crate::managed::LedgerCore;
 use crate::position::Entry;
 use crate::tail::Wait;
 
-type Call = Box<dyn FnOnce(Result<Vec<Entry>, ReadError>) + Send>;
+type ReadCallback = Box<dyn FnOnce(Result<Vec<Entry>, ReadError>) + Send>;
 
 /// The read that waits, if one does.
 #[derive(Default)]
-pub(super) struct Waiting {
+pub(super) struct WaitSlot {
     read: Option<WaitingRead>,
     /// How often none waited that was to be called off.
-    uncancelled: u32,
+    missed_cancels: u32,
 }
 
 /// A read that waits until there is something to read.
 struct WaitingRead {
-    ledger: Arc<Core>,
-    left: i64,
-    limits: Limits,
+    ledger: Arc<LedgerCore>,
+    max_entries: i64,
+    limits: ExtraBounds,
     buffer: Vec<Entry>,
     /// What `uncancelled` was when it ceased to wait. Whoever wanted to call it off since then was told that it is answered: it waits no more.
-    since: Option<u32>,
-    done: Call,
+    missed_cancels_seen: Option<u32>,
+    done: ReadCallback,
 }
 
-impl Waiting {
+impl WaitSlot {
     /// The read that waits, which does not any more.
     fn take(&mut self) -> Option<WaitingRead> {
         let mut read = self.read.take()?;
-        read.since = Some(self.uncancelled);
+        read.missed_cancels_seen = Some(self.missed_cancels);
         Some(read)
     }
 }
 
 impl WaitingRead {
     /// Reads, if there is something, or waits for it.
-    fn go(mut self, core: &Arc<CursorCore>) {
+    fn read_or_wait(mut self, core: &Arc<CursorCore>) {
         // The lock orders this before the call that ends the wait.
-        let mut waiting = core.waiting.lock();
+        let mut waiting = core.wait_slot.lock();
         if waiting.read.is_some() {
             drop(waiting);
-            return self.end(Err(ReadError::AlreadyWaiting));
+            return self.complete(Err(ReadError::AlreadyWaiting));
         }
-        let since = *self.since.get_or_insert(waiting.uncancelled);
+        let since = *self.missed_cancels_seen.get_or_insert(waiting.missed_cancels);
         match core.wait() {
-            Wait::Waiting if since != waiting.uncancelled || self.has_all(core) => {
+            Wait::Waiting if since != waiting.missed_cancels || self.reached_max_position(core) => {
                 drop(waiting);
                 // If somebody has taken it he tells the listener.
-                let _nobody_waits = core.tail.take_wish();
+                let _nobody_waits = core.tail.take_waiter();
                 let nothing = std::mem::take(&mut self.buffer);
-                self.end(Ok(nothing));
+                self.complete(Ok(nothing));
             }
             Wait::Waiting => waiting.read = Some(self),
             Wait::More => {
@@ -65,49 +65,59 @@ impl WaitingRead {
             }
             Wait::Closed => {
                 drop(waiting);
-                let is_gone = core.reader.lock().is_gone;
+                let is_gone = core.reader.lock().is_closed;
                 let end = if is_gone { ReadError::Closed } else { ReadError::NoMoreEntries };
-                let end = self.ledger.readable().err().unwrap_or(end);
-                self.end(Err(end));
+                let end = self.ledger.check_readable().err().unwrap_or(end);
+                self.complete(Err(end));
             }
         }
     }
 
     /// Whether all that it may have is read: what comes is behind that.
-    fn has_all(&self, core: &CursorCore) -> bool {
+    fn reached_max_position(&self, core: &CursorCore) -> bool {
         let Some((_, last)) = self.limits.as_deref() else { return false };
         // A ledger that is not there yet may still have it.
-        let is_known = last.ledger <= self.ledger.segments.lock().last().ledger;
-        is_known && self.ledger.behind(*last) <= core.next_left()
+        let is_known = last.ledger <= self.ledger.spans.lock().last().ledger;
+        is_known && self.ledger.offset_after(*last) <= core.next_unacked()
     }
 
     fn read(self, core: &Arc<CursorCore>) {
-        let Self { ledger, left, limits, buffer, since, done } = self;
+        let Self { ledger, max_entries: left, limits, buffer, missed_cancels_seen: since, done } = self;
         let (again, theirs) = (Arc::clone(core), Arc::clone(&ledger));
-        let moves = core.reader.lock().moves;
+        let moves = core.reader.lock().seek_generation;
         let bounds = limits.clone();
-        super::read::begin(&ledger, core, left, limits, buffer, move |read| match read {
+        super::read::start_read(&ledger, core, left, limits, buffer, move |read| match read {
             // It was deleted as it came, and there is nothing left to read; who has moved the cursor meanwhile hears of that instead.
-            Ok(buffer) if buffer.is_empty() && !again.has_more() && again.reader.lock().moves == moves => {
-                Self { ledger: theirs, left, limits: bounds, buffer, since, done }.go(&again);
+            Ok(buffer)
+                if buffer.is_empty() && !again.has_more() && again.reader.lock().seek_generation == moves =>
+            {
+                Self {
+                    ledger: theirs,
+                    max_entries: left,
+                    limits: bounds,
+                    buffer,
+                    missed_cancels_seen: since,
+                    done,
+                }
+                .read_or_wait(&again);
             }
             read => done(read),
         });
     }
 
-    fn end(self, result: Result<Vec<Entry>, ReadError>) {
+    fn complete(self, result: Result<Vec<Entry>, ReadError>) {
         let Self { ledger, done, .. } = self;
-        ledger.complete(result, done);
+        ledger.complete_read(result, done);
     }
 }
 
 impl CursorCore {
     /// Tells who waits that there is more, or an end.
-    pub(crate) fn tell(core: &Arc<Self>) {
-        let waiting = core.waiting.lock().take();
+    pub(crate) fn notify_reader(core: &Arc<Self>) {
+        let waiting = core.wait_slot.lock().take();
         match waiting {
-            Some(waiting) => waiting.go(core),
-            None => (core.more)(),
+            Some(waiting) => waiting.read_or_wait(core),
+            None => (core.listener)(),
         }
     }
 }
@@ -126,7 +136,8 @@ impl ManagedCursor {
         unwind::clear(&mut buffer);
         let (left, limits) = bounds.into().split();
         let (ledger, done) = (Arc::clone(&self.ledger), Box::new(done));
-        WaitingRead { ledger, left, limits, buffer, since: None, done }.go(&self.core);
+        WaitingRead { ledger, max_entries: left, limits, buffer, missed_cancels_seen: None, done }
+            .read_or_wait(&self.core);
     }
 
     /// Calls off the read that waits: it is dropped, and not told. Whether there was one; if not, it is told, or has been: with its entries, or with none if they were deleted
@@ -134,11 +145,11 @@ impl ManagedCursor {
     ///
     /// The listener may be called for what it waited for.
     pub fn cancel_read(&self) -> bool {
-        let mut waiting = self.core.waiting.lock();
+        let mut waiting = self.core.wait_slot.lock();
         let read = waiting.take();
         let is_cancelled = read.is_some();
         if !is_cancelled {
-            waiting.uncancelled = waiting.uncancelled.wrapping_add(1);
+            waiting.missed_cancels = waiting.missed_cancels.wrapping_add(1);
         }
         drop(waiting);
         contained(|| drop(read));
@@ -146,10 +157,10 @@ impl ManagedCursor {
     }
 
     /// The cursor goes: a read that waits hears that.
-    pub(super) fn stop_waiting(&self) {
-        let waiting = self.core.waiting.lock().take();
+    pub(super) fn fail_waiting_read(&self) {
+        let waiting = self.core.wait_slot.lock().take();
         if let Some(waiting) = waiting {
-            waiting.end(Err(ReadError::Closed));
+            waiting.complete(Err(ReadError::Closed));
         }
     }
 }

@@ -12,40 +12,40 @@ use folio_sync::timers::Timers;
 use folio_sync::unwind::{contained, for_each_contained};
 use folio_sync::{Arc, Mutex, OnceLock, SerialExecutor, step};
 
-use super::counts::Counts;
-use super::owner::Retries;
+use super::counts::Counters;
+use super::owner::DeletionTracker;
 use super::record::Properties;
-use super::segment::{Segment, Segments};
+use super::segment::{LedgerSpan, LedgerSpans};
 use super::state::LedgerState;
-use crate::cursor::{CursorCore, Marks};
+use crate::cursor::{AckState, CursorCore};
 use crate::error::ReadError;
 use crate::position::Position;
-use crate::reads::Reads;
+use crate::reads::StorageReader;
 use crate::storage::{LogStorage, MetadataStore};
 
 /// What anybody may ask of the owner.
-pub(crate) enum Ask {
+pub(crate) enum WriterRequest {
     /// To look whether something can be trimmed.
     Trim,
     /// To roll the current ledger once it is consumed, because the store is full.
     Reclaim,
     /// To write what a durable cursor has changed.
-    Save(Arc<Marks>),
+    PersistCursor(Arc<AckState>),
 }
 
-pub(crate) type Asks = dyn Fn(Ask) + Send + Sync;
+pub(crate) type RequestHandler = dyn Fn(WriterRequest) + Send + Sync;
 
-pub(crate) struct Core {
+pub(crate) struct LedgerCore {
     pub(crate) name: Box<str>,
     pub(crate) epoch: u64,
     pub(crate) log: Arc<dyn LogStorage>,
     pub(crate) metadata: Arc<dyn MetadataStore>,
     /// It lives as long as the ledger does.
-    pub(crate) cache: CacheManager<Bytes>,
+    pub(crate) cache_manager: CacheManager<Bytes>,
     /// None before something is to be cached, or read.
-    pub(crate) entries: OnceLock<EntryCache<Bytes>>,
+    pub(crate) entry_cache: OnceLock<EntryCache<Bytes>>,
     /// Where the cursors are.
-    pub(crate) active: ActiveCursors,
+    pub(crate) active_cursors: ActiveCursors,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) timers: Arc<dyn Timers>,
     pub(crate) worker: Arc<dyn SerialExecutor>,
@@ -59,73 +59,73 @@ pub(crate) struct Core {
     pub(crate) trim_at: AtomicI64,
     /// The owner's to write.
     pub(crate) state: AtomicU8,
-    pub(crate) counts: Counts,
+    pub(crate) counters: Counters,
     /// The owner's to write. Locked for a look only, and after `cursors` where both are.
-    pub(crate) segments: Mutex<Segments>,
+    pub(crate) spans: Mutex<LedgerSpans>,
     pub(crate) properties: Mutex<Arc<Properties>>,
     /// Locked for a look only.
-    pub(crate) cursors: Mutex<Cursors>,
+    pub(crate) cursors: Mutex<CursorRegistry>,
     /// Gone when nothing is asked any more: it keeps the owner, which keeps this.
-    pub(crate) asks: Mutex<Option<Arc<Asks>>>,
+    pub(crate) request_handler: Mutex<Option<Arc<RequestHandler>>>,
     /// Deletions that the store has failed.
-    pub(crate) retries: Retries,
+    pub(crate) deletions: DeletionTracker,
 }
 
 /// Who reads a ledger, and what is there to read.
 #[derive(Default)]
-pub(crate) struct Cursors {
+pub(crate) struct CursorRegistry {
     /// Those that somebody reads by: they are told of confirmed entries.
     pub(crate) open: Vec<Arc<CursorCore>>,
     /// Those that have a name, by it, whether somebody reads by them or not.
-    pub(crate) durable: BTreeMap<String, Arc<Marks>>,
+    pub(crate) durable: BTreeMap<String, Arc<AckState>>,
     /// What comes before this entry may be gone. The owner's to write.
-    pub(crate) trimmed: i64,
+    pub(crate) trim_offset: i64,
     /// Nothing comes any more.
-    ended: bool,
+    is_tail_closed: bool,
 }
 
-impl Cursors {
+impl CursorRegistry {
     /// Of a ledger that is opened, with these that have names.
-    pub(crate) fn of(durable: BTreeMap<String, Arc<Marks>>) -> Self {
+    pub(crate) fn new(durable: BTreeMap<String, Arc<AckState>>) -> Self {
         Self { durable, ..Self::default() }
     }
 
     /// Takes a new one in.
     pub(crate) fn add(&mut self, cursor: &Arc<CursorCore>) {
-        if self.ended {
+        if self.is_tail_closed {
             let _nobody_waits_yet = cursor.tail.close();
         }
         self.open.push(Arc::clone(cursor));
     }
 
     /// Who reads by these marks, if somebody does.
-    pub(crate) fn reader_of(&self, marks: &Arc<Marks>) -> Option<Arc<CursorCore>> {
+    pub(crate) fn reader_of(&self, marks: &Arc<AckState>) -> Option<Arc<CursorCore>> {
         // The last one: another may be leaving.
-        self.open.iter().rfind(|cursor| Arc::ptr_eq(&cursor.marks, marks)).cloned()
+        self.open.iter().rfind(|cursor| Arc::ptr_eq(&cursor.ack_state, marks)).cloned()
     }
 
     /// The offset of the first entry that one of them has not deleted.
-    fn first_left(&self) -> Option<i64> {
-        let open = self.open.iter().map(|cursor| cursor.marks.first_left());
-        open.chain(self.durable.values().map(|marks| marks.first_left())).min()
+    fn min_first_unacked(&self) -> Option<i64> {
+        let open = self.open.iter().map(|cursor| cursor.ack_state.first_unacked());
+        open.chain(self.durable.values().map(|marks| marks.first_unacked())).min()
     }
 
     /// The offset of the first entry that one of them needs.
-    pub(crate) fn slowest(&self) -> Option<i64> {
-        let open = self.open.iter().map(|cursor| cursor.marks.needed());
-        open.chain(self.durable.values().map(|marks| marks.needed())).min()
+    pub(crate) fn min_first_needed(&self) -> Option<i64> {
+        let open = self.open.iter().map(|cursor| cursor.ack_state.first_needed());
+        open.chain(self.durable.values().map(|marks| marks.first_needed())).min()
     }
 }
 
-impl Core {
+impl LedgerCore {
     pub(crate) fn state(&self) -> LedgerState {
         // Relaxed: it decides nothing but whether to try; what is tried is decided by the owner, or by the store.
-        LedgerState::from_number(self.state.load(Ordering::Relaxed))
+        LedgerState::from_u8(self.state.load(Ordering::Relaxed))
     }
 
     /// Whether it can be read, and if not, why.
     #[inline]
-    pub(crate) fn readable(&self) -> Result<(), ReadError> {
+    pub(crate) fn check_readable(&self) -> Result<(), ReadError> {
         // Relaxed: as in `state`.
         if self.state.load(Ordering::Relaxed) <= LedgerState::LAST_READABLE {
             return Ok(());
@@ -135,12 +135,17 @@ impl Core {
 
     /// The cache of its entries.
     #[inline]
-    pub(crate) fn entries(&self) -> &EntryCache<Bytes> {
-        self.entries.get_or_init(|| {
+    pub(crate) fn entry_cache(&self) -> &EntryCache<Bytes> {
+        self.entry_cache.get_or_init(|| {
             let mut options = EntryCacheOptions::default();
             // What readers have of the cache is bounded by what they ask for.
             options.permits = PermitsFor::StorageReads;
-            EntryCache::new(&self.cache, Reads(Arc::clone(&self.log)), self.active.clone(), options)
+            EntryCache::new(
+                &self.cache_manager,
+                StorageReader(Arc::clone(&self.log)),
+                self.active_cursors.clone(),
+                options,
+            )
         })
     }
 
@@ -160,23 +165,23 @@ impl Core {
 
     /// The position of the last confirmed entry; before the first entry of the first ledger if there is none.
     pub(crate) fn last_confirmed(&self) -> Position {
-        let segments = self.segments.lock();
+        let segments = self.spans.lock();
         let (last, first) = (self.confirmed() - 1, segments.first());
         if last < first.base {
             Position { ledger: first.ledger, entry: -1 }
         } else {
-            segments.of(last).position(last)
+            segments.span_at(last).position(last)
         }
     }
 
     /// The ledger that an offset is in.
-    pub(crate) fn segment_of(&self, offset: i64) -> Arc<Segment> {
-        Arc::clone(self.segments.lock().of(offset))
+    pub(crate) fn span_at(&self, offset: i64) -> Arc<LedgerSpan> {
+        Arc::clone(self.spans.lock().span_at(offset))
     }
 
     /// The position of an entry, or of the first one that there is or will be if it has gone.
     pub(crate) fn position_of(&self, offset: i64) -> Position {
-        let segment = self.segment_of(offset);
+        let segment = self.span_at(offset);
         segment.position(offset.max(segment.base))
     }
 
@@ -186,54 +191,56 @@ impl Core {
     }
 
     /// Lets the cursors know that nothing comes any more, and tells those that wait.
-    pub(crate) fn end(&self) {
+    pub(crate) fn close_tails(&self) {
         let mut cursors = self.cursors.lock();
-        cursors.ended = true;
+        cursors.is_tail_closed = true;
         let waiting: Vec<_> =
             cursors.open.iter().filter(|cursor| cursor.tail.close()).map(Arc::clone).collect();
         // A listener may open and close cursors: it is not called under the lock.
         drop(cursors);
-        for_each_contained(waiting, |cursor| CursorCore::tell(&cursor));
+        for_each_contained(waiting, |cursor| CursorCore::notify_reader(&cursor));
     }
 
     /// Drops from the cache what no cursor needs any more.
-    pub(crate) fn uncache(&self) {
-        let Some(entries) = self.entries.get() else { return };
-        let slowest = self.cursors.lock().first_left();
+    pub(crate) fn evict_acked(&self) {
+        let Some(entries) = self.entry_cache.get() else { return };
+        let slowest = self.cursors.lock().min_first_unacked();
         let Some(slowest) = slowest else { return };
         // A cursor may begin beyond it.
         let end = slowest.min(self.confirmed());
-        let segments = self.segments.lock();
-        let (first, before) = (segments.first().ledger, segments.of(end).position(end));
+        let segments = self.spans.lock();
+        let (first, before) = (segments.first().ledger, segments.span_at(end).position(end));
         drop(segments);
         let _removed = entries.range_cache().remove_range((first, 0)..(before.ledger, before.entry));
     }
 
     /// Asks the owner, unless nothing is asked of it any more.
-    pub(crate) fn ask(&self, ask: Ask) {
-        let asks = self.asks.lock().clone();
+    pub(crate) fn send_request(&self, ask: WriterRequest) {
+        let asks = self.request_handler.lock().clone();
         if let Some(asks) = asks {
             contained(|| asks(ask));
         }
     }
 
     /// The offset behind an entry, or of the first entry behind it that there is or will be.
-    pub(crate) fn behind(&self, position: Position) -> i64 {
-        let segments = self.segments.lock();
-        segments.find(position).map_or_else(|| segments.offset(position), |offset| offset + 1)
+    pub(crate) fn offset_after(&self, position: Position) -> i64 {
+        let segments = self.spans.lock();
+        segments
+            .exact_offset(position)
+            .map_or_else(|| segments.offset_at_or_after(position), |offset| offset + 1)
     }
 
     /// Forgets a cursor: it is told nothing, and nothing is kept for it.
-    pub(crate) fn forget(&self, cursor: &Arc<CursorCore>) {
+    pub(crate) fn unregister_cursor(&self, cursor: &Arc<CursorCore>) {
         self.cursors.lock().open.retain(|other| !Arc::ptr_eq(other, cursor));
         // Relaxed: a number that is looked at again by the owner.
-        if cursor.marks.first_left() < self.trim_at.load(Ordering::Relaxed) {
-            self.ask(Ask::Trim);
+        if cursor.ack_state.first_unacked() < self.trim_at.load(Ordering::Relaxed) {
+            self.send_request(WriterRequest::Trim);
         }
     }
 
     /// Hands the result of a read to who asked for it.
-    pub(crate) fn complete<R: Send + 'static>(
+    pub(crate) fn complete_read<R: Send + 'static>(
         &self,
         result: Result<R, ReadError>,
         done: impl FnOnce(Result<R, ReadError>) + Send + 'static,

@@ -8,7 +8,7 @@ macro_rules! counts {
     ($($(#[$doc:meta])* $name:ident: Counter),* $(,)?) => {
         /// Counted by the owner, and by readers; read by anybody.
         #[derive(Debug, Default)]
-        pub(crate) struct Counts {
+        pub(crate) struct Counters {
             $(pub(crate) $name: Counter,)*
         }
 
@@ -21,7 +21,7 @@ macro_rules! counts {
             $($(#[$doc])* pub $name: u64,)*
         }
 
-        impl Counts {
+        impl Counters {
             pub(crate) fn read(&self, state: LedgerState) -> LedgerStatistics {
                 LedgerStatistics { state, $($name: self.$name.get(),)* }
             }
@@ -72,9 +72,9 @@ counts! {
     failed_reads: Counter,
 }
 
-impl Counts {
+impl Counters {
     /// Entries were appended.
-    pub(crate) fn appended(&self, entries: u64, bytes: u64) {
+    pub(crate) fn record_append(&self, entries: u64, bytes: u64) {
         self.appended_entries.add(entries);
         self.appended_bytes.add(bytes);
         self.entries.add(entries);

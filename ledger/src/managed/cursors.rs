@@ -46,10 +46,10 @@ pub struct CursorInfo {
 }
 
 /// Who asked for a durable cursor.
-pub(crate) struct CursorOpening {
+pub(crate) struct OpenCursorRequest {
     pub(crate) name: String,
     pub(crate) options: CursorOptions,
-    pub(crate) more: Arc<Listener>,
+    pub(crate) listener: Arc<Listener>,
     pub(crate) done: Done<ManagedCursor, CursorError>,
 }
 
@@ -90,12 +90,12 @@ impl<T: Send + 'static> ManagedLedger<T> {
             return done.tell(Err(error));
         }
         let more = arc_dyn!(more => Listener);
-        let opening = CursorOpening { name: name.to_owned(), options, more, done };
+        let opening = OpenCursorRequest { name: name.to_owned(), options, listener: more, done };
         self.post(|owner, turn| {
-            if owner.takes_changes() {
+            if owner.accepts_changes() {
                 owner.open_cursor(turn, opening);
             } else {
-                opening.done.tell(Err(owner.ended().into()));
+                opening.done.tell(Err(owner.rejection_error().into()));
             }
         });
     }
@@ -104,10 +104,10 @@ impl<T: Send + 'static> ManagedLedger<T> {
     pub fn delete_cursor(&self, name: &str, done: Done<(), CursorError>) {
         let name = name.to_owned();
         self.post(move |owner, turn| {
-            if owner.takes_changes() {
+            if owner.accepts_changes() {
                 owner.delete_cursor(turn, &name, done);
             } else {
-                done.tell(Err(owner.ended().into()));
+                done.tell(Err(owner.rejection_error().into()));
             }
         });
     }
@@ -119,11 +119,12 @@ impl<T: Send + 'static> ManagedLedger<T> {
             let cursors = core.cursors.lock();
             cursors.durable.iter().map(|(name, marks)| (name.clone(), Arc::clone(marks))).collect()
         };
-        let info = |(name, marks): (String, Arc<crate::cursor::Marks>)| {
+        let info = |(name, marks): (String, Arc<crate::cursor::AckState>)| {
             let deleted = marks.lock();
-            let (first, backlog) = (deleted.acks.first_left(), deleted.backlog(core.confirmed()));
-            let keeping = deleted.keeping.as_deref()?;
-            let (is_open, left_out, error) = (keeping.is_open, keeping.left_out, keeping.ended.clone());
+            let (first, backlog) = (deleted.acks.first_unacked(), deleted.backlog(core.confirmed()));
+            let keeping = deleted.persist.as_deref()?;
+            let (is_open, left_out, error) =
+                (keeping.is_open, keeping.unpersisted_acks, keeping.close_reason.clone());
             drop(deleted);
             let mark_deleted = core.position_of(first);
             Some(CursorInfo { name, mark_deleted, backlog, is_open, left_out, error })

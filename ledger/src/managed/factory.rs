@@ -13,10 +13,10 @@ use folio_sync::unwind::contained;
 use folio_sync::{Arc, Mutex, SerialExecutor, arc_dyn};
 
 use super::MAX_NAME_BYTES;
-use super::core::{Ask, Core};
-use super::ids::LedgerIds;
+use super::core::{LedgerCore, WriterRequest};
+use super::ids::LedgerIdAllocator;
 use super::ledger::ManagedLedger;
-use super::open::{Opening, Surroundings};
+use super::open::{LedgerContext, OpenOp};
 use super::options::{ConfigError, LedgerOptions};
 use super::pairing::PairingCheck;
 use crate::append::AppendSink;
@@ -31,9 +31,9 @@ use folio_sync::{time::SystemClock, timers::ThreadTimers};
 
 /// Where the appends of managed ledgers run: a serial executor for each, by its name; many may share one.
 #[derive(Clone)]
-pub struct Workers(Arc<Find>);
+pub struct Workers(Arc<WorkerSelector>);
 
-type Find = dyn Fn(&str) -> Arc<dyn SerialExecutor> + Send + Sync;
+type WorkerSelector = dyn Fn(&str) -> Arc<dyn SerialExecutor> + Send + Sync;
 
 impl Workers {
     /// All on this one.
@@ -52,7 +52,7 @@ impl Workers {
 
     /// Each on the one that this finds.
     pub fn by(find: impl Fn(&str) -> Arc<dyn SerialExecutor> + Send + Sync + 'static) -> Self {
-        Self(arc_dyn!(find => Find))
+        Self(arc_dyn!(find => WorkerSelector))
     }
 }
 
@@ -121,32 +121,32 @@ impl fmt::Debug for FactoryParts {
 }
 
 /// Closes one managed ledger.
-pub(super) type Closer = dyn Fn(Done<(), LedgerError>) + Send + Sync;
+pub(super) type CloseFn = dyn Fn(Done<(), LedgerError>) + Send + Sync;
 
 /// What the factory knows of a name.
-enum Known {
+enum LedgerSlot {
     Opening,
-    Open(Arc<Closer>, Arc<Core>),
+    Open(Arc<CloseFn>, Arc<LedgerCore>),
 }
 
 #[derive(Default)]
-struct Names {
-    known: HashMap<Box<str>, Known>,
-    is_shut: bool,
+struct LedgerRegistry {
+    slots: HashMap<Box<str>, LedgerSlot>,
+    is_shut_down: bool,
     /// Who waits until all are closed.
-    waiting: Vec<Done<(), LedgerError>>,
+    shutdown_waiters: Vec<Done<(), LedgerError>>,
     /// Why one of them was not closed well.
-    failure: Option<LedgerError>,
+    close_error: Option<LedgerError>,
     /// When all open ledgers were last asked to reclaim space.
     reclaimed_at: Option<Instant>,
 }
 
-impl Names {
+impl LedgerRegistry {
     /// Returns the open managed ledgers in a fixed order, which keeps simulations reproducible.
-    fn open(&self) -> Vec<(Arc<Closer>, Arc<Core>)> {
+    fn open_ledgers(&self) -> Vec<(Arc<CloseFn>, Arc<LedgerCore>)> {
         let mut open = Vec::new();
-        for known in self.known.values() {
-            if let Known::Open(closer, core) = known {
+        for known in self.slots.values() {
+            if let LedgerSlot::Open(closer, core) = known {
                 open.push((Arc::clone(closer), Arc::clone(core)));
             }
         }
@@ -157,10 +157,10 @@ impl Names {
 
 struct Shared {
     parts: FactoryParts,
-    ids: LedgerIds,
+    ids: LedgerIdAllocator,
     pairing: PairingCheck,
     defaults: Mutex<Arc<LedgerOptions>>,
-    names: Mutex<Names>,
+    registry: Mutex<LedgerRegistry>,
 }
 
 /// Opens managed ledgers over one log store, one metadata store, one cache and one set of workers.
@@ -201,9 +201,9 @@ impl LedgerFactory {
     /// [`ConfigError`] when one of the options cannot be.
     pub fn new(defaults: LedgerOptions, parts: FactoryParts) -> Result<Self, ConfigError> {
         defaults.validate()?;
-        let ids = LedgerIds::new(Arc::clone(&parts.metadata), Arc::clone(&parts.timers));
+        let ids = LedgerIdAllocator::new(Arc::clone(&parts.metadata), Arc::clone(&parts.timers));
         let (defaults, names) = (Mutex::new(Arc::new(defaults)), Mutex::default());
-        Ok(Self(Arc::new(Shared { parts, ids, pairing: PairingCheck::default(), defaults, names })))
+        Ok(Self(Arc::new(Shared { parts, ids, pairing: PairingCheck::default(), defaults, registry: names })))
     }
 
     /// Opens ledgers with these options from now on; those that are open keep theirs.
@@ -260,7 +260,7 @@ impl LedgerFactory {
             Err(error) => return done.tell(Err(error)),
         };
         let FactoryParts { log, metadata, cache, timers, workers } = &self.0.parts;
-        let around = Surroundings {
+        let around = LedgerContext {
             log: Arc::clone(log),
             metadata: Arc::clone(metadata),
             cache: cache.clone(),
@@ -269,43 +269,43 @@ impl LedgerFactory {
             worker: workers.0(name),
         };
         let sink = arc_dyn!(sink => dyn AppendSink<T>);
-        Opening::new(around, name.to_owned(), options, sink, registered, done).begin(self.0.pairing.clone());
+        OpenOp::new(around, name.to_owned(), options, sink, registered, done).start(self.0.pairing.clone());
     }
 
-    fn register(&self, name: &str) -> Result<Registered, LedgerOpenError> {
-        let mut names = self.0.names.lock();
-        if names.is_shut {
+    fn register(&self, name: &str) -> Result<Registration, LedgerOpenError> {
+        let mut names = self.0.registry.lock();
+        if names.is_shut_down {
             return Err(LedgerOpenError::Shut);
         }
-        if names.known.contains_key(name) {
+        if names.slots.contains_key(name) {
             return Err(LedgerOpenError::AlreadyOpen);
         }
-        names.known.insert(name.into(), Known::Opening);
-        Ok(Registered { factory: self.clone(), name: name.into(), is_left: Mutex::new(false) })
+        names.slots.insert(name.into(), LedgerSlot::Opening);
+        Ok(Registration { factory: self.clone(), name: name.into(), is_released: Mutex::new(false) })
     }
 
-    pub(super) fn ids(&self) -> &LedgerIds {
+    pub(super) fn ids(&self) -> &LedgerIdAllocator {
         &self.0.ids
     }
 
     /// Asks `requester`, which found the store full, to reclaim space. Asks the others at most once a second.
-    pub(super) fn reclaim_space(&self, requester: &Core, now: Instant) {
-        let mut names = self.0.names.lock();
+    pub(super) fn reclaim_space(&self, requester: &LedgerCore, now: Instant) {
+        let mut names = self.0.registry.lock();
         if names.reclaimed_at.is_some_and(|at| now.since(at) < Duration::from_secs(1)) {
             drop(names);
-            return requester.ask(Ask::Reclaim);
+            return requester.send_request(WriterRequest::Reclaim);
         }
         names.reclaimed_at = Some(now);
-        let open = names.open();
+        let open = names.open_ledgers();
         drop(names);
         for (_, core) in open {
-            core.ask(Ask::Reclaim);
+            core.send_request(WriterRequest::Reclaim);
         }
     }
 
     /// How many managed ledgers are open, or being opened.
     pub fn open_ledgers(&self) -> usize {
-        self.0.names.lock().known.len()
+        self.0.registry.lock().slots.len()
     }
 
     /// Opens no more, and closes all that are open, each after what was appended before; `done` hears when that is so, with the last error if there was
@@ -314,30 +314,30 @@ impl LedgerFactory {
     /// That includes those that are being opened, or closed; each has [its time](ManagedLedger::close). The workers are joined next. A store's own thread may let go of the last handle a
     /// moment after that, which whoever opens the same folder waits for. A ledger or a cursor that is kept keeps the stores.
     pub fn shutdown(&self, done: Done<(), LedgerError>) {
-        let mut names = self.0.names.lock();
-        names.is_shut = true;
-        names.waiting.push(done);
-        let open = names.open();
+        let mut names = self.0.registry.lock();
+        names.is_shut_down = true;
+        names.shutdown_waiters.push(done);
+        let open = names.open_ledgers();
         drop(names);
         for (closer, _) in open {
-            Self::close(&closer);
+            Self::close_for_shutdown(&closer);
         }
-        self.tell_if_empty();
+        self.complete_shutdown_if_empty();
     }
 
     /// Closes one, since the factory is shut; what comes of it is noted as its name is left.
-    fn close(closer: &Arc<Closer>) {
+    fn close_for_shutdown(closer: &Arc<CloseFn>) {
         contained(|| closer(Done::new(|_| ())));
     }
 
     /// Tells those who wait for the end that it is there, if it is.
-    fn tell_if_empty(&self) {
-        let mut names = self.0.names.lock();
-        if !names.is_shut || !names.known.is_empty() {
+    fn complete_shutdown_if_empty(&self) {
+        let mut names = self.0.registry.lock();
+        if !names.is_shut_down || !names.slots.is_empty() {
             return;
         }
         let (waiting, result) =
-            (std::mem::take(&mut names.waiting), names.failure.clone().map_or(Ok(()), Err));
+            (std::mem::take(&mut names.shutdown_waiters), names.close_error.clone().map_or(Ok(()), Err));
         drop(names);
         for done in waiting {
             done.tell(result.clone());
@@ -352,51 +352,51 @@ impl fmt::Debug for LedgerFactory {
 }
 
 /// A name that nobody else opens meanwhile, until this is dropped.
-pub(super) struct Registered {
+pub(super) struct Registration {
     factory: LedgerFactory,
     name: Box<str>,
-    is_left: Mutex<bool>,
+    is_released: Mutex<bool>,
 }
 
-impl Registered {
+impl Registration {
     pub(super) fn factory(&self) -> LedgerFactory {
         self.factory.clone()
     }
 
     /// It is open, and closed by this; at once if the factory has been shut.
-    pub(super) fn closes_by(&self, closer: &Arc<Closer>, core: &Arc<Core>) {
-        let mut names = self.factory.0.names.lock();
-        names.known.insert(self.name.clone(), Known::Open(Arc::clone(closer), Arc::clone(core)));
-        let is_shut = names.is_shut;
+    pub(super) fn mark_open(&self, closer: &Arc<CloseFn>, core: &Arc<LedgerCore>) {
+        let mut names = self.factory.0.registry.lock();
+        names.slots.insert(self.name.clone(), LedgerSlot::Open(Arc::clone(closer), Arc::clone(core)));
+        let is_shut = names.is_shut_down;
         drop(names);
         if is_shut {
-            LedgerFactory::close(closer);
+            LedgerFactory::close_for_shutdown(closer);
         }
     }
 
     /// Lets others open it.
-    pub(super) fn leave(&self) {
-        self.leave_closed(&Ok(()));
+    pub(super) fn release(&self) {
+        self.release_with_result(&Ok(()));
     }
 
     /// Lets others open it, now that it was closed so: who waits for the end of all hears of a failure.
-    pub(super) fn leave_closed(&self, closed: &Result<(), LedgerError>) {
-        if !std::mem::replace(&mut *self.is_left.lock(), true) {
-            let mut names = self.factory.0.names.lock();
-            if let (true, Err(error)) = (names.is_shut, closed) {
-                names.failure = Some(error.clone());
+    pub(super) fn release_with_result(&self, closed: &Result<(), LedgerError>) {
+        if !std::mem::replace(&mut *self.is_released.lock(), true) {
+            let mut names = self.factory.0.registry.lock();
+            if let (true, Err(error)) = (names.is_shut_down, closed) {
+                names.close_error = Some(error.clone());
             }
-            let known = names.known.remove(&self.name);
+            let known = names.slots.remove(&self.name);
             drop(names);
             // Not under the lock: a closer may be the last that has a ledger.
             drop(known);
-            self.factory.tell_if_empty();
+            self.factory.complete_shutdown_if_empty();
         }
     }
 }
 
-impl Drop for Registered {
+impl Drop for Registration {
     fn drop(&mut self) {
-        self.leave();
+        self.release();
     }
 }

@@ -12,78 +12,78 @@ use crate::storage::{Change, Done, Expected, MetadataStore, StoreError, Versione
 /// Under which the first number is kept that nobody has.
 pub(crate) const NEXT_LEDGER_KEY: &str = "next-ledger";
 /// What is said of a value there that cannot be read.
-const NO_NUMBER: &str = "the number of the next ledger is none";
+const INVALID_NEXT_ID: &str = "the number of the next ledger is none";
 /// No ledger has a greater number: what says so is damaged. Were one given behind it, soon there would be none left for anybody.
-const MOST: i64 = i64::MAX / 2;
+const MAX_LEDGER_ID: i64 = i64::MAX / 2;
 /// How many numbers are taken at a time; what is left of them when the process ends is nobody's.
-const BLOCK: i64 = 1_000;
+const BLOCK_SIZE: i64 = 1_000;
 /// How often they are tried for, when others take some, too.
-const MOST_TRIES: u32 = 16;
+const MAX_ATTEMPTS: u32 = 16;
 
 /// Numbers for new ledgers, of a metadata store.
 ///
 /// One question fills a block for all that wait. Whoever has waited for long with the same one asks another, once, so that an answer that is lost fails nobody.
 #[derive(Clone)]
-pub(crate) struct LedgerIds {
+pub(crate) struct LedgerIdAllocator {
     metadata: Arc<dyn MetadataStore>,
     timers: Arc<dyn Timers>,
-    block: Arc<Mutex<Block>>,
+    block: Arc<Mutex<IdBlock>>,
 }
 
 #[derive(Default)]
-struct Block {
+struct IdBlock {
     /// The next number, and the one after the last.
-    numbers: (i64, i64),
+    range: (i64, i64),
     /// No block starts below this number.
     floor: i64,
     /// Whether a block is being asked for.
-    is_asked: bool,
+    is_refilling: bool,
     /// The number of the last question.
-    question: u64,
+    request_id: u64,
     /// Who waits for a number, greater than this one, and for how long.
-    waiting: Vec<(i64, Duration, Done<i64>)>,
+    waiters: Vec<(i64, Duration, Done<i64>)>,
 }
 
 /// The timer of one who waits.
-enum Patience {
+enum RetryTimer {
     /// It is not set yet.
-    None,
-    Set(TimerId),
+    Unset,
+    Armed(TimerId),
     /// It is not needed any more.
-    Over,
+    Cancelled,
 }
 
-impl Block {
+impl IdBlock {
     fn take(&mut self, above: i64) -> Option<i64> {
-        let number = self.numbers.0.max(above + 1);
-        if number >= self.numbers.1 {
+        let number = self.range.0.max(above + 1);
+        if number >= self.range.1 {
             return None;
         }
-        self.numbers.0 = number + 1;
+        self.range.0 = number + 1;
         Some(number)
     }
 
     /// The number of a new question.
-    fn ask(&mut self) -> u64 {
-        self.is_asked = true;
-        self.question += 1;
-        self.question
+    fn begin_refill(&mut self) -> u64 {
+        self.is_refilling = true;
+        self.request_id += 1;
+        self.request_id
     }
 }
 
-impl LedgerIds {
+impl LedgerIdAllocator {
     pub(crate) fn new(metadata: Arc<dyn MetadataStore>, timers: Arc<dyn Timers>) -> Self {
-        Self { metadata, timers, block: Arc::new(Mutex::new(Block::default())) }
+        Self { metadata, timers, block: Arc::new(Mutex::new(IdBlock::default())) }
     }
 
     /// Skips the numbers below `floor`. Must be called before the first [`reserve`](Self::reserve).
     pub(crate) fn start_at(&self, floor: i64) {
-        self.block.lock().floor = floor.min(MOST);
+        self.block.lock().floor = floor.min(MAX_LEDGER_ID);
     }
 
     /// A number that no ledger has, greater than this one. If the store takes longer than `most` it is asked once more.
     pub(crate) fn reserve(&self, above: i64, most: Duration, done: Done<i64>) {
-        if above > MOST {
+        if above > MAX_LEDGER_ID {
             return done
                 .tell(Err(StoreError::Invalid("there is no number for a ledger behind the last one")));
         }
@@ -92,91 +92,91 @@ impl LedgerIds {
             drop(block);
             return done.tell(Ok(number));
         }
-        let patience = Arc::new(Mutex::new(Patience::None));
+        let patience = Arc::new(Mutex::new(RetryTimer::Unset));
         let (ends, timers) = (Arc::clone(&patience), Arc::clone(&self.timers));
         let done = Done::new(move |number| {
-            let before = std::mem::replace(&mut *ends.lock(), Patience::Over);
-            if let Patience::Set(alarm) = before {
+            let before = std::mem::replace(&mut *ends.lock(), RetryTimer::Cancelled);
+            if let RetryTimer::Armed(alarm) = before {
                 let _unrun = timers.cancel(alarm);
             }
             done.tell(number);
         });
-        block.waiting.push((above, most, done));
-        let asks = !block.is_asked;
-        let question = if asks { block.ask() } else { block.question };
+        block.waiters.push((above, most, done));
+        let asks = !block.is_refilling;
+        let question = if asks { block.begin_refill() } else { block.request_id };
         drop(block);
         let ids = self.clone();
-        if let Ok(alarm) = self.timers.once(most, Job::new(move || ids.ask_again(question))) {
+        if let Ok(alarm) = self.timers.once(most, Job::new(move || ids.retry_refill(question))) {
             let mut patience = patience.lock();
-            if matches!(*patience, Patience::Over) {
+            if matches!(*patience, RetryTimer::Cancelled) {
                 drop(patience);
                 let _unrun = self.timers.cancel(alarm);
             } else {
-                *patience = Patience::Set(alarm);
+                *patience = RetryTimer::Armed(alarm);
             }
         }
         if asks {
-            self.fill(question, 1);
+            self.refill(question, 1);
         }
     }
 
     /// Asks another question if this is still the last one. Should its answer come after all, it is another block.
-    fn ask_again(&self, question: u64) {
+    fn retry_refill(&self, question: u64) {
         let mut block = self.block.lock();
-        if block.is_asked && block.question == question {
-            let question = block.ask();
+        if block.is_refilling && block.request_id == question {
+            let question = block.begin_refill();
             drop(block);
-            self.fill(question, 1);
+            self.refill(question, 1);
         }
     }
 
-    fn fill(&self, question: u64, tries: u32) {
+    fn refill(&self, question: u64, tries: u32) {
         let ids = self.clone();
         let found = Done::new(move |found: Result<Option<Versioned>, StoreError>| {
             let (expected, next) = match found {
                 Ok(None) => (Expected::Absent, 0),
                 Ok(Some(kept)) => match <[u8; 8]>::try_from(&kept.value[..]).map(i64::from_le_bytes) {
-                    Ok(next) if (0..i64::MAX - BLOCK).contains(&next) => {
+                    Ok(next) if (0..i64::MAX - BLOCK_SIZE).contains(&next) => {
                         (Expected::Version(kept.version), next)
                     }
-                    _ => return ids.filled(question, &Err(StoreError::Invalid(NO_NUMBER))),
+                    _ => return ids.finish_refill(question, &Err(StoreError::Invalid(INVALID_NEXT_ID))),
                 },
-                Err(error) => return ids.filled(question, &Err(error)),
+                Err(error) => return ids.finish_refill(question, &Err(error)),
             };
-            ids.write(expected, next, (question, tries));
+            ids.commit_block(expected, next, (question, tries));
         });
         contained(|| self.metadata.get(NEXT_LEDGER_KEY, found));
     }
 
-    fn write(&self, expected: Expected, next: i64, (question, tries): (u64, u32)) {
+    fn commit_block(&self, expected: Expected, next: i64, (question, tries): (u64, u32)) {
         let ids = self.clone();
         let block = self.block.lock();
-        let above = block.waiting.iter().map(|(above, ..)| *above).max().unwrap_or(-1);
+        let above = block.waiters.iter().map(|(above, ..)| *above).max().unwrap_or(-1);
         let first = next.max(above + 1).max(block.floor);
         drop(block);
-        let end = first + BLOCK;
+        let end = first + BLOCK_SIZE;
         let value = Some(Bytes::copy_from_slice(&end.to_le_bytes()));
         let written = Done::new(move |written: Result<Vec<_>, StoreError>| match written {
-            Ok(_) => ids.filled(question, &Ok((first, end))),
+            Ok(_) => ids.finish_refill(question, &Ok((first, end))),
             // Another factory was faster.
-            Err(StoreError::Conflict { .. }) if tries < MOST_TRIES => ids.fill(question, tries + 1),
-            Err(error) => ids.filled(question, &Err(error)),
+            Err(StoreError::Conflict { .. }) if tries < MAX_ATTEMPTS => ids.refill(question, tries + 1),
+            Err(error) => ids.finish_refill(question, &Err(error)),
         });
         let change = Change { key: NEXT_LEDGER_KEY.to_owned(), expected, value };
         contained(|| self.metadata.commit(vec![change], written));
     }
 
     /// There is another block, or none: those that wait are told. Whoever finds nothing left asks again.
-    fn filled(&self, question: u64, result: &Result<(i64, i64), StoreError>) {
+    fn finish_refill(&self, question: u64, result: &Result<(i64, i64), StoreError>) {
         let mut block = self.block.lock();
-        if result.is_err() && question != block.question {
+        if result.is_err() && question != block.request_id {
             // Another one has been asked since.
             return;
         }
-        block.is_asked = false;
-        let waiting = std::mem::take(&mut block.waiting);
+        block.is_refilling = false;
+        let waiting = std::mem::take(&mut block.waiters);
         if let Ok(numbers) = result {
-            block.numbers = *numbers;
+            block.range = *numbers;
         }
         drop(block);
         for (above, most, done) in waiting {

@@ -7,16 +7,16 @@ use folio_cache::EntryCache;
 use folio_sync::{Arc, arc_dyn};
 use folio_turn::Turn;
 
-use super::core::{Ask, Core};
+use super::core::{LedgerCore, WriterRequest};
 use super::counts::LedgerStatistics;
-use super::factory::{Closer, Registered};
-use super::owner::Owner;
+use super::factory::{CloseFn, Registration};
+use super::owner::LedgerWriter;
 use super::record::Properties;
-use super::segment::Segment;
+use super::segment::LedgerSpan;
 use super::state::LedgerState;
-use crate::adds::Adds;
-use crate::append::{Add, AppendSink};
-use crate::cursor::{Acks, Listener, ManagedCursor, Marks};
+use crate::adds::AppendSubmitter;
+use crate::append::{AppendRequest, AppendSink};
+use crate::cursor::{AckState, Acks, Listener, ManagedCursor};
 use crate::done::Done;
 use crate::error::LedgerError;
 use crate::future::{AppendFuture, Promise};
@@ -41,37 +41,40 @@ use crate::storage::Durability;
 /// Appending is lock-free up to the worker. Reads of cached entries complete on the thread that asks, if the options say so; looking into the cache is lock-free, and
 /// noting the place takes one short lock that the ledger's cursors share.
 pub struct ManagedLedger<T: Send + 'static> {
-    adds: Arc<Adds<T>>,
-    core: Arc<Core>,
-    registered: Arc<Registered>,
+    submitter: Arc<AppendSubmitter<T>>,
+    core: Arc<LedgerCore>,
+    registration: Arc<Registration>,
 }
 
 impl<T: Send + 'static> ManagedLedger<T> {
-    pub(super) fn new(adds: Adds<T>, core: Arc<Core>, registered: Registered) -> Self {
-        let ledger = Self { adds: Arc::new(adds), core, registered: Arc::new(registered) };
-        ledger.post(Owner::began);
-        let closes = ledger.closes();
-        ledger.registered.closes_by(&arc_dyn!(move |done| closes.close(done) => Closer), &ledger.core);
+    pub(super) fn new(adds: AppendSubmitter<T>, core: Arc<LedgerCore>, registered: Registration) -> Self {
+        let ledger = Self { submitter: Arc::new(adds), core, registration: Arc::new(registered) };
+        ledger.post(LedgerWriter::start);
+        let closes = ledger.close_handle();
+        ledger.registration.mark_open(&arc_dyn!(move |done| closes.close(done) => CloseFn), &ledger.core);
         ledger
     }
 
     /// Has the owner do something.
-    pub(super) fn post(&self, event: impl FnOnce(&mut Owner<T>, &Turn<Owner<T>>) + Send + 'static) {
-        self.adds.desk.post(&*self.core.worker, event);
+    pub(super) fn post(
+        &self,
+        event: impl FnOnce(&mut LedgerWriter<T>, &Turn<LedgerWriter<T>>) + Send + 'static,
+    ) {
+        self.submitter.writer.post(&*self.core.worker, event);
     }
 
-    pub(super) fn core(&self) -> &Arc<Core> {
+    pub(super) fn core(&self) -> &Arc<LedgerCore> {
         &self.core
     }
 
     /// Appends an entry; the sink is told what became of it, with this token.
     #[inline]
     pub fn append(&self, payload: Bytes, token: T) {
-        let (add, most) = (Add { payload, token }, self.adds.desk.room.entry_bytes);
+        let (add, most) = (AppendRequest { payload, token }, self.submitter.writer.limits.max_entry_bytes);
         if add.payload.len() > most {
-            return self.adds.refuse.too_large(add, most);
+            return self.submitter.rejecter.reject_too_large(add, most);
         }
-        self.adds.submit(add);
+        self.submitter.submit(add);
     }
 
     /// Appends entries in this order, each with its token: cheaper than one by one.
@@ -79,16 +82,16 @@ impl<T: Send + 'static> ManagedLedger<T> {
     /// Many of them are queued with one step. The iterator runs first: if it panics, those that it has given are appended.
     #[inline]
     pub fn append_all(&self, entries: impl IntoIterator<Item = (Bytes, T)>) {
-        let (entries, most) = (entries.into_iter(), self.adds.desk.room.entry_bytes);
+        let (entries, most) = (entries.into_iter(), self.submitter.writer.limits.max_entry_bytes);
         let (least, at_most) = entries.size_hint();
-        let room = at_most.unwrap_or(least).min(MOST_AHEAD);
-        let mut together = Together { adds: &self.adds, entries: Vec::with_capacity(room) };
+        let room = at_most.unwrap_or(least).min(MAX_PREALLOCATED_ENTRIES);
+        let mut together = SubmitOnDrop { submitter: &self.submitter, entries: Vec::with_capacity(room) };
         for (payload, token) in entries {
-            let add = Add { payload, token };
+            let add = AppendRequest { payload, token };
             if add.payload.len() > most {
                 // What comes before it is not behind one that is refused.
-                self.adds.submit_all(&mut together.entries);
-                self.adds.refuse.too_large(add, most);
+                self.submitter.submit_all(&mut together.entries);
+                self.submitter.rejecter.reject_too_large(add, most);
             } else {
                 together.entries.push(add);
             }
@@ -112,7 +115,7 @@ impl<T: Send + 'static> ManagedLedger<T> {
     ///
     /// Here and now if that is so already, otherwise on the ledger's worker or whoever shuts it. It must not block; its panic ends there.
     pub fn flush(&self, done: impl FnOnce() + Send + 'static) {
-        self.adds.flush(done);
+        self.submitter.flush(done);
     }
 
     /// Opens a cursor that reads from this position on; `more` is called when entries come that it [waits](ManagedCursor::wait) for.
@@ -126,13 +129,13 @@ impl<T: Send + 'static> ManagedLedger<T> {
         let more = arc_dyn!(more => Listener);
         let mut cursors = self.core.cursors.lock();
         // The worker raises this and then looks at the cursors: it comes before, or meets this one.
-        let segments = self.core.segments.lock();
+        let segments = self.core.spans.lock();
         let confirmed = self.core.confirmed();
-        let first = segments.offset(first).min(confirmed).max(cursors.trimmed);
-        let segment = Arc::clone(segments.of(first));
+        let first = segments.offset_at_or_after(first).min(confirmed).max(cursors.trim_offset);
+        let segment = Arc::clone(segments.span_at(first));
         drop(segments);
-        let marks = Arc::new(Marks::new(Acks::new(first), segment, None));
-        ManagedCursor::begin(&self.core, &mut cursors, marks, confirmed, more)
+        let marks = Arc::new(AckState::new(Acks::new(first), segment, None));
+        ManagedCursor::attach(&self.core, &mut cursors, marks, confirmed, more)
     }
 
     /// Takes no more appends; those that were taken are appended. Cursors read to the end, and are told that there is one.
@@ -140,7 +143,7 @@ impl<T: Send + 'static> ManagedLedger<T> {
     /// It stays open: [`close`](Self::close) it, too.
     pub fn finish(&self) {
         let core = Arc::clone(&self.core);
-        self.adds.close(move || core.end());
+        self.submitter.close(move || core.close_tails());
     }
 
     /// Closes it, after what was appended before and what else it was asked for; `done` hears when that is so. It cannot be read any more.
@@ -149,12 +152,16 @@ impl<T: Send + 'static> ManagedLedger<T> {
     /// failed, and waited for no longer. It is closed whatever the store says of that: `done` hears an error then, and the last ledger is recovered when it is opened
     /// again. Dropping it closes it, too.
     pub fn close(&self, done: Done<(), LedgerError>) {
-        self.closes().close(done);
+        self.close_handle().close(done);
     }
 
-    fn closes(&self) -> Closes<T> {
-        let Self { adds, core, registered } = self;
-        Closes { adds: Arc::clone(adds), core: Arc::clone(core), registered: Arc::clone(registered) }
+    fn close_handle(&self) -> CloseHandle<T> {
+        let Self { submitter: adds, core, registration: registered } = self;
+        CloseHandle {
+            submitter: Arc::clone(adds),
+            core: Arc::clone(core),
+            registration: Arc::clone(registered),
+        }
     }
 
     /// Ends it for good; `done` hears the position of the last entry. It can be read.
@@ -168,10 +175,10 @@ impl<T: Send + 'static> ManagedLedger<T> {
     /// Deletes it with all its ledgers; `done` hears when they are gone. What waits is failed, and nothing can be read any more. The name
     /// is free then.
     pub fn delete(&self, done: Done<(), LedgerError>) {
-        let registered = Arc::clone(&self.registered);
+        let registered = Arc::clone(&self.registration);
         let done = Done::new(move |deleted: Result<(), _>| {
             if deleted.is_ok() {
-                registered.leave();
+                registered.release();
             }
             done.tell(deleted);
         });
@@ -190,7 +197,7 @@ impl<T: Send + 'static> ManagedLedger<T> {
 
     /// Lets go what no cursor needs and is not to be kept, as it is done whenever something becomes so.
     pub fn trim(&self) {
-        self.core.ask(Ask::Trim);
+        self.core.send_request(WriterRequest::Trim);
     }
 
     /// Makes the entries that [`repair`](crate::repair()) rescued subject to normal trimming.
@@ -211,7 +218,7 @@ impl<T: Send + 'static> ManagedLedger<T> {
     /// When no ledger could be made, all appends fail from then on until this: whoever must keep an order sees to it first that
     /// nothing comes behind those that failed.
     pub fn ready(&self, done: Done<LedgerState, LedgerError>) {
-        self.post(|owner, _| done.tell(Ok(owner.ready())));
+        self.post(|owner, _| done.tell(Ok(owner.resume_appends())));
     }
 
     /// Its name.
@@ -226,7 +233,7 @@ impl<T: Send + 'static> ManagedLedger<T> {
 
     /// What it has done and has, read without a lock.
     pub fn statistics(&self) -> LedgerStatistics {
-        self.core.counts.read(self.core.state())
+        self.core.counters.read(self.core.state())
     }
 
     /// What an entry survives that was told to be appended.
@@ -236,7 +243,7 @@ impl<T: Send + 'static> ManagedLedger<T> {
 
     /// How many bytes an entry may have.
     pub fn max_entry_bytes(&self) -> usize {
-        self.adds.desk.room.entry_bytes
+        self.submitter.writer.limits.max_entry_bytes
     }
 
     /// The position of the last confirmed entry; -1 in the first ledger if there is none.
@@ -246,16 +253,16 @@ impl<T: Send + 'static> ManagedLedger<T> {
 
     /// How many entries are there from one position up to, and without, another.
     pub fn entries_between(&self, first: Position, end: Position) -> u64 {
-        let (first, _) = self.offset(first);
-        let (end, _) = self.offset(end);
+        let (first, _) = self.locate(first);
+        let (end, _) = self.locate(end);
         u64::try_from(end - first).unwrap_or(0)
     }
 
     /// How many bytes of payload there are from this position on: those of its own ledger by the average of that.
     pub fn bytes_from(&self, position: Position) -> u64 {
-        let segments = self.core.segments.lock();
+        let segments = self.core.spans.lock();
         let confirmed = self.core.confirmed();
-        let first = segments.offset(position);
+        let first = segments.offset_at_or_after(position);
         let bytes = segments.iter().rev().take_while(|segment| segment.end() > first).map(|segment| {
             let end = segment.end().min(confirmed);
             let [all, left] =
@@ -268,33 +275,33 @@ impl<T: Send + 'static> ManagedLedger<T> {
 
     /// The position of an entry, or of the next one that there is or will be.
     pub fn valid_from(&self, position: Position) -> Position {
-        let (offset, segment) = self.offset(position);
+        let (offset, segment) = self.locate(position);
         segment.position(offset)
     }
 
     /// The position of the entry before this one; -1 in the first ledger if there is none.
     pub fn before(&self, position: Position) -> Position {
-        let (offset, _) = self.offset(position);
-        let segments = self.core.segments.lock();
+        let (offset, _) = self.locate(position);
+        let segments = self.core.spans.lock();
         let first = segments.first();
         if offset <= first.base {
             return Position { ledger: first.ledger, entry: -1 };
         }
-        segments.of(offset - 1).position(offset - 1)
+        segments.span_at(offset - 1).position(offset - 1)
     }
 
     /// Whether there is an entry at this position.
     pub fn contains(&self, position: Position) -> bool {
-        let segments = self.core.segments.lock();
-        segments.find(position).is_some_and(|offset| offset < self.core.confirmed())
+        let segments = self.core.spans.lock();
+        segments.exact_offset(position).is_some_and(|offset| offset < self.core.confirmed())
     }
 
     /// The offset of an entry, or of the next one that there is or will be, and the ledger that it is in.
-    fn offset(&self, position: Position) -> (i64, Arc<Segment>) {
-        let segments = self.core.segments.lock();
+    fn locate(&self, position: Position) -> (i64, Arc<LedgerSpan>) {
+        let segments = self.core.spans.lock();
         // Under the lock: the ledgers that there are, are confirmed up to the last.
-        let offset = segments.offset(position).min(self.core.confirmed());
-        (offset, Arc::clone(segments.of(offset)))
+        let offset = segments.offset_at_or_after(position).min(self.core.confirmed());
+        (offset, Arc::clone(segments.span_at(offset)))
     }
 
     /// How many confirmed entries the slowest cursor has not read yet; 0 without cursors. It looks at each cursor, under a short lock.
@@ -305,59 +312,59 @@ impl<T: Send + 'static> ManagedLedger<T> {
     /// A worker beside the ledger's own.
     #[cfg(all(test, loom))]
     pub(crate) fn appender(&self) -> crate::append::Appender<T> {
-        crate::append::Appender::new(self.adds.desk.clone(), self.adds.refuse.clone())
+        crate::append::Appender::new(self.submitter.writer.clone(), self.submitter.rejecter.clone())
     }
 
     /// How many appends are on their way: queued for the worker, or given to the store and not settled.
     pub fn queued(&self) -> usize {
-        self.adds.queued()
+        self.submitter.queued()
     }
 
     /// The cache in front of the store.
     pub fn cache(&self) -> &EntryCache<Bytes> {
-        self.core.entries()
+        self.core.entry_cache()
     }
 
     /// Who hears what becomes of appends.
     pub fn sink(&self) -> &Arc<dyn AppendSink<T>> {
-        &self.adds.refuse.sink
+        &self.submitter.rejecter.sink
     }
 }
 
 /// For how many entries there is room before it is known how many there are.
-const MOST_AHEAD: usize = 1_024;
+const MAX_PREALLOCATED_ENTRIES: usize = 1_024;
 
 /// Entries that are gathered to be appended together, when this is dropped.
-struct Together<'a, T: Send + 'static> {
-    adds: &'a Adds<T>,
-    entries: Vec<Add<T>>,
+struct SubmitOnDrop<'a, T: Send + 'static> {
+    submitter: &'a AppendSubmitter<T>,
+    entries: Vec<AppendRequest<T>>,
 }
 
-impl<T: Send + 'static> Drop for Together<'_, T> {
+impl<T: Send + 'static> Drop for SubmitOnDrop<'_, T> {
     fn drop(&mut self) {
-        self.adds.submit_all(&mut self.entries);
+        self.submitter.submit_all(&mut self.entries);
     }
 }
 
 /// What it takes to close one.
-struct Closes<T: Send + 'static> {
-    adds: Arc<Adds<T>>,
-    core: Arc<Core>,
-    registered: Arc<Registered>,
+struct CloseHandle<T: Send + 'static> {
+    submitter: Arc<AppendSubmitter<T>>,
+    core: Arc<LedgerCore>,
+    registration: Arc<Registration>,
 }
 
-impl<T: Send + 'static> Closes<T> {
+impl<T: Send + 'static> CloseHandle<T> {
     fn close(&self, done: Done<(), LedgerError>) {
-        let (desk, core) = (self.adds.desk.clone(), Arc::clone(&self.core));
-        let registered = Arc::clone(&self.registered);
+        let (desk, core) = (self.submitter.writer.clone(), Arc::clone(&self.core));
+        let registered = Arc::clone(&self.registration);
         let done = Done::new(move |closed| {
             // It may be opened again by who hears of it.
-            registered.leave_closed(&closed);
+            registered.release_with_result(&closed);
             done.tell(closed);
         });
         // It comes before what is in the line, which may be what holds it up.
-        desk.post(&*core.worker, Owner::expect_close);
-        self.adds.close(move || {
+        desk.post(&*core.worker, LedgerWriter::begin_close);
+        self.submitter.close(move || {
             desk.post(&*core.worker, |owner, _| owner.close(done));
         });
     }

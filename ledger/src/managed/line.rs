@@ -23,22 +23,22 @@ use folio_sync::unwind::{contained, drop_all};
 use folio_sync::{Arc, Mutex, SerialExecutor};
 use folio_turn::{Demand, Ownership, Turn};
 
-use super::owner::Owner;
+use super::owner::LedgerWriter;
 use crate::storage::{Capabilities, ENTRY_OVERHEAD, StoreError};
 
 /// Something was put into the line, or was answered.
-const LOOK: Demand = Demand::soft(0);
+const POLL_QUEUE: Demand = Demand::soft(0);
 
 /// How many batches the store is given before the first of them is settled: enough that it always has one to work on.
-const MOST_SENT: usize = 4;
+const MAX_IN_FLIGHT_BATCHES: usize = 4;
 
 /// How many entries a batch has at most, and how many bytes, as the store counts them, unless its first entry alone has more.
-const MOST: (usize, usize) = (4_096, 1 << 20);
+const MAX_BATCH_SIZE: (usize, usize) = (4_096, 1 << 20);
 
-type Call = Box<dyn FnOnce() + Send>;
+type FlushCallback = Box<dyn FnOnce() + Send>;
 
 /// What came of something that was asked, or what is asked: done by the owner.
-pub(crate) type Event<T> = Box<dyn FnOnce(&mut Owner<T>, &Turn<Owner<T>>) + Send>;
+pub(crate) type WriterEvent<T> = Box<dyn FnOnce(&mut LedgerWriter<T>, &Turn<LedgerWriter<T>>) + Send>;
 
 /// Entries for storage, and whom to tell of them, in the same order.
 pub(crate) struct Batch<T> {
@@ -50,15 +50,18 @@ pub(crate) struct Batch<T> {
 
 /// How much a batch may have for this store.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Room {
-    batch_bytes: usize,
-    pub(crate) entry_bytes: usize,
+pub(crate) struct BatchLimits {
+    max_batch_bytes: usize,
+    pub(crate) max_entry_bytes: usize,
 }
 
-impl Room {
-    pub(crate) fn of(store: &Capabilities) -> Self {
+impl BatchLimits {
+    pub(crate) fn for_storage(store: &Capabilities) -> Self {
         let alone = store.max_batch_bytes.saturating_sub(ENTRY_OVERHEAD);
-        Self { batch_bytes: store.max_batch_bytes.min(MOST.1), entry_bytes: store.max_entry_bytes.min(alone) }
+        Self {
+            max_batch_bytes: store.max_batch_bytes.min(MAX_BATCH_SIZE.1),
+            max_entry_bytes: store.max_entry_bytes.min(alone),
+        }
     }
 }
 
@@ -79,13 +82,14 @@ impl<T> Batch<T> {
     }
 
     /// Whether one more fits in, of so many bytes.
-    pub(crate) fn has_room_for(&self, payload: usize, room: Room) -> bool {
-        self.has_room(1, payload.saturating_add(ENTRY_OVERHEAD), room)
+    pub(crate) fn can_fit_entry(&self, payload: usize, room: BatchLimits) -> bool {
+        self.can_fit(1, payload.saturating_add(ENTRY_OVERHEAD), room)
     }
 
-    fn has_room(&self, entries: usize, bytes: usize, room: Room) -> bool {
+    fn can_fit(&self, entries: usize, bytes: usize, room: BatchLimits) -> bool {
         self.len() == 0
-            || (self.len() + entries <= MOST.0 && self.bytes.saturating_add(bytes) <= room.batch_bytes)
+            || (self.len() + entries <= MAX_BATCH_SIZE.0
+                && self.bytes.saturating_add(bytes) <= room.max_batch_bytes)
     }
 
     pub(crate) fn push(&mut self, payload: Bytes, token: T) {
@@ -109,7 +113,7 @@ impl<T> Batch<T> {
     }
 
     /// Takes off what does not fit into so many entries, and into so many bytes but for the last entry.
-    fn split_off(&mut self, fits: Fits) -> Option<Self> {
+    fn split_off(&mut self, fits: LedgerCapacity) -> Option<Self> {
         let most = usize::try_from(fits.entries).unwrap_or(usize::MAX).max(1);
         if self.len() <= most && self.payload_bytes() <= fits.bytes {
             return None;
@@ -149,268 +153,289 @@ fn clone_all(payloads: &[Bytes]) -> Vec<Bytes> {
 
 /// How much goes into a ledger.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Fits {
+pub(crate) struct LedgerCapacity {
     pub(crate) entries: u64,
     pub(crate) bytes: u64,
 }
 
 #[derive(Debug)]
-pub(crate) enum State {
-    Gathering,
-    Sent(Instant),
-    Answered(Result<(), Box<StoreError>>),
+pub(crate) enum BatchState {
+    Unsent,
+    InFlight(Instant),
+    Completed(Result<(), Box<StoreError>>),
 }
 
-pub(crate) enum Item<T> {
-    Batch(Batch<T>, State),
-    Call(Call),
+pub(crate) enum QueueItem<T> {
+    Batch(Batch<T>, BatchState),
+    Flush(FlushCallback),
 }
 
 /// What stands in line.
-pub(crate) struct Line<T: Send + 'static> {
-    items: VecDeque<Item<T>>,
+pub(crate) struct WriteQueue<T: Send + 'static> {
+    items: VecDeque<QueueItem<T>>,
     /// The number of the item that stands first.
-    first: u64,
+    front_sequence: u64,
     /// Batches that were sent and are not settled.
-    pub(crate) sent: usize,
-    pub(crate) gathering: usize,
+    pub(crate) in_flight_batches: usize,
+    pub(crate) unsent_entries: usize,
     /// Entries of batches that are not settled.
-    entries: usize,
+    pending_entries: usize,
     /// See the protocol.
     generation: u64,
     /// Empty batches, for their room: as many as are gathered and sent at a time.
-    spare: Vec<Batch<T>>,
-    pub(crate) events: VecDeque<Event<T>>,
+    spare_batches: Vec<Batch<T>>,
+    pub(crate) events: VecDeque<WriterEvent<T>>,
 }
 
 /// A batch to send.
-pub(crate) struct Sending {
-    pub(crate) number: u64,
+pub(crate) struct OutgoingBatch {
+    pub(crate) sequence: u64,
     pub(crate) generation: u64,
     pub(crate) payloads: Vec<Bytes>,
     pub(crate) bytes: u64,
 }
 
-impl<T: Send + 'static> Line<T> {
+impl<T: Send + 'static> WriteQueue<T> {
     /// Empty.
     pub(crate) fn new() -> Self {
         Self {
             items: VecDeque::new(),
-            first: 0,
-            sent: 0,
-            gathering: 0,
-            entries: 0,
+            front_sequence: 0,
+            in_flight_batches: 0,
+            unsent_entries: 0,
+            pending_entries: 0,
             generation: 0,
-            spare: Vec::new(),
+            spare_batches: Vec::new(),
             // An idle managed ledger only ever gets its first event.
             events: VecDeque::with_capacity(1),
         }
     }
 
     /// Puts a batch in; one that is still gathering takes it up.
-    fn gather(&mut self, batch: &mut Batch<T>, room: Room) {
-        self.gathering += batch.len();
-        self.entries += batch.len();
+    fn enqueue(&mut self, batch: &mut Batch<T>, room: BatchLimits) {
+        self.unsent_entries += batch.len();
+        self.pending_entries += batch.len();
         match self.items.back_mut() {
-            Some(Item::Batch(last, State::Gathering)) if last.has_room(batch.len(), batch.bytes, room) => {
+            Some(QueueItem::Batch(last, BatchState::Unsent))
+                if last.can_fit(batch.len(), batch.bytes, room) =>
+            {
                 last.append(batch);
             }
             _ => {
-                let spare = self.spare.pop().unwrap_or_default();
+                let spare = self.spare_batches.pop().unwrap_or_default();
                 if self.items.capacity() == 0 {
                     // Most ledgers have no more at a time, and are idle.
                     self.items.reserve_exact(1);
                 }
-                self.items.push_back(Item::Batch(std::mem::replace(batch, spare), State::Gathering));
+                self.items.push_back(QueueItem::Batch(std::mem::replace(batch, spare), BatchState::Unsent));
             }
         }
     }
 
     /// Notes that a batch of so many entries, which is empty now, is settled, and keeps its room.
-    pub(crate) fn settled(&mut self, entries: usize, mut empty: Batch<T>) {
-        self.entries -= entries;
+    pub(crate) fn release_batch(&mut self, entries: usize, mut empty: Batch<T>) {
+        self.pending_entries -= entries;
         empty.bytes = 0;
-        if self.spare.len() <= MOST_SENT {
+        if self.spare_batches.len() <= MAX_IN_FLIGHT_BATCHES {
             // As above.
-            self.spare.reserve_exact(1);
-            self.spare.push(empty);
+            self.spare_batches.reserve_exact(1);
+            self.spare_batches.push(empty);
         }
     }
 
     /// Notes the answer to a batch, unless it has been sent again since.
-    pub(crate) fn answered(&mut self, number: u64, generation: u64, answer: Result<(), StoreError>) {
-        let at = number.checked_sub(self.first).and_then(|at| usize::try_from(at).ok());
+    pub(crate) fn record_result(&mut self, number: u64, generation: u64, answer: Result<(), StoreError>) {
+        let at = number.checked_sub(self.front_sequence).and_then(|at| usize::try_from(at).ok());
         if generation == self.generation
-            && let Some(Item::Batch(_, state @ State::Sent(_))) = at.and_then(|at| self.items.get_mut(at))
+            && let Some(QueueItem::Batch(_, state @ BatchState::InFlight(_))) =
+                at.and_then(|at| self.items.get_mut(at))
         {
-            *state = State::Answered(answer.map_err(Box::new));
+            *state = BatchState::Completed(answer.map_err(Box::new));
         }
     }
 
     /// The batch to send next, as much of it as fits; its payloads stay, to be cached.
-    pub(crate) fn next_to_send(&mut self, fits: Fits, now: Instant) -> Option<Sending> {
-        if self.sent >= MOST_SENT || self.gathering == 0 {
+    pub(crate) fn begin_send(&mut self, fits: LedgerCapacity, now: Instant) -> Option<OutgoingBatch> {
+        if self.in_flight_batches >= MAX_IN_FLIGHT_BATCHES || self.unsent_entries == 0 {
             return None;
         }
-        let at = self.items.iter().position(|item| matches!(item, Item::Batch(_, State::Gathering)))?;
-        let Some(Item::Batch(batch, state)) = self.items.get_mut(at) else { return None };
-        *state = State::Sent(now);
+        let at =
+            self.items.iter().position(|item| matches!(item, QueueItem::Batch(_, BatchState::Unsent)))?;
+        let Some(QueueItem::Batch(batch, state)) = self.items.get_mut(at) else { return None };
+        *state = BatchState::InFlight(now);
         let rest = batch.split_off(fits);
-        self.sent += 1;
-        self.gathering -= batch.len();
-        let sending = Sending {
-            number: self.first + at as u64,
+        self.in_flight_batches += 1;
+        self.unsent_entries -= batch.len();
+        let sending = OutgoingBatch {
+            sequence: self.front_sequence + at as u64,
             generation: self.generation,
             payloads: clone_all(&batch.payloads),
             bytes: batch.payload_bytes(),
         };
         if let Some(rest) = rest {
             // Nothing behind it has been sent: no number changes that somebody has.
-            self.items.insert(at + 1, Item::Batch(rest, State::Gathering));
+            self.items.insert(at + 1, QueueItem::Batch(rest, BatchState::Unsent));
         }
         Some(sending)
     }
 
     /// Puts back what was taken: it is to be sent again.
-    pub(crate) fn put_back(&mut self, batch: Batch<T>) {
-        self.first -= 1;
-        self.sent += 1;
-        self.items.push_front(Item::Batch(batch, State::Sent(Instant::ORIGIN)));
+    pub(crate) fn push_front(&mut self, batch: Batch<T>) {
+        self.front_sequence -= 1;
+        self.in_flight_batches += 1;
+        self.items.push_front(QueueItem::Batch(batch, BatchState::InFlight(Instant::ORIGIN)));
     }
 
     /// Has what was sent and is not settled sent again; answers that come to it are nobody's.
-    pub(crate) fn send_again(&mut self) {
+    pub(crate) fn requeue_in_flight(&mut self) {
         self.generation += 1;
-        self.sent = 0;
+        self.in_flight_batches = 0;
         for item in &mut self.items {
-            if let Item::Batch(batch, state @ (State::Sent(_) | State::Answered(_))) = item {
-                *state = State::Gathering;
-                self.gathering += batch.len();
+            if let QueueItem::Batch(batch, state @ (BatchState::InFlight(_) | BatchState::Completed(_))) =
+                item
+            {
+                *state = BatchState::Unsent;
+                self.unsent_entries += batch.len();
             }
         }
     }
 
     /// When the first batch was sent of those that wait for their answers.
-    pub(crate) fn waits_since(&self) -> Option<Instant> {
+    pub(crate) fn oldest_sent_at(&self) -> Option<Instant> {
         self.items.iter().find_map(|item| match item {
-            Item::Batch(_, State::Sent(at)) => Some(*at),
+            QueueItem::Batch(_, BatchState::InFlight(at)) => Some(*at),
             _ => None,
         })
     }
 
     /// What stands first, if it is to be taken; one that gathers if `fails`.
-    pub(crate) fn take(&mut self, fails: bool) -> Option<Item<T>> {
+    pub(crate) fn pop_ready(&mut self, fails: bool) -> Option<QueueItem<T>> {
         match self.items.front()? {
-            Item::Batch(batch, State::Gathering) if fails => self.gathering -= batch.len(),
-            Item::Batch(_, State::Sent(_) | State::Gathering) => return None,
+            QueueItem::Batch(batch, BatchState::Unsent) if fails => self.unsent_entries -= batch.len(),
+            QueueItem::Batch(_, BatchState::InFlight(_) | BatchState::Unsent) => return None,
             // Until now it counts: what is answered out of order would pile up behind one that is not.
-            Item::Batch(_, State::Answered(_)) => self.sent -= 1,
-            Item::Call(_) => {}
+            QueueItem::Batch(_, BatchState::Completed(_)) => self.in_flight_batches -= 1,
+            QueueItem::Flush(_) => {}
         }
-        self.first += 1;
+        self.front_sequence += 1;
         self.items.pop_front()
     }
 }
 
 /// The line, for whoever puts something in. Its lock is held for a look only.
-pub(crate) struct Desk<T: Send + 'static> {
-    line: Arc<Mutex<Line<T>>>,
-    turn: Turn<Owner<T>>,
+pub(crate) struct WriterHandle<T: Send + 'static> {
+    queue: Arc<Mutex<WriteQueue<T>>>,
+    turn: Turn<LedgerWriter<T>>,
     /// How many entries may gather.
-    most_gathering: usize,
-    pub(crate) room: Room,
+    max_unsent_entries: usize,
+    pub(crate) limits: BatchLimits,
 }
 
-impl<T: Send + 'static> Clone for Desk<T> {
+impl<T: Send + 'static> Clone for WriterHandle<T> {
     fn clone(&self) -> Self {
-        let Self { line, turn, most_gathering, room } = self;
-        Self { line: Arc::clone(line), turn: turn.clone(), most_gathering: *most_gathering, room: *room }
+        let Self { queue: line, turn, max_unsent_entries: most_gathering, limits: room } = self;
+        Self {
+            queue: Arc::clone(line),
+            turn: turn.clone(),
+            max_unsent_entries: *most_gathering,
+            limits: *room,
+        }
     }
 }
 
-impl<T: Send + 'static> Desk<T> {
-    pub(crate) fn new(owner: Owner<T>, worker: impl SerialExecutor + 'static, most_gathering: usize) -> Self {
+impl<T: Send + 'static> WriterHandle<T> {
+    pub(crate) fn new(
+        owner: LedgerWriter<T>,
+        worker: impl SerialExecutor + 'static,
+        most_gathering: usize,
+    ) -> Self {
         /// How many steps the worker takes before it lets others in.
         const BUDGET: u32 = 64;
-        let (line, room) = (Arc::clone(&owner.line), Room::of(&owner.core.log.capabilities()));
-        Self { line, turn: Turn::builder(owner).budget(BUDGET).yield_to_serial(worker), most_gathering, room }
+        let (line, room) =
+            (Arc::clone(&owner.queue), BatchLimits::for_storage(&owner.core.log.capabilities()));
+        Self {
+            queue: line,
+            turn: Turn::builder(owner).budget(BUDGET).yield_to_serial(worker),
+            max_unsent_entries: most_gathering,
+            limits: room,
+        }
     }
 
     /// Puts a batch in; what is left in its place is empty, and has the room of one before.
     ///
     /// # Errors
     /// The batch, when too much has gathered already.
-    pub(crate) fn hand_in(&self, batch: &mut Batch<T>) -> Result<(), Batch<T>> {
-        let mut line = self.line.lock();
-        if line.gathering.saturating_add(batch.len()) > self.most_gathering.max(batch.len()) {
+    pub(crate) fn submit_batch(&self, batch: &mut Batch<T>) -> Result<(), Batch<T>> {
+        let mut line = self.queue.lock();
+        if line.unsent_entries.saturating_add(batch.len()) > self.max_unsent_entries.max(batch.len()) {
             return Err(std::mem::take(batch));
         }
-        line.gather(batch, self.room);
+        line.enqueue(batch, self.limits);
         drop(line);
-        self.look_here();
+        self.run_inline();
         Ok(())
     }
 
     /// Calls this after all that is in the line: here if that is nothing, otherwise on the worker.
     ///
     /// Whoever calls this is on any thread, and is not to settle the appends of others.
-    pub(crate) fn call(&self, worker: &dyn SerialExecutor, call: impl FnOnce() + Send + 'static) {
-        let mut line = self.line.lock();
-        if line.items.is_empty() && line.entries == 0 {
+    pub(crate) fn flush(&self, worker: &dyn SerialExecutor, call: impl FnOnce() + Send + 'static) {
+        let mut line = self.queue.lock();
+        if line.items.is_empty() && line.pending_entries == 0 {
             drop(line);
             return contained(call);
         }
-        line.items.push_back(Item::Call(Box::new(call)));
+        line.items.push_back(QueueItem::Flush(Box::new(call)));
         drop(line);
-        look(&self.turn, worker);
+        wake_writer(&self.turn, worker);
     }
 
     /// How many entries were handed in and are not settled.
-    pub(crate) fn len(&self) -> usize {
-        self.line.lock().entries
+    pub(crate) fn pending_entries(&self) -> usize {
+        self.queue.lock().pending_entries
     }
 
     /// Has the owner do something.
     pub(crate) fn post(
         &self,
         worker: &dyn SerialExecutor,
-        event: impl FnOnce(&mut Owner<T>, &Turn<Owner<T>>) + Send + 'static,
+        event: impl FnOnce(&mut LedgerWriter<T>, &Turn<LedgerWriter<T>>) + Send + 'static,
     ) {
-        post(&self.line, &self.turn, worker, Box::new(event));
+        post(&self.queue, &self.turn, worker, Box::new(event));
     }
 
     /// Has the line looked at: here, which is on the worker, unless somebody does.
-    fn look_here(&self) {
-        if self.turn.record(LOOK).must_run()
+    fn run_inline(&self) {
+        if self.turn.record(POLL_QUEUE).must_run()
             && let Err(stranded) = self.turn.join()
         {
-            go_on(stranded.ownership);
+            run_stranded(stranded.ownership);
         }
     }
 }
 
 /// Has the owner do something, on the worker.
 pub(crate) fn post<T: Send + 'static>(
-    line: &Mutex<Line<T>>,
-    turn: &Turn<Owner<T>>,
+    line: &Mutex<WriteQueue<T>>,
+    turn: &Turn<LedgerWriter<T>>,
     worker: &dyn SerialExecutor,
-    event: Event<T>,
+    event: WriterEvent<T>,
 ) {
     line.lock().events.push_back(event);
-    look(turn, worker);
+    wake_writer(turn, worker);
 }
 
 /// Has the line looked at, on the worker.
-pub(crate) fn look<T: Send + 'static>(turn: &Turn<Owner<T>>, worker: &dyn SerialExecutor) {
-    if turn.record(LOOK).must_run()
+pub(crate) fn wake_writer<T: Send + 'static>(turn: &Turn<LedgerWriter<T>>, worker: &dyn SerialExecutor) {
+    if turn.record(POLL_QUEUE).must_run()
         && let Err(stranded) = turn.schedule(worker)
     {
-        go_on(stranded.ownership);
+        run_stranded(stranded.ownership);
     }
 }
 
 /// Takes the steps here, since the worker takes nothing.
-pub(crate) fn go_on<T: Send + 'static>(mut ownership: Ownership<Owner<T>>) {
+pub(crate) fn run_stranded<T: Send + 'static>(mut ownership: Ownership<LedgerWriter<T>>) {
     while let Err(stranded) = ownership.run() {
         ownership = stranded.ownership;
     }

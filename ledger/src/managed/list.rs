@@ -12,7 +12,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use folio_sync::Arc;
 
-use crate::encoding::{number, put, signed};
+use crate::encoding::{put_varint, read_varint, read_varint_i64};
 use crate::storage::{Change, Expected};
 
 /// The maximum number of ledgers in a page.
@@ -22,7 +22,7 @@ pub(crate) const PAGE_PREFIX: &str = "ledger-pages/";
 
 /// A ledger in the list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Listed {
+pub(crate) struct ListedLedger {
     pub(crate) ledger: i64,
     pub(crate) entries: i64,
     pub(crate) bytes: u64,
@@ -34,14 +34,14 @@ pub(crate) struct Listed {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LedgerList {
     /// The ledgers that are stored in the record. An open or empty ledger is always the last of these.
-    pub(crate) tail: Vec<Listed>,
+    pub(crate) tail: Vec<ListedLedger>,
     /// The contents of `numbers`, once they are loaded.
-    pages: Option<Arc<VecDeque<Arc<Vec<Listed>>>>>,
-    numbers: Range<u64>,
+    pages: Option<Arc<VecDeque<Arc<Vec<ListedLedger>>>>>,
+    page_range: Range<u64>,
     /// How many ledgers of the first page are trimmed.
     trimmed: usize,
     /// Pages from this one to the start of `numbers` are trimmed but not yet deleted.
-    first_stored: u64,
+    first_stored_page: u64,
 }
 
 fn page_key(id: u64, page: u64) -> String {
@@ -53,23 +53,23 @@ fn page_change(id: u64, page: u64, value: Option<Bytes>) -> Change {
 }
 
 impl LedgerList {
-    pub(crate) fn new(ledgers: Vec<Listed>) -> Self {
+    pub(crate) fn new(ledgers: Vec<ListedLedger>) -> Self {
         Self { tail: ledgers, ..Self::default() }
     }
 
-    fn pages(&self) -> impl DoubleEndedIterator<Item = &Arc<Vec<Listed>>> {
+    fn pages(&self) -> impl DoubleEndedIterator<Item = &Arc<Vec<ListedLedger>>> {
         self.pages.iter().flat_map(|pages| pages.iter())
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &Listed> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &ListedLedger> {
         self.pages().flat_map(|page| page.iter()).skip(self.trimmed).chain(&self.tail)
     }
 
-    pub(crate) fn last(&self) -> Option<&Listed> {
+    pub(crate) fn last(&self) -> Option<&ListedLedger> {
         self.tail.last().or_else(|| self.pages().next_back()?.last())
     }
 
-    pub(crate) fn find(&self, ledger: i64) -> Option<&Listed> {
+    pub(crate) fn find(&self, ledger: i64) -> Option<&ListedLedger> {
         let page = self.pages.as_ref().and_then(|pages| {
             let at = pages.partition_point(|page| page.last().is_some_and(|last| last.ledger < ledger));
             pages.get(at)?.get(if at == 0 { self.trimmed } else { 0 }..)
@@ -86,7 +86,7 @@ impl LedgerList {
         {
             pages.pop_front();
             self.trimmed -= length;
-            self.numbers.start += 1;
+            self.page_range.start += 1;
         }
         if pages.is_empty() {
             self.tail.drain(..std::mem::take(&mut self.trimmed));
@@ -106,9 +106,9 @@ impl LedgerList {
         for page in self.tail[..count].chunks(PAGE_LEDGERS) {
             let mut value = Vec::new();
             put_ledgers(&mut value, page);
-            changes.push(page_change(id, self.numbers.end, Some(value.into())));
+            changes.push(page_change(id, self.page_range.end, Some(value.into())));
             pages.push_back(Arc::new(page.to_vec()));
-            self.numbers.end += 1;
+            self.page_range.end += 1;
         }
         self.tail.drain(..count);
         self.pages = Some(Arc::new(pages));
@@ -117,29 +117,29 @@ impl LedgerList {
 
     /// Returns the deletions of the pages that earlier, successful commits have trimmed.
     pub(crate) fn delete_trimmed_pages(&mut self, id: u64) -> Vec<Change> {
-        let first = std::mem::replace(&mut self.first_stored, self.numbers.start);
-        (first..self.numbers.start).map(|page| page_change(id, page, None)).collect()
+        let first = std::mem::replace(&mut self.first_stored_page, self.page_range.start);
+        (first..self.page_range.start).map(|page| page_change(id, page, None)).collect()
     }
 
     /// Returns the deletions of all pages, including the one that a commit of unknown outcome may have added.
     pub(crate) fn delete_all_pages(&self, id: u64) -> impl Iterator<Item = Change> {
-        (self.first_stored..=self.numbers.end).map(move |page| page_change(id, page, None))
+        (self.first_stored_page..=self.page_range.end).map(move |page| page_change(id, page, None))
     }
 
     /// Returns the keys of the values that [`load_pages`](Self::load_pages) needs.
     pub(crate) fn page_keys(&self, id: u64) -> impl Iterator<Item = String> + use<> {
-        self.numbers.clone().map(move |page| page_key(id, page))
+        self.page_range.clone().map(move |page| page_key(id, page))
     }
 
     /// Completes a decoded list. Returns `None` if a page is missing or invalid, and leaves only the tail.
     pub(crate) fn load_pages(&mut self, values: impl IntoIterator<Item = Bytes>) -> Option<()> {
         let decode = |value: Bytes| {
             let mut rest = &value[..];
-            ledgers(&mut rest).filter(|page| rest.is_empty() && !page.is_empty()).map(Arc::new)
+            read_ledgers(&mut rest).filter(|page| rest.is_empty() && !page.is_empty()).map(Arc::new)
         };
         let pages: VecDeque<_> = values.into_iter().map(decode).collect::<Option<_>>()?;
         let all = pages.iter().flat_map(|page| page.iter()).chain(&self.tail);
-        let is_valid = pages.len() as u64 == self.numbers.end - self.numbers.start
+        let is_valid = pages.len() as u64 == self.page_range.end - self.page_range.start
             && self.trimmed < pages.front().map_or(1, |page| page.len())
             && all.is_sorted_by(|older, newer| older.ledger < newer.ledger);
         is_valid.then(|| self.pages = (!pages.is_empty()).then(|| Arc::new(pages)))
@@ -147,44 +147,46 @@ impl LedgerList {
 
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         put_ledgers(out, &self.tail);
-        for value in [self.first_stored, self.numbers.start, self.numbers.end, self.trimmed as u64] {
-            put(out, value);
+        for value in [self.first_stored_page, self.page_range.start, self.page_range.end, self.trimmed as u64]
+        {
+            put_varint(out, value);
         }
     }
 
     /// Decodes the part that is stored in the record. Records of version 1 are not paged.
     pub(super) fn decode(from: &mut &[u8], is_paged: bool) -> Option<Self> {
-        let mut list = Self::new(ledgers(from)?);
+        let mut list = Self::new(read_ledgers(from)?);
         if is_paged {
-            (list.first_stored, list.numbers) = (number(from)?, number(from)?..number(from)?);
-            list.trimmed = number(from)?.try_into().ok()?;
+            (list.first_stored_page, list.page_range) =
+                (read_varint(from)?, read_varint(from)?..read_varint(from)?);
+            list.trimmed = read_varint(from)?.try_into().ok()?;
         }
-        [list.first_stored, list.numbers.start, list.numbers.end].is_sorted().then_some(list)
+        [list.first_stored_page, list.page_range.start, list.page_range.end].is_sorted().then_some(list)
     }
 }
 
-fn put_ledgers(out: &mut Vec<u8>, ledgers: &[Listed]) {
-    put(out, ledgers.len() as u64);
+fn put_ledgers(out: &mut Vec<u8>, ledgers: &[ListedLedger]) {
+    put_varint(out, ledgers.len() as u64);
     let mut before = 0;
     for listed in ledgers {
-        put(out, (listed.ledger - before).cast_unsigned());
+        put_varint(out, (listed.ledger - before).cast_unsigned());
         before = listed.ledger;
-        put(out, listed.entries.cast_unsigned());
-        put(out, listed.bytes);
-        put(out, listed.closed_at);
+        put_varint(out, listed.entries.cast_unsigned());
+        put_varint(out, listed.bytes);
+        put_varint(out, listed.closed_at);
     }
 }
 
-fn ledgers(from: &mut &[u8]) -> Option<Vec<Listed>> {
+fn read_ledgers(from: &mut &[u8]) -> Option<Vec<ListedLedger>> {
     let (mut ledgers, mut before) = (Vec::new(), 0_i64);
-    for _ in 0..number(from)? {
-        let ledger = before.checked_add(signed(from)?)?;
+    for _ in 0..read_varint(from)? {
+        let ledger = before.checked_add(read_varint_i64(from)?)?;
         if ledger <= before && !ledgers.is_empty() {
             return None;
         }
         before = ledger;
-        let (entries, bytes, closed_at) = (signed(from)?, number(from)?, number(from)?);
-        ledgers.push(Listed { ledger, entries, bytes, closed_at });
+        let (entries, bytes, closed_at) = (read_varint_i64(from)?, read_varint(from)?, read_varint(from)?);
+        ledgers.push(ListedLedger { ledger, entries, bytes, closed_at });
     }
     Some(ledgers)
 }

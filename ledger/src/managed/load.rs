@@ -9,104 +9,104 @@ use bytes::Bytes;
 use folio_sync::unwind::contained;
 use folio_sync::{Arc, Counter, Mutex};
 
-use super::open::{Opening, Step};
-use super::segment::Segments;
+use super::open::{BoxedOpenOp, OpenOp};
+use super::segment::LedgerSpans;
 use crate::cursor::{
-    Acks, CursorError, Head, Keeping, Marks, Phase, VERSION, fence_of, key_of, keys_of, parse_key,
-    restore_deleted,
+    AckState, Acks, CursorError, CursorHead, PersistPhase, PersistState, VERSION, cursor_fence_key,
+    cursor_key, cursor_key_prefix, parse_cursor_key, restore_acks,
 };
 use crate::error::LedgerOpenError;
 use crate::position::Position;
 use crate::storage::{Change, Done, Expected, MetadataStore, StoreError, Versioned};
 
 /// How many values are written at once at most, or those of one cursor.
-const MOST_WRITTEN: usize = 1_000;
+const MAX_CHANGES_PER_COMMIT: usize = 1_000;
 /// How often they are read at most, when other owners change them meanwhile.
-const MOST_TRIES: u32 = 5;
+const MAX_ATTEMPTS: u32 = 5;
 
 /// The durable cursors of a managed ledger, by name.
-pub(super) type Durable = BTreeMap<String, Arc<Marks>>;
+pub(super) type DurableCursors = BTreeMap<String, Arc<AckState>>;
 
 /// What was found under a key that had this version when it was listed.
-type Found = ((String, u64), Result<Option<Versioned>, StoreError>);
+type FetchedValue = ((String, u64), Result<Option<Versioned>, StoreError>);
 
 /// The values of one cursor, by number.
-type Values = BTreeMap<usize, Result<Versioned, StoreError>>;
+type CursorPieces = BTreeMap<usize, Result<Versioned, StoreError>>;
 
 /// What one cursor is written as.
 struct Rewrite {
-    marks: Arc<Marks>,
+    ack_state: Arc<AckState>,
     changes: Vec<Change>,
     /// Deleted entries that there is no room for.
-    left_out: u64,
+    unpersisted_acks: u64,
 }
 
 /// All that there are, while they are taken over.
-struct Taking {
-    segments: Segments,
-    tries: u32,
+struct CursorTakeover {
+    spans: LedgerSpans,
+    attempts: u32,
     /// The epochs of those who have written heads last: they may still write.
-    before: BTreeSet<u64>,
-    durable: Durable,
+    previous_epochs: BTreeSet<u64>,
+    durable: DurableCursors,
     rewrites: Vec<Rewrite>,
     /// Keys that nothing needs when all heads are written.
-    unneeded: Vec<String>,
+    obsolete_keys: Vec<String>,
 }
 
-impl<T: Send + 'static> Opening<T> {
+impl<T: Send + 'static> OpenOp<T> {
     /// Reads what is kept of the cursors, and writes it again; then all is there.
-    pub(super) fn load_cursors(self: Step<T>) {
-        let segments = self.segments();
-        self.try_cursors(segments, 1);
+    pub(super) fn load_cursors(self: BoxedOpenOp<T>) {
+        let segments = self.build_spans();
+        self.fetch_cursors(segments, 1);
     }
 
     /// Takes away what is kept of the cursors of a managed ledger that was deleted, while that is still known of it.
-    pub(super) fn forget_cursors(self: Step<T>, expected: Expected) {
-        let keys = keys_of(self.record.id);
+    pub(super) fn delete_stale_cursors(self: BoxedOpenOp<T>, expected: Expected) {
+        let keys = cursor_key_prefix(self.record.id);
         self.then(
             move |around, done| around.metadata.list(&keys, done),
             move |opening, mut keys: Vec<(String, u64)>| {
                 if keys.is_empty() {
-                    return opening.begin_anew(expected);
+                    return opening.recreate(expected);
                 }
-                keys.truncate(MOST_WRITTEN);
+                keys.truncate(MAX_CHANGES_PER_COMMIT);
                 let gone = |(key, _)| Change { key, expected: Expected::Any, value: None };
                 let changes = keys.into_iter().map(gone).collect();
                 opening.then(
                     move |around, done| around.metadata.commit(changes, done),
-                    move |opening, _: Vec<_>| opening.forget_cursors(expected),
+                    move |opening, _: Vec<_>| opening.delete_stale_cursors(expected),
                 );
             },
         );
     }
 
-    fn try_cursors(self: Step<T>, segments: Segments, tries: u32) {
-        let keys = keys_of(self.record.id);
+    fn fetch_cursors(self: BoxedOpenOp<T>, segments: LedgerSpans, tries: u32) {
+        let keys = cursor_key_prefix(self.record.id);
         self.then(
             move |around, done| around.metadata.list(&keys, done),
             move |opening, keys: Vec<(String, u64)>| {
                 if keys.is_empty() {
-                    return opening.finish(segments, Durable::new());
+                    return opening.finish(segments, DurableCursors::new());
                 }
                 opening.then(
                     move |around, done| get_all(&around.metadata, keys, done),
-                    move |opening, found| opening.take_over(segments, tries, found),
+                    move |opening, found| opening.take_over_cursors(segments, tries, found),
                 );
             },
         );
     }
 
     /// Takes what was found for its own, and writes it.
-    fn take_over(self: Step<T>, segments: Segments, tries: u32, found: Vec<Found>) {
+    fn take_over_cursors(self: BoxedOpenOp<T>, segments: LedgerSpans, tries: u32, found: Vec<FetchedValue>) {
         let (id, epoch) = (self.record.id, self.record.epoch);
-        let mut by_name: BTreeMap<String, Values> = BTreeMap::new();
-        let mut taking = Taking {
-            segments,
-            tries,
-            before: BTreeSet::new(),
-            durable: Durable::new(),
+        let mut by_name: BTreeMap<String, CursorPieces> = BTreeMap::new();
+        let mut taking = CursorTakeover {
+            spans: segments,
+            attempts: tries,
+            previous_epochs: BTreeSet::new(),
+            durable: DurableCursors::new(),
             rewrites: Vec::new(),
-            unneeded: Vec::new(),
+            obsolete_keys: Vec::new(),
         };
         // What was listed was there at one moment; what is read later may be of another one.
         let mut is_of_one_moment = true;
@@ -118,144 +118,151 @@ impl<T: Send + 'static> Opening<T> {
                     Ok(value)
                 }
                 Err(error @ StoreError::Damaged(_)) => Err(error),
-                Err(error) => return self.failed(LedgerOpenError::from(error)),
+                Err(error) => return self.fail(LedgerOpenError::from(error)),
             };
-            match parse_key(&key) {
+            match parse_cursor_key(&key) {
                 Some((_, piece, name)) => {
                     drop(by_name.entry(name.to_owned()).or_default().insert(piece, value));
                 }
                 // A newer owner takes them over.
-                None if key == fence_of(id, epoch) => return self.failed(LedgerOpenError::Contended),
-                None => taking.unneeded.push(key),
+                None if key == cursor_fence_key(id, epoch) => return self.fail(LedgerOpenError::Contended),
+                None => taking.obsolete_keys.push(key),
             }
         }
         for head in by_name.values().filter_map(|values| values.get(&0)?.as_ref().ok()) {
-            taking.before.extend(Head::decode(&head.value).map(|(head, _)| head.epoch));
+            taking.previous_epochs.extend(CursorHead::decode(&head.value).map(|(head, _)| head.epoch));
         }
-        if taking.before.last() > Some(&epoch) {
-            return self.failed(LedgerOpenError::Contended);
+        if taking.previous_epochs.last() > Some(&epoch) {
+            return self.fail(LedgerOpenError::Contended);
         }
-        taking.before.remove(&epoch);
+        taking.previous_epochs.remove(&epoch);
         if !is_of_one_moment {
-            return self.fence_before(taking);
+            return self.fence_previous_owners(taking);
         }
         for (name, values) in by_name {
             let Some(head) = values.get(&0) else {
-                taking.unneeded.extend(values.keys().map(|&piece| key_of(id, &name, piece)));
+                taking.obsolete_keys.extend(values.keys().map(|&piece| cursor_key(id, &name, piece)));
                 continue;
             };
             let version = head.as_ref().map_or(0, |head| head.version);
-            let marks = Arc::new(marks_of(&name, &values, &taking.segments));
+            let marks = Arc::new(restore_ack_state(&name, &values, &taking.spans));
             taking.durable.insert(name, Arc::clone(&marks));
             // One that is damaged stays as it is.
             let draft = match marks.lock() {
-                deleted if deleted.keeping.as_ref().is_none_or(|keeping| keeping.ended.is_some()) => None,
-                mut deleted => deleted.draft(epoch),
+                deleted if deleted.persist.as_ref().is_none_or(|keeping| keeping.close_reason.is_some()) => {
+                    None
+                }
+                mut deleted => deleted.begin_persist(epoch),
             };
             if let Some(draft) = draft {
-                let first = draft.first_left();
-                let position = taking.segments.of(first).position(first);
-                let mut image = draft.image(position, self.options.max_cursor_bytes);
-                let changes = image.changes(id, Expected::Version(version));
-                taking.rewrites.push(Rewrite { marks, changes, left_out: image.left_out });
+                let first = draft.first_unacked();
+                let position = taking.spans.span_at(first).position(first);
+                let mut image = draft.encode(position, self.options.max_cursor_bytes);
+                let changes = image.build_changes(id, Expected::Version(version));
+                taking.rewrites.push(Rewrite {
+                    ack_state: marks,
+                    changes,
+                    unpersisted_acks: image.unpersisted_acks,
+                });
             }
         }
-        self.rewrite(taking);
+        self.rewrite_cursors(taking);
     }
 
     /// Writes the next of them, until none is left.
-    fn rewrite(self: Step<T>, mut taking: Taking) {
+    fn rewrite_cursors(self: BoxedOpenOp<T>, mut taking: CursorTakeover) {
         let (mut heads, mut changes) = (Vec::new(), Vec::new());
         while let Some(rewrite) = taking.rewrites.pop() {
-            if !changes.is_empty() && changes.len() + rewrite.changes.len() > MOST_WRITTEN {
+            if !changes.is_empty() && changes.len() + rewrite.changes.len() > MAX_CHANGES_PER_COMMIT {
                 taking.rewrites.push(rewrite);
                 break;
             }
-            heads.push((changes.len(), rewrite.left_out, rewrite.marks));
+            heads.push((changes.len(), rewrite.unpersisted_acks, rewrite.ack_state));
             changes.extend(rewrite.changes);
         }
         if taking.rewrites.is_empty() {
             // With the last heads: until then owners before are kept from writing them.
             let gone = |key| Change { key, expected: Expected::Any, value: None };
-            changes.extend(taking.unneeded.drain(..).map(gone));
+            changes.extend(taking.obsolete_keys.drain(..).map(gone));
         }
         if changes.is_empty() {
-            return self.finish(taking.segments, taking.durable);
+            return self.finish(taking.spans, taking.durable);
         }
-        self.then_any(
+        self.then_result(
             move |around, done| around.metadata.commit(changes, done),
             move |opening, versions: Result<Vec<Option<u64>>, _>| match versions {
                 Ok(versions) => {
                     for (at, left_out, marks) in heads {
-                        if let Some(keeping) = marks.lock().keeping.as_deref_mut() {
+                        if let Some(keeping) = marks.lock().persist.as_deref_mut() {
                             keeping.version = versions.get(at).copied().flatten();
-                            keeping.phase = Phase::Idle;
+                            keeping.phase = PersistPhase::Idle;
                             // Counted when there is who counts.
-                            keeping.note_left_out(left_out, &Counter::default());
+                            keeping.set_unpersisted_acks(left_out, &Counter::default());
                         }
                     }
-                    opening.rewrite(taking);
+                    opening.rewrite_cursors(taking);
                 }
                 // The owner before has written one since it was read.
-                Err(StoreError::Conflict { .. }) => opening.fence_before(taking),
-                Err(error) => opening.failed(LedgerOpenError::from(error)),
+                Err(StoreError::Conflict { .. }) => opening.fence_previous_owners(taking),
+                Err(error) => opening.fail(LedgerOpenError::from(error)),
             },
         );
     }
 
     /// Keeps the owners before from writing cursors, as they do, and reads them again.
-    fn fence_before(self: Step<T>, taking: Taking) {
-        let Taking { segments, tries, before, .. } = taking;
-        if tries >= MOST_TRIES {
-            return self.failed(LedgerOpenError::Contended);
+    fn fence_previous_owners(self: BoxedOpenOp<T>, taking: CursorTakeover) {
+        let CursorTakeover { spans: segments, attempts: tries, previous_epochs: before, .. } = taking;
+        if tries >= MAX_ATTEMPTS {
+            return self.fail(LedgerOpenError::Contended);
         }
         let id = self.record.id;
         let fence = |epoch| Change {
-            key: fence_of(id, epoch),
+            key: cursor_fence_key(id, epoch),
             expected: Expected::Any,
             value: Some(Bytes::from_static(&[VERSION])),
         };
         let fences: Vec<_> = before.into_iter().map(fence).collect();
         if fences.is_empty() {
-            return self.try_cursors(segments, tries + 1);
+            return self.fetch_cursors(segments, tries + 1);
         }
         self.then(
             move |around, done| around.metadata.commit(fences, done),
-            move |opening, _: Vec<_>| opening.try_cursors(segments, tries + 1),
+            move |opening, _: Vec<_>| opening.fetch_cursors(segments, tries + 1),
         );
     }
 }
 
 /// What is kept of a cursor, as far as the entries are there; one whose values cannot be read keeps all from where on nothing is missed.
-fn marks_of(name: &str, values: &Values, segments: &Segments) -> Marks {
-    let mut keeping = Keeping::new(name.to_owned());
+fn restore_ack_state(name: &str, values: &CursorPieces, segments: &LedgerSpans) -> AckState {
+    let mut keeping = PersistState::new(name.to_owned());
     keeping.pieces = values.keys().last().copied().unwrap_or(0);
     let end = segments.last().base;
     let end = if segments.last().end() == i64::MAX { end } else { segments.last().end() };
-    let head = values.get(&0).and_then(|head| head.as_ref().ok()).and_then(|head| Head::decode(&head.value));
+    let head =
+        values.get(&0).and_then(|head| head.as_ref().ok()).and_then(|head| CursorHead::decode(&head.value));
     let first = segments.first().base;
     let first = head.as_ref().map_or(first, |(head, _)| {
-        let (ledger, entry) = head.first_left;
-        segments.offset(Position { ledger, entry }).min(end)
+        let (ledger, entry) = head.first_unacked;
+        segments.offset_at_or_after(Position { ledger, entry }).min(end)
     });
     let mut acks = Acks::new(first);
-    let whole = head.as_ref().and_then(|(head, inside)| whole(values, head.pieces, inside));
-    let is_sound = whole.is_some_and(|deleted| restore_deleted(&mut acks, segments, end, &deleted));
+    let whole = head.as_ref().and_then(|(head, inside)| join_pieces(values, head.pieces, inside));
+    let is_sound = whole.is_some_and(|deleted| restore_acks(&mut acks, segments, end, &deleted));
     if !is_sound {
         acks = Acks::new(first);
-        let safe = segments.of(first).position(first);
+        let safe = segments.span_at(first).position(first);
         let value = values.get(&0).and_then(|head| head.as_ref().ok()).map(|head| &head.value);
         let newer = value.and_then(|value| value.first().copied()).filter(|&found| found > VERSION);
-        keeping.ended = Some(match newer {
+        keeping.close_reason = Some(match newer {
             Some(found) => CursorError::Version { found, known: VERSION },
             None => CursorError::Damaged { safe },
         });
     }
-    let segment = Arc::clone(segments.of(acks.first_left()));
+    let segment = Arc::clone(segments.span_at(acks.first_unacked()));
     if let Some((head, _)) = &head {
-        keeping.change = head.change;
+        keeping.revision = head.revision;
     }
-    let marks = Marks::new(acks, segment, Some(keeping));
+    let marks = AckState::new(acks, segment, Some(keeping));
     if let Some((head, _)) = head {
         let mut deleted = marks.lock();
         (deleted.properties, deleted.mark_properties) =
@@ -265,7 +272,7 @@ fn marks_of(name: &str, values: &Values, segments: &Segments) -> Marks {
 }
 
 /// What is deleted behind the mark, with all pieces; none if one is missing.
-fn whole(values: &Values, pieces: usize, inside: &[u8]) -> Option<Vec<u8>> {
+fn join_pieces(values: &CursorPieces, pieces: usize, inside: &[u8]) -> Option<Vec<u8>> {
     let mut whole = inside.to_vec();
     for piece in 1..=pieces {
         whole.extend_from_slice(&values.get(&piece)?.as_ref().ok()?.value);
@@ -274,7 +281,7 @@ fn whole(values: &Values, pieces: usize, inside: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// Answers the values of all keys, in whatever order.
-fn get_all(metadata: &Arc<dyn MetadataStore>, keys: Vec<(String, u64)>, done: Done<Vec<Found>>) {
+fn get_all(metadata: &Arc<dyn MetadataStore>, keys: Vec<(String, u64)>, done: Done<Vec<FetchedValue>>) {
     let all = Arc::new(Mutex::new((keys.len(), Vec::with_capacity(keys.len()), Some(done))));
     for (key, version) in keys {
         let (all, of) = (Arc::clone(&all), (key.clone(), version));
@@ -296,36 +303,36 @@ fn get_all(metadata: &Arc<dyn MetadataStore>, keys: Vec<(String, u64)>, done: Do
 #[cfg(all(test, not(any(loom, shuttle))))]
 mod tests {
     use super::*;
-    use crate::managed::segment::Segment;
+    use crate::managed::segment::LedgerSpan;
     use crate::storage::MemoryMetadata;
 
     /// I59: a cursor that was behind what is there now, since the store has lost the last entries of its ledger, begins with the next one, and has deleted nothing of that.
     #[test]
     fn a_mark_behind_the_end_is_at_the_next_ledger() {
-        let before = Segments::new([Arc::new(Segment::closed(3, 0, 100, 1, 1))]);
+        let before = LedgerSpans::new([Arc::new(LedgerSpan::closed(3, 0, 100, 1, 1))]);
         let mut acks = Acks::new(50);
         for offset in [52, 60, 99] {
-            acks.delete(offset, before.first());
+            acks.ack(offset, before.first());
         }
-        let marks = Marks::new(acks, Arc::clone(before.first()), Some(Keeping::new("c".to_owned())));
-        let draft = marks.lock().draft(1).expect("it has a name");
-        let mut image = draft.image(Position { ledger: 3, entry: 50 }, usize::MAX);
+        let marks = AckState::new(acks, Arc::clone(before.first()), Some(PersistState::new("c".to_owned())));
+        let draft = marks.lock().begin_persist(1).expect("it has a name");
+        let mut image = draft.encode(Position { ledger: 3, entry: 50 }, usize::MAX);
         let metadata: Arc<dyn MetadataStore> =
             folio_sync::arc_dyn!(MemoryMetadata::new() => dyn MetadataStore);
-        metadata.commit(image.changes(7, Expected::Absent), Done::new(|made| assert!(made.is_ok())));
+        metadata.commit(image.build_changes(7, Expected::Absent), Done::new(|made| assert!(made.is_ok())));
         let value = Arc::new(Mutex::new(None));
         let put = Arc::clone(&value);
-        metadata.get(&key_of(7, "c", 0), Done::new(move |found| *put.lock() = found.ok().flatten()));
+        metadata.get(&cursor_key(7, "c", 0), Done::new(move |found| *put.lock() = found.ok().flatten()));
         let value = value.lock().take().expect("it is written");
-        let values = Values::from([(0, Ok(value))]);
+        let values = CursorPieces::from([(0, Ok(value))]);
         for (entries, first, ahead) in
             [(100, 50, 3), (61, 50, 2), (55, 50, 1), (51, 50, 0), (50, 50, 0), (20, 20, 0)]
         {
-            let closed = Segment::closed(3, 0, entries, 1, 1);
-            let after = Segments::new([closed, Segment::open(8, entries)].map(Arc::new));
-            let marks = marks_of("c", &values, &after);
+            let closed = LedgerSpan::closed(3, 0, entries, 1, 1);
+            let after = LedgerSpans::new([closed, LedgerSpan::open(8, entries)].map(Arc::new));
+            let marks = restore_ack_state("c", &values, &after);
             assert_eq!(
-                (marks.first_left(), marks.lock().acks.ahead()),
+                (marks.first_unacked(), marks.lock().acks.individual_count()),
                 (first, ahead),
                 "{entries} entries are left"
             );

@@ -20,15 +20,15 @@ mod state;
 mod stores;
 mod task;
 
-pub(crate) use self::core::{Ask, Core, Cursors};
-pub(crate) use self::line::{Batch, Desk};
-pub(crate) use self::segment::{Segment, Segments};
+pub(crate) use self::core::{CursorRegistry, LedgerCore, WriterRequest};
+pub(crate) use self::line::{Batch, WriterHandle};
+pub(crate) use self::segment::{LedgerSpan, LedgerSpans};
 #[cfg(not(any(loom, shuttle)))]
 pub(crate) use self::{
     ids::NEXT_LEDGER_KEY,
-    list::{LedgerList, Listed, PAGE_PREFIX},
+    list::{LedgerList, ListedLedger, PAGE_PREFIX},
     pairing::{PAIRING_KEY, Pairing},
-    record::{Record, Rescued, Unreadable},
+    record::{DecodeError, LedgerRecord, Rescued},
 };
 
 pub use counts::LedgerStatistics;
@@ -48,12 +48,12 @@ use folio_sync::unwind::contained;
 pub const MAX_NAME_BYTES: usize = 500;
 
 /// Under which the metadata store has what it keeps of a managed ledger.
-pub(crate) fn key_of(name: &str) -> String {
+pub(crate) fn record_key(name: &str) -> String {
     format!("ledgers/{name}")
 }
 
 /// The name of the managed ledger that has this key.
-pub(crate) fn name_of(key: &str) -> Option<&str> {
+pub(crate) fn parse_record_key(key: &str) -> Option<&str> {
     key.strip_prefix("ledgers/")
 }
 

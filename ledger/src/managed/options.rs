@@ -107,7 +107,7 @@ impl fmt::Debug for LedgerOptions {
 }
 
 /// The most that can be queued.
-const MOST_QUEUED: usize = (1 << 28) - 1;
+const MAX_QUEUED_LIMIT: usize = (1 << 28) - 1;
 
 /// Which of a ledger's settings cannot be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -132,7 +132,7 @@ impl fmt::Display for ConfigError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::MaxQueued(given) => {
-                write!(f, "max_queued is {given}: it is at least 1 and at most {MOST_QUEUED}")
+                write!(f, "max_queued is {given}: it is at least 1 and at most {MAX_QUEUED_LIMIT}")
             }
             Self::NoRoom => f.write_str("max_entries_per_ledger and max_bytes_per_ledger are not 0"),
             Self::RollAges { min, max } => {
@@ -153,7 +153,7 @@ impl LedgerOptions {
     /// # Errors
     /// [`ConfigError`] with the first that cannot.
     pub fn validate(&self) -> Result<(), ConfigError> {
-        if self.max_queued == 0 || self.max_queued > MOST_QUEUED {
+        if self.max_queued == 0 || self.max_queued > MAX_QUEUED_LIMIT {
             return Err(ConfigError::MaxQueued(self.max_queued));
         }
         if self.max_entries_per_ledger == 0 || self.max_bytes_per_ledger == 0 {

@@ -11,12 +11,12 @@ use bytes::Bytes;
 use folio_sync::time::Instant;
 use folio_sync::{Arc, Mutex};
 
-use super::ids::{LedgerIds, NEXT_LEDGER_KEY};
-use super::record::Record;
+use super::ids::{LedgerIdAllocator, NEXT_LEDGER_KEY};
+use super::record::LedgerRecord;
 use super::stores::Stores;
-use super::{key_of, name_of, task};
+use super::{parse_record_key, record_key, task};
 use crate::done::Done;
-use crate::encoding::{flag, number, put, signed};
+use crate::encoding::{put_varint, read_bool, read_varint, read_varint_i64};
 use crate::error::{LedgerOpenError, Mismatch};
 use crate::future::ask;
 use crate::storage::{Change, Expected, LedgerInfo, StoreError};
@@ -44,13 +44,17 @@ impl Pairing {
 
     pub(crate) fn decode(mut value: &[u8]) -> Option<Self> {
         let from = &mut value;
-        Some(Self { store_id: number(from)?, unlisted_below: signed(from)?, is_complete: flag(from)? })
+        Some(Self {
+            store_id: read_varint(from)?,
+            unlisted_below: read_varint_i64(from)?,
+            is_complete: read_bool(from)?,
+        })
     }
 
-    pub(crate) fn change(self, expected: Expected) -> Change {
+    pub(crate) fn to_change(self, expected: Expected) -> Change {
         let mut value = Vec::new();
-        put(&mut value, self.store_id);
-        put(&mut value, self.unlisted_below.cast_unsigned());
+        put_varint(&mut value, self.store_id);
+        put_varint(&mut value, self.unlisted_below.cast_unsigned());
         value.push(self.is_complete.into());
         Change { key: PAIRING_KEY.to_owned(), expected, value: Some(Bytes::from(value)) }
     }
@@ -74,15 +78,15 @@ pub(super) struct PairingCheck(Arc<Mutex<State>>);
 struct State {
     unlisted_below: Option<i64>,
     started_at: Option<Instant>,
-    waiting: Vec<Done<i64, LedgerOpenError>>,
+    waiters: Vec<Done<i64, LedgerOpenError>>,
 }
 
 impl PairingCheck {
     /// Returns [`Pairing::unlisted_below`] once the check has passed. Restarts a check older than `timeout`.
-    pub(super) async fn passed(
+    pub(super) async fn ensure_paired(
         &self,
         stores: &Stores,
-        ids: &LedgerIds,
+        ids: &LedgerIdAllocator,
         now: Instant,
         timeout: Duration,
     ) -> Result<i64, LedgerOpenError> {
@@ -92,7 +96,7 @@ impl PairingCheck {
                 drop(state);
                 return done.tell(Ok(unlisted_below));
             }
-            state.waiting.push(done);
+            state.waiters.push(done);
             if state.started_at.is_none_or(|started_at| now.since(started_at) >= timeout) {
                 state.started_at = Some(now);
                 drop(state);
@@ -102,22 +106,22 @@ impl PairingCheck {
         result.await
     }
 
-    fn start(self, stores: Stores, ids: LedgerIds) {
+    fn start(self, stores: Stores, ids: LedgerIdAllocator) {
         let done = Done::new(move |result: Result<i64, LedgerOpenError>| {
             let mut state = self.0.lock();
             state.started_at = None;
             state.unlisted_below = state.unlisted_below.or(result.clone().ok());
-            let waiting = std::mem::take(&mut state.waiting);
+            let waiting = std::mem::take(&mut state.waiters);
             drop(state);
             for done in waiting {
                 done.tell(result.clone());
             }
         });
         task::spawn(async move {
-            let mut result = check(&stores, &ids).await;
+            let mut result = check_and_pair(&stores, &ids).await;
             for _ in 0..RETRIES {
                 if matches!(result, Err(LedgerOpenError::Contended | LedgerOpenError::Mismatch(_))) {
-                    result = check(&stores, &ids).await;
+                    result = check_and_pair(&stores, &ids).await;
                 }
             }
             // The caller may reopen the stores as soon as it has the result.
@@ -128,7 +132,7 @@ impl PairingCheck {
 }
 
 /// Checks the stores, and pairs them if they are not paired yet. Writes nothing if they do not match.
-async fn check(stores: &Stores, ids: &LedgerIds) -> Result<i64, LedgerOpenError> {
+async fn check_and_pair(stores: &Stores, ids: &LedgerIdAllocator) -> Result<i64, LedgerOpenError> {
     let Some(summary) = ask(|done| stores.log.summary(done)).await? else { return Ok(0) };
     let found = ask(|done| stores.metadata.get(PAIRING_KEY, done)).await?;
     let decoded = found.map(|found| Pairing::decode(&found.value).ok_or(LedgerOpenError::Damaged));
@@ -151,7 +155,7 @@ async fn check(stores: &Stores, ids: &LedgerIds) -> Result<i64, LedgerOpenError>
         check_unpaired(stores, &groups).await?;
         let pairing =
             Pairing { store_id: Pairing::random_id(), unlisted_below: next_ledger, is_complete: false };
-        ask(|done| stores.metadata.commit(vec![pairing.change(Expected::Absent)], done)).await?;
+        ask(|done| stores.metadata.commit(vec![pairing.to_change(Expected::Absent)], done)).await?;
         pairing
     };
     if !pairing.is_complete {
@@ -160,15 +164,15 @@ async fn check(stores: &Stores, ids: &LedgerIds) -> Result<i64, LedgerOpenError>
             Err(StoreError::ReadOnly | StoreError::Full) => return Ok(pairing.unlisted_below),
             store_id => Pairing::compare(Some(store_id?), Some(pairing))?,
         }
-        let change = Pairing { is_complete: true, ..pairing }.change(Expected::Any);
+        let change = Pairing { is_complete: true, ..pairing }.to_change(Expected::Any);
         ask(|done| stores.metadata.commit(vec![change], done)).await?;
     }
     Ok(pairing.unlisted_below)
 }
 
 /// Reads a record; an absent one is empty. Returns `None` for an unreadable one, which fails only its own opening.
-async fn readable_record(stores: &Stores, name: &str) -> Result<Option<Record>, LedgerOpenError> {
-    match stores.record(name).await {
+async fn readable_record(stores: &Stores, name: &str) -> Result<Option<LedgerRecord>, LedgerOpenError> {
+    match stores.load_record(name).await {
         Ok(found) => Ok(Some(found.map(|(record, _)| record).unwrap_or_default())),
         Err(
             LedgerOpenError::Damaged
@@ -185,10 +189,10 @@ async fn check_group(
     name: &str,
     unlisted_below: i64,
 ) -> Result<Vec<LedgerInfo>, LedgerOpenError> {
-    let ledgers = stores.ledgers(name).await?;
+    let ledgers = stores.list_ledgers(name).await?;
     let Some(record) = readable_record(stores, name).await? else { return Ok(ledgers) };
     for &LedgerInfo { ledger, last, .. } in &ledgers {
-        if last < 0 || record.knows(ledger) {
+        if last < 0 || record.references(ledger) {
             continue;
         }
         // A record knows a ledger from before its first entry until after its deletion, which another
@@ -196,14 +200,14 @@ async fn check_group(
         match ask(|done| stores.log.last_confirmed(ledger, done)).await {
             Err(StoreError::NoSuchLedger(_)) => {}
             Err(error) => return Err(error.into()),
-            Ok(_) => keep_unlisted(name, ledger, unlisted_below)?,
+            Ok(_) => accept_unlisted(name, ledger, unlisted_below)?,
         }
     }
     Ok(ledgers)
 }
 
 /// Accepts and logs an unlisted ledger with entries if an earlier release may have left it behind.
-pub(super) fn keep_unlisted(name: &str, ledger: i64, unlisted_below: i64) -> Result<(), Mismatch> {
+pub(super) fn accept_unlisted(name: &str, ledger: i64, unlisted_below: i64) -> Result<(), Mismatch> {
     if ledger >= unlisted_below {
         return Err(Mismatch::OlderMetadata { name: name.to_owned(), ledger });
     }
@@ -221,8 +225,8 @@ async fn check_unpaired(stores: &Stores, groups: &HashMap<i64, &str>) -> Result<
     if !groups.is_empty() && ask(|done| stores.metadata.get(NEXT_LEDGER_KEY, done)).await?.is_none() {
         return Err(Mismatch::MissingMetadata.into());
     }
-    for (key, _) in ask(|done| stores.metadata.list(&key_of(""), done)).await? {
-        let Some(name) = name_of(&key) else { continue };
+    for (key, _) in ask(|done| stores.metadata.list(&record_key(""), done)).await? {
+        let Some(name) = parse_record_key(&key) else { continue };
         let Some(record) = readable_record(stores, name).await?.filter(|record| !record.is_deleted) else {
             continue;
         };

@@ -21,9 +21,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::key_of;
 use super::list::LedgerList;
-use crate::encoding::{flag, number, properties, put, put_properties, put_text, signed, text};
+use super::record_key;
+use crate::encoding::{
+    put_properties, put_string, put_varint, read_bool, read_properties, read_string, read_varint,
+    read_varint_i64,
+};
 use crate::position::Position;
 use crate::storage::{Change, Expected, MAX_VALUE_BYTES, StoreError};
 
@@ -37,11 +40,11 @@ const MAX_PROPERTY_BYTES: usize = MAX_VALUE_BYTES - 1_024;
 pub type Properties = BTreeMap<String, String>;
 
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Record {
+pub(crate) struct LedgerRecord {
     pub(crate) epoch: u64,
     /// The epoch of its first owner, which no other managed ledger ever has, not even one of the same name.
     pub(crate) id: u64,
-    pub(crate) change: u64,
+    pub(crate) revision: u64,
     pub(crate) is_deleted: bool,
     pub(crate) terminated: Option<Position>,
     pub(crate) properties: Properties,
@@ -64,14 +67,14 @@ pub(crate) struct Rescued {
 
 /// Why a value is none.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Unreadable {
+pub(crate) enum DecodeError {
     Version(u8),
     Damaged,
 }
 
-impl Record {
+impl LedgerRecord {
     /// Returns `true` if the ledger is listed or recorded as garbage.
-    pub(crate) fn knows(&self, ledger: i64) -> bool {
+    pub(crate) fn references(&self, ledger: i64) -> bool {
         self.garbage.contains(&ledger) || self.ledgers.find(ledger).is_some()
     }
 
@@ -106,34 +109,34 @@ impl Record {
 
     /// Returns the change that stores this record under `name`.
     pub(crate) fn to_change(&self, name: &str, expected: Expected) -> Change {
-        Change { key: key_of(name), expected, value: Some(self.encode()) }
+        Change { key: record_key(name), expected, value: Some(self.encode()) }
     }
 
     pub(crate) fn encode(&self) -> Bytes {
         let mut out = vec![VERSION];
-        put(&mut out, self.epoch);
-        put(&mut out, self.id);
-        put(&mut out, self.change);
+        put_varint(&mut out, self.epoch);
+        put_varint(&mut out, self.id);
+        put_varint(&mut out, self.revision);
         out.push(self.is_deleted.into());
         out.push(self.terminated.is_some().into());
         if let Some(end) = self.terminated {
-            put(&mut out, (end.ledger + 1).cast_unsigned());
-            put(&mut out, (end.entry + 1).cast_unsigned());
+            put_varint(&mut out, (end.ledger + 1).cast_unsigned());
+            put_varint(&mut out, (end.entry + 1).cast_unsigned());
         }
         put_properties(&mut out, &self.properties);
         self.ledgers.encode(&mut out);
-        put(&mut out, self.garbage.len() as u64);
+        put_varint(&mut out, self.garbage.len() as u64);
         let mut before = 0;
         for &ledger in &self.garbage {
-            put(&mut out, (ledger - std::mem::replace(&mut before, ledger)).cast_unsigned());
+            put_varint(&mut out, (ledger - std::mem::replace(&mut before, ledger)).cast_unsigned());
         }
-        put(&mut out, self.unlisted_below.cast_unsigned());
+        put_varint(&mut out, self.unlisted_below.cast_unsigned());
         out.push(self.rescued.is_some().into());
         if let Some(rescued) = &self.rescued {
-            put(&mut out, rescued.last_ledger.cast_unsigned());
-            put(&mut out, rescued.consumers.len() as u64);
+            put_varint(&mut out, rescued.last_ledger.cast_unsigned());
+            put_varint(&mut out, rescued.consumers.len() as u64);
             for name in &rescued.consumers {
-                put_text(&mut out, name);
+                put_string(&mut out, name);
             }
         }
         // An in-memory store keeps the value, so it should have no spare capacity.
@@ -141,37 +144,43 @@ impl Record {
     }
 
     /// Decodes a record. Its list is incomplete until the [pages are loaded](LedgerList::load_pages).
-    pub(crate) fn decode(value: &[u8]) -> Result<Self, Unreadable> {
+    pub(crate) fn decode(value: &[u8]) -> Result<Self, DecodeError> {
         match value.split_first() {
-            Some((&version @ 1..=VERSION, rest)) => Self::read(version, rest).ok_or(Unreadable::Damaged),
-            Some((&version, _)) => Err(Unreadable::Version(version)),
-            None => Err(Unreadable::Damaged),
+            Some((&version @ 1..=VERSION, rest)) => {
+                Self::decode_body(version, rest).ok_or(DecodeError::Damaged)
+            }
+            Some((&version, _)) => Err(DecodeError::Version(version)),
+            None => Err(DecodeError::Damaged),
         }
     }
 
-    fn read(version: u8, mut rest: &[u8]) -> Option<Self> {
+    fn decode_body(version: u8, mut rest: &[u8]) -> Option<Self> {
         let from = &mut rest;
-        let mut record =
-            Self { epoch: number(from)?, id: number(from)?, change: number(from)?, ..Self::default() };
-        record.is_deleted = flag(from)?;
-        if flag(from)? {
-            let (ledger, entry) = (signed(from)?, signed(from)?);
+        let mut record = Self {
+            epoch: read_varint(from)?,
+            id: read_varint(from)?,
+            revision: read_varint(from)?,
+            ..Self::default()
+        };
+        record.is_deleted = read_bool(from)?;
+        if read_bool(from)? {
+            let (ledger, entry) = (read_varint_i64(from)?, read_varint_i64(from)?);
             record.terminated = Some(Position { ledger: ledger - 1, entry: entry - 1 });
         }
-        record.properties = properties(from)?;
+        record.properties = read_properties(from)?;
         record.ledgers = LedgerList::decode(from, version > 1)?;
         if version == 1 {
             return rest.is_empty().then_some(Self { unlisted_below: i64::MAX, ..record });
         }
         let mut ledger: i64 = 0;
-        for _ in 0..number(from)? {
-            ledger = ledger.checked_add(signed(from)?)?;
+        for _ in 0..read_varint(from)? {
+            ledger = ledger.checked_add(read_varint_i64(from)?)?;
             record.garbage.insert(ledger);
         }
-        record.unlisted_below = signed(from)?;
-        if flag(from)? {
-            let last_ledger = signed(from)?;
-            let consumers = (0..number(from)?).map(|_| text(from)).collect::<Option<_>>()?;
+        record.unlisted_below = read_varint_i64(from)?;
+        if read_bool(from)? {
+            let last_ledger = read_varint_i64(from)?;
+            let consumers = (0..read_varint(from)?).map(|_| read_string(from)).collect::<Option<_>>()?;
             record.rescued = Some(Box::new(Rescued { last_ledger, consumers }));
         }
         rest.is_empty().then_some(record)
@@ -181,14 +190,14 @@ impl Record {
 #[cfg(all(test, not(any(loom, shuttle))))]
 mod tests {
     use super::*;
-    use crate::managed::Listed;
+    use crate::managed::ListedLedger;
 
-    fn full() -> Record {
-        let listed = |ledger, entries, bytes, closed_at| Listed { ledger, entries, bytes, closed_at };
-        Record {
+    fn full() -> LedgerRecord {
+        let listed = |ledger, entries, bytes, closed_at| ListedLedger { ledger, entries, bytes, closed_at };
+        LedgerRecord {
             epoch: 300,
             id: 7,
-            change: u64::MAX,
+            revision: u64::MAX,
             is_deleted: false,
             terminated: Some(Position { ledger: 900, entry: -1 }),
             properties: [("a".to_owned(), "ä".to_owned()), (String::new(), "b".repeat(200))].into(),
@@ -205,8 +214,10 @@ mod tests {
 
     #[test]
     fn what_was_written_is_read() {
-        for record in [Record::default(), Record { is_deleted: true, ..Record::default() }, full()] {
-            assert_eq!(format!("{:?}", Record::decode(&record.encode())), format!("Ok({record:?})"));
+        for record in
+            [LedgerRecord::default(), LedgerRecord { is_deleted: true, ..LedgerRecord::default() }, full()]
+        {
+            assert_eq!(format!("{:?}", LedgerRecord::decode(&record.encode())), format!("Ok({record:?})"));
         }
     }
 
@@ -214,12 +225,16 @@ mod tests {
     fn what_is_cut_off_or_goes_on_is_damaged_and_another_version_is_named() {
         let value = full().encode();
         for end in 0..value.len() {
-            assert_eq!(Record::decode(&value[..end]).map(drop), Err(Unreadable::Damaged), "{end} bytes");
+            assert_eq!(
+                LedgerRecord::decode(&value[..end]).map(drop),
+                Err(DecodeError::Damaged),
+                "{end} bytes"
+            );
         }
         let longer = [&value[..], &[0]].concat();
-        assert_eq!(Record::decode(&longer).map(drop), Err(Unreadable::Damaged));
+        assert_eq!(LedgerRecord::decode(&longer).map(drop), Err(DecodeError::Damaged));
         let newer = [&[VERSION + 1], &value[1..]].concat();
-        assert_eq!(Record::decode(&newer).map(drop), Err(Unreadable::Version(VERSION + 1)));
+        assert_eq!(LedgerRecord::decode(&newer).map(drop), Err(DecodeError::Version(VERSION + 1)));
     }
 
     /// Whatever the bytes are, they are a record or refused.
@@ -229,7 +244,7 @@ mod tests {
         for bit in 0..value.len() * 8 {
             let mut flipped = value.to_vec();
             flipped[bit / 8] ^= 1 << (bit % 8);
-            let _refused_or_not = Record::decode(&flipped);
+            let _refused_or_not = LedgerRecord::decode(&flipped);
         }
     }
 
@@ -237,6 +252,6 @@ mod tests {
     fn a_list_that_goes_back_is_damaged() {
         let mut record = full();
         record.ledgers.tail[1].ledger = 0;
-        assert_eq!(Record::decode(&record.encode()).map(drop), Err(Unreadable::Damaged));
+        assert_eq!(LedgerRecord::decode(&record.encode()).map(drop), Err(DecodeError::Damaged));
     }
 }

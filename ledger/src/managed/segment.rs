@@ -17,7 +17,7 @@ const OPEN: i64 = i64::MAX;
 
 /// One ledger.
 #[derive(Debug)]
-pub(crate) struct Segment {
+pub(crate) struct LedgerSpan {
     pub(crate) ledger: i64,
     /// The offset of its first entry.
     pub(crate) base: i64,
@@ -29,7 +29,7 @@ pub(crate) struct Segment {
     closed_at: AtomicU64,
 }
 
-impl Segment {
+impl LedgerSpan {
     /// A ledger that entries are appended to.
     pub(crate) fn open(ledger: i64, base: i64) -> Self {
         Self {
@@ -79,7 +79,7 @@ impl Segment {
 
     /// Whether this offset is in it, as far as is known.
     #[inline]
-    pub(crate) fn covers(&self, offset: i64) -> bool {
+    pub(crate) fn contains(&self, offset: i64) -> bool {
         self.base <= offset && offset < self.end()
     }
 
@@ -91,14 +91,14 @@ impl Segment {
 
 /// All of them, in order; there is always one.
 #[derive(Debug)]
-pub(crate) struct Segments {
-    all: VecDeque<Arc<Segment>>,
+pub(crate) struct LedgerSpans {
+    all: VecDeque<Arc<LedgerSpan>>,
     /// The total size of all ledgers but the last, which may still grow.
     bytes_before_last: u64,
 }
 
-impl Segments {
-    pub(crate) fn new(segments: impl IntoIterator<Item = Arc<Segment>>) -> Self {
+impl LedgerSpans {
+    pub(crate) fn new(segments: impl IntoIterator<Item = Arc<LedgerSpan>>) -> Self {
         let all: VecDeque<_> = segments.into_iter().collect();
         Self { bytes_before_last: all.iter().rev().skip(1).map(|segment| segment.bytes()).sum(), all }
     }
@@ -108,7 +108,7 @@ impl Segments {
         self.bytes_before_last + self.last().bytes()
     }
 
-    pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = &Arc<Segment>> {
+    pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = &Arc<LedgerSpan>> {
         self.all.iter()
     }
 
@@ -116,16 +116,16 @@ impl Segments {
         self.all.len()
     }
 
-    pub(crate) fn first(&self) -> &Arc<Segment> {
+    pub(crate) fn first(&self) -> &Arc<LedgerSpan> {
         self.all.front().expect("a managed ledger has a ledger")
     }
 
-    pub(crate) fn last(&self) -> &Arc<Segment> {
+    pub(crate) fn last(&self) -> &Arc<LedgerSpan> {
         self.all.back().expect("a managed ledger has a ledger")
     }
 
     /// Puts a new one behind the last, which goes if it has no entries.
-    pub(crate) fn push(&mut self, segment: Arc<Segment>) -> Option<Arc<Segment>> {
+    pub(crate) fn push(&mut self, segment: Arc<LedgerSpan>) -> Option<Arc<LedgerSpan>> {
         let is_empty = self.all.back().is_some_and(|last| last.end() == last.base);
         self.bytes_before_last = self.bytes();
         let gone = if is_empty { self.all.pop_back() } else { None };
@@ -134,7 +134,7 @@ impl Segments {
     }
 
     /// Takes the last one away if it has no entries and is not the only one.
-    pub(crate) fn leave_empty_last(&mut self) -> Option<Arc<Segment>> {
+    pub(crate) fn pop_empty_last(&mut self) -> Option<Arc<LedgerSpan>> {
         let is_empty = self.len() > 1 && self.last().end() == self.last().base;
         let gone = is_empty.then(|| self.all.pop_back())?;
         self.bytes_before_last -= self.last().bytes();
@@ -142,20 +142,20 @@ impl Segments {
     }
 
     /// Takes the first ones away, but never the last.
-    pub(crate) fn take_first(&mut self, count: usize) -> Vec<Arc<Segment>> {
+    pub(crate) fn remove_oldest(&mut self, count: usize) -> Vec<Arc<LedgerSpan>> {
         let count = count.min(self.all.len() - 1);
         self.bytes_before_last -= self.all.range(..count).map(|segment| segment.bytes()).sum::<u64>();
         self.all.drain(..count).collect()
     }
 
     /// The ledger that an offset is in, the first or the last one for what is before or behind all.
-    pub(crate) fn of(&self, offset: i64) -> &Arc<Segment> {
+    pub(crate) fn span_at(&self, offset: i64) -> &Arc<LedgerSpan> {
         let behind = self.all.partition_point(|segment| segment.base <= offset);
         self.all.get(behind.saturating_sub(1)).unwrap_or_else(|| self.last())
     }
 
     /// The offset of a position, or of the first entry behind it that there is or will be.
-    pub(crate) fn offset(&self, position: Position) -> i64 {
+    pub(crate) fn offset_at_or_after(&self, position: Position) -> i64 {
         let at = self.all.partition_point(|segment| segment.ledger < position.ledger);
         match self.all.get(at) {
             Some(segment) if segment.ledger == position.ledger => {
@@ -167,21 +167,21 @@ impl Segments {
     }
 
     /// The ledger of this number.
-    pub(crate) fn with_ledger(&self, ledger: i64) -> Option<&Arc<Segment>> {
+    pub(crate) fn by_ledger_id(&self, ledger: i64) -> Option<&Arc<LedgerSpan>> {
         let at = self.all.binary_search_by_key(&ledger, |segment| segment.ledger).ok()?;
         self.all.get(at)
     }
 
     /// Whether a ledger is not there though a later one is: it was trimmed, or is lost.
-    pub(crate) fn has_gone(&self, ledger: i64) -> bool {
-        ledger < self.last().ledger && self.with_ledger(ledger).is_none()
+    pub(crate) fn is_removed(&self, ledger: i64) -> bool {
+        ledger < self.last().ledger && self.by_ledger_id(ledger).is_none()
     }
 
     /// The offset of an entry, if there is or will be one there.
-    pub(crate) fn find(&self, position: Position) -> Option<i64> {
-        let segment = self.with_ledger(position.ledger)?;
+    pub(crate) fn exact_offset(&self, position: Position) -> Option<i64> {
+        let segment = self.by_ledger_id(position.ledger)?;
         let offset = segment.base.checked_add(position.entry)?;
-        segment.covers(offset).then_some(offset)
+        segment.contains(offset).then_some(offset)
     }
 }
 
@@ -194,10 +194,10 @@ mod tests {
     }
 
     /// Ledgers 3 with three entries, 5 with two, 9 open.
-    fn three() -> Segments {
-        let closed = [Segment::closed(3, 0, 3, 30, 1), Segment::closed(5, 3, 2, 20, 2)];
-        let all = closed.into_iter().chain([Segment::open(9, 5)]);
-        Segments::new(all.map(Arc::new))
+    fn three() -> LedgerSpans {
+        let closed = [LedgerSpan::closed(3, 0, 3, 30, 1), LedgerSpan::closed(5, 3, 2, 20, 2)];
+        let all = closed.into_iter().chain([LedgerSpan::open(9, 5)]);
+        LedgerSpans::new(all.map(Arc::new))
     }
 
     #[test]
@@ -205,8 +205,11 @@ mod tests {
         let segments = three();
         let entries = [at(3, 0), at(3, 1), at(3, 2), at(5, 0), at(5, 1), at(9, 0), at(9, 1)];
         for (offset, position) in (0..).zip(entries) {
-            assert_eq!(segments.of(offset).position(offset), position);
-            assert_eq!((segments.offset(position), segments.find(position)), (offset, Some(offset)));
+            assert_eq!(segments.span_at(offset).position(offset), position);
+            assert_eq!(
+                (segments.offset_at_or_after(position), segments.exact_offset(position)),
+                (offset, Some(offset))
+            );
         }
     }
 
@@ -222,20 +225,20 @@ mod tests {
             (at(5, i64::MAX), 5),
             (at(7, 0), 5),
         ] {
-            assert_eq!(segments.offset(position), offset, "{position}");
-            assert_eq!(segments.find(position), None, "{position}");
+            assert_eq!(segments.offset_at_or_after(position), offset, "{position}");
+            assert_eq!(segments.exact_offset(position), None, "{position}");
         }
-        assert_eq!(segments.offset(Position::LATEST), i64::MAX);
+        assert_eq!(segments.offset_at_or_after(Position::LATEST), i64::MAX);
     }
 
     #[test]
     fn an_empty_ledger_goes_when_the_next_comes_and_the_last_one_stays() {
         let mut segments = three();
         segments.last().close(5, 7);
-        let gone = segments.push(Arc::new(Segment::open(10, 5)));
+        let gone = segments.push(Arc::new(LedgerSpan::open(10, 5)));
         assert_eq!(gone.map(|segment| segment.ledger), Some(9));
-        assert_eq!(segments.of(5).ledger, 10);
-        assert_eq!(segments.take_first(7).len(), 2);
+        assert_eq!(segments.span_at(5).ledger, 10);
+        assert_eq!(segments.remove_oldest(7).len(), 2);
         assert_eq!((segments.len(), segments.first().ledger), (1, 10));
     }
 }

@@ -43,7 +43,7 @@ pub enum LedgerState {
 
 /// What happens to a managed ledger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Cause {
+pub(crate) enum StateEvent {
     /// The open ledger is not to take more.
     Roll,
     /// It takes no more, and what was sent to it is settled.
@@ -53,12 +53,12 @@ pub(crate) enum Cause {
     Created,
     /// There is none; whether appends wait for it.
     CreateFailed {
-        waited_for: bool,
+        has_pending_appends: bool,
     },
     /// Writes failed in one ledger after another.
-    GivenUp,
+    RetriesExhausted,
     /// Its owner has done what is to be done after a failure.
-    Ready,
+    Resume,
     Terminate,
     Fence,
     Delete,
@@ -79,21 +79,25 @@ impl LedgerState {
     ];
 
     /// The state that this leads to, if it does anything: all transitions are here.
-    pub(crate) fn after(self, cause: Cause) -> Option<Self> {
+    pub(crate) fn next_state(self, cause: StateEvent) -> Option<Self> {
         let to = match (self, cause) {
-            (Self::Opened, Cause::Roll) => Self::ClosingLedger,
-            (Self::ClosingLedger, Cause::LedgerClosed) | (Self::WriteFailed, Cause::Ready) => {
+            (Self::Opened, StateEvent::Roll) => Self::ClosingLedger,
+            (Self::ClosingLedger, StateEvent::LedgerClosed) | (Self::WriteFailed, StateEvent::Resume) => {
                 Self::ClosedLedger
             }
-            (Self::ClosedLedger, Cause::Create) => Self::CreatingLedger,
-            (Self::CreatingLedger, Cause::Created) => Self::Opened,
-            (Self::CreatingLedger, Cause::CreateFailed { waited_for: false }) => Self::ClosedLedger,
-            (Self::CreatingLedger, Cause::CreateFailed { waited_for: true })
-            | (Self::ClosedLedger, Cause::GivenUp) => Self::WriteFailed,
-            (from, Cause::Terminate) if from.is_live() => Self::Terminated,
-            (from, Cause::Fence) if from.is_live() || from == Self::Terminated => Self::Fenced,
-            (from, Cause::Delete) if from.is_live() || from == Self::Terminated => Self::FencedForDeletion,
-            (from, Cause::Close) if from != Self::Closed => Self::Closed,
+            (Self::ClosedLedger, StateEvent::Create) => Self::CreatingLedger,
+            (Self::CreatingLedger, StateEvent::Created) => Self::Opened,
+            (Self::CreatingLedger, StateEvent::CreateFailed { has_pending_appends: false }) => {
+                Self::ClosedLedger
+            }
+            (Self::CreatingLedger, StateEvent::CreateFailed { has_pending_appends: true })
+            | (Self::ClosedLedger, StateEvent::RetriesExhausted) => Self::WriteFailed,
+            (from, StateEvent::Terminate) if from.is_live() => Self::Terminated,
+            (from, StateEvent::Fence) if from.is_live() || from == Self::Terminated => Self::Fenced,
+            (from, StateEvent::Delete) if from.is_live() || from == Self::Terminated => {
+                Self::FencedForDeletion
+            }
+            (from, StateEvent::Close) if from != Self::Closed => Self::Closed,
             _ => return None,
         };
         Some(to)
@@ -101,11 +105,11 @@ impl LedgerState {
 
     /// Whether entries are appended, or may be again.
     pub(crate) fn is_live(self) -> bool {
-        self.takes_appends() || self == Self::WriteFailed
+        self.accepts_appends() || self == Self::WriteFailed
     }
 
     /// Whether an entry that is given now may be appended.
-    pub(crate) fn takes_appends(self) -> bool {
+    pub(crate) fn accepts_appends(self) -> bool {
         matches!(self, Self::Opened | Self::ClosingLedger | Self::ClosedLedger | Self::CreatingLedger)
     }
 
@@ -117,7 +121,7 @@ impl LedgerState {
         self as u8 <= Self::LAST_READABLE
     }
 
-    pub(crate) fn from_number(number: u8) -> Self {
+    pub(crate) fn from_u8(number: u8) -> Self {
         Self::ALL.get(usize::from(number)).copied().unwrap_or(Self::Closed)
     }
 }
@@ -142,25 +146,25 @@ impl fmt::Display for LedgerState {
 mod tests {
     use super::*;
 
-    const CAUSES: [Cause; 12] = [
-        Cause::Roll,
-        Cause::LedgerClosed,
-        Cause::Create,
-        Cause::Created,
-        Cause::CreateFailed { waited_for: false },
-        Cause::CreateFailed { waited_for: true },
-        Cause::GivenUp,
-        Cause::Ready,
-        Cause::Terminate,
-        Cause::Fence,
-        Cause::Delete,
-        Cause::Close,
+    const CAUSES: [StateEvent; 12] = [
+        StateEvent::Roll,
+        StateEvent::LedgerClosed,
+        StateEvent::Create,
+        StateEvent::Created,
+        StateEvent::CreateFailed { has_pending_appends: false },
+        StateEvent::CreateFailed { has_pending_appends: true },
+        StateEvent::RetriesExhausted,
+        StateEvent::Resume,
+        StateEvent::Terminate,
+        StateEvent::Fence,
+        StateEvent::Delete,
+        StateEvent::Close,
     ];
 
     #[test]
     fn numbers_are_the_states_own() {
         for state in LedgerState::ALL {
-            assert_eq!(LedgerState::from_number(state as u8), state);
+            assert_eq!(LedgerState::from_u8(state as u8), state);
             assert_eq!(state.is_readable(), state.is_live() || state == LedgerState::Terminated);
         }
     }
@@ -169,24 +173,31 @@ mod tests {
     #[test]
     fn what_ends_a_ledger_is_absorbing() {
         for cause in CAUSES {
-            let after = LedgerState::Terminated.after(cause);
+            let after = LedgerState::Terminated.next_state(cause);
             assert!(after.is_none_or(|state| !state.is_live()), "{cause:?}");
             for ended in [LedgerState::Fenced, LedgerState::FencedForDeletion] {
-                assert!(matches!(ended.after(cause), None | Some(LedgerState::Closed)), "{ended}: {cause:?}");
+                assert!(
+                    matches!(ended.next_state(cause), None | Some(LedgerState::Closed)),
+                    "{ended}: {cause:?}"
+                );
             }
-            assert_eq!(LedgerState::Closed.after(cause), None, "{cause:?}");
+            assert_eq!(LedgerState::Closed.next_state(cause), None, "{cause:?}");
         }
-        assert_eq!(LedgerState::CreatingLedger.after(Cause::Roll), None);
-        assert_eq!(LedgerState::ClosingLedger.after(Cause::Roll), None, "several failures are one roll");
+        assert_eq!(LedgerState::CreatingLedger.next_state(StateEvent::Roll), None);
+        assert_eq!(
+            LedgerState::ClosingLedger.next_state(StateEvent::Roll),
+            None,
+            "several failures are one roll"
+        );
     }
 
     /// I44: only its owner leads a ledger out of the state after a failure.
     #[test]
     fn a_failure_is_left_by_the_owner_alone() {
         for cause in CAUSES {
-            let after = LedgerState::WriteFailed.after(cause);
+            let after = LedgerState::WriteFailed.next_state(cause);
             let is_live = after.is_some_and(LedgerState::is_live);
-            assert_eq!(is_live, cause == Cause::Ready, "{cause:?}");
+            assert_eq!(is_live, cause == StateEvent::Resume, "{cause:?}");
         }
     }
 }

@@ -2,8 +2,8 @@
 
 use folio_sync::Arc;
 
-use super::key_of;
-use super::record::{Record, Unreadable, VERSION};
+use super::record::{DecodeError, LedgerRecord, VERSION};
+use super::record_key;
 use crate::error::LedgerOpenError;
 use crate::future::ask;
 use crate::storage::{LedgerInfo, LogStorage, MetadataStore, ReadLimits, StoreError};
@@ -22,11 +22,16 @@ pub(super) struct Stores {
 
 impl Stores {
     /// Reads a managed ledger's record with its pages, and the record's version.
-    pub(super) async fn record(&self, name: &str) -> Result<Option<(Record, u64)>, LedgerOpenError> {
-        let Some(stored) = ask(|done| self.metadata.get(&key_of(name), done)).await? else { return Ok(None) };
-        let mut record = Record::decode(&stored.value).map_err(|error| match error {
-            Unreadable::Damaged => LedgerOpenError::Damaged,
-            Unreadable::Version(found) => LedgerOpenError::Version { found, known: VERSION },
+    pub(super) async fn load_record(
+        &self,
+        name: &str,
+    ) -> Result<Option<(LedgerRecord, u64)>, LedgerOpenError> {
+        let Some(stored) = ask(|done| self.metadata.get(&record_key(name), done)).await? else {
+            return Ok(None);
+        };
+        let mut record = LedgerRecord::decode(&stored.value).map_err(|error| match error {
+            DecodeError::Damaged => LedgerOpenError::Damaged,
+            DecodeError::Version(found) => LedgerOpenError::Version { found, known: VERSION },
         })?;
         let mut pages = Vec::new();
         for key in record.ledgers.page_keys(record.id) {
@@ -43,13 +48,13 @@ impl Stores {
 
     /// Fails with `Contended` unless the record still has this version.
     pub(super) async fn check_version(&self, name: &str, version: u64) -> Result<(), LedgerOpenError> {
-        match ask(|done| self.metadata.get(&key_of(name), done)).await? {
+        match ask(|done| self.metadata.get(&record_key(name), done)).await? {
             Some(stored) if stored.version == version => Ok(()),
             _ => Err(LedgerOpenError::Contended),
         }
     }
 
-    pub(super) async fn ledgers(&self, name: &str) -> Result<Vec<LedgerInfo>, StoreError> {
+    pub(super) async fn list_ledgers(&self, name: &str) -> Result<Vec<LedgerInfo>, StoreError> {
         ask(|done| self.log.list(name, done)).await
     }
 
@@ -72,7 +77,7 @@ impl Stores {
     }
 
     /// Fills in the sizes that earlier releases recorded as 0 after a crash.
-    pub(super) async fn restore_sizes(&self, record: &mut Record) {
+    pub(super) async fn restore_sizes(&self, record: &mut LedgerRecord) {
         for listed in &mut record.ledgers.tail {
             if listed.entries > 0
                 && listed.bytes == 0
@@ -84,9 +89,9 @@ impl Stores {
     }
 
     /// Deletes the remaining ledgers of a record that is marked as deleted.
-    pub(super) async fn finish_deletion(&self, name: &str, record: &Record) -> Result<(), StoreError> {
-        let mut remaining = self.ledgers(name).await?;
-        remaining.retain(|info| record.knows(info.ledger));
+    pub(super) async fn finish_deletion(&self, name: &str, record: &LedgerRecord) -> Result<(), StoreError> {
+        let mut remaining = self.list_ledgers(name).await?;
+        remaining.retain(|info| record.references(info.ledger));
         let delete = |ledger, epoch| ask(|done| self.log.delete(ledger, epoch, done));
         for batch in remaining.chunks(DELETE_BATCH) {
             let pending: Vec<_> =

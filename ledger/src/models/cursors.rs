@@ -3,7 +3,7 @@
 use folio_sync::atomic::AtomicU32;
 
 use super::*;
-use crate::cursor::{CursorError, Head, Kept, key_of};
+use crate::cursor::{CursorError, CursorHead, Kept, cursor_key};
 use crate::managed::{CursorOptions, Properties};
 use crate::storage::{MetadataStore, Versioned};
 use crate::{ReadError, done};
@@ -119,14 +119,14 @@ fn durable() -> (Ledger, ManagedCursor, ManualExecutor, Arc<MemoryMetadata>) {
 }
 
 /// What is kept of the cursor.
-fn kept(metadata: &MemoryMetadata) -> Head {
+fn kept(metadata: &MemoryMetadata) -> CursorHead {
     let kept = Arc::new(Mutex::new(None));
     let put = Arc::clone(&kept);
     let done = Done::new(move |found: Result<Option<Versioned>, _>| *put.lock() = found.unwrap());
     // The first ledger of all has the first epoch.
-    metadata.get(&key_of(1, "c", 0), done);
+    metadata.get(&cursor_key(1, "c", 0), done);
     let value = kept.lock().take().unwrap().value;
-    Head::decode(&value).unwrap().0
+    CursorHead::decode(&value).unwrap().0
 }
 
 /// I57, I62, bug 53: a reset that meets a deletion is told when it is so, in memory and where it is kept; the deletion is before it, after it, or refused.
@@ -154,7 +154,7 @@ fn reset_racing_delete() {
         assert_eq!(told.counts(), (1, 0));
         assert!(matches!(count, Ok(0 | 1) | Err(CursorError::Resetting)));
         assert_eq!((cursor.mark_deleted(), cursor.backlog()), (end, 0));
-        assert_eq!(kept(&metadata).first_left, (position.ledger, 2));
+        assert_eq!(kept(&metadata).first_unacked, (position.ledger, 2));
         drop(cursor);
         close(ledger, &worker);
     });
@@ -181,7 +181,7 @@ fn properties_racing_delete() {
         worker.run_all();
         assert_eq!(told.counts(), (1, 0));
         let kept = kept(&metadata);
-        assert_eq!((kept.first_left, kept.properties.len()), ((position.ledger, 1), 1));
+        assert_eq!((kept.first_unacked, kept.properties.len()), ((position.ledger, 1), 1));
         drop(cursor);
         close(ledger, &worker);
     });

@@ -9,8 +9,10 @@ use super::Source;
 use super::plan::{LedgerPlan, ManagedPlan, Plan, is_consumer};
 use super::report::{RepairError, RepairReport};
 use crate::catalog::StoredCursor;
-use crate::cursor::renumber_deleted;
-use crate::managed::{LedgerList, Listed, NEXT_LEDGER_KEY, Pairing, Record, Rescued, wall_millis};
+use crate::cursor::renumber_acks;
+use crate::managed::{
+    LedgerList, LedgerRecord, ListedLedger, NEXT_LEDGER_KEY, Pairing, Rescued, wall_millis,
+};
 use crate::position::Position;
 use crate::storage::layer::RealDirectory;
 use crate::storage::{
@@ -52,7 +54,7 @@ impl<'a> Destination<'a> {
     /// Writes everything. The log is paired first and the metadata last, so an incomplete copy is refused.
     pub(super) fn write(mut self, plan: Plan) -> Result<(), StoreError> {
         let store_id = wait(ask(|done| self.log.pair(Pairing::random_id(), done)))?;
-        let Plan { managed, mut others, mut next_number } = plan;
+        let Plan { managed, other_values: mut others, next_ledger_id: mut next_number } = plan;
         let mut changes = Vec::new();
         for (name, managed) in managed {
             changes.extend(self.copy_managed(&name, managed, next_number)?);
@@ -61,7 +63,7 @@ impl<'a> Destination<'a> {
         others.insert(NEXT_LEDGER_KEY.to_owned(), Bytes::copy_from_slice(&next_number.to_le_bytes()));
         let put = |(key, value)| Change { key, expected: Expected::Absent, value: Some(value) };
         changes.extend(others.into_iter().map(put));
-        changes.push(Pairing { store_id, unlisted_below: 0, is_complete: true }.change(Expected::Absent));
+        changes.push(Pairing { store_id, unlisted_below: 0, is_complete: true }.to_change(Expected::Absent));
         wait(ask(|done| self.metadata.commit(changes, done))).map(drop)
     }
 
@@ -77,7 +79,7 @@ impl<'a> Destination<'a> {
         for (&ledger, ledger_plan) in plan.ledgers.iter().filter(|(_, ledger)| ledger.intact() > 0) {
             copied.push(self.copy_ledger(name, ledger, epoch, ledger_plan)?);
         }
-        let Record { properties, terminated, rescued, .. } = std::mem::take(&mut plan.record);
+        let LedgerRecord { properties, terminated, rescued, .. } = std::mem::take(&mut plan.record);
         let last = copied.last().copied();
         // Entries after the recorded end belong to a later managed ledger of this name.
         let is_terminated = terminated.is_some_and(|end| last.is_none_or(|last| last.ledger <= end.ledger));
@@ -89,8 +91,15 @@ impl<'a> Destination<'a> {
         let end = copied.last().filter(|_| is_terminated);
         let terminated = end.map(|last| Position { ledger: last.ledger, entry: last.entries - 1 });
         let (ledgers, rescued) = (LedgerList::new(copied), rescued.filter(|_| last.is_some()));
-        let mut record =
-            Record { epoch, id: epoch, terminated, properties, ledgers, rescued, ..Record::default() };
+        let mut record = LedgerRecord {
+            epoch,
+            id: epoch,
+            terminated,
+            properties,
+            ledgers,
+            rescued,
+            ..LedgerRecord::default()
+        };
 
         let mut changes = record.seal_pages();
         let mut cursors = std::mem::take(&mut plan.cursors);
@@ -98,7 +107,7 @@ impl<'a> Destination<'a> {
             changes.extend(renumber_cursor(cursor, record.id, &plan));
         }
         if let Some((from, last)) = plan.rescued_from.zip(last) {
-            hold(&mut record, from, last, cursors);
+            hold_rescued(&mut record, from, last, cursors);
         }
         self.report.rescued.extend(record.rescued.as_ref().map(|_| name.to_owned()));
         changes.push(record.to_change(name, Expected::Absent));
@@ -111,11 +120,11 @@ impl<'a> Destination<'a> {
         ledger: i64,
         epoch: u64,
         plan: &LedgerPlan,
-    ) -> Result<Listed, StoreError> {
+    ) -> Result<ListedLedger, StoreError> {
         wait(ask(|done| self.log.create(name, ledger, epoch, done)))?;
         let bytes = (self.log.capabilities().max_batch_bytes / 2).min(1 << 20);
         let closed_at = if plan.closed_at == 0 { wall_millis(&SystemClock::new()) } else { plan.closed_at };
-        let mut listed = Listed { ledger, entries: 0, bytes: 0, closed_at };
+        let mut listed = ListedLedger { ledger, entries: 0, bytes: 0, closed_at };
         self.source.read(
             ledger,
             plan.entries,
@@ -137,22 +146,23 @@ impl<'a> Destination<'a> {
 
 /// Translates a cursor's positions to those of the copy, and returns its values.
 fn renumber_cursor(cursor: &mut StoredCursor, id: u64, plan: &ManagedPlan) -> Vec<Change> {
-    let (ledger, entry) = cursor.head.first_left;
-    cursor.head.first_left = (ledger, plan.ledgers.get(&ledger).map_or(0, |plan| plan.intact_before(entry)));
-    let acks = renumber_deleted(cursor.acks.as_deref().unwrap_or_default(), |Position { ledger, entry }| {
+    let (ledger, entry) = cursor.head.first_unacked;
+    cursor.head.first_unacked =
+        (ledger, plan.ledgers.get(&ledger).map_or(0, |plan| plan.intact_before(entry)));
+    let acks = renumber_acks(cursor.acks.as_deref().unwrap_or_default(), |Position { ledger, entry }| {
         let plan = plan.ledgers.get(&ledger)?;
         Some(plan.intact_before(entry)).filter(|&new| plan.intact_before(entry.saturating_add(1)) > new)
     });
-    cursor.head.changes((id, &cursor.name), Expected::Absent, &acks, 0)
+    cursor.head.build_changes((id, &cursor.name), Expected::Absent, &acks, 0)
 }
 
 /// Exempts all entries from trimming. Cursors that still have to read the rescued ones become their consumers.
-fn hold(record: &mut Record, from: i64, last: Listed, cursors: Vec<StoredCursor>) {
+fn hold_rescued(record: &mut LedgerRecord, from: i64, last: ListedLedger, cursors: Vec<StoredCursor>) {
     let earlier =
         record.rescued.replace(Box::new(Rescued { last_ledger: last.ledger, consumers: Vec::new() }));
     for StoredCursor { name, head, .. } in cursors.into_iter().filter(is_consumer) {
         let reads_earlier = earlier.as_ref().is_none_or(|earlier| earlier.consumers.contains(&name));
-        if head.first_left <= (from, 0) && reads_earlier {
+        if head.first_unacked <= (from, 0) && reads_earlier {
             record.add_rescued_consumer(name);
         }
     }

@@ -14,9 +14,9 @@ pub use self::release::release_rescued;
 pub use self::report::{RepairError, RepairReport};
 use crate::catalog::Catalog;
 use crate::storage::layer::{Directory, RealDirectory};
-use crate::storage::{OpenError, Salvage, is_ignored};
+use crate::storage::{OpenError, SalvageReader, is_ignored_file};
 
-type Source = Salvage<RealDirectory>;
+type Source = SalvageReader<RealDirectory>;
 
 /// Copies all intact entries, cursors and properties from the store in `source` to a new store in `into`.
 ///
@@ -36,21 +36,21 @@ pub fn repair(
     mut progress: impl FnMut(u64),
 ) -> Result<RepairReport, RepairError> {
     let (source, into) = (source.as_ref(), into.as_ref());
-    let failed_at = |path: &Path, error: io::Error| OpenError::from(error).at(path.display());
+    let failed_at = |path: &Path, error: io::Error| OpenError::from(error).with_path(path.display());
     let resolved = resolve(into).map_err(|error| failed_at(into, error))?;
     if resolved.starts_with(source.canonicalize().map_err(|error| failed_at(source, error))?) {
         return Err(RepairError::InsideSource(into.to_owned()));
     }
     match RealDirectory::new(&resolved).list() {
-        Ok(names) if !names.iter().all(|name| is_ignored(name)) => {
+        Ok(names) if !names.iter().all(|name| is_ignored_file(name)) => {
             return Err(RepairError::NotEmpty(into.to_owned()));
         }
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed_at(into, error).into()),
         _ => {}
     }
 
-    let log = Salvage::open(RealDirectory::new(source), |done, total| progress(50 * done / total));
-    let log = log.map_err(|error| error.at(source.display()))?;
+    let log = SalvageReader::open(RealDirectory::new(source), |done, total| progress(50 * done / total));
+    let log = log.map_err(|error| error.with_path(source.display()))?;
     let mut report = RepairReport::default();
     let plan = Plan::new(&log, Catalog::read(source)?, &mut report);
 

@@ -8,25 +8,25 @@ use bytes::Bytes;
 use super::Source;
 use super::report::RepairReport;
 use crate::catalog::{Catalog, StoredCursor};
-use crate::cursor::parse_key;
+use crate::cursor::parse_cursor_key;
 use crate::error::Mismatch;
-use crate::managed::{MAX_NAME_BYTES, NEXT_LEDGER_KEY, Pairing, Record};
+use crate::managed::{LedgerRecord, MAX_NAME_BYTES, NEXT_LEDGER_KEY, Pairing};
 use crate::position::Position;
 use crate::storage::{METADATA_FILE, MetadataReport};
 
 pub(super) struct Plan {
     pub(super) managed: BTreeMap<String, ManagedPlan>,
     /// Metadata values that are copied unchanged.
-    pub(super) others: BTreeMap<String, Bytes>,
+    pub(super) other_values: BTreeMap<String, Bytes>,
     /// Greater than every ledger number and epoch in the source.
-    pub(super) next_number: i64,
+    pub(super) next_ledger_id: i64,
 }
 
 /// One managed ledger, with positions as they are in the source.
 #[derive(Default)]
 pub(super) struct ManagedPlan {
     /// Its id is 0 if the record is lost.
-    pub(super) record: Record,
+    pub(super) record: LedgerRecord,
     pub(super) ledgers: BTreeMap<i64, LedgerPlan>,
     pub(super) cursors: Vec<StoredCursor>,
     /// The first ledger with entries that the metadata did not list.
@@ -64,11 +64,12 @@ impl Plan {
     /// Plans the repair and adds all losses to `report`.
     pub(super) fn new(log: &Source, catalog: Option<Catalog>, report: &mut RepairReport) -> Self {
         let catalog = usable_metadata(log, catalog, report);
-        let (next_number, has_metadata) = (next_number(log, &catalog), catalog.report.values > 0);
-        let Catalog { report: checked, pairing, records, mut cursors, mut others, .. } = catalog;
+        let (next_number, has_metadata) = (next_ledger_id(log, &catalog), catalog.report.values > 0);
+        let Catalog { report: checked, pairing, records, mut cursors, other_values: mut others, .. } =
+            catalog;
         // The remaining keys under `cursors/` fence former owners.
         others.retain(|key, _| key != NEXT_LEDGER_KEY && !key.starts_with("cursors/"));
-        let mut plan = Self { managed: BTreeMap::new(), others, next_number };
+        let mut plan = Self { managed: BTreeMap::new(), other_values: others, next_ledger_id: next_number };
 
         let mut unknown: BTreeMap<_, _> = log.table.ledgers.iter().collect();
         for (name, record) in records {
@@ -80,7 +81,7 @@ impl Plan {
             let mut claim = |ledger: i64| {
                 let row =
                     log.table.ledgers.get(&ledger).filter(|row| row.group == name || row.group.is_empty())?;
-                unknown.remove(&ledger).map(|_| row.next)
+                unknown.remove(&ledger).map(|_| row.next_entry)
             };
             for &ledger in &record.garbage {
                 claim(ledger);
@@ -90,7 +91,7 @@ impl Plan {
                 // Entries after the listed end of a closed ledger were never acknowledged.
                 let entries = if closed_at == 0 { stored.unwrap_or(0) } else { listed.entries };
                 let lost = match stored {
-                    Some(_) => log.lost(ledger, entries),
+                    Some(_) => log.lost_ranges(ledger, entries),
                     None => (entries > 0).then_some(0..entries).into_iter().collect(),
                 };
                 if stored.is_none() && closed_at == 0 && !record.is_deleted {
@@ -108,7 +109,7 @@ impl Plan {
             }
         }
         for (&ledger, row) in unknown {
-            plan.adopt(log, &row.group, ledger, row.next);
+            plan.adopt(log, &row.group, ledger, row.next_entry);
         }
         plan.reattach(cursors, report);
         plan.choose_rescued(&checked, pairing, report);
@@ -125,14 +126,14 @@ impl Plan {
         pairing: Option<Pairing>,
         report: &mut RepairReport,
     ) {
-        let keys = checked.damages.iter().filter_map(|damage| parse_key(damage.key.as_ref()?));
+        let keys = checked.damages.iter().filter_map(|damage| parse_cursor_key(damage.key.as_ref()?));
         let with_lost_cursor: HashSet<_> =
             keys.filter(|&(_, piece, _)| piece == 0).map(|(id, ..)| id).collect();
         let is_key_lost = !checked.damages.is_empty() && !checked.are_keys_intact;
         let is_newer = |managed: &ManagedPlan| {
             let newest = managed.ledgers.iter().rfind(|(_, plan)| plan.entries > 0);
             newest.zip(pairing).is_some_and(|((&ledger, _), pairing)| {
-                ledger >= pairing.unlisted_below && !managed.record.knows(ledger)
+                ledger >= pairing.unlisted_below && !managed.record.references(ledger)
             })
         };
         let is_outdated = checked.damages.is_empty() && self.managed.values().any(is_newer);
@@ -159,7 +160,9 @@ impl Plan {
         let has_name = (1..=MAX_NAME_BYTES).contains(&group.len());
         let name = if has_name { group.to_owned() } else { format!("lost+found-{ledger}") };
         let managed = self.managed.entry(name).or_default();
-        managed.ledgers.insert(ledger, LedgerPlan { entries, lost: log.lost(ledger, entries), closed_at: 0 });
+        managed
+            .ledgers
+            .insert(ledger, LedgerPlan { entries, lost: log.lost_ranges(ledger, entries), closed_at: 0 });
         if entries > 0 {
             managed.first_unlisted.get_or_insert(ledger);
         }
@@ -172,7 +175,7 @@ impl Plan {
             names.extend(managed.ledgers.keys().map(|&ledger| (ledger, name.clone())));
         }
         for cursors in orphans.into_values() {
-            let name = cursors.iter().find_map(|cursor| names.get(&cursor.head.first_left.0));
+            let name = cursors.iter().find_map(|cursor| names.get(&cursor.head.first_unacked.0));
             match name
                 .and_then(|name| self.managed.get_mut(name))
                 .filter(|managed| managed.cursors.is_empty())
@@ -191,7 +194,7 @@ impl Plan {
 /// Returns the metadata if it belongs to the log, and otherwise an empty catalog.
 fn usable_metadata(log: &Source, catalog: Option<Catalog>, report: &mut RepairReport) -> Catalog {
     let losses = &mut report.other_losses;
-    losses.extend(log.unidentified.iter().map(|damage| format!("unidentified log data: {damage}")));
+    losses.extend(log.unattributed_damage.iter().map(|damage| format!("unidentified log data: {damage}")));
     let Some(catalog) = catalog else {
         losses.push(format!("all cursors and properties: {METADATA_FILE} is missing"));
         return Catalog::default();
@@ -206,7 +209,7 @@ fn usable_metadata(log: &Source, catalog: Option<Catalog>, report: &mut RepairRe
         Ok(()) => catalog,
         // The damage may have hit the store id.
         Err(Mismatch::MissingMetadata) if !damages.is_empty() && catalog.report.values > 0 => catalog,
-        Err(Mismatch::MissingLog) if !log.unidentified.is_empty() => catalog,
+        Err(Mismatch::MissingLog) if !log.unattributed_damage.is_empty() => catalog,
         // The metadata still says what the log held.
         Err(Mismatch::MissingLog) if log.table.ledgers.is_empty() => catalog,
         Err(mismatch) => {
@@ -216,16 +219,18 @@ fn usable_metadata(log: &Source, catalog: Option<Catalog>, report: &mut RepairRe
     }
 }
 
-fn next_number(log: &Source, catalog: &Catalog) -> i64 {
-    let counter =
-        catalog.others.get(NEXT_LEDGER_KEY).and_then(|value| Some(i64::from_le_bytes(*value.first_chunk()?)));
+fn next_ledger_id(log: &Source, catalog: &Catalog) -> i64 {
+    let counter = catalog
+        .other_values
+        .get(NEXT_LEDGER_KEY)
+        .and_then(|value| Some(i64::from_le_bytes(*value.first_chunk()?)));
     let epoch = |epoch: u64| i64::try_from(epoch).unwrap_or(0);
     let rows = log.table.ledgers.iter().flat_map(|(&ledger, row)| [ledger, epoch(row.epoch)]);
     let records = catalog.records.values();
     let records =
         records.flat_map(|record| [record.ledgers.last().map_or(0, |last| last.ledger), epoch(record.epoch)]);
     let cursors = catalog.cursors.values().flatten();
-    let cursors = cursors.flat_map(|cursor| [cursor.head.first_left.0, epoch(cursor.head.epoch)]);
+    let cursors = cursors.flat_map(|cursor| [cursor.head.first_unacked.0, epoch(cursor.head.epoch)]);
     rows.chain(records).chain(cursors).chain(counter).max().unwrap_or(0).saturating_add(1)
 }
 

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::Path;
 
-use crate::managed::{Record, key_of, name_of};
+use crate::managed::{LedgerRecord, parse_record_key, record_key};
 use crate::storage::{
     Expected, METADATA_FILE, MetadataStore, OpenError, RedbMetadata, RedbOptions, StoreError,
 };
@@ -27,10 +27,10 @@ pub fn release_rescued(
     let metadata = RedbMetadata::open(&file, &RedbOptions::default())?;
     let released = wait(async {
         let (mut names, mut changes) = (Vec::new(), Vec::new());
-        for (key, version) in ask(|done| metadata.list(&key_of(""), done)).await? {
-            if let Some(name) = name_of(&key).filter(|name| select(name))
+        for (key, version) in ask(|done| metadata.list(&record_key(""), done)).await? {
+            if let Some(name) = parse_record_key(&key).filter(|name| select(name))
                 && let Some(stored) = ask(|done| metadata.get(&key, done)).await?
-                && let Ok(mut record) = Record::decode(&stored.value)
+                && let Ok(mut record) = LedgerRecord::decode(&stored.value)
                 && record.rescued.take().is_some()
             {
                 changes.push(record.to_change(name, Expected::Version(version)));
@@ -39,5 +39,5 @@ pub fn release_rescued(
         }
         ask(|done| metadata.commit(changes, done)).await.map(|_| names)
     });
-    released.map_err(|error: StoreError| OpenError::from(io::Error::other(error)).at(file.display()))
+    released.map_err(|error: StoreError| OpenError::from(io::Error::other(error)).with_path(file.display()))
 }

@@ -71,15 +71,19 @@ pub struct FaultyStorage {
 
 struct State {
     seed: Seed,
-    failed: HashSet<i64>,
+    failed_ledgers: HashSet<i64>,
     /// The answers of each ledger's appends, in order.
-    answers: HashMap<i64, VecDeque<Job>>,
+    append_completions: HashMap<i64, VecDeque<Job>>,
 }
 
 impl FaultyStorage {
     /// Empty; answers come from these timers.
     pub fn new(seed: u64, faults: Faults, timers: impl Timers + 'static) -> Self {
-        let state = State { seed: Seed::new(seed), failed: HashSet::new(), answers: HashMap::new() };
+        let state = State {
+            seed: Seed::new(seed),
+            failed_ledgers: HashSet::new(),
+            append_completions: HashMap::new(),
+        };
         Self {
             inner: MemoryStorage::new(),
             timers: Box::new(timers),
@@ -88,26 +92,26 @@ impl FaultyStorage {
         }
     }
 
-    fn delay(&self) -> Duration {
+    fn next_latency(&self) -> Duration {
         let Range { start, end } = self.faults.latency;
         let span = u64::try_from(end.saturating_sub(start).as_nanos()).unwrap_or(u64::MAX);
         start + Duration::from_nanos(self.state.lock().seed.below(span))
     }
 
-    fn later(&self, job: Job) {
-        if let Err(rejected) = self.timers.once(self.delay(), job) {
+    fn schedule(&self, job: Job) {
+        if let Err(rejected) = self.timers.once(self.next_latency(), job) {
             rejected.into_inner().run();
         }
     }
 
-    fn answer<T: Send + 'static>(&self, done: Done<T>, answer: Result<T, StoreError>) {
-        self.later(Job::new(move || done.tell(answer)));
+    fn schedule_completion<T: Send + 'static>(&self, done: Done<T>, answer: Result<T, StoreError>) {
+        self.schedule(Job::new(move || done.tell(answer)));
     }
 
     fn append_now(&self, mut append: Append) -> Result<Appended, StoreError> {
         let failed = |what: &str| Err(StoreError::Failed(what.into()));
         let mut state = self.state.lock();
-        if state.failed.contains(&append.ledger) {
+        if state.failed_ledgers.contains(&append.ledger) {
             return failed("an append before it failed");
         }
         let faults = &self.faults;
@@ -130,7 +134,7 @@ impl FaultyStorage {
         if kept > 0 {
             self.inner.append_now(&mut append)?;
         }
-        state.failed.insert(ledger);
+        state.failed_ledgers.insert(ledger);
         drop(state);
         failed("a planted fault")
     }
@@ -142,18 +146,18 @@ impl LogStorage for FaultyStorage {
     }
 
     fn create(&self, group: &str, ledger: i64, epoch: u64, done: Done<()>) {
-        let made = now(|done| self.inner.create(group, ledger, epoch, done));
-        self.answer(done, made);
+        let made = call_inline(|done| self.inner.create(group, ledger, epoch, done));
+        self.schedule_completion(done, made);
     }
 
     fn append(&self, append: Append, done: Done<Appended>) {
         let ledger = append.ledger;
         let answer = self.append_now(append);
         let job = Job::new(move || done.tell(answer));
-        self.state.lock().answers.entry(ledger).or_default().push_back(job);
+        self.state.lock().append_completions.entry(ledger).or_default().push_back(job);
         let state = Arc::clone(&self.state);
-        self.later(Job::new(move || {
-            let answer = state.lock().answers.get_mut(&ledger).and_then(VecDeque::pop_front);
+        self.schedule(Job::new(move || {
+            let answer = state.lock().append_completions.get_mut(&ledger).and_then(VecDeque::pop_front);
             if let Some(answer) = answer {
                 answer.run();
             }
@@ -165,50 +169,50 @@ impl LogStorage for FaultyStorage {
         let read = if fails {
             Err(StoreError::ReadFailed("a planted fault".into()))
         } else {
-            now(|done| self.inner.read(ledger, first, limits, done))
+            call_inline(|done| self.inner.read(ledger, first, limits, done))
         };
-        self.answer(done, read);
+        self.schedule_completion(done, read);
     }
 
     fn last_confirmed(&self, ledger: i64, done: Done<i64>) {
-        let last = now(|done| self.inner.last_confirmed(ledger, done));
-        self.answer(done, last);
+        let last = call_inline(|done| self.inner.last_confirmed(ledger, done));
+        self.schedule_completion(done, last);
     }
 
     fn close(&self, ledger: i64, epoch: u64, done: Done<i64>) {
-        let closed = now(|done| self.inner.close(ledger, epoch, done));
-        self.answer(done, closed);
+        let closed = call_inline(|done| self.inner.close(ledger, epoch, done));
+        self.schedule_completion(done, closed);
     }
 
     fn recover(&self, ledger: i64, epoch: u64, done: Done<i64>) {
-        let recovered = now(|done| self.inner.recover(ledger, epoch, done));
+        let recovered = call_inline(|done| self.inner.recover(ledger, epoch, done));
         if recovered.is_ok() {
-            self.state.lock().failed.remove(&ledger);
+            self.state.lock().failed_ledgers.remove(&ledger);
         }
-        self.answer(done, recovered);
+        self.schedule_completion(done, recovered);
     }
 
     fn delete(&self, ledger: i64, epoch: u64, done: Done<()>) {
-        let deleted = now(|done| self.inner.delete(ledger, epoch, done));
+        let deleted = call_inline(|done| self.inner.delete(ledger, epoch, done));
         if deleted.is_ok() {
-            self.state.lock().failed.remove(&ledger);
+            self.state.lock().failed_ledgers.remove(&ledger);
         }
-        self.answer(done, deleted);
+        self.schedule_completion(done, deleted);
     }
 
     fn list(&self, group: &str, done: Done<Vec<LedgerInfo>>) {
-        let list = now(|done| self.inner.list(group, done));
-        self.answer(done, list);
+        let list = call_inline(|done| self.inner.list(group, done));
+        self.schedule_completion(done, list);
     }
 
     fn payload_bytes(&self, ledger: i64, done: Done<Option<u64>>) {
-        let bytes = now(|done| self.inner.payload_bytes(ledger, done));
-        self.answer(done, bytes);
+        let bytes = call_inline(|done| self.inner.payload_bytes(ledger, done));
+        self.schedule_completion(done, bytes);
     }
 }
 
 /// The answer of a store that answers before it returns.
-fn now<T: Send + 'static>(call: impl FnOnce(Done<T>)) -> Result<T, StoreError> {
+fn call_inline<T: Send + 'static>(call: impl FnOnce(Done<T>)) -> Result<T, StoreError> {
     let (tell, told) = std::sync::mpsc::channel();
     call(Done::new(move |answer| drop(tell.send(answer))));
     told.try_recv().unwrap_or(Err(StoreError::Dropped))

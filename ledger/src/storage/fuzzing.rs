@@ -2,7 +2,7 @@
 
 use super::conformance::ask;
 use super::faulty::Seed;
-use super::file::{FileOptions, FileStorage, OpenError, check_record, seal_record};
+use super::file::{FileOptions, FileStorage, OpenError, check_record_round_trip, mutate_record};
 use super::inspect::inspect_log;
 use super::layer::{Directory, SimDirectory};
 use super::log::{Append, LogStorage, ReadLimits};
@@ -12,7 +12,7 @@ use super::log::{Append, LogStorage, ReadLimits};
 /// # Panics
 /// When it is not, or is read wrongly.
 pub fn record(data: &[u8]) {
-    check_record(data);
+    check_record_round_trip(data);
 }
 
 /// Edits the files of a sound store, and opens it.
@@ -22,7 +22,7 @@ pub fn record(data: &[u8]) {
 /// # Panics
 /// When the store does.
 pub fn recovery(data: &[u8]) {
-    let directory = sound();
+    let directory = build_valid_store();
     let mut names = directory.list().unwrap_or_default();
     names.retain(|name| name != "LOCK");
     for edit in data.chunks_exact(7) {
@@ -41,19 +41,19 @@ pub fn recovery(data: &[u8]) {
                 // Near a record, and with its checksum right: what is in it is read.
                 let generation =
                     bytes.get(12..20).and_then(|eight| eight.try_into().ok()).map_or(0, u64::from_le_bytes);
-                seal_record(&mut bytes, at, generation, usize::from(length) % 64, value);
+                mutate_record(&mut bytes, at, generation, usize::from(length) % 64, value);
             }
         }
         directory.put(name, bytes);
     }
-    look(&directory);
+    exercise_store(&directory);
 }
 
 /// Opens a store whatever it is, and reads all that it says it has.
-fn look(directory: &SimDirectory) {
+fn exercise_store(directory: &SimDirectory) {
     match FileStorage::open_stepped(
         directory.clone(),
-        FileOptions { segment_bytes: SEGMENT, ..FileOptions::default() },
+        FileOptions { segment_bytes: SEGMENT_BYTES, ..FileOptions::default() },
     ) {
         Ok((store, mut stepper, _)) => {
             for info in ask(|done| store.list("g", done)).wait().unwrap_or_default() {
@@ -83,12 +83,12 @@ fn look(directory: &SimDirectory) {
     }
 }
 
-const SEGMENT: u32 = 32 * 1024;
+const SEGMENT_BYTES: u32 = 32 * 1024;
 
 /// A store with two ledgers in several segments.
-fn sound() -> SimDirectory {
+fn build_valid_store() -> SimDirectory {
     let directory = SimDirectory::new();
-    let options = FileOptions { segment_bytes: SEGMENT, ..FileOptions::default() };
+    let options = FileOptions { segment_bytes: SEGMENT_BYTES, ..FileOptions::default() };
     let (store, mut stepper, _) =
         FileStorage::open_stepped(directory.clone(), options).expect("a new directory is not damaged");
     let mut step = |answer: super::conformance::Answer<()>| {

@@ -21,14 +21,14 @@ use super::error::StoreError;
 
 /// The most that may wait.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Bounds {
-    pub(crate) items: usize,
-    pub(crate) weight: usize,
+pub(crate) struct InboxLimits {
+    pub(crate) max_items: usize,
+    pub(crate) max_weight: usize,
 }
 
 #[derive(Debug)]
 pub(crate) struct Inbox<T> {
-    bounds: Bounds,
+    limits: InboxLimits,
     state: Mutex<State<T>>,
 }
 
@@ -38,36 +38,36 @@ struct State<T> {
     /// How many, and how heavy, with those in work.
     count: usize,
     weight: usize,
-    in_work: (usize, usize),
-    sleeper: Option<Thread>,
+    in_progress: (usize, usize),
+    waiter: Option<Thread>,
     /// Whether somebody found it full since the last take.
-    refused: bool,
+    was_full: bool,
     closed: bool,
 }
 
 impl<T> Inbox<T> {
-    pub(crate) fn new(bounds: Bounds) -> Self {
+    pub(crate) fn new(bounds: InboxLimits) -> Self {
         let state = State {
             items: Vec::new(),
             count: 0,
             weight: 0,
-            in_work: (0, 0),
-            sleeper: None,
-            refused: false,
+            in_progress: (0, 0),
+            waiter: None,
+            was_full: false,
             closed: false,
         };
-        Self { bounds, state: Mutex::new(state) }
+        Self { limits: bounds, state: Mutex::new(state) }
     }
 
     /// Puts in, unless it is closed or full; what is alone is never too heavy.
-    pub(crate) fn put(&self, item: T, weight: usize) -> Result<(), (T, StoreError)> {
+    pub(crate) fn try_push(&self, item: T, weight: usize) -> Result<(), (T, StoreError)> {
         let mut state = self.state.lock();
         if state.closed {
             return Err((item, StoreError::Shut));
         }
-        let heavy = state.weight.saturating_add(weight) > self.bounds.weight && state.count > 0;
-        let put = if heavy || state.count >= self.bounds.items {
-            state.refused = true;
+        let heavy = state.weight.saturating_add(weight) > self.limits.max_weight && state.count > 0;
+        let put = if heavy || state.count >= self.limits.max_items {
+            state.was_full = true;
             Err((item, StoreError::Busy))
         } else {
             state.items.push(item);
@@ -75,7 +75,7 @@ impl<T> Inbox<T> {
             state.weight = state.weight.saturating_add(weight);
             Ok(())
         };
-        let sleeper = state.sleeper.take();
+        let sleeper = state.waiter.take();
         drop(state);
         if let Some(sleeper) = sleeper {
             sleeper.unpark();
@@ -87,7 +87,7 @@ impl<T> Inbox<T> {
     pub(crate) fn close(&self) {
         let mut state = self.state.lock();
         state.closed = true;
-        let sleeper = state.sleeper.take();
+        let sleeper = state.waiter.take();
         drop(state);
         if let Some(sleeper) = sleeper {
             sleeper.unpark();
@@ -95,20 +95,20 @@ impl<T> Inbox<T> {
     }
 
     /// Takes all there is into an empty vector; what was taken before is done.
-    pub(crate) fn take_now(&self, into: &mut Vec<T>) {
+    pub(crate) fn try_recv_all(&self, into: &mut Vec<T>) {
         let mut state = self.state.lock();
-        let (count, weight) = state.in_work;
+        let (count, weight) = state.in_progress;
         state.count -= count;
         state.weight -= weight;
-        state.in_work = (state.count, state.weight);
-        state.refused = false;
+        state.in_progress = (state.count, state.weight);
+        state.was_full = false;
         std::mem::swap(&mut state.items, into);
     }
 
     /// Waits for something and takes all there is; whether there may be more. For one thread.
-    pub(crate) fn take(&self, into: &mut Vec<T>) -> bool {
+    pub(crate) fn recv_all(&self, into: &mut Vec<T>) -> bool {
         loop {
-            self.take_now(into);
+            self.try_recv_all(into);
             if !into.is_empty() {
                 return true;
             }
@@ -119,16 +119,16 @@ impl<T> Inbox<T> {
             if state.closed {
                 return false;
             }
-            state.sleeper = Some(thread::current());
+            state.waiter = Some(thread::current());
             drop(state);
             thread::park();
-            self.state.lock().sleeper = None;
+            self.state.lock().waiter = None;
         }
     }
 
     /// Like [`take`](Self::take), but waits at most `timeout` and may take nothing.
-    pub(crate) fn take_within(&self, into: &mut Vec<T>, timeout: Duration) -> bool {
-        self.take_now(into);
+    pub(crate) fn recv_all_timeout(&self, into: &mut Vec<T>, timeout: Duration) -> bool {
+        self.try_recv_all(into);
         self.linger(into, timeout, |taken| !taken.is_empty());
         let state = self.state.lock();
         !(into.is_empty() && state.closed && state.items.is_empty())
@@ -144,16 +144,16 @@ impl<T> Inbox<T> {
             let now = clock.now();
             let mut state = self.state.lock();
             if state.items.is_empty() {
-                if now >= end || state.refused || state.closed || state.count >= self.bounds.items {
+                if now >= end || state.was_full || state.closed || state.count >= self.limits.max_items {
                     return;
                 }
-                state.sleeper = Some(thread::current());
+                state.waiter = Some(thread::current());
                 drop(state);
                 thread::park_timeout(end.since(now));
                 state = self.state.lock();
-                state.sleeper = None;
+                state.waiter = None;
             }
-            state.in_work = (state.count, state.weight);
+            state.in_progress = (state.count, state.weight);
             into.append(&mut state.items);
         }
     }
@@ -169,36 +169,36 @@ mod tests {
 
     #[test]
     fn what_is_in_work_counts_until_the_next_take() {
-        let inbox = Inbox::new(Bounds { items: 3, weight: 10 });
-        inbox.put(1, 100).unwrap();
-        assert_eq!(inbox.put(2, 1), Err((2, StoreError::Busy)), "too heavy together");
+        let inbox = Inbox::new(InboxLimits { max_items: 3, max_weight: 10 });
+        inbox.try_push(1, 100).unwrap();
+        assert_eq!(inbox.try_push(2, 1), Err((2, StoreError::Busy)), "too heavy together");
         let mut taken = Vec::new();
-        assert!(inbox.take(&mut taken));
-        assert_eq!(inbox.put(2, 1), Err((2, StoreError::Busy)), "it is in work");
+        assert!(inbox.recv_all(&mut taken));
+        assert_eq!(inbox.try_push(2, 1), Err((2, StoreError::Busy)), "it is in work");
         taken.clear();
-        inbox.take_now(&mut taken);
+        inbox.try_recv_all(&mut taken);
         assert_eq!(taken, []);
-        (0..3).for_each(|n| inbox.put(n, 1).unwrap());
-        assert_eq!(inbox.put(3, 1), Err((3, StoreError::Busy)), "too many");
+        (0..3).for_each(|n| inbox.try_push(n, 1).unwrap());
+        assert_eq!(inbox.try_push(3, 1), Err((3, StoreError::Busy)), "too many");
         inbox.close();
-        assert_eq!(inbox.put(3, 1), Err((3, StoreError::Shut)));
-        assert!(inbox.take(&mut taken));
+        assert_eq!(inbox.try_push(3, 1), Err((3, StoreError::Shut)));
+        assert!(inbox.recv_all(&mut taken));
         assert_eq!(taken, [0, 1, 2]);
         taken.clear();
-        assert!(!inbox.take(&mut taken));
+        assert!(!inbox.recv_all(&mut taken));
     }
 
     #[test]
     fn who_waits_for_company_waits_no_longer_than_somebody_may_come() {
-        let (bounds, long) = (Bounds { items: 3, weight: 10 }, Duration::from_secs(100_000));
+        let (bounds, long) = (InboxLimits { max_items: 3, max_weight: 10 }, Duration::from_secs(100_000));
         let taken = |put: &[usize], enough: usize, close: bool| {
             let inbox = Arc::new(Inbox::new(bounds));
-            inbox.put(1, 1).unwrap();
+            inbox.try_push(1, 1).unwrap();
             let mut taken = Vec::new();
-            assert!(inbox.take(&mut taken));
+            assert!(inbox.recv_all(&mut taken));
             let (theirs, put) = (Arc::clone(&inbox), put.to_vec());
             let other = thread::spawn(move || {
-                let refused = put.iter().filter(|&&weight| theirs.put(weight, weight).is_err()).count();
+                let refused = put.iter().filter(|&&weight| theirs.try_push(weight, weight).is_err()).count();
                 if close {
                     theirs.close();
                 }
@@ -210,7 +210,7 @@ mod tests {
                 sum >= enough
             });
             let refused = other.join().unwrap();
-            inbox.take_now(&mut Vec::new());
+            inbox.try_recv_all(&mut Vec::new());
             (taken, refused)
         };
         assert_eq!(taken(&[], 1, false), (vec![1], 0), "it is enough at once");
@@ -222,11 +222,11 @@ mod tests {
 
     #[test]
     fn everything_of_many_threads_is_taken_once_in_each_threads_order() {
-        let inbox = Arc::new(Inbox::new(Bounds { items: usize::MAX, weight: usize::MAX }));
+        let inbox = Arc::new(Inbox::new(InboxLimits { max_items: usize::MAX, max_weight: usize::MAX }));
         let threads: Vec<_> = (0..3_u32)
             .map(|thread| {
                 let inbox = Arc::clone(&inbox);
-                thread::spawn(move || (0..2000_u32).for_each(|n| inbox.put((thread, n), 1).unwrap()))
+                thread::spawn(move || (0..2000_u32).for_each(|n| inbox.try_push((thread, n), 1).unwrap()))
             })
             .collect();
         let closer = Arc::clone(&inbox);
@@ -237,7 +237,7 @@ mod tests {
             closer.close();
         });
         let (mut next, mut taken) = ([0; 3], Vec::new());
-        while inbox.take(&mut taken) {
+        while inbox.recv_all(&mut taken) {
             for (thread, n) in taken.drain(..) {
                 assert_eq!(next[thread as usize], n);
                 next[thread as usize] += 1;

@@ -6,7 +6,7 @@ use std::fmt::{self, Write};
 
 pub use self::managed::{CursorReport, ManagedReport};
 use super::error::Damage;
-use super::file::{Cut, FileOptions, FileStorage, OpenError, OpenReport, Tally};
+use super::file::{Cut, FileOptions, FileStorage, LedgerScan, OpenError, OpenReport};
 use super::layer::Directory;
 use super::log::LedgerInfo;
 use super::redb::MetadataReport;
@@ -61,11 +61,11 @@ pub struct LedgerReport {
 impl Inspection {
     /// Returns `true` if nothing is damaged and the metadata matches the log.
     pub fn is_sound(&self) -> bool {
-        self.damages().next().is_none() && self.mismatches.is_empty()
+        self.all_damages().next().is_none() && self.mismatches.is_empty()
     }
 
     /// All damages, those of the metadata, too.
-    fn damages(&self) -> impl Iterator<Item = &Damage> {
+    fn all_damages(&self) -> impl Iterator<Item = &Damage> {
         self.damages.iter().chain(self.metadata.iter().flat_map(|metadata| &metadata.damages))
     }
 
@@ -75,25 +75,31 @@ impl Inspection {
             let LedgerInfo { ledger: number, epoch, last, closed } = ledger.info;
             format!(
                 "{{\"ledger\":{number},\"group\":{},\"epoch\":{epoch},\"last\":{last},\"closed\":{closed},\"entries\":{},\"bytes\":{}}}",
-                text(&ledger.group),
+                json_string(&ledger.group),
                 ledger.entries,
                 ledger.bytes
             )
         });
-        let damages = self.damages().map(|damage| {
+        let damages = self.all_damages().map(|damage| {
             let position = damage.position.map_or(String::new(), |position| {
                 format!("\"ledger\":{},\"entry\":{},", position.ledger, position.entry)
             });
-            let key = damage.key.as_ref().map_or(String::new(), |key| format!("\"key\":{},", text(key)));
+            let key =
+                damage.key.as_ref().map_or(String::new(), |key| format!("\"key\":{},", json_string(key)));
             format!(
                 "{{{position}{key}\"file\":{},\"offset\":{},\"what\":{}}}",
-                text(&damage.file),
+                json_string(&damage.file),
                 damage.offset,
-                text(damage.what)
+                json_string(damage.what)
             )
         });
         let cut = self.cut.as_ref().map_or("null".to_owned(), |cut| {
-            format!("{{\"file\":{},\"offset\":{},\"records\":{}}}", text(&cut.file), cut.offset, cut.records)
+            format!(
+                "{{\"file\":{},\"offset\":{},\"records\":{}}}",
+                json_string(&cut.file),
+                cut.offset,
+                cut.records
+            )
         });
         let metadata = self.metadata.as_ref().map_or("null".to_owned(), |metadata| {
             format!("{{\"values\":{},\"bytes\":{}}}", metadata.values, metadata.bytes)
@@ -103,23 +109,23 @@ impl Inspection {
             self.is_sound(),
             self.segments,
             self.records,
-            join(ledgers),
-            join(self.managed.iter().map(ManagedReport::to_json)),
-            join(self.unlisted.iter().map(i64::to_string)),
-            join(self.mismatches.iter().map(|mismatch| text(mismatch))),
-            join(self.strays.iter().map(|key| text(key))),
-            join(damages)
+            comma_separated(ledgers),
+            comma_separated(self.managed.iter().map(ManagedReport::to_json)),
+            comma_separated(self.unlisted.iter().map(i64::to_string)),
+            comma_separated(self.mismatches.iter().map(|mismatch| json_string(mismatch))),
+            comma_separated(self.strays.iter().map(|key| json_string(key))),
+            comma_separated(damages)
         )
     }
 }
 
 /// What stands between the brackets of an array.
-fn join(items: impl Iterator<Item = String>) -> String {
+fn comma_separated(items: impl Iterator<Item = String>) -> String {
     items.collect::<Vec<_>>().join(",")
 }
 
 /// A string of JSON.
-fn text(text: &str) -> String {
+fn json_string(text: &str) -> String {
     let mut quoted = String::from("\"");
     for letter in text.chars() {
         match letter {
@@ -171,7 +177,7 @@ impl fmt::Display for Inspection {
                 cut.file, cut.offset, cut.records
             )?;
         }
-        for damage in self.damages() {
+        for damage in self.all_damages() {
             writeln!(f, "DAMAGED: {damage}")?;
         }
         for mismatch in &self.mismatches {
@@ -191,10 +197,14 @@ pub fn inspect_log<D: Directory>(directory: D) -> Result<Inspection, OpenError> 
     let OpenReport { cut, damages: others, segments, .. } = report;
     let mut records = store.check_records()?;
     let ledgers = std::mem::take(&mut records.ledgers).into_values();
-    let ledgers =
-        ledgers.map(|Tally { group, info, entries, bytes, .. }| LedgerReport { group, info, entries, bytes });
-    let (ledgers, count, store_id) = (ledgers.collect(), records.count, records.store_id);
-    let mut damages: Vec<_> = records.damages().collect();
+    let ledgers = ledgers.map(|LedgerScan { group, info, entries, bytes, .. }| LedgerReport {
+        group,
+        info,
+        entries,
+        bytes,
+    });
+    let (ledgers, count, store_id) = (ledgers.collect(), records.intact_records, records.store_id);
+    let mut damages: Vec<_> = records.into_damages().collect();
     // Most was found by the records, too.
     let is_known = |other: &Damage| {
         damages.iter().any(|damage| {
@@ -213,6 +223,6 @@ mod tests {
 
     #[test]
     fn text_is_quoted() {
-        assert_eq!(text("a\"b\\c\n\u{1}é"), "\"a\\\"b\\\\c\\u000a\\u0001é\"");
+        assert_eq!(json_string("a\"b\\c\n\u{1}é"), "\"a\\\"b\\\\c\\u000a\\u0001é\"");
     }
 }

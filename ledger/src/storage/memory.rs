@@ -12,8 +12,8 @@ use super::error::StoreError;
 use super::log::{
     Append, Appended, Capabilities, Durability, FenceScope, LedgerInfo, LogStorage, ReadLimits,
 };
-use super::metadata::{Change, MetadataStore, Versioned, check};
-use super::table::{ENTRY_OVERHEAD, Table, Verdict};
+use super::metadata::{Change, MetadataStore, Versioned, validate_changes};
+use super::table::{CloseCheck, ENTRY_OVERHEAD, LedgerTable};
 use crate::position::Position;
 
 /// The largest entry, and the largest batch.
@@ -27,40 +27,40 @@ const MAX_BATCH_BYTES: usize = 16 << 20;
 #[derive(Debug)]
 pub struct MemoryStorage {
     max_bytes: usize,
-    ledgers: Mutex<Ledgers>,
+    state: Mutex<LogState>,
 }
 
 #[derive(Debug, Default)]
-struct Ledgers {
-    table: Table,
-    entries: HashMap<i64, Entries>,
-    bytes: usize,
+struct LogState {
+    table: LedgerTable,
+    entries: HashMap<i64, LedgerEntries>,
+    used_bytes: usize,
 }
 
 /// The entries of a ledger, in the vectors that they came in, each with the index of its first one: nothing moves as there are more.
 #[derive(Debug, Default)]
-struct Entries {
-    parts: Vec<(usize, Vec<Bytes>)>,
+struct LedgerEntries {
+    batches: Vec<(usize, Vec<Bytes>)>,
     len: usize,
 }
 
 /// Up to so many entries that came one after the other share a vector.
-const SHARE: usize = 64;
+const MAX_COALESCED_ENTRIES: usize = 64;
 
-impl Entries {
+impl LedgerEntries {
     fn append(&mut self, mut more: Vec<Bytes>) {
         let first = self.len;
         self.len += more.len();
-        match self.parts.last_mut() {
-            Some((_, last)) if last.len() + more.len() <= SHARE => last.append(&mut more),
-            _ => self.parts.push((first, more)),
+        match self.batches.last_mut() {
+            Some((_, last)) if last.len() + more.len() <= MAX_COALESCED_ENTRIES => last.append(&mut more),
+            _ => self.batches.push((first, more)),
         }
     }
 
     /// Those from this one on.
-    fn from(&self, at: usize) -> impl Iterator<Item = &Bytes> {
-        let part = self.parts.partition_point(|(first, _)| *first <= at).saturating_sub(1);
-        let (here, behind) = self.parts.get(part..).and_then(<[_]>::split_first).unzip();
+    fn iter_from(&self, at: usize) -> impl Iterator<Item = &Bytes> {
+        let part = self.batches.partition_point(|(first, _)| *first <= at).saturating_sub(1);
+        let (here, behind) = self.batches.get(part..).and_then(<[_]>::split_first).unzip();
         let here = here.and_then(|(first, entries)| entries.get(at - first..)).unwrap_or_default();
         here.iter().chain(behind.into_iter().flatten().flat_map(|(_, entries)| entries))
     }
@@ -74,25 +74,25 @@ impl MemoryStorage {
 
     /// Empty; keeps at most so many bytes, with 64 counted for each entry beside its payload.
     pub fn with_max_bytes(max_bytes: usize) -> Self {
-        Self { max_bytes, ledgers: Mutex::default() }
+        Self { max_bytes, state: Mutex::default() }
     }
 
     /// Takes the entries if it keeps them.
     pub(crate) fn append_now(&self, append: &mut Append) -> Result<Appended, StoreError> {
-        let bytes = Table::check_size(append, &self.capabilities())?;
-        let mut ledgers = self.ledgers.lock();
+        let bytes = LedgerTable::check_size(append, &self.capabilities())?;
+        let mut ledgers = self.state.lock();
         let next = ledgers.table.check_append(append)?;
-        if ledgers.bytes.saturating_add(bytes) > self.max_bytes {
+        if ledgers.used_bytes.saturating_add(bytes) > self.max_bytes {
             return Err(StoreError::Full);
         }
-        ledgers.bytes += bytes;
-        ledgers.table.appended(append.ledger, next);
+        ledgers.used_bytes += bytes;
+        ledgers.table.set_next_entry(append.ledger, next);
         ledgers.entries.entry(append.ledger).or_default().append(take(&mut append.entries));
         Ok(Appended { last: next - 1, durability: Durability::Memory })
     }
 
     fn create_now(&self, group: &str, ledger: i64, epoch: u64) -> Result<(), StoreError> {
-        let mut ledgers = self.ledgers.lock();
+        let mut ledgers = self.state.lock();
         ledgers.table.check_create(group, ledger, epoch)?;
         ledgers.table.create(group, ledger, epoch, (0, 0));
         Ok(())
@@ -102,10 +102,10 @@ impl MemoryStorage {
         if limits.entries == 0 {
             return Err(StoreError::Invalid("a read of no entries"));
         }
-        let ledgers = self.ledgers.lock();
+        let ledgers = self.state.lock();
         ledgers.table.row(ledger)?;
         let entries = ledgers.entries.get(&ledger).zip(usize::try_from(first).ok());
-        let mut entries = entries.into_iter().flat_map(|(entries, at)| entries.from(at));
+        let mut entries = entries.into_iter().flat_map(|(entries, at)| entries.iter_from(at));
         let first = entries.next().ok_or(StoreError::NoSuchEntry(Position { ledger, entry: first }))?;
         let mut room = limits.bytes;
         let mut fits = |entry: &&Bytes| match room.checked_sub(entry.len()) {
@@ -120,28 +120,30 @@ impl MemoryStorage {
     }
 
     fn close_now(&self, ledger: i64, epoch: u64) -> Result<i64, StoreError> {
-        let mut ledgers = self.ledgers.lock();
-        let (Verdict::Do(last) | Verdict::Done(last)) = ledgers.table.check_close(ledger, epoch)?;
+        let mut ledgers = self.state.lock();
+        let (CloseCheck::Required(last) | CloseCheck::AlreadyApplied(last)) =
+            ledgers.table.check_close(ledger, epoch)?;
         ledgers.table.close(ledger);
         Ok(last)
     }
 
     fn recover_now(&self, ledger: i64, epoch: u64) -> Result<i64, StoreError> {
-        let mut ledgers = self.ledgers.lock();
-        let (Verdict::Do(last) | Verdict::Done(last)) = ledgers.table.check_recover(ledger, epoch)?;
+        let mut ledgers = self.state.lock();
+        let (CloseCheck::Required(last) | CloseCheck::AlreadyApplied(last)) =
+            ledgers.table.check_recover(ledger, epoch)?;
         ledgers.table.recover(ledger, epoch);
         Ok(last)
     }
 
     fn delete_now(&self, ledger: i64, epoch: u64) -> Result<(), StoreError> {
-        let mut ledgers = self.ledgers.lock();
+        let mut ledgers = self.state.lock();
         ledgers.table.check_delete(ledger, epoch)?;
         ledgers.table.delete(ledger);
         let entries = ledgers.entries.remove(&ledger).unwrap_or_default();
-        ledgers.bytes -= entries.from(0).map(|entry| entry.len() + ENTRY_OVERHEAD).sum::<usize>();
+        ledgers.used_bytes -= entries.iter_from(0).map(|entry| entry.len() + ENTRY_OVERHEAD).sum::<usize>();
         drop(ledgers);
         // Many payloads may go with them: nobody waits for that.
-        drop_all(entries.parts.into_iter().flat_map(|(_, part)| part));
+        drop_all(entries.batches.into_iter().flat_map(|(_, part)| part));
         Ok(())
     }
 }
@@ -172,7 +174,7 @@ impl LogStorage for MemoryStorage {
     }
 
     fn last_confirmed(&self, ledger: i64, done: Done<i64>) {
-        let last = self.ledgers.lock().table.row(ledger).map(|row| row.next - 1);
+        let last = self.state.lock().table.row(ledger).map(|row| row.next_entry - 1);
         done.tell(last);
     }
 
@@ -189,13 +191,13 @@ impl LogStorage for MemoryStorage {
     }
 
     fn list(&self, group: &str, done: Done<Vec<LedgerInfo>>) {
-        let list = self.ledgers.lock().table.list(group);
+        let list = self.state.lock().table.list(group);
         done.tell(Ok(list));
     }
 
     fn payload_bytes(&self, ledger: i64, done: Done<Option<u64>>) {
-        let ledgers = self.ledgers.lock();
-        let entries = ledgers.entries.get(&ledger).into_iter().flat_map(|entries| entries.from(0));
+        let ledgers = self.state.lock();
+        let entries = ledgers.entries.get(&ledger).into_iter().flat_map(|entries| entries.iter_from(0));
         let bytes = ledgers.table.row(ledger).map(|_| Some(entries.map(|entry| entry.len() as u64).sum()));
         drop(ledgers);
         done.tell(bytes);
@@ -205,13 +207,13 @@ impl LogStorage for MemoryStorage {
 /// Keeps small values in memory; every call is answered before it returns.
 #[derive(Debug, Default)]
 pub struct MemoryMetadata {
-    values: Mutex<Values>,
+    state: Mutex<MetadataState>,
 }
 
 #[derive(Debug, Default)]
-struct Values {
+struct MetadataState {
     /// The last version given out.
-    version: u64,
+    last_version: u64,
     values: BTreeMap<String, Versioned>,
 }
 
@@ -223,8 +225,8 @@ impl MemoryMetadata {
 
     /// Makes the changes, and leaves the values there that go.
     fn commit_now(&self, changes: &mut [Change]) -> Result<Vec<Option<u64>>, StoreError> {
-        check(changes)?;
-        let mut values = self.values.lock();
+        validate_changes(changes)?;
+        let mut values = self.state.lock();
         for change in &*changes {
             let found = values.values.get(&change.key).map(|value| value.version);
             if !change.expected.allows(found) {
@@ -234,8 +236,8 @@ impl MemoryMetadata {
         let mut versions = Vec::with_capacity(changes.len());
         for Change { key, value, .. } in changes {
             let gone = if let Some(new) = value.take() {
-                values.version += 1;
-                let version = values.version;
+                values.last_version += 1;
+                let version = values.last_version;
                 versions.push(Some(version));
                 values.values.insert(key.clone(), Versioned { version, value: new })
             } else {
@@ -250,12 +252,12 @@ impl MemoryMetadata {
 
 impl MetadataStore for MemoryMetadata {
     fn get(&self, key: &str, done: Done<Option<Versioned>>) {
-        let value = self.values.lock().values.get(key).cloned();
+        let value = self.state.lock().values.get(key).cloned();
         done.tell(Ok(value));
     }
 
     fn list(&self, prefix: &str, done: Done<Vec<(String, u64)>>) {
-        let values = self.values.lock();
+        let values = self.state.lock();
         let from = values.values.range(prefix.to_owned()..);
         let keys = from.take_while(|(key, _)| key.starts_with(prefix));
         let list = keys.map(|(key, value)| (key.clone(), value.version)).collect();

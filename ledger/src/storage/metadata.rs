@@ -102,7 +102,7 @@ pub struct Change {
 }
 
 /// Whether a commit can be tried at all.
-pub(crate) fn check(changes: &[Change]) -> Result<(), StoreError> {
+pub(crate) fn validate_changes(changes: &[Change]) -> Result<(), StoreError> {
     let mut keys: Vec<_> = changes.iter().map(|change| change.key.as_str()).collect();
     keys.sort_unstable();
     if keys.windows(2).any(|pair| pair[0] == pair[1]) {

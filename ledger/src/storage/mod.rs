@@ -41,7 +41,7 @@ pub use file::Stepper;
 #[cfg(not(any(loom, shuttle)))]
 pub use file::{Cut, FileOptions, FileStorage, OpenError, OpenReport};
 #[cfg(not(any(loom, shuttle)))]
-pub(crate) use file::{Salvage, is_ignored};
+pub(crate) use file::{SalvageReader, is_ignored_file};
 #[cfg(not(any(loom, shuttle)))]
 pub use inspect::{CursorReport, Inspection, LedgerReport, METADATA_FILE, ManagedReport, inspect_log};
 pub use log::{

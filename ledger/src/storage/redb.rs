@@ -32,27 +32,28 @@ use folio_sync::thread::{self, JoinHandle, ThreadId};
 use folio_sync::unwind::{self, drop_all};
 use folio_sync::{Arc, Mutex};
 use format::{
-    KEYS, STORE, VALUES, VERSION, are_keys_intact, begin_write, damage, decode, encode, inspect, key_digest,
-    known_format, prepare,
+    DIGEST_SUM_KEY, LAST_VERSION_KEY, STORE_TABLE, VALUES_TABLE, are_keys_intact, begin_write,
+    check_format_version, create_or_upgrade_tables, decode_value, encode_value, file_damage, inspect,
+    key_digest,
 };
-use headroom::Headroom;
-use overlay::Overlay;
-use problem::{Database, Problem, guard};
+use headroom::HeadroomBackend;
+use overlay::OverlayBackend;
+use problem::{GuardedDatabase, RedbError, catch_redb_panic};
 use redb::{Builder, DatabaseError, ReadOnlyTable, ReadableDatabase, ReadableTable, Table};
 
 use super::done::Done;
 use super::error::{Damage, StoreError};
 use super::file::{OpenError, peek_store_id};
-use super::inbox::{Bounds, Inbox};
+use super::inbox::{Inbox, InboxLimits};
 use super::inspect::METADATA_FILE;
 use super::layer::platform::read_exact_at;
-use super::layer::{Directory, RealDirectory, refuse_others, while_held};
-use super::metadata::{Change, Expected, MetadataStore, Versioned, check};
+use super::layer::{Directory, RealDirectory, reject_non_regular_file, retry_while_locked};
+use super::metadata::{Change, Expected, MetadataStore, Versioned, validate_changes};
 
 pub(crate) use format::value_damage;
 
 /// What is said of a file with nothing in it.
-const NOTHING: &str = "the first start was interrupted, or the file was emptied: there is no data";
+const EMPTY_FILE_MESSAGE: &str = "the first start was interrupted, or the file was emptied: there is no data";
 
 /// How a [`RedbMetadata`] is opened.
 #[derive(Clone, Debug)]
@@ -76,49 +77,49 @@ impl Default for RedbOptions {
 /// Commits are answered on the store's thread, several at once where they wait; reads on the thread that asks. Dropping it finishes what was asked before.
 pub struct RedbMetadata {
     shared: Arc<Shared>,
-    thread: Option<(JoinHandle<()>, ThreadId)>,
+    writer_thread: Option<(JoinHandle<()>, ThreadId)>,
 }
 
 struct Shared {
-    open: Opener,
-    database: Mutex<Opened>,
-    file: String,
-    inbox: Inbox<Commit>,
-    failed: Mutex<Option<StoreError>>,
+    opener: Opener,
+    database: Mutex<DatabaseSlot>,
+    file_name: String,
+    inbox: Inbox<CommitRequest>,
+    failure: Mutex<Option<StoreError>>,
 }
 
 /// The database; none after a failure, until it is needed again.
-struct Opened {
-    database: Option<Arc<Database>>,
+struct DatabaseSlot {
+    database: Option<Arc<GuardedDatabase>>,
     /// How many have failed before.
-    number: u64,
+    generation: u64,
 }
 
 /// Opens the database; tells whether it had to be repaired.
-type Opener = Box<dyn Fn() -> Result<(Database, bool), OpenError> + Send + Sync>;
+type Opener = Box<dyn Fn() -> Result<(GuardedDatabase, bool), OpenError> + Send + Sync>;
 
 #[derive(Debug)]
-struct Commit {
+struct CommitRequest {
     changes: Vec<Change>,
     done: Done<Vec<Option<u64>>>,
 }
 
-impl Commit {
-    fn tell(self, answer: Made) {
+impl CommitRequest {
+    fn complete(self, answer: CommitResult) {
         self.done.tell(answer);
         drop_all(self.changes);
     }
 }
 
 /// The values of the `STORE` table during a transaction.
-struct Totals {
-    version: u64,
-    keys: u64,
+struct TransactionState {
+    last_version: u64,
+    digest_sum: u64,
     has_new_key: bool,
 }
 
 /// What one commit came to.
-type Made = Result<Vec<Option<u64>>, StoreError>;
+type CommitResult = Result<Vec<Option<u64>>, StoreError>;
 
 /// What a check of the whole file found.
 #[derive(Clone, Debug, Default)]
@@ -144,22 +145,25 @@ impl RedbMetadata {
     /// [`OpenError::MetadataMissing`] if `METADATA_FILE` is missing or empty in the folder of a paired log.
     pub fn open(path: impl Into<PathBuf>, options: &RedbOptions) -> Result<Self, OpenError> {
         let path = path.into();
-        let (file, cache_bytes, place) = (name(&path), options.cache_bytes, path.display().to_string());
+        let (file, cache_bytes, place) = (base_name(&path), options.cache_bytes, path.display().to_string());
         let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
         let folder = RealDirectory::new(folder);
         let is_empty = match path.metadata() {
             Ok(found) => {
                 found.is_file()
                     && (found.len() == 0
-                        || File::open(&path).and_then(|file| unmade::is_unmade(&file)).unwrap_or(false))
+                        || File::open(&path)
+                            .and_then(|file| unmade::is_uninitialized(&file))
+                            .unwrap_or(false))
             }
             Err(error) => error.kind() == std::io::ErrorKind::NotFound,
         };
         if is_empty && file == METADATA_FILE && peek_store_id(folder.clone()).is_some() {
             return Err(OpenError::MetadataMissing { path: place });
         }
-        let started = Self::start(file, &folder, options, Box::new(move || open(&path, cache_bytes)));
-        started.map_err(|error| error.at(place))
+        let started =
+            Self::start(file, &folder, options, Box::new(move || open_database(&path, cache_bytes)));
+        started.map_err(|error| error.with_path(place))
     }
 
     fn start(
@@ -174,22 +178,29 @@ impl RedbMetadata {
         let (mut database, repaired) = open()?;
         // The file may be new: redb syncs what is in it, but not its name.
         folder.sync()?;
-        known_format(&mut database, &file)?;
+        check_format_version(&mut database, &file)?;
         if repaired || !are_keys_intact(&database) {
             let report = inspect(&mut database, &file, |_, _| ());
             if !report.damages.is_empty() {
                 return Err(OpenError::Damaged(report.damages));
             }
         }
-        guard(|| prepare(&database)).map_err(|problem| problem.opening(&file))?;
-        let bounds = Bounds { items: options.max_queued, weight: options.max_queued_bytes };
-        let database = Mutex::new(Opened { database: Some(Arc::new(database)), number: 0 });
-        let shared =
-            Arc::new(Shared { open, database, file, inbox: Inbox::new(bounds), failed: Mutex::new(None) });
+        catch_redb_panic(|| create_or_upgrade_tables(&database))
+            .map_err(|problem| problem.into_open_error(&file))?;
+        let bounds = InboxLimits { max_items: options.max_queued, max_weight: options.max_queued_bytes };
+        let database = Mutex::new(DatabaseSlot { database: Some(Arc::new(database)), generation: 0 });
+        let shared = Arc::new(Shared {
+            opener: open,
+            database,
+            file_name: file,
+            inbox: Inbox::new(bounds),
+            failure: Mutex::new(None),
+        });
         let theirs = Arc::clone(&shared);
-        let thread = thread::Builder::new().name("folio-metadata".to_owned()).spawn(move || theirs.run())?;
+        let thread =
+            thread::Builder::new().name("folio-metadata".to_owned()).spawn(move || theirs.run_writer())?;
         let id = thread.thread().id();
-        Ok(Self { shared, thread: Some((thread, id)) })
+        Ok(Self { shared, writer_thread: Some((thread, id)) })
     }
 
     /// Checks a file as a whole: redb's own structure, and every value. Writes nothing.
@@ -203,23 +214,23 @@ impl RedbMetadata {
     /// # Errors
     /// When it is open elsewhere, of another format, or cannot be opened at all.
     pub fn check(path: impl Into<PathBuf>) -> Result<MetadataReport, OpenError> {
-        Self::check_each(path, |_, _| ())
+        Self::check_and_visit(path, |_, _| ())
     }
 
     /// The same; `see` has each value, in the order of their keys, or none if it is damaged.
-    pub(crate) fn check_each(
+    pub(crate) fn check_and_visit(
         path: impl Into<PathBuf>,
         see: impl FnMut(&str, Option<Bytes>),
     ) -> Result<MetadataReport, OpenError> {
         let path = path.into();
-        let here = |error: OpenError| error.at(path.display());
+        let here = |error: OpenError| error.with_path(path.display());
         if !path.exists() {
             return Err(here(OpenError::NotFound { path: String::new() }));
         }
-        refuse_others(&path).map_err(|error| here(error.into()))?;
+        reject_non_regular_file(&path).map_err(|error| here(error.into()))?;
         let is_empty = AtomicBool::new(false);
-        let opened = open_by(&name(&path), RedbOptions::default().cache_bytes, |builder| {
-            let overlay = Overlay::open(&path)?;
+        let opened = open_database_with(&base_name(&path), RedbOptions::default().cache_bytes, |builder| {
+            let overlay = OverlayBackend::open(&path)?;
             // Relaxed: told and read on this thread.
             is_empty.store(overlay.is_empty(), Ordering::Relaxed);
             builder.create_with_backend(overlay)
@@ -227,77 +238,78 @@ impl RedbMetadata {
         let (mut database, _) = opened.map_err(here)?;
         // Relaxed: as above.
         if is_empty.load(Ordering::Relaxed) {
-            let damages = vec![damage(&name(&path), NOTHING)];
+            let damages = vec![file_damage(&base_name(&path), EMPTY_FILE_MESSAGE)];
             return Ok(MetadataReport { damages, ..MetadataReport::default() });
         }
-        known_format(&mut database, &name(&path)).map_err(here)?;
-        Ok(inspect(&mut database, &name(&path), see))
+        check_format_version(&mut database, &base_name(&path)).map_err(here)?;
+        Ok(inspect(&mut database, &base_name(&path), see))
     }
 }
 
-fn name(path: &Path) -> String {
+fn base_name(path: &Path) -> String {
     path.file_name().map_or(String::new(), |name| name.to_string_lossy().into())
 }
 
-fn open(path: &Path, cache_bytes: usize) -> Result<(Database, bool), OpenError> {
-    refuse_others(path)?;
+fn open_database(path: &Path, cache_bytes: usize) -> Result<(GuardedDatabase, bool), OpenError> {
+    reject_non_regular_file(path)?;
     // What else is wrong with the file redb says.
-    drop(unmade::clear(path));
-    let crashed = was_left_open(path).unwrap_or(false);
-    let opened =
-        open_by(&name(path), cache_bytes, |builder| builder.create_with_backend(Headroom::open(path)?));
+    drop(unmade::truncate_if_uninitialized(path));
+    let crashed = needs_recovery(path).unwrap_or(false);
+    let opened = open_database_with(&base_name(path), cache_bytes, |builder| {
+        builder.create_with_backend(HeadroomBackend::open(path)?)
+    });
     opened.map(|(database, repaired)| (database, repaired || crashed))
 }
 
 /// Reads the "recovery required" flag of redb's header. With a recorded allocator state, redb does not report it.
-fn was_left_open(path: &Path) -> std::io::Result<bool> {
+fn needs_recovery(path: &Path) -> std::io::Result<bool> {
     let mut flags = [0];
     read_exact_at(&File::open(path)?, &mut flags, 9)?;
     Ok(flags[0] & 2 != 0)
 }
 
 /// Opens the database by this; whether it had to be repaired.
-fn open_by(
+fn open_database_with(
     file: &str,
     cache_bytes: usize,
     create: impl Fn(&Builder) -> Result<redb::Database, DatabaseError>,
-) -> Result<(Database, bool), OpenError> {
+) -> Result<(GuardedDatabase, bool), OpenError> {
     let repaired = Arc::new(AtomicBool::new(false));
     let tells = Arc::clone(&repaired);
-    let opened = guard(|| {
+    let opened = catch_redb_panic(|| {
         let mut builder = Builder::new();
         builder.set_cache_size(cache_bytes);
         // Relaxed: told and read on this thread.
         builder.set_repair_callback(move |_| tells.store(true, Ordering::Relaxed));
-        let opened = while_held(
+        let opened = retry_while_locked(
             || create(&builder),
             |opened| matches!(opened, Err(DatabaseError::DatabaseAlreadyOpen)),
         );
-        opened.map(Database::new).map_err(Problem::from)
+        opened.map(GuardedDatabase::new).map_err(RedbError::from)
     });
-    let database = opened.map_err(|problem| problem.opening(file))?;
+    let database = opened.map_err(|problem| problem.into_open_error(file))?;
     // Relaxed: as above.
     Ok((database, repaired.load(Ordering::Relaxed)))
 }
 
 impl Shared {
-    fn run(&self) {
+    fn run_writer(&self) {
         let mut commits = Vec::new();
-        while self.inbox.take(&mut commits) {
-            let failed = self.failed.lock().clone();
-            let made = failed.map_or_else(|| self.make(&commits), Err);
+        while self.inbox.recv_all(&mut commits) {
+            let failed = self.failure.lock().clone();
+            let made = failed.map_or_else(|| self.commit_batch(&commits), Err);
             match made {
                 Ok(answers) => {
                     for (commit, answer) in commits.drain(..).zip(answers) {
-                        commit.tell(answer);
+                        commit.complete(answer);
                     }
                 }
                 Err(error) => {
                     if matches!(error, StoreError::Failed(_)) {
-                        *self.failed.lock() = Some(error.clone());
+                        *self.failure.lock() = Some(error.clone());
                     }
                     for commit in commits.drain(..) {
-                        commit.tell(Err(error.clone()));
+                        commit.complete(Err(error.clone()));
                     }
                 }
             }
@@ -305,25 +317,25 @@ impl Shared {
     }
 
     /// The database, opened again if need be, and its number.
-    fn database(&self) -> Result<(Arc<Database>, u64), StoreError> {
+    fn get_or_reopen(&self) -> Result<(Arc<GuardedDatabase>, u64), StoreError> {
         let mut opened = self.database.lock();
-        let number = opened.number;
+        let number = opened.generation;
         if let Some(database) = &opened.database {
             return Ok((Arc::clone(database), number));
         }
         // Whoever has the one before lets go of it without the lock.
-        let (database, _) =
-            (self.open)().map_err(|error| StoreError::ReadFailed(format!("{}: {error}", self.file)))?;
+        let (database, _) = (self.opener)()
+            .map_err(|error| StoreError::ReadFailed(format!("{}: {error}", self.file_name)))?;
         Ok((Arc::clone(opened.database.insert(Arc::new(database))), number))
     }
 
     /// Closes the database of this number, which has failed, as soon as nobody uses it.
-    fn close(&self, number: u64) {
+    fn close_failed(&self, number: u64) {
         let mut opened = self.database.lock();
-        if opened.number != number {
+        if opened.generation != number {
             return;
         }
-        opened.number += 1;
+        opened.generation += 1;
         let failed = opened.database.take();
         drop(opened);
         drop(failed);
@@ -331,45 +343,45 @@ impl Shared {
 
     /// The last version that was given out.
     fn last_version(&self) -> Result<u64, StoreError> {
-        let (database, _) = self.database()?;
-        let found = guard(move || {
-            let found = database.begin_read()?.open_table(STORE)?.get(VERSION)?;
+        let (database, _) = self.get_or_reopen()?;
+        let found = catch_redb_panic(move || {
+            let found = database.begin_read()?.open_table(STORE_TABLE)?.get(LAST_VERSION_KEY)?;
             Ok(found.map_or(0, |version| version.value()))
         });
-        found.map_err(|problem| problem.reading(&self.file))
+        found.map_err(|problem| problem.into_read_error(&self.file_name))
     }
 
     /// Makes all commits in one transaction; what each is answered.
-    fn make(&self, commits: &[Commit]) -> Result<Vec<Made>, StoreError> {
-        let (database, number) = self.database()?;
+    fn commit_batch(&self, commits: &[CommitRequest]) -> Result<Vec<CommitResult>, StoreError> {
+        let (database, number) = self.get_or_reopen()?;
         // The last version, before and after.
         let mut versions = (0, 0);
         let mut has_new_key = false;
-        let made = guard(|| {
+        let made = catch_redb_panic(|| {
             let database = database;
             let write = begin_write(&database)?;
             let mut answers = Vec::with_capacity(commits.len());
             {
-                let mut values = write.open_table(VALUES)?;
-                let mut store = write.open_table(STORE)?;
-                let before = store.get(VERSION)?.map_or(0, |version| version.value());
-                let keys = store.get(KEYS)?.map_or(0, |keys| keys.value());
-                let mut totals = Totals { version: before, keys, has_new_key };
+                let mut values = write.open_table(VALUES_TABLE)?;
+                let mut store = write.open_table(STORE_TABLE)?;
+                let before = store.get(LAST_VERSION_KEY)?.map_or(0, |version| version.value());
+                let keys = store.get(DIGEST_SUM_KEY)?.map_or(0, |keys| keys.value());
+                let mut totals = TransactionState { last_version: before, digest_sum: keys, has_new_key };
                 for commit in commits {
-                    answers.push(self.make_one(&commit.changes, &mut values, &mut totals)?);
+                    answers.push(self.apply_changes(&commit.changes, &mut values, &mut totals)?);
                 }
-                store.insert(VERSION, totals.version)?;
-                store.insert(KEYS, totals.keys)?;
-                (versions, has_new_key) = ((before, totals.version), totals.has_new_key);
+                store.insert(LAST_VERSION_KEY, totals.last_version)?;
+                store.insert(DIGEST_SUM_KEY, totals.digest_sum)?;
+                (versions, has_new_key) = ((before, totals.last_version), totals.has_new_key);
             }
             write.commit()?;
             Ok(answers)
         });
         if made.is_ok() && has_new_key {
-            self.commit_again();
+            self.commit_empty();
         }
         made.map_err(|problem| {
-            self.close(number);
+            self.close_failed(number);
             // A disk may say only in the end that it is full: what is there after all has failed to be synced.
             let is_there = || {
                 let (before, after) = versions;
@@ -377,9 +389,9 @@ impl Shared {
                 let last = (0..10).find_map(|_| self.last_version().ok());
                 last.is_none_or(|last| before < after && last == after)
             };
-            match problem.no_room().filter(|_| !is_there()) {
+            match problem.to_capacity_error().filter(|_| !is_there()) {
                 Some(full) => full,
-                None => StoreError::Failed(problem.in_words(&self.file)),
+                None => StoreError::Failed(problem.write_failure_message(&self.file_name)),
             }
         })
     }
@@ -387,27 +399,27 @@ impl Shared {
     /// Makes redb's previous commit equal to its current one.
     ///
     /// A single header bit without a checksum selects between the two. If it flips, a new cursor must not vanish.
-    fn commit_again(&self) {
-        let Ok((database, number)) = self.database() else { return };
-        if guard(move || Ok(begin_write(&database)?.commit()?)).is_err() {
-            self.close(number);
+    fn commit_empty(&self) {
+        let Ok((database, number)) = self.get_or_reopen() else { return };
+        if catch_redb_panic(move || Ok(begin_write(&database)?.commit()?)).is_err() {
+            self.close_failed(number);
         }
     }
 
-    fn make_one(
+    fn apply_changes(
         &self,
         changes: &[Change],
         values: &mut Table<'_, &'static str, &'static [u8]>,
-        Totals { version, keys, has_new_key }: &mut Totals,
-    ) -> Result<Made, Problem> {
+        TransactionState { last_version: version, digest_sum: keys, has_new_key }: &mut TransactionState,
+    ) -> Result<CommitResult, RedbError> {
         for change in changes {
             let found = match values.get(change.key.as_str())? {
                 None => None,
-                Some(stored) => match decode(&change.key, stored.value()) {
+                Some(stored) => match decode_value(&change.key, stored.value()) {
                     Some(value) => Some(value.version),
                     // Whatever it was, it goes.
                     None if change.expected == Expected::Any => None,
-                    None => return Ok(Err(Problem::Value.reading(&self.file))),
+                    None => return Ok(Err(RedbError::ChecksumMismatch.into_read_error(&self.file_name))),
                 },
             };
             if !change.expected.allows(found) {
@@ -419,7 +431,7 @@ impl Shared {
             // Also for what is deleted: so each change can be seen by it.
             *version += 1;
             if let Some(value) = value {
-                if values.insert(key.as_str(), &encode(key, *version, value)[..])?.is_none() {
+                if values.insert(key.as_str(), &encode_value(key, *version, value)[..])?.is_none() {
                     (*keys, *has_new_key) = (keys.wrapping_add(key_digest(key)), true);
                 }
                 versions.push(Some(*version));
@@ -435,18 +447,18 @@ impl Shared {
 
     fn read<R>(
         &self,
-        read: impl Fn(&ReadOnlyTable<&'static str, &'static [u8]>) -> Result<R, Problem>,
+        read: impl Fn(&ReadOnlyTable<&'static str, &'static [u8]>) -> Result<R, RedbError>,
     ) -> Result<R, StoreError> {
         loop {
-            let (database, number) = self.database()?;
-            let done = guard(|| {
+            let (database, number) = self.get_or_reopen()?;
+            let done = catch_redb_panic(|| {
                 let database = database;
-                read(&database.begin_read()?.open_table(VALUES)?)
+                read(&database.begin_read()?.open_table(VALUES_TABLE)?)
             });
             match done {
                 // What has failed was another call, each time.
-                Err(problem) if problem.is_old() => self.close(number),
-                done => return done.map_err(|problem| problem.reading(&self.file)),
+                Err(problem) if problem.needs_reopen() => self.close_failed(number),
+                done => return done.map_err(|problem| problem.into_read_error(&self.file_name)),
             }
         }
     }
@@ -456,7 +468,7 @@ impl MetadataStore for RedbMetadata {
     fn get(&self, key: &str, done: Done<Option<Versioned>>) {
         let value = self.shared.read(|values| match values.get(key)? {
             None => Ok(None),
-            Some(stored) => decode(key, stored.value()).map(Some).ok_or(Problem::Value),
+            Some(stored) => decode_value(key, stored.value()).map(Some).ok_or(RedbError::ChecksumMismatch),
         });
         done.tell(value);
     }
@@ -478,14 +490,14 @@ impl MetadataStore for RedbMetadata {
     }
 
     fn commit(&self, changes: Vec<Change>, done: Done<Vec<Option<u64>>>) {
-        if let Err(error) = check(&changes) {
-            Commit { changes, done }.tell(Err(error));
+        if let Err(error) = validate_changes(&changes) {
+            CommitRequest { changes, done }.complete(Err(error));
             return;
         }
         let bytes = |change: &Change| change.key.len() + change.value.as_ref().map_or(0, Bytes::len);
         let weight = changes.iter().map(bytes).sum();
-        if let Err((commit, error)) = self.shared.inbox.put(Commit { changes, done }, weight) {
-            commit.tell(Err(error));
+        if let Err((commit, error)) = self.shared.inbox.try_push(CommitRequest { changes, done }, weight) {
+            commit.complete(Err(error));
         }
     }
 }
@@ -493,7 +505,7 @@ impl MetadataStore for RedbMetadata {
 impl Drop for RedbMetadata {
     fn drop(&mut self) {
         self.shared.inbox.close();
-        let Some((thread, id)) = self.thread.take() else { return };
+        let Some((thread, id)) = self.writer_thread.take() else { return };
         // An answer may hold the store and be the last to do so: the thread does not wait for itself.
         if thread::current().id() != id
             && let Err(payload) = thread.join()
@@ -505,6 +517,6 @@ impl Drop for RedbMetadata {
 
 impl fmt::Debug for RedbMetadata {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("RedbMetadata").field("file", &self.shared.file).finish_non_exhaustive()
+        f.debug_struct("RedbMetadata").field("file", &self.shared.file_name).finish_non_exhaustive()
     }
 }

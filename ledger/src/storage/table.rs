@@ -12,32 +12,32 @@ pub(crate) const ENTRY_OVERHEAD: usize = 64;
 
 /// A ledger.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Row {
+pub(crate) struct LedgerRow {
     pub(crate) group: String,
     /// In which it was created.
     pub(crate) epoch: u64,
     /// The number of the next entry.
-    pub(crate) next: i64,
+    pub(crate) next_entry: i64,
     pub(crate) closed: bool,
     /// Where it begins: the store's generation, and an offset there.
-    pub(crate) created: (u64, u64),
+    pub(crate) created_at: (u64, u64),
 }
 
-impl Row {
-    fn last(&self) -> i64 {
-        self.next - 1
+impl LedgerRow {
+    fn last_entry(&self) -> i64 {
+        self.next_entry - 1
     }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Group {
+pub(crate) struct LedgerGroup {
     /// The newest owner's.
     pub(crate) epoch: u64,
     /// Its ledgers, in order; it goes with the last one.
     pub(crate) ledgers: VecDeque<i64>,
 }
 
-impl Group {
+impl LedgerGroup {
     pub(crate) fn add(&mut self, ledger: i64) {
         // Most have no other.
         if self.ledgers.is_empty() {
@@ -49,26 +49,26 @@ impl Group {
 }
 
 /// What a ledger's close, recovery or deletion comes to.
-pub(crate) enum Verdict {
+pub(crate) enum CloseCheck {
     /// It is to be done; the last entry is this.
-    Do(i64),
+    Required(i64),
     /// It is done already; the last entry is this.
-    Done(i64),
+    AlreadyApplied(i64),
 }
 
 /// All ledgers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Table {
-    pub(crate) ledgers: BTreeMap<i64, Row>,
-    pub(crate) groups: BTreeMap<String, Group>,
+pub(crate) struct LedgerTable {
+    pub(crate) ledgers: BTreeMap<i64, LedgerRow>,
+    pub(crate) groups: BTreeMap<String, LedgerGroup>,
     /// How long the names of all groups are.
-    pub(crate) name_bytes: usize,
+    pub(crate) group_name_bytes: usize,
     /// The id shared with the metadata, once the log is paired.
     pub(crate) store_id: Option<u64>,
 }
 
-impl Table {
-    pub(crate) fn row(&self, ledger: i64) -> Result<&Row, StoreError> {
+impl LedgerTable {
+    pub(crate) fn row(&self, ledger: i64) -> Result<&LedgerRow, StoreError> {
         self.ledgers.get(&ledger).ok_or(StoreError::NoSuchLedger(ledger))
     }
 
@@ -77,7 +77,7 @@ impl Table {
     }
 
     /// The ledger, unless its owner of this epoch has been replaced.
-    fn owned(&self, ledger: i64, epoch: u64) -> Result<&Row, StoreError> {
+    fn unfenced_row(&self, ledger: i64, epoch: u64) -> Result<&LedgerRow, StoreError> {
         let row = self.row(ledger)?;
         match self.group_epoch(&row.group) {
             newest if newest > epoch => Err(StoreError::Fenced { epoch: newest }),
@@ -121,59 +121,60 @@ impl Table {
 
     /// Whether a batch follows; the number of the entry after it.
     pub(crate) fn check_append(&self, append: &Append) -> Result<i64, StoreError> {
-        let row = self.owned(append.ledger, append.epoch)?;
+        let row = self.unfenced_row(append.ledger, append.epoch)?;
         if row.closed {
-            return Err(StoreError::LedgerClosed { last: row.last() });
+            return Err(StoreError::LedgerClosed { last: row.last_entry() });
         }
         if append.epoch != row.epoch {
             return Err(StoreError::Invalid("the ledger was created in another epoch"));
         }
-        if append.first != row.next {
-            return Err(StoreError::OutOfOrder { expected: row.next });
+        if append.first != row.next_entry {
+            return Err(StoreError::OutOfOrder { expected: row.next_entry });
         }
         i64::try_from(append.entries.len())
             .ok()
-            .and_then(|count| row.next.checked_add(count))
+            .and_then(|count| row.next_entry.checked_add(count))
             .ok_or(StoreError::Invalid("a ledger has too many entries"))
     }
 
-    pub(crate) fn check_close(&self, ledger: i64, epoch: u64) -> Result<Verdict, StoreError> {
-        let row = self.owned(ledger, epoch)?;
+    pub(crate) fn check_close(&self, ledger: i64, epoch: u64) -> Result<CloseCheck, StoreError> {
+        let row = self.unfenced_row(ledger, epoch)?;
         if row.closed {
-            return Ok(Verdict::Done(row.last()));
+            return Ok(CloseCheck::AlreadyApplied(row.last_entry()));
         }
         if epoch != row.epoch {
             return Err(StoreError::Invalid("a ledger of an earlier epoch is recovered, not closed"));
         }
-        Ok(Verdict::Do(row.last()))
+        Ok(CloseCheck::Required(row.last_entry()))
     }
 
-    pub(crate) fn check_recover(&self, ledger: i64, epoch: u64) -> Result<Verdict, StoreError> {
-        let row = self.owned(ledger, epoch)?;
+    pub(crate) fn check_recover(&self, ledger: i64, epoch: u64) -> Result<CloseCheck, StoreError> {
+        let row = self.unfenced_row(ledger, epoch)?;
         if row.closed && self.group_epoch(&row.group) == epoch {
-            return Ok(Verdict::Done(row.last()));
+            return Ok(CloseCheck::AlreadyApplied(row.last_entry()));
         }
-        Ok(Verdict::Do(row.last()))
+        Ok(CloseCheck::Required(row.last_entry()))
     }
 
     pub(crate) fn check_delete(&self, ledger: i64, epoch: u64) -> Result<(), StoreError> {
-        self.owned(ledger, epoch).map(|_| ())
+        self.unfenced_row(ledger, epoch).map(|_| ())
     }
 
     pub(crate) fn create(&mut self, group: &str, ledger: i64, epoch: u64, created: (u64, u64)) {
         if !self.groups.contains_key(group) {
-            self.name_bytes += group.len();
+            self.group_name_bytes += group.len();
         }
         let group = group.to_owned();
         let of = self.groups.entry(group.clone()).or_default();
         of.epoch = of.epoch.max(epoch);
         of.add(ledger);
-        self.ledgers.insert(ledger, Row { group, epoch, next: 0, closed: false, created });
+        self.ledgers
+            .insert(ledger, LedgerRow { group, epoch, next_entry: 0, closed: false, created_at: created });
     }
 
-    pub(crate) fn appended(&mut self, ledger: i64, next: i64) {
+    pub(crate) fn set_next_entry(&mut self, ledger: i64, next: i64) {
         if let Some(row) = self.ledgers.get_mut(&ledger) {
-            row.next = next;
+            row.next_entry = next;
         }
     }
 
@@ -199,7 +200,7 @@ impl Table {
                 group.ledgers.remove(at);
             }
             if group.ledgers.is_empty() {
-                self.name_bytes -= row.group.len();
+                self.group_name_bytes -= row.group.len();
                 self.groups.remove(&row.group);
             }
         }
@@ -208,6 +209,6 @@ impl Table {
     pub(crate) fn list(&self, group: &str) -> Vec<LedgerInfo> {
         let of_group = self.groups.get(group).into_iter().flat_map(|group| &group.ledgers);
         let rows = of_group.filter_map(|ledger| Some((*ledger, self.ledgers.get(ledger)?)));
-        rows.map(|(ledger, row)| LedgerInfo::new(ledger, row.epoch, row.last(), row.closed)).collect()
+        rows.map(|(ledger, row)| LedgerInfo::new(ledger, row.epoch, row.last_entry(), row.closed)).collect()
     }
 }

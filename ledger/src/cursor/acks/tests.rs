@@ -7,9 +7,9 @@ use proptest::prelude::*;
 use super::*;
 
 /// Ledgers of 100 entries each, the last one open.
-fn segment(offset: i64) -> Segment {
+fn segment(offset: i64) -> LedgerSpan {
     let at = offset / 100;
-    if at < 9 { Segment::closed(3 + 2 * at, at * 100, 100, 0, 1) } else { Segment::open(21, 900) }
+    if at < 9 { LedgerSpan::closed(3 + 2 * at, at * 100, 100, 0, 1) } else { LedgerSpan::open(21, 900) }
 }
 
 /// The same by a set of all that is deleted.
@@ -54,7 +54,7 @@ proptest! {
             let before = plain.first_left();
             match step {
                 Step::One(offset) => {
-                    prop_assert_eq!(acks.delete(offset, &segment(offset)), plain.deleted.insert(offset));
+                    prop_assert_eq!(acks.ack(offset, &segment(offset)), plain.deleted.insert(offset));
                 }
                 Step::Run(first, count) => {
                     let mut first_of = first;
@@ -63,77 +63,77 @@ proptest! {
                         let end = segment(first_of).end().min(first + count);
                         let fresh = (first_of..end).filter(|&offset| plain.deleted.insert(offset)).count();
                         let run = usize::try_from(end - first_of).unwrap();
-                        prop_assert_eq!(acks.delete_run(first_of, run, &segment(first_of)), fresh as u64);
+                        prop_assert_eq!(acks.ack_range(first_of, run, &segment(first_of)), fresh as u64);
                         first_of = end;
                     }
                 }
                 Step::Before(end) => {
                     let fresh = (0..end).filter(|&offset| plain.deleted.insert(offset)).count();
-                    prop_assert_eq!(acks.delete_before(end), fresh as u64);
+                    prop_assert_eq!(acks.ack_before(end), fresh as u64);
                 }
                 Step::Part(offset, left) => {
-                    let was = acks.left_of(offset).map_or(u64::MAX, |left| left[0]);
+                    let was = acks.ack_set(offset).map_or(u64::MAX, |left| left[0]);
                     let is_last = was & left == 0 && !plain.deleted.contains(&offset);
-                    prop_assert_eq!(acks.delete_part(offset, &[left], &segment(offset)), is_last);
+                    prop_assert_eq!(acks.ack_batch_indexes(offset, &[left], &segment(offset)), is_last);
                     if is_last {
                         plain.deleted.insert(offset);
                     }
                 }
             }
             let first_left = plain.first_left();
-            prop_assert_eq!(acks.first_left(), first_left);
+            prop_assert_eq!(acks.first_unacked(), first_left);
             prop_assert!(before <= first_left, "the mark went back");
-            prop_assert_eq!(acks.ahead(), plain.deleted.range(first_left..).count() as u64);
+            prop_assert_eq!(acks.individual_count(), plain.deleted.range(first_left..).count() as u64);
             let end = plain.deleted.last().map_or(0, |last| last + 1);
-            prop_assert!(acks.end() >= end, "{} is behind {}", end, acks.end());
-            prop_assert!(acks.chunks().all(|chunk| !chunk.deleted.is_empty()), "nothing is kept of a ledger without deleted entries");
-            prop_assert!(acks.parts().all(|part| *part.left != [0]));
+            prop_assert!(acks.acked_end() >= end, "{} is behind {}", end, acks.acked_end());
+            prop_assert!(acks.chunks().all(|chunk| !chunk.acked.is_empty()), "nothing is kept of a ledger without deleted entries");
+            prop_assert!(acks.batch_acks().all(|part| *part.ack_set != [0]));
         }
         let left: Vec<_> = (0..1_500).filter(|offset| !plain.deleted.contains(offset)).collect();
         for offset in 0..1_400 {
-            prop_assert_eq!(acks.is_deleted(offset), plain.deleted.contains(&offset));
+            prop_assert_eq!(acks.is_acked(offset), plain.deleted.contains(&offset));
             let next = left.partition_point(|&left| left < offset);
-            prop_assert_eq!(acks.next_left(offset), left[next]);
-            let is_left: Vec<_> = (offset..offset + 130).map(|offset| !acks.is_deleted(offset)).collect();
-            prop_assert_eq!(acks.left_in(offset, 130), is_left);
+            prop_assert_eq!(acks.next_unacked(offset), left[next]);
+            let is_left: Vec<_> = (offset..offset + 130).map(|offset| !acks.is_acked(offset)).collect();
+            prop_assert_eq!(acks.unacked_mask(offset, 130), is_left);
             for count in [0, 1, 7] {
                 let last = (next + count).checked_sub(1).filter(|_| count > 0).map(|last| left[last]);
-                let after = acks.after_left(offset, count as u64);
+                let after = acks.offset_after_unacked(offset, count as u64);
                 // Deleted entries behind the last one may be passed, too.
-                let least = last.map_or(offset.max(acks.first_left()), |last| last + 1);
+                let least = last.map_or(offset.max(acks.first_unacked()), |last| last + 1);
                 prop_assert!(least <= after && after <= left[next + count], "{} after {}: {}", count, offset, after);
             }
         }
-        let mut again = Acks::new(acks.first_left());
+        let mut again = Acks::new(acks.first_unacked());
         for chunk in acks.chunks() {
-            again.restore(&segment(chunk.base), 1_150, chunk.high, chunk.deleted.clone().as_bitmap().clone());
+            again.restore(&segment(chunk.base), 1_150, chunk.high_bits, chunk.acked.clone().flush_to_bitmap().clone());
         }
         for offset in 0..1_400 {
-            let is_kept = offset < acks.first_left() || offset < 1_150;
-            prop_assert_eq!(again.is_deleted(offset), is_kept && acks.is_deleted(offset));
+            let is_kept = offset < acks.first_unacked() || offset < 1_150;
+            prop_assert_eq!(again.is_acked(offset), is_kept && acks.is_acked(offset));
         }
-        let ahead = (again.first_left()..1_400).filter(|&offset| again.is_deleted(offset)).count();
-        prop_assert_eq!(again.ahead(), ahead as u64);
+        let ahead = (again.first_unacked()..1_400).filter(|&offset| again.is_acked(offset)).count();
+        prop_assert_eq!(again.individual_count(), ahead as u64);
     }
 }
 
 #[test]
 fn entries_beyond_four_billion_are_as_others() {
-    let segment = Segment::open(1, 10);
+    let segment = LedgerSpan::open(1, 10);
     let far = 10 + (5_i64 << 32);
     let mut acks = Acks::new(10);
     for offset in [far, far - 1, far + 1] {
-        assert!(acks.delete(offset, &segment) && !acks.delete(offset, &segment));
+        assert!(acks.ack(offset, &segment) && !acks.ack(offset, &segment));
     }
-    assert_eq!((acks.ahead(), acks.chunks().len()), (3, 2));
-    assert_eq!(acks.next_left(far - 1), far + 2);
-    assert_eq!(acks.delete_before(far - 1), (far - 11).cast_unsigned());
-    assert_eq!((acks.first_left(), acks.ahead(), acks.chunks().len()), (far + 2, 0, 0));
+    assert_eq!((acks.individual_count(), acks.chunks().len()), (3, 2));
+    assert_eq!(acks.next_unacked(far - 1), far + 2);
+    assert_eq!(acks.ack_before(far - 1), (far - 11).cast_unsigned());
+    assert_eq!((acks.first_unacked(), acks.individual_count(), acks.chunks().len()), (far + 2, 0, 0));
 }
 
 #[test]
 fn run_just_after_the_first_unacked_entry_leaves_it_unacked() {
     let mut acks = Acks::new(10);
-    assert_eq!(acks.delete_run(11, 3, &segment(11)), 3);
-    assert_eq!((acks.first_left(), acks.next_left(11)), (10, 14));
+    assert_eq!(acks.ack_range(11, 3, &segment(11)), 3);
+    assert_eq!((acks.first_unacked(), acks.next_unacked(11)), (10, 14));
 }

@@ -3,12 +3,12 @@
 use folio_sync::Arc;
 
 use super::*;
-use crate::managed::Segment;
+use crate::managed::LedgerSpan;
 
 /// Ledgers 3 and 5 of 100,000 entries each, and 9, which is open.
-fn segments() -> Segments {
-    let closed = |ledger, base| Segment::closed(ledger, base, 100_000, 1, 1);
-    Segments::new([closed(3, 0), closed(5, 100_000), Segment::open(9, 200_000)].map(Arc::new))
+fn segments() -> LedgerSpans {
+    let closed = |ledger, base| LedgerSpan::closed(ledger, base, 100_000, 1, 1);
+    LedgerSpans::new([closed(3, 0), closed(5, 100_000), LedgerSpan::open(9, 200_000)].map(Arc::new))
 }
 
 const END: i64 = 300_000;
@@ -16,17 +16,17 @@ const END: i64 = 300_000;
 fn acks(first: i64, deleted: impl IntoIterator<Item = i64>) -> Acks {
     let (mut acks, segments) = (Acks::new(first), segments());
     for offset in deleted {
-        acks.delete(offset, segments.of(offset));
+        acks.ack(offset, segments.span_at(offset));
     }
     acks
 }
 
-fn head() -> Head {
+fn head() -> CursorHead {
     let properties = |name: &str| Properties::from([(name.to_owned(), "ä".repeat(100))]);
-    Head {
+    CursorHead {
         epoch: 70_000,
-        change: 12,
-        first_left: (3, 17),
+        revision: 12,
+        first_unacked: (3, 17),
         properties: properties("its"),
         mark_properties: properties("the mark's"),
         pieces: 0,
@@ -34,28 +34,31 @@ fn head() -> Head {
 }
 
 /// What is read of these changes: the head, and what is deleted behind the mark.
-fn read(changes: &[Change]) -> (Head, Vec<u8>) {
+fn read(changes: &[Change]) -> (CursorHead, Vec<u8>) {
     let value = |change: &Change| change.value.clone().expect("it is written");
     let first = value(&changes[0]);
-    let (head, inside) = Head::decode(&first).expect("it is whole");
+    let (head, inside) = CursorHead::decode(&first).expect("it is whole");
     let pieces = changes[1..=head.pieces].iter().flat_map(value);
     (head.clone(), inside.iter().copied().chain(pieces).collect())
 }
 
 #[track_caller]
 fn comes_back(acks: &Acks, offsets: std::ops::Range<i64>) {
-    let (deleted, left_out) = encode_deleted(acks.clone(), usize::MAX);
+    let (deleted, left_out) = encode_acks(acks.clone(), usize::MAX);
     assert_eq!(left_out, 0);
     let mut head = head();
-    let changes = head.changes((7, "c"), Expected::Absent, &deleted, 0);
+    let changes = head.build_changes((7, "c"), Expected::Absent, &deleted, 0);
     let (again, deleted) = read(&changes);
     assert_eq!(again, head);
-    let mut restored = Acks::new(acks.first_left());
-    assert!(restore_deleted(&mut restored, &segments(), END, &deleted));
-    assert_eq!((restored.first_left(), restored.ahead()), (acks.first_left(), acks.ahead()));
+    let mut restored = Acks::new(acks.first_unacked());
+    assert!(restore_acks(&mut restored, &segments(), END, &deleted));
+    assert_eq!(
+        (restored.first_unacked(), restored.individual_count()),
+        (acks.first_unacked(), acks.individual_count())
+    );
     for offset in offsets {
-        assert_eq!(restored.is_deleted(offset), acks.is_deleted(offset), "{offset}");
-        assert_eq!(restored.left_of(offset), acks.left_of(offset), "{offset}");
+        assert_eq!(restored.is_acked(offset), acks.is_acked(offset), "{offset}");
+        assert_eq!(restored.ack_set(offset), acks.ack_set(offset), "{offset}");
     }
 }
 
@@ -67,7 +70,7 @@ fn what_was_written_is_read() {
     comes_back(&acks(17, 20..250_000), 0..250_100);
     let mut parts = acks(0, [100_001]);
     for (offset, left) in [(100_000, vec![5]), (7, vec![0, 1 << 63]), (200_003, vec![1])] {
-        assert!(!parts.delete_part(offset, &left, segments().of(offset)));
+        assert!(!parts.ack_batch_indexes(offset, &left, segments().span_at(offset)));
     }
     comes_back(&parts, 0..200_010);
 }
@@ -75,27 +78,27 @@ fn what_was_written_is_read() {
 #[test]
 fn keys_are_read_as_they_are_written() {
     for name in ["c", "a/b", "ä/0001/"] {
-        assert_eq!(parse_key(&key_of(0xabc, name, 17)), Some((0xabc, 17, name)));
-        assert!(key_of(u64::MAX, name, MOST_PIECES).starts_with(&keys_of(u64::MAX)));
+        assert_eq!(parse_cursor_key(&cursor_key(0xabc, name, 17)), Some((0xabc, 17, name)));
+        assert!(cursor_key(u64::MAX, name, MAX_PIECES).starts_with(&cursor_key_prefix(u64::MAX)));
     }
-    assert_eq!(parse_key("ledgers/a"), None);
+    assert_eq!(parse_cursor_key("ledgers/a"), None);
 }
 
 /// bug 57: what does not fit into one value goes on in others, which go when they are not needed any more.
 #[test]
 fn large_states_have_pieces() {
     let every_second = acks(0, (1..299_999).step_by(2).filter(|n| n % 1_000 != 1));
-    let (deleted, _) = encode_deleted(every_second, usize::MAX);
+    let (deleted, _) = encode_acks(every_second, usize::MAX);
     let long: Vec<u8> = deleted.iter().copied().cycle().take(200_000).collect();
     let mut head = head();
-    let changes = head.changes((7, "c"), Expected::Version(3), &long.clone().into(), 9);
+    let changes = head.build_changes((7, "c"), Expected::Version(3), &long.clone().into(), 9);
     assert_eq!((head.pieces, changes.len()), (3, 10));
     assert!(
         changes.iter().all(|change| change.value.as_ref().is_none_or(|value| value.len() <= MAX_VALUE_BYTES))
     );
     assert!(changes[4..].iter().all(|change| change.value.is_none()));
     assert_eq!(read(&changes).1, long);
-    let keys: Vec<_> = changes.iter().map(|change| parse_key(&change.key)).collect();
+    let keys: Vec<_> = changes.iter().map(|change| parse_cursor_key(&change.key)).collect();
     assert_eq!(keys, (0..10).map(|piece| Some((7, piece, "c"))).collect::<Vec<_>>());
 }
 
@@ -104,13 +107,13 @@ fn large_states_have_pieces() {
 fn what_there_is_no_room_for_is_counted() {
     let all = acks(0, (1..250_000).step_by(2));
     for most in [0, 100, 5_000, 20_000] {
-        let (deleted, left_out) = encode_deleted(all.clone(), most);
+        let (deleted, left_out) = encode_acks(all.clone(), most);
         assert!(deleted.len() <= most.max(2), "{} bytes", deleted.len());
         let mut restored = Acks::new(0);
-        assert!(restore_deleted(&mut restored, &segments(), END, &deleted));
-        assert_eq!(restored.ahead() + left_out, all.ahead());
+        assert!(restore_acks(&mut restored, &segments(), END, &deleted));
+        assert_eq!(restored.individual_count() + left_out, all.individual_count());
         assert!(
-            (0..250_000).all(|offset| all.is_deleted(offset) || !restored.is_deleted(offset)),
+            (0..250_000).all(|offset| all.is_acked(offset) || !restored.is_acked(offset)),
             "never more than was"
         );
     }
@@ -120,13 +123,13 @@ fn what_there_is_no_room_for_is_counted() {
 #[test]
 fn what_is_damaged_is_no_panic() {
     let mut some = acks(0, (1..400).filter(|n| n % 7 != 0));
-    some.delete_part(0, &[6], segments().of(0));
-    let (deleted, _) = encode_deleted(some, usize::MAX);
-    let changes = head().changes((7, "c"), Expected::Any, &deleted, 0);
+    some.ack_batch_indexes(0, &[6], segments().span_at(0));
+    let (deleted, _) = encode_acks(some, usize::MAX);
+    let changes = head().build_changes((7, "c"), Expected::Any, &deleted, 0);
     let value = changes[0].value.clone().expect("it is written").to_vec();
     let restores = |value: &[u8]| {
-        let Some((_, deleted)) = Head::decode(value) else { return false };
-        restore_deleted(&mut Acks::new(0), &segments(), END, deleted)
+        let Some((_, deleted)) = CursorHead::decode(value) else { return false };
+        restore_acks(&mut Acks::new(0), &segments(), END, deleted)
     };
     assert!(restores(&value));
     let whole = value.len() - deleted.len();
@@ -142,10 +145,10 @@ fn what_is_damaged_is_no_panic() {
 
 #[test]
 fn acks_of_a_trimmed_ledger_are_not_applied_to_the_next() {
-    let (stored, _) = encode_deleted(acks(0, [7, 100_009]), usize::MAX);
-    let trimmed = Segments::new([Arc::new(Segment::open(5, 100_000))]);
+    let (stored, _) = encode_acks(acks(0, [7, 100_009]), usize::MAX);
+    let trimmed = LedgerSpans::new([Arc::new(LedgerSpan::open(5, 100_000))]);
     let mut restored = Acks::new(100_000);
-    assert!(restore_deleted(&mut restored, &trimmed, END, &stored));
-    let acked: Vec<_> = (100_000..100_020).filter(|&offset| restored.is_deleted(offset)).collect();
+    assert!(restore_acks(&mut restored, &trimmed, END, &stored));
+    let acked: Vec<_> = (100_000..100_020).filter(|&offset| restored.is_acked(offset)).collect();
     assert_eq!(acked, [100_009]);
 }

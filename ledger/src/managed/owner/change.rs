@@ -2,20 +2,20 @@
 
 use folio_turn::Turn;
 
-use super::Owner;
-use super::cursors::CursorChange;
+use super::LedgerWriter;
+use super::cursors::CursorOp;
 use super::delete::collect_garbage;
 use crate::done::Done;
 use crate::error::LedgerError;
-use crate::managed::list::Listed;
-use crate::managed::record::{Properties, Record};
+use crate::managed::list::ListedLedger;
+use crate::managed::record::{LedgerRecord, Properties};
 use crate::storage;
 
 /// What is to be changed.
-pub(super) enum Change {
+pub(super) enum MetadataOp {
     /// There is a new ledger.
     Roll {
-        asked: u64,
+        request_id: u64,
         ledger: i64,
     },
     /// The first ledgers go.
@@ -24,7 +24,7 @@ pub(super) enum Change {
     /// Rescued entries become subject to trimming.
     ReleaseRescued(Done<(), LedgerError>),
     /// There is another durable cursor, or one less.
-    Cursor(CursorChange),
+    Cursor(CursorOp),
     /// There is an end.
     Terminate,
     /// The last ledger is closed, until this is opened again.
@@ -33,7 +33,7 @@ pub(super) enum Change {
     Delete,
 }
 
-impl<T: Send + 'static> Owner<T> {
+impl<T: Send + 'static> LedgerWriter<T> {
     /// Changes the properties.
     pub(crate) fn set_properties(
         &mut self,
@@ -41,60 +41,68 @@ impl<T: Send + 'static> Owner<T> {
         properties: Properties,
         done: Done<(), LedgerError>,
     ) {
-        if self.takes_changes() {
-            self.change(turn, Change::Properties(properties, done));
+        if self.accepts_changes() {
+            self.enqueue_metadata_op(turn, MetadataOp::Properties(properties, done));
         } else {
-            done.tell(Err(self.ended()));
+            done.tell(Err(self.rejection_error()));
         }
     }
 
     /// Returns the record after a change and the page changes to commit with it, or `None` if nothing changes.
-    pub(super) fn record_after(
+    pub(super) fn prepare_record(
         &mut self,
         turn: &Turn<Self>,
-        change: &Change,
-    ) -> Option<(Record, Vec<storage::Change>)> {
-        collect_garbage(&self.core, &mut self.register.record.garbage);
-        let mut record = Record { change: self.register.tried, ..self.register.record.clone() };
+        change: &MetadataOp,
+    ) -> Option<(LedgerRecord, Vec<storage::Change>)> {
+        collect_garbage(&self.core, &mut self.metadata_writer.record.garbage);
+        let mut record = LedgerRecord {
+            revision: self.metadata_writer.attempted_revision,
+            ..self.metadata_writer.record.clone()
+        };
         let mut pages = record.ledgers.delete_trimmed_pages(record.id);
         match change {
-            Change::Roll { ledger, .. } => {
-                self.close_last(&mut record);
+            MetadataOp::Roll { ledger, .. } => {
+                self.mark_last_closed(&mut record);
                 record.discard_empty_last();
-                record.ledgers.tail.push(Listed { ledger: *ledger, entries: 0, bytes: 0, closed_at: 0 });
+                record.ledgers.tail.push(ListedLedger {
+                    ledger: *ledger,
+                    entries: 0,
+                    bytes: 0,
+                    closed_at: 0,
+                });
             }
-            Change::Trim => {
-                let count = self.plan_trim(turn)?;
+            MetadataOp::Trim => {
+                let count = self.begin_trim(turn)?;
                 record.garbage.extend(record.ledgers.iter().take(count).map(|listed| listed.ledger));
                 record.ledgers.trim(count);
             }
-            Change::Properties(properties, _) => record.properties.clone_from(properties),
-            Change::ReleaseRescued(_) => record.rescued = None,
+            MetadataOp::Properties(properties, _) => record.properties.clone_from(properties),
+            MetadataOp::ReleaseRescued(_) => record.rescued = None,
             // The record is written even if it is unchanged, so that a fenced owner cannot change cursors.
-            Change::Cursor(change) => self.update_rescued_consumers(&mut record, change),
-            Change::Terminate => {
-                self.close_last(&mut record);
+            MetadataOp::Cursor(change) => self.update_rescued_consumers(&mut record, change),
+            MetadataOp::Terminate => {
+                self.mark_last_closed(&mut record);
                 if record.ledgers.iter().nth(1).is_some() {
                     record.discard_empty_last();
                 }
                 record.terminated = Some(self.core.last_confirmed());
             }
-            Change::Close => {
-                self.close_last(&mut record);
+            MetadataOp::Close => {
+                self.mark_last_closed(&mut record);
                 record.discard_empty_last();
             }
-            Change::Delete => record.is_deleted = true,
+            MetadataOp::Delete => record.is_deleted = true,
         }
         pages.extend(record.seal_pages());
         Some((record, pages))
     }
 
     /// Lists the open ledger as closed after its last confirmed entry.
-    fn close_last(&self, record: &mut Record) {
+    fn mark_last_closed(&self, record: &mut LedgerRecord) {
         if let Some(last) = record.ledgers.tail.last_mut().filter(|last| last.closed_at == 0) {
-            let segment = &self.rolling.segment;
+            let segment = &self.rollover.span;
             (last.entries, last.bytes) = (self.confirmed - segment.base, segment.bytes());
-            last.closed_at = self.register.written_at;
+            last.closed_at = self.metadata_writer.written_at;
         }
     }
 }

@@ -12,69 +12,69 @@ use folio_sync::timers::TimerId;
 use folio_sync::unwind::contained;
 use folio_turn::Turn;
 
-use super::Owner;
-use super::change::Change;
+use super::LedgerWriter;
+use super::change::MetadataOp;
 use super::delete::delete_ledger;
 use crate::error::LedgerError;
-use crate::managed::key_of;
-use crate::managed::record::Record;
+use crate::managed::record::LedgerRecord;
+use crate::managed::record_key;
 use crate::managed::state::LedgerState;
 use crate::storage::{self, Expected, StoreError, Versioned};
 
 /// A change that is being written.
-struct Writing {
-    asked: u64,
-    change: Change,
+struct InFlightCommit {
+    request_id: u64,
+    op: MetadataOp,
     /// What it makes of the value.
-    record: Record,
+    record: LedgerRecord,
     /// The changes to the pages of the ledger list.
     pages: Vec<storage::Change>,
     /// How often it was tried.
-    tries: u32,
+    attempts: u32,
     /// Why it is not known whether it is written.
-    unsure: Option<StoreError>,
+    ambiguous_error: Option<StoreError>,
     /// The version of what is written beside, if it is known.
-    beside: Option<u64>,
+    cursor_version: Option<u64>,
 }
 
 /// How often one change is tried when what is found is not what had been written last.
-const MOST_TRIES: u32 = 5;
+const MAX_ATTEMPTS: u32 = 5;
 
 /// Why a change is not written, and whether it never will be.
-pub(super) struct NotWritten {
+pub(super) struct CommitFailure {
     error: StoreError,
-    pub(super) is_certain: bool,
+    pub(super) is_definite: bool,
 }
 
 /// What is written, and what is to be.
-pub(super) struct Register {
+pub(super) struct MetadataWriter {
     /// What the store has, as far as is known.
-    pub(super) record: Record,
+    pub(super) record: LedgerRecord,
     /// None while it is not known.
     version: Option<u64>,
     /// The number of the last change that was tried.
-    pub(super) tried: u64,
+    pub(super) attempted_revision: u64,
     /// When the change that is being written says that it is.
     pub(super) written_at: u64,
-    writing: Option<Box<Writing>>,
-    pub(super) changes: VecDeque<Change>,
+    in_flight: Option<Box<InFlightCommit>>,
+    pub(super) queued_ops: VecDeque<MetadataOp>,
     /// New ledgers that a change lists which may still come.
-    doubtful: Vec<i64>,
-    alarm: Option<TimerId>,
+    in_doubt_ledgers: Vec<i64>,
+    timer: Option<TimerId>,
 }
 
-impl Register {
-    pub(super) fn new(record: Record, version: u64) -> Self {
-        let tried = record.change;
+impl MetadataWriter {
+    pub(super) fn new(record: LedgerRecord, version: u64) -> Self {
+        let tried = record.revision;
         Self {
             record,
             version: Some(version),
-            tried,
+            attempted_revision: tried,
             written_at: 0,
-            writing: None,
-            changes: VecDeque::new(),
-            doubtful: Vec::new(),
-            alarm: None,
+            in_flight: None,
+            queued_ops: VecDeque::new(),
+            in_doubt_ledgers: Vec::new(),
+            timer: None,
         }
     }
 
@@ -85,236 +85,265 @@ impl Register {
 
     /// Whether something is being changed, or is going to be.
     pub(super) fn is_busy(&self) -> bool {
-        self.writing.is_some() || !self.changes.is_empty()
+        self.in_flight.is_some() || !self.queued_ops.is_empty()
     }
 }
 
-impl<T: Send + 'static> Owner<T> {
+impl<T: Send + 'static> LedgerWriter<T> {
     /// Changes what is written, after the changes before.
-    pub(super) fn change(&mut self, turn: &Turn<Self>, change: Change) {
-        self.register.changes.push_back(change);
-        self.write_next(turn);
+    pub(super) fn enqueue_metadata_op(&mut self, turn: &Turn<Self>, change: MetadataOp) {
+        self.metadata_writer.queued_ops.push_back(change);
+        self.start_next_commit(turn);
     }
 
-    fn write_next(&mut self, turn: &Turn<Self>) {
-        while self.register.writing.is_none() {
-            let Some(change) = self.register.changes.pop_front() else {
+    fn start_next_commit(&mut self, turn: &Turn<Self>) {
+        while self.metadata_writer.in_flight.is_none() {
+            let Some(change) = self.metadata_writer.queued_ops.pop_front() else {
                 // Changes are rare.
-                return self.register.changes.shrink_to_fit();
+                return self.metadata_writer.queued_ops.shrink_to_fit();
             };
-            self.register.written_at = self.wall();
-            self.register.tried += 1;
-            let Some((record, pages)) = self.record_after(turn, &change) else { continue };
-            let asked = self.ask();
-            self.register.writing = Some(Box::new(Writing {
-                asked,
-                change,
+            self.metadata_writer.written_at = self.wall_millis();
+            self.metadata_writer.attempted_revision += 1;
+            let Some((record, pages)) = self.prepare_record(turn, &change) else { continue };
+            let asked = self.next_request_id();
+            self.metadata_writer.in_flight = Some(Box::new(InFlightCommit {
+                request_id: asked,
+                op: change,
                 record,
                 pages,
-                tries: 0,
-                unsure: None,
-                beside: None,
+                attempts: 0,
+                ambiguous_error: None,
+                cursor_version: None,
             }));
-            match self.register.version {
-                Some(version) => self.write(turn, version),
-                None => self.read_again(turn, None),
+            match self.metadata_writer.version {
+                Some(version) => self.write_record(turn, version),
+                None => self.reread_record(turn, None),
             }
         }
     }
 
-    fn write(&mut self, turn: &Turn<Self>, version: u64) {
-        let asked = self.ask();
-        let beside = match self.register.writing.as_deref() {
-            Some(Writing { change: Change::Cursor(change), .. }) => self.cursor_changes(change),
+    fn write_record(&mut self, turn: &Turn<Self>, version: u64) {
+        let asked = self.next_request_id();
+        let beside = match self.metadata_writer.in_flight.as_deref() {
+            Some(InFlightCommit { op: MetadataOp::Cursor(change), .. }) => {
+                self.prepare_cursor_changes(change)
+            }
             _ => Vec::new(),
         };
-        let Some(writing) = &mut self.register.writing else { return };
-        writing.asked = asked;
-        writing.tries += 1;
-        let is_properties = matches!(writing.change, Change::Properties(..));
+        let Some(writing) = &mut self.metadata_writer.in_flight else { return };
+        writing.request_id = asked;
+        writing.attempts += 1;
+        let is_properties = matches!(writing.op, MetadataOp::Properties(..));
         let checked = if is_properties { writing.record.check_properties() } else { Ok(()) };
         let change = writing.record.to_change(&self.core.name, Expected::Version(version));
         let changes = std::iter::once(change).chain(beside).chain(writing.pages.iter().cloned()).collect();
-        let done = self.answer(turn, move |owner, turn, versions: Result<Vec<_>, _>| {
-            if let (Ok(versions), Some(writing)) = (&versions, &mut owner.register.writing) {
-                writing.beside = versions.get(1).copied().flatten();
+        let done = self.store_callback(turn, move |owner, turn, versions: Result<Vec<_>, _>| {
+            if let (Ok(versions), Some(writing)) = (&versions, &mut owner.metadata_writer.in_flight) {
+                writing.cursor_version = versions.get(1).copied().flatten();
             }
-            owner.written(turn, asked, versions.map(|versions| versions.first().copied().flatten()));
+            owner.on_record_written(
+                turn,
+                asked,
+                versions.map(|versions| versions.first().copied().flatten()),
+            );
         });
         if let Err(error) = checked {
             // In a step of its own: the next change may be too large, too.
             return done.tell(Err(error));
         }
-        self.set_write_alarm(turn, asked, Self::written);
+        self.set_commit_timer(turn, asked, Self::on_record_written);
         contained(|| self.core.metadata.commit(changes, done));
     }
 
-    fn set_write_alarm<A: 'static>(
+    fn set_commit_timer<A: 'static>(
         &mut self,
         turn: &Turn<Self>,
         asked: u64,
         late: fn(&mut Self, &Turn<Self>, u64, Result<A, StoreError>),
     ) {
         let most = self.options.metadata_timeout;
-        self.register.alarm = self.alarm(turn, most, move |owner, turn| {
+        self.metadata_writer.timer = self.set_timer(turn, most, move |owner, turn| {
             let error = StoreError::Failed(format!("the metadata store did not answer within {most:?}"));
             late(owner, turn, asked, Err(error));
         });
     }
 
     /// Whether this is what is waited for; if so it is not any more.
-    fn is_awaited(&mut self, asked: u64) -> bool {
-        let is_awaited = self.register.writing.as_ref().is_some_and(|writing| writing.asked == asked);
+    fn accept_commit_response(&mut self, asked: u64) -> bool {
+        let is_awaited =
+            self.metadata_writer.in_flight.as_ref().is_some_and(|writing| writing.request_id == asked);
         if is_awaited {
-            self.stop_write_alarm();
+            self.cancel_commit_timer();
         }
         is_awaited
     }
 
-    fn stop_write_alarm(&mut self) {
-        let mut alarm = self.register.alarm.take();
-        self.cancel(&mut alarm);
+    fn cancel_commit_timer(&mut self) {
+        let mut alarm = self.metadata_writer.timer.take();
+        self.cancel_timer(&mut alarm);
     }
 
-    fn written(&mut self, turn: &Turn<Self>, asked: u64, written: Result<Option<u64>, StoreError>) {
-        if !self.is_awaited(asked) {
+    fn on_record_written(&mut self, turn: &Turn<Self>, asked: u64, written: Result<Option<u64>, StoreError>) {
+        if !self.accept_commit_response(asked) {
             return;
         }
         match written {
             Ok(version @ Some(_)) => {
-                self.register.version = version;
-                self.finish(turn, Ok(()));
+                self.metadata_writer.version = version;
+                self.finish_commit(turn, Ok(()));
             }
-            Ok(None) => self.read_again(turn, Some(StoreError::Dropped)),
+            Ok(None) => self.reread_record(turn, Some(StoreError::Dropped)),
             Err(error @ (StoreError::Conflict { .. } | StoreError::Failed(_) | StoreError::Dropped)) => {
-                self.read_again(turn, Some(error));
+                self.reread_record(turn, Some(error));
             }
             // Nothing of it was written.
-            Err(error) => self.finish(turn, Err(NotWritten { error, is_certain: true })),
+            Err(error) => self.finish_commit(turn, Err(CommitFailure { error, is_definite: true })),
         }
     }
 
     /// Finds out what is written.
-    fn read_again(&mut self, turn: &Turn<Self>, unsure: Option<StoreError>) {
-        let asked = self.ask();
-        self.register.version = None;
-        let Some(writing) = &mut self.register.writing else { return };
-        writing.asked = asked;
-        writing.unsure = unsure;
-        self.set_write_alarm(turn, asked, Self::found);
-        let done = self.answer(turn, move |owner, turn, found| owner.found(turn, asked, found));
-        contained(|| self.core.metadata.get(&key_of(&self.core.name), done));
+    fn reread_record(&mut self, turn: &Turn<Self>, unsure: Option<StoreError>) {
+        let asked = self.next_request_id();
+        self.metadata_writer.version = None;
+        let Some(writing) = &mut self.metadata_writer.in_flight else { return };
+        writing.request_id = asked;
+        writing.ambiguous_error = unsure;
+        self.set_commit_timer(turn, asked, Self::on_record_read);
+        let done =
+            self.store_callback(turn, move |owner, turn, found| owner.on_record_read(turn, asked, found));
+        contained(|| self.core.metadata.get(&record_key(&self.core.name), done));
     }
 
-    fn found(&mut self, turn: &Turn<Self>, asked: u64, found: Result<Option<Versioned>, StoreError>) {
-        if !self.is_awaited(asked) {
+    fn on_record_read(
+        &mut self,
+        turn: &Turn<Self>,
+        asked: u64,
+        found: Result<Option<Versioned>, StoreError>,
+    ) {
+        if !self.accept_commit_response(asked) {
             return;
         }
         let found = match found {
             Ok(found) => found,
-            Err(error) => return self.finish(turn, Err(NotWritten { error, is_certain: false })),
+            Err(error) => return self.finish_commit(turn, Err(CommitFailure { error, is_definite: false })),
         };
         if found.is_none() && self.state == LedgerState::FencedForDeletion {
             // All of it is gone already.
-            self.register.writing = None;
-            return self.deleted(Ok(()));
+            self.metadata_writer.in_flight = None;
+            return self.finish_delete(Ok(()));
         }
         // What is not there, or cannot be read here, is somebody else's.
-        let kept = found.and_then(|found| Some((found.version, Record::decode(&found.value).ok()?)));
-        let Some((version, kept)) = kept.filter(|(_, kept)| kept.epoch == self.register.record.epoch) else {
+        let kept = found.and_then(|found| Some((found.version, LedgerRecord::decode(&found.value).ok()?)));
+        let Some((version, kept)) = kept.filter(|(_, kept)| kept.epoch == self.metadata_writer.record.epoch)
+        else {
             return self.fence();
         };
-        self.register.version = Some(version);
-        let Some(writing) = &mut self.register.writing else { return };
-        if writing.record.change == kept.change {
-            return self.finish(turn, Ok(()));
+        self.metadata_writer.version = Some(version);
+        let Some(writing) = &mut self.metadata_writer.in_flight else { return };
+        if writing.record.revision == kept.revision {
+            return self.finish_commit(turn, Ok(()));
         }
-        match writing.unsure.take() {
-            None | Some(StoreError::Conflict { .. }) if writing.tries < MOST_TRIES => {
-                self.write(turn, version);
+        match writing.ambiguous_error.take() {
+            None | Some(StoreError::Conflict { .. }) if writing.attempts < MAX_ATTEMPTS => {
+                self.write_record(turn, version);
             }
             unsure => {
                 // What has not come to an answer may come yet.
                 let is_certain = matches!(unsure, None | Some(StoreError::Conflict { .. }));
                 let error = unsure.unwrap_or(StoreError::Dropped);
-                self.finish(turn, Err(NotWritten { error, is_certain }));
+                self.finish_commit(turn, Err(CommitFailure { error, is_definite: is_certain }));
             }
         }
     }
 
     /// A change is written, or is not: what is to follow follows.
-    fn finish(&mut self, turn: &Turn<Self>, result: Result<(), NotWritten>) {
-        let Some(writing) = self.register.writing.take() else { return };
-        let Writing { change, record, beside, .. } = *writing;
+    fn finish_commit(&mut self, turn: &Turn<Self>, result: Result<(), CommitFailure>) {
+        let Some(writing) = self.metadata_writer.in_flight.take() else { return };
+        let InFlightCommit { op: change, record, cursor_version: beside, .. } = *writing;
         let result = match result {
             Ok(()) => {
-                self.register.record = record;
+                self.metadata_writer.record = record;
                 // Whatever was on its way expects an older version.
-                for ledger in std::mem::take(&mut self.register.doubtful) {
-                    delete_ledger(&self.core, self.register.record.epoch, ledger);
+                for ledger in std::mem::take(&mut self.metadata_writer.in_doubt_ledgers) {
+                    delete_ledger(&self.core, self.metadata_writer.record.epoch, ledger);
                 }
                 Ok(())
             }
-            Err(NotWritten { error: StoreError::Fenced { .. }, .. }) => {
-                self.register.changes.push_front(change);
+            Err(CommitFailure { error: StoreError::Fenced { .. }, .. }) => {
+                self.metadata_writer.queued_ops.push_front(change);
                 return self.fence();
             }
             Err(error) => Err(error),
         };
         match (change, result) {
-            (Change::Roll { asked, ledger }, Ok(())) => self.rolled(turn, asked, ledger),
-            (Change::Roll { asked, ledger }, Err(NotWritten { error, is_certain })) => {
-                if is_certain {
-                    delete_ledger(&self.core, self.register.record.epoch, ledger);
-                } else {
-                    self.register.doubtful.push(ledger);
-                }
-                self.not_rolled(asked, error);
+            (MetadataOp::Roll { request_id: asked, ledger }, Ok(())) => {
+                self.on_roll_committed(turn, asked, ledger)
             }
-            (Change::Trim, result) => self.trimmed(turn, result),
-            (Change::Properties(properties, done), Ok(())) => {
+            (
+                MetadataOp::Roll { request_id: asked, ledger },
+                Err(CommitFailure { error, is_definite: is_certain }),
+            ) => {
+                if is_certain {
+                    delete_ledger(&self.core, self.metadata_writer.record.epoch, ledger);
+                } else {
+                    self.metadata_writer.in_doubt_ledgers.push(ledger);
+                }
+                self.on_roll_failed(asked, error);
+            }
+            (MetadataOp::Trim, result) => self.finish_trim(turn, result),
+            (MetadataOp::Properties(properties, done), Ok(())) => {
                 *self.core.properties.lock() = Arc::new(properties);
                 done.tell(Ok(()));
             }
-            (Change::Properties(_, done), Err(not)) => done.tell(Err(LedgerError::Storage(not.error))),
-            (Change::ReleaseRescued(done), Ok(())) => {
-                self.count_ledgers();
+            (MetadataOp::Properties(_, done), Err(not)) => done.tell(Err(LedgerError::Storage(not.error))),
+            (MetadataOp::ReleaseRescued(done), Ok(())) => {
+                self.update_gauges_and_trim_at();
                 done.tell(Ok(()));
-                self.trim(turn);
+                self.request_trim(turn);
             }
-            (Change::ReleaseRescued(done), Err(not)) => {
-                self.trim_later(turn);
+            (MetadataOp::ReleaseRescued(done), Err(not)) => {
+                self.schedule_trim_retry(turn);
                 done.tell(Err(LedgerError::Storage(not.error)));
             }
-            (Change::Cursor(change), result) => {
-                self.cursor_changed(turn, change, result.map(|()| beside).map_err(|not| not.error));
+            (MetadataOp::Cursor(change), result) => {
+                self.finish_cursor_op(turn, change, result.map(|()| beside).map_err(|not| not.error));
             }
-            (Change::Terminate, result) => self.terminated(result.map_err(|not| not.error)),
-            (Change::Close, result) => self.closed(result.map_err(|not| LedgerError::Storage(not.error))),
-            (Change::Delete, result) => self.marked_deleted(turn, result.map_err(|not| not.error)),
+            (MetadataOp::Terminate, result) => self.finish_terminate(result.map_err(|not| not.error)),
+            (MetadataOp::Close, result) => {
+                self.finish_close(result.map_err(|not| LedgerError::Storage(not.error)))
+            }
+            (MetadataOp::Delete, result) => self.on_marked_deleted(turn, result.map_err(|not| not.error)),
         }
-        self.write_next(turn);
+        self.start_next_commit(turn);
     }
 
     /// Writes nothing more; who asked for it is told why.
-    pub(super) fn write_no_more(&mut self, why: &LedgerError) {
-        self.stop_write_alarm();
-        let writing = self.register.writing.take().map(|writing| writing.change);
-        if let Some(Change::Roll { ledger, .. }) = writing {
+    pub(super) fn abort_metadata_ops(&mut self, why: &LedgerError) {
+        self.cancel_commit_timer();
+        let writing = self.metadata_writer.in_flight.take().map(|writing| writing.op);
+        if let Some(MetadataOp::Roll { ledger, .. }) = writing {
             // The list may have it yet.
-            self.register.doubtful.push(ledger);
+            self.metadata_writer.in_doubt_ledgers.push(ledger);
         }
-        let queued = std::mem::take(&mut self.register.changes);
+        let queued = std::mem::take(&mut self.metadata_writer.queued_ops);
         for change in writing.into_iter().chain(queued) {
             match change {
-                Change::Properties(_, done) | Change::ReleaseRescued(done) => done.tell(Err(why.clone())),
-                Change::Cursor(change) => change.refuse(why),
-                Change::Roll { ledger, .. } if !self.register.doubtful.contains(&ledger) => {
-                    delete_ledger(&self.core, self.register.record.epoch, ledger);
+                MetadataOp::Properties(_, done) | MetadataOp::ReleaseRescued(done) => {
+                    done.tell(Err(why.clone()))
                 }
-                Change::Roll { .. } | Change::Trim | Change::Terminate | Change::Close | Change::Delete => {}
+                MetadataOp::Cursor(change) => change.fail(why),
+                MetadataOp::Roll { ledger, .. }
+                    if !self.metadata_writer.in_doubt_ledgers.contains(&ledger) =>
+                {
+                    delete_ledger(&self.core, self.metadata_writer.record.epoch, ledger);
+                }
+                MetadataOp::Roll { .. }
+                | MetadataOp::Trim
+                | MetadataOp::Terminate
+                | MetadataOp::Close
+                | MetadataOp::Delete => {}
             }
         }
-        self.trim_is_wanted = false;
+        self.is_trim_queued = false;
     }
 }

@@ -7,32 +7,32 @@ use folio_sync::timers::{TimerId, Timers};
 use folio_sync::unwind::contained;
 use folio_sync::{Arc, Job, Mutex};
 
-use crate::managed::core::{Ask, Core};
+use crate::managed::core::{LedgerCore, WriterRequest};
 use crate::managed::state::LedgerState;
 use crate::storage::{Done, StoreError};
 
 /// How often a deletion is tried, while the managed ledger is open. What is left then is deleted when it is opened again.
-const MOST_TRIES: u32 = 10;
+const MAX_ATTEMPTS: u32 = 10;
 /// How long after the first try the next one comes; each time it is twice as long.
-const FIRST_WAIT: Duration = Duration::from_secs(1);
+const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
 
 /// How long all those waits are.
-pub(super) const MOST_TRIED: Duration = Duration::from_secs((1 << (MOST_TRIES - 1)) - 1);
+pub(super) const TOTAL_BACKOFF: Duration = Duration::from_secs((1 << (MAX_ATTEMPTS - 1)) - 1);
 
 /// Trimming pauses while this many ledgers await deletion, so that their numbers fit in the record.
 pub(super) const MAX_GARBAGE: usize = 128;
 
 /// The timers of deletions that are tried again: each keeps the managed ledger, and the stores.
 #[derive(Default)]
-pub(crate) struct Retries(Mutex<Option<Box<Waiting>>>);
+pub(crate) struct DeletionTracker(Mutex<Option<Box<DeletionState>>>);
 
 #[derive(Default)]
-struct Waiting {
+struct DeletionState {
     timers: BTreeMap<u64, TimerId>,
     /// The number of the last one.
-    last: u64,
+    last_retry_id: u64,
     /// Nothing is tried again.
-    is_over: bool,
+    is_closed: bool,
     /// Ledgers that were deleted since the last [`collect_garbage`].
     deleted: Vec<i64>,
     /// Ledgers whose deletion failed [`MOST_TRIES`] times.
@@ -41,28 +41,28 @@ struct Waiting {
     is_trim_paused: bool,
 }
 
-impl Retries {
+impl DeletionTracker {
     /// Runs `update` under the lock. The state is allocated on first use, to keep idle managed ledgers small.
-    fn with<R>(&self, update: impl FnOnce(&mut Waiting) -> R) -> R {
+    fn with<R>(&self, update: impl FnOnce(&mut DeletionState) -> R) -> R {
         update(self.0.lock().get_or_insert_default())
     }
 
     /// Calls this after some time, unless that is over before.
-    fn add(core: &Arc<Core>, wait: Duration, again: impl FnOnce() + Send + 'static) {
-        let number = core.retries.with(|waiting| {
-            waiting.last += 1;
-            waiting.last
+    fn schedule_retry(core: &Arc<LedgerCore>, wait: Duration, again: impl FnOnce() + Send + 'static) {
+        let number = core.deletions.with(|waiting| {
+            waiting.last_retry_id += 1;
+            waiting.last_retry_id
         });
         let of = Arc::clone(core);
         let job = Job::new(move || {
-            let _fired = of.retries.with(|waiting| waiting.timers.remove(&number));
+            let _fired = of.deletions.with(|waiting| waiting.timers.remove(&number));
             again();
         });
         // Without a timer it is left; a job that is not taken tells nobody, and is dropped with who waits.
         let Ok(timer) = core.timers.once(wait, job) else { return };
         if core
-            .retries
-            .with(|waiting| (!waiting.is_over).then(|| waiting.timers.insert(number, timer)))
+            .deletions
+            .with(|waiting| (!waiting.is_closed).then(|| waiting.timers.insert(number, timer)))
             .is_none()
         {
             let _unrun = core.timers.cancel(timer);
@@ -70,9 +70,9 @@ impl Retries {
     }
 
     /// Tries nothing again: what is left is deleted by who opens it next.
-    pub(super) fn end(&self, timers: &dyn Timers) {
+    pub(super) fn close(&self, timers: &dyn Timers) {
         let left = self.with(|waiting| {
-            waiting.is_over = true;
+            waiting.is_closed = true;
             std::mem::take(&mut waiting.timers)
         });
         for timer in left.into_values() {
@@ -82,28 +82,28 @@ impl Retries {
 }
 
 /// Deletes a ledger that the list does not have.
-pub(crate) fn delete_ledger(core: &Arc<Core>, epoch: u64, ledger: i64) {
+pub(crate) fn delete_ledger(core: &Arc<LedgerCore>, epoch: u64, ledger: i64) {
     let owner = Arc::clone(core);
-    delete(core, epoch, ledger, 1, move |deleted| {
+    delete_with_retry(core, epoch, ledger, 1, move |deleted| {
         if deleted.is_err() {
-            return owner.retries.with(|waiting| waiting.abandoned.push(ledger));
+            return owner.deletions.with(|waiting| waiting.abandoned.push(ledger));
         }
-        let is_trim_paused = owner.retries.with(|waiting| {
+        let is_trim_paused = owner.deletions.with(|waiting| {
             waiting.deleted.push(ledger);
             std::mem::take(&mut waiting.is_trim_paused)
         });
         if is_trim_paused {
-            owner.ask(Ask::Trim);
+            owner.send_request(WriterRequest::Trim);
         }
     });
 }
 
 /// Removes the deleted ledgers from `garbage`. If it stays full, restarts the abandoned deletions.
-pub(super) fn collect_garbage(core: &Arc<Core>, garbage: &mut BTreeSet<i64>) {
+pub(super) fn collect_garbage(core: &Arc<LedgerCore>, garbage: &mut BTreeSet<i64>) {
     if garbage.is_empty() {
         return;
     }
-    let again = core.retries.with(|waiting| {
+    let again = core.deletions.with(|waiting| {
         for ledger in std::mem::take(&mut waiting.deleted) {
             garbage.remove(&ledger);
         }
@@ -116,17 +116,17 @@ pub(super) fn collect_garbage(core: &Arc<Core>, garbage: &mut BTreeSet<i64>) {
 }
 
 /// Deletes a ledger; `then` hears once whether it is gone.
-pub(super) fn delete_and_tell(
-    core: &Arc<Core>,
+pub(super) fn delete_ledger_then(
+    core: &Arc<LedgerCore>,
     epoch: u64,
     ledger: i64,
     then: impl FnOnce(Result<(), StoreError>) + Send + 'static,
 ) {
-    delete(core, epoch, ledger, 1, then);
+    delete_with_retry(core, epoch, ledger, 1, then);
 }
 
-fn delete(
-    core: &Arc<Core>,
+fn delete_with_retry(
+    core: &Arc<LedgerCore>,
     epoch: u64,
     ledger: i64,
     tries: u32,
@@ -135,21 +135,23 @@ fn delete(
     let again = Arc::clone(core);
     let done = Done::new(move |deleted: Result<(), StoreError>| match deleted {
         Ok(()) | Err(StoreError::NoSuchLedger(_)) => {
-            again.counts.deleted_ledgers.add(1);
+            again.counters.deleted_ledgers.add(1);
             then(Ok(()));
         }
         Err(error) => {
-            again.counts.failed_deletions.add(1);
+            again.counters.failed_deletions.add(1);
             // Another owner, or a store that is shut, is not going to let it be deleted.
             let is_final =
                 matches!(error, StoreError::Fenced { .. } | StoreError::Shut | StoreError::ReadOnly);
             let is_closed = again.state() == LedgerState::Closed;
-            if is_final || is_closed || tries >= MOST_TRIES {
+            if is_final || is_closed || tries >= MAX_ATTEMPTS {
                 return then(Err(error));
             }
-            let wait = FIRST_WAIT.saturating_mul(1 << (tries - 1));
+            let wait = INITIAL_BACKOFF.saturating_mul(1 << (tries - 1));
             let core = Arc::clone(&again);
-            Retries::add(&again, wait, move || delete(&core, epoch, ledger, tries + 1, then));
+            DeletionTracker::schedule_retry(&again, wait, move || {
+                delete_with_retry(&core, epoch, ledger, tries + 1, then)
+            });
         }
     });
     contained(|| core.log.delete(ledger, epoch, done));

@@ -28,107 +28,107 @@ use folio_sync::unwind::contained;
 use folio_sync::{Arc, Job, Mutex};
 use folio_turn::{Demand, Next, Panicked, Recovery, Stranded, Turn, Work};
 
-use self::commit::Register;
-use self::end::Ending;
-use self::reclaim::Reclaim;
-use self::roll::Rolling;
-use self::saves::Saves;
-use super::core::Core;
+use self::commit::MetadataWriter;
+use self::end::Lifecycle;
+use self::reclaim::ReclaimState;
+use self::roll::Rollover;
+use self::saves::CursorWrites;
+use super::core::LedgerCore;
 use super::factory::LedgerFactory;
-use super::line::{Fits, Item, Line, Sending, State, go_on, post};
+use super::line::{BatchState, LedgerCapacity, OutgoingBatch, QueueItem, WriteQueue, post, run_stranded};
 use super::options::LedgerOptions;
-use super::record::Record;
-use super::state::{Cause, LedgerState};
+use super::record::LedgerRecord;
+use super::state::{LedgerState, StateEvent};
 use super::wall_millis;
-use crate::append::{AppendSink, Stop};
+use crate::append::{AppendSink, StopFlag};
 use crate::cursor::CursorCore;
 use crate::storage::{self, StoreError};
 
-pub(crate) use self::delete::{Retries, delete_ledger};
+pub(crate) use self::delete::{DeletionTracker, delete_ledger};
 
 /// The state of the turn.
-pub(crate) struct Owner<T: Send + 'static> {
-    pub(crate) core: Arc<Core>,
+pub(crate) struct LedgerWriter<T: Send + 'static> {
+    pub(crate) core: Arc<LedgerCore>,
     sink: Arc<dyn AppendSink<T>>,
-    stop: Stop,
-    pub(crate) line: Arc<Mutex<Line<T>>>,
+    stop: StopFlag,
+    pub(crate) queue: Arc<Mutex<WriteQueue<T>>>,
     factory: LedgerFactory,
     options: Arc<LedgerOptions>,
     state: LedgerState,
     /// None before something was cached.
     inserter: Option<EntryInserter<Bytes>>,
     /// The offset of the first entry that is not sent.
-    sent: i64,
+    send_offset: i64,
     /// How many bytes of payload were sent to the ledger that is open.
     sent_bytes: u64,
     /// The offset of the first entry that is not confirmed.
     confirmed: i64,
     /// Storage had no room; what was sent behind that is not kept either.
-    refused: bool,
+    is_draining_rejected: bool,
     /// Cursors to tell; empty between steps.
-    waiting: Vec<Arc<CursorCore>>,
-    rolling: Rolling,
+    cursors_to_notify: Vec<Arc<CursorCore>>,
+    rollover: Rollover,
     /// Allocated on first use, to keep idle managed ledgers small.
-    reclaim: Option<Box<Reclaim>>,
-    register: Register,
+    reclaim: Option<Box<ReclaimState>>,
+    metadata_writer: MetadataWriter,
     /// Ledgers that an earlier release left unlisted. They are deleted only with the managed ledger.
     unlisted: Box<[i64]>,
-    saves: Saves,
-    ending: Ending,
+    cursor_writes: CursorWrites,
+    lifecycle: Lifecycle,
     /// Fires when an append has had its time.
-    append_alarm: Option<TimerId>,
+    append_timer: Option<TimerId>,
     /// Fires when a ledger has been kept long enough.
-    retention_alarm: Option<TimerId>,
-    trim_is_wanted: bool,
+    retention_timer: Option<TimerId>,
+    is_trim_queued: bool,
     /// From where cursors began before the last trim.
-    trimmed_before: i64,
+    previous_trim_offset: i64,
     /// The last number that something was asked with.
-    asked: u64,
+    last_request_id: u64,
 }
 
-impl<T: Send + 'static> Owner<T> {
+impl<T: Send + 'static> LedgerWriter<T> {
     /// Of a ledger that is open; what its record says is written, in this version.
     pub(crate) fn new(
-        core: Arc<Core>,
-        (sink, stop): (Arc<dyn AppendSink<T>>, Stop),
+        core: Arc<LedgerCore>,
+        (sink, stop): (Arc<dyn AppendSink<T>>, StopFlag),
         factory: LedgerFactory,
         options: Arc<LedgerOptions>,
-        (record, version): (Record, u64),
+        (record, version): (LedgerRecord, u64),
         unlisted: Vec<i64>,
     ) -> Self {
         let confirmed = core.confirmed();
-        let last = Arc::clone(core.segments.lock().last());
+        let last = Arc::clone(core.spans.lock().last());
         Self {
             sink,
             stop,
-            line: Arc::new(Mutex::new(Line::new())),
+            queue: Arc::new(Mutex::new(WriteQueue::new())),
             factory,
             unlisted: unlisted.into(),
             reclaim: None,
             state: core.state(),
             inserter: None,
-            sent: confirmed,
+            send_offset: confirmed,
             sent_bytes: 0,
             confirmed,
-            refused: false,
-            waiting: Vec::new(),
-            rolling: Rolling::new(last, core.clock.now()),
-            ending: Ending::of(record.terminated),
-            register: Register::new(record, version),
-            saves: Saves::default(),
-            append_alarm: None,
-            retention_alarm: None,
-            trim_is_wanted: false,
-            trimmed_before: 0,
-            asked: 0,
+            is_draining_rejected: false,
+            cursors_to_notify: Vec::new(),
+            rollover: Rollover::new(last, core.clock.now()),
+            lifecycle: Lifecycle::new(record.terminated),
+            metadata_writer: MetadataWriter::new(record, version),
+            cursor_writes: CursorWrites::default(),
+            append_timer: None,
+            retention_timer: None,
+            is_trim_queued: false,
+            previous_trim_offset: 0,
+            last_request_id: 0,
             options,
             core,
         }
     }
 
     /// Changes the state, if this does.
-    fn go(&mut self, cause: Cause) -> bool {
-        let Some(to) = self.state.after(cause) else { return false };
+    fn transition(&mut self, cause: StateEvent) -> bool {
+        let Some(to) = self.state.next_state(cause) else { return false };
         self.state = to;
         // Relaxed: see where it is read.
         self.core.state.store(to as u8, Ordering::Relaxed);
@@ -136,36 +136,36 @@ impl<T: Send + 'static> Owner<T> {
     }
 
     /// A number that nothing was asked with before.
-    fn ask(&mut self) -> u64 {
-        self.asked += 1;
-        self.asked
+    fn next_request_id(&mut self) -> u64 {
+        self.last_request_id += 1;
+        self.last_request_id
     }
 
     /// What a store answers comes here, whatever it is.
-    fn answer<A: Send + 'static>(
+    fn store_callback<A: Send + 'static>(
         &self,
         turn: &Turn<Self>,
         then: impl FnOnce(&mut Self, &Turn<Self>, Result<A, StoreError>) + Send + 'static,
     ) -> storage::Done<A> {
-        let (line, turn, worker) = (Arc::clone(&self.line), turn.clone(), Arc::clone(&self.core.worker));
+        let (line, turn, worker) = (Arc::clone(&self.queue), turn.clone(), Arc::clone(&self.core.worker));
         storage::Done::new(move |answer| {
             post(&line, &turn, &*worker, Box::new(move |owner, turn| then(owner, turn, answer)));
         })
     }
 
     /// Has something done after some time; without a timer it is not.
-    fn alarm(
+    fn set_timer(
         &self,
         turn: &Turn<Self>,
         delay: Duration,
         then: impl FnOnce(&mut Self, &Turn<Self>) + Send + 'static,
     ) -> Option<TimerId> {
-        let (line, turn, worker) = (Arc::clone(&self.line), turn.clone(), Arc::clone(&self.core.worker));
+        let (line, turn, worker) = (Arc::clone(&self.queue), turn.clone(), Arc::clone(&self.core.worker));
         let job = Job::new(move || post(&line, &turn, &*worker, Box::new(then)));
         self.core.timers.once(delay, job).ok()
     }
 
-    fn cancel(&self, alarm: &mut Option<TimerId>) {
+    fn cancel_timer(&self, alarm: &mut Option<TimerId>) {
         if let Some(alarm) = alarm.take() {
             let _unrun = self.core.timers.cancel(alarm);
         }
@@ -178,71 +178,79 @@ impl<T: Send + 'static> Owner<T> {
     }
 
     /// The time of day, in milliseconds since 1970; at least 1.
-    fn wall(&self) -> u64 {
+    fn wall_millis(&self) -> u64 {
         wall_millis(&*self.core.clock)
     }
 
     /// Begins: sets the timers of the ledger that was opened.
-    pub(crate) fn began(&mut self, turn: &Turn<Self>) {
+    pub(crate) fn start(&mut self, turn: &Turn<Self>) {
         match self.state {
-            LedgerState::Opened => self.set_age_alarm(turn),
-            LedgerState::Terminated => self.core.end(),
+            LedgerState::Opened => self.set_age_timer(turn),
+            LedgerState::Terminated => self.core.close_tails(),
             _ => {}
         }
-        self.trim(turn);
+        self.request_trim(turn);
     }
 }
 
 /// What to do next.
-enum Do<T: Send + 'static> {
-    Item(Item<T>),
-    Send(Sending),
+enum Action<T: Send + 'static> {
+    Complete(QueueItem<T>),
+    Send(OutgoingBatch),
     /// Nothing of the line; so many batches are on their way, and entries gather.
-    Rest {
-        sent: usize,
-        gathering: usize,
+    Idle {
+        in_flight_batches: usize,
+        unsent_entries: usize,
     },
 }
 
-impl<T: Send + 'static> Work for Owner<T> {
+impl<T: Send + 'static> Work for LedgerWriter<T> {
     fn step(&mut self, turn: &Turn<Self>, _demand: Demand) -> Next {
-        let fits = self.fits();
+        let fits = self.remaining_capacity();
         // It is not known when an append is sent unless somebody asks how long it takes.
         let asks = fits.is_some() && self.options.append_timeout.is_some();
         let now = if asks { self.now() } else { Instant::ORIGIN };
-        let mut line = self.line.lock();
+        let mut line = self.queue.lock();
         if let Some(event) = line.events.pop_front() {
             drop(line);
             contained(|| event(self, turn));
             return Next::Again;
         }
         // What is answered comes first: after a failure nothing more is sent.
-        let taken = line.take(self.fails_appends());
-        if self.refused && taken.is_none() && line.sent == 0 {
+        let taken = line.pop_ready(self.rejects_appends());
+        if self.is_draining_rejected && taken.is_none() && line.in_flight_batches == 0 {
             // Nothing is behind what was refused any more: what comes has its place.
-            self.refused = false;
-            self.sent = self.confirmed;
-            self.sent_bytes = self.rolling.segment.bytes();
+            self.is_draining_rejected = false;
+            self.send_offset = self.confirmed;
+            self.sent_bytes = self.rollover.span.bytes();
             // There is room for that again, in a ledger that was full.
             return Next::Again;
         }
         let next = match (taken, fits) {
-            (Some(item), _) => Do::Item(item),
-            (None, Some(fits)) if !self.refused => match line.next_to_send(fits, now) {
-                Some(sending) => Do::Send(sending),
-                None => Do::Rest { sent: line.sent, gathering: line.gathering },
+            (Some(item), _) => Action::Complete(item),
+            (None, Some(fits)) if !self.is_draining_rejected => match line.begin_send(fits, now) {
+                Some(sending) => Action::Send(sending),
+                None => Action::Idle {
+                    in_flight_batches: line.in_flight_batches,
+                    unsent_entries: line.unsent_entries,
+                },
             },
-            _ => Do::Rest { sent: line.sent, gathering: line.gathering },
+            _ => Action::Idle {
+                in_flight_batches: line.in_flight_batches,
+                unsent_entries: line.unsent_entries,
+            },
         };
         drop(line);
         match next {
-            Do::Item(Item::Batch(batch, State::Answered(answer))) => {
-                self.settle(batch, answer.map_err(|error| *error));
+            Action::Complete(QueueItem::Batch(batch, BatchState::Completed(answer))) => {
+                self.complete_batch(batch, answer.map_err(|error| *error));
             }
-            Do::Item(Item::Batch(batch, _)) => self.fail(batch),
-            Do::Item(Item::Call(call)) => contained(call),
-            Do::Send(sending) => self.send(turn, sending),
-            Do::Rest { sent, gathering } => return self.go_on(turn, sent, gathering),
+            Action::Complete(QueueItem::Batch(batch, _)) => self.fail_unsent_batch(batch),
+            Action::Complete(QueueItem::Flush(call)) => contained(call),
+            Action::Send(sending) => self.send_batch(turn, sending),
+            Action::Idle { in_flight_batches: sent, unsent_entries: gathering } => {
+                return self.advance_state(turn, sent, gathering);
+            }
         }
         Next::Again
     }
@@ -253,19 +261,19 @@ impl<T: Send + 'static> Work for Owner<T> {
     }
 
     fn stranded(stranded: Stranded<Self>) {
-        go_on(stranded.ownership);
+        run_stranded(stranded.ownership);
     }
 }
 
-impl<T: Send + 'static> Owner<T> {
+impl<T: Send + 'static> LedgerWriter<T> {
     /// Whether what was not sent is not going to be.
-    fn fails_appends(&self) -> bool {
-        !self.state.takes_appends() || self.stop.is_set() || self.ending.is_late()
+    fn rejects_appends(&self) -> bool {
+        !self.state.accepts_appends() || self.stop.is_set() || self.lifecycle.is_drain_timed_out()
     }
 
     /// How much more goes into the ledger that is open; none if it is full, or there is none.
-    fn fits(&self) -> Option<Fits> {
-        if self.state != LedgerState::Opened || self.fails_appends() || self.is_full() {
+    fn remaining_capacity(&self) -> Option<LedgerCapacity> {
+        if self.state != LedgerState::Opened || self.rejects_appends() || self.is_full() {
             return None;
         }
         let (most, bytes) = (self.options.max_entries_per_ledger, self.options.max_bytes_per_ledger);
@@ -273,15 +281,15 @@ impl<T: Send + 'static> Owner<T> {
         // One that is not closed though it has as much as it may goes on to grow.
         let is_limited = self.options.min_roll_age.is_zero() && entries < most && self.sent_bytes < bytes;
         Some(if is_limited {
-            Fits { entries: most - entries, bytes: bytes - self.sent_bytes }
+            LedgerCapacity { entries: most - entries, bytes: bytes - self.sent_bytes }
         } else {
-            Fits { entries: u64::MAX, bytes: u64::MAX }
+            LedgerCapacity { entries: u64::MAX, bytes: u64::MAX }
         })
     }
 
     /// How many entries were sent to the ledger that is open.
     fn entries_sent(&self) -> u64 {
-        (self.sent - self.rolling.segment.base).cast_unsigned()
+        (self.send_offset - self.rollover.span.base).cast_unsigned()
     }
 
     /// Whether the ledger that is open has as much as it may, and is old enough.
@@ -289,30 +297,34 @@ impl<T: Send + 'static> Owner<T> {
         (self.entries_sent() >= self.options.max_entries_per_ledger
             || self.sent_bytes >= self.options.max_bytes_per_ledger)
             && (self.options.min_roll_age.is_zero()
-                || self.now().since(self.rolling.made_at) > self.options.min_roll_age)
+                || self.now().since(self.rollover.created_at) > self.options.min_roll_age)
             || self.exceeds_retention()
     }
 
     /// Does what waits for the line to be so, if anything does.
-    fn go_on(&mut self, turn: &Turn<Self>, sent: usize, gathering: usize) -> Next {
-        if self.is_to_close() {
+    fn advance_state(&mut self, turn: &Turn<Self>, sent: usize, gathering: usize) -> Next {
+        if self.is_ready_to_close() {
             // What was deleted until now is kept.
-            if !self.save_all(turn) {
+            if !self.start_final_flush(turn) {
                 self.close_now(turn);
             }
             return Next::Again;
         }
         match self.state {
-            LedgerState::Opened if self.refused || !self.is_full() => {
+            LedgerState::Opened if self.is_draining_rejected || !self.is_full() => {
                 self.schedule_reclaim(turn);
                 return Next::Idle;
             }
             LedgerState::Opened => {
-                self.go(Cause::Roll);
+                self.transition(StateEvent::Roll);
             }
-            LedgerState::ClosingLedger if sent == 0 && !self.rolling.is_asked() => self.close_ledger(turn),
+            LedgerState::ClosingLedger if sent == 0 && !self.rollover.has_pending_request() => {
+                self.close_ledger(turn)
+            }
             LedgerState::ClosedLedger if gathering > 0 => self.create_ledger(turn),
-            LedgerState::Terminated if sent == 0 && self.ending.is_to_begin() => self.end_ledger(turn),
+            LedgerState::Terminated if sent == 0 && self.lifecycle.is_terminate_pending() => {
+                self.close_ledger_for_terminate(turn)
+            }
             _ => return Next::Idle,
         }
         Next::Again

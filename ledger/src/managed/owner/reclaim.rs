@@ -5,8 +5,8 @@ use std::time::Duration;
 use folio_sync::timers::TimerId;
 use folio_turn::Turn;
 
-use super::Owner;
-use crate::managed::state::{Cause, LedgerState};
+use super::LedgerWriter;
+use crate::managed::state::{LedgerState, StateEvent};
 
 /// A ledger of this size is worth rolling early, after `min_roll_age`, even if the store is not full.
 const MIN_BYTES: u64 = 16 << 20;
@@ -15,27 +15,27 @@ const MIN_DELAY: Duration = Duration::from_secs(1);
 
 /// The progress of the current ledger towards an early roll.
 #[derive(Default)]
-pub(super) struct Reclaim {
+pub(super) struct ReclaimState {
     /// The ledger is rolled when all cursors have acknowledged the entries before this offset.
-    pub(super) at: Option<i64>,
+    pub(super) roll_at: Option<i64>,
     /// Stays set after it fires, so each ledger has at most one.
     timer: Option<TimerId>,
     /// Whether a cursor existed during this ledger, so that deleting the last one frees it too.
     had_cursor: bool,
 }
 
-impl<T: Send + 'static> Owner<T> {
+impl<T: Send + 'static> LedgerWriter<T> {
     /// Asks every managed ledger on the full store to give up its consumed entries.
-    pub(super) fn store_is_full(&self) {
+    pub(super) fn on_store_full(&self) {
         self.factory.reclaim_space(&self.core, self.now());
     }
 
     /// Rolls the current ledger as soon as the entries that it now holds are consumed.
     pub(crate) fn reclaim(&mut self, turn: &Turn<Self>) {
         let is_unlimited = self.options.retention_time.is_none() && self.options.retention_bytes.is_none();
-        if !is_unlimited && self.confirmed > self.rolling.segment.base {
-            self.reclaim.get_or_insert_default().at = Some(self.confirmed);
-            self.trim(turn);
+        if !is_unlimited && self.confirmed > self.rollover.span.base {
+            self.reclaim.get_or_insert_default().roll_at = Some(self.confirmed);
+            self.request_trim(turn);
         }
     }
 
@@ -46,9 +46,9 @@ impl<T: Send + 'static> Owner<T> {
             return;
         }
         if self.options.retention_time == Some(Duration::ZERO) || self.options.retention_bytes == Some(0) {
-            let delay = self.options.min_roll_age.saturating_sub(self.now().since(self.rolling.made_at));
+            let delay = self.options.min_roll_age.saturating_sub(self.now().since(self.rollover.created_at));
             self.reclaim.get_or_insert_default().timer =
-                self.alarm(turn, delay.max(MIN_DELAY), Self::reclaim);
+                self.set_timer(turn, delay.max(MIN_DELAY), Self::reclaim);
         }
     }
 
@@ -68,13 +68,13 @@ impl<T: Send + 'static> Owner<T> {
         }
         let Some(reclaim) = &self.reclaim else { return };
         let is_consumed = |at| slowest.map_or(reclaim.had_cursor, |slowest| at <= slowest);
-        if self.state == LedgerState::Opened && reclaim.at.is_some_and(is_consumed) {
-            self.go(Cause::Roll);
+        if self.state == LedgerState::Opened && reclaim.roll_at.is_some_and(is_consumed) {
+            self.transition(StateEvent::Roll);
         }
     }
 
     pub(super) fn cancel_reclaim(&mut self) {
         let mut timer = self.reclaim.take().and_then(|reclaim| reclaim.timer);
-        self.cancel(&mut timer);
+        self.cancel_timer(&mut timer);
     }
 }

@@ -5,68 +5,68 @@ use std::time::Duration;
 use folio_sync::atomic::Ordering;
 use folio_turn::Turn;
 
-use super::Owner;
-use super::change::Change;
-use super::commit::NotWritten;
+use super::LedgerWriter;
+use super::change::MetadataOp;
+use super::commit::CommitFailure;
 use super::delete::{MAX_GARBAGE, delete_ledger};
 use crate::done::Done;
-use crate::managed::segment::Segments;
+use crate::managed::segment::LedgerSpans;
 
 /// How long after a trim that failed it is tried again.
-const TRY_AGAIN: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_secs(10);
 
-impl<T: Send + 'static> Owner<T> {
+impl<T: Send + 'static> LedgerWriter<T> {
     /// Looks whether something can go, after the changes that are on their way.
-    pub(crate) fn trim(&mut self, turn: &Turn<Self>) {
+    pub(crate) fn request_trim(&mut self, turn: &Turn<Self>) {
         // Cursors that go on deleting do not hold up a close: the next owner looks again.
-        if self.takes_changes() && !self.trim_is_wanted {
-            self.trim_is_wanted = true;
-            self.change(turn, Change::Trim);
+        if self.accepts_changes() && !self.is_trim_queued {
+            self.is_trim_queued = true;
+            self.enqueue_metadata_op(turn, MetadataOp::Trim);
         }
     }
 
     /// How many ledgers go now, if any: from then on no cursor begins in them.
-    pub(super) fn plan_trim(&mut self, turn: &Turn<Self>) -> Option<usize> {
-        self.trim_is_wanted = false;
-        let mut alarm = self.retention_alarm.take();
-        self.cancel(&mut alarm);
-        let now = self.wall();
+    pub(super) fn begin_trim(&mut self, turn: &Turn<Self>) -> Option<usize> {
+        self.is_trim_queued = false;
+        let mut alarm = self.retention_timer.take();
+        self.cancel_timer(&mut alarm);
+        let now = self.wall_millis();
         // Before it is looked how far cursors are.
-        self.count_ledgers();
-        if self.register.record.rescued.is_some() {
-            self.write_what_holds(turn);
+        self.update_gauges_and_trim_at();
+        if self.metadata_writer.record.rescued.is_some() {
+            self.persist_cursors_blocking_trim(turn);
             if self.are_rescued_consumed() {
-                self.register.changes.push_back(Change::ReleaseRescued(Done::new(|_| ())));
+                self.metadata_writer.queued_ops.push_back(MetadataOp::ReleaseRescued(Done::new(|_| ())));
             }
             return None;
         }
         let mut cursors = self.core.cursors.lock();
-        let slowest = cursors.slowest();
-        let segments = self.core.segments.lock();
+        let slowest = cursors.min_first_needed();
+        let segments = self.core.spans.lock();
         // Without a cursor all that is confirmed may go. A cursor may begin beyond it.
         let needed = slowest.unwrap_or(i64::MAX).min(self.confirmed);
-        let plan = self.expendable(&segments, needed, now);
+        let plan = self.find_trimmable(&segments, needed, now);
         if plan.count > 0 {
-            self.trimmed_before = cursors.trimmed;
+            self.previous_trim_offset = cursors.trim_offset;
             let end = segments.iter().nth(plan.count - 1).map_or(0, |segment| segment.end());
             // A list that has left out more may still be written.
-            cursors.trimmed = cursors.trimmed.max(end);
+            cursors.trim_offset = cursors.trim_offset.max(end);
         }
         drop((segments, cursors));
         self.roll_if_consumed(slowest);
-        self.write_what_holds(turn);
+        self.persist_cursors_blocking_trim(turn);
         if let Some(wait) = plan.retained_for {
-            self.set_retention_alarm(turn, wait);
+            self.set_retention_timer(turn, wait);
         }
         (plan.count > 0).then_some(plan.count)
     }
 
     /// Which ledgers go: the first ones, up to the first that is needed or kept.
-    fn expendable(&self, segments: &Segments, needed: i64, now: u64) -> Plan {
+    fn find_trimmable(&self, segments: &LedgerSpans, needed: i64, now: u64) -> TrimPlan {
         let mut left = segments.bytes();
-        let limit = MAX_GARBAGE.saturating_sub(self.register.record.garbage.len());
+        let limit = MAX_GARBAGE.saturating_sub(self.metadata_writer.record.garbage.len());
         let mut instead = None;
-        let mut plan = Plan { count: 0, retained_for: None };
+        let mut plan = TrimPlan { count: 0, retained_for: None };
         // The last one is where entries go, or where the end is.
         for segment in segments.iter().take(segments.len() - 1).take(limit) {
             if segment.end() > needed {
@@ -79,7 +79,7 @@ impl<T: Send + 'static> Owner<T> {
                     at
                 }
                 // The clock was ahead then.
-                _ => *instead.get_or_insert_with(|| closed_behind(segments, segment.ledger, now)),
+                _ => *instead.get_or_insert_with(|| next_valid_close_time(segments, segment.ledger, now)),
             };
             let age = Duration::from_millis(now.saturating_sub(closed_at));
             let is_too_much = self.options.retention_bytes.is_some_and(|most| left >= most);
@@ -95,51 +95,52 @@ impl<T: Send + 'static> Owner<T> {
     }
 
     /// The list is without the ledgers that were to go, or is not.
-    pub(super) fn trimmed(&mut self, turn: &Turn<Self>, result: Result<(), NotWritten>) {
+    pub(super) fn finish_trim(&mut self, turn: &Turn<Self>, result: Result<(), CommitFailure>) {
         if let Err(not) = result {
-            self.core.counts.failed_trims.add(1);
-            if not.is_certain {
+            self.core.counters.failed_trims.add(1);
+            if not.is_definite {
                 // Memory is as the list is. A cursor that has begun behind them meanwhile stays there.
-                self.core.cursors.lock().trimmed = self.trimmed_before;
+                self.core.cursors.lock().trim_offset = self.previous_trim_offset;
             }
             // Otherwise a list without them may come yet: no cursor begins in them until they are tried again.
-            return self.trim_later(turn);
+            return self.schedule_trim_retry(turn);
         }
-        let first = self.register.record.ledgers.iter().next().map_or(i64::MIN, |listed| listed.ledger);
-        let mut segments = self.core.segments.lock();
+        let first =
+            self.metadata_writer.record.ledgers.iter().next().map_or(i64::MIN, |listed| listed.ledger);
+        let mut segments = self.core.spans.lock();
         let count = segments.iter().take_while(|segment| segment.ledger < first).count();
-        let gone = segments.take_first(count);
+        let gone = segments.remove_oldest(count);
         drop(segments);
-        self.core.counts.trimmed_ledgers.add(gone.len() as u64);
+        self.core.counters.trimmed_ledgers.add(gone.len() as u64);
         for segment in gone {
-            if let Some(entries) = self.core.entries.get() {
+            if let Some(entries) = self.core.entry_cache.get() {
                 let _removed = entries.invalidate_all(segment.ledger);
             }
             // Only now: who read the list before may still have read them.
-            delete_ledger(&self.core, self.register.record.epoch, segment.ledger);
+            delete_ledger(&self.core, self.metadata_writer.record.epoch, segment.ledger);
         }
-        self.count_ledgers();
+        self.update_gauges_and_trim_at();
         // What was let go meanwhile.
-        self.trim(turn);
+        self.request_trim(turn);
     }
 
-    pub(super) fn trim_later(&mut self, turn: &Turn<Self>) {
-        self.set_retention_alarm(turn, TRY_AGAIN);
+    pub(super) fn schedule_trim_retry(&mut self, turn: &Turn<Self>) {
+        self.set_retention_timer(turn, RETRY_DELAY);
     }
 
-    fn set_retention_alarm(&mut self, turn: &Turn<Self>, wait: Duration) {
-        let mut alarm = self.retention_alarm.take();
-        self.cancel(&mut alarm);
-        self.retention_alarm = self.alarm(turn, wait, |owner, turn| {
-            owner.retention_alarm = None;
-            owner.trim(turn);
+    fn set_retention_timer(&mut self, turn: &Turn<Self>, wait: Duration) {
+        let mut alarm = self.retention_timer.take();
+        self.cancel_timer(&mut alarm);
+        self.retention_timer = self.set_timer(turn, wait, |owner, turn| {
+            owner.retention_timer = None;
+            owner.request_trim(turn);
         });
     }
 
     /// Notes what there is, and where a cursor lets the next ledger go.
-    pub(crate) fn count_ledgers(&self) {
-        let segments = self.core.segments.lock();
-        let counts = &self.core.counts;
+    pub(crate) fn update_gauges_and_trim_at(&self) {
+        let segments = self.core.spans.lock();
+        let counts = &self.core.counters;
         counts.ledgers.set(segments.len() as u64);
         counts.entries.set((self.confirmed - segments.first().base).cast_unsigned());
         counts.bytes.set(segments.bytes());
@@ -150,7 +151,7 @@ impl<T: Send + 'static> Owner<T> {
         let first_end = if segments.len() > 1 {
             Some(segments.first().end())
         } else {
-            self.reclaim.as_ref().and_then(|reclaim| reclaim.at)
+            self.reclaim.as_ref().and_then(|reclaim| reclaim.roll_at)
         };
         let first_end = rescued_end.or(first_end).unwrap_or(i64::MAX);
         drop(segments);
@@ -160,12 +161,12 @@ impl<T: Send + 'static> Owner<T> {
 }
 
 /// When the first ledger behind this one was closed whose time has come; now if there is none.
-fn closed_behind(segments: &Segments, ledger: i64, now: u64) -> u64 {
+fn next_valid_close_time(segments: &LedgerSpans, ledger: i64, now: u64) -> u64 {
     let behind = segments.iter().skip_while(|segment| segment.ledger <= ledger);
     behind.map(|segment| segment.closed_at()).find(|at| (1..=now).contains(at)).unwrap_or(now)
 }
 
-struct Plan {
+struct TrimPlan {
     count: usize,
     /// How long the next one is kept, if time is what keeps it.
     retained_for: Option<Duration>,

@@ -24,15 +24,15 @@ use super::done::Done;
 use super::error::StoreError;
 
 /// How long an answer may take.
-const PATIENCE: Duration = Duration::from_secs(60);
+const COMPLETION_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// An answer that may not be there yet.
 #[derive(Debug)]
-pub struct Answer<T>(Arc<Mutex<Slot<T>>>);
+pub struct Answer<T>(Arc<Mutex<ResultSlot<T>>>);
 
 #[derive(Debug)]
-struct Slot<T> {
-    answers: Vec<Result<T, StoreError>>,
+struct ResultSlot<T> {
+    results: Vec<Result<T, StoreError>>,
     waiter: Option<Thread>,
 }
 
@@ -46,33 +46,33 @@ impl<T> Answer<T> {
     /// When there is none for a minute, or a second one.
     pub fn wait(self) -> Result<T, StoreError> {
         let clock = SystemClock::new();
-        let end = clock.now() + PATIENCE;
+        let end = clock.now() + COMPLETION_TIMEOUT;
         loop {
             let mut slot = self.0.lock();
-            if let Some(answer) = slot.answers.pop() {
-                assert!(slot.answers.is_empty(), "a store answers once");
+            if let Some(answer) = slot.results.pop() {
+                assert!(slot.results.is_empty(), "a store answers once");
                 return answer;
             }
             slot.waiter = Some(thread::current());
             drop(slot);
             assert!(clock.now() < end, "a store answers within a minute");
-            thread::park_timeout(PATIENCE);
+            thread::park_timeout(COMPLETION_TIMEOUT);
         }
     }
 
     /// The answer if it is there.
     pub fn now(&self) -> Option<Result<T, StoreError>> {
-        self.0.lock().answers.pop()
+        self.0.lock().results.pop()
     }
 }
 
 /// Asks a store something.
 pub fn ask<T: Send + 'static>(call: impl FnOnce(Done<T>)) -> Answer<T> {
-    let slot = Arc::new(Mutex::new(Slot { answers: Vec::new(), waiter: None }));
+    let slot = Arc::new(Mutex::new(ResultSlot { results: Vec::new(), waiter: None }));
     let theirs = Arc::clone(&slot);
     call(Done::new(move |answer| {
         let mut slot = theirs.lock();
-        slot.answers.push(answer);
+        slot.results.push(answer);
         let waiter = slot.waiter.take();
         drop(slot);
         if let Some(waiter) = waiter {

@@ -1,9 +1,9 @@
 //! Reading numbers from bytes that may be anything.
 
 /// What is left to read; `None` as soon as there is too little.
-pub(crate) struct Reader<'a>(pub(crate) &'a [u8]);
+pub(crate) struct ByteReader<'a>(pub(crate) &'a [u8]);
 
-impl<'a> Reader<'a> {
+impl<'a> ByteReader<'a> {
     pub(crate) fn bytes(&mut self, count: usize) -> Option<&'a [u8]> {
         let (some, rest) = self.0.split_at_checked(count)?;
         self.0 = rest;
@@ -27,7 +27,7 @@ impl<'a> Reader<'a> {
     }
 
     /// A count of what takes at least so many bytes each: more than are left cannot be meant.
-    pub(crate) fn count(&mut self, each: usize) -> Option<usize> {
+    pub(crate) fn bounded_count(&mut self, each: usize) -> Option<usize> {
         let count = usize::try_from(self.u32()?).ok()?;
         (count.checked_mul(each)? <= self.0.len()).then_some(count)
     }

@@ -14,51 +14,51 @@ use std::time::Duration;
 use folio_sync::Arc;
 use folio_sync::time::Instant;
 
-use super::files::read_failed;
-use super::locations::Usage;
-use super::record::{ALIGN, Flaw, Record};
-use super::segment::{DATA, Segment, begins};
-use super::writer::Writer;
+use super::files::read_error;
+use super::locations::SegmentUsage;
+use super::record::{ALIGN, DecodeError, Record};
+use super::segment::{DATA_OFFSET, Segment, candidate_offsets};
+use super::writer::LogWriter;
 use super::{FileOptions, snapshot};
 use crate::storage::error::StoreError;
 use crate::storage::layer::{Directory, StoreFile};
 
 /// How long a sparse segment is left alone. Consumers that keep up empty it sooner, and nothing is copied.
-const DELAY: Duration = Duration::from_secs(1);
+const COMPACTION_DELAY: Duration = Duration::from_secs(1);
 /// With more sparse segments than this, compaction starts without the delay.
-const MAX_DELAYED: usize = 3;
+const MAX_DELAYED_SEGMENTS: usize = 3;
 /// The number of bytes that a step reads. It reads more after a large batch, to keep up with appends.
-const MIN_STEP: usize = 256 << 10;
-const MAX_STEP: usize = 16 << 20;
+const MIN_STEP_BYTES: usize = 256 << 10;
+const MAX_STEP_BYTES: usize = 16 << 20;
 
 /// Decides which segment is compacted, and when.
-pub(super) struct Compaction {
+pub(super) struct CompactionState {
     /// Set when a roll or a deletion may have changed which segments are sparse.
-    pub(super) is_stale: bool,
+    pub(super) is_queue_stale: bool,
     /// The generations of the sparse segments, sparsest last, and when each is due.
     queue: Vec<(u64, Instant)>,
     /// The earliest time for another step after a failed write.
     retry_at: Instant,
     /// The same after a failed read, for that segment only.
-    unreadable: HashMap<u64, Instant>,
+    read_retry_at: HashMap<u64, Instant>,
     /// Segments with a live record that is damaged, or too large for the current segment size.
     immovable: HashSet<u64>,
 }
 
-impl Default for Compaction {
+impl Default for CompactionState {
     fn default() -> Self {
         Self {
-            is_stale: true,
+            is_queue_stale: true,
             queue: Vec::new(),
             retry_at: Instant::ORIGIN,
-            unreadable: HashMap::new(),
+            read_retry_at: HashMap::new(),
             immovable: HashSet::new(),
         }
     }
 }
 
 /// The live part of a segment that is being compacted.
-struct Source {
+struct CompactionSource {
     segment: Arc<Segment>,
     generation: u64,
     live_bytes: usize,
@@ -66,30 +66,32 @@ struct Source {
     range: Range<u32>,
 }
 
-impl<D: Directory> Writer<D> {
+impl<D: Directory> LogWriter<D> {
     /// Returns the number of bytes that appends can use in a segment of the given size.
-    fn capacity(&self, segment_bytes: u64) -> usize {
+    fn usable_bytes(&self, segment_bytes: u64) -> usize {
         let segment_bytes = u32::try_from(segment_bytes).unwrap_or(u32::MAX);
-        let reserve = FileOptions { segment_bytes, ..self.shared.options }.reserve(self.table.ledgers.len());
-        (segment_bytes as usize).saturating_sub(DATA as usize + snapshot::size(&self.table) + reserve)
+        let reserve =
+            FileOptions { segment_bytes, ..self.shared.options }.control_reserve(self.table.ledgers.len());
+        (segment_bytes as usize)
+            .saturating_sub(DATA_OFFSET as usize + snapshot::encoded_len(&self.table) + reserve)
     }
 
     /// Returns the live size below which a segment is sparse.
     ///
     /// With default options this is just over half the file. It is relative to the capacity so that the
     /// segments that compaction fills are never sparse themselves.
-    pub(super) fn sparse_limit(&self, segment_bytes: u64) -> usize {
-        self.capacity(segment_bytes) / 20 * 11
+    pub(super) fn sparse_threshold(&self, segment_bytes: u64) -> usize {
+        self.usable_bytes(segment_bytes) / 20 * 11
     }
 
     /// Runs a step if one is due, after a batch of `appended` bytes. Returns the time until the next, if any.
     pub(super) fn compact_if_due(&mut self, now: Instant, appended: usize) -> Option<Duration> {
-        if self.failed.is_some() {
+        if self.failure.is_some() {
             return None;
         }
-        self.find_sparse_segments(now);
-        let Compaction { queue, retry_at, unreadable, .. } = &self.compaction;
-        let is_urgent = self.space.is_exhausted || queue.len() > MAX_DELAYED;
+        self.refresh_compaction_queue(now);
+        let CompactionState { queue, retry_at, read_retry_at: unreadable, .. } = &self.compaction;
+        let is_urgent = self.segment_pool.is_exhausted || queue.len() > MAX_DELAYED_SEGMENTS;
         let due = |&(generation, delayed): &(u64, Instant)| {
             let own = unreadable.get(&generation).copied().unwrap_or(if is_urgent { now } else { delayed });
             (generation, own.max(now).max(*retry_at))
@@ -98,14 +100,15 @@ impl<D: Directory> Writer<D> {
         if due > now {
             return Some(due.since(now));
         }
-        match self.compact(generation, appended.saturating_mul(2).clamp(MIN_STEP, MAX_STEP)) {
+        match self.compact_step(generation, appended.saturating_mul(2).clamp(MIN_STEP_BYTES, MAX_STEP_BYTES))
+        {
             Ok(_) => {}
             Err(error @ StoreError::ReadFailed(_)) => {
                 tracing::warn!(%error, "cannot compact a segment now");
-                self.compaction.unreadable.insert(generation, now + 10 * DELAY);
+                self.compaction.read_retry_at.insert(generation, now + 10 * COMPACTION_DELAY);
             }
             // Appends report a full or failed store.
-            Err(_) => self.compaction.retry_at = now + DELAY,
+            Err(_) => self.compaction.retry_at = now + COMPACTION_DELAY,
         }
         Some(Duration::ZERO)
     }
@@ -113,9 +116,9 @@ impl<D: Directory> Writer<D> {
     /// Runs a step that is small enough to stop inside the smallest segment. Returns whether it moved entries.
     #[cfg(feature = "test-util")]
     pub(super) fn compact_now(&mut self) -> bool {
-        self.find_sparse_segments(Instant::ORIGIN);
-        while let Some(&(generation, _)) = self.compaction.queue.last().filter(|_| self.failed.is_none()) {
-            let moved = self.compact(generation, 4096);
+        self.refresh_compaction_queue(Instant::ORIGIN);
+        while let Some(&(generation, _)) = self.compaction.queue.last().filter(|_| self.failure.is_none()) {
+            let moved = self.compact_step(generation, 4096);
             self.remove_free_segments(1);
             if moved != Ok(false) {
                 return moved.is_ok();
@@ -133,41 +136,41 @@ impl<D: Directory> Writer<D> {
         let sealed = state.index.segments.range(..self.active.generation);
         let sealed = sealed
             .filter(|&(&generation, usage)| self.is_sparse(generation, usage))
-            .map(|(_, usage)| usage.bytes)
+            .map(|(_, usage)| usage.live_bytes)
             .min();
-        let active = state.index.segments.get(&self.active.generation).map_or(0, |usage| usage.bytes);
+        let active = state.index.segments.get(&self.active.generation).map_or(0, |usage| usage.live_bytes);
         drop(state);
         let (options, ledgers) = (&self.shared.options, self.table.ledgers.len());
-        if self.active.bytes < options.segment_bytes
-            || sealed.is_some_and(|live| self.fits(live, options.final_reserve(ledgers)))
+        if self.active.size < options.segment_bytes
+            || sealed.is_some_and(|live| self.fits(live, options.min_reserve(ledgers)))
         {
             return Err(StoreError::Full);
         }
-        let start = DATA as usize + snapshot::size(&self.table);
+        let start = DATA_OFFSET as usize + snapshot::encoded_len(&self.table);
         let is_mostly_garbage =
-            start + 2 * active + options.segment_bytes as usize / 16 < self.active.offset as usize;
+            start + 2 * active + options.segment_bytes as usize / 16 < self.active.write_offset as usize;
         let live =
             sealed.into_iter().chain(is_mostly_garbage.then_some(active)).min().ok_or(StoreError::Full)?;
-        let bytes = u32::try_from((start + live + options.reserve(ledgers)).next_multiple_of(4096));
-        let (segment, file) = self.make_small_segment(bytes.map_err(|_| StoreError::Full)?)?;
+        let bytes = u32::try_from((start + live + options.control_reserve(ledgers)).next_multiple_of(4096));
+        let (segment, file) = self.allocate_small_segment(bytes.map_err(|_| StoreError::Full)?)?;
         self.roll_to(segment, file)
     }
 
-    fn is_sparse(&self, generation: u64, usage: &Usage) -> bool {
-        usage.bytes < self.sparse_limit(usage.segment.bytes)
+    fn is_sparse(&self, generation: u64, usage: &SegmentUsage) -> bool {
+        usage.live_bytes < self.sparse_threshold(usage.segment.size)
             && !self.compaction.immovable.contains(&generation)
     }
 
-    fn find_sparse_segments(&mut self, now: Instant) {
-        if !std::mem::take(&mut self.compaction.is_stale) {
+    fn refresh_compaction_queue(&mut self, now: Instant) {
+        if !std::mem::take(&mut self.compaction.is_queue_stale) {
             return;
         }
         let known: HashMap<_, _> = self.compaction.queue.drain(..).collect();
         let state = self.shared.state.lock();
         let mut sparse: Vec<_> = state.index.segments.range(..self.active.generation).collect();
         sparse.retain(|&(&generation, usage)| self.is_sparse(generation, usage));
-        sparse.sort_by_key(|(_, usage)| std::cmp::Reverse(usage.bytes));
-        let due = |generation| known.get(generation).copied().unwrap_or(now + DELAY);
+        sparse.sort_by_key(|(_, usage)| std::cmp::Reverse(usage.live_bytes));
+        let due = |generation| known.get(generation).copied().unwrap_or(now + COMPACTION_DELAY);
         self.compaction
             .queue
             .extend(sparse.into_iter().map(|(generation, _)| (*generation, due(generation))));
@@ -176,16 +179,16 @@ impl<D: Directory> Writer<D> {
     /// Moves the live records in about `step` bytes of a segment.
     ///
     /// Returns `false`, and removes the segment from the queue, if there is nothing more to move.
-    fn compact(&mut self, generation: u64, mut step: usize) -> Result<bool, StoreError> {
-        while let Some(source) = self.source(generation) {
+    fn compact_step(&mut self, generation: u64, mut step: usize) -> Result<bool, StoreError> {
+        while let Some(source) = self.compaction_source(generation) {
             // A segment that cannot be finished would use up the reserve and free nothing.
-            if !self.fits(source.live_bytes, self.shared.options.final_reserve(self.table.ledgers.len())) {
+            if !self.fits(source.live_bytes, self.shared.options.min_reserve(self.table.ledgers.len())) {
                 self.ensure_free_segment()?;
             }
             let mut bytes = vec![0; step.min(source.range.len())];
-            let file = self.shared.files.get(&source.segment);
+            let file = self.shared.files.get_or_open(&source.segment);
             let read = file.and_then(|file| file.read_at(source.range.start.into(), &mut bytes));
-            read.map_err(|error| read_failed(&source.segment.name, &error))?;
+            read.map_err(|error| read_error(&source.segment.name, &error))?;
             if self.stage_live_records(&source, &bytes)? {
                 return self.commit().map(|()| true);
             }
@@ -202,19 +205,24 @@ impl<D: Directory> Writer<D> {
         Ok(false)
     }
 
-    fn source(&self, generation: u64) -> Option<Source> {
+    fn compaction_source(&self, generation: u64) -> Option<CompactionSource> {
         let state = self.shared.state.lock();
         let usage = state.index.segments.get(&generation)?;
-        let ranges = state.index.runs_in(generation).map(|(_, run)| run.begin()..run.end);
+        let ranges = state.index.segment_runs(generation).map(|(_, run)| run.start_offset()..run.end_offset);
         let range = ranges.reduce(|all, run| all.start.min(run.start)..all.end.max(run.end))?;
-        Some(Source { segment: Arc::clone(&usage.segment), generation, live_bytes: usage.bytes, range })
+        Some(CompactionSource {
+            segment: Arc::clone(&usage.segment),
+            generation,
+            live_bytes: usage.live_bytes,
+            range,
+        })
     }
 
     /// Stages copies of the live records in `bytes`, the start of the source's range. Returns whether it found any.
-    fn stage_live_records(&mut self, source: &Source, bytes: &[u8]) -> Result<bool, StoreError> {
+    fn stage_live_records(&mut self, source: &CompactionSource, bytes: &[u8]) -> Result<bool, StoreError> {
         // A larger record could seal a segment that is still sparse, which would then be moved again.
         let segment_bytes = self.shared.options.segment_bytes.into();
-        let max_size = self.capacity(segment_bytes) - self.sparse_limit(segment_bytes);
+        let max_size = self.usable_bytes(segment_bytes) - self.sparse_threshold(segment_bytes);
         let offset = |at: usize| source.range.start + u32::try_from(at).expect("a segment is smaller");
         // The entry after each staged record. Runs shrink from the front only, so a damaged record is never
         // skipped and lost.
@@ -224,13 +232,15 @@ impl<D: Directory> Writer<D> {
             let (record, size) = match Record::decode(bytes.get(at..).unwrap_or_default(), source.generation)
             {
                 Ok(found) => found,
-                Err(Flaw::Short(_)) => return Ok(!successors.is_empty()),
+                Err(DecodeError::Incomplete(_)) => return Ok(!successors.is_empty()),
                 Err(_) => {
-                    at = begins(bytes, source.generation, at + ALIGN).next().unwrap_or(bytes.len());
+                    at =
+                        candidate_offsets(bytes, source.generation, at + ALIGN).next().unwrap_or(bytes.len());
                     continue;
                 }
             };
-            let first = self.shared.state.lock().index.run_of(&record, offset(at)).map(|run| run.first);
+            let first =
+                self.shared.state.lock().index.run_containing(&record, offset(at)).map(|run| run.first_entry);
             if let Some((first, extent)) = first.zip(record.extent(offset(at), offset(at + size)))
                 && size <= max_size
                 && (successors.remove(&(record.ledger, record.entry)) || first == record.entry)

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use folio_sync::Arc;
 use folio_sync::thread;
 
-use super::record::{self, Kind, Record};
-use super::segment::{self, COPIES, DATA};
+use super::record::{self, Record, RecordKind};
+use super::segment::{self, DATA_OFFSET, HEADER_OFFSETS};
 use super::{FileOptions, FileStorage, OpenError, index, pack, snapshot};
 use crate::storage::conformance::ask;
 use crate::storage::inspect::inspect_log;
@@ -160,7 +160,7 @@ fn header(file: &str, copy: u64, of: &'static str, newest: bool) -> Vec<Place> {
     let begin = usize::try_from(copy).unwrap();
     let mut cutter = Cutter::new(of, file, begin, &HEADER, newest);
     cutter.fields(&segment::FIELDS);
-    assert_eq!(cutter.at, begin + segment::HEADER, "each byte of a header has a field");
+    assert_eq!(cutter.at, begin + segment::HEADER_BYTES, "each byte of a header has a field");
     cutter.field("behind it", 8);
     cutter.places
 }
@@ -173,28 +173,32 @@ fn record(
     newest: bool,
 ) -> Vec<Place> {
     let (of, rows): (_, &[Row]) = match record.kind {
-        Kind::Entries | Kind::Moved => ("entries", &ENTRIES),
-        Kind::Create => ("creation", &CONTROL),
-        Kind::Recover => ("recovery", &CONTROL),
-        Kind::Close => ("close", &CONTROL),
-        Kind::Delete => ("deletion", &CONTROL),
-        Kind::Snapshot => ("list of ledgers", &CONTROL),
-        Kind::Pair => ("pairing", &CONTROL),
-        Kind::Mark => ("mark", &CONTROL),
+        RecordKind::Entries | RecordKind::Moved => ("entries", &ENTRIES),
+        RecordKind::Create => ("creation", &CONTROL),
+        RecordKind::Recover => ("recovery", &CONTROL),
+        RecordKind::Close => ("close", &CONTROL),
+        RecordKind::Delete => ("deletion", &CONTROL),
+        RecordKind::Snapshot => ("list of ledgers", &CONTROL),
+        RecordKind::Pair => ("pairing", &CONTROL),
+        RecordKind::SyncMarker => ("mark", &CONTROL),
     };
     let mut cutter = Cutter::new(of, file, at, rows, newest);
     cutter.fields(&record::FIELDS);
-    assert_eq!(cutter.at, at + record::HEADER, "each byte before the payload has a field");
+    assert_eq!(cutter.at, at + record::HEADER_BYTES, "each byte before the payload has a field");
     match record.kind {
-        Kind::Snapshot => list(&mut cutter, bytes),
-        Kind::Entries | Kind::Moved => {
-            for entry in pack::entries(record.payload) {
-                cutter.fields(&[("length of an entry", pack::LENGTH), ("payload", entry.len())]);
+        RecordKind::Snapshot => list(&mut cutter, bytes),
+        RecordKind::Entries | RecordKind::Moved => {
+            for entry in pack::decode_entries(record.payload) {
+                cutter.fields(&[("length of an entry", pack::LENGTH_PREFIX_BYTES), ("payload", entry.len())]);
             }
         }
         _ => cutter.field("payload", record.payload.len()),
     }
-    assert_eq!(cutter.at, at + record::HEADER + record.payload.len(), "each byte of the payload has a field");
+    assert_eq!(
+        cutter.at,
+        at + record::HEADER_BYTES + record.payload.len(),
+        "each byte of the payload has a field"
+    );
     cutter.field("padding", at + size - cutter.at);
     cutter.places
 }
@@ -235,7 +239,7 @@ fn places(directory: &SimDirectory) -> Vec<Place> {
     let mut segments = Vec::new();
     for name in names.iter().filter(|name| name.starts_with("segment-")) {
         let file = directory.open(name, crate::storage::layer::Mode::Read).unwrap();
-        if let segment::Head::Used { generation, .. } = segment::head(&file).unwrap() {
+        if let segment::SegmentHeader::Used { generation, .. } = segment::read_header(&file).unwrap() {
             segments.push((generation, name));
         }
     }
@@ -245,13 +249,13 @@ fn places(directory: &SimDirectory) -> Vec<Place> {
     for (generation, name) in segments {
         let bytes = directory.bytes(name);
         let newest = generation == newest;
-        let [first, second] = COPIES;
+        let [first, second] = HEADER_OFFSETS;
         all.extend(header(name, first, "first header", newest));
         all.extend(header(name, second, "second header", newest));
-        let mut at = DATA as usize;
+        let mut at = DATA_OFFSET as usize;
         while let Ok((found, size)) = Record::decode(&bytes[at..], generation) {
             let mut fields = record(name, &bytes, at, (&found, size), newest);
-            if found.kind == Kind::Mark {
+            if found.kind == RecordKind::SyncMarker {
                 // Nothing is behind it: it may just be being written.
                 for place in &mut fields {
                     place.fate = Harmless;

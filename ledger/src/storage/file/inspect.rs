@@ -4,29 +4,29 @@ use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
 
-use super::locations::Usage;
+use super::locations::SegmentUsage;
 use super::record::Record;
-use super::segment::{self, DATA, Head, all_bytes, find, written_after};
+use super::segment::{self, DATA_OFFSET, SegmentHeader, find_record, find_record_synced_past, read_all};
 use super::{FileStorage, pack};
 use crate::position::Position;
 use crate::storage::error::Damage;
 use crate::storage::layer::{Directory, StoreFile};
 use crate::storage::log::LedgerInfo;
-use crate::storage::table::Row;
+use crate::storage::table::LedgerRow;
 
 /// What was found of a ledger.
-pub(crate) struct Tally {
+pub(crate) struct LedgerScan {
     pub(crate) group: String,
     pub(crate) info: LedgerInfo,
     /// How many entries are sound, and their payloads' bytes.
     pub(crate) entries: u64,
     pub(crate) bytes: u64,
     /// In file order, which differs from entry order after compaction.
-    spans: Vec<Span>,
+    spans: Vec<EntrySpan>,
 }
 
 /// Consecutive entries that were found in one segment.
-struct Span {
+struct EntrySpan {
     entries: Range<i64>,
     file: String,
     generation: u64,
@@ -36,22 +36,22 @@ struct Span {
 
 /// What was found of all records.
 #[derive(Default)]
-pub(crate) struct Records {
-    pub(crate) ledgers: BTreeMap<i64, Tally>,
+pub(crate) struct LogScan {
+    pub(crate) ledgers: BTreeMap<i64, LedgerScan>,
     pub(crate) store_id: Option<u64>,
     /// How many are sound.
-    pub(crate) count: u64,
+    pub(crate) intact_records: u64,
     /// What is not, and the generation of its segment.
     damages: Vec<(u64, Damage)>,
 }
 
-impl Records {
+impl LogScan {
     /// What is not sound: a record, or entries that are missing, of which the first is told.
-    pub(crate) fn damages(self) -> impl Iterator<Item = Damage> {
+    pub(crate) fn into_damages(self) -> impl Iterator<Item = Damage> {
         self.damages.into_iter().map(|(_, damage)| damage)
     }
 
-    fn bad(
+    fn add_damage(
         &mut self,
         generation: u64,
         file: &str,
@@ -63,12 +63,12 @@ impl Records {
     }
 
     /// Reports the first entry of each gap in a ledger.
-    fn find_gaps(&mut self, info: LedgerInfo, mut spans: Vec<Span>) {
+    fn report_gaps(&mut self, info: LedgerInfo, mut spans: Vec<EntrySpan>) {
         spans.sort_by_key(|span| span.entries.start);
         let entries = info.last + 1..i64::MAX;
-        spans.push(Span { entries, file: String::new(), generation: u64::MAX, offsets: (0, 0) });
+        spans.push(EntrySpan { entries, file: String::new(), generation: u64::MAX, offsets: (0, 0) });
         let (mut next, mut previous) = (0, (0, 0));
-        for Span { entries, file, generation, offsets } in spans {
+        for EntrySpan { entries, file, generation, offsets } in spans {
             if entries.start > next {
                 let position = Some(Position { ledger: info.ledger, entry: next });
                 // An unidentified bad record between the two spans explains the gap.
@@ -79,7 +79,13 @@ impl Records {
                 match bad {
                     Some((_, damage)) => damage.position = position,
                     None => {
-                        self.bad(generation, &file, offsets.0, position, "entries are missing before this");
+                        self.add_damage(
+                            generation,
+                            &file,
+                            offsets.0,
+                            position,
+                            "entries are missing before this",
+                        );
                     }
                 }
             }
@@ -87,22 +93,22 @@ impl Records {
         }
     }
 
-    fn entries(&mut self, generation: u64, file: &str, offset: u64, record: &Record<'_>) {
-        let (Some(tally), Some(entries)) = (self.ledgers.get_mut(&record.ledger), record.numbers()) else {
+    fn add_entries(&mut self, generation: u64, file: &str, offset: u64, record: &Record<'_>) {
+        let (Some(tally), Some(entries)) = (self.ledgers.get_mut(&record.ledger), record.entry_ids()) else {
             return;
         };
         match tally.spans.last_mut() {
             Some(span) if span.generation == generation && span.entries.end == entries.start => {
                 (span.entries.end, span.offsets.1) = (entries.end, offset);
             }
-            _ => tally.spans.push(Span {
+            _ => tally.spans.push(EntrySpan {
                 entries,
                 file: file.to_owned(),
                 generation,
                 offsets: (offset, offset),
             }),
         }
-        for entry in pack::entries(record.payload) {
+        for entry in pack::decode_entries(record.payload) {
             tally.entries += 1;
             tally.bytes += entry.len() as u64;
         }
@@ -111,55 +117,62 @@ impl Records {
 
 impl<D: Directory> FileStorage<D> {
     /// Checks every record of the segments that hold entries. Holds the state lock, so the store must be idle.
-    pub(crate) fn check_records(&self) -> io::Result<Records> {
-        let mut records = Records::default();
+    pub(crate) fn check_records(&self) -> io::Result<LogScan> {
+        let mut records = LogScan::default();
         let state = self.shared.state.lock();
         records.store_id = state.table.store_id;
-        for (&ledger, Row { group, epoch, next, closed, .. }) in &state.table.ledgers {
+        for (&ledger, LedgerRow { group, epoch, next_entry: next, closed, .. }) in &state.table.ledgers {
             let info = LedgerInfo::new(ledger, *epoch, next - 1, *closed);
             let group = group.clone();
-            let tally = Tally { group, info, entries: 0, bytes: 0, spans: Vec::new() };
+            let tally = LedgerScan { group, info, entries: 0, bytes: 0, spans: Vec::new() };
             records.ledgers.insert(ledger, tally);
         }
         let newest = state.index.segments.last_key_value().map_or(0, |(&generation, _)| generation);
-        for (&generation, Usage { segment, .. }) in &state.index.segments {
-            let end = state.index.runs_in(generation).map(|(_, run)| run.end).max().unwrap_or(DATA);
-            let file = self.shared.files.get(segment)?;
+        for (&generation, SegmentUsage { segment, .. }) in &state.index.segments {
+            let end = state
+                .index
+                .segment_runs(generation)
+                .map(|(_, run)| run.end_offset)
+                .max()
+                .unwrap_or(DATA_OFFSET);
+            let file = self.shared.files.get_or_open(segment)?;
             let size = u32::try_from(file.size()?).unwrap_or(u32::MAX);
-            let bytes = all_bytes(&*file, size)?;
+            let bytes = read_all(&*file, size)?;
             // A crash may leave one copy of the newest one torn; it is written again as the store is opened.
-            if generation != newest && segment::copies(&*file)?.contains(&Head::Damaged) {
-                records.bad(generation, &segment.name, 0, None, "a copy of the header is damaged");
+            if generation != newest && segment::read_header_copies(&*file)?.contains(&SegmentHeader::Damaged)
+            {
+                records.add_damage(generation, &segment.name, 0, None, "a copy of the header is damaged");
             }
-            let mut at = DATA as usize;
+            let mut at = DATA_OFFSET as usize;
             // Whether this place was on disk when a later record was written.
             let was_there = |at: usize| {
                 let offset = u32::try_from(at).expect("a segment is smaller");
-                written_after(&bytes, generation, at, offset).is_some()
+                find_record_synced_past(&bytes, generation, at, offset).is_some()
             };
             // Other records were moved, or belong to an earlier ledger of this number.
             let belongs = |at: usize, record: &Record<'_>| {
                 let offset = u32::try_from(at).expect("a segment is smaller");
-                state.index.run_of(record, offset).is_some()
+                state.index.run_containing(record, offset).is_some()
             };
             loop {
                 match Record::decode(bytes.get(at..).unwrap_or_default(), generation) {
                     Ok((record, size)) => {
-                        records.count += 1;
+                        records.intact_records += 1;
                         if belongs(at, &record) {
-                            records.entries(generation, &segment.name, at as u64, &record);
+                            records.add_entries(generation, &segment.name, at as u64, &record);
                         }
                         at += size;
                     }
                     Err(flaw) if at < end as usize || was_there(at) => {
-                        let lost = flaw.lost().map(|(record, _)| record).filter(|record| belongs(at, record));
+                        let lost =
+                            flaw.lost_record().map(|(record, _)| record).filter(|record| belongs(at, record));
                         if let Some(record) = &lost {
-                            records.entries(generation, &segment.name, at as u64, record);
+                            records.add_entries(generation, &segment.name, at as u64, record);
                         }
                         let position = lost.map(|Record { ledger, entry, .. }| Position { ledger, entry });
                         let what = "the checksum is wrong";
-                        records.bad(generation, &segment.name, at as u64, position, what);
-                        let Some(next) = find(&bytes, generation, at + 1, |_| true) else { break };
+                        records.add_damage(generation, &segment.name, at as u64, position, what);
+                        let Some(next) = find_record(&bytes, generation, at + 1, |_| true) else { break };
                         at = next;
                     }
                     Err(_) => break,
@@ -169,7 +182,7 @@ impl<D: Directory> FileStorage<D> {
         let tallies = records.ledgers.values_mut();
         let found: Vec<_> = tallies.map(|tally| (tally.info, std::mem::take(&mut tally.spans))).collect();
         for (info, spans) in found {
-            records.find_gaps(info, spans);
+            records.report_gaps(info, spans);
         }
         Ok(records)
     }

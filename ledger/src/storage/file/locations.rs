@@ -5,88 +5,94 @@ use std::ops::Range;
 
 use folio_sync::Arc;
 
-use super::index::{Extent, Run, Runs};
+use super::index::{EntryRun, RecordExtent, SegmentIndex};
 use super::record::Record;
 use super::segment::Segment;
-use crate::storage::table::Table;
+use crate::storage::table::LedgerTable;
 
 /// A run and the segment that holds it.
-pub(super) struct Located {
+pub(super) struct RunLocation {
     pub(super) segment: Arc<Segment>,
     pub(super) generation: u64,
-    pub(super) run: Run,
+    pub(super) run: EntryRun,
 }
 
 /// The live contents of one segment.
-pub(super) struct Usage {
+pub(super) struct SegmentUsage {
     pub(super) segment: Arc<Segment>,
     /// The total size of the live records.
-    pub(super) bytes: usize,
+    pub(super) live_bytes: usize,
     /// The ledger and the first entry of each run.
     runs: BTreeSet<(i64, i64)>,
 }
 
 /// The generation and the segment that lost their last live entry.
-type Emptied = (u64, Arc<Segment>);
+type EmptiedSegment = (u64, Arc<Segment>);
 
 #[derive(Default)]
-pub(super) struct Locations {
+pub(super) struct LocationIndex {
     /// Each ledger's runs, in entry order and without overlap.
-    ledgers: HashMap<i64, VecDeque<Located>>,
+    ledgers: HashMap<i64, VecDeque<RunLocation>>,
     /// The segments that hold live entries, by generation.
-    pub(super) segments: BTreeMap<u64, Usage>,
+    pub(super) segments: BTreeMap<u64, SegmentUsage>,
 }
 
 /// Returns the index of the first run that ends after `entry`.
-fn search(runs: &VecDeque<Located>, entry: i64) -> usize {
-    runs.partition_point(|located| located.run.next <= entry)
+fn search_runs(runs: &VecDeque<RunLocation>, entry: i64) -> usize {
+    runs.partition_point(|located| located.run.next_entry <= entry)
 }
 
-impl Locations {
+impl LocationIndex {
     /// Returns a ledger's runs in entry order.
-    pub(super) fn of(&self, ledger: i64) -> impl Iterator<Item = &Located> {
+    pub(super) fn ledger_runs(&self, ledger: i64) -> impl Iterator<Item = &RunLocation> {
         self.ledgers.get(&ledger).into_iter().flatten()
     }
 
     /// Returns the run that holds `entry`, or else the next run.
-    pub(super) fn at_or_after(&self, ledger: i64, entry: i64) -> Option<&Located> {
+    pub(super) fn run_at_or_after(&self, ledger: i64, entry: i64) -> Option<&RunLocation> {
         let runs = self.ledgers.get(&ledger)?;
-        runs.get(search(runs, entry))
+        runs.get(search_runs(runs, entry))
     }
 
     /// Returns the run of the record at `offset`, or `None` if the record holds no live entries.
-    pub(super) fn run_of(&self, record: &Record<'_>, offset: u32) -> Option<&Run> {
-        let Located { generation, run, .. } = self.at_or_after(record.ledger, record.numbers()?.start)?;
+    pub(super) fn run_containing(&self, record: &Record<'_>, offset: u32) -> Option<&EntryRun> {
+        let RunLocation { generation, run, .. } =
+            self.run_at_or_after(record.ledger, record.entry_ids()?.start)?;
         (*generation == record.generation && run.contains(record.entry, offset)).then_some(run)
     }
 
     /// Returns the runs in a segment, each with its ledger.
-    pub(super) fn runs_in(&self, generation: u64) -> impl Iterator<Item = (i64, &Run)> {
+    pub(super) fn segment_runs(&self, generation: u64) -> impl Iterator<Item = (i64, &EntryRun)> {
         let runs = self.segments.get(&generation).into_iter().flat_map(|usage| &usage.runs);
-        runs.filter_map(|&(ledger, first)| Some((ledger, &self.at_or_after(ledger, first)?.run)))
+        runs.filter_map(|&(ledger, first)| Some((ledger, &self.run_at_or_after(ledger, first)?.run)))
     }
 
     /// Returns the parts of `entries` that no run holds.
     pub(super) fn gaps(&self, ledger: i64, entries: Range<i64>) -> Vec<Range<i64>> {
         let (mut next, mut gaps) = (entries.start, Vec::new());
         while next < entries.end {
-            let run = self.at_or_after(ledger, next).map(|located| &located.run);
-            let end = run.map_or(entries.end, |run| run.first.min(entries.end));
+            let run = self.run_at_or_after(ledger, next).map(|located| &located.run);
+            let end = run.map_or(entries.end, |run| run.first_entry.min(entries.end));
             gaps.extend((next < end).then_some(next..end));
-            next = run.map_or(entries.end, |run| run.next);
+            next = run.map_or(entries.end, |run| run.next_entry);
         }
         gaps
     }
 
     /// Reduces the runs found in a segment to their live entries, given that all newer segments are indexed.
-    pub(super) fn live_parts(&self, table: &Table, generation: u64, found: Runs) -> Runs {
-        let mut live = Runs::default();
+    pub(super) fn live_runs(
+        &self,
+        table: &LedgerTable,
+        generation: u64,
+        found: SegmentIndex,
+    ) -> SegmentIndex {
+        let mut live = SegmentIndex::default();
         for (ledger, runs) in found.0 {
             let Some(row) = table.ledgers.get(&ledger) else { continue };
             // Older runs belong to an earlier ledger of this number.
-            for run in runs.iter().filter(|run| (generation, run.begin().into()) > row.created) {
+            for run in runs.iter().filter(|run| (generation, run.start_offset().into()) > row.created_at) {
                 // Compaction has moved the entries that a newer segment holds too.
-                let unmoved = self.gaps(ledger, run.first..run.next);
+                let unmoved = self.gaps(ledger, run.first_entry..run.next_entry);
                 live.0.entry(ledger).or_default().extend(unmoved.into_iter().map(|part| run.slice(part)));
             }
         }
@@ -94,12 +100,15 @@ impl Locations {
     }
 
     /// Adds the result of [`live_parts`](Self::live_parts).
-    pub(super) fn add_runs(&mut self, segment: &Arc<Segment>, generation: u64, runs: Runs) {
+    pub(super) fn add_runs(&mut self, segment: &Arc<Segment>, generation: u64, runs: SegmentIndex) {
         for (ledger, runs) in runs.0 {
             for run in runs {
                 // Runs of one segment overlap only in a corrupt file.
-                if self.at_or_after(ledger, run.first).is_none_or(|after| after.run.first >= run.next) {
-                    self.insert(ledger, Located { segment: Arc::clone(segment), generation, run });
+                if self
+                    .run_at_or_after(ledger, run.first_entry)
+                    .is_none_or(|after| after.run.first_entry >= run.next_entry)
+                {
+                    self.insert(ledger, RunLocation { segment: Arc::clone(segment), generation, run });
                 }
             }
         }
@@ -111,54 +120,67 @@ impl Locations {
         ledger: i64,
         segment: &Arc<Segment>,
         generation: u64,
-        record: &Extent,
+        record: &RecordExtent,
     ) {
         let first = record.entries.start;
         if let Some(runs) = self.ledgers.get_mut(&ledger)
-            && let Some(previous) = runs.get_mut(search(runs, first - 1))
-            && (previous.generation, previous.run.next) == (generation, first)
+            && let Some(previous) = runs.get_mut(search_runs(runs, first - 1))
+            && (previous.generation, previous.run.next_entry) == (generation, first)
             && let Some(usage) = self.segments.get_mut(&generation)
         {
             previous.run.push(record);
-            usage.bytes += (record.end - record.offset) as usize;
+            usage.live_bytes += (record.end - record.offset) as usize;
         } else {
-            self.insert(ledger, Located { segment: Arc::clone(segment), generation, run: Run::new(record) });
+            self.insert(
+                ledger,
+                RunLocation { segment: Arc::clone(segment), generation, run: EntryRun::new(record) },
+            );
         }
     }
 
     /// Removes the source of `copy`, which is the first record of its run and ends at `source_end`.
-    pub(super) fn remove_record(&mut self, ledger: i64, copy: &Extent, source_end: u32) -> Option<Emptied> {
+    pub(super) fn remove_record(
+        &mut self,
+        ledger: i64,
+        copy: &RecordExtent,
+        source_end: u32,
+    ) -> Option<EmptiedSegment> {
         let runs = self.ledgers.get_mut(&ledger)?;
-        let mut source = runs.remove(search(runs, copy.entries.start))?;
-        let emptied = self.subtract(ledger, &source);
+        let mut source = runs.remove(search_runs(runs, copy.entries.start))?;
+        let emptied = self.subtract_usage(ledger, &source);
         source.run.pop_front(copy, source_end);
-        if source.run.first >= source.run.next {
+        if source.run.first_entry >= source.run.next_entry {
             return emptied;
         }
         self.insert(ledger, source);
         None
     }
 
-    pub(super) fn remove_ledger(&mut self, ledger: i64) -> Vec<Emptied> {
+    pub(super) fn remove_ledger(&mut self, ledger: i64) -> Vec<EmptiedSegment> {
         let runs = self.ledgers.remove(&ledger).unwrap_or_default();
-        runs.iter().filter_map(|located| self.subtract(ledger, located)).collect()
+        runs.iter().filter_map(|located| self.subtract_usage(ledger, located)).collect()
     }
 
-    fn insert(&mut self, ledger: i64, located: Located) {
-        let empty = || Usage { segment: Arc::clone(&located.segment), bytes: 0, runs: BTreeSet::new() };
+    fn insert(&mut self, ledger: i64, located: RunLocation) {
+        let empty =
+            || SegmentUsage { segment: Arc::clone(&located.segment), live_bytes: 0, runs: BTreeSet::new() };
         let usage = self.segments.entry(located.generation).or_insert_with(empty);
-        usage.bytes += located.run.bytes as usize;
-        usage.runs.insert((ledger, located.run.first));
+        usage.live_bytes += located.run.record_bytes as usize;
+        usage.runs.insert((ledger, located.run.first_entry));
         // Most ledgers have one run.
         let runs = self.ledgers.entry(ledger).or_insert_with(|| VecDeque::with_capacity(1));
-        runs.insert(search(runs, located.run.first), located);
+        runs.insert(search_runs(runs, located.run.first_entry), located);
     }
 
     /// Removes a run from its segment's usage.
-    fn subtract(&mut self, ledger: i64, Located { generation, run, .. }: &Located) -> Option<Emptied> {
+    fn subtract_usage(
+        &mut self,
+        ledger: i64,
+        RunLocation { generation, run, .. }: &RunLocation,
+    ) -> Option<EmptiedSegment> {
         let usage = self.segments.get_mut(generation)?;
-        usage.bytes -= run.bytes as usize;
-        usage.runs.remove(&(ledger, run.first));
+        usage.live_bytes -= run.record_bytes as usize;
+        usage.runs.remove(&(ledger, run.first_entry));
         if !usage.runs.is_empty() {
             return None;
         }

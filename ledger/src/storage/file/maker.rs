@@ -12,74 +12,74 @@ use folio_sync::{Arc, Mutex};
 
 use super::Shared;
 use super::segment::Segment;
-use crate::storage::inbox::{Bounds, Inbox};
+use crate::storage::inbox::{Inbox, InboxLimits};
 use crate::storage::layer::Directory;
 
-type Made<F> = io::Result<(Arc<Segment>, Arc<F>)>;
+type AllocationResult<F> = io::Result<(Arc<Segment>, Arc<F>)>;
 
 enum Task {
-    Make(u32),
+    Allocate(u32),
     Remove(Arc<Segment>),
 }
 
-pub(super) struct Maker<D: Directory> {
+pub(super) struct SegmentAllocator<D: Directory> {
     tasks: Arc<Inbox<Task>>,
-    made: Arc<Mutex<Desk<D::File>>>,
+    handoff: Arc<Mutex<Handoff<D::File>>>,
     thread: Option<JoinHandle<()>>,
     /// What is being made, or was and is not taken.
-    asked: Option<u32>,
+    pending_slot: Option<u32>,
 }
 
 /// Where what is made is left.
-struct Desk<F> {
-    made: Option<Made<F>>,
+struct Handoff<F> {
+    result: Option<AllocationResult<F>>,
     waiter: Option<Thread>,
 }
 
-impl<D: Directory> Maker<D> {
+impl<D: Directory> SegmentAllocator<D> {
     pub(super) fn start(shared: Arc<Shared<D>>) -> io::Result<Self> {
-        let tasks = Arc::new(Inbox::new(Bounds { items: usize::MAX, weight: 0 }));
-        let made = Arc::new(Mutex::new(Desk { made: None, waiter: None }));
+        let tasks = Arc::new(Inbox::new(InboxLimits { max_items: usize::MAX, max_weight: 0 }));
+        let made = Arc::new(Mutex::new(Handoff { result: None, waiter: None }));
         let (asks, desk) = (Arc::clone(&tasks), Arc::clone(&made));
         let thread = Builder::new().name("folio-segments".to_owned()).spawn(move || {
             let mut asked = Vec::new();
-            while asks.take(&mut asked) {
+            while asks.recv_all(&mut asked) {
                 for task in asked.drain(..) {
                     match task {
-                        Task::Make(slot) => leave(&desk, make(&shared, slot)),
+                        Task::Allocate(slot) => complete_allocation(&desk, allocate_segment(&shared, slot)),
                         Task::Remove(segment) => contained(|| shared.files.remove(&segment)),
                     }
                 }
             }
         })?;
-        Ok(Self { tasks, made, thread: Some(thread), asked: None })
+        Ok(Self { tasks, handoff: made, thread: Some(thread), pending_slot: None })
     }
 
     /// Whether one is being made, or was and is not taken.
-    pub(super) fn is_asked(&self) -> bool {
-        self.asked.is_some()
+    pub(super) fn has_pending(&self) -> bool {
+        self.pending_slot.is_some()
     }
 
     /// Asks for the file of a slot; not while another is asked.
-    pub(super) fn ask(&mut self, slot: u32) {
+    pub(super) fn request_allocation(&mut self, slot: u32) {
         // It is never closed before it is dropped, and there is one at a time.
-        if self.tasks.put(Task::Make(slot), 0).is_ok() {
-            self.asked = Some(slot);
+        if self.tasks.try_push(Task::Allocate(slot), 0).is_ok() {
+            self.pending_slot = Some(slot);
         }
     }
 
     /// Queues the removal of a free segment.
-    pub(super) fn remove(&self, segment: Arc<Segment>) {
+    pub(super) fn request_removal(&self, segment: Arc<Segment>) {
         // The queue is unbounded and stays open until `self` is dropped.
-        let _queued = self.tasks.put(Task::Remove(segment), 0);
+        let _queued = self.tasks.try_push(Task::Remove(segment), 0);
     }
 
     /// Takes what was asked, with its slot.
-    pub(super) fn take(&mut self) -> Option<(u32, Made<D::File>)> {
-        let slot = self.asked.take()?;
+    pub(super) fn wait_and_take(&mut self) -> Option<(u32, AllocationResult<D::File>)> {
+        let slot = self.pending_slot.take()?;
         loop {
-            let mut desk = self.made.lock();
-            if let Some(made) = desk.made.take() {
+            let mut desk = self.handoff.lock();
+            if let Some(made) = desk.result.take() {
                 return Some((slot, made));
             }
             desk.waiter = Some(thread::current());
@@ -89,17 +89,17 @@ impl<D: Directory> Maker<D> {
     }
 }
 
-fn make<D: Directory>(shared: &Shared<D>, slot: u32) -> Made<D::File> {
-    let made = unwind::catch(|| shared.files.make(slot, shared.options.segment_bytes));
+fn allocate_segment<D: Directory>(shared: &Shared<D>, slot: u32) -> AllocationResult<D::File> {
+    let made = unwind::catch(|| shared.files.allocate(slot, shared.options.segment_bytes));
     made.unwrap_or_else(|payload| {
         unwind::discard(payload);
         Err(io::Error::other("making it panicked"))
     })
 }
 
-fn leave<F>(desk: &Mutex<Desk<F>>, made: Made<F>) {
+fn complete_allocation<F>(desk: &Mutex<Handoff<F>>, made: AllocationResult<F>) {
     let mut desk = desk.lock();
-    desk.made = Some(made);
+    desk.result = Some(made);
     let waiter = desk.waiter.take();
     drop(desk);
     if let Some(waiter) = waiter {
@@ -107,7 +107,7 @@ fn leave<F>(desk: &Mutex<Desk<F>>, made: Made<F>) {
     }
 }
 
-impl<D: Directory> Drop for Maker<D> {
+impl<D: Directory> Drop for SegmentAllocator<D> {
     fn drop(&mut self) {
         self.tasks.close();
         if let Some(Err(payload)) = self.thread.take().map(JoinHandle::join) {

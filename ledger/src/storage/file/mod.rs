@@ -64,35 +64,35 @@ use std::collections::HashMap;
 use std::fmt;
 
 use bytes::Bytes;
-use files::Files;
+use files::SegmentFiles;
 use folio_sync::thread::{Builder, JoinHandle, ThreadId};
 use folio_sync::time::{Clock, SystemClock};
 use folio_sync::unwind::{self, drop_all};
 use folio_sync::{Arc, Mutex};
-use locations::Locations;
-use maker::Maker;
+use locations::LocationIndex;
+use maker::SegmentAllocator;
 use readers::ReadPool;
-use request::{Effect, Request};
-use scan::ReadAhead;
-use writer::Writer;
+use request::{Effect, WriteRequest};
+use scan::ReadAheadCache;
+use writer::LogWriter;
 
 use super::done::Done;
 use super::error::StoreError;
 use super::inbox::Inbox;
 use super::layer::{Directory, RealDirectory};
 use super::log::{Append, Appended, Capabilities, LedgerInfo, LogStorage, LogSummary, ReadLimits};
-use super::table::{MAX_GROUP_BYTES, Table};
+use super::table::{LedgerTable, MAX_GROUP_BYTES};
 
-pub(crate) use inspect::Tally;
+pub(crate) use inspect::LedgerScan;
 pub use options::{Cut, FileOptions, OpenError, OpenReport};
 #[cfg(feature = "test-util")]
-pub(crate) use record::{check_record, seal_record};
-pub(crate) use recovery::{is_ignored, peek_store_id};
-pub(crate) use salvage::Salvage;
-pub(crate) use writer::no_room;
+pub(crate) use record::{check_record_round_trip, mutate_record};
+pub(crate) use recovery::{is_ignored_file, peek_store_id};
+pub(crate) use salvage::SalvageReader;
+pub(crate) use writer::capacity_error;
 
 /// The file by which a store is locked.
-const LOCK: &str = "LOCK";
+const LOCK_FILE: &str = "LOCK";
 
 /// Keeps ledgers in the files of a directory.
 ///
@@ -122,26 +122,26 @@ const LOCK: &str = "LOCK";
 /// ```
 pub struct FileStorage<D: Directory = RealDirectory> {
     shared: Arc<Shared<D>>,
-    thread: Option<(JoinHandle<()>, ThreadId)>,
+    writer_thread: Option<(JoinHandle<()>, ThreadId)>,
     /// `None` in a stepped store, which reads on the calling thread.
-    readers: Option<ReadPool<D>>,
+    read_pool: Option<ReadPool<D>>,
 }
 
 /// What callers and the store's thread share.
 struct Shared<D: Directory> {
-    files: Files<D>,
+    files: SegmentFiles<D>,
     options: FileOptions,
     capabilities: Capabilities,
-    inbox: Inbox<Request>,
-    state: Mutex<State>,
-    read_ahead: ReadAhead,
+    inbox: Inbox<WriteRequest>,
+    state: Mutex<VisibleState>,
+    read_ahead: ReadAheadCache,
     /// Held as long as anybody uses the files; only who reads may do without.
     _lock: Option<D::Lock>,
 }
 
 impl<D: Directory> Shared<D> {
     /// Waits for company, if it is to: until a write is as large as it may be.
-    fn linger(&self, requests: &mut Vec<Request>) {
+    fn linger(&self, requests: &mut Vec<WriteRequest>) {
         let FileOptions { linger, max_write_entries, max_write_bytes, .. } = self.options;
         if linger.is_zero() || requests.is_empty() {
             return;
@@ -149,7 +149,7 @@ impl<D: Directory> Shared<D> {
         let (mut entries, mut bytes) = (0_usize, 0_usize);
         self.inbox.linger(requests, linger, |more| {
             for request in more {
-                entries += request.entries();
+                entries += request.entry_count();
                 bytes = bytes.saturating_add(request.weight());
             }
             entries >= max_write_entries || bytes >= max_write_bytes
@@ -158,24 +158,24 @@ impl<D: Directory> Shared<D> {
 }
 
 /// What can be seen: only ever what is answered or about to be.
-struct State {
-    table: Table,
-    index: Locations,
+struct VisibleState {
+    table: LedgerTable,
+    index: LocationIndex,
     /// Entries that are answered and not in the index yet, by ledger, in order from this number on: of one write at most.
-    in_memory: HashMap<i64, (i64, Vec<Bytes>)>,
-    failed: Option<StoreError>,
+    unwritten: HashMap<i64, (i64, Vec<Bytes>)>,
+    failure: Option<StoreError>,
 }
 
-impl State {
+impl VisibleState {
     /// Makes visible what is going to be written.
-    fn keep(&mut self, effects: &[Effect]) {
+    fn publish_unwritten(&mut self, effects: &[Effect]) {
         for effect in effects {
             // Appends that are answered so early are alone.
             let Effect::Append { ledger, first, entries, .. } = effect else { continue };
-            let (first, kept) = self.in_memory.entry(*ledger).or_insert((*first, Vec::new()));
+            let (first, kept) = self.unwritten.entry(*ledger).or_insert((*first, Vec::new()));
             kept.extend_from_slice(entries);
             let next = *first + i64::try_from(kept.len()).expect("a write has fewer entries");
-            self.table.appended(*ledger, next);
+            self.table.set_next_entry(*ledger, next);
         }
     }
 }
@@ -191,13 +191,14 @@ impl<D: Directory> FileStorage<D> {
     /// can be opened for reading only.
     pub fn open(directory: D, options: FileOptions) -> Result<(Self, OpenReport), OpenError> {
         let (shared, writer, report) = opening::open(directory, options)?;
-        let mut store = Self { readers: Some(ReadPool::new(Arc::clone(&shared))), shared, thread: None };
+        let mut store =
+            Self { read_pool: Some(ReadPool::new(Arc::clone(&shared))), shared, writer_thread: None };
         if let Some(writer) = writer {
             let mut writer = writer;
-            writer.space.maker = Some(Maker::start(Arc::clone(&store.shared))?);
-            let thread = Builder::new().name("folio-store".to_owned()).spawn(move || run(writer))?;
+            writer.segment_pool.allocator = Some(SegmentAllocator::start(Arc::clone(&store.shared))?);
+            let thread = Builder::new().name("folio-store".to_owned()).spawn(move || run_writer(writer))?;
             let id = thread.thread().id();
-            store.thread = Some((thread, id));
+            store.writer_thread = Some((thread, id));
         }
         Ok((store, report))
     }
@@ -212,44 +213,44 @@ impl<D: Directory> FileStorage<D> {
         options: FileOptions,
     ) -> Result<(Self, Stepper<D>, OpenReport), OpenError> {
         let (shared, writer, report) = opening::open(directory, options)?;
-        Ok((Self { shared, thread: None, readers: None }, Stepper(writer), report))
+        Ok((Self { shared, writer_thread: None, read_pool: None }, Stepper(writer), report))
     }
 
-    fn put(&self, request: Request) {
+    fn submit(&self, request: WriteRequest) {
         let (request, error) = if self.shared.options.read_only {
             (request, StoreError::ReadOnly)
         } else {
             let weight = request.weight();
-            match self.shared.inbox.put(request, weight) {
+            match self.shared.inbox.try_push(request, weight) {
                 Ok(()) => return,
                 Err(refused) => refused,
             }
         };
-        request.refuse(error);
+        request.reject(error);
     }
 }
 
 /// The store's thread.
-fn run<D: Directory>(mut writer: Writer<D>) {
+fn run_writer<D: Directory>(mut writer: LogWriter<D>) {
     let shared = Arc::clone(writer.shared());
     let ran = unwind::catch(move || {
         let mut requests = Vec::new();
         let (clock, mut appended) = (SystemClock::new(), 0);
         loop {
             let now = clock.now();
-            let delays = [writer.compact_if_due(now, appended), writer.return_space(now)];
+            let delays = [writer.compact_if_due(now, appended), writer.trim_free_segments(now)];
             let is_open = match delays.into_iter().flatten().min() {
-                Some(delay) => writer.shared().inbox.take_within(&mut requests, delay),
-                None => writer.shared().inbox.take(&mut requests),
+                Some(delay) => writer.shared().inbox.recv_all_timeout(&mut requests, delay),
+                None => writer.shared().inbox.recv_all(&mut requests),
             };
             if !is_open {
                 break;
             }
             writer.shared().linger(&mut requests);
-            appended = requests.iter().map(Request::weight).sum();
-            writer.step(&mut requests);
+            appended = requests.iter().map(WriteRequest::weight).sum();
+            writer.process_requests(&mut requests);
         }
-        writer.finish();
+        writer.shutdown();
     });
     if let Err(payload) = ran {
         unwind::discard(payload);
@@ -257,16 +258,16 @@ fn run<D: Directory>(mut writer: Writer<D>) {
     // However it ended: nobody is left waiting.
     shared.inbox.close();
     let mut left = Vec::new();
-    shared.inbox.take_now(&mut left);
+    shared.inbox.try_recv_all(&mut left);
     for request in left {
-        request.refuse(StoreError::Shut);
+        request.reject(StoreError::Shut);
     }
 }
 
 impl<D: Directory> Drop for FileStorage<D> {
     fn drop(&mut self) {
         self.shared.inbox.close();
-        let Some((thread, id)) = self.thread.take() else { return };
+        let Some((thread, id)) = self.writer_thread.take() else { return };
         // An answer may hold the store and be the last to do so: the thread does not wait for itself.
         if folio_sync::thread::current().id() != id
             && let Err(payload) = thread.join()
@@ -292,12 +293,12 @@ impl<D: Directory> LogStorage for FileStorage<D> {
             done.tell(Err(StoreError::TooLarge { bytes: group.len(), most: MAX_GROUP_BYTES }));
             return;
         }
-        self.put(Request::Create { group: group.to_owned(), ledger, epoch, done });
+        self.submit(WriteRequest::Create { group: group.to_owned(), ledger, epoch, done });
     }
 
     fn append(&self, append: Append, done: Done<Appended>) {
-        match Table::check_size(&append, &self.shared.capabilities) {
-            Ok(weight) => self.put(Request::Append { append, weight, done }),
+        match LedgerTable::check_size(&append, &self.shared.capabilities) {
+            Ok(weight) => self.submit(WriteRequest::Append { append, weight, done }),
             Err(error) => {
                 done.tell(Err(error));
                 drop_all(append.entries);
@@ -306,27 +307,27 @@ impl<D: Directory> LogStorage for FileStorage<D> {
     }
 
     fn read(&self, ledger: i64, first: i64, limits: ReadLimits, done: Done<Vec<Bytes>>) {
-        match &self.readers {
+        match &self.read_pool {
             Some(readers) => readers.submit(ledger, first, limits, done),
             None => done.tell(self.shared.read(ledger, first, limits)),
         }
     }
 
     fn last_confirmed(&self, ledger: i64, done: Done<i64>) {
-        let last = self.shared.state.lock().table.row(ledger).map(|row| row.next - 1);
+        let last = self.shared.state.lock().table.row(ledger).map(|row| row.next_entry - 1);
         done.tell(last);
     }
 
     fn close(&self, ledger: i64, epoch: u64, done: Done<i64>) {
-        self.put(Request::Close { ledger, epoch, done });
+        self.submit(WriteRequest::Close { ledger, epoch, done });
     }
 
     fn recover(&self, ledger: i64, epoch: u64, done: Done<i64>) {
-        self.put(Request::Recover { ledger, epoch, done });
+        self.submit(WriteRequest::Recover { ledger, epoch, done });
     }
 
     fn delete(&self, ledger: i64, epoch: u64, done: Done<()>) {
-        self.put(Request::Delete { ledger, epoch, done });
+        self.submit(WriteRequest::Delete { ledger, epoch, done });
     }
 
     fn list(&self, group: &str, done: Done<Vec<LedgerInfo>>) {
@@ -336,8 +337,8 @@ impl<D: Directory> LogStorage for FileStorage<D> {
 
     fn payload_bytes(&self, ledger: i64, done: Done<Option<u64>>) {
         let state = self.shared.state.lock();
-        let written = state.index.of(ledger).map(|located| u64::from(located.run.payload));
-        let in_memory = state.in_memory.get(&ledger).into_iter().flat_map(|(_, entries)| entries);
+        let written = state.index.ledger_runs(ledger).map(|located| u64::from(located.run.payload_bytes));
+        let in_memory = state.unwritten.get(&ledger).into_iter().flat_map(|(_, entries)| entries);
         let bytes = written.chain(in_memory.map(|entry| entry.len() as u64)).sum();
         let bytes = state.table.row(ledger).map(|_| Some(bytes));
         drop(state);
@@ -352,13 +353,13 @@ impl<D: Directory> LogStorage for FileStorage<D> {
     }
 
     fn pair(&self, store_id: u64, done: Done<u64>) {
-        self.put(Request::Pair { store_id, done });
+        self.submit(WriteRequest::Pair { store_id, done });
     }
 }
 
 /// The thread of a store, stepped by hand.
 #[cfg(feature = "test-util")]
-pub struct Stepper<D: Directory>(Option<Writer<D>>);
+pub struct Stepper<D: Directory>(Option<LogWriter<D>>);
 
 #[cfg(feature = "test-util")]
 impl<D: Directory> Stepper<D> {
@@ -366,21 +367,21 @@ impl<D: Directory> Stepper<D> {
     pub fn step(&mut self) {
         let Some(writer) = &mut self.0 else { return };
         let mut requests = Vec::new();
-        writer.shared().inbox.take_now(&mut requests);
-        writer.step(&mut requests);
+        writer.shared().inbox.try_recv_all(&mut requests);
+        writer.process_requests(&mut requests);
         writer.remove_free_segments(1);
     }
 
     /// Runs one step of compaction without the usual delay. Returns `true` if it moved entries.
     pub fn compact(&mut self) -> bool {
-        self.0.as_mut().is_some_and(Writer::compact_now)
+        self.0.as_mut().is_some_and(LogWriter::compact_now)
     }
 
     /// Ends it as a store that is dropped does.
     pub fn finish(mut self) {
         self.step();
         if let Some(writer) = &mut self.0 {
-            writer.finish();
+            writer.shutdown();
         }
     }
 }

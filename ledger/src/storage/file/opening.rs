@@ -5,29 +5,29 @@ use std::io;
 
 use folio_sync::{Arc, Mutex};
 
-use super::files::Files;
+use super::files::SegmentFiles;
 use super::options::{FileOptions, OpenError, OpenReport};
-use super::record::{self, OPENED, Record};
-use super::recovery::{Log, Tail, read};
-use super::roll::{Active, begin};
-use super::scan::ReadAhead;
-use super::segment::{self, clear, next_generation};
-use super::space::Space;
-use super::writer::{Writer, deletions};
-use super::{LOCK, Shared, State, snapshot};
-use crate::storage::inbox::{Bounds, Inbox};
+use super::record::{self, MARKER_REOPENED, Record};
+use super::recovery::{RecoveredLog, UnsyncedTail, recover_log};
+use super::roll::{ActiveSegment, activate_segment};
+use super::scan::ReadAheadCache;
+use super::segment::{self, next_generation, write_zeros};
+use super::space::SegmentPool;
+use super::writer::{LogWriter, deletion_reserve};
+use super::{LOCK_FILE, Shared, VisibleState, snapshot};
+use crate::storage::inbox::{Inbox, InboxLimits};
 use crate::storage::layer::{Directory, Hold, Mode, StoreFile};
 
-type Opened<D> = (Arc<Shared<D>>, Option<Writer<D>>, OpenReport);
+type OpenedStore<D> = (Arc<Shared<D>>, Option<LogWriter<D>>, OpenReport);
 
-pub(super) fn open<D: Directory>(directory: D, options: FileOptions) -> Result<Opened<D>, OpenError> {
+pub(super) fn open<D: Directory>(directory: D, options: FileOptions) -> Result<OpenedStore<D>, OpenError> {
     let place = directory.place();
-    try_open(directory, options).map_err(|error| error.at(place))
+    try_open(directory, options).map_err(|error| error.with_path(place))
 }
 
 /// Locks a store's directory. A reader needs no lock if the lock file is missing: a writer would have created it.
-pub(super) fn lock<D: Directory>(directory: &D, hold: Hold) -> Result<Option<D::Lock>, OpenError> {
-    match directory.lock(LOCK, hold) {
+pub(super) fn lock_directory<D: Directory>(directory: &D, hold: Hold) -> Result<Option<D::Lock>, OpenError> {
+    match directory.lock(LOCK_FILE, hold) {
         Ok(lock) => Ok(Some(lock)),
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
             Err(OpenError::Locked { path: String::new() })
@@ -37,52 +37,70 @@ pub(super) fn lock<D: Directory>(directory: &D, hold: Hold) -> Result<Option<D::
     }
 }
 
-fn try_open<D: Directory>(directory: D, options: FileOptions) -> Result<Opened<D>, OpenError> {
-    let capabilities = options.check()?;
+fn try_open<D: Directory>(directory: D, options: FileOptions) -> Result<OpenedStore<D>, OpenError> {
+    let capabilities = options.validate()?;
     let hold = if options.read_only { Hold::Shared } else { Hold::Alone };
-    let lock = lock(&directory, hold)?;
+    let lock = lock_directory(&directory, hold)?;
     let mode = if options.read_only { Mode::Read } else { Mode::Write };
-    let files = Files::new(directory, mode, options.max_open_files);
-    let Log { table, index, mut active, tail, mut free, mut spare, mut next_slot, newest, report, .. } =
-        read(&files)?;
+    let files = SegmentFiles::new(directory, mode, options.max_open_files);
+    let RecoveredLog {
+        table,
+        index,
+        mut active,
+        tail,
+        free_segments: mut free,
+        unused_slots: mut spare,
+        mut next_slot,
+        last_generation: newest,
+        report,
+        ..
+    } = recover_log(&files)?;
     if !options.read_only {
         if !report.damages.is_empty() {
             return Err(OpenError::Damaged(report.damages));
         }
-        if snapshot::size(&table) > options.max_snapshot()
-            || deletions(table.ledgers.len()) > options.max_deletions()
+        if snapshot::encoded_len(&table) > options.max_snapshot_bytes()
+            || deletion_reserve(table.ledgers.len()) > options.max_deletion_reserve()
         {
             return Err(OpenError::Options("segment_bytes is too small for as many ledgers as there are"));
         }
         if let Some(active) = &mut active {
-            settle(active, &tail, deletions(table.ledgers.len()))?;
+            persist_tail(active, &tail, deletion_reserve(table.ledgers.len()))?;
         } else {
             let slot = spare.pop().unwrap_or(next_slot);
             next_slot = next_slot.max(slot + 1);
-            let segment = files.make(slot, options.segment_bytes)?;
-            active = Some(begin(segment, next_generation(newest), options.segment_bytes, &table)?);
+            let segment = files.allocate(slot, options.segment_bytes)?;
+            active = Some(activate_segment(segment, next_generation(newest), options.segment_bytes, &table)?);
         }
-        if let Some(segment) = spare.last().and_then(|&slot| files.adopt(slot, options.segment_bytes)) {
+        if let Some(segment) =
+            spare.last().and_then(|&slot| files.finish_allocation(slot, options.segment_bytes))
+        {
             spare.pop();
             free.push((0, segment));
         }
     }
-    let bounds = Bounds { items: options.max_queued, weight: options.max_queued_bytes };
+    let bounds = InboxLimits { max_items: options.max_queued, max_weight: options.max_queued_bytes };
     let shared = Arc::new(Shared {
         files,
         capabilities,
         inbox: Inbox::new(bounds),
-        state: Mutex::new(State { table: table.clone(), index, in_memory: HashMap::new(), failed: None }),
-        read_ahead: ReadAhead::default(),
+        state: Mutex::new(VisibleState {
+            table: table.clone(),
+            index,
+            unwritten: HashMap::new(),
+            failure: None,
+        }),
+        read_ahead: ReadAheadCache::default(),
         _lock: lock,
         options,
     });
     let writer = active.filter(|_| !shared.options.read_only).map(|active| {
-        let mut writer = Writer::new(Arc::clone(&shared), table, active, Space::new(spare, next_slot));
+        let mut writer =
+            LogWriter::new(Arc::clone(&shared), table, active, SegmentPool::new(spare, next_slot));
         // A generation that was begun is never begun again, whatever became of it.
-        writer.newest = newest.max(writer.newest);
+        writer.last_generation = newest.max(writer.last_generation);
         for (generation, segment) in free {
-            writer.set_free(generation, segment);
+            writer.add_free_segment(generation, segment);
         }
         writer
     });
@@ -96,27 +114,31 @@ fn try_open<D: Directory>(directory: D, options: FileOptions) -> Result<Opened<D
 /// store that was shut there are none to write: so that mark is replaced before anything comes behind it.
 ///
 /// Damage shows by what was written behind it, which may be that mark, or be cleared here: then another mark comes first, unless it takes room that must be left.
-fn settle<F: StoreFile>(active: &mut Active<F>, tail: &Tail, left: usize) -> io::Result<()> {
+fn persist_tail<F: StoreFile>(
+    active: &mut ActiveSegment<F>,
+    tail: &UnsyncedTail,
+    left: usize,
+) -> io::Result<()> {
     let file = &*active.file;
-    segment::begin(file, active.generation, active.bytes)?;
-    file.write_at(tail.from.into(), &tail.bytes)?;
-    let is_room = active.offset as usize + record::size(0) + left <= active.bytes as usize;
-    if tail.is_flawed && is_room {
+    segment::write_header(file, active.generation, active.size)?;
+    file.write_at(tail.start_offset.into(), &tail.bytes)?;
+    let is_room = active.write_offset as usize + record::encoded_len(0) + left <= active.size as usize;
+    if tail.has_damage && is_room {
         file.sync()?;
         let mut opened = Vec::new();
-        Record::mark(active.generation, active.offset, OPENED).encode(&mut opened);
-        file.write_at(active.offset.into(), &opened)?;
+        Record::sync_marker(active.generation, active.write_offset, MARKER_REOPENED).encode(&mut opened);
+        file.write_at(active.write_offset.into(), &opened)?;
         file.sync()?;
-        active.offset += u32::try_from(opened.len()).expect("a segment is smaller");
-        clear(file, active.offset..active.bytes)?;
-    } else if let Some(at) = tail.shut {
+        active.write_offset += u32::try_from(opened.len()).expect("a segment is smaller");
+        write_zeros(file, active.write_offset..active.size)?;
+    } else if let Some(at) = tail.shutdown_marker {
         let mut opened = Vec::new();
-        Record::mark(active.generation, at, OPENED).encode(&mut opened);
+        Record::sync_marker(active.generation, at, MARKER_REOPENED).encode(&mut opened);
         file.write_at(at.into(), &opened)?;
     } else {
-        clear(file, active.offset..active.bytes)?;
+        write_zeros(file, active.write_offset..active.size)?;
     }
     file.sync()?;
-    active.synced = active.offset;
+    active.synced_offset = active.write_offset;
     Ok(())
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 use std::{fmt, io};
 
-use super::writer::deletions;
+use super::writer::deletion_reserve;
 use crate::storage::error::Damage;
 use crate::storage::inspect::METADATA_FILE;
 use crate::storage::log::{Capabilities, Durability, FenceScope};
@@ -63,14 +63,14 @@ impl Default for FileOptions {
 /// One that is written, one that is made, one that is about to be written, one to be read.
 const MIN_OPEN_FILES: usize = 4;
 /// The smallest segment.
-const MIN_SEGMENT: u32 = 32 * 1024;
+const MIN_SEGMENT_BYTES: u32 = 32 * 1024;
 
 impl FileOptions {
-    pub(crate) fn check(&self) -> Result<Capabilities, OpenError> {
+    pub(crate) fn validate(&self) -> Result<Capabilities, OpenError> {
         if self.durability > Durability::Synced {
             return Err(OpenError::Options("durability is at most Synced: files are on one machine"));
         }
-        if self.segment_bytes < MIN_SEGMENT || !self.segment_bytes.is_multiple_of(4096) {
+        if self.segment_bytes < MIN_SEGMENT_BYTES || !self.segment_bytes.is_multiple_of(4096) {
             return Err(OpenError::Options("segment_bytes is at least 32 KiB, and a multiple of 4 KiB"));
         }
         if self.max_queued == 0 || self.max_entry_bytes == 0 {
@@ -85,23 +85,23 @@ impl FileOptions {
     }
 
     /// Returns the space in a segment that appends leave free, so that ledgers can be managed on a full disk.
-    pub(crate) fn reserve(&self, ledgers: usize) -> usize {
+    pub(crate) fn control_reserve(&self, ledgers: usize) -> usize {
         let bytes = self.segment_bytes as usize;
-        (deletions(ledgers) + bytes / 32).max(bytes / 16)
+        (deletion_reserve(ledgers) + bytes / 32).max(bytes / 16)
     }
 
     /// Returns the part of the reserve that new ledgers and compaction leave for closes, recoveries and deletions.
-    pub(crate) fn final_reserve(&self, ledgers: usize) -> usize {
-        deletions(ledgers) + self.segment_bytes as usize / 64
+    pub(crate) fn min_reserve(&self, ledgers: usize) -> usize {
+        deletion_reserve(ledgers) + self.segment_bytes as usize / 64
     }
 
     /// How much room the deletions of all ledgers may take: with the list of them and a batch they fit into a segment.
-    pub(crate) fn max_deletions(&self) -> usize {
+    pub(crate) fn max_deletion_reserve(&self) -> usize {
         self.segment_bytes as usize / 16 * 3
     }
 
     /// How large the list of all ledgers may be.
-    pub(crate) fn max_snapshot(&self) -> usize {
+    pub(crate) fn max_snapshot_bytes(&self) -> usize {
         self.segment_bytes as usize / 4
     }
 }
@@ -193,7 +193,7 @@ pub enum OpenError {
 
 impl OpenError {
     /// The same, of what is here: whoever opens a store says so.
-    pub(crate) fn at(mut self, place: impl fmt::Display) -> Self {
+    pub(crate) fn with_path(mut self, place: impl fmt::Display) -> Self {
         match &mut self {
             Self::Locked { path }
             | Self::NotFound { path }

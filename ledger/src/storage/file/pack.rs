@@ -4,23 +4,23 @@
 
 use bytes::Bytes;
 
-use super::record::{self, Kind, Record};
+use super::record::{self, Record, RecordKind};
 use crate::storage::log::Append;
 use crate::storage::table::ENTRY_OVERHEAD;
 
 /// Of the length before an entry.
-pub(crate) const LENGTH: usize = 4;
+pub(crate) const LENGTH_PREFIX_BYTES: usize = 4;
 /// How many bytes a record has at most, unless its first entry alone has more.
-const MOST: usize = 32 * 1024;
+const MAX_PACKED_BYTES: usize = 32 * 1024;
 
 /// The entries of a batch, record by record.
-fn parts(mut entries: &[Bytes]) -> impl Iterator<Item = &[Bytes]> {
+fn split_into_records(mut entries: &[Bytes]) -> impl Iterator<Item = &[Bytes]> {
     std::iter::from_fn(move || {
         let mut bytes = 0;
         let fits = entries.iter().take_while(|entry| {
             let first = bytes == 0;
-            bytes += LENGTH + entry.len();
-            first || bytes <= MOST
+            bytes += LENGTH_PREFIX_BYTES + entry.len();
+            first || bytes <= MAX_PACKED_BYTES
         });
         let (part, rest) = entries.split_at(fits.count());
         entries = rest;
@@ -29,10 +29,10 @@ fn parts(mut entries: &[Bytes]) -> impl Iterator<Item = &[Bytes]> {
 }
 
 // So a batch takes no more than it weighs, however many records it becomes.
-const _: () = assert!(record::size(LENGTH) + record::ALIGN - 1 <= ENTRY_OVERHEAD);
+const _: () = assert!(record::encoded_len(LENGTH_PREFIX_BYTES) + record::ALIGN - 1 <= ENTRY_OVERHEAD);
 
 /// One record of a batch: its number of entries, its size, and the size of the entries' payloads.
-pub(crate) type Packed = (u16, u32, u32);
+pub(crate) type RecordSizes = (u16, u32, u32);
 
 /// Adds the records of a batch to what is to be written, and what each became.
 pub(crate) fn encode(
@@ -40,14 +40,23 @@ pub(crate) fn encode(
     generation: u64,
     synced: u32,
     into: &mut Vec<u8>,
-    packed: &mut Vec<Packed>,
+    packed: &mut Vec<RecordSizes>,
 ) {
     let &Append { ledger, epoch, first: entry, .. } = append;
-    let kind = Kind::Entries;
-    let mut record = Record { kind, generation, ledger, entry, count: 0, epoch, synced, payload: &[] };
-    for part in parts(&append.entries) {
+    let kind = RecordKind::Entries;
+    let mut record = Record {
+        kind,
+        generation,
+        ledger,
+        entry,
+        entry_count: 0,
+        epoch,
+        synced_offset: synced,
+        payload: &[],
+    };
+    for part in split_into_records(&append.entries) {
         let (start, mut payload) = (into.len(), 0);
-        record.count = u16::try_from(part.len()).expect("a record has room for fewer entries");
+        record.entry_count = u16::try_from(part.len()).expect("a record has room for fewer entries");
         record.encode_with(into, |into| {
             for entry in part {
                 let length = u32::try_from(entry.len()).expect("entries are limited far below");
@@ -56,9 +65,9 @@ pub(crate) fn encode(
                 payload += length;
             }
         });
-        record.entry += i64::from(record.count);
+        record.entry += i64::from(record.entry_count);
         packed.push((
-            record.count,
+            record.entry_count,
             u32::try_from(into.len() - start).expect("a segment is smaller"),
             payload,
         ));
@@ -66,9 +75,9 @@ pub(crate) fn encode(
 }
 
 /// The entries of a record.
-pub(crate) fn entries(mut payload: &[u8]) -> impl Iterator<Item = &[u8]> {
+pub(crate) fn decode_entries(mut payload: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
-        let (length, rest) = payload.split_first_chunk::<LENGTH>()?;
+        let (length, rest) = payload.split_first_chunk::<LENGTH_PREFIX_BYTES>()?;
         let (entry, rest) = rest.split_at_checked(usize::try_from(u32::from_le_bytes(*length)).ok()?)?;
         payload = rest;
         Some(entry)
@@ -91,12 +100,12 @@ mod tests {
         let (mut at, mut next, mut all) = (0, 10, Vec::<Bytes>::new());
         for (count, size, _) in packed {
             let (record, found) = Record::decode(&bytes[at..], 9).unwrap();
-            assert_eq!((record.ledger, record.epoch, record.synced), (3, 4, 8192));
+            assert_eq!((record.ledger, record.epoch, record.synced_offset), (3, 4, 8192));
             let end = next + i64::from(count);
-            assert_eq!(record.numbers(), Some(next..end));
-            assert!(record.payload.len() <= MOST || count == 1);
+            assert_eq!(record.entry_ids(), Some(next..end));
+            assert!(record.payload.len() <= MAX_PACKED_BYTES || count == 1);
             assert_eq!(found, size as usize);
-            all.extend(entries(record.payload).map(Bytes::copy_from_slice));
+            all.extend(decode_entries(record.payload).map(Bytes::copy_from_slice));
             (at, next) = (at + found, end);
         }
         assert_eq!((at, all), (bytes.len(), batch));
@@ -104,6 +113,6 @@ mod tests {
 
     #[test]
     fn what_is_no_entry_ends_them() {
-        assert_eq!(entries(&[1, 0, 0, 0, 9, 2, 0, 0, 0, 9]).collect::<Vec<_>>(), [[9]]);
+        assert_eq!(decode_entries(&[1, 0, 0, 0, 9, 2, 0, 0, 0, 9]).collect::<Vec<_>>(), [[9]]);
     }
 }

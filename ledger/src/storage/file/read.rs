@@ -4,8 +4,8 @@ use bytes::Bytes;
 use folio_sync::unwind::drop_all;
 
 use super::Shared;
-use super::files::read_failed;
-use super::scan::{Entries, Scan};
+use super::files::read_error;
+use super::scan::{ReadBatch, RunScan};
 use crate::position::Position;
 use crate::storage::error::{Damage, StoreError};
 use crate::storage::layer::{Directory, StoreFile};
@@ -17,40 +17,41 @@ impl<D: Directory> Shared<D> {
         if limits.entries == 0 {
             return Err(StoreError::Invalid("a read of no entries"));
         }
-        let mut into = Entries::new(ledger, first, limits);
-        let (mut next, created) = self.locate(&mut into, None)?;
+        let mut into = ReadBatch::new(ledger, first, limits);
+        let (mut next, created) = self.read_unwritten_or_locate(&mut into, None)?;
         while let Some(scan) = next {
-            let read = self.scan(&scan, &mut into);
+            let read = self.read_run(&scan, &mut into);
             // The segment may have been reused or removed since the index was consulted.
             let state = self.state.lock();
-            let exists = state.table.row(ledger).is_ok_and(|row| row.created == created);
-            let located = state.index.at_or_after(ledger, into.next);
+            let exists = state.table.row(ledger).is_ok_and(|row| row.created_at == created);
+            let located = state.index.run_at_or_after(ledger, into.next_entry);
             let was_moved = located.is_some_and(|located| located.generation != scan.generation);
             drop(state);
             if !exists {
-                drop_all(into.read);
+                drop_all(into.entries);
                 return Err(StoreError::NoSuchLedger(ledger));
             }
             let located = match read {
                 Err(error) if !was_moved => Err(error),
-                _ if into.full() => break,
-                _ => self.locate(&mut into, Some(created)),
+                _ if into.is_full() => break,
+                _ => self.read_unwritten_or_locate(&mut into, Some(created)),
             };
             match located {
                 Ok((scan, _)) => next = scan,
-                Err(error) if into.read.is_empty() => return Err(error),
+                Err(error) if into.entries.is_empty() => return Err(error),
                 // The entries before the error are valid.
                 Err(_) => break,
             }
         }
-        Ok(into.read)
+        Ok(into.entries)
     }
 
-    fn scan(&self, scan: &Scan, into: &mut Entries) -> Result<(), StoreError> {
-        let file = self.files.get(&scan.segment).map_err(|error| read_failed(&scan.segment.name, &error))?;
+    fn read_run(&self, scan: &RunScan, into: &mut ReadBatch) -> Result<(), StoreError> {
+        let file =
+            self.files.get_or_open(&scan.segment).map_err(|error| read_error(&scan.segment.name, &error))?;
         let mut window = self.read_ahead.take((scan.generation, into.position()));
         scan.read(|offset, buffer| file.read_at(offset, buffer), &mut window, into)?;
-        if into.next < scan.next {
+        if into.next_entry < scan.end_entry {
             self.read_ahead.put((scan.generation, into.position()), window);
         }
         Ok(())
@@ -60,34 +61,36 @@ impl<D: Directory> Shared<D> {
     ///
     /// Entries that are still in memory are added to `into` and need no scan. `expected` rejects a later ledger
     /// with the same number.
-    fn locate(
+    fn read_unwritten_or_locate(
         &self,
-        into: &mut Entries,
+        into: &mut ReadBatch,
         expected: Option<(u64, u64)>,
-    ) -> Result<(Option<Scan>, (u64, u64)), StoreError> {
+    ) -> Result<(Option<RunScan>, (u64, u64)), StoreError> {
         let position @ Position { ledger, entry } = into.position();
         let state = self.state.lock();
         let row = state.table.row(ledger)?;
-        if expected.is_some_and(|created| created != row.created) {
+        if expected.is_some_and(|created| created != row.created_at) {
             return Err(StoreError::NoSuchLedger(ledger));
         }
-        if entry < 0 || entry >= row.next {
+        if entry < 0 || entry >= row.next_entry {
             return Err(StoreError::NoSuchEntry(position));
         }
-        if let Some((first, kept)) = state.in_memory.get(&ledger)
+        if let Some((first, kept)) = state.unwritten.get(&ledger)
             && let Ok(skip) = usize::try_from(entry - first)
         {
             into.extend(kept.get(skip..).unwrap_or_default());
-            return Ok((None, row.created));
+            return Ok((None, row.created_at));
         }
         let missing = |file: String, offset: u32| {
             let what = "the entry is not where it was";
             let (position, offset) = (Some(position), offset.into());
             Err(StoreError::Damaged(Damage { position, key: None, file, offset, what }))
         };
-        match state.index.at_or_after(ledger, entry) {
-            Some(located) if located.run.first <= entry => Ok((Some(Scan::new(located, into)), row.created)),
-            Some(after) => missing(after.segment.name.clone(), after.run.begin()),
+        match state.index.run_at_or_after(ledger, entry) {
+            Some(located) if located.run.first_entry <= entry => {
+                Ok((Some(RunScan::new(located, into)), row.created_at))
+            }
+            Some(after) => missing(after.segment.name.clone(), after.run.start_offset()),
             None => missing(String::new(), 0),
         }
     }
@@ -115,7 +118,7 @@ mod tests {
         let made = ask(|done| store.create("g", 1, 1, done));
         stepper.step();
         made.wait().unwrap();
-        let created = store.shared.state.lock().table.row(1).unwrap().created;
+        let created = store.shared.state.lock().table.row(1).unwrap().created_at;
         let again = [ask(|done| store.delete(1, 1, done)), ask(|done| store.create("g", 1, 1, done))];
         stepper.step();
         for answer in again {
@@ -127,9 +130,9 @@ mod tests {
         let done = Done::new(move |appended: Result<_, _>| {
             appended.unwrap();
             let limits = ReadLimits { entries: 9, bytes: 9 };
-            let mut into = Entries::new(1, 1, limits);
-            let refused = theirs.shared.locate(&mut into, Some(created)).is_err();
-            tell.send((refused, into.read)).unwrap();
+            let mut into = ReadBatch::new(1, 1, limits);
+            let refused = theirs.shared.read_unwritten_or_locate(&mut into, Some(created)).is_err();
+            tell.send((refused, into.entries)).unwrap();
         });
         store.append(Append { ledger: 1, epoch: 1, first: 0, entries: vec!["a".into(), "b".into()] }, done);
         stepper.step();

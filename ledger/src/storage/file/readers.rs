@@ -18,7 +18,7 @@ const MAX_THREADS: usize = 8;
 /// Reads beyond this number fail with [`StoreError::Busy`].
 const MAX_QUEUED: usize = 65_536;
 
-struct Read {
+struct ReadRequest {
     ledger: i64,
     first: i64,
     limits: ReadLimits,
@@ -26,18 +26,18 @@ struct Read {
 }
 
 #[derive(Default)]
-struct Queue {
-    reads: VecDeque<Read>,
+struct ReadQueue {
+    reads: VecDeque<ReadRequest>,
     threads: Vec<JoinHandle<()>>,
     /// Threads that found the queue empty and are parked, or about to park.
-    idle: Vec<Thread>,
+    idle_threads: Vec<Thread>,
     is_closed: bool,
 }
 
 /// Dropping the pool completes the queued reads.
 pub(super) struct ReadPool<D: Directory> {
     shared: Arc<Shared<D>>,
-    queue: Arc<Mutex<Queue>>,
+    queue: Arc<Mutex<ReadQueue>>,
 }
 
 impl<D: Directory> ReadPool<D> {
@@ -51,8 +51,8 @@ impl<D: Directory> ReadPool<D> {
             drop(queue);
             return done.tell(Err(error));
         }
-        queue.reads.push_back(Read { ledger, first, limits, done });
-        let idle = queue.idle.pop();
+        queue.reads.push_back(ReadRequest { ledger, first, limits, done });
+        let idle = queue.idle_threads.pop();
         drop(queue);
         if let Some(idle) = idle {
             idle.unpark();
@@ -60,13 +60,13 @@ impl<D: Directory> ReadPool<D> {
     }
 
     /// Checks that another read can be queued, and starts a thread if all are busy.
-    fn admit(&self, queue: &mut Queue) -> Result<(), StoreError> {
+    fn admit(&self, queue: &mut ReadQueue) -> Result<(), StoreError> {
         if queue.reads.len() >= MAX_QUEUED {
             return Err(StoreError::Busy);
         }
-        if queue.idle.is_empty() && queue.threads.len() < MAX_THREADS {
+        if queue.idle_threads.is_empty() && queue.threads.len() < MAX_THREADS {
             let (shared, reads) = (Arc::clone(&self.shared), Arc::clone(&self.queue));
-            match Builder::new().name("folio-read".to_owned()).spawn(move || run(&shared, &reads)) {
+            match Builder::new().name("folio-read".to_owned()).spawn(move || run_reader(&shared, &reads)) {
                 Ok(thread) => queue.threads.push(thread),
                 Err(error) if queue.threads.is_empty() => {
                     return Err(StoreError::read_failed("starting an I/O thread", &error));
@@ -79,19 +79,19 @@ impl<D: Directory> ReadPool<D> {
     }
 }
 
-fn run<D: Directory>(shared: &Shared<D>, queue: &Mutex<Queue>) {
+fn run_reader<D: Directory>(shared: &Shared<D>, queue: &Mutex<ReadQueue>) {
     let current = thread::current();
     loop {
         let mut queue = queue.lock();
         // The thread is still listed after a spurious wake-up.
-        queue.idle.retain(|idle| idle.id() != current.id());
-        if let Some(Read { ledger, first, limits, done }) = queue.reads.pop_front() {
+        queue.idle_threads.retain(|idle| idle.id() != current.id());
+        if let Some(ReadRequest { ledger, first, limits, done }) = queue.reads.pop_front() {
             drop(queue);
             contained(|| done.tell(shared.read(ledger, first, limits)));
         } else if queue.is_closed {
             return;
         } else {
-            queue.idle.push(current.clone());
+            queue.idle_threads.push(current.clone());
             drop(queue);
             thread::park();
         }

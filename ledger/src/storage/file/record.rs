@@ -19,11 +19,11 @@
 
 use std::ops::Range;
 
-use super::index::Extent;
+use super::index::RecordExtent;
 use super::pack;
 
 /// Bytes before the payload.
-pub(crate) const HEADER: usize = 52;
+pub(crate) const HEADER_BYTES: usize = 52;
 /// The fields of a record before the payload, and how many bytes each has.
 #[cfg(test)]
 pub(crate) const FIELDS: [(&str, usize); 10] = [
@@ -44,7 +44,7 @@ pub(crate) const ALIGN: usize = 8;
 /// What a record says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u16)]
-pub(crate) enum Kind {
+pub(crate) enum RecordKind {
     /// Entries of a ledger that follow each other.
     Entries = 1,
     /// A ledger was created, in the group that the payload names.
@@ -58,7 +58,7 @@ pub(crate) enum Kind {
     /// All ledgers at the beginning of the segment.
     Snapshot = 6,
     /// Nothing but that all before it was on disk. Its entry is [`SHUT`] or [`OPENED`].
-    Mark = 7,
+    SyncMarker = 7,
     /// A copy of a record of entries, made by compaction. It replaces the copies in older segments.
     Moved = 8,
     /// The log was paired with its metadata. The epoch field holds the store id.
@@ -66,11 +66,11 @@ pub(crate) enum Kind {
 }
 
 /// Of a mark that was the last one, until the store was opened again.
-pub(crate) const OPENED: i64 = 0;
+pub(crate) const MARKER_REOPENED: i64 = 0;
 /// Of the mark with which a store ends: nothing was ever written behind it.
-pub(crate) const SHUT: i64 = 1;
+pub(crate) const MARKER_SHUTDOWN: i64 = 1;
 
-impl Kind {
+impl RecordKind {
     fn from_raw(raw: u16) -> Option<Self> {
         [
             Self::Entries,
@@ -79,7 +79,7 @@ impl Kind {
             Self::Close,
             Self::Delete,
             Self::Snapshot,
-            Self::Mark,
+            Self::SyncMarker,
             Self::Moved,
             Self::Pair,
         ]
@@ -95,43 +95,43 @@ impl Kind {
 /// A record as it is read or to be written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Record<'a> {
-    pub(crate) kind: Kind,
+    pub(crate) kind: RecordKind,
     pub(crate) generation: u64,
     pub(crate) ledger: i64,
     pub(crate) entry: i64,
     /// How many entries it has.
-    pub(crate) count: u16,
+    pub(crate) entry_count: u16,
     pub(crate) epoch: u64,
-    pub(crate) synced: u32,
+    pub(crate) synced_offset: u32,
     pub(crate) payload: &'a [u8],
 }
 
 /// Why there is no record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Flaw {
+pub(crate) enum DecodeError {
     /// So many bytes are needed to tell.
-    Short(usize),
+    Incomplete(usize),
     /// It is of another generation.
-    Stale,
+    StaleGeneration,
     /// Its header is damaged.
-    Bad,
+    CorruptHeader,
     /// Its payload is damaged: what it was without that, and its size.
-    Payload(Record<'static>, usize),
+    CorruptPayload(Record<'static>, usize),
 }
 
-impl Flaw {
+impl DecodeError {
     /// What a record with entries was, without these, and its size, if that is known.
-    pub(crate) fn lost(self) -> Option<(Record<'static>, usize)> {
+    pub(crate) fn lost_record(self) -> Option<(Record<'static>, usize)> {
         match self {
-            Self::Payload(record, size) if record.kind.has_entries() => Some((record, size)),
+            Self::CorruptPayload(record, size) if record.kind.has_entries() => Some((record, size)),
             _ => None,
         }
     }
 }
 
 /// How many bytes the record of a payload takes.
-pub(crate) const fn size(payload: usize) -> usize {
-    (HEADER + payload).next_multiple_of(ALIGN)
+pub(crate) const fn encoded_len(payload: usize) -> usize {
+    (HEADER_BYTES + payload).next_multiple_of(ALIGN)
 }
 
 fn u16_at(bytes: &[u8], at: usize) -> u16 {
@@ -151,15 +151,15 @@ fn i64_at(bytes: &[u8], at: usize) -> i64 {
 }
 
 /// Whether a record of this generation may begin here: a cheap look before [`Record::decode`].
-pub(crate) fn may_begin(bytes: &[u8], generation: u64) -> bool {
-    bytes.len() >= HEADER && u64_at(bytes, 8) == generation
+pub(crate) fn matches_generation(bytes: &[u8], generation: u64) -> bool {
+    bytes.len() >= HEADER_BYTES && u64_at(bytes, 8) == generation
 }
 
 impl<'a> Record<'a> {
     /// A mark at this place, before which all is on disk.
-    pub(crate) const fn mark(generation: u64, at: u32, entry: i64) -> Self {
-        let kind = Kind::Mark;
-        Self { kind, generation, ledger: 0, entry, count: 0, epoch: 0, synced: at, payload: &[] }
+    pub(crate) const fn sync_marker(generation: u64, at: u32, entry: i64) -> Self {
+        let kind = RecordKind::SyncMarker;
+        Self { kind, generation, ledger: 0, entry, entry_count: 0, epoch: 0, synced_offset: at, payload: &[] }
     }
 
     /// Adds the record to what is to be written.
@@ -170,74 +170,81 @@ impl<'a> Record<'a> {
     /// The same, with what is added by `payload` in the place of the payload.
     pub(crate) fn encode_with(&self, into: &mut Vec<u8>, payload: impl FnOnce(&mut Vec<u8>)) {
         let start = into.len();
-        into.extend_from_slice(&[0; HEADER]);
+        into.extend_from_slice(&[0; HEADER_BYTES]);
         payload(into);
-        let payload = &into[start + HEADER..];
+        let payload = &into[start + HEADER_BYTES..];
         let length = u32::try_from(payload.len()).expect("payloads are limited far below");
-        let size = size(payload.len());
-        let mut header = [0; HEADER];
+        let size = encoded_len(payload.len());
+        let mut header = [0; HEADER_BYTES];
         header[4..8].copy_from_slice(&crc32c::crc32c(payload).to_le_bytes());
         header[8..16].copy_from_slice(&self.generation.to_le_bytes());
         header[16..24].copy_from_slice(&self.ledger.to_le_bytes());
         header[24..32].copy_from_slice(&self.entry.to_le_bytes());
         header[32..40].copy_from_slice(&self.epoch.to_le_bytes());
-        header[40..44].copy_from_slice(&self.synced.to_le_bytes());
+        header[40..44].copy_from_slice(&self.synced_offset.to_le_bytes());
         header[44..46].copy_from_slice(&(self.kind as u16).to_le_bytes());
-        header[46..48].copy_from_slice(&self.count.to_le_bytes());
+        header[46..48].copy_from_slice(&self.entry_count.to_le_bytes());
         header[48..].copy_from_slice(&length.to_le_bytes());
         let crc = crc32c::crc32c(&header[4..]);
         header[..4].copy_from_slice(&crc.to_le_bytes());
-        into[start..start + HEADER].copy_from_slice(&header);
+        into[start..start + HEADER_BYTES].copy_from_slice(&header);
         into.resize(start + size, 0);
     }
 
     /// The record at the beginning of these bytes, and its size.
-    pub(crate) fn decode(bytes: &'a [u8], generation: u64) -> Result<(Self, usize), Flaw> {
-        let Some((header, rest)) = bytes.split_first_chunk::<HEADER>() else {
-            return Err(Flaw::Short(HEADER));
+    pub(crate) fn decode(bytes: &'a [u8], generation: u64) -> Result<(Self, usize), DecodeError> {
+        let Some((header, rest)) = bytes.split_first_chunk::<HEADER_BYTES>() else {
+            return Err(DecodeError::Incomplete(HEADER_BYTES));
         };
         if u64_at(header, 8) != generation {
-            return Err(Flaw::Stale);
+            return Err(DecodeError::StaleGeneration);
         }
         let (count, length) = (u16_at(header, 46), u32_at(header, 48) as usize);
-        let is_sound =
-            crc32c::crc32c(&header[4..]) == u32_at(header, 0) && usize::from(count) * pack::LENGTH <= length;
-        let Some(kind) = Kind::from_raw(u16_at(header, 44)).filter(|_| is_sound) else {
-            return Err(Flaw::Bad);
+        let is_sound = crc32c::crc32c(&header[4..]) == u32_at(header, 0)
+            && usize::from(count) * pack::LENGTH_PREFIX_BYTES <= length;
+        let Some(kind) = RecordKind::from_raw(u16_at(header, 44)).filter(|_| is_sound) else {
+            return Err(DecodeError::CorruptHeader);
         };
         let record = Record {
             kind,
             generation,
             ledger: i64_at(header, 16),
             entry: i64_at(header, 24),
-            count,
+            entry_count: count,
             epoch: u64_at(header, 32),
-            synced: u32_at(header, 40),
+            synced_offset: u32_at(header, 40),
             payload: &[],
         };
-        let payload = rest.get(..length).ok_or(Flaw::Short(HEADER.saturating_add(length)))?;
+        let payload =
+            rest.get(..length).ok_or(DecodeError::Incomplete(HEADER_BYTES.saturating_add(length)))?;
         if crc32c::crc32c(payload) != u32_at(header, 4) {
-            return Err(Flaw::Payload(record, size(length)));
+            return Err(DecodeError::CorruptPayload(record, encoded_len(length)));
         }
-        Ok((Self { payload, ..record }, size(length)))
+        Ok((Self { payload, ..record }, encoded_len(length)))
     }
 
     /// The numbers of its entries, if it has any.
-    pub(crate) fn numbers(&self) -> Option<Range<i64>> {
-        let end = self.entry.checked_add(self.count.into())?;
-        (self.kind.has_entries() && self.entry >= 0 && self.count > 0).then_some(self.entry..end)
+    pub(crate) fn entry_ids(&self) -> Option<Range<i64>> {
+        let end = self.entry.checked_add(self.entry_count.into())?;
+        (self.kind.has_entries() && self.entry >= 0 && self.entry_count > 0).then_some(self.entry..end)
     }
 
     /// Describes a record of entries that occupies `offset..end`. Returns `None` for other records.
-    pub(crate) fn extent(&self, offset: u32, end: u32) -> Option<Extent> {
-        let payload = self.payload.len().saturating_sub(usize::from(self.count) * pack::LENGTH);
-        Some(Extent { entries: self.numbers()?, offset, end, payload: payload.try_into().ok()? })
+    pub(crate) fn extent(&self, offset: u32, end: u32) -> Option<RecordExtent> {
+        let payload =
+            self.payload.len().saturating_sub(usize::from(self.entry_count) * pack::LENGTH_PREFIX_BYTES);
+        Some(RecordExtent {
+            entries: self.entry_ids()?,
+            offset,
+            end,
+            payload_bytes: payload.try_into().ok()?,
+        })
     }
 }
 
 /// For the fuzz targets: what decodes is encoded as it was, under a right checksum, too.
 #[cfg(feature = "test-util")]
-pub(crate) fn check_record(data: &[u8]) {
+pub(crate) fn check_record_round_trip(data: &[u8]) {
     let Some((generation, bytes)) = data.split_first_chunk::<8>() else { return };
     let generation = u64::from_le_bytes(*generation);
     let check = |bytes: &[u8]| {
@@ -245,21 +252,22 @@ pub(crate) fn check_record(data: &[u8]) {
         let mut again = Vec::new();
         record.encode(&mut again);
         assert_eq!(again.len(), size);
-        let end = HEADER + record.payload.len();
+        let end = HEADER_BYTES + record.payload.len();
         assert_eq!(again[..end], bytes[..end]);
     };
     check(bytes);
     let mut sealed = bytes.to_vec();
-    seal_record(&mut sealed, 0, generation, 0, 0);
+    mutate_record(&mut sealed, 0, generation, 0, 0);
     check(&sealed);
 }
 
 /// For the fuzz targets: edits a byte of the last record of this generation that begins up to here, and makes its checksums right.
 #[cfg(feature = "test-util")]
-pub(crate) fn seal_record(bytes: &mut [u8], at: usize, generation: u64, offset: usize, value: u8) {
+pub(crate) fn mutate_record(bytes: &mut [u8], at: usize, generation: u64, offset: usize, value: u8) {
     let from = (0..=at / ALIGN).rev().map(|word| word * ALIGN);
-    let Some(begin) =
-        from.into_iter().find(|&begin| may_begin(bytes.get(begin..).unwrap_or_default(), generation))
+    let Some(begin) = from
+        .into_iter()
+        .find(|&begin| matches_generation(bytes.get(begin..).unwrap_or_default(), generation))
     else {
         return;
     };
@@ -268,11 +276,11 @@ pub(crate) fn seal_record(bytes: &mut [u8], at: usize, generation: u64, offset: 
     if let Some(byte) = record.get_mut(offset).filter(|_| !(8..16).contains(&offset)) {
         *byte = value;
     }
-    let end = HEADER + u32_at(record, 48) as usize;
-    if let Some(payload) = record.get(HEADER..end) {
+    let end = HEADER_BYTES + u32_at(record, 48) as usize;
+    if let Some(payload) = record.get(HEADER_BYTES..end) {
         let crc = crc32c::crc32c(payload);
         record[4..8].copy_from_slice(&crc.to_le_bytes());
-        let crc = crc32c::crc32c(&record[4..HEADER]);
+        let crc = crc32c::crc32c(&record[4..HEADER_BYTES]);
         record[..4].copy_from_slice(&crc.to_le_bytes());
     }
 }
@@ -284,8 +292,17 @@ mod tests {
     use super::*;
 
     fn record(payload: &[u8]) -> Record<'_> {
-        let kind = Kind::Entries;
-        Record { kind, generation: 9, ledger: 7, entry: 41, count: 0, epoch: 3, synced: 8192, payload }
+        let kind = RecordKind::Entries;
+        Record {
+            kind,
+            generation: 9,
+            ledger: 7,
+            entry: 41,
+            entry_count: 0,
+            epoch: 3,
+            synced_offset: 8192,
+            payload,
+        }
     }
 
     #[test]
@@ -294,9 +311,9 @@ mod tests {
             let payload = vec![0xA5; length];
             let mut bytes = vec![1, 2, 3];
             record(&payload).encode(&mut bytes);
-            assert_eq!(bytes.len() - 3, size(length));
-            assert_eq!(Record::decode(&bytes[3..], 9), Ok((record(&payload), size(length))));
-            assert_eq!(Record::decode(&bytes[3..], 8), Err(Flaw::Stale));
+            assert_eq!(bytes.len() - 3, encoded_len(length));
+            assert_eq!(Record::decode(&bytes[3..], 9), Ok((record(&payload), encoded_len(length))));
+            assert_eq!(Record::decode(&bytes[3..], 8), Err(DecodeError::StaleGeneration));
         }
     }
 
@@ -305,7 +322,7 @@ mod tests {
         let payload = [7; 13];
         let mut bytes = Vec::new();
         record(&payload).encode(&mut bytes);
-        for bit in 0..(HEADER + payload.len()) * 8 {
+        for bit in 0..(HEADER_BYTES + payload.len()) * 8 {
             let mut flipped = bytes.clone();
             flipped[bit / 8] ^= 1 << (bit % 8);
             assert!(Record::decode(&flipped, 9).is_err(), "bit {bit}");
@@ -314,35 +331,35 @@ mod tests {
 
     #[test]
     fn a_damaged_payload_leaves_what_the_header_says() {
-        let whole = Record { count: 2, ..record(&[7; 13]) };
+        let whole = Record { entry_count: 2, ..record(&[7; 13]) };
         let mut bytes = Vec::new();
         whole.encode(&mut bytes);
-        bytes[HEADER + 3] ^= 1;
+        bytes[HEADER_BYTES + 3] ^= 1;
         let flaw = Record::decode(&bytes, 9).unwrap_err();
         let lost = Record { payload: &[], ..whole };
-        assert_eq!(flaw.lost(), Some((lost, size(13))));
-        assert_eq!(lost.numbers(), Some(41..43));
+        assert_eq!(flaw.lost_record(), Some((lost, encoded_len(13))));
+        assert_eq!(lost.entry_ids(), Some(41..43));
         bytes[24] ^= 1;
-        assert_eq!(Record::decode(&bytes, 9), Err(Flaw::Bad));
+        assert_eq!(Record::decode(&bytes, 9), Err(DecodeError::CorruptHeader));
     }
 
     #[test]
     fn numbers_that_cannot_be_are_none() {
-        let entries = |entry, count| Record { entry, count, ..record(&[]) }.numbers();
+        let entries = |entry, count| Record { entry, entry_count: count, ..record(&[]) }.entry_ids();
         assert!([entries(1, 0), entries(-1, 1), entries(i64::MAX, 1)].iter().all(Option::is_none));
         let mut bytes = Vec::new();
-        Record { count: 4, ..record(&[7; 13]) }.encode(&mut bytes);
-        assert_eq!(Record::decode(&bytes, 9), Err(Flaw::Bad), "so many have no room");
+        Record { entry_count: 4, ..record(&[7; 13]) }.encode(&mut bytes);
+        assert_eq!(Record::decode(&bytes, 9), Err(DecodeError::CorruptHeader), "so many have no room");
     }
 
     #[test]
     fn what_is_cut_short_asks_for_more() {
         let mut bytes = Vec::new();
         record(&[7; 13]).encode(&mut bytes);
-        for length in 0..HEADER + 13 {
-            let needed = if length < HEADER { HEADER } else { HEADER + 13 };
-            assert_eq!(Record::decode(&bytes[..length], 9), Err(Flaw::Short(needed)));
+        for length in 0..HEADER_BYTES + 13 {
+            let needed = if length < HEADER_BYTES { HEADER_BYTES } else { HEADER_BYTES + 13 };
+            assert_eq!(Record::decode(&bytes[..length], 9), Err(DecodeError::Incomplete(needed)));
         }
-        assert_eq!(Record::decode(&[0; 64], 0), Err(Flaw::Bad), "zeros are no record");
+        assert_eq!(Record::decode(&[0; 64], 0), Err(DecodeError::CorruptHeader), "zeros are no record");
     }
 }

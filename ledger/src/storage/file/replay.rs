@@ -1,19 +1,19 @@
 //! Walking the records of a segment and applying them to the ledger table.
 
-use super::index::Runs;
-use super::record::{Kind, Record};
-use super::segment::{Segment, find};
+use super::index::SegmentIndex;
+use super::record::{Record, RecordKind};
+use super::segment::{Segment, find_record};
 use crate::position::Position;
 use crate::storage::error::Damage;
-use crate::storage::table::Table;
+use crate::storage::table::LedgerTable;
 
-pub(super) fn damage(segment: &Segment, offset: u64, what: &'static str) -> Damage {
+pub(super) fn segment_damage(segment: &Segment, offset: u64, what: &'static str) -> Damage {
     Damage { position: None, key: None, file: segment.name.clone(), offset, what }
 }
 
 /// What a segment is of the log.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Part {
+pub(super) enum SegmentRole {
     /// All of it was on disk before the next one began: it ends where no record is any more.
     Sealed,
     /// It also ends where something was being written.
@@ -21,12 +21,12 @@ pub(super) enum Part {
 }
 
 /// Visits the records of a segment up to its end, and tells where that is.
-pub(super) fn walk(
+pub(super) fn walk_records(
     segment: &Segment,
     bytes: &[u8],
     generation: u64,
     from: usize,
-    part: Part,
+    part: SegmentRole,
     damages: &mut Vec<Damage>,
     mut visit: impl FnMut(u32, u32, &Record<'_>),
 ) -> usize {
@@ -41,66 +41,66 @@ pub(super) fn walk(
             }
             Err(flaw) => flaw,
         };
-        let goes_on = |record: &Record<'_>| part == Part::Sealed || record.synced > offset(at);
-        if find(bytes, generation, at, goes_on).is_none() {
+        let goes_on = |record: &Record<'_>| part == SegmentRole::Sealed || record.synced_offset > offset(at);
+        if find_record(bytes, generation, at, goes_on).is_none() {
             return at;
         }
-        let mut damage = damage(segment, at as u64, "the checksum is wrong");
+        let mut damage = segment_damage(segment, at as u64, "the checksum is wrong");
         // Its entries have been there, and are not given out.
-        if let Some((record, size)) = flaw.lost() {
+        if let Some((record, size)) = flaw.lost_record() {
             damage.position = Some(Position { ledger: record.ledger, entry: record.entry });
             visit(offset(at), offset(at + size), &record);
         }
         damages.push(damage);
-        at = find(bytes, generation, at, |_| true).expect("one was found just now");
+        at = find_record(bytes, generation, at, |_| true).expect("one was found just now");
     }
 }
 
 /// Applies the record that occupies `at..end` of a segment.
-pub(super) fn apply(
-    table: &mut Table,
-    runs: &mut Runs,
+pub(super) fn apply_record(
+    table: &mut LedgerTable,
+    runs: &mut SegmentIndex,
     (generation, at): (u64, u32),
     end: u32,
     record: &Record<'_>,
 ) {
     let &Record { kind, ledger, entry, epoch, payload, .. } = record;
     match kind {
-        Kind::Entries => {
+        RecordKind::Entries => {
             // Nothing is ever appended to a closed one.
             if let Some(row) = table.ledgers.get_mut(&ledger)
                 && !row.closed
                 && let Some(extent) = record.extent(at, end)
             {
-                if extent.entries.start < row.next {
+                if extent.entries.start < row.next_entry {
                     // The deletion of an earlier ledger of this number is damaged, and the creation of this one.
-                    row.created = (generation, u64::from(at) - 1);
-                    runs.forget(ledger);
+                    row.created_at = (generation, u64::from(at) - 1);
+                    runs.remove_ledger(ledger);
                 }
-                table.appended(ledger, extent.entries.end);
+                table.set_next_entry(ledger, extent.entries.end);
                 runs.push(ledger, &extent);
             }
         }
-        Kind::Create => {
-            runs.forget(ledger);
+        RecordKind::Create => {
+            runs.remove_ledger(ledger);
             table.delete(ledger);
             table.create(&String::from_utf8_lossy(payload), ledger, epoch, (generation, at.into()));
         }
-        Kind::Recover | Kind::Close => {
+        RecordKind::Recover | RecordKind::Close => {
             // It names the last entry, which may be missing.
-            table.appended(ledger, entry.saturating_add(1).max(0));
-            if kind == Kind::Close { table.close(ledger) } else { table.recover(ledger, epoch) }
+            table.set_next_entry(ledger, entry.saturating_add(1).max(0));
+            if kind == RecordKind::Close { table.close(ledger) } else { table.recover(ledger, epoch) }
         }
-        Kind::Delete => {
+        RecordKind::Delete => {
             table.delete(ledger);
-            runs.forget(ledger);
+            runs.remove_ledger(ledger);
         }
-        Kind::Moved => {
+        RecordKind::Moved => {
             if let Some(extent) = record.extent(at, end) {
                 runs.push(ledger, &extent);
             }
         }
-        Kind::Pair => table.store_id = Some(epoch),
-        Kind::Snapshot | Kind::Mark => {}
+        RecordKind::Pair => table.store_id = Some(epoch),
+        RecordKind::Snapshot | RecordKind::SyncMarker => {}
     }
 }

@@ -3,14 +3,14 @@
 use bytes::Bytes;
 use folio_sync::unwind::drop_all;
 
-use super::index::Extent;
+use super::index::RecordExtent;
 use crate::storage::done::Done;
 use crate::storage::error::StoreError;
 use crate::storage::log::{Append, Appended, Durability};
 
 /// What is asked.
 #[derive(Debug)]
-pub(super) enum Request {
+pub(super) enum WriteRequest {
     Append { append: Append, weight: usize, done: Done<Appended> },
     Create { group: String, ledger: i64, epoch: u64, done: Done<()> },
     Close { ledger: i64, epoch: u64, done: Done<i64> },
@@ -19,7 +19,7 @@ pub(super) enum Request {
     Pair { store_id: u64, done: Done<u64> },
 }
 
-impl Request {
+impl WriteRequest {
     pub(super) fn weight(&self) -> usize {
         match self {
             Self::Append { weight, .. } => *weight,
@@ -28,11 +28,11 @@ impl Request {
     }
 
     /// How many entries are to be appended.
-    pub(super) fn entries(&self) -> usize {
+    pub(super) fn entry_count(&self) -> usize {
         if let Self::Append { append, .. } = self { append.entries.len() } else { 0 }
     }
 
-    pub(super) fn refuse(self, error: StoreError) {
+    pub(super) fn reject(self, error: StoreError) {
         match self {
             Self::Append { done, append, .. } => {
                 done.tell(Err(error));
@@ -52,14 +52,14 @@ pub(super) enum Effect {
         ledger: i64,
         first: i64,
         offset: u32,
-        records: usize,
+        record_count: usize,
         entries: Vec<Bytes>,
     },
     Create {
         group: String,
         ledger: i64,
         epoch: u64,
-        created: (u64, u64),
+        created_at: (u64, u64),
     },
     Close {
         ledger: i64,
@@ -75,7 +75,7 @@ pub(super) enum Effect {
     Move {
         ledger: i64,
         source_end: u32,
-        copy: Extent,
+        copy: RecordExtent,
     },
     Pair {
         store_id: u64,
@@ -88,26 +88,29 @@ impl Effect {
     }
 }
 
-pub(super) enum Answer {
+pub(super) enum Completion {
     Appended(Done<Appended>, Result<i64, StoreError>),
-    Last(Done<i64>, Result<i64, StoreError>),
+    LastEntry(Done<i64>, Result<i64, StoreError>),
     Paired(Done<u64>, Result<u64, StoreError>),
     Unit(Done<()>, Result<(), StoreError>),
 }
 
-impl Answer {
+impl Completion {
     /// Tells it; or this error, even to whom was refused: that was judged by what is not so now.
-    pub(super) fn tell(self, durability: Durability, failed: Option<&StoreError>) {
-        fn or<T>(answer: Result<T, StoreError>, failed: Option<&StoreError>) -> Result<T, StoreError> {
+    pub(super) fn complete(self, durability: Durability, failed: Option<&StoreError>) {
+        fn override_with_failure<T>(
+            answer: Result<T, StoreError>,
+            failed: Option<&StoreError>,
+        ) -> Result<T, StoreError> {
             failed.map_or(answer, |error| Err(error.clone()))
         }
         match self {
             Self::Appended(done, answer) => {
-                done.tell(or(answer, failed).map(|last| Appended { last, durability }));
+                done.tell(override_with_failure(answer, failed).map(|last| Appended { last, durability }));
             }
-            Self::Last(done, answer) => done.tell(or(answer, failed)),
-            Self::Paired(done, answer) => done.tell(or(answer, failed)),
-            Self::Unit(done, answer) => done.tell(or(answer, failed)),
+            Self::LastEntry(done, answer) => done.tell(override_with_failure(answer, failed)),
+            Self::Paired(done, answer) => done.tell(override_with_failure(answer, failed)),
+            Self::Unit(done, answer) => done.tell(override_with_failure(answer, failed)),
         }
     }
 }

@@ -6,25 +6,25 @@ use std::io;
 use bytes::Bytes;
 use folio_sync::{Arc, Mutex};
 
-use super::files::read_failed;
-use super::locations::Located;
+use super::files::read_error;
+use super::locations::RunLocation;
 use super::pack;
-use super::record::{Flaw, Record};
-use super::replay::damage;
-use super::segment::{Segment, find};
+use super::record::{DecodeError, Record};
+use super::replay::segment_damage;
+use super::segment::{Segment, find_record};
 use crate::position::Position;
 use crate::storage::error::{Damage, StoreError};
 use crate::storage::log::ReadLimits;
 
 /// The size of the first file read. It doubles while reading stays sequential. A larger record is read whole.
-const MIN_WINDOW: usize = 8 << 10;
-const MAX_WINDOW: usize = 1 << 20;
+const MIN_WINDOW_BYTES: usize = 8 << 10;
+const MAX_WINDOW_BYTES: usize = 1 << 20;
 /// The number of sequential readers whose windows are kept between reads.
-const MAX_READERS: usize = 32;
+const MAX_CACHED_WINDOWS: usize = 32;
 
 /// Buffered bytes of a segment, and the scan position in them.
 #[derive(Default)]
-pub(super) struct Window {
+pub(super) struct ReadWindow {
     /// The segment offset of `bytes`.
     offset: u32,
     bytes: Vec<u8>,
@@ -32,7 +32,7 @@ pub(super) struct Window {
     position: usize,
 }
 
-impl Window {
+impl ReadWindow {
     /// Advances to a record boundary. Skipping past the buffer also resets the read size.
     fn skip_to(&mut self, offset: u32) {
         let position = offset.saturating_sub(self.offset) as usize;
@@ -46,28 +46,28 @@ impl Window {
 }
 
 /// A segment's generation, and the entry at which a reader stopped in it.
-type Resume = (u64, Position);
+type ResumePoint = (u64, Position);
 
 /// The windows of recent reads, oldest first.
 ///
 /// A window holds only published records of one generation. Those never change, so it is never stale.
 #[derive(Default)]
-pub(super) struct ReadAhead(Mutex<VecDeque<(Resume, Window)>>);
+pub(super) struct ReadAheadCache(Mutex<VecDeque<(ResumePoint, ReadWindow)>>);
 
-impl ReadAhead {
+impl ReadAheadCache {
     /// Takes the window of the read that stopped at `resume`, or returns an empty one.
-    pub(super) fn take(&self, resume: Resume) -> Window {
+    pub(super) fn take(&self, resume: ResumePoint) -> ReadWindow {
         let mut windows = self.0.lock();
         let found = windows.iter().rposition(|(key, _)| *key == resume);
         found.and_then(|at| windows.remove(at)).map(|(_, window)| window).unwrap_or_default()
     }
 
-    pub(super) fn put(&self, resume: Resume, window: Window) {
-        if window.bytes.capacity() > MAX_WINDOW {
+    pub(super) fn put(&self, resume: ResumePoint, window: ReadWindow) {
+        if window.bytes.capacity() > MAX_WINDOW_BYTES {
             return;
         }
         let mut windows = self.0.lock();
-        if windows.len() == MAX_READERS {
+        if windows.len() == MAX_CACHED_WINDOWS {
             windows.pop_front();
         }
         windows.push_back((resume, window));
@@ -75,25 +75,25 @@ impl ReadAhead {
 }
 
 /// The part of a run that one read needs, copied from the index so that no lock is held during I/O.
-pub(super) struct Scan {
+pub(super) struct RunScan {
     pub(super) segment: Arc<Segment>,
     pub(super) generation: u64,
     /// The entry after the run's last.
-    pub(super) next: i64,
-    start: u32,
-    points: Vec<(i64, u32)>,
-    end: u32,
+    pub(super) end_entry: i64,
+    start_offset: u32,
+    seek_points: Vec<(i64, u32)>,
+    end_offset: u32,
 }
 
-impl Scan {
-    pub(super) fn new(Located { segment, generation, run }: &Located, wanted: &Entries) -> Self {
+impl RunScan {
+    pub(super) fn new(RunLocation { segment, generation, run }: &RunLocation, wanted: &ReadBatch) -> Self {
         Self {
             segment: Arc::clone(segment),
             generation: *generation,
-            next: run.next,
-            start: run.locate(wanted.next),
-            points: run.points_after(wanted.next, wanted.limits.entries),
-            end: run.end,
+            end_entry: run.next_entry,
+            start_offset: run.seek_offset(wanted.next_entry),
+            seek_points: run.seek_points_after(wanted.next_entry, wanted.limits.entries),
+            end_offset: run.end_offset,
         }
     }
 
@@ -101,43 +101,48 @@ impl Scan {
     pub(super) fn read(
         &self,
         read_at: impl Fn(u64, &mut [u8]) -> io::Result<()>,
-        window: &mut Window,
-        into: &mut Entries,
+        window: &mut ReadWindow,
+        into: &mut ReadBatch,
     ) -> Result<(), StoreError> {
-        let fill = |window: &mut Window, length: usize| {
+        let fill = |window: &mut ReadWindow, length: usize| {
             window.offset +=
                 u32::try_from(std::mem::take(&mut window.position)).expect("a segment is smaller");
-            let length = length.min(self.end.saturating_sub(window.offset) as usize);
+            let length = length.min(self.end_offset.saturating_sub(window.offset) as usize);
             window.bytes.reserve_exact(length.saturating_sub(window.bytes.len()));
             window.bytes.resize(length, 0);
             read_at(window.offset.into(), &mut window.bytes)
-                .map_err(|error| read_failed(&self.segment.name, &error))
+                .map_err(|error| read_error(&self.segment.name, &error))
         };
-        let mut points = self.points.iter().peekable();
-        window.skip_to(self.start);
-        while into.next < self.next && !into.full() {
+        let mut points = self.seek_points.iter().peekable();
+        window.skip_to(self.start_offset);
+        while into.next_entry < self.end_entry && !into.is_full() {
             // Many records of other ledgers may lie before the next entry.
-            while let Some(&(_, offset)) = points.next_if(|&&(entry, _)| entry <= into.next) {
+            while let Some(&(_, offset)) = points.next_if(|&&(entry, _)| entry <= into.next_entry) {
                 window.skip_to(offset);
             }
             let at = window.offset as usize + window.position;
             match Record::decode(window.bytes.get(window.position..).unwrap_or_default(), self.generation) {
                 Ok((record, size)) => {
-                    into.take(&record);
+                    into.extend_from_record(&record);
                     // The next read continues in a record that was taken only in part.
-                    if !into.full() || into.skip(&record).is_none() {
+                    if !into.is_full() || into.next_index_in(&record).is_none() {
                         window.position += size;
                     }
                 }
-                Err(Flaw::Short(needed)) if at + needed <= self.end as usize => {
-                    fill(window, (window.bytes.len() * 2).clamp(MIN_WINDOW, MAX_WINDOW).max(needed))?;
+                Err(DecodeError::Incomplete(needed)) if at + needed <= self.end_offset as usize => {
+                    fill(
+                        window,
+                        (window.bytes.len() * 2).clamp(MIN_WINDOW_BYTES, MAX_WINDOW_BYTES).max(needed),
+                    )?;
                 }
                 // The damaged record may belong to another ledger.
                 Err(_) => {
                     fill(window, usize::MAX)?;
-                    let found = find(&window.bytes, self.generation, 1, |record| into.skip(record).is_some());
+                    let found = find_record(&window.bytes, self.generation, 1, |record| {
+                        into.next_index_in(record).is_some()
+                    });
                     window.position = found.ok_or_else(|| {
-                        let damage = damage(&self.segment, at as u64, "the checksum is wrong");
+                        let damage = segment_damage(&self.segment, at as u64, "the checksum is wrong");
                         StoreError::Damaged(Damage { position: Some(into.position()), ..damage })
                     })?;
                 }
@@ -148,61 +153,61 @@ impl Scan {
 }
 
 /// What is read so far.
-pub(super) struct Entries {
+pub(super) struct ReadBatch {
     ledger: i64,
-    pub(super) next: i64,
+    pub(super) next_entry: i64,
     limits: ReadLimits,
     bytes: usize,
-    pub(super) read: Vec<Bytes>,
+    pub(super) entries: Vec<Bytes>,
 }
 
-impl Entries {
+impl ReadBatch {
     pub(super) fn new(ledger: i64, first: i64, limits: ReadLimits) -> Self {
-        Self { ledger, next: first, limits, bytes: 0, read: Vec::new() }
+        Self { ledger, next_entry: first, limits, bytes: 0, entries: Vec::new() }
     }
 
     /// Returns the position of the next entry to read.
     pub(super) fn position(&self) -> Position {
-        Position { ledger: self.ledger, entry: self.next }
+        Position { ledger: self.ledger, entry: self.next_entry }
     }
 
     /// How many entries of the record are before the next one, if that is in it.
-    fn skip(&self, record: &Record<'_>) -> Option<usize> {
-        let numbers = record.numbers().filter(|_| record.ledger == self.ledger)?;
-        numbers.contains(&self.next).then(|| usize::try_from(self.next - numbers.start).ok())?
+    fn next_index_in(&self, record: &Record<'_>) -> Option<usize> {
+        let numbers = record.entry_ids().filter(|_| record.ledger == self.ledger)?;
+        numbers.contains(&self.next_entry).then(|| usize::try_from(self.next_entry - numbers.start).ok())?
     }
 
-    fn take(&mut self, record: &Record<'_>) {
-        let Some(skip) = self.skip(record) else { return };
-        for entry in pack::entries(record.payload).skip(skip) {
-            if self.full() {
+    fn extend_from_record(&mut self, record: &Record<'_>) {
+        let Some(skip) = self.next_index_in(record) else { return };
+        for entry in pack::decode_entries(record.payload).skip(skip) {
+            if self.is_full() {
                 return;
             }
-            self.push(entry.len(), || Bytes::copy_from_slice(entry));
+            self.push_if_fits(entry.len(), || Bytes::copy_from_slice(entry));
         }
     }
 
     /// Takes as many of these, which are the next ones, as may be.
     pub(super) fn extend(&mut self, entries: &[Bytes]) {
         for entry in entries {
-            if self.full() {
+            if self.is_full() {
                 return;
             }
-            self.push(entry.len(), || entry.clone());
+            self.push_if_fits(entry.len(), || entry.clone());
         }
     }
 
     /// Takes the next entry, unless it is too large behind others.
-    fn push(&mut self, bytes: usize, entry: impl FnOnce() -> Bytes) {
+    fn push_if_fits(&mut self, bytes: usize, entry: impl FnOnce() -> Bytes) {
         self.bytes = self.bytes.saturating_add(bytes);
-        if self.bytes > self.limits.bytes && !self.read.is_empty() {
+        if self.bytes > self.limits.bytes && !self.entries.is_empty() {
             return;
         }
-        self.read.push(entry());
-        self.next += 1;
+        self.entries.push(entry());
+        self.next_entry += 1;
     }
 
-    pub(super) fn full(&self) -> bool {
-        self.read.len() >= self.limits.entries || self.bytes > self.limits.bytes
+    pub(super) fn is_full(&self) -> bool {
+        self.entries.len() >= self.limits.entries || self.bytes > self.limits.bytes
     }
 }

@@ -1,10 +1,10 @@
 //! All ledgers as one record: what each segment begins with. The store id follows them if the log is paired.
 
-use super::codec::Reader;
-use crate::storage::table::{Group, MAX_GROUP_BYTES, Row, Table};
+use super::codec::ByteReader;
+use crate::storage::table::{LedgerGroup, LedgerRow, LedgerTable, MAX_GROUP_BYTES};
 
-const GROUP: usize = 12;
-const ROW: usize = 48;
+const GROUP_HEADER_BYTES: usize = 12;
+const ROW_BYTES: usize = 48;
 /// The fields of the list, how many bytes each has, and which come once a group, before its name, and once a ledger.
 #[cfg(test)]
 pub(crate) const FIELDS: [&[(&str, usize)]; 4] = [
@@ -22,15 +22,15 @@ pub(crate) const FIELDS: [&[(&str, usize)]; 4] = [
     ],
 ];
 /// What one more ledger may take.
-pub(crate) const MOST_A_LEDGER: usize = GROUP + MAX_GROUP_BYTES + ROW;
+pub(crate) const MAX_BYTES_PER_LEDGER: usize = GROUP_HEADER_BYTES + MAX_GROUP_BYTES + ROW_BYTES;
 
 /// How many bytes the snapshot of a table takes, without the store id.
-pub(crate) fn size(table: &Table) -> usize {
-    8 + table.groups.len() * GROUP + table.name_bytes + table.ledgers.len() * ROW
+pub(crate) fn encoded_len(table: &LedgerTable) -> usize {
+    8 + table.groups.len() * GROUP_HEADER_BYTES + table.group_name_bytes + table.ledgers.len() * ROW_BYTES
 }
 
-pub(crate) fn encode(table: &Table) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(size(table));
+pub(crate) fn encode(table: &LedgerTable) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(encoded_len(table));
     let count = |count: usize| u32::try_from(count).expect("a snapshot is limited far below").to_le_bytes();
     bytes.extend(count(table.groups.len()));
     for (name, group) in &table.groups {
@@ -46,27 +46,27 @@ pub(crate) fn encode(table: &Table) -> Vec<u8> {
         bytes.extend(count(group));
         bytes.extend(u32::from(row.closed).to_le_bytes());
         bytes.extend(row.epoch.to_le_bytes());
-        bytes.extend(row.next.to_le_bytes());
-        bytes.extend(row.created.0.to_le_bytes());
-        bytes.extend(row.created.1.to_le_bytes());
+        bytes.extend(row.next_entry.to_le_bytes());
+        bytes.extend(row.created_at.0.to_le_bytes());
+        bytes.extend(row.created_at.1.to_le_bytes());
     }
     bytes.extend(table.store_id.into_iter().flat_map(u64::to_le_bytes));
     bytes
 }
 
-pub(crate) fn decode(bytes: &[u8]) -> Option<Table> {
-    let mut reader = Reader(bytes);
-    let mut table = Table::default();
+pub(crate) fn decode(bytes: &[u8]) -> Option<LedgerTable> {
+    let mut reader = ByteReader(bytes);
+    let mut table = LedgerTable::default();
     let mut names = Vec::<String>::new();
-    for _ in 0..reader.count(GROUP)? {
+    for _ in 0..reader.bounded_count(GROUP_HEADER_BYTES)? {
         let epoch = reader.u64()?;
-        let length = reader.count(1)?;
+        let length = reader.bounded_count(1)?;
         let name = String::from(std::str::from_utf8(reader.bytes(length)?).ok()?);
-        table.name_bytes += length;
-        table.groups.insert(name.clone(), Group { epoch, ..Group::default() });
+        table.group_name_bytes += length;
+        table.groups.insert(name.clone(), LedgerGroup { epoch, ..LedgerGroup::default() });
         names.push(name);
     }
-    for _ in 0..reader.count(ROW)? {
+    for _ in 0..reader.bounded_count(ROW_BYTES)? {
         let ledger = reader.i64()?;
         let group = names.get(usize::try_from(reader.u32()?).ok()?)?.clone();
         let closed = reader.u32()? != 0;
@@ -76,7 +76,9 @@ pub(crate) fn decode(bytes: &[u8]) -> Option<Table> {
             return None;
         }
         table.groups.get_mut(&group)?.add(ledger);
-        table.ledgers.insert(ledger, Row { group, epoch, next, closed, created });
+        table
+            .ledgers
+            .insert(ledger, LedgerRow { group, epoch, next_entry: next, closed, created_at: created });
     }
     table.store_id = reader.u64();
     let whole = reader.0.is_empty() && table.groups.len() == names.len();
@@ -91,17 +93,17 @@ mod tests {
 
     #[test]
     fn a_table_is_read_as_it_was_written_and_nothing_else_is_read() {
-        let mut table = Table::default();
+        let mut table = LedgerTable::default();
         assert_eq!(decode(&encode(&table)), Some(table.clone()));
         for ledger in 0..50 {
             table.create(&format!("group {}", ledger % 7), ledger, 5, (3, 4));
-            table.appended(ledger, ledger * 2);
+            table.set_next_entry(ledger, ledger * 2);
         }
         table.recover(9, 11);
         table.close(10);
         table.delete(20);
         let bytes = encode(&table);
-        assert_eq!(bytes.len(), size(&table));
+        assert_eq!(bytes.len(), encoded_len(&table));
         assert_eq!(decode(&bytes).as_ref(), Some(&table));
         for length in 0..bytes.len() {
             assert_eq!(decode(&bytes[..length]), None);

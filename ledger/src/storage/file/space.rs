@@ -6,129 +6,134 @@ use std::time::Duration;
 use folio_sync::Arc;
 use folio_sync::time::Instant;
 
-use super::maker::Maker;
-use super::segment::{DATA, Segment};
-use super::writer::{Writer, no_room};
+use super::maker::SegmentAllocator;
+use super::segment::{DATA_OFFSET, Segment};
+use super::writer::{LogWriter, capacity_error};
 use crate::storage::error::StoreError;
 use crate::storage::layer::Directory;
 
 /// A store is busy for this long after it has filled a segment.
-const BUSY: Duration = Duration::from_secs(1);
+const BUSY_PERIOD: Duration = Duration::from_secs(1);
 /// A busy store keeps as many free segments as it filled in this time.
-const HISTORY: Duration = Duration::from_secs(10);
+const ROLL_HISTORY: Duration = Duration::from_secs(10);
 
 /// The segments that hold no live entries.
-pub(super) struct Space<D: Directory> {
+pub(super) struct SegmentPool<D: Directory> {
     /// Reusable segments in the order of their last generation, which is 0 for a new file.
     free: Vec<(u64, Arc<Segment>)>,
     /// Segments of another size, which cannot be reused.
     obsolete: Vec<(u64, Arc<Segment>)>,
     /// Slots whose files are missing or may be incomplete.
-    unallocated: Vec<u32>,
+    unallocated_slots: Vec<u32>,
     /// Removed slots are not reused, so a queued removal cannot hit a new file.
     next_slot: u32,
     /// `None` in a stepped store, which allocates and removes files inline.
-    pub(super) maker: Option<Maker<D>>,
+    pub(super) allocator: Option<SegmentAllocator<D>>,
     /// Whether the active segment's successor was requested from the maker.
-    pub(super) is_requested: bool,
+    pub(super) is_next_requested: bool,
     /// Whether the last allocation failed and no segment was freed since.
     pub(super) is_exhausted: bool,
     /// The number of rolls that are not yet in `rolled_at`.
-    pub(super) new_rolls: usize,
+    pub(super) unrecorded_rolls: usize,
     /// The times of the rolls within [`HISTORY`].
-    rolled_at: VecDeque<Instant>,
+    roll_times: VecDeque<Instant>,
 }
 
-impl<D: Directory> Space<D> {
+impl<D: Directory> SegmentPool<D> {
     pub(super) fn new(unallocated: Vec<u32>, next_slot: u32) -> Self {
         let (free, obsolete) = (Vec::new(), Vec::new());
         Self {
             free,
             obsolete,
-            unallocated,
+            unallocated_slots: unallocated,
             next_slot,
-            maker: None,
-            is_requested: false,
+            allocator: None,
+            is_next_requested: false,
             is_exhausted: false,
-            new_rolls: 0,
-            rolled_at: VecDeque::new(),
+            unrecorded_rolls: 0,
+            roll_times: VecDeque::new(),
         }
     }
 
-    fn next_slot(&mut self) -> u32 {
-        self.unallocated.pop().unwrap_or_else(|| {
+    fn take_slot(&mut self) -> u32 {
+        self.unallocated_slots.pop().unwrap_or_else(|| {
             self.next_slot += 1;
             self.next_slot - 1
         })
     }
 }
 
-impl<D: Directory> Writer<D> {
+impl<D: Directory> LogWriter<D> {
     /// Adds a free segment. The deletions or moves that emptied it must be durable.
-    pub(super) fn set_free(&mut self, generation: u64, segment: Arc<Segment>) {
-        let Space { free, obsolete, is_exhausted, .. } = &mut self.space;
-        let list =
-            if segment.bytes == u64::from(self.shared.options.segment_bytes) { free } else { obsolete };
+    pub(super) fn add_free_segment(&mut self, generation: u64, segment: Arc<Segment>) {
+        let SegmentPool { free, obsolete, is_exhausted, .. } = &mut self.segment_pool;
+        let list = if segment.size == u64::from(self.shared.options.segment_bytes) { free } else { obsolete };
         list.insert(list.partition_point(|&(older, _)| older < generation), (generation, segment));
         *is_exhausted = false;
     }
 
     /// Requests the next segment in the background, once, when a quarter of the active one is written.
-    pub(super) fn look_ahead(&mut self) {
-        let space = &mut self.space;
-        if space.is_requested || !space.free.is_empty() || self.active.offset < DATA + self.active.bytes / 4 {
+    pub(super) fn preallocate_if_due(&mut self) {
+        let space = &mut self.segment_pool;
+        if space.is_next_requested
+            || !space.free.is_empty()
+            || self.active.write_offset < DATA_OFFSET + self.active.size / 4
+        {
             return;
         }
-        if space.maker.as_ref().is_some_and(|maker| !maker.is_asked()) {
-            space.is_requested = true;
-            let slot = space.next_slot();
-            space.maker.as_mut().expect("checked above").ask(slot);
+        if space.allocator.as_ref().is_some_and(|maker| !maker.has_pending()) {
+            space.is_next_requested = true;
+            let slot = space.take_slot();
+            space.allocator.as_mut().expect("checked above").request_allocation(slot);
         }
     }
 
     /// Allocates a segment unless one is free.
     pub(super) fn ensure_free_segment(&mut self) -> Result<(), StoreError> {
-        if !self.space.free.is_empty() {
+        if !self.segment_pool.free.is_empty() {
             return Ok(());
         }
-        let (slot, made) = match self.space.maker.as_mut().and_then(Maker::take) {
-            Some((slot, made)) if !made.as_ref().is_err_and(|error| no_room(error).is_some()) => (slot, made),
-            // Space may have become available since the maker failed.
-            full => {
-                let slot = full.map_or_else(|| self.space.next_slot(), |(slot, _)| slot);
-                (slot, self.shared.files.make(slot, self.shared.options.segment_bytes))
-            }
-        };
-        let (segment, _) = made.map_err(|error| self.allocation_failed(slot, &error))?;
-        self.set_free(0, segment);
+        let (slot, made) =
+            match self.segment_pool.allocator.as_mut().and_then(SegmentAllocator::wait_and_take) {
+                Some((slot, made)) if !made.as_ref().is_err_and(|error| capacity_error(error).is_some()) => {
+                    (slot, made)
+                }
+                // Space may have become available since the maker failed.
+                full => {
+                    let slot = full.map_or_else(|| self.segment_pool.take_slot(), |(slot, _)| slot);
+                    (slot, self.shared.files.allocate(slot, self.shared.options.segment_bytes))
+                }
+            };
+        let (segment, _) = made.map_err(|error| self.on_allocation_failure(slot, &error))?;
+        self.add_free_segment(0, segment);
         Ok(())
     }
 
     /// Allocates a segment below the configured size. It is removed, not reused, once it is free.
-    pub(super) fn make_small_segment(
+    pub(super) fn allocate_small_segment(
         &mut self,
         bytes: u32,
     ) -> Result<(Arc<Segment>, Arc<D::File>), StoreError> {
-        self.take_back()?;
-        let slot = self.space.next_slot();
-        self.shared.files.make(slot, bytes).map_err(|error| self.allocation_failed(slot, &error))
+        self.undo_partial_write()?;
+        let slot = self.segment_pool.take_slot();
+        self.shared.files.allocate(slot, bytes).map_err(|error| self.on_allocation_failure(slot, &error))
     }
 
-    fn allocation_failed(&mut self, slot: u32, error: &std::io::Error) -> StoreError {
-        self.space.unallocated.push(slot);
-        self.space.is_exhausted = true;
-        no_room(error).unwrap_or_else(|| self.fail("making a segment", error))
+    fn on_allocation_failure(&mut self, slot: u32, error: &std::io::Error) -> StoreError {
+        self.segment_pool.unallocated_slots.push(slot);
+        self.segment_pool.is_exhausted = true;
+        capacity_error(error).unwrap_or_else(|| self.fail("making a segment", error))
     }
 
     /// Opens the most recently used free segment and takes it off the free list.
     pub(super) fn take_free_segment(&mut self) -> Result<(Arc<Segment>, Arc<D::File>), StoreError> {
         self.ensure_free_segment()?;
-        let (generation, segment) = self.space.free.pop().expect("ensured above");
-        match self.shared.files.get(&segment) {
+        let (generation, segment) = self.segment_pool.free.pop().expect("ensured above");
+        match self.shared.files.get_or_open(&segment) {
             Ok(file) => Ok((segment, file)),
             Err(error) => {
-                self.space.free.push((generation, segment));
-                Err(no_room(&error).unwrap_or_else(|| self.fail("opening a segment", &error)))
+                self.segment_pool.free.push((generation, segment));
+                Err(capacity_error(&error).unwrap_or_else(|| self.fail("opening a segment", &error)))
             }
         }
     }
@@ -137,25 +142,27 @@ impl<D: Directory> Writer<D> {
     ///
     /// Synced writes are much faster to a reused file than to a new one, so a busy store keeps several. Any other
     /// store keeps one.
-    pub(super) fn return_space(&mut self, now: Instant) -> Option<Duration> {
-        let Space { new_rolls, rolled_at, .. } = &mut self.space;
+    pub(super) fn trim_free_segments(&mut self, now: Instant) -> Option<Duration> {
+        let SegmentPool { unrecorded_rolls: new_rolls, roll_times: rolled_at, .. } = &mut self.segment_pool;
         rolled_at.extend(std::iter::repeat_n(now, std::mem::take(new_rolls)));
-        rolled_at.drain(..rolled_at.partition_point(|&at| now.since(at) > HISTORY));
-        let busy_for = rolled_at.back().and_then(|&at| BUSY.checked_sub(now.since(at)));
+        rolled_at.drain(..rolled_at.partition_point(|&at| now.since(at) > ROLL_HISTORY));
+        let busy_for = rolled_at.back().and_then(|&at| BUSY_PERIOD.checked_sub(now.since(at)));
         let kept = if busy_for.is_some() { rolled_at.len() } else { 1 };
         self.remove_free_segments(kept);
-        busy_for.filter(|_| self.space.free.len() > 1)
+        busy_for.filter(|_| self.segment_pool.free.len() > 1)
     }
 
     /// Removes the files of all free segments but the `kept` most recently used.
     pub(super) fn remove_free_segments(&mut self, kept: usize) {
-        if self.failed.is_some() {
+        if self.failure.is_some() {
             return;
         }
-        let Space { free, obsolete, unallocated, maker, .. } = &mut self.space;
+        let SegmentPool { free, obsolete, unallocated_slots: unallocated, allocator: maker, .. } =
+            &mut self.segment_pool;
         let mut surplus = Vec::new();
         if !free.is_empty() {
-            unallocated.extend(maker.as_mut().and_then(Maker::take).map(|(slot, _)| slot));
+            unallocated
+                .extend(maker.as_mut().and_then(SegmentAllocator::wait_and_take).map(|(slot, _)| slot));
             surplus.extend(unallocated.drain(..).map(|slot| Arc::new(Segment::new(slot, 0))));
         }
         for (list, kept) in [(free, kept), (obsolete, 0)] {
@@ -167,7 +174,7 @@ impl<D: Directory> Writer<D> {
         }
         for segment in surplus {
             match maker {
-                Some(maker) => maker.remove(segment),
+                Some(maker) => maker.request_removal(segment),
                 None => self.shared.files.remove(&segment),
             }
         }

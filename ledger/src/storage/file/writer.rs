@@ -6,55 +6,55 @@ use std::mem::take;
 use folio_sync::Arc;
 use folio_sync::unwind::drop_all;
 
-use super::compact::Compaction;
-use super::index::Extent;
-use super::pack::{self, Packed};
-use super::record::{self, Kind, Record, SHUT};
-use super::request::{Answer, Effect, Request};
-use super::roll::Active;
-use super::space::Space;
+use super::compact::CompactionState;
+use super::index::RecordExtent;
+use super::pack::{self, RecordSizes};
+use super::record::{self, MARKER_SHUTDOWN, Record, RecordKind};
+use super::request::{Completion, Effect, WriteRequest};
+use super::roll::ActiveSegment;
+use super::space::SegmentPool;
 use super::{Shared, segment, snapshot};
 use crate::storage::done::Done;
 use crate::storage::error::StoreError;
 use crate::storage::layer::{Directory, StoreFile, is_too_many_files};
 use crate::storage::log::{Append, Appended, Durability};
-use crate::storage::table::{Table, Verdict};
+use crate::storage::table::{CloseCheck, LedgerTable};
 
 /// What only the store's thread knows.
-pub(super) struct Writer<D: Directory> {
+pub(super) struct LogWriter<D: Directory> {
     pub(super) shared: Arc<Shared<D>>,
     /// With what is staged.
-    pub(super) table: Table,
-    pub(super) active: Active<D::File>,
-    pub(super) space: Space<D>,
-    pub(super) compaction: Compaction,
+    pub(super) table: LedgerTable,
+    pub(super) active: ActiveSegment<D::File>,
+    pub(super) segment_pool: SegmentPool<D>,
+    pub(super) compaction: CompactionState,
     /// The newest generation that was ever begun.
-    pub(super) newest: u64,
-    pub(super) failed: Option<StoreError>,
+    pub(super) last_generation: u64,
+    pub(super) failure: Option<StoreError>,
     /// Whether nothing more is written to this segment, though the next one found no room to begin.
-    pub(super) is_left: bool,
+    pub(super) must_roll: bool,
     /// How many bytes behind the end are still to be taken back.
-    refused: u32,
-    work: Work,
+    rollback_bytes: u32,
+    batch: WriteBatch,
 }
 
 /// What is to be written at once.
 #[derive(Default)]
-struct Work {
+struct WriteBatch {
     buffer: Vec<u8>,
     /// Of all batches, in their order.
-    packed: Vec<Packed>,
+    record_sizes: Vec<RecordSizes>,
     effects: Vec<Effect>,
-    answers: Vec<Answer>,
-    entries: usize,
+    completions: Vec<Completion>,
+    entry_count: usize,
     /// Whether something in it is to be on disk whatever the store's durability.
-    sync: bool,
+    needs_sync: bool,
     /// Whether something else than an append is answered with it.
-    others: bool,
+    has_non_appends: bool,
 }
 
 /// What is answered when the system had no room, be it on the disk or among the open files: that may change.
-pub(crate) fn no_room(error: &io::Error) -> Option<StoreError> {
+pub(crate) fn capacity_error(error: &io::Error) -> Option<StoreError> {
     match error.kind() {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Some(StoreError::Full),
         _ if is_too_many_files(error) => Some(StoreError::TooManyFiles),
@@ -62,25 +62,25 @@ pub(crate) fn no_room(error: &io::Error) -> Option<StoreError> {
     }
 }
 
-impl<D: Directory> Writer<D> {
+impl<D: Directory> LogWriter<D> {
     pub(super) fn new(
         shared: Arc<Shared<D>>,
-        table: Table,
-        active: Active<D::File>,
-        space: Space<D>,
+        table: LedgerTable,
+        active: ActiveSegment<D::File>,
+        space: SegmentPool<D>,
     ) -> Self {
         let newest = active.generation;
         Self {
             shared,
             table,
             active,
-            space,
-            compaction: Compaction::default(),
-            newest,
-            failed: None,
-            is_left: false,
-            refused: 0,
-            work: Work::default(),
+            segment_pool: space,
+            compaction: CompactionState::default(),
+            last_generation: newest,
+            failure: None,
+            must_roll: false,
+            rollback_bytes: 0,
+            batch: WriteBatch::default(),
         }
     }
 
@@ -89,11 +89,11 @@ impl<D: Directory> Writer<D> {
     }
 
     /// Does all of this.
-    pub(super) fn step(&mut self, requests: &mut Vec<Request>) {
+    pub(super) fn process_requests(&mut self, requests: &mut Vec<WriteRequest>) {
         for request in requests.drain(..) {
-            match &self.failed {
-                Some(error) => request.refuse(error.clone()),
-                None => self.take(request),
+            match &self.failure {
+                Some(error) => request.reject(error.clone()),
+                None => self.handle_request(request),
             }
         }
         // Each was told for itself.
@@ -101,107 +101,110 @@ impl<D: Directory> Writer<D> {
     }
 
     /// Says in the log that all before it is on disk.
-    pub(super) fn finish(&mut self) {
+    pub(super) fn shutdown(&mut self) {
         self.remove_free_segments(1);
-        if self.failed.is_some() || self.take_back().is_err() || self.active.file.sync().is_err() {
+        if self.failure.is_some() || self.undo_partial_write().is_err() || self.active.file.sync().is_err() {
             return;
         }
-        self.active.synced = self.active.offset;
-        if self.fits(record::size(0), deletions(self.table.ledgers.len())) {
-            let Active { ref file, generation, offset, .. } = self.active;
+        self.active.synced_offset = self.active.write_offset;
+        if self.fits(record::encoded_len(0), deletion_reserve(self.table.ledgers.len())) {
+            let ActiveSegment { ref file, generation, write_offset: offset, .. } = self.active;
             let mut buffer = Vec::new();
-            Record::mark(generation, offset, SHUT).encode(&mut buffer);
+            Record::sync_marker(generation, offset, MARKER_SHUTDOWN).encode(&mut buffer);
             // Without it the log says less, but nothing wrong.
             drop(file.write_at(offset.into(), &buffer).and_then(|()| file.sync()));
         }
     }
 
-    fn take(&mut self, request: Request) {
+    fn handle_request(&mut self, request: WriteRequest) {
         // Only appends can be answered before they are written, and only those that do not hang on what may still be refused: they are written alone.
-        let append = matches!(request, Request::Append { .. });
-        if self.in_memory() && !self.work.answers.is_empty() && append == self.work.others {
+        let append = matches!(request, WriteRequest::Append { .. });
+        if self.acks_before_write()
+            && !self.batch.completions.is_empty()
+            && append == self.batch.has_non_appends
+        {
             // Each was told for itself.
             let _told = self.commit();
         }
         match request {
-            Request::Append { append, weight, done } => self.append(append, weight, done),
-            Request::Create { group, ledger, epoch, done } => {
-                let made = self.create(group, ledger, epoch);
+            WriteRequest::Append { append, weight, done } => self.stage_append(append, weight, done),
+            WriteRequest::Create { group, ledger, epoch, done } => {
+                let made = self.stage_create(group, ledger, epoch);
                 let made = made.map(|effect| (Some(effect), ()));
-                self.stage(made, |answer| Answer::Unit(done, answer));
+                self.stage_result(made, |answer| Completion::Unit(done, answer));
             }
-            Request::Close { ledger, epoch, done } => {
+            WriteRequest::Close { ledger, epoch, done } => {
                 let closed = self.table.check_close(ledger, epoch).and_then(|verdict| match verdict {
-                    Verdict::Done(last) => Ok((None, last)),
-                    Verdict::Do(last) => {
-                        self.control(Kind::Close, ledger, last, epoch, &[])?;
+                    CloseCheck::AlreadyApplied(last) => Ok((None, last)),
+                    CloseCheck::Required(last) => {
+                        self.stage_control_record(RecordKind::Close, ledger, last, epoch, &[])?;
                         self.table.close(ledger);
                         Ok((Some(Effect::Close { ledger }), last))
                     }
                 });
-                self.stage(closed, |answer| Answer::Last(done, answer));
+                self.stage_result(closed, |answer| Completion::LastEntry(done, answer));
             }
-            Request::Recover { ledger, epoch, done } => {
+            WriteRequest::Recover { ledger, epoch, done } => {
                 let recovered = self.table.check_recover(ledger, epoch).and_then(|verdict| match verdict {
-                    Verdict::Done(last) => Ok((None, last)),
-                    Verdict::Do(last) => {
-                        self.control(Kind::Recover, ledger, last, epoch, &[])?;
+                    CloseCheck::AlreadyApplied(last) => Ok((None, last)),
+                    CloseCheck::Required(last) => {
+                        self.stage_control_record(RecordKind::Recover, ledger, last, epoch, &[])?;
                         self.table.recover(ledger, epoch);
                         Ok((Some(Effect::Recover { ledger, epoch }), last))
                     }
                 });
-                self.stage(recovered, |answer| Answer::Last(done, answer));
+                self.stage_result(recovered, |answer| Completion::LastEntry(done, answer));
             }
-            Request::Delete { ledger, epoch, done } => {
+            WriteRequest::Delete { ledger, epoch, done } => {
                 let deleted = self.table.check_delete(ledger, epoch).and_then(|()| {
-                    self.control(Kind::Delete, ledger, 0, epoch, &[])?;
+                    self.stage_control_record(RecordKind::Delete, ledger, 0, epoch, &[])?;
                     self.table.delete(ledger);
                     Ok((Some(Effect::Delete { ledger }), ()))
                 });
-                self.stage(deleted, |answer| Answer::Unit(done, answer));
+                self.stage_result(deleted, |answer| Completion::Unit(done, answer));
             }
-            Request::Pair { store_id, done } => {
+            WriteRequest::Pair { store_id, done } => {
                 let paired = match self.table.store_id {
                     Some(existing) => Ok((None, existing)),
-                    None => self.control(Kind::Pair, 0, 0, store_id, &[]).map(|_| {
+                    None => self.stage_control_record(RecordKind::Pair, 0, 0, store_id, &[]).map(|_| {
                         self.table.store_id = Some(store_id);
                         (Some(Effect::Pair { store_id }), store_id)
                     }),
                 };
-                self.stage(paired, |answer| Answer::Paired(done, answer));
+                self.stage_result(paired, |answer| Completion::Paired(done, answer));
             }
         }
         // Only now: what was staged before may have gone since.
-        self.work.others |= !append;
+        self.batch.has_non_appends |= !append;
     }
 
-    fn stage<T>(
+    fn stage_result<T>(
         &mut self,
         done: Result<(Option<Effect>, T), StoreError>,
-        answer: impl FnOnce(Result<T, StoreError>) -> Answer,
+        answer: impl FnOnce(Result<T, StoreError>) -> Completion,
     ) {
         let done = done.map(|(effect, value)| {
-            self.work.effects.extend(effect);
+            self.batch.effects.extend(effect);
             value
         });
-        self.work.answers.push(answer(done));
+        self.batch.completions.push(answer(done));
     }
 
     /// Whether appends are answered before they are written.
-    fn in_memory(&self) -> bool {
+    fn acks_before_write(&self) -> bool {
         self.shared.options.durability == Durability::Memory
     }
 
-    fn append(&mut self, append: Append, weight: usize, done: Done<Appended>) {
+    fn stage_append(&mut self, append: Append, weight: usize, done: Done<Appended>) {
         let options = &self.shared.options;
-        let full = self.work.buffer.len() + weight > options.max_write_bytes
-            || self.work.entries + append.entries.len() > options.max_write_entries;
+        let full = self.batch.buffer.len() + weight > options.max_write_bytes
+            || self.batch.entry_count + append.entries.len() > options.max_write_entries;
         if full {
             // Each was told for itself.
             let _told = self.commit();
         }
         // Again: what was staged before may have failed.
-        let next = self.room(&append, weight).and_then(|()| self.table.check_append(&append));
+        let next = self.admit_append(&append, weight).and_then(|()| self.table.check_append(&append));
         let staged = match next {
             Ok(next) => Ok((Some(self.stage_entries(append, next)), next - 1)),
             Err(error) => {
@@ -209,40 +212,40 @@ impl<D: Directory> Writer<D> {
                 Err(error)
             }
         };
-        self.stage(staged, |answer| Answer::Appended(done, answer));
+        self.stage_result(staged, |answer| Completion::Appended(done, answer));
     }
 
     /// Adds the records of a batch, for which there is room.
     fn stage_entries(&mut self, append: Append, next: i64) -> Effect {
-        let offset = self.end();
-        let Active { generation, synced, .. } = self.active;
-        let Work { buffer, packed, .. } = &mut self.work;
+        let offset = self.next_offset();
+        let ActiveSegment { generation, synced_offset: synced, .. } = self.active;
+        let WriteBatch { buffer, record_sizes: packed, .. } = &mut self.batch;
         let before = packed.len();
         pack::encode(&append, generation, synced, buffer, packed);
         let records = packed.len() - before;
-        self.work.entries += append.entries.len();
-        self.table.appended(append.ledger, next);
+        self.batch.entry_count += append.entries.len();
+        self.table.set_next_entry(append.ledger, next);
         let Append { ledger, first, entries, .. } = append;
-        Effect::Append { ledger, first, offset, records, entries }
+        Effect::Append { ledger, first, offset, record_count: records, entries }
     }
 
     /// Sees to room for a batch of this weight; what is refused anyhow needs none.
-    fn room(&mut self, append: &Append, weight: usize) -> Result<(), StoreError> {
+    fn admit_append(&mut self, append: &Append, weight: usize) -> Result<(), StoreError> {
         self.table.check_append(append)?;
-        match self.room_for_entries(weight) {
-            Err(StoreError::Full) if self.space.is_exhausted => {
+        match self.ensure_entry_capacity(weight) {
+            Err(StoreError::Full) if self.segment_pool.is_exhausted => {
                 self.commit()?;
                 self.roll_to_small_segment()?;
-                self.room_for_entries(weight)
+                self.ensure_entry_capacity(weight)
             }
             room => room,
         }
     }
 
-    fn room_for_entries(&mut self, weight: usize) -> Result<(), StoreError> {
-        let reserve = self.shared.options.reserve(self.table.ledgers.len());
-        self.make_room(weight, reserve)?;
-        if self.fits(weight, reserve + self.sparse_limit(self.active.bytes.into())) {
+    fn ensure_entry_capacity(&mut self, weight: usize) -> Result<(), StoreError> {
+        let reserve = self.shared.options.control_reserve(self.table.ledgers.len());
+        self.ensure_capacity(weight, reserve)?;
+        if self.fits(weight, reserve + self.sparse_threshold(self.active.size.into())) {
             return Ok(());
         }
         // Unless another segment can follow, the rest of this one is reserved for compaction.
@@ -253,37 +256,38 @@ impl<D: Directory> Writer<D> {
     }
 
     /// Stages a copy of `record`, the first record of a run in a sealed segment, where it occupies `source`.
-    pub(super) fn stage_move(&mut self, record: &Record<'_>, source: Extent) -> Result<(), StoreError> {
-        let reserve = self.shared.options.final_reserve(self.table.ledgers.len());
-        self.make_room(record::size(record.payload.len()), reserve)?;
-        let (offset, source_end) = (self.end(), source.end);
-        let Active { generation, synced, .. } = self.active;
-        Record { kind: Kind::Moved, generation, synced, ..*record }.encode(&mut self.work.buffer);
-        let copy = Extent { offset, end: self.end(), ..source };
-        self.work.effects.push(Effect::Move { ledger: record.ledger, source_end, copy });
+    pub(super) fn stage_move(&mut self, record: &Record<'_>, source: RecordExtent) -> Result<(), StoreError> {
+        let reserve = self.shared.options.min_reserve(self.table.ledgers.len());
+        self.ensure_capacity(record::encoded_len(record.payload.len()), reserve)?;
+        let (offset, source_end) = (self.next_offset(), source.end);
+        let ActiveSegment { generation, synced_offset: synced, .. } = self.active;
+        Record { kind: RecordKind::Moved, generation, synced_offset: synced, ..*record }
+            .encode(&mut self.batch.buffer);
+        let copy = RecordExtent { offset, end: self.next_offset(), ..source };
+        self.batch.effects.push(Effect::Move { ledger: record.ledger, source_end, copy });
         // The copy must be durable before the source is freed, whatever the store's durability.
-        (self.work.sync, self.work.others) = (true, true);
+        (self.batch.needs_sync, self.batch.has_non_appends) = (true, true);
         Ok(())
     }
 
-    fn create(&mut self, group: String, ledger: i64, epoch: u64) -> Result<Effect, StoreError> {
+    fn stage_create(&mut self, group: String, ledger: i64, epoch: u64) -> Result<Effect, StoreError> {
         self.table.check_create(&group, ledger, epoch)?;
         let options = &self.shared.options;
-        if snapshot::size(&self.table) + snapshot::MOST_A_LEDGER > options.max_snapshot()
-            || deletions(self.table.ledgers.len() + 1) > options.max_deletions()
+        if snapshot::encoded_len(&self.table) + snapshot::MAX_BYTES_PER_LEDGER > options.max_snapshot_bytes()
+            || deletion_reserve(self.table.ledgers.len() + 1) > options.max_deletion_reserve()
         {
             return Err(StoreError::TooManyLedgers);
         }
-        let offset = self.control(Kind::Create, ledger, 0, epoch, group.as_bytes())?;
+        let offset = self.stage_control_record(RecordKind::Create, ledger, 0, epoch, group.as_bytes())?;
         let created = (self.active.generation, offset.into());
         self.table.create(&group, ledger, epoch, created);
-        Ok(Effect::Create { group, ledger, epoch, created })
+        Ok(Effect::Create { group, ledger, epoch, created_at: created })
     }
 
     /// Adds a record that is no entry; where it is.
-    fn control(
+    fn stage_control_record(
         &mut self,
-        kind: Kind,
+        kind: RecordKind,
         ledger: i64,
         entry: i64,
         epoch: u64,
@@ -292,36 +296,36 @@ impl<D: Directory> Writer<D> {
         // A full store can delete each ledger, whatever else was asked before.
         let ledgers = self.table.ledgers.len();
         let left = match kind {
-            Kind::Delete => 0,
-            Kind::Create => self.shared.options.final_reserve(ledgers + 1),
-            _ => deletions(ledgers),
+            RecordKind::Delete => 0,
+            RecordKind::Create => self.shared.options.min_reserve(ledgers + 1),
+            _ => deletion_reserve(ledgers),
         };
-        self.make_room(record::size(payload.len()), left)?;
-        let offset = self.end();
-        self.record(kind, ledger, entry, epoch, payload);
-        self.work.sync = true;
+        self.ensure_capacity(record::encoded_len(payload.len()), left)?;
+        let offset = self.next_offset();
+        self.encode_record(kind, ledger, entry, epoch, payload);
+        self.batch.needs_sync = true;
         Ok(offset)
     }
 
-    fn record(&mut self, kind: Kind, ledger: i64, entry: i64, epoch: u64, payload: &[u8]) {
-        let Active { generation, synced, .. } = self.active;
-        Record { kind, generation, ledger, entry, count: 0, epoch, synced, payload }
-            .encode(&mut self.work.buffer);
+    fn encode_record(&mut self, kind: RecordKind, ledger: i64, entry: i64, epoch: u64, payload: &[u8]) {
+        let ActiveSegment { generation, synced_offset: synced, .. } = self.active;
+        Record { kind, generation, ledger, entry, entry_count: 0, epoch, synced_offset: synced, payload }
+            .encode(&mut self.batch.buffer);
     }
 
     /// Where the next record goes.
-    fn end(&self) -> u32 {
-        self.active.offset + u32::try_from(self.work.buffer.len()).expect("a segment is smaller")
+    fn next_offset(&self) -> u32 {
+        self.active.write_offset + u32::try_from(self.batch.buffer.len()).expect("a segment is smaller")
     }
 
     /// Whether so many bytes fit into the segment, with others left.
     pub(super) fn fits(&self, bytes: usize, left: usize) -> bool {
-        self.end() as usize + bytes + left <= self.active.bytes as usize
+        self.next_offset() as usize + bytes + left <= self.active.size as usize
     }
 
     /// Sees to it that so many bytes fit into the segment, with others left; begins the next one if need be.
-    fn make_room(&mut self, bytes: usize, left: usize) -> Result<(), StoreError> {
-        if !self.is_left && self.fits(bytes, left) {
+    fn ensure_capacity(&mut self, bytes: usize, left: usize) -> Result<(), StoreError> {
+        if !self.must_roll && self.fits(bytes, left) {
             return Ok(());
         }
         // What was asked was checked against what is staged: if that is refused, so is this.
@@ -331,23 +335,33 @@ impl<D: Directory> Writer<D> {
 
     pub(super) fn fail(&mut self, what: &str, error: &io::Error) -> StoreError {
         let error = StoreError::failed(what, error);
-        self.failed = Some(error.clone());
-        self.shared.state.lock().failed = Some(error.clone());
+        self.failure = Some(error.clone());
+        self.shared.state.lock().failure = Some(error.clone());
         error
     }
 
     /// Writes what is staged, makes it visible, answers; whether that went well.
     pub(super) fn commit(&mut self) -> Result<(), StoreError> {
-        let Work { mut buffer, mut packed, mut effects, mut answers, sync, others, .. } =
-            take(&mut self.work);
+        let WriteBatch {
+            mut buffer,
+            record_sizes: mut packed,
+            mut effects,
+            completions: mut answers,
+            needs_sync: sync,
+            has_non_appends: others,
+            ..
+        } = take(&mut self.batch);
         let durability = self.shared.options.durability;
         // Only if nothing is known to keep it from being written.
-        let early = self.in_memory() && !others && self.failed.is_none() && self.take_back().is_ok();
+        let early = self.acks_before_write()
+            && !others
+            && self.failure.is_none()
+            && self.undo_partial_write().is_ok();
         if early {
-            self.shared.state.lock().keep(&effects);
-            tell(&mut answers, durability, None);
+            self.shared.state.lock().publish_unwritten(&effects);
+            complete_all(&mut answers, durability, None);
         }
-        let mut written = match &self.failed {
+        let mut written = match &self.failure {
             Some(error) => Err(error.clone()),
             None => self.write(&buffer, early),
         };
@@ -355,16 +369,22 @@ impl<D: Directory> Writer<D> {
             written = self.sync();
         }
         match &written {
-            Ok(()) => self.publish(&effects, &packed),
+            Ok(()) => self.apply_effects(&effects, &packed),
             Err(_) => self.table = self.shared.state.lock().table.clone(),
         }
-        tell(&mut answers, durability, written.as_ref().err());
+        complete_all(&mut answers, durability, written.as_ref().err());
         buffer.clear();
         packed.clear();
         // Payloads may go with it: nobody waits for that.
         drop_all(effects.drain(..).flat_map(Effect::into_payloads));
-        self.work = Work { buffer, packed, effects, answers, ..Work::default() };
-        self.look_ahead();
+        self.batch = WriteBatch {
+            buffer,
+            record_sizes: packed,
+            effects,
+            completions: answers,
+            ..WriteBatch::default()
+        };
+        self.preallocate_if_due();
         written
     }
 
@@ -373,70 +393,71 @@ impl<D: Directory> Writer<D> {
         if bytes.is_empty() {
             return Ok(());
         }
-        self.take_back()?;
+        self.undo_partial_write()?;
         let length = u32::try_from(bytes.len()).expect("a segment is smaller");
-        if let Err(error) = self.active.file.write_at(self.active.offset.into(), bytes) {
-            if let Some(full) = no_room(&error).filter(|_| !answered) {
-                self.refused = length;
+        if let Err(error) = self.active.file.write_at(self.active.write_offset.into(), bytes) {
+            if let Some(full) = capacity_error(&error).filter(|_| !answered) {
+                self.rollback_bytes = length;
                 // As long as it may be there after a crash, nobody is told that it is not.
-                self.take_back().map_err(|_| self.failed.clone().unwrap_or(StoreError::Dropped))?;
+                self.undo_partial_write().map_err(|_| self.failure.clone().unwrap_or(StoreError::Dropped))?;
                 return Err(full);
             }
             return Err(self.fail("writing", &error));
         }
-        self.active.offset += length;
+        self.active.write_offset += length;
         Ok(())
     }
 
     /// Puts on disk what is written; a sync that fails is the last.
     fn sync(&mut self) -> Result<(), StoreError> {
-        if self.active.synced < self.active.offset {
+        if self.active.synced_offset < self.active.write_offset {
             if let Err(error) = self.active.file.sync() {
                 return Err(self.fail("syncing", &error));
             }
-            self.active.synced = self.active.offset;
+            self.active.synced_offset = self.active.write_offset;
         }
         Ok(())
     }
 
     /// What was refused must not be there after a crash, not even in part; there may be no room for that, either, until later.
-    pub(super) fn take_back(&mut self) -> Result<(), StoreError> {
-        if self.refused == 0 {
+    pub(super) fn undo_partial_write(&mut self) -> Result<(), StoreError> {
+        if self.rollback_bytes == 0 {
             return Ok(());
         }
-        let Active { ref file, offset, .. } = self.active;
-        let cleared = segment::clear(&**file, offset..offset + self.refused);
-        if let Some(full) = cleared.as_ref().err().and_then(no_room) {
+        let ActiveSegment { ref file, write_offset: offset, .. } = self.active;
+        let cleared = segment::write_zeros(&**file, offset..offset + self.rollback_bytes);
+        if let Some(full) = cleared.as_ref().err().and_then(capacity_error) {
             return Err(full);
         }
         if let Err(error) = cleared.and_then(|()| file.sync()) {
             return Err(self.fail("taking back what did not fit", &error));
         }
-        self.refused = 0;
+        self.rollback_bytes = 0;
         Ok(())
     }
 
     /// Makes what is written visible; of what was so already the file is known now.
-    fn publish(&mut self, effects: &[Effect], mut packed: &[Packed]) {
+    fn apply_effects(&mut self, effects: &[Effect], mut packed: &[RecordSizes]) {
         let shared = Arc::clone(&self.shared);
         let mut state = shared.state.lock();
-        let in_memory = take(&mut state.in_memory);
+        let in_memory = take(&mut state.unwritten);
         let mut emptied = Vec::new();
         for effect in effects {
             match *effect {
-                Effect::Append { ledger, first, offset, records, .. } => {
+                Effect::Append { ledger, first, offset, record_count: records, .. } => {
                     let (its, others) = packed.split_at(records);
                     packed = others;
                     let (mut offset, mut next) = (offset, first);
                     for &(count, size, payload) in its {
                         let entries = next..next + i64::from(count);
-                        let record = Extent { entries, offset, end: offset + size, payload };
+                        let record =
+                            RecordExtent { entries, offset, end: offset + size, payload_bytes: payload };
                         state.index.add_record(ledger, &self.active.segment, self.active.generation, &record);
                         (offset, next) = (record.end, record.entries.end);
                     }
-                    state.table.appended(ledger, next);
+                    state.table.set_next_entry(ledger, next);
                 }
-                Effect::Create { ref group, ledger, epoch, created } => {
+                Effect::Create { ref group, ledger, epoch, created_at: created } => {
                     state.table.create(group, ledger, epoch, created);
                 }
                 Effect::Close { ledger } => state.table.close(ledger),
@@ -444,7 +465,7 @@ impl<D: Directory> Writer<D> {
                 Effect::Delete { ledger } => {
                     state.table.delete(ledger);
                     emptied.extend(state.index.remove_ledger(ledger));
-                    self.compaction.is_stale = true;
+                    self.compaction.is_queue_stale = true;
                 }
                 Effect::Move { ledger, source_end, ref copy } => {
                     emptied.extend(state.index.remove_record(ledger, copy, source_end));
@@ -456,7 +477,7 @@ impl<D: Directory> Writer<D> {
         drop(state);
         for (generation, segment) in emptied {
             if generation != self.active.generation {
-                self.set_free(generation, segment);
+                self.add_free_segment(generation, segment);
             }
         }
         // Payloads may go with it.
@@ -465,13 +486,13 @@ impl<D: Directory> Writer<D> {
 }
 
 /// How much room it takes to delete so many ledgers.
-pub(super) const fn deletions(ledgers: usize) -> usize {
-    ledgers * record::size(0)
+pub(super) const fn deletion_reserve(ledgers: usize) -> usize {
+    ledgers * record::encoded_len(0)
 }
 
 /// Tells all of these, or this error.
-fn tell(answers: &mut Vec<Answer>, durability: Durability, failed: Option<&StoreError>) {
+fn complete_all(answers: &mut Vec<Completion>, durability: Durability, failed: Option<&StoreError>) {
     for answer in answers.drain(..) {
-        answer.tell(durability, failed);
+        answer.complete(durability, failed);
     }
 }

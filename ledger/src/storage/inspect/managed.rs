@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::{join, text};
+use super::{comma_separated, json_string};
 use crate::position::Position;
 
 /// What the metadata has of a managed ledger.
@@ -53,8 +53,8 @@ impl ManagedReport {
         });
         format!(
             "{{\"name\":{},\"number\":{number},\"epoch\":{epoch},\"ledgers\":{ledgers},\"properties\":{properties},\"terminated\":{terminated},\"deleted\":{is_deleted},\"rescued\":{holds_rescued},\"cursors\":[{}]}}",
-            text(&self.name),
-            join(self.cursors.iter().map(CursorReport::to_json))
+            json_string(&self.name),
+            comma_separated(self.cursors.iter().map(CursorReport::to_json))
         )
     }
 }
@@ -65,7 +65,7 @@ impl CursorReport {
         let behind = deleted_behind.map_or("null".to_owned(), |count| count.to_string());
         format!(
             "{{\"name\":{},\"ledger\":{ledger},\"entry\":{entry},\"deleted_behind\":{behind},\"properties\":{properties},\"epoch\":{epoch}}}",
-            text(name)
+            json_string(name)
         )
     }
 }

@@ -16,15 +16,15 @@ pub use sim::{Crash, Op, SimDirectory};
 
 /// Tries for a lock, for half a second while somebody holds it: a program that any thread starts has all locks of this process until it runs, and a store that was
 /// dropped may have its lock for a moment.
-pub(crate) fn while_held<T>(mut attempt: impl FnMut() -> T, is_held: impl Fn(&T) -> bool) -> T {
-    const MOST_TRIES: u32 = 100;
-    const BETWEEN: Duration = Duration::from_millis(5);
-    for _ in 1..MOST_TRIES {
+pub(crate) fn retry_while_locked<T>(mut attempt: impl FnMut() -> T, is_held: impl Fn(&T) -> bool) -> T {
+    const MAX_ATTEMPTS: u32 = 100;
+    const RETRY_INTERVAL: Duration = Duration::from_millis(5);
+    for _ in 1..MAX_ATTEMPTS {
         let tried = attempt();
         if !is_held(&tried) {
             return tried;
         }
-        thread::sleep(BETWEEN);
+        thread::sleep(RETRY_INTERVAL);
     }
     attempt()
 }
@@ -35,7 +35,7 @@ pub(crate) fn is_too_many_files(error: &io::Error) -> bool {
 }
 
 /// Refuses what is there and is no file: whoever opens a pipe may wait for ever, and a folder can be locked.
-pub(crate) fn refuse_others(path: &Path) -> io::Result<()> {
+pub(crate) fn reject_non_regular_file(path: &Path) -> io::Result<()> {
     match std::fs::metadata(path) {
         Ok(found) if !found.is_file() => {
             let name = path.file_name().unwrap_or_default().display();
@@ -171,7 +171,7 @@ impl Directory for RealDirectory {
             Mode::Create => options.write(true).create(true).truncate(true),
         };
         let path = self.0.join(name);
-        refuse_others(&path)?;
+        reject_non_regular_file(&path)?;
         options.open(path).map(RealFile)
     }
 
@@ -194,12 +194,12 @@ impl Directory for RealDirectory {
 
     fn lock(&self, name: &str, how: Hold) -> io::Result<RealLock> {
         let path = self.0.join(name);
-        refuse_others(&path)?;
+        reject_non_regular_file(&path)?;
         let file = match how {
             Hold::Alone => OpenOptions::new().write(true).create(true).truncate(false).open(path)?,
             Hold::Shared => File::open(path)?,
         };
-        let locked = while_held(
+        let locked = retry_while_locked(
             || match how {
                 Hold::Alone => file.try_lock(),
                 Hold::Shared => file.try_lock_shared(),
@@ -223,7 +223,7 @@ impl Directory for RealDirectory {
 pub struct RealFile(File);
 
 /// How many zeros are written at once.
-const ZEROS: usize = 1 << 20;
+const ZERO_FILL_BYTES: usize = 1 << 20;
 
 impl StoreFile for RealFile {
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
@@ -243,14 +243,15 @@ impl StoreFile for RealFile {
         if platform::allocate(&self.0, bytes)? {
             return Ok(());
         }
-        let zeros = vec![0; ZEROS];
+        let zeros = vec![0; ZERO_FILL_BYTES];
         let mut offset = 0;
         while offset < bytes {
-            let some = usize::try_from(bytes - offset).map_or(ZEROS, |rest| rest.min(ZEROS));
+            let some =
+                usize::try_from(bytes - offset).map_or(ZERO_FILL_BYTES, |rest| rest.min(ZERO_FILL_BYTES));
             platform::write_all_at(&self.0, &zeros[..some], offset)?;
             offset += some as u64;
             // In parts, so that the syncs of others need not wait for all of it.
-            if offset.is_multiple_of(8 * ZEROS as u64) {
+            if offset.is_multiple_of(8 * ZERO_FILL_BYTES as u64) {
                 self.0.sync_data()?;
             }
         }

@@ -38,28 +38,28 @@ pub enum Op {
 /// made or removed since the directory was synced is there or not. After a sync that failed what was written before is never synced. Clones are the same
 /// directory.
 #[derive(Clone)]
-pub struct SimDirectory(Arc<Mutex<Sim>>);
+pub struct SimDirectory(Arc<Mutex<SimState>>);
 
 #[derive(Default)]
-struct Sim {
-    files: Vec<Inode>,
+struct SimState {
+    inodes: Vec<Inode>,
     /// The names as programs see them, and as they are on disk.
     names: BTreeMap<String, usize>,
     synced_names: BTreeMap<String, usize>,
     /// Handles of an earlier one are dead.
-    boot: u64,
-    alone: bool,
-    shared: usize,
-    room: Option<u64>,
+    boot_id: u64,
+    has_exclusive_lock: bool,
+    shared_locks: usize,
+    capacity: Option<u64>,
     /// How many files are open, were at most, and may be.
-    open: usize,
-    most_open: usize,
-    may_open: Option<usize>,
+    open_files: usize,
+    peak_open_files: usize,
+    max_open_files: Option<usize>,
     /// The power goes off after so many more operations.
-    power: Option<u64>,
-    plan: Vec<(Op, u64, ErrorKind)>,
-    counts: [u64; 7],
-    read: u64,
+    ops_until_power_loss: Option<u64>,
+    scheduled_faults: Vec<(Op, u64, ErrorKind)>,
+    op_counters: [u64; 7],
+    bytes_read: u64,
 }
 
 /// What a crash did.
@@ -74,20 +74,20 @@ pub struct Crash {
     pub names: usize,
 }
 
-impl Sim {
+impl SimState {
     /// Counts an operation and lets it fail if it is to.
-    fn step(&mut self, op: Op, boot: u64) -> io::Result<()> {
-        if boot != self.boot {
+    fn begin_op(&mut self, op: Op, boot: u64) -> io::Result<()> {
+        if boot != self.boot_id {
             return Err(io::Error::other("the process of this handle is dead"));
         }
-        match &mut self.power {
+        match &mut self.ops_until_power_loss {
             Some(0) => return Err(io::Error::other("the power is off")),
             Some(left) => *left -= 1,
             None => {}
         }
-        self.counts[op as usize] += 1;
+        self.op_counters[op as usize] += 1;
         let mut fails = None;
-        self.plan.retain_mut(|(of, after, kind)| {
+        self.scheduled_faults.retain_mut(|(of, after, kind)| {
             if *of == op {
                 if *after == 0 {
                     fails = Some(*kind);
@@ -100,13 +100,15 @@ impl Sim {
         fails.map_or(Ok(()), |kind| Err(kind.into()))
     }
 
-    fn used(&self) -> u64 {
-        self.names.values().map(|&file| self.files[file].seen.len() as u64).sum()
+    fn used_bytes(&self) -> u64 {
+        self.names.values().map(|&file| self.inodes[file].cached.len() as u64).sum()
     }
 
-    fn takes(&self, more: usize) -> io::Result<()> {
-        match self.room {
-            Some(room) if more > 0 && self.used() + more as u64 > room => Err(ErrorKind::StorageFull.into()),
+    fn check_capacity(&self, more: usize) -> io::Result<()> {
+        match self.capacity {
+            Some(room) if more > 0 && self.used_bytes() + more as u64 > room => {
+                Err(ErrorKind::StorageFull.into())
+            }
             _ => Ok(()),
         }
     }
@@ -115,51 +117,51 @@ impl Sim {
 impl SimDirectory {
     /// Empty.
     pub fn new() -> Self {
-        Self(Arc::new(Mutex::new(Sim::default())))
+        Self(Arc::new(Mutex::new(SimState::default())))
     }
 
     /// Lets an operation of a kind fail: the next one, or the one after so many others. A write that fails has written a part.
     pub fn fail(&self, op: Op, after: u64, kind: ErrorKind) {
-        self.0.lock().plan.push((op, after, kind));
+        self.0.lock().scheduled_faults.push((op, after, kind));
     }
 
     /// All files together may have so many bytes, or any number.
     pub fn set_room(&self, room: Option<u64>) {
-        self.0.lock().room = room;
+        self.0.lock().capacity = room;
     }
 
     /// So many files may be open, or any number; others are refused as a system does whose process has as many as it may.
     pub fn set_open_files(&self, most: Option<usize>) {
-        self.0.lock().may_open = most;
+        self.0.lock().max_open_files = most;
     }
 
     /// How many files are open.
     pub fn open_files(&self) -> usize {
-        self.0.lock().open
+        self.0.lock().open_files
     }
 
     /// How many files were open at once, at most, since this was asked before.
     pub fn most_open_files(&self) -> usize {
         let mut sim = self.0.lock();
-        let open = sim.open;
-        std::mem::replace(&mut sim.most_open, open)
+        let open = sim.open_files;
+        std::mem::replace(&mut sim.peak_open_files, open)
     }
 
     /// How many bytes all files have.
     pub fn used(&self) -> u64 {
-        self.0.lock().used()
+        self.0.lock().used_bytes()
     }
 
     /// The power goes off after so many operations more: all others fail until the crash.
     pub fn power_off_after(&self, operations: u64) {
-        self.0.lock().power = Some(operations);
+        self.0.lock().ops_until_power_loss = Some(operations);
     }
 
     /// Loses what is not synced, as the seed says; handles and locks are gone, and the power is on.
     pub fn crash(&self, seed: &mut Seed) -> Crash {
         let mut sim = self.0.lock();
         let mut crash = Crash::default();
-        for file in &mut sim.files {
+        for file in &mut sim.inodes {
             file.crash(seed, &mut crash);
         }
         let (programs, disks) = (std::mem::take(&mut sim.names), std::mem::take(&mut sim.synced_names));
@@ -179,45 +181,45 @@ impl SimDirectory {
         }
         sim.names.clone_from(&names);
         sim.synced_names = names;
-        Self::end(&mut sim);
+        Self::reset_process_state(&mut sim);
         crash
     }
 
     /// The process dies: handles and locks are gone, all else stays as programs see it.
     pub fn kill(&self) {
-        Self::end(&mut self.0.lock());
+        Self::reset_process_state(&mut self.0.lock());
     }
 
-    fn end(sim: &mut Sim) {
-        sim.boot += 1;
-        sim.power = None;
-        sim.alone = false;
-        sim.shared = 0;
-        sim.open = 0;
-        sim.plan.clear();
+    fn reset_process_state(sim: &mut SimState) {
+        sim.boot_id += 1;
+        sim.ops_until_power_loss = None;
+        sim.has_exclusive_lock = false;
+        sim.shared_locks = 0;
+        sim.open_files = 0;
+        sim.scheduled_faults.clear();
     }
 
     /// How many operations of a kind there were.
     pub fn count(&self, op: Op) -> u64 {
-        self.0.lock().counts[op as usize]
+        self.0.lock().op_counters[op as usize]
     }
 
     /// How many bytes were read.
     pub fn bytes_read(&self) -> u64 {
-        self.0.lock().read
+        self.0.lock().bytes_read
     }
 
     /// What a file has; empty if it is not there.
     pub fn bytes(&self, name: &str) -> Vec<u8> {
         let sim = self.0.lock();
-        sim.names.get(name).map(|&file| sim.files[file].seen.clone()).unwrap_or_default()
+        sim.names.get(name).map(|&file| sim.inodes[file].cached.clone()).unwrap_or_default()
     }
 
     /// Makes a file have this, on disk.
     pub fn put(&self, name: &str, bytes: Vec<u8>) {
         let mut sim = self.0.lock();
-        let file = sim.files.len();
-        sim.files.push(Inode { seen: bytes.clone(), disk: bytes, writes: Vec::new() });
+        let file = sim.inodes.len();
+        sim.inodes.push(Inode { cached: bytes.clone(), durable: bytes, unsynced_writes: Vec::new() });
         sim.names.insert(name.to_owned(), file);
         sim.synced_names.insert(name.to_owned(), file);
     }
@@ -241,22 +243,22 @@ impl Directory for SimDirectory {
 
     fn open(&self, name: &str, mode: Mode) -> io::Result<SimFile> {
         let mut sim = self.0.lock();
-        let boot = sim.boot;
-        sim.step(Op::Open, boot)?;
-        if sim.may_open.is_some_and(|most| sim.open >= most) {
+        let boot = sim.boot_id;
+        sim.begin_op(Op::Open, boot)?;
+        if sim.max_open_files.is_some_and(|most| sim.open_files >= most) {
             return Err(io::Error::from_raw_os_error(TOO_MANY_FILES[0]));
         }
         let file = if mode == Mode::Create {
-            sim.files.push(Inode::default());
-            let file = sim.files.len() - 1;
+            sim.inodes.push(Inode::default());
+            let file = sim.inodes.len() - 1;
             sim.names.insert(name.to_owned(), file);
             file
         } else {
             *sim.names.get(name).ok_or(ErrorKind::NotFound)?
         };
-        sim.open += 1;
-        sim.most_open = sim.most_open.max(sim.open);
-        Ok(SimFile { directory: self.clone(), file, boot, writes: mode != Mode::Read })
+        sim.open_files += 1;
+        sim.peak_open_files = sim.peak_open_files.max(sim.open_files);
+        Ok(SimFile { directory: self.clone(), inode: file, boot_id: boot, is_writable: mode != Mode::Read })
     }
 
     fn list(&self) -> io::Result<Vec<String>> {
@@ -265,15 +267,15 @@ impl Directory for SimDirectory {
 
     fn remove(&self, name: &str) -> io::Result<()> {
         let mut sim = self.0.lock();
-        let boot = sim.boot;
-        sim.step(Op::Remove, boot)?;
+        let boot = sim.boot_id;
+        sim.begin_op(Op::Remove, boot)?;
         sim.names.remove(name).map(drop).ok_or_else(|| ErrorKind::NotFound.into())
     }
 
     fn sync(&self) -> io::Result<()> {
         let mut sim = self.0.lock();
-        let boot = sim.boot;
-        sim.step(Op::SyncDirectory, boot)?;
+        let boot = sim.boot_id;
+        sim.begin_op(Op::SyncDirectory, boot)?;
         let names = sim.names.clone();
         sim.synced_names = names;
         Ok(())
@@ -282,8 +284,8 @@ impl Directory for SimDirectory {
     fn lock(&self, name: &str, how: Hold) -> io::Result<SimLock> {
         let mut sim = self.0.lock();
         let free = match how {
-            Hold::Alone => !sim.alone && sim.shared == 0,
-            Hold::Shared => !sim.alone,
+            Hold::Alone => !sim.has_exclusive_lock && sim.shared_locks == 0,
+            Hold::Shared => !sim.has_exclusive_lock,
         };
         if !free {
             return Err(ErrorKind::WouldBlock.into());
@@ -292,72 +294,72 @@ impl Directory for SimDirectory {
             if how == Hold::Shared {
                 return Err(ErrorKind::NotFound.into());
             }
-            sim.files.push(Inode::default());
-            let file = sim.files.len() - 1;
+            sim.inodes.push(Inode::default());
+            let file = sim.inodes.len() - 1;
             sim.names.insert(name.to_owned(), file);
         }
         match how {
-            Hold::Alone => sim.alone = true,
-            Hold::Shared => sim.shared += 1,
+            Hold::Alone => sim.has_exclusive_lock = true,
+            Hold::Shared => sim.shared_locks += 1,
         }
-        Ok(SimLock { directory: self.clone(), how, boot: sim.boot })
+        Ok(SimLock { directory: self.clone(), mode: how, boot_id: sim.boot_id })
     }
 }
 
 /// A file of a [`SimDirectory`].
 pub struct SimFile {
     directory: SimDirectory,
-    file: usize,
-    boot: u64,
-    writes: bool,
+    inode: usize,
+    boot_id: u64,
+    is_writable: bool,
 }
 
 impl StoreFile for SimFile {
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let mut sim = self.directory.0.lock();
-        if !self.writes {
+        if !self.is_writable {
             return Err(ErrorKind::PermissionDenied.into());
         }
-        let step = sim.step(Op::Write, self.boot);
+        let step = sim.begin_op(Op::Write, self.boot_id);
         let offset = usize::try_from(offset).map_err(io::Error::other)?;
-        let grows = (offset + bytes.len()).saturating_sub(sim.files[self.file].seen.len());
-        let step = step.and_then(|()| sim.takes(grows));
-        let dead = sim.power == Some(0) && step.is_err();
+        let grows = (offset + bytes.len()).saturating_sub(sim.inodes[self.inode].cached.len());
+        let step = step.and_then(|()| sim.check_capacity(grows));
+        let dead = sim.ops_until_power_loss == Some(0) && step.is_err();
         let some = match &step {
             Ok(()) => bytes,
             // What is under way as something fails may get there.
-            Err(_) if grows == 0 && self.boot == sim.boot && !dead => &bytes[..bytes.len() / 2],
+            Err(_) if grows == 0 && self.boot_id == sim.boot_id && !dead => &bytes[..bytes.len() / 2],
             Err(_) => &[],
         };
-        let file = &mut sim.files[self.file];
+        let file = &mut sim.inodes[self.inode];
         if !some.is_empty() {
-            Inode::write(&mut file.seen, offset, some);
-            file.writes.push((offset, some.to_vec()));
+            Inode::write(&mut file.cached, offset, some);
+            file.unsynced_writes.push((offset, some.to_vec()));
         }
         step
     }
 
     fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<()> {
         let mut sim = self.directory.0.lock();
-        sim.step(Op::Read, self.boot)?;
-        let seen = &sim.files[self.file].seen;
+        sim.begin_op(Op::Read, self.boot_id)?;
+        let seen = &sim.inodes[self.inode].cached;
         let from = usize::try_from(offset).ok().and_then(|offset| seen.get(offset..));
         let bytes = from.and_then(|from| from.get(..into.len())).ok_or(ErrorKind::UnexpectedEof)?;
         into.copy_from_slice(bytes);
-        sim.read += into.len() as u64;
+        sim.bytes_read += into.len() as u64;
         Ok(())
     }
 
     fn sync(&self) -> io::Result<()> {
         let mut sim = self.directory.0.lock();
-        let step = sim.step(Op::Sync, self.boot);
-        let off = sim.power == Some(0);
-        let boot = sim.boot;
-        let file = &mut sim.files[self.file];
+        let step = sim.begin_op(Op::Sync, self.boot_id);
+        let off = sim.ops_until_power_loss == Some(0);
+        let boot = sim.boot_id;
+        let file = &mut sim.inodes[self.inode];
         match &step {
             Ok(()) => file.sync(),
             // The system takes what it could not write for written.
-            Err(_) if self.boot == boot && !off => file.writes.clear(),
+            Err(_) if self.boot_id == boot && !off => file.unsynced_writes.clear(),
             Err(_) => {}
         }
         step
@@ -365,31 +367,31 @@ impl StoreFile for SimFile {
 
     fn preallocate(&self, bytes: u64) -> io::Result<()> {
         let mut sim = self.directory.0.lock();
-        sim.step(Op::Preallocate, self.boot)?;
+        sim.begin_op(Op::Preallocate, self.boot_id)?;
         let bytes = usize::try_from(bytes).map_err(io::Error::other)?;
-        sim.takes(bytes.saturating_sub(sim.files[self.file].seen.len()))?;
-        let file = &mut sim.files[self.file];
-        file.seen = vec![0; bytes];
-        file.writes.push((0, vec![0; bytes]));
+        sim.check_capacity(bytes.saturating_sub(sim.inodes[self.inode].cached.len()))?;
+        let file = &mut sim.inodes[self.inode];
+        file.cached = vec![0; bytes];
+        file.unsynced_writes.push((0, vec![0; bytes]));
         Ok(())
     }
 
     fn size(&self) -> io::Result<u64> {
-        Ok(self.directory.0.lock().files[self.file].seen.len() as u64)
+        Ok(self.directory.0.lock().inodes[self.inode].cached.len() as u64)
     }
 }
 
 impl fmt::Debug for SimFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("SimFile").field("file", &self.file).finish_non_exhaustive()
+        f.debug_struct("SimFile").field("file", &self.inode).finish_non_exhaustive()
     }
 }
 
 impl Drop for SimFile {
     fn drop(&mut self) {
         let mut sim = self.directory.0.lock();
-        if self.boot == sim.boot {
-            sim.open -= 1;
+        if self.boot_id == sim.boot_id {
+            sim.open_files -= 1;
         }
     }
 }
@@ -398,17 +400,17 @@ impl Drop for SimFile {
 #[derive(Debug)]
 pub struct SimLock {
     directory: SimDirectory,
-    how: Hold,
-    boot: u64,
+    mode: Hold,
+    boot_id: u64,
 }
 
 impl Drop for SimLock {
     fn drop(&mut self) {
         let mut sim = self.directory.0.lock();
-        if self.boot == sim.boot {
-            match self.how {
-                Hold::Alone => sim.alone = false,
-                Hold::Shared => sim.shared -= 1,
+        if self.boot_id == sim.boot_id {
+            match self.mode {
+                Hold::Alone => sim.has_exclusive_lock = false,
+                Hold::Shared => sim.shared_locks -= 1,
             }
         }
     }

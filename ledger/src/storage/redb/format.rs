@@ -4,34 +4,34 @@ use bytes::Bytes;
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition, TableError, WriteTransaction};
 
 use super::MetadataReport;
-use super::problem::{Problem, guard};
+use super::problem::{RedbError, catch_redb_panic};
 use crate::storage::error::Damage;
 use crate::storage::file::OpenError;
 use crate::storage::metadata::Versioned;
 
-pub(super) const VALUES: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("values");
-pub(super) const STORE: TableDefinition<'_, &str, u64> = TableDefinition::new("store");
+pub(super) const VALUES_TABLE: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("values");
+pub(super) const STORE_TABLE: TableDefinition<'_, &str, u64> = TableDefinition::new("store");
 /// The last version that was given out.
-pub(super) const VERSION: &str = "version";
+pub(super) const LAST_VERSION_KEY: &str = "version";
 /// The wrapping sum of the [`key_digest`] of all keys. Format 1 does not have it.
-pub(super) const KEYS: &str = "keys";
-const FORMAT: &str = "format";
+pub(super) const DIGEST_SUM_KEY: &str = "keys";
+const FORMAT_KEY: &str = "format";
 /// The version of the format of what we keep in redb.
-pub(super) const SUPPORTED: u32 = 2;
+pub(super) const FORMAT_VERSION: u32 = 2;
 /// Before the value: its version, and the checksum.
-const HEADER: usize = 12;
+const VALUE_HEADER_BYTES: usize = 12;
 
 /// Fails if the format version is unknown or damaged. Other damage is left to the later checks.
-pub(super) fn known_format(database: &mut Database, file: &str) -> Result<(), OpenError> {
-    let found = guard(|| {
-        let found = database.begin_read()?.open_table(STORE)?.get(FORMAT)?;
+pub(super) fn check_format_version(database: &mut Database, file: &str) -> Result<(), OpenError> {
+    let found = catch_redb_panic(|| {
+        let found = database.begin_read()?.open_table(STORE_TABLE)?.get(FORMAT_KEY)?;
         Ok(found.map(|found| found.value()))
     });
     match found {
-        Ok(Some(found)) if !(1..=u64::from(SUPPORTED)).contains(&found) => {
-            match guard(|| Ok(database.check_integrity()?)) {
-                Ok(true) => Err(Problem::Format(found).opening(file)),
-                _ => Err(OpenError::Damaged(vec![damage(file, "the format version is damaged")])),
+        Ok(Some(found)) if !(1..=u64::from(FORMAT_VERSION)).contains(&found) => {
+            match catch_redb_panic(|| Ok(database.check_integrity()?)) {
+                Ok(true) => Err(RedbError::UnsupportedFormat(found).into_open_error(file)),
+                _ => Err(OpenError::Damaged(vec![file_damage(file, "the format version is damaged")])),
             }
         }
         _ => Ok(()),
@@ -42,7 +42,7 @@ pub(super) fn known_format(database: &mut Database, file: &str) -> Result<(), Op
 ///
 /// After a one-phase commit and a crash, redb treats damage as an interrupted write and silently returns to the
 /// previous commit. The allocator state lets `repair` open a damaged file and read its intact values.
-pub(super) fn begin_write(database: &Database) -> Result<WriteTransaction, Problem> {
+pub(super) fn begin_write(database: &Database) -> Result<WriteTransaction, RedbError> {
     let mut write = database.begin_write()?;
     write.set_two_phase_commit(true);
     write.set_quick_repair(true);
@@ -55,7 +55,7 @@ pub(super) fn key_digest(key: &str) -> u64 {
 }
 
 /// Sums the digests of the keys that both a scan and a lookup find.
-fn sum_keys(values: &impl ReadableTable<&'static str, &'static [u8]>) -> Result<u64, Problem> {
+fn sum_key_digests(values: &impl ReadableTable<&'static str, &'static [u8]>) -> Result<u64, RedbError> {
     let mut sum = 0_u64;
     for pair in values.iter()? {
         let (key, _) = pair?;
@@ -68,21 +68,21 @@ fn sum_keys(values: &impl ReadableTable<&'static str, &'static [u8]>) -> Result<
 
 /// Returns `true` if every stored key can be found. A hidden cursor would let its backlog be trimmed.
 pub(super) fn are_keys_intact(database: &Database) -> bool {
-    let intact = guard(|| {
+    let intact = catch_redb_panic(|| {
         let read = database.begin_read()?;
-        let stored = read.open_table(STORE)?.get(KEYS)?.map(|sum| sum.value());
-        Ok(stored == Some(sum_keys(&read.open_table(VALUES)?)?))
+        let stored = read.open_table(STORE_TABLE)?.get(DIGEST_SUM_KEY)?.map(|sum| sum.value());
+        Ok(stored == Some(sum_key_digests(&read.open_table(VALUES_TABLE)?)?))
     });
     intact.unwrap_or(false)
 }
 
 /// Creates the tables, or upgrades them from format 1, in one transaction. The file must have been checked.
-pub(super) fn prepare(database: &Database) -> Result<(), Problem> {
+pub(super) fn create_or_upgrade_tables(database: &Database) -> Result<(), RedbError> {
     let write = begin_write(database)?;
     {
-        let mut store = write.open_table(STORE)?;
-        store.insert(FORMAT, u64::from(SUPPORTED))?;
-        store.insert(KEYS, sum_keys(&write.open_table(VALUES)?)?)?;
+        let mut store = write.open_table(STORE_TABLE)?;
+        store.insert(FORMAT_KEY, u64::from(FORMAT_VERSION))?;
+        store.insert(DIGEST_SUM_KEY, sum_key_digests(&write.open_table(VALUES_TABLE)?)?)?;
     }
     write.commit()?;
     Ok(())
@@ -91,14 +91,14 @@ pub(super) fn prepare(database: &Database) -> Result<(), Problem> {
 /// Passes each key and its stored bytes to `see`.
 ///
 /// The scan stops at a damaged page, so it is then repeated backwards to reach the values after that page.
-fn scan(database: &Database, mut see: impl FnMut(&str, &[u8])) -> Result<(), Problem> {
-    let open = || match database.begin_read()?.open_table(VALUES) {
+fn scan_values(database: &Database, mut see: impl FnMut(&str, &[u8])) -> Result<(), RedbError> {
+    let open = || match database.begin_read()?.open_table(VALUES_TABLE) {
         Err(TableError::TableDoesNotExist(_)) => Ok(None),
         values => Ok(Some(values?)),
     };
-    let Some(values) = guard(open)? else { return Ok(()) };
+    let Some(values) = catch_redb_panic(open)? else { return Ok(()) };
     let mut last = String::new();
-    let forwards = guard(|| {
+    let forwards = catch_redb_panic(|| {
         for pair in values.iter()? {
             let (key, value) = pair?;
             see(key.value(), value.value());
@@ -108,7 +108,7 @@ fn scan(database: &Database, mut see: impl FnMut(&str, &[u8])) -> Result<(), Pro
     });
     if forwards.is_err() {
         let mut rest = Vec::new();
-        let _same_damage = guard(|| {
+        let _same_damage = catch_redb_panic(|| {
             for pair in values.iter()?.rev() {
                 let (key, value) = pair?;
                 if key.value() == last {
@@ -132,34 +132,34 @@ pub(super) fn inspect(
     let mut report =
         MetadataReport { are_keys_intact: are_keys_intact(database), ..MetadataReport::default() };
     // Values come first: the integrity check repairs or invalidates what it finds damaged.
-    let read = scan(database, |key, stored| {
+    let read = scan_values(database, |key, stored| {
         report.values += 1;
         report.bytes += stored.len() as u64;
-        let decoded = decode(key, stored).map(|value| value.value);
+        let decoded = decode_value(key, stored).map(|value| value.value);
         if decoded.is_none() {
             report.damages.push(value_damage(file, key.to_owned(), "the checksum is wrong"));
         }
         see(key, decoded);
     });
-    let sound = guard(|| Ok(database.check_integrity()?));
+    let sound = catch_redb_panic(|| Ok(database.check_integrity()?));
     match sound {
         Ok(true) => {}
-        Ok(false) => report.damages.push(damage(file, "redb found its structure damaged")),
-        Err(problem) => report.damages.push(damage(file, problem.words())),
+        Ok(false) => report.damages.push(file_damage(file, "redb found its structure damaged")),
+        Err(problem) => report.damages.push(file_damage(file, problem.summary())),
     }
     if let Err(problem) = read {
-        report.damages.push(damage(file, problem.words()));
+        report.damages.push(file_damage(file, problem.summary()));
     }
     report
 }
 
-pub(super) fn damage(file: &str, what: &'static str) -> Damage {
+pub(super) fn file_damage(file: &str, what: &'static str) -> Damage {
     Damage { position: None, key: None, file: file.to_owned(), offset: 0, what }
 }
 
 /// What is wrong with the value of a key.
 pub(crate) fn value_damage(file: &str, key: String, what: &'static str) -> Damage {
-    Damage { key: Some(key), ..damage(file, what) }
+    Damage { key: Some(key), ..file_damage(file, what) }
 }
 
 fn checksum(key: &str, version: u64, value: &[u8]) -> u32 {
@@ -168,12 +168,12 @@ fn checksum(key: &str, version: u64, value: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c_append(crc, &version.to_le_bytes()), value)
 }
 
-pub(super) fn encode(key: &str, version: u64, value: &[u8]) -> Vec<u8> {
+pub(super) fn encode_value(key: &str, version: u64, value: &[u8]) -> Vec<u8> {
     [&version.to_le_bytes()[..], &checksum(key, version, value).to_le_bytes(), value].concat()
 }
 
-pub(super) fn decode(key: &str, stored: &[u8]) -> Option<Versioned> {
-    let (header, value) = stored.split_at_checked(HEADER)?;
+pub(super) fn decode_value(key: &str, stored: &[u8]) -> Option<Versioned> {
+    let (header, value) = stored.split_at_checked(VALUE_HEADER_BYTES)?;
     let version = u64::from_le_bytes(header[..8].try_into().ok()?);
     let crc = u32::from_le_bytes(header[8..].try_into().ok()?);
     let right = crc == checksum(key, version, value);

@@ -17,12 +17,12 @@ const MIN_HEADROOM: u64 = 2 << 20;
 const MAX_HEADROOM: u64 = 64 << 20;
 
 #[derive(Debug)]
-pub(super) struct Headroom {
+pub(super) struct HeadroomBackend {
     backend: FileBackend,
     file: File,
 }
 
-impl Headroom {
+impl HeadroomBackend {
     pub(super) fn open(path: &Path) -> Result<Self, DatabaseError> {
         let open = || {
             let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
@@ -46,7 +46,7 @@ impl Headroom {
     }
 }
 
-impl StorageBackend for Headroom {
+impl StorageBackend for HeadroomBackend {
     fn len(&self) -> io::Result<u64> {
         self.backend.len()
     }

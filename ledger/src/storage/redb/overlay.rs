@@ -10,29 +10,29 @@ use folio_sync::Mutex;
 use redb::backends::FileBackend;
 use redb::{BackendError, DatabaseError, StorageBackend, StorageError};
 
-use super::unmade::is_unmade;
+use super::unmade::is_uninitialized;
 
-const PAGE: usize = 4096;
+const PAGE_BYTES: usize = 4096;
 
 /// A file, and in memory what redb writes to it.
 #[derive(Debug)]
-pub(super) struct Overlay {
+pub(super) struct OverlayBackend {
     file: FileBackend,
     /// Whether it may only be read, and so only be locked with others who read.
     is_read_only: bool,
-    written: Mutex<Written>,
+    state: Mutex<OverlayState>,
 }
 
 #[derive(Debug)]
-struct Written {
+struct OverlayState {
     len: u64,
     /// Up to where the file is read.
-    of_file: u64,
+    base_len: u64,
     /// By number; whole.
-    pages: BTreeMap<u64, Box<[u8; PAGE]>>,
+    dirty_pages: BTreeMap<u64, Box<[u8; PAGE_BYTES]>>,
 }
 
-impl Overlay {
+impl OverlayBackend {
     /// Of a file that is there.
     pub(super) fn open(path: &Path) -> Result<Self, DatabaseError> {
         // To be locked as others lock it, it must be open for writing.
@@ -49,22 +49,23 @@ impl Overlay {
     }
 
     pub(super) fn new(file: File, is_read_only: bool) -> Result<Self, DatabaseError> {
-        let unmade = is_unmade(&file).map_err(StorageError::from)?;
+        let unmade = is_uninitialized(&file).map_err(StorageError::from)?;
         let len = if unmade { 0 } else { file.metadata().map_err(StorageError::from)?.len() };
-        let written = Mutex::new(Written { len, of_file: len, pages: BTreeMap::new() });
-        Ok(Self { file: FileBackend::new(file)?, is_read_only, written })
+        let written = Mutex::new(OverlayState { len, base_len: len, dirty_pages: BTreeMap::new() });
+        Ok(Self { file: FileBackend::new(file)?, is_read_only, state: written })
     }
 
     /// Whether there is nothing in it, or no more than what a making leaves that was cut off.
     pub(super) fn is_empty(&self) -> bool {
-        self.written.lock().len == 0
+        self.state.lock().len == 0
     }
 
     /// A page as it is in the file, with zeros behind its end.
-    fn page(&self, number: u64, of_file: u64) -> io::Result<Box<[u8; PAGE]>> {
-        let mut page = Box::new([0; PAGE]);
-        let begin = number * PAGE as u64;
-        let some = usize::try_from(of_file.saturating_sub(begin)).map_or(PAGE, |some| some.min(PAGE));
+    fn read_base_page(&self, number: u64, of_file: u64) -> io::Result<Box<[u8; PAGE_BYTES]>> {
+        let mut page = Box::new([0; PAGE_BYTES]);
+        let begin = number * PAGE_BYTES as u64;
+        let some =
+            usize::try_from(of_file.saturating_sub(begin)).map_or(PAGE_BYTES, |some| some.min(PAGE_BYTES));
         if some > 0 {
             self.file.read(begin, &mut page[..some])?;
         }
@@ -73,51 +74,51 @@ impl Overlay {
 }
 
 /// The parts of a range that are each in one page: its number, where it begins there, and where in the range.
-fn parts(offset: u64, len: usize) -> impl Iterator<Item = (u64, usize, std::ops::Range<usize>)> {
+fn split_by_page(offset: u64, len: usize) -> impl Iterator<Item = (u64, usize, std::ops::Range<usize>)> {
     let mut done = 0;
     std::iter::from_fn(move || {
         let at = offset + done as u64;
-        let begin = usize::try_from(at % PAGE as u64).expect("a page is smaller");
-        let part = done..len.min(done + PAGE - begin);
+        let begin = usize::try_from(at % PAGE_BYTES as u64).expect("a page is smaller");
+        let part = done..len.min(done + PAGE_BYTES - begin);
         done = part.end;
-        (!part.is_empty()).then_some((at / PAGE as u64, begin, part))
+        (!part.is_empty()).then_some((at / PAGE_BYTES as u64, begin, part))
     })
 }
 
-impl StorageBackend for Overlay {
+impl StorageBackend for OverlayBackend {
     fn len(&self) -> io::Result<u64> {
-        Ok(self.written.lock().len)
+        Ok(self.state.lock().len)
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        let written = self.written.lock();
+        let written = self.state.lock();
         if offset.checked_add(out.len() as u64).is_none_or(|end| end > written.len) {
             return Err(ErrorKind::UnexpectedEof.into());
         }
-        for (number, begin, part) in parts(offset, out.len()) {
+        for (number, begin, part) in split_by_page(offset, out.len()) {
             let out = &mut out[part];
             let end = begin + out.len();
-            match written.pages.get(&number) {
+            match written.dirty_pages.get(&number) {
                 Some(page) => out.copy_from_slice(&page[begin..end]),
-                None => out.copy_from_slice(&self.page(number, written.of_file)?[begin..end]),
+                None => out.copy_from_slice(&self.read_base_page(number, written.base_len)?[begin..end]),
             }
         }
         Ok(())
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        let mut written = self.written.lock();
+        let mut written = self.state.lock();
         if len < written.len {
             // What is cut off is zeros if it grows again.
-            let last = len / PAGE as u64;
-            let mut page = match written.pages.remove(&last) {
+            let last = len / PAGE_BYTES as u64;
+            let mut page = match written.dirty_pages.remove(&last) {
                 Some(page) => page,
-                None => self.page(last, written.of_file)?,
+                None => self.read_base_page(last, written.base_len)?,
             };
-            page[usize::try_from(len % PAGE as u64).expect("a page is smaller")..].fill(0);
-            written.pages.split_off(&last);
-            written.pages.insert(last, page);
-            written.of_file = written.of_file.min(len);
+            page[usize::try_from(len % PAGE_BYTES as u64).expect("a page is smaller")..].fill(0);
+            written.dirty_pages.split_off(&last);
+            written.dirty_pages.insert(last, page);
+            written.base_len = written.base_len.min(len);
         }
         written.len = len;
         Ok(())
@@ -128,14 +129,14 @@ impl StorageBackend for Overlay {
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        let mut written = self.written.lock();
-        for (number, begin, part) in parts(offset, data.len()) {
-            let mut page = match written.pages.remove(&number) {
+        let mut written = self.state.lock();
+        for (number, begin, part) in split_by_page(offset, data.len()) {
+            let mut page = match written.dirty_pages.remove(&number) {
                 Some(page) => page,
-                None => self.page(number, written.of_file)?,
+                None => self.read_base_page(number, written.base_len)?,
             };
             page[begin..begin + part.len()].copy_from_slice(&data[part]);
-            written.pages.insert(number, page);
+            written.dirty_pages.insert(number, page);
         }
         written.len = written.len.max(offset + data.len() as u64);
         Ok(())

@@ -4,67 +4,67 @@ use std::ops::{Deref, DerefMut};
 
 use folio_sync::unwind::{self, contained};
 
-use super::format::{SUPPORTED, damage};
+use super::format::{FORMAT_VERSION, file_damage};
 use crate::storage::error::StoreError;
-use crate::storage::file::{OpenError, no_room};
+use crate::storage::file::{OpenError, capacity_error};
 
 /// What redb said, or a panic of it.
-pub(super) enum Problem {
-    Redb(Box<redb::Error>),
+pub(super) enum RedbError {
+    Library(Box<redb::Error>),
     Panicked,
     /// A value whose checksum is wrong.
-    Value,
-    Format(u64),
+    ChecksumMismatch,
+    UnsupportedFormat(u64),
 }
 
-impl<E: Into<redb::Error>> From<E> for Problem {
+impl<E: Into<redb::Error>> From<E> for RedbError {
     fn from(error: E) -> Self {
-        Self::Redb(Box::new(error.into()))
+        Self::Library(Box::new(error.into()))
     }
 }
 
-impl Problem {
-    pub(super) fn words(&self) -> &'static str {
+impl RedbError {
+    pub(super) fn summary(&self) -> &'static str {
         match self {
-            Self::Redb(error) if matches!(**error, redb::Error::Corrupted(_)) => "redb found it corrupted",
-            Self::Redb(_) => "redb cannot read it",
+            Self::Library(error) if matches!(**error, redb::Error::Corrupted(_)) => "redb found it corrupted",
+            Self::Library(_) => "redb cannot read it",
             Self::Panicked => "redb panicked",
-            Self::Value => "the checksum of a value is wrong",
-            Self::Format(_) => "it is of another format",
+            Self::ChecksumMismatch => "the checksum of a value is wrong",
+            Self::UnsupportedFormat(_) => "it is of another format",
         }
     }
 
     /// What is said of a write that failed.
-    pub(super) fn in_words(&self, file: &str) -> String {
+    pub(super) fn write_failure_message(&self, file: &str) -> String {
         match self {
-            Self::Redb(error) => format!("{file}: {error}"),
-            problem => format!("{file}: {}", problem.words()),
+            Self::Library(error) => format!("{file}: {error}"),
+            problem => format!("{file}: {}", problem.summary()),
         }
     }
 
     /// Whether an earlier failure is the reason: redb neither writes nor reads after one, until the file is opened again.
-    pub(super) fn is_old(&self) -> bool {
-        matches!(self, Self::Redb(error) if matches!(**error, redb::Error::PreviousIo | redb::Error::DatabaseClosed))
+    pub(super) fn needs_reopen(&self) -> bool {
+        matches!(self, Self::Library(error) if matches!(**error, redb::Error::PreviousIo | redb::Error::DatabaseClosed))
     }
 
     /// What is answered when the system had no room.
-    pub(super) fn no_room(&self) -> Option<StoreError> {
+    pub(super) fn to_capacity_error(&self) -> Option<StoreError> {
         match self {
-            Self::Redb(error) => match &**error {
-                redb::Error::Io(error) => no_room(error),
+            Self::Library(error) => match &**error {
+                redb::Error::Io(error) => capacity_error(error),
                 _ => None,
             },
             _ => None,
         }
     }
 
-    pub(super) fn opening(self, file: &str) -> OpenError {
+    pub(super) fn into_open_error(self, file: &str) -> OpenError {
         match self {
-            Self::Format(found) => {
+            Self::UnsupportedFormat(found) => {
                 let found = u32::try_from(found).unwrap_or(u32::MAX);
-                OpenError::Format { path: file.to_owned(), found, supported: SUPPORTED }
+                OpenError::Format { path: file.to_owned(), found, supported: FORMAT_VERSION }
             }
-            Self::Redb(error) => match *error {
+            Self::Library(error) => match *error {
                 redb::Error::DatabaseAlreadyOpen => OpenError::Locked { path: file.to_owned() },
                 redb::Error::Io(error)
                     if matches!(
@@ -72,47 +72,47 @@ impl Problem {
                         std::io::ErrorKind::InvalidData | std::io::ErrorKind::UnexpectedEof
                     ) =>
                 {
-                    OpenError::Damaged(vec![damage(file, "redb cannot read it")])
+                    OpenError::Damaged(vec![file_damage(file, "redb cannot read it")])
                 }
                 redb::Error::Io(error) => OpenError::Io { path: file.to_owned(), error },
                 // Folio never wrote an older redb format, so the version field is damaged.
                 redb::Error::Corrupted(_) | redb::Error::UpgradeRequired(_) => {
-                    OpenError::Damaged(vec![damage(file, "redb found it corrupted")])
+                    OpenError::Damaged(vec![file_damage(file, "redb found it corrupted")])
                 }
                 other => OpenError::Io { path: file.to_owned(), error: std::io::Error::other(other) },
             },
-            problem => OpenError::Damaged(vec![damage(file, problem.words())]),
+            problem => OpenError::Damaged(vec![file_damage(file, problem.summary())]),
         }
     }
 
-    pub(super) fn reading(self, file: &str) -> StoreError {
+    pub(super) fn into_read_error(self, file: &str) -> StoreError {
         match self {
-            Self::Redb(error) if !matches!(*error, redb::Error::Corrupted(_)) => {
+            Self::Library(error) if !matches!(*error, redb::Error::Corrupted(_)) => {
                 StoreError::ReadFailed(format!("{file}: {error}"))
             }
-            problem => StoreError::Damaged(damage(file, problem.words())),
+            problem => StoreError::Damaged(file_damage(file, problem.summary())),
         }
     }
 }
 
 /// Runs what calls redb; a panic ends here.
-pub(super) fn guard<R>(call: impl FnOnce() -> Result<R, Problem>) -> Result<R, Problem> {
+pub(super) fn catch_redb_panic<R>(call: impl FnOnce() -> Result<R, RedbError>) -> Result<R, RedbError> {
     unwind::catch(call).unwrap_or_else(|payload| {
         unwind::discard(payload);
-        Err(Problem::Panicked)
+        Err(RedbError::Panicked)
     })
 }
 
 /// A database whose drop cannot panic. redb commits as it closes, which may hit damage.
-pub(super) struct Database(Option<redb::Database>);
+pub(super) struct GuardedDatabase(Option<redb::Database>);
 
-impl Database {
+impl GuardedDatabase {
     pub(super) fn new(database: redb::Database) -> Self {
         Self(Some(database))
     }
 }
 
-impl Deref for Database {
+impl Deref for GuardedDatabase {
     type Target = redb::Database;
 
     fn deref(&self) -> &redb::Database {
@@ -120,13 +120,13 @@ impl Deref for Database {
     }
 }
 
-impl DerefMut for Database {
+impl DerefMut for GuardedDatabase {
     fn deref_mut(&mut self) -> &mut redb::Database {
         self.0.as_mut().expect("taken only by drop")
     }
 }
 
-impl Drop for Database {
+impl Drop for GuardedDatabase {
     fn drop(&mut self) {
         contained(|| drop(self.0.take()));
     }

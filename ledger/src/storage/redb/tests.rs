@@ -78,7 +78,7 @@ fn open(path: &Path, disk: &Disk) -> RedbMetadata {
         OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&path)
     };
     let open = move || {
-        open_by("small", 0, |builder| {
+        open_database_with("small", 0, |builder| {
             let file = FileBackend::new(file().unwrap())?;
             builder.create_with_backend(SmallFile { file, disk: disk.clone() })
         })
@@ -93,7 +93,7 @@ fn the_name_of_the_file_is_synced_before_it_is_used() {
     let (theirs, file) = (folder.clone(), path.clone());
     let open = move || {
         assert_eq!(theirs.count(Op::SyncDirectory), 0, "it is there first");
-        super::open(&file, 0)
+        open_database(&file, 0)
     };
     let start =
         || RedbMetadata::start("name".into(), &folder, &RedbOptions::default(), Box::new(open.clone()));
@@ -102,7 +102,7 @@ fn the_name_of_the_file_is_synced_before_it_is_used() {
     let broken = SimDirectory::new();
     broken.fail(Op::SyncDirectory, 0, ErrorKind::Other);
     let again = path.clone();
-    let open = Box::new(move || super::open(&again, 0));
+    let open = Box::new(move || open_database(&again, 0));
     let started = RedbMetadata::start("name".into(), &broken, &RedbOptions::default(), open);
     assert!(matches!(started, Err(OpenError::Io { .. })));
     std::fs::remove_file(&path).unwrap();
@@ -196,8 +196,8 @@ fn a_file_that_may_only_be_read_is_looked_at_while_nobody_writes_it() {
     let change = Change { key: "k".into(), expected: Expected::Absent, value: Some("v".into()) };
     ask(|done| store.commit(vec![change], done)).wait().unwrap();
     let look = || {
-        open_by("file", 0, |builder| {
-            builder.create_with_backend(Overlay::new(
+        open_database_with("file", 0, |builder| {
+            builder.create_with_backend(OverlayBackend::new(
                 File::open(&path).map_err(redb::StorageError::from)?,
                 true,
             )?)
@@ -225,7 +225,10 @@ fn a_file_whose_making_was_cut_off_is_made_anew() {
     Builder::new().create_with_backend(file).unwrap_err();
     assert!(open_file().metadata().unwrap().len() > 0);
     let report = RedbMetadata::check(&path).unwrap();
-    assert_eq!((report.values, report.damages), (0, vec![damage(&name(&path), NOTHING)]));
+    assert_eq!(
+        (report.values, report.damages),
+        (0, vec![file_damage(&base_name(&path), EMPTY_FILE_MESSAGE)])
+    );
     let store = RedbMetadata::open(&path, &RedbOptions::default()).unwrap();
     let change = Change { key: "k".into(), expected: Expected::Absent, value: Some("v".into()) };
     ask(|done| store.commit(vec![change], done)).wait().unwrap();

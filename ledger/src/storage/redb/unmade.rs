@@ -10,33 +10,33 @@ use std::path::Path;
 use crate::storage::layer::platform::read_exact_at;
 
 /// What redb writes last.
-const MAGIC: usize = 9;
+const MAGIC_BYTES: usize = 9;
 /// What it writes before that.
-const HEADER: usize = 4096;
+const HEADER_BYTES: usize = 4096;
 /// No file is made larger than this.
-const MOST: u64 = 16 << 20;
+const MAX_INITIAL_BYTES: u64 = 16 << 20;
 
 /// Whether the making of a file was cut off.
-pub(super) fn is_unmade(file: &File) -> io::Result<bool> {
+pub(super) fn is_uninitialized(file: &File) -> io::Result<bool> {
     let len = file.metadata()?.len();
-    let mut first = [0; MAGIC];
-    if len < MAGIC as u64 || len > MOST {
+    let mut first = [0; MAGIC_BYTES];
+    if len < MAGIC_BYTES as u64 || len > MAX_INITIAL_BYTES {
         return Ok(false);
     }
     read_exact_at(file, &mut first, 0)?;
-    if first != [0; MAGIC] {
+    if first != [0; MAGIC_BYTES] {
         return Ok(false);
     }
-    let mut rest = vec![0; usize::try_from(len).map_or(0, |len| len.saturating_sub(HEADER))];
-    read_exact_at(file, &mut rest, HEADER as u64)?;
+    let mut rest = vec![0; usize::try_from(len).map_or(0, |len| len.saturating_sub(HEADER_BYTES))];
+    read_exact_at(file, &mut rest, HEADER_BYTES as u64)?;
     Ok(rest.iter().all(|&byte| byte == 0))
 }
 
 /// Makes a file empty whose making was cut off, so that redb makes it anew.
-pub(super) fn clear(path: &Path) -> io::Result<()> {
+pub(super) fn truncate_if_uninitialized(path: &Path) -> io::Result<()> {
     let file = OpenOptions::new().read(true).write(true).open(path)?;
     // Whoever is making it has it locked.
-    if file.try_lock().is_ok() && is_unmade(&file)? {
+    if file.try_lock().is_ok() && is_uninitialized(&file)? {
         file.set_len(0)?;
     }
     Ok(())

@@ -6,15 +6,15 @@ use super::Crash;
 use crate::storage::faulty::Seed;
 
 /// What a disk writes whole or not, mostly.
-const SECTOR: usize = 512;
+const SECTOR_BYTES: usize = 512;
 
 #[derive(Default)]
 pub(super) struct Inode {
     /// As programs see it, and as it is on disk.
-    pub(super) seen: Vec<u8>,
-    pub(super) disk: Vec<u8>,
+    pub(super) cached: Vec<u8>,
+    pub(super) durable: Vec<u8>,
     /// What was written since the last sync.
-    pub(super) writes: Vec<(usize, Vec<u8>)>,
+    pub(super) unsynced_writes: Vec<(usize, Vec<u8>)>,
 }
 
 impl Inode {
@@ -28,18 +28,18 @@ impl Inode {
     }
 
     pub(super) fn sync(&mut self) {
-        for (offset, bytes) in self.writes.drain(..) {
-            Self::write(&mut self.disk, offset, &bytes);
+        for (offset, bytes) in self.unsynced_writes.drain(..) {
+            Self::write(&mut self.durable, offset, &bytes);
         }
     }
 
     pub(super) fn crash(&mut self, seed: &mut Seed, crash: &mut Crash) {
         let mut sectors = BTreeMap::<usize, Vec<(usize, Vec<u8>)>>::new();
-        for (offset, bytes) in self.writes.drain(..) {
+        for (offset, bytes) in self.unsynced_writes.drain(..) {
             let mut at = 0;
             while at < bytes.len() {
-                let sector = (offset + at) / SECTOR;
-                let end = ((sector + 1) * SECTOR - offset).min(bytes.len());
+                let sector = (offset + at) / SECTOR_BYTES;
+                let end = ((sector + 1) * SECTOR_BYTES - offset).min(bytes.len());
                 sectors.entry(sector).or_default().push((offset + at, bytes[at..end].to_vec()));
                 at = end;
             }
@@ -59,14 +59,14 @@ impl Inode {
                     if mood > 1 && seed.happens(100) {
                         crash.torn += 1;
                         let some = usize::try_from(seed.below(bytes.len() as u64)).unwrap_or(0);
-                        Self::write(&mut self.disk, offset, &bytes[..some]);
+                        Self::write(&mut self.durable, offset, &bytes[..some]);
                     }
                     break;
                 }
                 left -= 1;
-                Self::write(&mut self.disk, offset, &bytes);
+                Self::write(&mut self.durable, offset, &bytes);
             }
         }
-        self.seen.clone_from(&self.disk);
+        self.cached.clone_from(&self.durable);
     }
 }
