@@ -3,14 +3,12 @@
 use std::vec::Drain;
 
 use bytes::Bytes;
-use folio_executor::Handler;
 use folio_sync::atomic::{AtomicBool, Ordering};
 use folio_sync::time::{Clock, Instant};
 use folio_sync::unwind::{self, contained, drop_all, for_each_contained};
 use folio_sync::{Arc, RejectReason, Rejected};
 
 use crate::error::AppendError;
-use crate::managed::{Batch, WriterHandle};
 use crate::position::Position;
 
 /// Hears what becomes of entries, by the token that each was appended with.
@@ -80,39 +78,6 @@ impl<F: FnOnce(Result<Position, AppendError>, Instant) + Send + 'static> AppendS
 pub(crate) struct AppendRequest<T> {
     pub(crate) payload: Bytes,
     pub(crate) token: T,
-}
-
-/// Gathers batches for storage, on the ledger's worker.
-pub(crate) struct Appender<T: Send + 'static> {
-    writer: WriterHandle<T>,
-    rejecter: AppendRejecter<T>,
-    batch: Batch<T>,
-}
-
-impl<T: Send + 'static> Appender<T> {
-    pub(crate) fn new(desk: WriterHandle<T>, refuse: AppendRejecter<T>) -> Self {
-        Self { writer: desk, rejecter: refuse, batch: Batch::default() }
-    }
-
-    fn submit_batch(&mut self) {
-        if let Err(batch) = self.writer.submit_batch(&mut self.batch) {
-            let full = AppendError::Rejected(RejectReason::Full);
-            self.rejecter.reject_all(batch.into_tokens(), &full);
-        }
-    }
-}
-
-impl<T: Send + 'static> Handler<AppendRequest<T>> for Appender<T> {
-    fn run(&mut self, add: AppendRequest<T>) {
-        if !self.batch.can_fit_entry(add.payload.len(), self.writer.limits) {
-            self.submit_batch();
-        }
-        self.batch.push(add.payload, add.token);
-    }
-
-    fn batch_ended(&mut self) {
-        self.submit_batch();
-    }
 }
 
 /// Tells of entries that were appended together, from this position on.
@@ -200,7 +165,7 @@ impl<T: 'static> AppendRejecter<T> {
         self.reject_all([token], &AppendError::TooLarge { bytes, most });
     }
 
-    fn reject_all(&self, tokens: impl IntoIterator<Item = T>, error: &AppendError) {
+    pub(crate) fn reject_all(&self, tokens: impl IntoIterator<Item = T>, error: &AppendError) {
         self.stop.set(true);
         let at = self.clock.now();
         for_each_contained(tokens, |token| self.sink.appended(token, Err(error.clone()), at));

@@ -5,7 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::managed::Properties;
+/// Names and their values.
+pub type Properties = BTreeMap<String, String>;
 
 pub(crate) fn put_varint(out: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {

@@ -1,13 +1,13 @@
 //! What can go wrong with a managed ledger.
 
 use std::fmt;
+use std::time::Duration;
 
 use folio_cache::PermitError;
 use folio_cache::pending::StorageFailure;
 use folio_sync::RejectReason;
 
 use crate::done::Unanswered;
-use crate::managed::ConfigError;
 use crate::position::Position;
 use crate::storage::StoreError;
 
@@ -291,3 +291,44 @@ impl fmt::Display for LedgerOpenError {
 }
 
 impl std::error::Error for LedgerOpenError {}
+
+/// The most that can be queued.
+pub(crate) const MAX_QUEUED_LIMIT: usize = (1 << 28) - 1;
+
+/// Which of a ledger's settings cannot be.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ConfigError {
+    /// A bound on queued appends of 0, or above the most that there can be.
+    MaxQueued(usize),
+    /// A ledger that is full without an entry.
+    NoRoom,
+    /// A ledger that is too old before it is old enough, or at once.
+    RollAges {
+        /// Before which it is not closed.
+        min: Duration,
+        /// At which it is.
+        max: Duration,
+    },
+    /// A time-out of nothing.
+    NoTime,
+}
+
+impl fmt::Display for ConfigError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::MaxQueued(given) => {
+                write!(f, "max_queued is {given}: it is at least 1 and at most {MAX_QUEUED_LIMIT}")
+            }
+            Self::NoRoom => f.write_str("max_entries_per_ledger and max_bytes_per_ledger are not 0"),
+            Self::RollAges { min, max } => {
+                write!(f, "max_roll_age is {max:?}: it is not 0, and not less than min_roll_age, which is {min:?}")
+            }
+            Self::NoTime => f.write_str(
+                "metadata_timeout, append_timeout and read_timeout are not 0: the last two may be none, for as long as it takes",
+            ),
+        }
+    }
+}
+
+impl std::error::Error for ConfigError {}

@@ -50,7 +50,6 @@
 //! [`retention_time`](LedgerOptions::retention_time) and [`retention_bytes`](LedgerOptions::retention_bytes) to `None`.
 #![forbid(unsafe_code)]
 
-mod adds;
 mod append;
 #[cfg(not(any(loom, shuttle)))]
 mod catalog;
@@ -65,30 +64,30 @@ mod managed;
 #[cfg(all(test, loom))]
 mod models;
 mod position;
-mod reads;
 #[cfg(not(any(loom, shuttle)))]
 mod repair;
 pub mod storage;
+mod storage_reader;
 mod tail;
 #[cfg(not(any(loom, shuttle)))]
 mod wait;
 
-pub use adds::Handover;
 pub use append::{AppendSink, Appended, Callbacks};
 pub use cursor::{
     CursorError, Kept, MAX_CURSOR_NAME_BYTES, MAX_PROPERTIES_BYTES, ManagedCursor, ReadBounds, Replayed,
     ScanError, ScanOptions, ScanOutcome,
 };
 pub use done::{Done, Unanswered};
-pub use error::{AppendError, LedgerError, LedgerOpenError, Mismatch, ReadError};
+pub use encoding::Properties;
+pub use error::{AppendError, ConfigError, LedgerError, LedgerOpenError, Mismatch, ReadError};
 pub use folio_cache::{CacheManager, CacheOptions, CacheOptionsError};
 pub use folio_completer::Policy;
 pub use future::{Answer, AppendFuture, Promise, Promises, ask};
 #[cfg(not(any(loom, shuttle)))]
 pub use inspect::inspect;
 pub use managed::{
-    ConfigError, CursorInfo, CursorOptions, FactoryParts, LedgerFactory, LedgerOptions, LedgerState,
-    LedgerStatistics, MAX_NAME_BYTES, ManagedLedger, Properties, Workers,
+    CursorInfo, CursorOptions, FactoryParts, Handover, LedgerFactory, LedgerOptions, LedgerState,
+    LedgerStatistics, MAX_NAME_BYTES, ManagedLedger, Workers,
 };
 pub use position::{Entry, Position};
 #[cfg(not(any(loom, shuttle)))]

@@ -1,6 +1,8 @@
 //! Models of the ledger: cursors that open while it appends, trims and ends.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the model")]
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use folio_cache::{CacheManager, CacheOptions};
 use folio_executor::Handler;
@@ -8,9 +10,8 @@ use folio_sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use folio_sync::test_util::{ManualClock, ManualExecutor, ManualTimers, Model, Tracked, model};
 use folio_sync::time::Instant;
 use folio_sync::{Arc, Executor, Mutex, arc_dyn, thread};
-use std::time::Duration;
 
-use crate::append::{AppendRequest, AppendSink, Appender};
+use crate::append::{AppendRequest, AppendSink};
 use crate::cursor::ManagedCursor;
 use crate::error::AppendError;
 use crate::managed::{FactoryParts, LedgerFactory, LedgerOptions, ManagedLedger, Workers};

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use roaring::RoaringBitmap;
 
-use super::entries::EntrySet;
+use super::entry_set::EntrySet;
 use crate::managed::LedgerSpan;
 use crate::position::Position;
 

@@ -3,12 +3,13 @@
 use folio_sync::Arc;
 use folio_sync::atomic::Ordering;
 
+use super::ack_state::{AckEffects, AckState, AckStateInner, Kept, PendingReset, Reply};
 use super::error::CursorError;
-use super::marks::{AckEffects, AckState, AckStateInner, Kept, PendingReset, Reply};
 use super::record::check_properties;
 use super::{CursorCore, ManagedCursor};
 use crate::done::Done;
-use crate::managed::{LedgerCore, Properties, WriterRequest};
+use crate::encoding::Properties;
+use crate::managed::{LedgerCore, WriterRequest};
 use crate::position::Position;
 
 /// Tells how far all is kept, now or when it is written.

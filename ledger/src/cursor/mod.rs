@@ -1,16 +1,16 @@
 //! Cursors: where one reader of a ledger is, and what it has done with.
 
+mod ack_state;
 mod acks;
 mod delete;
-mod entries;
+mod entry_set;
 mod error;
 mod find;
-mod image;
-mod marks;
 mod read;
 mod record;
 mod replay;
 mod scan;
+mod snapshot;
 mod wait;
 
 use std::fmt;
@@ -24,19 +24,19 @@ use crate::managed::{CursorRegistry, LedgerCore, LedgerSpan, LedgerState};
 use crate::position::{Entry, Position};
 use crate::tail::{Tail, Wait};
 
+pub(crate) use self::ack_state::{AckState, AckStateInner, PersistPhase, PersistState};
 pub(crate) use self::acks::Acks;
-pub(crate) use self::image::CursorSnapshot;
-pub(crate) use self::marks::{AckState, AckStateInner, PersistPhase, PersistState};
 pub(crate) use self::record::{
     CursorHead, VERSION, check_properties, cursor_fence_key, cursor_key, cursor_key_prefix, parse_cursor_key,
     restore_acks,
 };
 #[cfg(not(any(loom, shuttle)))]
 pub(crate) use self::record::{count_acks, renumber_acks};
+pub(crate) use self::snapshot::CursorSnapshot;
 use self::wait::WaitSlot;
 
+pub use self::ack_state::Kept;
 pub use self::error::CursorError;
-pub use self::marks::Kept;
 pub use self::read::ReadBounds;
 pub use self::record::{MAX_CURSOR_NAME_BYTES, MAX_PROPERTIES_BYTES};
 pub use self::replay::Replayed;

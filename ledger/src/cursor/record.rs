@@ -34,8 +34,10 @@ use roaring::RoaringBitmap;
 
 use super::acks::{Acks, BatchAck};
 use super::error::CursorError;
-use crate::encoding::{put_properties, put_varint, read_properties, read_varint, read_varint_i64};
-use crate::managed::{LedgerSpans, Properties};
+use crate::encoding::{
+    Properties, put_properties, put_varint, read_properties, read_varint, read_varint_i64,
+};
+use crate::managed::LedgerSpans;
 use crate::position::Position;
 use crate::storage::{Change, Expected, MAX_KEY_BYTES, MAX_VALUE_BYTES};
 

@@ -12,16 +12,16 @@ use folio_sync::timers::Timers;
 use folio_sync::unwind::{contained, for_each_contained};
 use folio_sync::{Arc, Mutex, OnceLock, SerialExecutor, step};
 
-use super::counts::Counters;
-use super::owner::DeletionTracker;
-use super::record::Properties;
-use super::segment::{LedgerSpan, LedgerSpans};
+use super::counters::Counters;
+use super::span::{LedgerSpan, LedgerSpans};
 use super::state::LedgerState;
+use super::writer::DeletionTracker;
 use crate::cursor::{AckState, CursorCore};
+use crate::encoding::Properties;
 use crate::error::ReadError;
 use crate::position::Position;
-use crate::reads::StorageReader;
 use crate::storage::{LogStorage, MetadataStore};
+use crate::storage_reader::StorageReader;
 
 /// What anybody may ask of the owner.
 pub(crate) enum WriterRequest {

@@ -3,9 +3,9 @@
 use folio_sync::{Arc, arc_dyn};
 
 use super::ledger::ManagedLedger;
-use super::record::Properties;
 use crate::cursor::{CursorError, Listener, MAX_CURSOR_NAME_BYTES, ManagedCursor, check_properties};
 use crate::done::Done;
+use crate::encoding::Properties;
 use crate::position::Position;
 
 /// How a durable cursor is opened.

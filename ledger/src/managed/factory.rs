@@ -17,11 +17,11 @@ use super::core::{LedgerCore, WriterRequest};
 use super::ids::LedgerIdAllocator;
 use super::ledger::ManagedLedger;
 use super::open::{LedgerContext, OpenOp};
-use super::options::{ConfigError, LedgerOptions};
+use super::options::LedgerOptions;
 use super::pairing::PairingCheck;
 use crate::append::AppendSink;
 use crate::done::Done;
-use crate::error::{LedgerError, LedgerOpenError};
+use crate::error::{ConfigError, LedgerError, LedgerOpenError};
 use crate::storage::{LogStorage, MetadataStore};
 
 #[cfg(not(any(loom, shuttle)))]

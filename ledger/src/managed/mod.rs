@@ -1,28 +1,28 @@
 //! Managed ledgers: an endless log made of ledgers.
 
 mod core;
-mod counts;
+mod counters;
 mod cursors;
 mod factory;
+mod finish_open;
 mod ids;
 mod ledger;
-mod line;
 mod list;
-mod load;
+mod load_cursors;
 mod open;
-mod opened;
 mod options;
-mod owner;
 mod pairing;
 mod record;
-mod segment;
+mod span;
 mod state;
 mod stores;
+mod submit;
 mod task;
+mod write_queue;
+mod writer;
 
 pub(crate) use self::core::{CursorRegistry, LedgerCore, WriterRequest};
-pub(crate) use self::line::{Batch, WriterHandle};
-pub(crate) use self::segment::{LedgerSpan, LedgerSpans};
+pub(crate) use self::span::{LedgerSpan, LedgerSpans};
 #[cfg(not(any(loom, shuttle)))]
 pub(crate) use self::{
     ids::NEXT_LEDGER_KEY,
@@ -31,13 +31,13 @@ pub(crate) use self::{
     record::{DecodeError, LedgerRecord, Rescued},
 };
 
-pub use counts::LedgerStatistics;
+pub use counters::LedgerStatistics;
 pub use cursors::{CursorInfo, CursorOptions};
 pub use factory::{FactoryParts, LedgerFactory, Workers};
 pub use ledger::ManagedLedger;
-pub use options::{ConfigError, LedgerOptions};
-pub use record::Properties;
+pub use options::LedgerOptions;
 pub use state::LedgerState;
+pub use submit::Handover;
 
 use std::time::UNIX_EPOCH;
 

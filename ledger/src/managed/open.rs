@@ -8,7 +8,7 @@
 //! | the group's ledgers are listed: an unlisted one is deleted only if it is empty or recorded as garbage | as above |
 //! | another ledger is made, if the store has room for it | one that the list does not have |
 //! | the list is written with both | as above |
-//! | what is kept of the cursors is read, and [written again](super::load) | as above, or all is done |
+//! | what is kept of the cursors is read, and [written again](super::load_cursors) | as above, or all is done |
 //!
 //! So whatever fails, opening it again begins with a higher epoch, and finds all that was acknowledged.
 

@@ -17,14 +17,14 @@
 //!
 //! Version 1 ends after the ledgers. The ledger that is open has no entries, no bytes and no time here.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
 use super::list::LedgerList;
 use super::record_key;
 use crate::encoding::{
-    put_properties, put_string, put_varint, read_bool, read_properties, read_string, read_varint,
+    Properties, put_properties, put_string, put_varint, read_bool, read_properties, read_string, read_varint,
     read_varint_i64,
 };
 use crate::position::Position;
@@ -35,9 +35,6 @@ pub(crate) const VERSION: u8 = 2;
 
 /// The maximum encoded size of the properties. The rest of a value is reserved for the other fields.
 const MAX_PROPERTY_BYTES: usize = MAX_VALUE_BYTES - 1_024;
-
-/// Names and their values.
-pub type Properties = BTreeMap<String, String>;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LedgerRecord {

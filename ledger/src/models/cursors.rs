@@ -4,7 +4,8 @@ use folio_sync::atomic::AtomicU32;
 
 use super::*;
 use crate::cursor::{CursorError, CursorHead, Kept, cursor_key};
-use crate::managed::{CursorOptions, Properties};
+use crate::encoding::Properties;
+use crate::managed::CursorOptions;
 use crate::storage::{MetadataStore, Versioned};
 use crate::{ReadError, done};
 

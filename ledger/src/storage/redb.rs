@@ -14,19 +14,20 @@
 //! A full disk refuses commits, nothing else; they go on when there is room. Any other write that fails is final: nothing more is taken until the store is opened
 //! again. After each failure redb neither writes nor reads until its file is opened again, which is done here: reads wait for as long as it repairs the file.
 
+mod error;
 mod format;
 mod headroom;
 mod overlay;
-mod problem;
 #[cfg(all(test, not(any(tsan, asan))))]
 mod tests;
-mod unmade;
+mod uninitialized;
 
 use std::fmt;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use error::{GuardedDatabase, RedbError, catch_redb_panic};
 use folio_sync::atomic::{AtomicBool, Ordering};
 use folio_sync::thread::{self, JoinHandle, ThreadId};
 use folio_sync::unwind::{self, drop_all};
@@ -38,7 +39,6 @@ use format::{
 };
 use headroom::HeadroomBackend;
 use overlay::OverlayBackend;
-use problem::{GuardedDatabase, RedbError, catch_redb_panic};
 use redb::{Builder, DatabaseError, ReadOnlyTable, ReadableDatabase, ReadableTable, Table};
 
 use super::done::Done;
@@ -153,7 +153,7 @@ impl RedbMetadata {
                 found.is_file()
                     && (found.len() == 0
                         || File::open(&path)
-                            .and_then(|file| unmade::is_uninitialized(&file))
+                            .and_then(|file| uninitialized::is_uninitialized(&file))
                             .unwrap_or(false))
             }
             Err(error) => error.kind() == std::io::ErrorKind::NotFound,
@@ -253,7 +253,7 @@ fn base_name(path: &Path) -> String {
 fn open_database(path: &Path, cache_bytes: usize) -> Result<(GuardedDatabase, bool), OpenError> {
     reject_non_regular_file(path)?;
     // What else is wrong with the file redb says.
-    drop(unmade::truncate_if_uninitialized(path));
+    drop(uninitialized::truncate_if_uninitialized(path));
     let crashed = needs_recovery(path).unwrap_or(false);
     let opened = open_database_with(&base_name(path), cache_bytes, |builder| {
         builder.create_with_backend(HeadroomBackend::open(path)?)

@@ -34,20 +34,20 @@
 //! their ledger follow. Of the segments' files only some are open, whatever their number.
 //! Where the system lets no more be open, what needs another one is refused, as on a full disk, and may be asked again.
 
+mod allocator;
+#[cfg(test)]
+mod bit_flip_tests;
 mod codec;
 mod compact;
 mod files;
-#[cfg(test)]
-mod flips;
 mod index;
 mod inspect;
 mod locations;
-mod maker;
 mod opening;
 mod options;
 mod pack;
 mod read;
-mod readers;
+mod read_pool;
 mod record;
 mod recovery;
 mod replay;
@@ -56,13 +56,14 @@ mod roll;
 mod salvage;
 mod scan;
 mod segment;
+mod segment_pool;
 mod snapshot;
-mod space;
 mod writer;
 
 use std::collections::HashMap;
 use std::fmt;
 
+use allocator::SegmentAllocator;
 use bytes::Bytes;
 use files::SegmentFiles;
 use folio_sync::thread::{Builder, JoinHandle, ThreadId};
@@ -70,8 +71,7 @@ use folio_sync::time::{Clock, SystemClock};
 use folio_sync::unwind::{self, drop_all};
 use folio_sync::{Arc, Mutex};
 use locations::LocationIndex;
-use maker::SegmentAllocator;
-use readers::ReadPool;
+use read_pool::ReadPool;
 use request::{Effect, WriteRequest};
 use scan::ReadAheadCache;
 use writer::LogWriter;

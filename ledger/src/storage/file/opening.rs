@@ -12,7 +12,7 @@ use super::recovery::{RecoveredLog, UnsyncedTail, recover_log};
 use super::roll::{ActiveSegment, activate_segment};
 use super::scan::ReadAheadCache;
 use super::segment::{self, next_generation, write_zeros};
-use super::space::SegmentPool;
+use super::segment_pool::SegmentPool;
 use super::writer::{LogWriter, deletion_reserve};
 use super::{LOCK_FILE, Shared, VisibleState, snapshot};
 use crate::storage::inbox::{Inbox, InboxLimits};

@@ -12,7 +12,7 @@ use super::pack::{self, RecordSizes};
 use super::record::{self, MARKER_SHUTDOWN, Record, RecordKind};
 use super::request::{Completion, Effect, WriteRequest};
 use super::roll::ActiveSegment;
-use super::space::SegmentPool;
+use super::segment_pool::SegmentPool;
 use super::{Shared, segment, snapshot};
 use crate::storage::done::Done;
 use crate::storage::error::StoreError;

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition, TableError, WriteTransaction};
 
 use super::MetadataReport;
-use super::problem::{RedbError, catch_redb_panic};
+use super::error::{RedbError, catch_redb_panic};
 use crate::storage::error::Damage;
 use crate::storage::file::OpenError;
 use crate::storage::metadata::Versioned;

@@ -10,7 +10,7 @@ use folio_sync::Mutex;
 use redb::backends::FileBackend;
 use redb::{BackendError, DatabaseError, StorageBackend, StorageError};
 
-use super::unmade::is_uninitialized;
+use super::uninitialized::is_uninitialized;
 
 const PAGE_BYTES: usize = 4096;
 

@@ -4,16 +4,16 @@
 //! leaves half done is seen by another. What is asked of a store carries a number, and its answer is taken only while it is the one that is waited for: what
 //! comes too late changes nothing but to be cleaned up.
 
-mod change;
 mod commit;
+mod cursor_writes;
 mod cursors;
 mod delete;
 mod delete_all;
-mod end;
+mod lifecycle;
+mod metadata_op;
 mod reclaim;
 mod rescued;
 mod roll;
-mod saves;
 mod send;
 mod trim;
 
@@ -29,17 +29,19 @@ use folio_sync::{Arc, Job, Mutex};
 use folio_turn::{Demand, Next, Panicked, Recovery, Stranded, Turn, Work};
 
 use self::commit::MetadataWriter;
-use self::end::Lifecycle;
+use self::cursor_writes::CursorWrites;
+use self::lifecycle::Lifecycle;
 use self::reclaim::ReclaimState;
 use self::roll::Rollover;
-use self::saves::CursorWrites;
 use super::core::LedgerCore;
 use super::factory::LedgerFactory;
-use super::line::{BatchState, LedgerCapacity, OutgoingBatch, QueueItem, WriteQueue, post, run_stranded};
 use super::options::LedgerOptions;
 use super::record::LedgerRecord;
 use super::state::{LedgerState, StateEvent};
 use super::wall_millis;
+use super::write_queue::{
+    BatchState, LedgerCapacity, OutgoingBatch, QueueItem, WriteQueue, post, run_stranded,
+};
 use crate::append::{AppendSink, StopFlag};
 use crate::cursor::CursorCore;
 use crate::storage::{self, StoreError};

@@ -6,9 +6,9 @@ use folio_sync::{Arc, Mutex};
 use folio_turn::Turn;
 
 use super::LedgerWriter;
-use super::change::MetadataOp;
 use super::cursors::key_deletion;
 use super::delete::{TOTAL_BACKOFF, delete_ledger_then};
+use super::metadata_op::MetadataOp;
 use crate::cursor::cursor_key_prefix;
 use crate::done::Done;
 use crate::error::LedgerError;

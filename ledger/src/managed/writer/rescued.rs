@@ -3,12 +3,12 @@
 use folio_turn::Turn;
 
 use super::LedgerWriter;
-use super::change::MetadataOp;
 use super::cursors::CursorOp;
+use super::metadata_op::MetadataOp;
 use crate::done::Done;
 use crate::error::LedgerError;
 use crate::managed::record::LedgerRecord;
-use crate::managed::segment::LedgerSpans;
+use crate::managed::span::LedgerSpans;
 use crate::position::Position;
 
 impl<T: Send + 'static> LedgerWriter<T> {

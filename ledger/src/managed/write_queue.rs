@@ -23,7 +23,7 @@ use folio_sync::unwind::{contained, drop_all};
 use folio_sync::{Arc, Mutex, SerialExecutor};
 use folio_turn::{Demand, Ownership, Turn};
 
-use super::owner::LedgerWriter;
+use super::writer::LedgerWriter;
 use crate::storage::{Capabilities, ENTRY_OVERHEAD, StoreError};
 
 /// Something was put into the line, or was answered.

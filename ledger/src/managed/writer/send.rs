@@ -11,8 +11,8 @@ use super::LedgerWriter;
 use crate::append::notify_appended;
 use crate::cursor::CursorCore;
 use crate::error::AppendError;
-use crate::managed::line::{Batch, OutgoingBatch, wake_writer};
 use crate::managed::state::{LedgerState, StateEvent};
+use crate::managed::write_queue::{Batch, OutgoingBatch, wake_writer};
 use crate::storage::{Append, Done, StoreError};
 
 /// What becomes of a batch.

@@ -6,11 +6,11 @@ use folio_sync::atomic::Ordering;
 use folio_turn::Turn;
 
 use super::LedgerWriter;
-use super::change::MetadataOp;
 use super::commit::CommitFailure;
 use super::delete::{MAX_GARBAGE, delete_ledger};
+use super::metadata_op::MetadataOp;
 use crate::done::Done;
-use crate::managed::segment::LedgerSpans;
+use crate::managed::span::LedgerSpans;
 
 /// How long after a trim that failed it is tried again.
 const RETRY_DELAY: Duration = Duration::from_secs(10);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use folio_sync::Arc;
 use folio_sync::time::Instant;
 
-use super::maker::SegmentAllocator;
+use super::allocator::SegmentAllocator;
 use super::segment::{DATA_OFFSET, Segment};
 use super::writer::{LogWriter, capacity_error};
 use crate::storage::error::StoreError;

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 
+use super::ack_state::{AckStateInner, PersistPhase};
 use super::acks::Acks;
-use super::marks::{AckStateInner, PersistPhase};
 use super::record::{CursorHead, encode_acks};
 use crate::position::Position;
 use crate::storage::{Change, Expected};

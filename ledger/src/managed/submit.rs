@@ -1,12 +1,13 @@
 //! How appends come to the ledger's worker.
 
-use folio_executor::{BatchingExecutor, Builder};
+use folio_executor::{BatchingExecutor, Builder, Handler};
 use folio_sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use folio_sync::unwind::contained;
 use folio_sync::{Arc, Job, OnceLock, RejectReason, Rejected, SerialExecutor};
 
-use crate::append::{AppendRejecter, AppendRequest, Appender};
-use crate::managed::{Batch, WriterHandle};
+use super::write_queue::{Batch, WriterHandle};
+use crate::append::{AppendRejecter, AppendRequest};
+use crate::error::AppendError;
 
 /// How appends go to the ledger's worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -236,5 +237,38 @@ impl<T: Send + 'static> Drop for SingleAppendJob<T> {
             contained(|| drop(payload));
             self.rejecter.reject(token, self.reason);
         }
+    }
+}
+
+/// Gathers batches for storage, on the ledger's worker.
+pub(crate) struct Appender<T: Send + 'static> {
+    writer: WriterHandle<T>,
+    rejecter: AppendRejecter<T>,
+    batch: Batch<T>,
+}
+
+impl<T: Send + 'static> Appender<T> {
+    pub(crate) fn new(desk: WriterHandle<T>, refuse: AppendRejecter<T>) -> Self {
+        Self { writer: desk, rejecter: refuse, batch: Batch::default() }
+    }
+
+    fn submit_batch(&mut self) {
+        if let Err(batch) = self.writer.submit_batch(&mut self.batch) {
+            let full = AppendError::Rejected(RejectReason::Full);
+            self.rejecter.reject_all(batch.into_tokens(), &full);
+        }
+    }
+}
+
+impl<T: Send + 'static> Handler<AppendRequest<T>> for Appender<T> {
+    fn run(&mut self, add: AppendRequest<T>) {
+        if !self.batch.can_fit_entry(add.payload.len(), self.writer.limits) {
+            self.submit_batch();
+        }
+        self.batch.push(add.payload, add.token);
+    }
+
+    fn batch_ended(&mut self) {
+        self.submit_batch();
     }
 }

@@ -5,8 +5,8 @@ use folio_sync::unwind::contained;
 use folio_turn::Turn;
 
 use super::LedgerWriter;
-use super::change::MetadataOp;
 use super::delete::delete_ledger;
+use super::metadata_op::MetadataOp;
 use crate::done::Done;
 use crate::error::LedgerError;
 use crate::managed::state::{LedgerState, StateEvent};

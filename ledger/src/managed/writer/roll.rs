@@ -13,9 +13,9 @@ use folio_sync::unwind::contained;
 use folio_turn::Turn;
 
 use super::LedgerWriter;
-use super::change::MetadataOp;
 use super::delete::delete_ledger;
-use crate::managed::segment::LedgerSpan;
+use super::metadata_op::MetadataOp;
+use crate::managed::span::LedgerSpan;
 use crate::managed::state::{LedgerState, StateEvent};
 use crate::storage::StoreError;
 

@@ -7,7 +7,7 @@ use folio_sync::unwind::contained;
 use folio_turn::Turn;
 
 use super::LedgerWriter;
-use super::change::MetadataOp;
+use super::metadata_op::MetadataOp;
 use crate::cursor::{
     AckState, AckStateInner, Acks, CursorCore, CursorError, ManagedCursor, PersistPhase, PersistState,
 };

@@ -13,8 +13,8 @@ use folio_sync::unwind::contained;
 use folio_turn::Turn;
 
 use super::LedgerWriter;
-use super::change::MetadataOp;
 use super::delete::delete_ledger;
+use super::metadata_op::MetadataOp;
 use crate::error::LedgerError;
 use crate::managed::record::LedgerRecord;
 use crate::managed::record_key;

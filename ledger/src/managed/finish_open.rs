@@ -6,18 +6,18 @@ use folio_sync::atomic::{AtomicBool, AtomicI64, AtomicU8, Ordering};
 use folio_sync::{Arc, Mutex, OnceLock};
 
 use super::core::{CursorRegistry, LedgerCore, RequestHandler, WriterRequest};
-use super::counts::Counters;
+use super::counters::Counters;
 use super::ledger::ManagedLedger;
-use super::line::WriterHandle;
 use super::list::ListedLedger;
-use super::load::DurableCursors;
+use super::load_cursors::DurableCursors;
 use super::open::{BoxedOpenOp, LedgerContext, OpenOp};
 use super::options::LedgerOptions;
-use super::owner::{DeletionTracker, LedgerWriter, delete_ledger};
 use super::record::LedgerRecord;
-use super::segment::{LedgerSpan, LedgerSpans};
+use super::span::{LedgerSpan, LedgerSpans};
 use super::state::LedgerState;
-use crate::adds::AppendSubmitter;
+use super::submit::AppendSubmitter;
+use super::write_queue::WriterHandle;
+use super::writer::{DeletionTracker, LedgerWriter, delete_ledger};
 use crate::append::{AppendRejecter, StopFlag};
 
 impl<T: Send + 'static> OpenOp<T> {

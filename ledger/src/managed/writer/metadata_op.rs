@@ -6,9 +6,10 @@ use super::LedgerWriter;
 use super::cursors::CursorOp;
 use super::delete::collect_garbage;
 use crate::done::Done;
+use crate::encoding::Properties;
 use crate::error::LedgerError;
 use crate::managed::list::ListedLedger;
-use crate::managed::record::{LedgerRecord, Properties};
+use crate::managed::record::LedgerRecord;
 use crate::storage;
 
 /// What is to be changed.

@@ -10,7 +10,7 @@ use folio_sync::unwind::contained;
 use folio_sync::{Arc, Counter, Mutex};
 
 use super::open::{BoxedOpenOp, OpenOp};
-use super::segment::LedgerSpans;
+use super::span::LedgerSpans;
 use crate::cursor::{
     AckState, Acks, CursorError, CursorHead, PersistPhase, PersistState, VERSION, cursor_fence_key,
     cursor_key, cursor_key_prefix, parse_cursor_key, restore_acks,
@@ -303,7 +303,7 @@ fn get_all(metadata: &Arc<dyn MetadataStore>, keys: Vec<(String, u64)>, done: Do
 #[cfg(all(test, not(any(loom, shuttle))))]
 mod tests {
     use super::*;
-    use crate::managed::segment::LedgerSpan;
+    use crate::managed::span::LedgerSpan;
     use crate::storage::MemoryMetadata;
 
     /// I59: a cursor that was behind what is there now, since the store has lost the last entries of its ledger, begins with the next one, and has deleted nothing of that.

@@ -25,7 +25,8 @@ use super::acks::Acks;
 use super::error::CursorError;
 use super::record::cursor_key;
 use crate::done::Done;
-use crate::managed::{LedgerSpan, Properties};
+use crate::encoding::Properties;
+use crate::managed::LedgerSpan;
 
 /// How many deleted entries it takes to drop them from the cache again.
 const EVICT_INTERVAL_ENTRIES: i64 = 1024;
