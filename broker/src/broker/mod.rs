@@ -13,12 +13,12 @@ use folio_sync::time::Clock;
 use folio_sync::timers::Timers;
 use folio_sync::{Arc, Executor, Mutex, arc_dyn};
 
-use crate::dispatch::Load;
+use crate::dispatch::UnackedLimiter;
 use crate::error::{OptionsError, TopicError};
 use crate::options::BrokerOptions;
-use crate::publish::{Budget, Pace};
-use crate::topic::{Around, Dispatchers, Shared, SharedOptions, Topic};
-use crate::util::retry::later;
+use crate::publish::{PublishBufferLimiter, RateLimiter};
+use crate::topic::{Dispatchers, SharedOptions, Topic, TopicContext, TopicState};
+use crate::util::retry::schedule;
 
 #[cfg(not(any(loom, shuttle)))]
 use folio_ledger::{
@@ -26,10 +26,10 @@ use folio_ledger::{
     storage::{LogStorage, MetadataStore},
 };
 
-pub(crate) use self::senders::{Busy, Senders};
+pub(crate) use self::senders::{ActiveSenders, SenderGuard};
 
 /// How often topics are looked after.
-const INTERVAL: Duration = Duration::from_secs(60);
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// What a broker works with.
 #[derive(Clone)]
@@ -86,40 +86,40 @@ impl fmt::Debug for BrokerParts {
     }
 }
 
-type Asked = Done<Topic, TopicError>;
+type OpenCallback = Done<Topic, TopicError>;
 
 /// What there is of a name.
-enum Place {
-    Opening(Vec<Asked>),
+enum TopicSlot {
+    Opening(Vec<OpenCallback>),
     Open(Topic),
     /// Who asks for it meanwhile has it opened again.
     Closing {
-        asked: Vec<Asked>,
+        asked: Vec<OpenCallback>,
         closes: Vec<Done<(), TopicError>>,
     },
 }
 
 #[derive(Default)]
-struct Places {
-    by_name: BTreeMap<String, Place>,
+struct TopicRegistry {
+    by_name: BTreeMap<String, TopicSlot>,
     /// Only clients that have something to send get topics.
-    is_ending: bool,
-    is_shut: bool,
+    is_draining: bool,
+    is_shut_down: bool,
     /// A timer is set to look after those that need it.
-    is_timed: bool,
+    is_maintenance_scheduled: bool,
 }
 
 struct Inner {
-    around: Around,
+    context: TopicContext,
     options: Mutex<Options>,
-    places: Mutex<Places>,
-    senders: Arc<Senders>,
+    registry: Mutex<TopicRegistry>,
+    senders: Arc<ActiveSenders>,
     /// How many clients have come to publish.
-    clients: AtomicU64,
+    last_client_id: AtomicU64,
 }
 
 struct Options {
-    given: BrokerOptions,
+    configured: BrokerOptions,
     topics: SharedOptions,
 }
 
@@ -127,7 +127,7 @@ impl Options {
     fn new(given: BrokerOptions) -> Self {
         let ledger = LedgerOptions { stop_after_failure: true, ..given.topic.ledger.clone() };
         let topics = SharedOptions { topic: Arc::new(given.topic.clone()), ledger: Arc::new(ledger) };
-        Self { given, topics }
+        Self { configured: given, topics }
     }
 }
 
@@ -145,41 +145,49 @@ impl Broker {
     pub fn new(options: BrokerOptions, parts: BrokerParts) -> Result<Self, OptionsError> {
         options.topic.validate()?;
         let BrokerParts { factory, dispatchers, timers, clock } = parts;
-        let budget = options.max_publish_bytes.map(|most| Arc::new(Budget::new(most)));
-        let pace = Pace::new(options.publish_rate, &clock, &timers);
-        let load = options.max_unacked.map(|most| Arc::new(Load::new(most)));
-        let around = Around { factory, dispatchers, timers, clock, budget, pace, load };
+        let budget = options.max_publish_bytes.map(|most| Arc::new(PublishBufferLimiter::new(most)));
+        let pace = RateLimiter::new(options.publish_rate, &clock, &timers);
+        let load = options.max_unacked.map(|most| Arc::new(UnackedLimiter::new(most)));
+        let around = TopicContext {
+            factory,
+            dispatchers,
+            timers,
+            clock,
+            buffer_limiter: budget,
+            rate_limiter: pace,
+            unacked_limiter: load,
+        };
         Ok(Self(Arc::new(Inner {
-            around,
+            context: around,
             options: Mutex::new(Options::new(options)),
-            places: Mutex::default(),
+            registry: Mutex::default(),
             senders: Arc::default(),
-            clients: AtomicU64::new(0),
+            last_client_id: AtomicU64::new(0),
         })))
     }
 
     /// Where the dispatcher of a topic runs.
     pub(crate) fn dispatcher(&self, topic: &str) -> Arc<dyn Executor> {
-        self.0.around.dispatchers.find(topic)
+        self.0.context.dispatchers.executor_for(topic)
     }
 
     pub(crate) fn clock(&self) -> &dyn Clock {
-        &*self.0.around.clock
+        &*self.0.context.clock
     }
 
     pub(crate) fn timers(&self) -> &dyn Timers {
-        &*self.0.around.timers
+        &*self.0.context.timers
     }
 
     /// Clients with messages on their way, behind which this is shut.
-    pub(crate) fn senders(&self) -> &Arc<Senders> {
+    pub(crate) fn senders(&self) -> &Arc<ActiveSenders> {
         &self.0.senders
     }
 
     /// A number for another client, greater than those before.
-    pub(crate) fn number_client(&self) -> u64 {
+    pub(crate) fn next_client_id(&self) -> u64 {
         // Relaxed: a number.
-        self.0.clients.fetch_add(1, Ordering::Relaxed) + 1
+        self.0.last_client_id.fetch_add(1, Ordering::Relaxed) + 1
     }
 
     /// Opens topics with these options from now on; those that are open keep theirs.
@@ -189,13 +197,13 @@ impl Broker {
     pub fn set_options(&self, options: BrokerOptions) -> Result<(), OptionsError> {
         options.topic.validate()?;
         let mut now = self.0.options.lock();
-        if options.max_publish_bytes != now.given.max_publish_bytes {
+        if options.max_publish_bytes != now.configured.max_publish_bytes {
             return Err(OptionsError::Fixed("max_publish_bytes"));
         }
-        if options.max_unacked != now.given.max_unacked {
+        if options.max_unacked != now.configured.max_unacked {
             return Err(OptionsError::Fixed("max_unacked"));
         }
-        if options.publish_rate != now.given.publish_rate {
+        if options.publish_rate != now.configured.publish_rate {
             return Err(OptionsError::Fixed("publish_rate"));
         }
         *now = Options::new(options);
@@ -204,42 +212,42 @@ impl Broker {
 
     /// The options that topics are opened with.
     pub fn options(&self) -> BrokerOptions {
-        self.0.options.lock().given.clone()
+        self.0.options.lock().configured.clone()
     }
 
     /// The topic of this name; it is opened if it is not. Whoever else had it open, in whatever process, is fenced by that.
     pub fn topic(&self, name: &str, done: Done<Topic, TopicError>) {
-        if self.0.places.lock().is_ending {
+        if self.0.registry.lock().is_draining {
             return done.tell(Err(TopicError::Shut));
         }
-        self.topic_to_send(name, done);
+        self.topic_while_draining(name, done);
     }
 
     /// The same for a client that may have something to send, which is waited for before the broker is shut.
-    pub(crate) fn topic_to_send(&self, name: &str, done: Done<Topic, TopicError>) {
-        let mut places = self.0.places.lock();
-        if places.is_shut {
+    pub(crate) fn topic_while_draining(&self, name: &str, done: Done<Topic, TopicError>) {
+        let mut places = self.0.registry.lock();
+        if places.is_shut_down {
             drop(places);
             return done.tell(Err(TopicError::Shut));
         }
         match places.by_name.get_mut(name) {
             None => {
-                places.by_name.insert(name.to_owned(), Place::Opening(vec![done]));
+                places.by_name.insert(name.to_owned(), TopicSlot::Opening(vec![done]));
                 drop(places);
                 self.open(name.to_owned());
             }
-            Some(Place::Opening(asked) | Place::Closing { asked, .. }) => asked.push(done),
-            Some(Place::Open(topic)) if topic.is_there() => {
+            Some(TopicSlot::Opening(asked) | TopicSlot::Closing { asked, .. }) => asked.push(done),
+            Some(TopicSlot::Open(topic)) if topic.is_usable() => {
                 let topic = topic.clone();
                 drop(places);
                 done.tell(Ok(topic));
             }
             Some(place) => {
                 // It has had another owner, or its ledger was closed: it is opened again.
-                let closing = Place::Closing { asked: vec![done], closes: Vec::new() };
+                let closing = TopicSlot::Closing { asked: vec![done], closes: Vec::new() };
                 let ended = std::mem::replace(place, closing);
                 drop(places);
-                if let Place::Open(topic) = ended {
+                if let TopicSlot::Open(topic) = ended {
                     self.close(&topic);
                 }
             }
@@ -249,23 +257,23 @@ impl Broker {
     fn open(&self, name: String) {
         let (broker, options) = (self.clone(), self.0.options.lock().topics.clone());
         let opens = name.clone();
-        let done = Done::new(move |opened: Result<Topic, _>| broker.opened(&name, &opened));
-        Topic::open(&self.0.around, &opens, options, done);
+        let done = Done::new(move |opened: Result<Topic, _>| broker.on_opened(&name, &opened));
+        Topic::open(&self.0.context, &opens, options, done);
     }
 
-    fn opened(&self, name: &str, opened: &Result<Topic, TopicError>) {
-        let mut places = self.0.places.lock();
+    fn on_opened(&self, name: &str, opened: &Result<Topic, TopicError>) {
+        let mut places = self.0.registry.lock();
         let asked = match places.by_name.remove(name) {
-            Some(Place::Opening(asked)) => asked,
+            Some(TopicSlot::Opening(asked)) => asked,
             _ => Vec::new(),
         };
-        let is_shut = places.is_shut;
+        let is_shut = places.is_shut_down;
         if let (Ok(topic), false) = (opened, is_shut) {
-            places.by_name.insert(name.to_owned(), Place::Open(topic.clone()));
+            places.by_name.insert(name.to_owned(), TopicSlot::Open(topic.clone()));
         }
         drop(places);
-        if opened.as_ref().is_ok_and(|topic| topic.0.needs_care()) {
-            self.look_after_later();
+        if opened.as_ref().is_ok_and(|topic| topic.0.needs_maintenance()) {
+            self.schedule_maintenance();
         }
         for done in asked {
             done.tell(if is_shut { Err(TopicError::Shut) } else { opened.clone() });
@@ -274,22 +282,22 @@ impl Broker {
 
     /// Closes the topic of this name, if it is open, after what was published before: producers and consumers are told, and may come again. `done` hears when all is kept.
     pub fn unload(&self, name: &str, done: Done<(), TopicError>) {
-        let mut places = self.0.places.lock();
+        let mut places = self.0.registry.lock();
         let Some(place) = places.by_name.get_mut(name) else {
             drop(places);
             return done.tell(Ok(()));
         };
         match place {
-            Place::Opening(asked) => {
+            TopicSlot::Opening(asked) => {
                 let (broker, name) = (self.clone(), name.to_owned());
                 asked.push(Done::new(move |_| broker.unload(&name, done)));
             }
-            Place::Closing { closes, .. } => closes.push(done),
-            Place::Open(_) => {
-                let closing = Place::Closing { asked: Vec::new(), closes: vec![done] };
+            TopicSlot::Closing { closes, .. } => closes.push(done),
+            TopicSlot::Open(_) => {
+                let closing = TopicSlot::Closing { asked: Vec::new(), closes: vec![done] };
                 let open = std::mem::replace(place, closing);
                 drop(places);
-                if let Place::Open(topic) = open {
+                if let TopicSlot::Open(topic) = open {
                     self.close(&topic);
                 }
             }
@@ -298,17 +306,17 @@ impl Broker {
 
     fn close(&self, topic: &Topic) {
         let (broker, name) = (self.clone(), topic.name().to_owned());
-        topic.close(Done::new(move |closed| broker.left(&name, &closed)));
+        topic.close(Done::new(move |closed| broker.on_closed(&name, &closed)));
     }
 
     /// A topic is closed, or gone: who has asked for it since has it opened.
-    fn left(&self, name: &str, closed: &Result<(), TopicError>) {
-        let mut places = self.0.places.lock();
-        let Some(Place::Closing { asked, closes }) = places.by_name.remove(name) else { return };
-        let is_wanted = !asked.is_empty() && !places.is_shut;
+    fn on_closed(&self, name: &str, closed: &Result<(), TopicError>) {
+        let mut places = self.0.registry.lock();
+        let Some(TopicSlot::Closing { asked, closes }) = places.by_name.remove(name) else { return };
+        let is_wanted = !asked.is_empty() && !places.is_shut_down;
         let mut refused = Vec::new();
         if is_wanted {
-            places.by_name.insert(name.to_owned(), Place::Opening(asked));
+            places.by_name.insert(name.to_owned(), TopicSlot::Opening(asked));
         } else {
             refused = asked;
         }
@@ -339,31 +347,32 @@ impl Broker {
     fn delete_open(&self, topic: &Topic, done: Done<(), TopicError>) {
         // Who comes after this is closed with the topic.
         let is_in_use = topic.0.is_in_use();
-        let mut places = self.0.places.lock();
+        let mut places = self.0.registry.lock();
         let place = places.by_name.get_mut(topic.name());
-        let is_this = |place: &Place| matches!(place, Place::Open(open) if Arc::ptr_eq(&open.0, &topic.0));
+        let is_this =
+            |place: &TopicSlot| matches!(place, TopicSlot::Open(open) if Arc::ptr_eq(&open.0, &topic.0));
         let Some(place) = place.filter(|place| is_this(place) && !is_in_use) else {
             drop(places);
             return done.tell(Err(TopicError::InUse));
         };
-        let before = std::mem::replace(place, Place::Closing { asked: Vec::new(), closes: vec![done] });
+        let before = std::mem::replace(place, TopicSlot::Closing { asked: Vec::new(), closes: vec![done] });
         drop(places);
         drop(before);
         let (broker, deleted) = (self.clone(), topic.clone());
         topic.delete(Done::new(move |gone: Result<(), TopicError>| {
             let name = deleted.name().to_owned();
             if gone.is_ok() {
-                return broker.left(&name, &gone);
+                return broker.on_closed(&name, &gone);
             }
             // Who opens it next deletes the rest; it must be closed for that.
-            deleted.close(Done::new(move |_| broker.left(&name, &gone)));
+            deleted.close(Done::new(move |_| broker.on_closed(&name, &gone)));
         }));
     }
 
     /// The names of the topics that are open.
     pub fn open_topics(&self) -> Vec<String> {
-        let places = self.0.places.lock();
-        let open = places.by_name.iter().filter(|(_, place)| matches!(place, Place::Open(_)));
+        let places = self.0.registry.lock();
+        let open = places.by_name.iter().filter(|(_, place)| matches!(place, TopicSlot::Open(_)));
         open.map(|(name, _)| name.clone()).collect()
     }
 
@@ -372,19 +381,19 @@ impl Broker {
     /// What [clients](crate::client::Producer) have sent before is published first, also of those that are dropped. While it cannot be stored that takes as long as their
     /// [patience](crate::client::ProducerSettings::patience); then they are told that it has failed.
     pub fn shutdown(&self, done: Done<(), LedgerError>) {
-        self.0.places.lock().is_ending = true;
+        self.0.registry.lock().is_draining = true;
         let broker = self.clone();
-        self.0.senders.end(move || broker.shut(done));
+        self.0.senders.close(move || broker.finish_shutdown(done));
     }
 
-    fn shut(&self, done: Done<(), LedgerError>) {
-        let mut places = self.0.places.lock();
-        places.is_shut = true;
+    fn finish_shutdown(&self, done: Done<(), LedgerError>) {
+        let mut places = self.0.registry.lock();
+        places.is_shut_down = true;
         let all = std::mem::take(&mut places.by_name);
         let (mut open, mut others) = (Vec::new(), BTreeMap::new());
         for (name, place) in all {
             match place {
-                Place::Open(topic) => open.push(topic),
+                TopicSlot::Open(topic) => open.push(topic),
                 place => drop(others.insert(name, place)),
             }
         }
@@ -393,44 +402,44 @@ impl Broker {
         for topic in open {
             topic.close(Done::new(|_| ()));
         }
-        self.0.around.factory.shutdown(done);
+        self.0.context.factory.shutdown(done);
     }
 
     /// Sets a timer for the next look after topics, if none is set.
-    fn look_after_later(&self) {
-        let mut places = self.0.places.lock();
-        if places.is_timed || places.is_shut {
+    fn schedule_maintenance(&self) {
+        let mut places = self.0.registry.lock();
+        if places.is_maintenance_scheduled || places.is_shut_down {
             return;
         }
-        places.is_timed = true;
+        places.is_maintenance_scheduled = true;
         drop(places);
         let inner = Arc::downgrade(&self.0);
-        let timer = later(&*self.0.around.timers, INTERVAL, move || {
+        let timer = schedule(&*self.0.context.timers, MAINTENANCE_INTERVAL, move || {
             if let Some(inner) = inner.upgrade() {
-                Self(inner).look_after();
+                Self(inner).run_maintenance();
             }
         });
         if timer.is_none() {
             // With the next topic that is opened.
-            self.0.places.lock().is_timed = false;
+            self.0.registry.lock().is_maintenance_scheduled = false;
         }
     }
 
     /// Does for each topic what is to be done now and then.
-    fn look_after(&self) {
-        let mut places = self.0.places.lock();
-        places.is_timed = false;
+    fn run_maintenance(&self) {
+        let mut places = self.0.registry.lock();
+        places.is_maintenance_scheduled = false;
         let topics: Vec<_> = places
             .by_name
             .values()
-            .filter_map(|place| if let Place::Open(topic) = place { Some(topic.clone()) } else { None })
+            .filter_map(|place| if let TopicSlot::Open(topic) = place { Some(topic.clone()) } else { None })
             .collect();
         drop(places);
         for topic in &topics {
-            Shared::look_after(&topic.0);
+            TopicState::run_maintenance(&topic.0);
         }
-        if topics.iter().any(|topic| topic.0.needs_care()) {
-            self.look_after_later();
+        if topics.iter().any(|topic| topic.0.needs_maintenance()) {
+            self.schedule_maintenance();
         }
     }
 }

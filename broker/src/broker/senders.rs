@@ -7,60 +7,60 @@ use folio_sync::atomic::{AtomicBool, Ordering};
 use folio_sync::unwind::contained;
 use folio_sync::{Arc, Mutex};
 
-type Then = Box<dyn FnOnce() + Send>;
+type DrainCallback = Box<dyn FnOnce() + Send>;
 
 #[derive(Default)]
 struct State {
-    busy: usize,
+    active: usize,
     /// Called when nobody is busy any more.
-    waiting: Vec<Then>,
+    on_drained: Vec<DrainCallback>,
 }
 
 /// The clients that have messages on their way.
 #[derive(Default)]
-pub(crate) struct Senders {
+pub(crate) struct ActiveSenders {
     state: Mutex<State>,
-    is_ended: AtomicBool,
+    is_closed: AtomicBool,
 }
 
 /// A client that has messages on their way, until it is dropped: not under a lock, since what waits for it is called.
-pub(crate) struct Busy(Arc<Senders>);
+pub(crate) struct SenderGuard(Arc<ActiveSenders>);
 
-impl Senders {
+impl ActiveSenders {
     /// Lets in a client that had none before; not after the end.
-    pub(crate) fn enter(this: &Arc<Self>) -> Option<Busy> {
+    pub(crate) fn enter(this: &Arc<Self>) -> Option<SenderGuard> {
         let mut state = this.state.lock();
-        if this.is_ended() {
+        if this.is_closed() {
             return None;
         }
-        state.busy += 1;
-        Some(Busy(Arc::clone(this)))
+        state.active += 1;
+        Some(SenderGuard(Arc::clone(this)))
     }
 
     /// Whether nothing more is to be sent.
-    pub(crate) fn is_ended(&self) -> bool {
+    pub(crate) fn is_closed(&self) -> bool {
         // Relaxed: set under the lock, by which `enter` sees it; to others it is a hint.
-        self.is_ended.load(Ordering::Relaxed)
+        self.is_closed.load(Ordering::Relaxed)
     }
 
     /// Lets nobody in any more, and calls this when all is answered that was sent before.
-    pub(crate) fn end(&self, then: impl FnOnce() + Send + 'static) {
+    pub(crate) fn close(&self, then: impl FnOnce() + Send + 'static) {
         let mut state = self.state.lock();
         // Relaxed: as above.
-        self.is_ended.store(true, Ordering::Relaxed);
-        if state.busy > 0 {
-            return state.waiting.push(Box::new(then));
+        self.is_closed.store(true, Ordering::Relaxed);
+        if state.active > 0 {
+            return state.on_drained.push(Box::new(then));
         }
         drop(state);
         then();
     }
 }
 
-impl Drop for Busy {
+impl Drop for SenderGuard {
     fn drop(&mut self) {
         let mut state = self.0.state.lock();
-        state.busy -= 1;
-        let waiting = if state.busy == 0 { std::mem::take(&mut state.waiting) } else { Vec::new() };
+        state.active -= 1;
+        let waiting = if state.active == 0 { std::mem::take(&mut state.on_drained) } else { Vec::new() };
         drop(state);
         for then in waiting {
             contained(then);

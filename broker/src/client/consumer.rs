@@ -8,26 +8,26 @@ use std::time::Duration;
 
 use folio_sync::{Arc, Mutex};
 
-use super::queue::Inner;
+use super::queue::ConsumerInner;
 use super::receiving::{ConsumerSettings, ReceiveError, Received};
-use super::wake;
+use super::wake_all;
 use crate::broker::Broker;
 use crate::error::AckError;
 use crate::subscription::{ConsumerHandle, Subscription};
-use crate::util::retry::{Backoff, later};
+use crate::util::retry::{Backoff, schedule};
 
 /// Receives the messages of a subscription through a queue.
 ///
 /// It asks for as many messages as its queue has room for. When its subscription was moved to another position, or the topic was unloaded, it joins again; what was in the queue is dropped then,
 /// and delivered again. When it is dropped, it leaves the subscription.
-pub struct Consumer(Arc<Inner>);
+pub struct Consumer(Arc<ConsumerInner>);
 
 impl Consumer {
     /// Joins a subscription of this topic, and creates both if necessary.
     ///
     /// It joins in the background, and tries again while storage fails. If it cannot join at all, [`receive`](Self::receive) and [`joined`](Self::joined) say why.
     pub fn join(broker: &Broker, topic: &str, subscription: &str, settings: ConsumerSettings) -> Self {
-        let inner = Arc::new(Inner {
+        let inner = Arc::new(ConsumerInner {
             broker: broker.clone(),
             topic: topic.to_owned(),
             subscription: subscription.to_owned(),
@@ -35,7 +35,7 @@ impl Consumer {
             queue: Mutex::default(),
             backoff: Mutex::new(Backoff::new(Duration::from_millis(10), Duration::from_secs(1))),
         });
-        Inner::join(&inner);
+        ConsumerInner::subscribe(&inner);
         Self(inner)
     }
 
@@ -68,7 +68,7 @@ impl Consumer {
     /// # Errors
     /// [`ReceiveError`] when no more messages come.
     pub fn try_receive(&self) -> Result<Option<Received>, ReceiveError> {
-        match self.0.next(None) {
+        match self.0.poll_receive(None) {
             Poll::Ready(received) => received.map(Some),
             Poll::Pending => Ok(None),
         }
@@ -81,11 +81,11 @@ impl Consumer {
     /// # Errors
     /// [`AckError`] when the message will be delivered again.
     pub fn acknowledge(&self, message: &Received) -> Result<(), AckError> {
-        let handle = self.handle_for(message)?;
+        let handle = self.handle_for_ack(message)?;
         match message.part {
             None => handle.acknowledge([message.position]).map(drop),
             Some((part, of)) => {
-                handle.acknowledge_part(message.position, &all_but(part..part + 1, of)).map(drop)
+                handle.acknowledge_part(message.position, &ack_set_without(part..part + 1, of)).map(drop)
             }
         }
     }
@@ -95,12 +95,12 @@ impl Consumer {
     /// # Errors
     /// [`AckError`] when they will be delivered again.
     pub fn acknowledge_up_to(&self, message: &Received) -> Result<(), AckError> {
-        let handle = self.handle_for(message)?;
+        let handle = self.handle_for_ack(message)?;
         match message.part {
             None => handle.acknowledge_up_to(message.position).map(drop),
             Some((part, of)) => {
                 handle.acknowledge_before(message.position)?;
-                handle.acknowledge_part(message.position, &all_but(0..part + 1, of)).map(drop)
+                handle.acknowledge_part(message.position, &ack_set_without(0..part + 1, of)).map(drop)
             }
         }
     }
@@ -115,18 +115,18 @@ impl Consumer {
         let (inner, position) = (Arc::downgrade(&self.0), message.position);
         let give_back = move || {
             if let Some(inner) = inner.upgrade() {
-                inner.give_back(position);
+                inner.redeliver_nacked(position);
             }
         };
-        if later(self.0.broker.timers(), self.0.settings.retry_after, give_back).is_none() {
+        if schedule(self.0.broker.timers(), self.0.settings.retry_after, give_back).is_none() {
             // Sooner is better than never.
-            self.0.give_back(message.position);
+            self.0.redeliver_nacked(message.position);
         }
     }
 
     /// Has all unacknowledged messages delivered again. What is in the queue is dropped.
     pub fn redeliver(&self) {
-        self.0.redeliver();
+        self.0.redeliver_all();
     }
 
     /// Ends reception: whoever waits for a message is told that it is [closed](crate::Closed::ByOwner).
@@ -137,7 +137,7 @@ impl Consumer {
         queue.is_stopped = true;
         let wakers = std::mem::take(&mut queue.wakers);
         drop(queue);
-        wake(wakers);
+        wake_all(wakers);
     }
 
     /// Its subscription, while it has joined one.
@@ -147,9 +147,9 @@ impl Consumer {
     }
 
     /// By what a message is acknowledged: also as it has joined again since, but not if the subscription has gone elsewhere.
-    fn handle_for(&self, message: &Received) -> Result<Arc<ConsumerHandle>, AckError> {
+    fn handle_for_ack(&self, message: &Received) -> Result<Arc<ConsumerHandle>, AckError> {
         let queue = self.0.queue.lock();
-        if queue.moves != message.moves {
+        if queue.seek_count != message.seek_count {
             return Err(AckError::Moved);
         }
         queue.handle.clone().ok_or(AckError::Closed)
@@ -157,7 +157,7 @@ impl Consumer {
 }
 
 /// A bit for each of so many messages, but for these.
-fn all_but(gone: std::ops::Range<u32>, of: u32) -> Vec<u64> {
+fn ack_set_without(gone: std::ops::Range<u32>, of: u32) -> Vec<u64> {
     let word = |word: u32| {
         let bits = (word * 64..of.min(word * 64 + 64)).filter(|bit| !gone.contains(bit));
         bits.fold(0, |word, bit| word | 1 << (bit % 64))
@@ -170,7 +170,7 @@ impl Drop for Consumer {
         let mut queue = self.0.queue.lock();
         queue.is_dropped = true;
         // What it has keeps this.
-        let left = (queue.handle.take(), queue.clear());
+        let left = (queue.handle.take(), queue.take_all());
         drop(queue);
         drop(left);
     }
@@ -187,25 +187,25 @@ impl fmt::Debug for Consumer {
 /// Gives a consumer's subscription when it has joined.
 #[derive(Debug)]
 #[must_use = "nobody waits before it is awaited"]
-pub struct Joined<'a>(&'a Inner);
+pub struct Joined<'a>(&'a ConsumerInner);
 
 impl Future for Joined<'_> {
     type Output = Result<Subscription, ReceiveError>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        self.0.joined(Some(context.waker().clone()))
+        self.0.poll_subscribed(Some(context.waker().clone()))
     }
 }
 
 /// Gives the next message of a consumer.
 #[derive(Debug)]
 #[must_use = "nothing is received before it is awaited"]
-pub struct Receive<'a>(&'a Inner);
+pub struct Receive<'a>(&'a ConsumerInner);
 
 impl Future for Receive<'_> {
     type Output = Result<Received, ReceiveError>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        self.0.next(Some(context.waker().clone()))
+        self.0.poll_receive(Some(context.waker().clone()))
     }
 }

@@ -53,7 +53,7 @@ pub use self::receiving::{ConsumerSettings, ReceiveError, Received};
 pub use self::sending::{Full, Outgoing, ProducerSettings, SendError};
 
 /// Wakes those who wait, not under a lock.
-fn wake(wakers: Vec<Waker>) {
+fn wake_all(wakers: Vec<Waker>) {
     for waker in wakers {
         contained(|| waker.wake());
     }

@@ -12,70 +12,70 @@ use folio_sync::time::Instant;
 use folio_sync::{Arc, Executor, Mutex};
 use folio_turn::{Demand, Turn};
 
-use super::pump::Pump;
+use super::pump::ProducerDriver;
 use super::sending::{Full, Outgoing, ProducerSettings, SendError};
-use crate::broker::{Broker, Busy, Senders};
+use crate::broker::{ActiveSenders, Broker, SenderGuard};
 use crate::error::{Closed, PublishError, TopicError};
 use crate::options::Contents;
 use crate::publish::{self as broker, Published, Receipts};
 
-pub(super) type Told = Result<Published, SendError>;
+pub(super) type SendResult = Result<Published, SendError>;
 
 /// Answers whether a message was stored, and where. Dropping it changes nothing.
 pub type Sent = Answer<Published, SendError>;
 
 /// A message that was sent.
-pub(super) struct Message {
+pub(super) struct SendRequest {
     pub(super) message: Outgoing,
-    pub(super) told: Promise<Published, SendError>,
+    pub(super) promise: Promise<Published, SendError>,
 }
 
 /// What happened.
-pub(super) enum Event {
-    Send(Message),
+pub(super) enum ProducerEvent {
+    Send(SendRequest),
     /// Somebody waits until all that was sent before is answered.
     Flush(Promise<(), SendError>),
     /// Somebody asks for the number that the topic had before.
-    Last(Promise<Option<u64>, SendError>),
+    GetLastSequenceId(Promise<Option<u64>, SendError>),
     /// Nobody sends any more.
-    Leave,
-    Connected(Result<(broker::Producer, Contents), SendError>),
-    Told(u64, Result<Published, PublishError>),
+    HandleDropped,
+    ConnectResult(Result<(broker::Producer, Contents), SendError>),
+    Receipt(u64, Result<Published, PublishError>),
     Resumed,
     Closed(Closed),
     /// It is time to try again.
-    Retry,
+    Connect,
     /// The topic has not answered for long, having been asked as often as this.
-    Overdue(u64),
+    ConnectTimeout(u64),
 }
 
 #[derive(Default)]
-pub(super) struct Mail {
-    pub(super) events: VecDeque<Event>,
+pub(super) struct ProducerInbox {
+    pub(super) events: VecDeque<ProducerEvent>,
     /// Messages that are not answered.
-    pub(super) pending: usize,
+    pub(super) in_flight: usize,
     /// The broker waits for this while there are any.
-    pub(super) busy: Option<Busy>,
+    pub(super) shutdown_guard: Option<SenderGuard>,
     /// Of those who wait until there are fewer.
-    pub(super) wakers: Vec<Waker>,
+    pub(super) capacity_wakers: Vec<Waker>,
 }
 
 /// Something has happened.
-const LOOK: Demand = Demand::soft(0);
+const PROCESS_EVENTS: Demand = Demand::soft(0);
 
 /// The way to the owner of the state.
 #[derive(Clone)]
-pub(super) struct Post {
-    pub(super) mail: Arc<Mutex<Mail>>,
-    pub(super) turn: Turn<Pump>,
+pub(super) struct EventSender {
+    pub(super) inbox: Arc<Mutex<ProducerInbox>>,
+    pub(super) turn: Turn<ProducerDriver>,
     pub(super) executor: Arc<dyn Executor>,
 }
 
-impl Post {
+impl EventSender {
     /// Leaves an event, for the executor: whoever tells it has other things to do.
-    pub(super) fn leave(&self, event: Event) {
-        self.mail.lock().events.push_back(event);
-        if self.turn.record(LOOK).must_run()
+    pub(super) fn submit(&self, event: ProducerEvent) {
+        self.inbox.lock().events.push_back(event);
+        if self.turn.record(PROCESS_EVENTS).must_run()
             && let Err(stranded) = self.turn.schedule(&*self.executor)
         {
             stranded.settle();
@@ -83,8 +83,8 @@ impl Post {
     }
 
     /// Has what is in the mail seen to here, unless somebody does: who sends has the time.
-    fn look(&self) {
-        if self.turn.record(LOOK).must_run()
+    fn process_inline(&self) {
+        if self.turn.record(PROCESS_EVENTS).must_run()
             && let Err(stranded) = self.turn.join()
         {
             stranded.settle();
@@ -92,17 +92,17 @@ impl Post {
     }
 }
 
-impl Receipts for Post {
+impl Receipts for EventSender {
     fn published(&self, sequence: u64, told: Result<Published, PublishError>, _at: Instant) {
-        self.leave(Event::Told(sequence, told));
+        self.submit(ProducerEvent::Receipt(sequence, told));
     }
 
     fn resumed(&self) {
-        self.leave(Event::Resumed);
+        self.submit(ProducerEvent::Resumed);
     }
 
     fn closed(&self, why: Closed) {
-        self.leave(Event::Closed(why));
+        self.submit(ProducerEvent::Closed(why));
     }
 }
 
@@ -113,9 +113,9 @@ impl Receipts for Post {
 ///
 /// A dropped producer still sends what it has, and a broker that is [shut down](Broker::shutdown) waits for that. To learn whether all was stored, [flush](Self::flush) first.
 pub struct Producer {
-    post: Post,
+    event_sender: EventSender,
     max_pending: usize,
-    senders: Arc<Senders>,
+    senders: Arc<ActiveSenders>,
 }
 
 impl Producer {
@@ -123,14 +123,14 @@ impl Producer {
     ///
     /// It connects in the background. If that fails for good, the answer to each message says why.
     pub fn new(broker: &Broker, topic: &str, settings: ProducerSettings) -> Self {
-        let mail: Arc<Mutex<Mail>> = Arc::default();
+        let mail: Arc<Mutex<ProducerInbox>> = Arc::default();
         let executor = broker.dispatcher(topic);
         let max_pending = settings.max_pending.max(1);
-        let pump = Pump::new(broker, topic, settings, Arc::clone(&mail));
+        let pump = ProducerDriver::new(broker, topic, settings, Arc::clone(&mail));
         let turn = Turn::builder(pump).yield_to(Arc::clone(&executor));
-        let post = Post { mail, turn, executor };
-        post.leave(Event::Retry);
-        Self { post, max_pending, senders: Arc::clone(broker.senders()) }
+        let post = EventSender { inbox: mail, turn, executor };
+        post.submit(ProducerEvent::Connect);
+        Self { event_sender: post, max_pending, senders: Arc::clone(broker.senders()) }
     }
 
     /// Sends a message with the next number.
@@ -158,27 +158,27 @@ impl Producer {
     /// # Errors
     /// [`Full`] when `max_pending` messages are in flight: wait until there is [`room`](Self::room).
     pub fn send_message(&self, message: Outgoing) -> Result<Sent, Full> {
-        let mut mail = self.post.mail.lock();
-        if mail.pending >= self.max_pending {
+        let mut mail = self.event_sender.inbox.lock();
+        if mail.in_flight >= self.max_pending {
             drop(mail);
             return Err(Full { message });
         }
         let (told, answer) = Promise::new();
-        let is_shut = if mail.pending == 0 {
-            mail.busy = Senders::enter(&self.senders);
-            mail.busy.is_none()
+        let is_shut = if mail.in_flight == 0 {
+            mail.shutdown_guard = ActiveSenders::enter(&self.senders);
+            mail.shutdown_guard.is_none()
         } else {
-            self.senders.is_ended()
+            self.senders.is_closed()
         };
         if is_shut {
             drop(mail);
             told.tell(Err(SendError::Topic(TopicError::Shut)));
             return Ok(answer);
         }
-        mail.pending += 1;
-        mail.events.push_back(Event::Send(Message { message, told }));
+        mail.in_flight += 1;
+        mail.events.push_back(ProducerEvent::Send(SendRequest { message, promise: told }));
         drop(mail);
-        self.post.look();
+        self.event_sender.process_inline();
         Ok(answer)
     }
 
@@ -198,8 +198,8 @@ impl Producer {
     /// ```
     pub fn flush(&self) -> Answer<(), SendError> {
         let (told, answer) = Promise::new();
-        self.post.mail.lock().events.push_back(Event::Flush(told));
-        self.post.look();
+        self.event_sender.inbox.lock().events.push_back(ProducerEvent::Flush(told));
+        self.event_sender.process_inline();
         answer
     }
 
@@ -208,8 +208,8 @@ impl Producer {
     /// A program that [numbers its messages](Self::send_numbered) continues after it when it starts again. The answer is an error if the producer ends before it has connected.
     pub fn last_sequence(&self) -> Answer<Option<u64>, SendError> {
         let (told, answer) = Promise::new();
-        self.post.mail.lock().events.push_back(Event::Last(told));
-        self.post.look();
+        self.event_sender.inbox.lock().events.push_back(ProducerEvent::GetLastSequenceId(told));
+        self.event_sender.process_inline();
         answer
     }
 
@@ -230,24 +230,26 @@ impl Future for Room<'_> {
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
         // A waker is its maker's: it is neither cloned nor dropped under the lock.
         let mut waker = Some(context.waker().clone());
-        let mut mail = self.0.post.mail.lock();
-        if mail.pending < self.0.max_pending {
+        let mut mail = self.0.event_sender.inbox.lock();
+        if mail.in_flight < self.0.max_pending {
             return Poll::Ready(());
         }
-        let new = waker.take_if(|waker| !mail.wakers.iter().any(|known| known.will_wake(waker)));
-        mail.wakers.extend(new);
+        let new = waker.take_if(|waker| !mail.capacity_wakers.iter().any(|known| known.will_wake(waker)));
+        mail.capacity_wakers.extend(new);
         Poll::Pending
     }
 }
 
 impl Drop for Producer {
     fn drop(&mut self) {
-        self.post.leave(Event::Leave);
+        self.event_sender.submit(ProducerEvent::HandleDropped);
     }
 }
 
 impl fmt::Debug for Producer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Producer").field("pending", &self.post.mail.lock().pending).finish_non_exhaustive()
+        f.debug_struct("Producer")
+            .field("pending", &self.event_sender.inbox.lock().in_flight)
+            .finish_non_exhaustive()
     }
 }

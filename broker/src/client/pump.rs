@@ -11,117 +11,119 @@ use folio_sync::{Arc, Mutex};
 use folio_turn::{Demand, Next, Ownership, Panicked, Recovery, Stranded, Turn, Work};
 use folio_wire::{Entry, Metadata};
 
-use super::producer::{Event, Mail, Message, Post, Told};
+use super::producer::{EventSender, ProducerEvent, ProducerInbox, SendRequest, SendResult};
 use super::sending::{Outgoing, ProducerSettings, SendError};
-use super::wake;
+use super::wake_all;
 use crate::broker::Broker;
 use crate::error::{Closed, PublishError, TopicError};
 use crate::options::Contents;
 use crate::publish::{self as broker, Pressure, ProducerOptions, Publish, Published};
 use crate::topic::Topic;
-use crate::util::retry::{Backoff, cancel, later};
+use crate::util::retry::{Backoff, cancel, schedule};
 
 /// A message with its number.
-struct Numbered {
-    number: u64,
+struct PendingMessage {
+    sequence_id: u64,
     entry: Bytes,
-    told: Promise<Published, SendError>,
+    promise: Promise<Published, SendError>,
 }
 
 /// Somebody who waits until all that was sent before is answered.
-struct Flush {
+struct PendingFlush {
     /// How many of the messages that are not answered were sent before.
-    left: usize,
-    failed: Option<SendError>,
-    told: Promise<(), SendError>,
+    remaining: usize,
+    first_error: Option<SendError>,
+    promise: Promise<(), SendError>,
 }
 
 /// The state of the turn.
-pub(super) struct Pump {
+pub(super) struct ProducerDriver {
     broker: Broker,
     topic: String,
     name: Option<String>,
-    patience: Duration,
-    mail: Arc<Mutex<Mail>>,
+    retry_timeout: Duration,
+    inbox: Arc<Mutex<ProducerInbox>>,
     connection: Option<(broker::Producer, Contents)>,
     /// The topic has been asked, or a timer is set for that.
     is_connecting: bool,
     /// Fires when the topic has not answered for long, for the epoch that it has been asked with.
-    alarm: Option<(u64, TimerId)>,
-    is_held: bool,
+    connect_timer: Option<(u64, TimerId)>,
+    is_paused: bool,
     /// How often it has come, above what any client has that came before this one: so it takes over the name of that one, and not the other way round.
     epoch: u64,
     /// The highest number that the topic had as this came, once that is known; and who asks for it.
-    last: Option<u64>,
-    asked: Vec<Promise<Option<u64>, SendError>>,
+    initial_last_sequence_id: Option<u64>,
+    last_sequence_waiters: Vec<Promise<Option<u64>, SendError>>,
     /// The number of the next message, once the topic has said where to begin.
-    next: Option<u64>,
+    next_sequence_id: Option<u64>,
     /// Messages that have no number yet.
-    new: VecDeque<Message>,
+    unsequenced: VecDeque<SendRequest>,
     /// Messages that are not answered, in order; so many of them were given to the topic since it was last asked.
-    pending: VecDeque<Numbered>,
-    given: usize,
-    flushes: VecDeque<Flush>,
+    pending: VecDeque<PendingMessage>,
+    sent_count: usize,
+    flushes: VecDeque<PendingFlush>,
     /// Why the first message was not stored of those that nobody has flushed.
-    failed: Option<SendError>,
+    unflushed_error: Option<SendError>,
     /// Since when nothing was stored, and how long it is waited before it is tried again.
-    trouble: Option<Instant>,
+    failing_since: Option<Instant>,
     backoff: Backoff,
-    is_leaving: bool,
-    ended: Option<SendError>,
+    is_closing: bool,
+    terminal_error: Option<SendError>,
 }
 
-impl Pump {
+impl ProducerDriver {
     pub(super) fn new(
         broker: &Broker,
         topic: &str,
         settings: ProducerSettings,
-        mail: Arc<Mutex<Mail>>,
+        mail: Arc<Mutex<ProducerInbox>>,
     ) -> Self {
         Self {
             broker: broker.clone(),
             topic: topic.to_owned(),
             name: settings.name,
-            patience: settings.patience,
-            mail,
+            retry_timeout: settings.patience,
+            inbox: mail,
             connection: None,
             is_connecting: false,
-            alarm: None,
-            is_held: false,
-            epoch: broker.number_client() << 32,
-            last: None,
-            asked: Vec::new(),
-            next: None,
-            new: VecDeque::new(),
+            connect_timer: None,
+            is_paused: false,
+            epoch: broker.next_client_id() << 32,
+            initial_last_sequence_id: None,
+            last_sequence_waiters: Vec::new(),
+            next_sequence_id: None,
+            unsequenced: VecDeque::new(),
             pending: VecDeque::new(),
-            given: 0,
+            sent_count: 0,
             flushes: VecDeque::new(),
-            failed: None,
-            trouble: None,
+            unflushed_error: None,
+            failing_since: None,
             backoff: Backoff::new(Duration::from_millis(10), Duration::from_secs(1)),
-            is_leaving: false,
-            ended: None,
+            is_closing: false,
+            terminal_error: None,
         }
     }
 
-    fn post(&self, turn: &Turn<Self>) -> Post {
+    fn event_sender(&self, turn: &Turn<Self>) -> EventSender {
         let executor = self.broker.dispatcher(&self.topic);
-        Post { mail: Arc::clone(&self.mail), turn: turn.clone(), executor }
+        EventSender { inbox: Arc::clone(&self.inbox), turn: turn.clone(), executor }
     }
 
     fn connect(&mut self, turn: &Turn<Self>) {
-        if self.is_connecting || self.ended.is_some() {
+        if self.is_connecting || self.terminal_error.is_some() {
             return;
         }
         self.is_connecting = true;
         let mut options = ProducerOptions { name: self.name.clone(), ..ProducerOptions::default() };
         self.epoch += 1;
         options.epoch = self.epoch;
-        let post = self.post(turn);
+        let post = self.event_sender(turn);
         let (overdue, epoch) = (post.clone(), self.epoch);
-        let alarm = later(self.broker.timers(), self.patience, move || overdue.leave(Event::Overdue(epoch)));
-        self.alarm = alarm.map(|alarm| (epoch, alarm));
-        self.broker.topic_to_send(
+        let alarm = schedule(self.broker.timers(), self.retry_timeout, move || {
+            overdue.submit(ProducerEvent::ConnectTimeout(epoch))
+        });
+        self.connect_timer = alarm.map(|alarm| (epoch, alarm));
+        self.broker.topic_while_draining(
             &self.topic,
             Done::new(move |topic: Result<Topic, _>| match topic {
                 Ok(topic) => {
@@ -129,183 +131,191 @@ impl Pump {
                     let done = Done::new(move |producer: Result<broker::Producer, _>| {
                         let connected =
                             producer.map(|producer| (producer, contents)).map_err(SendError::Producer);
-                        answers.leave(Event::Connected(connected));
+                        answers.submit(ProducerEvent::ConnectResult(connected));
                     });
                     topic.producer(options, post, done);
                 }
-                Err(error) => post.leave(Event::Connected(Err(SendError::Topic(error)))),
+                Err(error) => post.submit(ProducerEvent::ConnectResult(Err(SendError::Topic(error)))),
             }),
         );
     }
 
     /// Tries again later, if it may; at once if nothing was wrong before.
-    fn connect_again(&mut self, turn: &Turn<Self>, why: SendError) {
+    fn reconnect(&mut self, turn: &Turn<Self>, why: SendError) {
         let now = self.broker.clock().now();
-        let Some(since) = self.trouble else {
-            self.trouble = Some(now);
+        let Some(since) = self.failing_since else {
+            self.failing_since = Some(now);
             return self.connect(turn);
         };
-        if now.since(since) >= self.patience {
-            return self.end(why);
+        if now.since(since) >= self.retry_timeout {
+            return self.close_with_error(why);
         }
         if self.is_connecting {
             return;
         }
-        let post = self.post(turn);
+        let post = self.event_sender(turn);
         self.is_connecting = true;
-        if later(self.broker.timers(), self.backoff.next(), move || post.leave(Event::Retry)).is_none() {
-            self.end(why);
+        if schedule(self.broker.timers(), self.backoff.next(), move || post.submit(ProducerEvent::Connect))
+            .is_none()
+        {
+            self.close_with_error(why);
         }
     }
 
     /// Nothing is sent any more.
-    fn end(&mut self, why: SendError) {
+    fn close_with_error(&mut self, why: SendError) {
         self.connection = None;
-        let pending = std::mem::take(&mut self.pending).into_iter().map(|message| message.told);
+        let pending = std::mem::take(&mut self.pending).into_iter().map(|message| message.promise);
         let all: Vec<_> =
-            pending.chain(std::mem::take(&mut self.new).into_iter().map(|new| new.told)).collect();
-        self.given = 0;
+            pending.chain(std::mem::take(&mut self.unsequenced).into_iter().map(|new| new.promise)).collect();
+        self.sent_count = 0;
         for told in all {
-            self.answer(0, told, Err(why.clone()));
+            self.complete_send(0, told, Err(why.clone()));
         }
-        for asked in std::mem::take(&mut self.asked) {
+        for asked in std::mem::take(&mut self.last_sequence_waiters) {
             asked.tell(Err(why.clone()));
         }
-        self.ended = Some(why);
+        self.terminal_error = Some(why);
     }
 
     /// Answers a message, before which so many others are not answered.
-    fn answer(&mut self, at: usize, promise: Promise<Published, SendError>, told: Told) {
+    fn complete_send(&mut self, at: usize, promise: Promise<Published, SendError>, told: SendResult) {
         let failed = told.as_ref().err().cloned();
-        let mut mail = self.mail.lock();
-        mail.pending -= 1;
-        let wakers = std::mem::take(&mut mail.wakers);
-        let busy = if mail.pending == 0 { mail.busy.take() } else { None };
+        let mut mail = self.inbox.lock();
+        mail.in_flight -= 1;
+        let wakers = std::mem::take(&mut mail.capacity_wakers);
+        let busy = if mail.in_flight == 0 { mail.shutdown_guard.take() } else { None };
         drop(mail);
         promise.tell(told);
-        wake(wakers);
-        let mut waiting = self.flushes.iter_mut().filter(|flush| at < flush.left).peekable();
-        let first = waiting.peek_mut().map_or(&mut self.failed, |flush| &mut flush.failed);
+        wake_all(wakers);
+        let mut waiting = self.flushes.iter_mut().filter(|flush| at < flush.remaining).peekable();
+        let first = waiting.peek_mut().map_or(&mut self.unflushed_error, |flush| &mut flush.first_error);
         *first = first.take().or(failed);
-        waiting.for_each(|flush| flush.left -= 1);
-        while self.flushes.front().is_some_and(|flush| flush.left == 0)
+        waiting.for_each(|flush| flush.remaining -= 1);
+        while self.flushes.front().is_some_and(|flush| flush.remaining == 0)
             && let Some(flush) = self.flushes.pop_front()
         {
-            flush.told.tell(flush.failed.map_or(Ok(()), Err));
+            flush.promise.tell(flush.first_error.map_or(Ok(()), Err));
         }
         // The broker may be shut by this.
         drop(busy);
     }
 
     fn flush(&mut self, told: Promise<(), SendError>) {
-        let (left, failed) = (self.pending.len() + self.new.len(), self.failed.take());
+        let (left, failed) = (self.pending.len() + self.unsequenced.len(), self.unflushed_error.take());
         if left == 0 {
             return told.tell(failed.map_or(Ok(()), Err));
         }
-        self.flushes.push_back(Flush { left, failed, told });
+        self.flushes.push_back(PendingFlush { remaining: left, first_error: failed, promise: told });
     }
 
-    fn see(&mut self, turn: &Turn<Self>, event: Event) {
+    fn handle_event(&mut self, turn: &Turn<Self>, event: ProducerEvent) {
         match event {
-            Event::Send(message) => match self.ended.clone() {
-                Some(why) => self.answer(0, message.told, Err(why)),
-                None => self.new.push_back(message),
+            ProducerEvent::Send(message) => match self.terminal_error.clone() {
+                Some(why) => self.complete_send(0, message.promise, Err(why)),
+                None => self.unsequenced.push_back(message),
             },
-            Event::Flush(told) => self.flush(told),
-            Event::Last(told) => match &self.ended {
-                _ if self.next.is_some() => told.tell(Ok(self.last)),
+            ProducerEvent::Flush(told) => self.flush(told),
+            ProducerEvent::GetLastSequenceId(told) => match &self.terminal_error {
+                _ if self.next_sequence_id.is_some() => told.tell(Ok(self.initial_last_sequence_id)),
                 Some(why) => told.tell(Err(why.clone())),
-                None => self.asked.push(told),
+                None => self.last_sequence_waiters.push(told),
             },
-            Event::Leave => self.is_leaving = true,
-            Event::Retry => {
+            ProducerEvent::HandleDropped => self.is_closing = true,
+            ProducerEvent::Connect => {
                 self.is_connecting = false;
                 self.connect(turn);
             }
-            Event::Connected(connected) => {
+            ProducerEvent::ConnectResult(connected) => {
                 self.is_connecting = false;
-                if let Some((_, alarm)) = self.alarm.take() {
+                if let Some((_, alarm)) = self.connect_timer.take() {
                     cancel(self.broker.timers(), alarm);
                 }
                 // One that comes after the end is dropped.
-                if self.ended.is_none() {
-                    self.connected(turn, connected);
+                if self.terminal_error.is_none() {
+                    self.on_connect_result(turn, connected);
                 }
             }
-            Event::Overdue(epoch) => {
+            ProducerEvent::ConnectTimeout(epoch) => {
                 // One that was answered in the same moment is none.
-                if self.alarm.take_if(|(of, _)| *of == epoch).is_some() {
-                    self.end(SendError::Topic(TopicError::Unanswered));
+                if self.connect_timer.take_if(|(of, _)| *of == epoch).is_some() {
+                    self.close_with_error(SendError::Topic(TopicError::Unanswered));
                 }
             }
-            Event::Told(number, told) => self.told(number, told),
-            Event::Resumed => self.is_held = false,
-            Event::Closed(why) => {
+            ProducerEvent::Receipt(number, told) => self.on_receipt(number, told),
+            ProducerEvent::Resumed => self.is_paused = false,
+            ProducerEvent::Closed(why) => {
                 self.connection = None;
                 match why {
                     Closed::NotStored | Closed::Unloaded | Closed::Quota => {
-                        self.connect_again(turn, SendError::Closed(why));
+                        self.reconnect(turn, SendError::Closed(why));
                     }
-                    why => self.end(SendError::Closed(why)),
+                    why => self.close_with_error(SendError::Closed(why)),
                 }
             }
         }
     }
 
     /// It works: what was wrong before does not count any more.
-    fn well(&mut self) {
-        self.trouble = None;
+    fn reset_retry_state(&mut self) {
+        self.failing_since = None;
         self.backoff.reset();
     }
 
-    fn connected(&mut self, turn: &Turn<Self>, connected: Result<(broker::Producer, Contents), SendError>) {
+    fn on_connect_result(
+        &mut self,
+        turn: &Turn<Self>,
+        connected: Result<(broker::Producer, Contents), SendError>,
+    ) {
         match connected {
             Ok((producer, contents)) => {
                 self.name = Some(producer.name().to_owned());
                 if let Some(why) = producer.closed() {
                     // That may have been told before this.
-                    return self.connect_again(turn, SendError::Closed(why));
+                    return self.reconnect(turn, SendError::Closed(why));
                 }
-                if self.next.is_none() {
-                    self.last = producer.last_sequence();
-                    self.next = Some(self.last.map_or(0, |last| last.saturating_add(1)));
-                    for asked in std::mem::take(&mut self.asked) {
-                        asked.tell(Ok(self.last));
+                if self.next_sequence_id.is_none() {
+                    self.initial_last_sequence_id = producer.last_sequence();
+                    self.next_sequence_id =
+                        Some(self.initial_last_sequence_id.map_or(0, |last| last.saturating_add(1)));
+                    for asked in std::mem::take(&mut self.last_sequence_waiters) {
+                        asked.tell(Ok(self.initial_last_sequence_id));
                     }
                 }
                 // All that was on its way before is told.
-                (self.given, self.is_held) = (0, false);
+                (self.sent_count, self.is_paused) = (0, false);
                 self.connection = Some((producer, contents));
             }
-            Err(why) if why.is_final() => self.end(why),
-            Err(why) => self.connect_again(turn, why),
+            Err(why) if why.is_permanent() => self.close_with_error(why),
+            Err(why) => self.reconnect(turn, why),
         }
     }
 
-    fn told(&mut self, number: u64, told: Result<Published, PublishError>) {
+    fn on_receipt(&mut self, number: u64, told: Result<Published, PublishError>) {
         let told = match told {
             Ok(published) => {
-                self.well();
+                self.reset_retry_state();
                 Ok(published)
             }
             // It is sent again by the next connection.
             Err(PublishError::Closed(_) | PublishError::NotStored(_)) => return,
             Err(error) => Err(SendError::Refused(error)),
         };
-        let at = self.pending.iter().position(|message| message.number == number);
+        let at = self.pending.iter().position(|message| message.sequence_id == number);
         let Some(at) = at else { return };
-        self.given -= usize::from(at < self.given);
+        self.sent_count -= usize::from(at < self.sent_count);
         if let Some(message) = self.pending.remove(at) {
-            self.answer(at, message.told, told);
+            self.complete_send(at, message.promise, told);
         }
     }
 
     /// Gives messages to the topic, as long as it takes them.
-    fn publish(&mut self) {
+    fn publish_pending(&mut self) {
         let Some((producer, contents)) = &mut self.connection else { return };
         let mut refused = Vec::new();
-        while let (Some(next), Some(message)) = (&mut self.next, self.new.pop_front()) {
-            let Message { message: Outgoing { payload, number, key, deliver_at_ms }, told } = message;
+        while let (Some(next), Some(message)) = (&mut self.next_sequence_id, self.unsequenced.pop_front()) {
+            let SendRequest { message: Outgoing { payload, number, key, deliver_at_ms }, promise: told } =
+                message;
             let number = number.unwrap_or(*next);
             *next = number.saturating_add(1).max(*next);
             let entry = match contents {
@@ -323,36 +333,40 @@ impl Pump {
                     entry.into()
                 }
             };
-            self.pending.push_back(Numbered { number, entry, told });
+            self.pending.push_back(PendingMessage { sequence_id: number, entry, promise: told });
         }
-        while !self.is_held
-            && let Some(message) = self.pending.get(self.given)
+        while !self.is_paused
+            && let Some(message) = self.pending.get(self.sent_count)
         {
-            self.given += 1;
-            let publish = Publish::new(message.number, message.entry.clone());
-            self.is_held = producer.publish(publish) == Pressure::Wait;
+            self.sent_count += 1;
+            let publish = Publish::new(message.sequence_id, message.entry.clone());
+            self.is_paused = producer.publish(publish) == Pressure::Wait;
         }
         for (at, told, bytes) in refused {
             let most = u32::MAX as usize;
-            self.answer(at, told, Err(SendError::Refused(PublishError::TooLarge { bytes, most })));
+            self.complete_send(at, told, Err(SendError::Refused(PublishError::TooLarge { bytes, most })));
         }
     }
 }
 
-impl Work for Pump {
+impl Work for ProducerDriver {
     fn step(&mut self, turn: &Turn<Self>, _demand: Demand) -> Next {
-        let events = std::mem::take(&mut self.mail.lock().events);
+        let events = std::mem::take(&mut self.inbox.lock().events);
         for event in events {
-            self.see(turn, event);
+            self.handle_event(turn, event);
         }
-        self.publish();
+        self.publish_pending();
         if self.connection.is_some() && self.pending.is_empty() {
             // Nothing to send is no trouble.
-            self.well();
+            self.reset_retry_state();
         }
-        if self.is_leaving && self.ended.is_none() && self.new.is_empty() && self.pending.is_empty() {
+        if self.is_closing
+            && self.terminal_error.is_none()
+            && self.unsequenced.is_empty()
+            && self.pending.is_empty()
+        {
             // What it has keeps this.
-            self.end(SendError::Closed(Closed::ByOwner));
+            self.close_with_error(SendError::Closed(Closed::ByOwner));
         }
         Next::Idle
     }
@@ -362,12 +376,12 @@ impl Work for Pump {
     }
 
     fn stranded(stranded: Stranded<Self>) {
-        go_on(stranded.ownership);
+        run_inline(stranded.ownership);
     }
 }
 
 /// Takes the steps here, since the executor takes nothing.
-fn go_on(mut ownership: Ownership<Pump>) {
+fn run_inline(mut ownership: Ownership<ProducerDriver>) {
     while let Err(stranded) = ownership.run() {
         ownership = stranded.ownership;
     }

@@ -10,67 +10,67 @@ use folio_sync::{Arc, Mutex};
 use folio_wire::{Batch as Messages, Entry};
 
 use super::receiving::{ConsumerSettings, ReceiveError, Received};
-use super::wake;
+use super::wake_all;
 use crate::broker::Broker;
 use crate::consumer::{Batch, Consumer as Outlet, Handed, Message};
 use crate::error::{Closed, SubscribeError, TopicError};
 use crate::subscription::{ConsumerHandle, Subscription};
 use crate::topic::Topic;
-use crate::util::retry::{Backoff, later};
+use crate::util::retry::{Backoff, schedule};
 
 #[derive(Default)]
-pub(super) struct Queue {
+pub(super) struct ReceiverQueue {
     pub(super) messages: VecDeque<Received>,
     pub(super) wakers: Vec<Waker>,
     pub(super) handle: Option<Arc<ConsumerHandle>>,
     /// Permits that were used and not given again.
-    used: u64,
-    epoch: u64,
+    used_permits: u64,
+    consumer_epoch: u64,
     /// How often the subscription has gone to another place: what was received before is not acknowledged after.
-    pub(super) moves: u64,
+    pub(super) seek_count: u64,
     /// How often it has joined, and was closed: what comes for it as it was before is nobody's.
-    place: u64,
+    connection_id: u64,
     /// Nothing comes any more, once the queue is empty.
-    ended: Option<ReceiveError>,
+    terminal_error: Option<ReceiveError>,
     /// Nobody is to receive any more; what was received may be acknowledged.
     pub(super) is_stopped: bool,
     /// Nobody has it any more.
     pub(super) is_dropped: bool,
 }
 
-pub(super) struct Inner {
+pub(super) struct ConsumerInner {
     pub(super) broker: Broker,
     pub(super) topic: String,
     pub(super) subscription: String,
     pub(super) settings: ConsumerSettings,
-    pub(super) queue: Mutex<Queue>,
+    pub(super) queue: Mutex<ReceiverQueue>,
     pub(super) backoff: Mutex<Backoff>,
 }
 
 /// What the dispatcher calls, as long as the consumer has this place.
-struct Ear {
-    inner: Arc<Inner>,
-    place: u64,
-    moves: u64,
+struct DeliveryListener {
+    inner: Arc<ConsumerInner>,
+    connection_id: u64,
+    seek_count: u64,
 }
 
-impl Queue {
+impl ReceiverQueue {
     /// Drops what is in it; the permits that it is for.
-    pub(super) fn clear(&mut self) -> (VecDeque<Received>, u64) {
+    pub(super) fn take_all(&mut self) -> (VecDeque<Received>, u64) {
         let dropped = std::mem::take(&mut self.messages);
-        let permits = dropped.len() as u64 + std::mem::take(&mut self.used);
+        let permits = dropped.len() as u64 + std::mem::take(&mut self.used_permits);
         (dropped, permits)
     }
 
     /// Has this woken as something happens.
-    fn wait(&mut self, waker: &mut Option<Waker>) {
+    fn register_waker(&mut self, waker: &mut Option<Waker>) {
         let new = waker.take_if(|waker| !self.wakers.iter().any(|known| known.will_wake(waker)));
         self.wakers.extend(new);
     }
 }
 
 /// Gives permits, however many they are.
-fn flow(handle: &ConsumerHandle, mut permits: u64) {
+fn grant_permits(handle: &ConsumerHandle, mut permits: u64) {
     while permits > 0 {
         let some = u32::try_from(permits).unwrap_or(u32::MAX);
         handle.flow(some);
@@ -78,34 +78,37 @@ fn flow(handle: &ConsumerHandle, mut permits: u64) {
     }
 }
 
-impl Inner {
+impl ConsumerInner {
     /// The next message; without one this is woken when there is.
-    pub(super) fn next(&self, mut waker: Option<Waker>) -> Poll<Result<Received, ReceiveError>> {
+    pub(super) fn poll_receive(&self, mut waker: Option<Waker>) -> Poll<Result<Received, ReceiveError>> {
         let mut queue = self.queue.lock();
         if queue.is_stopped {
             return Poll::Ready(Err(ReceiveError::Closed(Closed::ByOwner)));
         }
         let Some(message) = queue.messages.pop_front() else {
-            if let Some(why) = &queue.ended {
+            if let Some(why) = &queue.terminal_error {
                 return Poll::Ready(Err(why.clone()));
             }
-            queue.wait(&mut waker);
+            queue.register_waker(&mut waker);
             drop(queue);
             return Poll::Pending;
         };
-        queue.used += 1;
-        let refills = queue.used >= self.settings.queue.div_ceil(2).into();
-        let refill = refills.then(|| (std::mem::take(&mut queue.used), queue.handle.clone()));
+        queue.used_permits += 1;
+        let refills = queue.used_permits >= self.settings.queue.div_ceil(2).into();
+        let refill = refills.then(|| (std::mem::take(&mut queue.used_permits), queue.handle.clone()));
         drop(queue);
         drop(waker);
         if let Some((permits, Some(handle))) = refill {
-            flow(&handle, permits);
+            grant_permits(&handle, permits);
         }
         Poll::Ready(Ok(message))
     }
 
     /// What it has joined; without that this is woken when it has.
-    pub(super) fn joined(&self, mut waker: Option<Waker>) -> Poll<Result<Subscription, ReceiveError>> {
+    pub(super) fn poll_subscribed(
+        &self,
+        mut waker: Option<Waker>,
+    ) -> Poll<Result<Subscription, ReceiveError>> {
         let mut queue = self.queue.lock();
         if queue.is_stopped {
             return Poll::Ready(Err(ReceiveError::Closed(Closed::ByOwner)));
@@ -114,62 +117,62 @@ impl Inner {
             drop(queue);
             return Poll::Ready(Ok(handle.subscription().clone()));
         }
-        if let Some(why) = &queue.ended {
+        if let Some(why) = &queue.terminal_error {
             return Poll::Ready(Err(why.clone()));
         }
-        queue.wait(&mut waker);
+        queue.register_waker(&mut waker);
         drop(queue);
         Poll::Pending
     }
 
     /// Has a message come again, or all where one consumer gets them.
-    pub(super) fn give_back(&self, position: Position) {
+    pub(super) fn redeliver_nacked(&self, position: Position) {
         let handle = self.queue.lock().handle.clone();
         match handle {
-            Some(handle) if handle.is_sharing() => handle.redeliver_only([position]),
+            Some(handle) if handle.is_shared() => handle.redeliver_only([position]),
             // They are in order, which is to stay so.
-            _ => self.redeliver(),
+            _ => self.redeliver_all(),
         }
     }
 
-    pub(super) fn redeliver(&self) {
+    pub(super) fn redeliver_all(&self) {
         let mut queue = self.queue.lock();
         // Who has not joined gets all of them as he has, and nobody would hear of another epoch.
         let Some(handle) = queue.handle.clone() else { return };
-        queue.epoch += 1;
-        let epoch = queue.epoch;
-        let (dropped, permits) = queue.clear();
+        queue.consumer_epoch += 1;
+        let epoch = queue.consumer_epoch;
+        let (dropped, permits) = queue.take_all();
         drop(queue);
         contained(|| drop(dropped));
         handle.redeliver(epoch);
-        flow(&handle, permits);
+        grant_permits(&handle, permits);
     }
 
-    pub(super) fn join(this: &Arc<Self>) {
+    pub(super) fn subscribe(this: &Arc<Self>) {
         let inner = Arc::clone(this);
         let joins = move |topic: Result<Topic, TopicError>| match topic {
             Ok(topic) => {
                 let (name, options) = (inner.subscription.clone(), inner.settings.subscription);
                 let done = Done::new(move |subscription: Result<Subscription, _>| {
-                    Self::subscribed(&inner, subscription);
+                    Self::on_subscribe_result(&inner, subscription);
                 });
                 topic.subscribe(&name, options, done);
             }
-            Err(error) if error.is_final() => inner.end(ReceiveError::Topic(error)),
-            Err(_) => Self::join_later(&inner),
+            Err(error) if error.is_final() => inner.close_with_error(ReceiveError::Topic(error)),
+            Err(_) => Self::schedule_resubscribe(&inner),
         };
         this.broker.topic(&this.topic, Done::new(joins));
     }
 
-    fn subscribed(this: &Arc<Self>, subscription: Result<Subscription, SubscribeError>) {
+    fn on_subscribe_result(this: &Arc<Self>, subscription: Result<Subscription, SubscribeError>) {
         let mut options = this.settings.consumer.clone();
         let (place, moves) = {
             let mut queue = this.queue.lock();
-            options.epoch = queue.epoch;
-            queue.place += 1;
-            (queue.place, queue.moves)
+            options.epoch = queue.consumer_epoch;
+            queue.connection_id += 1;
+            (queue.connection_id, queue.seek_count)
         };
-        let ear = Ear { inner: Arc::clone(this), place, moves };
+        let ear = DeliveryListener { inner: Arc::clone(this), connection_id: place, seek_count: moves };
         let joined = subscription.and_then(|subscription| subscription.consumer(options, ear));
         let handle = match joined {
             Ok(handle) => Arc::new(handle),
@@ -178,47 +181,52 @@ impl Inner {
                 | SubscribeError::Unanswered
                 | SubscribeError::Cursor(CursorError::Ledger(_) | CursorError::Resetting)
                 | SubscribeError::Closed(Closed::Unloaded),
-            ) => return Self::join_later(this),
-            Err(error) => return this.end(ReceiveError::Subscribe(error)),
+            ) => return Self::schedule_resubscribe(this),
+            Err(error) => return this.close_with_error(ReceiveError::Subscribe(error)),
         };
         this.backoff.lock().reset();
         let mut queue = this.queue.lock();
         // One that was closed already comes again by itself.
-        if queue.is_dropped || queue.place != place {
+        if queue.is_dropped || queue.connection_id != place {
             return;
         }
         let before = queue.handle.replace(Arc::clone(&handle));
         let wakers = std::mem::take(&mut queue.wakers);
         drop(queue);
         drop(before);
-        wake(wakers);
+        wake_all(wakers);
         handle.flow(this.settings.queue.max(1));
     }
 
-    fn join_later(this: &Arc<Self>) {
+    fn schedule_resubscribe(this: &Arc<Self>) {
         let (delay, inner) = (this.backoff.lock().next(), Arc::clone(this));
         if this.queue.lock().is_dropped {
             return;
         }
-        if later(this.broker.timers(), delay, move || Self::join(&inner)).is_none() {
-            this.end(ReceiveError::Topic(TopicError::Unanswered));
+        if schedule(this.broker.timers(), delay, move || Self::subscribe(&inner)).is_none() {
+            this.close_with_error(ReceiveError::Topic(TopicError::Unanswered));
         }
     }
 
     /// Nothing comes any more.
-    fn end(&self, why: ReceiveError) {
+    fn close_with_error(&self, why: ReceiveError) {
         let mut queue = self.queue.lock();
-        queue.ended.get_or_insert(why);
+        queue.terminal_error.get_or_insert(why);
         let wakers = std::mem::take(&mut queue.wakers);
         drop(queue);
-        wake(wakers);
+        wake_all(wakers);
     }
 
     /// Takes an entry apart: the messages that it has and that are not acknowledged.
-    fn unpack(&self, entry: &Message, (redeliveries, moves): (u32, u64), into: &mut VecDeque<Received>) {
+    fn unpack_entry(
+        &self,
+        entry: &Message,
+        (redeliveries, moves): (u32, u64),
+        into: &mut VecDeque<Received>,
+    ) {
         let whole = Received {
             redeliveries,
-            moves,
+            seek_count: moves,
             payload: entry.payload.clone(),
             number: 0,
             publish_time_ms: 0,
@@ -267,18 +275,18 @@ impl Inner {
     }
 }
 
-impl Outlet for Ear {
+impl Outlet for DeliveryListener {
     fn deliver(&self, batch: Batch<'_>) -> Handed {
         let mut messages = VecDeque::new();
         for (number, entry) in batch.messages.drain(..).enumerate() {
             let redeliveries = batch.redeliveries.get(number).copied().unwrap_or(0);
-            self.inner.unpack(&entry, (redeliveries, self.moves), &mut messages);
+            self.inner.unpack_entry(&entry, (redeliveries, self.seek_count), &mut messages);
         }
         let mut queue = self.inner.queue.lock();
-        if queue.place != self.place {
+        if queue.connection_id != self.connection_id {
             return Handed::On;
         }
-        if batch.epoch < queue.epoch {
+        if batch.epoch < queue.consumer_epoch {
             // They come again; their permits are given again.
             let handle = queue.handle.clone();
             drop(queue);
@@ -288,36 +296,36 @@ impl Outlet for Ear {
             return Handed::On;
         }
         // What an entry could not be taken apart into has used permits, too.
-        queue.used += u64::from(batch.permits).saturating_sub(messages.len() as u64);
+        queue.used_permits += u64::from(batch.permits).saturating_sub(messages.len() as u64);
         queue.messages.append(&mut messages);
         let wakers = std::mem::take(&mut queue.wakers);
         drop(queue);
-        wake(wakers);
+        wake_all(wakers);
         Handed::On
     }
 
     fn ended(&self) {
-        self.inner.end(ReceiveError::Ended);
+        self.inner.close_with_error(ReceiveError::Ended);
     }
 
     fn closed(&self, why: Closed) {
         let mut queue = self.inner.queue.lock();
-        queue.place += 1;
-        queue.moves += u64::from(why == Closed::Moved);
-        let (handle, dropped) = (queue.handle.take(), queue.clear());
+        queue.connection_id += 1;
+        queue.seek_count += u64::from(why == Closed::Moved);
+        let (handle, dropped) = (queue.handle.take(), queue.take_all());
         let is_dropped = queue.is_dropped;
         drop(queue);
         drop(handle);
         contained(|| drop(dropped));
         match why {
             _ if is_dropped => {}
-            Closed::Unloaded | Closed::Moved => Inner::join(&self.inner),
-            why => self.inner.end(ReceiveError::Closed(why)),
+            Closed::Unloaded | Closed::Moved => ConsumerInner::subscribe(&self.inner),
+            why => self.inner.close_with_error(ReceiveError::Closed(why)),
         }
     }
 }
 
-impl fmt::Debug for Inner {
+impl fmt::Debug for ConsumerInner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Consumer").field("topic", &self.topic).finish_non_exhaustive()
     }

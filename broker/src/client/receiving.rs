@@ -88,5 +88,5 @@ pub struct Received {
     /// How often it was given back before, in `Shared` and `KeyShared` subscriptions. After too many attempts, send it to a dead-letter topic and acknowledge it here.
     pub redeliveries: u32,
     /// How often its subscription had gone to another place before.
-    pub(super) moves: u64,
+    pub(super) seek_count: u64,
 }

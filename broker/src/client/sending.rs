@@ -112,7 +112,7 @@ pub enum SendError {
 
 impl SendError {
     /// Whether it would be the same again, however often the topic is asked.
-    pub(super) fn is_final(&self) -> bool {
+    pub(super) fn is_permanent(&self) -> bool {
         match self {
             Self::Topic(error) => error.is_final(),
             Self::Producer(ProducerError::Closed(why)) => *why != Closed::Unloaded && *why != Closed::Quota,

@@ -6,15 +6,15 @@ use folio_sync::{Arc, Mutex};
 use crate::util::gate::Gate;
 
 /// Calls something when the last one that has it lets go of it.
-pub(crate) struct Behind(Mutex<Option<Box<dyn FnOnce() + Send>>>);
+pub(crate) struct DeferredSeek(Mutex<Option<Box<dyn FnOnce() + Send>>>);
 
-impl Behind {
+impl DeferredSeek {
     pub(crate) fn new(then: impl FnOnce() + Send + 'static) -> Self {
         Self(Mutex::new(Some(Box::new(then))))
     }
 }
 
-impl Drop for Behind {
+impl Drop for DeferredSeek {
     fn drop(&mut self) {
         let then = self.0.lock().take();
         if let Some(then) = then {
@@ -25,39 +25,39 @@ impl Drop for Behind {
 
 /// The acknowledgements of a consumer.
 #[derive(Default)]
-pub(crate) struct Acks {
+pub(crate) struct AckGate {
     gate: Gate,
     /// What waits for those that are on their way; there before the gate is closed.
-    behind: Mutex<Option<Arc<Behind>>>,
+    seek: Mutex<Option<Arc<DeferredSeek>>>,
 }
 
 /// One that is on its way.
-pub(crate) struct Acking<'a>(&'a Acks);
+pub(crate) struct AckGuard<'a>(&'a AckGate);
 
-impl Acks {
+impl AckGate {
     /// Begins one; not once the subscription goes to another place.
-    pub(crate) fn begin(&self) -> Option<Acking<'_>> {
-        self.gate.enter(1).map(|_| Acking(self))
+    pub(crate) fn begin(&self) -> Option<AckGuard<'_>> {
+        self.gate.enter(1).map(|_| AckGuard(self))
     }
 
     /// Lets none begin any more, and keeps this until those are done that have.
-    pub(crate) fn end(&self, behind: &Arc<Behind>) {
-        *self.behind.lock() = Some(Arc::clone(behind));
+    pub(crate) fn close(&self, behind: &Arc<DeferredSeek>) {
+        *self.seek.lock() = Some(Arc::clone(behind));
         if self.gate.close() != Some(true) {
-            self.let_go();
+            self.release_seek();
         }
     }
 
-    fn let_go(&self) {
-        let behind = self.behind.lock().take();
+    fn release_seek(&self) {
+        let behind = self.seek.lock().take();
         drop(behind);
     }
 }
 
-impl Drop for Acking<'_> {
+impl Drop for AckGuard<'_> {
     fn drop(&mut self) {
         if self.0.gate.leave(1, 0).drained {
-            self.0.let_go();
+            self.0.release_seek();
         }
     }
 }

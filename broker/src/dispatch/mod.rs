@@ -37,42 +37,42 @@ mod state;
 use folio_sync::{Arc, Executor, RejectReason};
 use folio_turn::{Demand, Next, Panicked, Recovery, Stranded, Turn, Why, Work};
 
-use self::reads::Reads;
-use self::shared::Many;
-use self::single::Single;
+use self::reads::Reader;
+use self::shared::SharedDispatcher;
+use self::single::SingleActiveDispatcher;
 use crate::options::SubscriptionOptions;
 
-pub(crate) use self::acking::{Acking, Behind};
-pub(crate) use self::load::Load;
-pub(crate) use self::members::{Member, State};
+pub(crate) use self::acking::{AckGuard, DeferredSeek};
+pub(crate) use self::load::UnackedLimiter;
+pub(crate) use self::members::{ConsumerState, SubscriptionPhase};
 pub(crate) use self::notifier::Notifier;
-pub(crate) use self::state::{Around, Counts, Shared};
+pub(crate) use self::state::{DispatchContext, DispatchCounters, DispatchState};
 
 /// The ledger has more entries.
-pub(crate) const MORE: Demand = Demand::soft(0);
+pub(crate) const ENTRIES: Demand = Demand::soft(0);
 /// A consumer gave permits, or is ready for more.
 pub(crate) const FLOW: Demand = Demand::soft(1);
 /// It is time to read again after a failure.
 const RETRY: Demand = Demand::soft(2);
 /// A consumer has joined, or left.
-pub(crate) const MEMBERS: Demand = Demand::soft(3);
+pub(crate) const MEMBERSHIP: Demand = Demand::soft(3);
 /// What is not acknowledged is to come again.
-pub(crate) const BACK: Demand = Demand::soft(4);
+pub(crate) const REDELIVER: Demand = Demand::soft(4);
 /// Who takes over has waited long enough.
-const SWITCH: Demand = Demand::soft(5);
+const FAILOVER: Demand = Demand::soft(5);
 /// Messages are done with, which is waited for.
 pub(crate) const ACKED: Demand = Demand::soft(6);
 /// Messages were let go.
 pub(crate) const SKIPPED: Demand = Demand::soft(7);
 /// A delayed message is due.
-const DUE: Demand = Demand::soft(8);
+const DELAY_DUE: Demand = Demand::soft(8);
 /// The read that is outstanding came back.
-const RESULT: Demand = Demand::urgent(0);
+const READ_DONE: Demand = Demand::urgent(0);
 /// Nothing is to be delivered any more.
 pub(crate) const CLOSE: Demand = Demand::urgent(1);
 
 /// Leaves demand, and has the turn run on its executor if nobody runs it.
-pub(crate) fn demand(turn: &Turn<Dispatch>, executor: &dyn Executor, demand: Demand) {
+pub(crate) fn demand(turn: &Turn<Dispatcher>, executor: &dyn Executor, demand: Demand) {
     if turn.record(demand).must_run()
         && let Err(stranded) = turn.schedule(executor)
     {
@@ -81,68 +81,71 @@ pub(crate) fn demand(turn: &Turn<Dispatch>, executor: &dyn Executor, demand: Dem
 }
 
 /// Who gets messages.
-enum Role {
-    Single(Single),
-    Many(Box<Many>),
+enum Mode {
+    SingleActive(SingleActiveDispatcher),
+    Shared(Box<SharedDispatcher>),
 }
 
 /// The state of the turn.
-pub(crate) struct Dispatch {
-    reads: Reads,
-    role: Role,
+pub(crate) struct Dispatcher {
+    reader: Reader,
+    mode: Mode,
 }
 
-impl Dispatch {
-    pub(crate) fn new(shared: Arc<Shared>, options: SubscriptionOptions) -> Self {
-        Self { reads: Reads::new(shared, options), role: Role::Single(Single::default()) }
+impl Dispatcher {
+    pub(crate) fn new(shared: Arc<DispatchState>, options: SubscriptionOptions) -> Self {
+        Self {
+            reader: Reader::new(shared, options),
+            mode: Mode::SingleActive(SingleActiveDispatcher::default()),
+        }
     }
 
     /// Looks who has joined and left; of which kind they are can change while there is nobody.
-    fn look_at_members(&mut self) {
-        let meeting = self.reads.shared.members.lock().meet();
-        let (reads, kind) = (&mut self.reads, meeting.options.kind);
-        match &mut self.role {
-            Role::Single(single) if kind.is_shared() => {
-                single.part(reads);
-                let mut many = Box::new(Many::new(&reads.shared, kind));
-                many.meet(reads, &meeting);
-                self.role = Role::Many(many);
+    fn update_membership(&mut self) {
+        let meeting = self.reader.state.membership.lock().pending_update();
+        let (reads, kind) = (&mut self.reader, meeting.options.kind);
+        match &mut self.mode {
+            Mode::SingleActive(single) if kind.is_shared() => {
+                single.deactivate(reads);
+                let mut many = Box::new(SharedDispatcher::new(&reads.state, kind));
+                many.update_membership(reads, &meeting);
+                self.mode = Mode::Shared(many);
             }
-            Role::Many(many) if kind.is_shared() => many.meet(reads, &meeting),
-            Role::Many(many) => {
+            Mode::Shared(many) if kind.is_shared() => many.update_membership(reads, &meeting),
+            Mode::Shared(many) => {
                 many.clear(reads, kind);
-                self.role = Role::Single(Single::default());
+                self.mode = Mode::SingleActive(SingleActiveDispatcher::default());
             }
-            Role::Single(_) => {}
+            Mode::SingleActive(_) => {}
         }
     }
 
     /// Drops the messages that nobody gets any more.
-    fn let_go(&mut self) {
-        let kind = self.reads.options.kind;
-        match std::mem::replace(&mut self.role, Role::Single(Single::default())) {
-            Role::Single(mut single) => single.part(&mut self.reads),
-            Role::Many(mut many) => many.clear(&mut self.reads, kind),
+    fn clear(&mut self) {
+        let kind = self.reader.options.kind;
+        match std::mem::replace(&mut self.mode, Mode::SingleActive(SingleActiveDispatcher::default())) {
+            Mode::SingleActive(mut single) => single.deactivate(&mut self.reader),
+            Mode::Shared(mut many) => many.clear(&mut self.reader, kind),
         }
-        self.reads.let_go();
+        self.reader.clear();
     }
 }
 
-impl Work for Dispatch {
+impl Work for Dispatcher {
     fn step(&mut self, turn: &Turn<Self>, demand: Demand) -> Next {
-        if self.reads.shared.is_closed() {
-            self.let_go();
+        if self.reader.state.is_closed() {
+            self.clear();
             return Next::Idle;
         }
         if demand.contains(RETRY) {
-            self.reads.retries();
+            self.reader.on_retry_timer();
         }
-        if demand.contains(MEMBERS) {
-            self.look_at_members();
+        if demand.contains(MEMBERSHIP) {
+            self.update_membership();
         }
-        match &mut self.role {
-            Role::Single(single) => single.step(&mut self.reads, turn, demand),
-            Role::Many(many) => many.step(&mut self.reads, turn, demand),
+        match &mut self.mode {
+            Mode::SingleActive(single) => single.step(&mut self.reader, turn, demand),
+            Mode::Shared(many) => many.step(&mut self.reader, turn, demand),
         }
     }
 
@@ -154,18 +157,18 @@ impl Work for Dispatch {
     fn stranded(stranded: Stranded<Self>) {
         let Stranded { mut ownership, why, .. } = stranded;
         let (shared, closed) = ownership.with(|dispatch| {
-            let closed = dispatch.reads.shared.is_closed();
+            let closed = dispatch.reader.state.is_closed();
             if closed {
-                dispatch.let_go();
+                dispatch.clear();
             }
-            (Arc::clone(&dispatch.reads.shared), closed)
+            (Arc::clone(&dispatch.reader.state), closed)
         });
         // What was asked stays recorded, and the timer comes after this: it finds the turn without an owner.
         drop(ownership);
         // From an executor that is closed nothing comes any more.
         if !closed && why != Why::Refused(RejectReason::Closed) {
-            shared.counts.refusals.add(1);
-            Notifier::offer_later(&shared.notifier, &*shared.timers);
+            shared.counters.refusals.add(1);
+            Notifier::reschedule_later(&shared.notifier, &*shared.timers);
         }
     }
 }

@@ -6,53 +6,57 @@ use folio_sync::unwind::contained;
 use folio_sync::{Arc, RejectReason, step};
 use folio_turn::Turn;
 
-use super::{Dispatch, RESULT, RETRY, Shared, demand};
+use super::{DispatchState, Dispatcher, READ_DONE, RETRY, demand};
 use crate::consumer::{Consumer, Message};
 use crate::error::Closed;
 use crate::options::SubscriptionOptions;
-use crate::util::retry::{Backoff, cancel, later};
+use crate::util::retry::{Backoff, cancel, schedule};
 
 /// What a read has brought: the next entries, or some that were read before.
-pub(crate) enum Brought {
-    Next(Result<Vec<Message>, ReadError>),
-    Again(Result<Replayed, ReadError>),
+pub(crate) enum ReadResult {
+    Normal(Result<Vec<Message>, ReadError>),
+    Replay(Result<Replayed, ReadError>),
 }
 
 /// Brings the result of a read to the dispatcher. If nobody ever gives it one, as where an executor drops its jobs, it brings that the read failed.
-struct Courier {
-    turn: Turn<Dispatch>,
-    shared: Arc<Shared>,
-    is_next: bool,
-    has_brought: bool,
+struct ReadCompletion {
+    turn: Turn<Dispatcher>,
+    state: Arc<DispatchState>,
+    is_normal: bool,
+    is_completed: bool,
 }
 
-impl Courier {
-    fn bring(&mut self, brought: Brought) {
-        self.has_brought = true;
-        step!("dispatch.post", *self.shared.mailbox.lock() = Some(brought));
-        demand(&self.turn, &*self.shared.executor, RESULT);
+impl ReadCompletion {
+    fn complete(&mut self, brought: ReadResult) {
+        self.is_completed = true;
+        step!("dispatch.post", *self.state.read_result.lock() = Some(brought));
+        demand(&self.turn, &*self.state.executor, READ_DONE);
     }
 }
 
-impl Drop for Courier {
+impl Drop for ReadCompletion {
     fn drop(&mut self) {
-        if !self.has_brought {
+        if !self.is_completed {
             let lost = ReadError::Rejected(RejectReason::Refused);
-            self.bring(if self.is_next { Brought::Next(Err(lost)) } else { Brought::Again(Err(lost)) });
+            self.complete(if self.is_normal {
+                ReadResult::Normal(Err(lost))
+            } else {
+                ReadResult::Replay(Err(lost))
+            });
         }
     }
 }
 
 /// A read that is outstanding.
-struct Reading {
+struct PendingRead {
     /// Where the cursor was, if it reads on.
-    began: Option<Position>,
+    start: Option<Position>,
     /// Its messages are nobody's any more.
-    is_disowned: bool,
+    is_stale: bool,
 }
 
 /// What came of a read.
-pub(super) enum Outcome {
+pub(super) enum ReadOutcome {
     /// The next entries.
     Messages(Vec<Message>),
     /// Entries that were read before.
@@ -64,32 +68,32 @@ pub(super) enum Outcome {
 }
 
 /// Reads from the cursor: at most one at a time, repeated after a while if it fails.
-pub(super) struct Reads {
-    pub(super) shared: Arc<Shared>,
+pub(super) struct Reader {
+    pub(super) state: Arc<DispatchState>,
     pub(super) options: SubscriptionOptions,
-    reading: Option<Reading>,
+    pending: Option<PendingRead>,
     /// The timer for another read after one that failed.
-    retry: Option<TimerId>,
+    retry_timer: Option<TimerId>,
     backoff: Backoff,
     /// How many entries a read may have: one after a failure, and twice as many each time that it works.
-    batch: usize,
+    batch_size: usize,
     /// Room for the next read.
     buffer: Vec<Message>,
     /// Nothing can be read any more.
-    pub(super) is_cut_off: bool,
+    pub(super) is_ledger_closed: bool,
 }
 
-impl Reads {
-    pub(super) fn new(shared: Arc<Shared>, options: SubscriptionOptions) -> Self {
+impl Reader {
+    pub(super) fn new(shared: Arc<DispatchState>, options: SubscriptionOptions) -> Self {
         Self {
-            shared,
+            state: shared,
             options,
-            reading: None,
-            retry: None,
+            pending: None,
+            retry_timer: None,
             backoff: Backoff::new(options.retry_first, options.retry_most),
-            batch: usize::MAX,
+            batch_size: usize::MAX,
             buffer: Vec::new(),
-            is_cut_off: false,
+            is_ledger_closed: false,
         }
     }
 
@@ -103,161 +107,164 @@ impl Reads {
     }
 
     /// How many entries the next read has at most.
-    pub(super) fn batch(&self) -> usize {
-        self.options.read_batch.max(1).min(self.batch)
+    pub(super) fn batch_size(&self) -> usize {
+        self.options.read_batch.max(1).min(self.batch_size)
     }
 
     pub(super) fn is_reading(&self) -> bool {
-        self.reading.is_some()
+        self.pending.is_some()
     }
 
     /// Whether a read failed, and is to be repeated later.
-    pub(super) fn is_waiting(&self) -> bool {
-        self.retry.is_some()
+    pub(super) fn is_backing_off(&self) -> bool {
+        self.retry_timer.is_some()
     }
 
     /// Whether there is more to read.
     pub(super) fn wait(&self) -> Wait {
-        if self.is_cut_off { Wait::Closed } else { self.shared.cursor.wait() }
+        if self.is_ledger_closed { Wait::Closed } else { self.state.cursor.wait() }
     }
 
-    fn courier(&mut self, turn: &Turn<Dispatch>, began: Option<Position>) -> Courier {
-        self.reading = Some(Reading { began, is_disowned: false });
+    fn begin_read(&mut self, turn: &Turn<Dispatcher>, began: Option<Position>) -> ReadCompletion {
+        self.pending = Some(PendingRead { start: began, is_stale: false });
         let pending =
-            if began.is_some() { &self.shared.counts.reading } else { &self.shared.counts.rereading };
+            if began.is_some() { &self.state.counters.reading } else { &self.state.counters.replaying };
         pending.set(1);
-        let (turn, shared) = (turn.clone(), Arc::clone(&self.shared));
-        Courier { turn, shared, is_next: began.is_some(), has_brought: false }
+        let (turn, shared) = (turn.clone(), Arc::clone(&self.state));
+        ReadCompletion { turn, state: shared, is_normal: began.is_some(), is_completed: false }
     }
 
     /// Begins to read on, whose result may be here when this returns; false if there is nothing that may be read yet.
-    pub(super) fn read(&mut self, turn: &Turn<Dispatch>, most: usize) -> bool {
-        let (began, max_position) = (self.shared.cursor.position(), *self.shared.max_position.lock());
+    pub(super) fn read(&mut self, turn: &Turn<Dispatcher>, most: usize) -> bool {
+        let (began, max_position) = (self.state.cursor.position(), *self.state.max_read_position.lock());
         if began > max_position {
             return false;
         }
-        let mut courier = self.courier(turn, Some(began));
+        let mut courier = self.begin_read(turn, Some(began));
         let bounds =
             ReadBounds { max_entries: most, max_bytes: self.options.max_read_bytes.max(1), max_position };
-        self.shared.cursor.read(bounds, std::mem::take(&mut self.buffer), move |result| {
-            courier.bring(Brought::Next(result));
+        self.state.cursor.read(bounds, std::mem::take(&mut self.buffer), move |result| {
+            courier.complete(ReadResult::Normal(result));
         });
         true
     }
 
     /// Begins to read these again, as above.
-    pub(super) fn read_again(&mut self, turn: &Turn<Dispatch>, positions: Vec<Position>) {
-        let mut courier = self.courier(turn, None);
-        self.shared.cursor.replay(positions, move |result| courier.bring(Brought::Again(result)));
+    pub(super) fn replay(&mut self, turn: &Turn<Dispatcher>, positions: Vec<Position>) {
+        let mut courier = self.begin_read(turn, None);
+        self.state.cursor.replay(positions, move |result| courier.complete(ReadResult::Replay(result)));
     }
 
     /// Takes what a read has brought.
-    pub(super) fn fetch(&mut self) -> Outcome {
-        let Some(brought) = step!("dispatch.fetch", self.shared.mailbox.lock().take()) else {
-            return Outcome::Nothing;
+    pub(super) fn take_result(&mut self) -> ReadOutcome {
+        let Some(brought) = step!("dispatch.fetch", self.state.read_result.lock().take()) else {
+            return ReadOutcome::Nothing;
         };
-        let Some(Reading { began, is_disowned }) = self.reading.take() else { return Outcome::Nothing };
-        self.shared.counts.reading.set(0);
-        self.shared.counts.rereading.set(0);
+        let Some(PendingRead { start: began, is_stale: is_disowned }) = self.pending.take() else {
+            return ReadOutcome::Nothing;
+        };
+        self.state.counters.reading.set(0);
+        self.state.counters.replaying.set(0);
         let brought = match brought {
-            Brought::Next(Ok(messages)) => Ok(Outcome::Messages(messages)),
-            Brought::Again(Ok(replayed)) => Ok(Outcome::Replayed(replayed)),
-            Brought::Next(Err(error)) | Brought::Again(Err(error)) => Err(error),
+            ReadResult::Normal(Ok(messages)) => Ok(ReadOutcome::Messages(messages)),
+            ReadResult::Replay(Ok(replayed)) => Ok(ReadOutcome::Replayed(replayed)),
+            ReadResult::Normal(Err(error)) | ReadResult::Replay(Err(error)) => Err(error),
         };
         match brought {
             Ok(outcome) => {
-                self.forget_retry();
-                self.backoff.ease();
-                self.batch = self.batch.saturating_mul(2);
+                self.cancel_retry();
+                self.backoff.halve();
+                self.batch_size = self.batch_size.saturating_mul(2);
                 if !is_disowned {
                     return outcome;
                 }
-                self.shared.counts.disowned_reads.add(1);
+                self.state.counters.stale_reads.add(1);
                 contained(|| drop(outcome));
                 // It may have gone on from where the cursor was set to.
-                self.shared.cursor.rewind();
-                Outcome::Nothing
+                self.state.cursor.rewind();
+                ReadOutcome::Nothing
             }
             Err(error) => {
-                self.shared.counts.failed_reads.add(1);
+                self.state.counters.failed_reads.add(1);
                 if let ReadError::Closed | ReadError::Fenced = error {
-                    self.is_cut_off = true;
-                    self.forget_retry();
+                    self.is_ledger_closed = true;
+                    self.cancel_retry();
                 } else if is_disowned {
                     // Whoever gets messages now has not seen a read fail.
-                    self.shared.cursor.rewind();
-                    return Outcome::Nothing;
+                    self.state.cursor.rewind();
+                    return ReadOutcome::Nothing;
                 } else {
                     if let Some(began) = began {
-                        self.shared.cursor.seek(began);
+                        self.state.cursor.seek(began);
                     }
-                    self.read_later();
+                    self.schedule_retry();
                 }
-                Outcome::Failed(error)
+                ReadOutcome::Failed(error)
             }
         }
     }
 
     /// Takes back the room of what was read.
-    pub(super) fn reuse(&mut self, buffer: Vec<Message>) {
+    pub(super) fn recycle(&mut self, buffer: Vec<Message>) {
         self.buffer = buffer;
     }
 
     /// What is on its way is nobody's.
-    pub(super) fn disown(&mut self) {
-        if let Some(reading) = &mut self.reading {
-            reading.is_disowned = true;
+    pub(super) fn mark_stale(&mut self) {
+        if let Some(reading) = &mut self.pending {
+            reading.is_stale = true;
         }
     }
 
     /// All that is not acknowledged comes again.
-    pub(super) fn go_back(&mut self) {
-        self.disown();
-        self.shared.counts.rewinds.add(1);
-        self.shared.cursor.rewind();
+    pub(super) fn rewind(&mut self) {
+        self.mark_stale();
+        self.state.counters.rewinds.add(1);
+        self.state.cursor.rewind();
     }
 
     /// Has a timer read again, unless one is set already.
-    fn read_later(&mut self) {
-        self.batch = 1;
-        if self.retry.is_none() {
+    fn schedule_retry(&mut self) {
+        self.batch_size = 1;
+        if self.retry_timer.is_none() {
             // The notifier forgets the turn as the subscription is closed: the timer keeps nothing alive.
-            let notifier = Arc::clone(&self.shared.notifier);
-            self.retry = later(&*self.shared.timers, self.backoff.next(), move || notifier.tell(RETRY));
+            let notifier = Arc::clone(&self.state.notifier);
+            self.retry_timer =
+                schedule(&*self.state.timers, self.backoff.next(), move || notifier.notify(RETRY));
         }
     }
 
     /// The timer has come.
-    pub(super) fn retries(&mut self) {
-        self.retry = None;
+    pub(super) fn on_retry_timer(&mut self) {
+        self.retry_timer = None;
     }
 
-    pub(super) fn forget_retry(&mut self) {
-        if let Some(timer) = self.retry.take() {
-            cancel(&*self.shared.timers, timer);
+    pub(super) fn cancel_retry(&mut self) {
+        if let Some(timer) = self.retry_timer.take() {
+            cancel(&*self.state.timers, timer);
         }
     }
 
     /// Nothing more comes here, though it may elsewhere: closes all consumers, if so.
-    pub(super) fn close_if_gone(&self) -> bool {
-        let why = match self.shared.cursor.ledger_state() {
+    pub(super) fn close_consumers_if_ledger_closed(&self) -> bool {
+        let why = match self.state.cursor.ledger_state() {
             LedgerState::Closed => Closed::Unloaded,
             LedgerState::Fenced => Closed::Fenced,
             LedgerState::FencedForDeletion => Closed::Deleted,
             _ => return false,
         };
-        let members = self.shared.members.lock().all.clone();
-        for member in members.iter().filter(|member| member.leave()) {
-            contained(|| member.consumer.closed(why));
+        let members = self.state.membership.lock().consumers.clone();
+        for member in members.iter().filter(|member| member.close()) {
+            contained(|| member.callbacks.closed(why));
         }
         true
     }
 
     /// Drops what nobody gets any more.
-    pub(super) fn let_go(&mut self) {
-        self.forget_retry();
-        let result = self.shared.mailbox.lock().take();
-        let mail = std::mem::take(&mut *self.shared.mail.lock());
+    pub(super) fn clear(&mut self) {
+        self.cancel_retry();
+        let result = self.state.read_result.lock().take();
+        let mail = std::mem::take(&mut *self.state.events.lock());
         let buffer = std::mem::take(&mut self.buffer);
         contained(|| drop((result, mail, buffer)));
     }

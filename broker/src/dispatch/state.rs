@@ -6,16 +6,16 @@ use folio_sync::time::Clock;
 use folio_sync::timers::Timers;
 use folio_sync::{Arc, Counter, Executor, Mutex};
 
-use super::load::Load;
-use super::members::{Member, Members};
+use super::load::UnackedLimiter;
+use super::members::{ConsumerState, Membership};
 use super::notifier::Notifier;
-use super::reads::Brought;
+use super::reads::ReadResult;
 use crate::consumer::Message;
 use crate::options::{Contents, SubscriptionOptions};
 
 /// What a subscription counts.
 #[derive(Debug, Default)]
-pub(crate) struct Counts {
+pub(crate) struct DispatchCounters {
     /// Entries that were given to consumers.
     pub(crate) delivered: Counter,
     /// Entries that are held for consumers without permits.
@@ -23,7 +23,7 @@ pub(crate) struct Counts {
     /// How often all that was not acknowledged came again.
     pub(crate) rewinds: Counter,
     /// Reads whose messages were nobody's any more as they came.
-    pub(crate) disowned_reads: Counter,
+    pub(crate) stale_reads: Counter,
     pub(crate) failed_reads: Counter,
     /// How often the executor did not take the dispatcher.
     pub(crate) refusals: Counter,
@@ -43,84 +43,92 @@ pub(crate) struct Counts {
     pub(crate) permits: Counter,
     /// Reads that are outstanding: of the next entries, and of some that were read before.
     pub(crate) reading: Counter,
-    pub(crate) rereading: Counter,
+    pub(crate) replaying: Counter,
 }
 
 /// So many entries that are done with are noted before the dispatcher is told, though nothing waits for them.
-const MOST_NOTED: usize = 10_000;
+const MAX_BUFFERED_ACKS: usize = 10_000;
 
 /// What consumers that share messages have said, and the dispatcher has not read.
 #[derive(Default)]
-pub(crate) struct Mail {
+pub(crate) struct ConsumerEvents {
     /// They gave permits, or are ready for more.
-    pub(crate) ready: Vec<Arc<Member>>,
+    pub(crate) ready: Vec<Arc<ConsumerState>>,
     /// Entries that are done with.
-    pub(crate) done: Vec<Position>,
+    pub(crate) acked: Vec<Position>,
     /// Entries of which so many messages are left.
-    pub(crate) less: Vec<(Position, u32)>,
+    pub(crate) partially_acked: Vec<(Position, u32)>,
     /// Who would have these come again, or all that it has.
-    pub(crate) back: Vec<(Arc<Member>, Option<Vec<Position>>)>,
+    pub(crate) redeliver: Vec<(Arc<ConsumerState>, Option<Vec<Position>>)>,
     /// The dispatcher waits for something to be done with.
-    pub(crate) is_awaited: bool,
+    pub(crate) wake_on_ack: bool,
 }
 
 /// What the dispatcher, the handles and the listener share.
-pub(crate) struct Shared {
+pub(crate) struct DispatchState {
     pub(crate) topic: String,
     pub(crate) cursor: ManagedCursor,
-    pub(super) contents: Contents,
+    pub(super) format: Contents,
     /// Nothing behind this is delivered.
-    pub(super) max_position: Arc<Mutex<Position>>,
+    pub(super) max_read_position: Arc<Mutex<Position>>,
     /// Locked for a look.
-    pub(crate) members: Mutex<Members>,
+    pub(crate) membership: Mutex<Membership>,
     pub(crate) executor: Arc<dyn Executor>,
     pub(super) timers: Arc<dyn Timers>,
     pub(super) clock: Arc<dyn Clock>,
-    pub(super) load: Option<Arc<Load>>,
+    pub(super) unacked_limiter: Option<Arc<UnackedLimiter>>,
     pub(super) notifier: Arc<Notifier>,
     /// Nothing is to be delivered any more.
     closed: AtomicBool,
     /// The result of the read that came back.
-    pub(super) mailbox: Mutex<Option<Brought>>,
+    pub(super) read_result: Mutex<Option<ReadResult>>,
     /// Locked to put something in, or to take all out.
-    pub(super) mail: Mutex<Mail>,
-    pub(crate) counts: Counts,
+    pub(super) events: Mutex<ConsumerEvents>,
+    pub(crate) counters: DispatchCounters,
 }
 
 /// What a dispatcher works with.
-pub(crate) struct Around {
+pub(crate) struct DispatchContext {
     pub(crate) topic: String,
-    pub(crate) contents: Contents,
-    pub(crate) max_position: Arc<Mutex<Position>>,
+    pub(crate) format: Contents,
+    pub(crate) max_read_position: Arc<Mutex<Position>>,
     pub(crate) executor: Arc<dyn Executor>,
     pub(crate) timers: Arc<dyn Timers>,
     pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) load: Option<Arc<Load>>,
+    pub(crate) unacked_limiter: Option<Arc<UnackedLimiter>>,
 }
 
-impl Shared {
+impl DispatchState {
     pub(crate) fn new(
-        around: Around,
+        around: DispatchContext,
         cursor: ManagedCursor,
         options: SubscriptionOptions,
         notifier: Arc<Notifier>,
     ) -> Self {
-        let Around { topic, contents, max_position, executor, timers, clock, load } = around;
-        Self {
+        let DispatchContext {
             topic,
-            cursor,
-            contents,
-            max_position,
-            members: Mutex::new(Members::new(options)),
+            format: contents,
+            max_read_position: max_position,
             executor,
             timers,
             clock,
-            load,
+            unacked_limiter: load,
+        } = around;
+        Self {
+            topic,
+            cursor,
+            format: contents,
+            max_read_position: max_position,
+            membership: Mutex::new(Membership::new(options)),
+            executor,
+            timers,
+            clock,
+            unacked_limiter: load,
             notifier,
             closed: AtomicBool::new(false),
-            mailbox: Mutex::default(),
-            mail: Mutex::default(),
-            counts: Counts::default(),
+            read_result: Mutex::default(),
+            events: Mutex::default(),
+            counters: DispatchCounters::default(),
         }
     }
 
@@ -138,57 +146,58 @@ impl Shared {
     /// How many permits a message uses: one for each that it has and that is not acknowledged.
     #[inline]
     pub(super) fn permits_for(&self, message: &Message) -> i64 {
-        if self.contents == Contents::Raw {
+        if self.format == Contents::Raw {
             return 1;
         }
         // What cannot be read is one message to whoever gets it.
         let entry = folio_wire::Entry::parse_trusted(&message.payload);
         match entry.map_or(1, |entry| entry.metadata.messages()) {
             1 => 1,
-            messages => self.left_of(message, messages).into(),
+            messages => self.unacked_messages(message, messages).into(),
         }
     }
 
     /// How many of an entry's messages are not acknowledged.
-    pub(super) fn left_of(&self, message: &Message, messages: u32) -> u32 {
+    pub(super) fn unacked_messages(&self, message: &Message, messages: u32) -> u32 {
         let left = self.cursor.left_of(message.position);
         left.map_or(messages, |left| left.iter().map(|word| word.count_ones()).sum::<u32>().min(messages))
     }
 
     /// A consumer that shares messages is ready for more.
-    pub(crate) fn note_ready(&self, member: &Arc<Member>) {
-        let mut mail = self.mail.lock();
+    pub(crate) fn push_ready(&self, member: &Arc<ConsumerState>) {
+        let mut mail = self.events.lock();
         // Who has left would be kept.
-        if !member.is_gone() {
+        if !member.is_closed() {
             mail.ready.push(Arc::clone(member));
         }
     }
 
     /// A consumer would have these come again, or all that it has.
-    pub(crate) fn note_back(&self, member: &Arc<Member>, positions: Option<Vec<Position>>) {
-        let mut mail = self.mail.lock();
-        if !member.is_gone() {
-            mail.back.push((Arc::clone(member), positions));
+    pub(crate) fn push_redelivery(&self, member: &Arc<ConsumerState>, positions: Option<Vec<Position>>) {
+        let mut mail = self.events.lock();
+        if !member.is_closed() {
+            mail.redeliver.push((Arc::clone(member), positions));
         }
     }
 
     /// Entries are done with, or there is less of them; whether the dispatcher is to be told.
-    pub(crate) fn note_done(
+    pub(crate) fn push_acks(
         &self,
-        member: &Member,
+        member: &ConsumerState,
         done: &[Position],
         less: Option<(Position, u32)>,
     ) -> bool {
-        let mut mail = self.mail.lock();
-        let before = mail.done.len() + mail.less.len();
-        if member.is_gone() {
+        let mut mail = self.events.lock();
+        let before = mail.acked.len() + mail.partially_acked.len();
+        if member.is_closed() {
             // They may be others' who are there. If the subscription has gone elsewhere meanwhile they need not be done with any more.
-            mail.done.extend(done.iter().filter(|position| self.cursor.is_deleted(**position)));
+            mail.acked.extend(done.iter().filter(|position| self.cursor.is_deleted(**position)));
         } else {
-            mail.done.extend_from_slice(done);
-            mail.less.extend(less);
+            mail.acked.extend_from_slice(done);
+            mail.partially_acked.extend(less);
         }
-        let is_much = before < MOST_NOTED && mail.done.len() + mail.less.len() >= MOST_NOTED;
-        std::mem::take(&mut mail.is_awaited) || is_much
+        let is_much =
+            before < MAX_BUFFERED_ACKS && mail.acked.len() + mail.partially_acked.len() >= MAX_BUFFERED_ACKS;
+        std::mem::take(&mut mail.wake_on_ack) || is_much
     }
 }

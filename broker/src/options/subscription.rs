@@ -33,7 +33,7 @@ pub enum Kind {
 
 impl Kind {
     /// Whether consumers of the one are consumers of the other.
-    pub(crate) fn is(&self, other: &Self) -> bool {
+    pub(crate) fn is_compatible_with(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::KeyShared(one), Self::KeyShared(other)) => {
                 (one.is_sticky, one.is_ordered) == (other.is_sticky, other.is_ordered)

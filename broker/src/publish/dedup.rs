@@ -19,11 +19,11 @@ use folio_sync::{Arc, Counter, Mutex};
 use crate::options::Deduplication;
 
 /// How many bytes of names and numbers fit into what is kept with the mark of a cursor.
-const MOST_BYTES: usize = MAX_PROPERTIES_BYTES;
+const MAX_SNAPSHOT_BYTES: usize = MAX_PROPERTIES_BYTES;
 /// After so many entries for each name the numbers are kept at the earliest, so that each entry pays for little.
-const ENTRIES_A_NAME: u64 = 16;
+const MIN_ENTRIES_PER_NAME: u64 = 16;
 /// What a name takes beside its own bytes.
-const BESIDE_NAME: usize = 26;
+const NAME_OVERHEAD_BYTES: usize = 26;
 
 /// What is known of the messages of one name. Each number is one above the highest that there is, and 0 if there is none.
 #[derive(Debug)]
@@ -34,7 +34,7 @@ pub(crate) struct Sequences {
 
 /// What a number says of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum DedupStatus {
     New,
     Duplicate,
     Unknown,
@@ -48,14 +48,14 @@ impl Sequences {
 
     /// Judges a message by the lowest of its numbers, `next` being one above the highest; one that is new is on its way from now on.
     #[inline]
-    pub(crate) fn judge(&self, sequence: u64, next: u64) -> Verdict {
+    pub(crate) fn check_and_advance(&self, sequence: u64, next: u64) -> DedupStatus {
         if sequence >= self.pushed.load(Ordering::Relaxed) {
             self.pushed.store(next, Ordering::Relaxed);
-            Verdict::New
+            DedupStatus::New
         } else if sequence < self.stored.load(Ordering::Relaxed) {
-            Verdict::Duplicate
+            DedupStatus::Duplicate
         } else {
-            Verdict::Unknown
+            DedupStatus::Unknown
         }
     }
 
@@ -64,18 +64,18 @@ impl Sequences {
         self.pushed.load(Ordering::Relaxed).checked_sub(1)
     }
 
-    fn note_stored(&self, next: u64) {
+    fn record_stored(&self, next: u64) {
         self.stored.store(next.max(self.stored.load(Ordering::Relaxed)), Ordering::Relaxed);
     }
 }
 
-struct Known {
+struct ProducerRecord {
     sequences: Arc<Sequences>,
     /// Since when nobody has published by this name, as far as was looked.
     idle_since: Option<Instant>,
 }
 
-impl Known {
+impl ProducerRecord {
     /// Whether a producer has this name.
     fn is_in_use(&self) -> bool {
         Arc::strong_count(&self.sequences) > 1
@@ -83,42 +83,43 @@ impl Known {
 }
 
 #[derive(Default)]
-struct Names {
-    known: BTreeMap<String, Known>,
+struct SequenceTable {
+    by_name: BTreeMap<String, ProducerRecord>,
     bytes: usize,
 }
 
-impl Names {
+impl SequenceTable {
     fn add(&mut self, name: &str, next: u64) -> Arc<Sequences> {
-        self.bytes += name.len() + BESIDE_NAME;
+        self.bytes += name.len() + NAME_OVERHEAD_BYTES;
         let sequences = Arc::new(Sequences::new(next));
-        self.known.insert(name.to_owned(), Known { sequences: Arc::clone(&sequences), idle_since: None });
+        self.by_name
+            .insert(name.to_owned(), ProducerRecord { sequences: Arc::clone(&sequences), idle_since: None });
         sequences
     }
 
     /// Forgets those that are not to stay.
-    fn forget(&mut self, mut stays: impl FnMut(&mut Known) -> bool) {
+    fn retain(&mut self, mut stays: impl FnMut(&mut ProducerRecord) -> bool) {
         let mut freed = 0;
-        self.known.retain(|name, known| {
+        self.by_name.retain(|name, known| {
             let stays = stays(known);
-            freed += if stays { 0 } else { name.len() + BESIDE_NAME };
+            freed += if stays { 0 } else { name.len() + NAME_OVERHEAD_BYTES };
             stays
         });
         self.bytes -= freed;
     }
 
     /// Notes an entry that is stored; false if it cannot be read.
-    fn see(&mut self, entry: &Entry) -> bool {
+    fn replay(&mut self, entry: &Entry) -> bool {
         let Ok(entry) = folio_wire::Entry::parse_trusted(&entry.payload) else { return false };
         let metadata = entry.metadata;
         let is_last_part =
             metadata.chunks.is_none_or(|parts| metadata.chunk_id.is_none_or(|part| part + 1 >= parts));
         if metadata.marker_type.is_none() && is_last_part {
             let name = metadata.producer_name;
-            let known = self.known.get(name).map(|known| Arc::clone(&known.sequences));
+            let known = self.by_name.get(name).map(|known| Arc::clone(&known.sequences));
             known
                 .unwrap_or_else(|| self.add(name, 0))
-                .note_stored(metadata.last_sequence_id().saturating_add(1));
+                .record_stored(metadata.last_sequence_id().saturating_add(1));
         }
         true
     }
@@ -129,11 +130,11 @@ pub(crate) struct Dedup {
     options: Deduplication,
     cursor: Arc<ManagedCursor>,
     /// Locked for a look, and while the numbers are kept.
-    names: Mutex<Names>,
+    table: Mutex<SequenceTable>,
     /// After so many entries the numbers are kept: more if there are many names, so that keeping them costs little for each entry.
-    every: AtomicU64,
+    snapshot_threshold: AtomicU64,
     /// Entries since; written where entries are told to be stored, which is one thread at a time.
-    since: AtomicU64,
+    entries_since_snapshot: AtomicU64,
     /// Entries that could not be read as the topic was opened.
     pub(crate) unreadable: u64,
     /// Times that the numbers were not kept.
@@ -147,7 +148,7 @@ impl Dedup {
         cursor: ManagedCursor,
         done: impl FnOnce(Result<Self, ScanError>) + Send + 'static,
     ) {
-        let mut names = Names::default();
+        let mut names = SequenceTable::default();
         for (name, next) in &*cursor.mark_properties() {
             names.add(name, next.parse().unwrap_or(0));
         }
@@ -155,22 +156,22 @@ impl Dedup {
         let (seen, cursor) = (Arc::clone(&found), Arc::new(cursor));
         let see = move |entry: &Entry| {
             let (names, unreadable) = &mut *seen.lock();
-            *unreadable += u64::from(!names.see(entry));
+            *unreadable += u64::from(!names.replay(entry));
             true
         };
         let kept = Arc::clone(&cursor);
         cursor.scan(ScanOptions::default(), see, move |scanned| {
             let (names, unreadable) = std::mem::take(&mut *found.lock());
             let dedup = Self {
-                every: AtomicU64::new(options.entries),
+                snapshot_threshold: AtomicU64::new(options.entries),
                 options,
                 cursor: kept,
-                names: Mutex::new(names),
-                since: AtomicU64::new(0),
+                table: Mutex::new(names),
+                entries_since_snapshot: AtomicU64::new(0),
                 unreadable,
                 failures: Counter::default(),
             };
-            dedup.forget_what_was_not_stored();
+            dedup.reset_to_stored();
             done(match scanned {
                 Ok(ScanOutcome::Completed) => Ok(dedup),
                 Ok(_) => Err(ScanError::new(None, None)),
@@ -181,39 +182,40 @@ impl Dedup {
 
     /// What is known of a name; none if there is no room for another one.
     pub(crate) fn sequences(&self, name: &str) -> Option<Arc<Sequences>> {
-        let mut names = self.names.lock();
-        if let Some(known) = names.known.get_mut(name) {
+        let mut names = self.table.lock();
+        if let Some(known) = names.by_name.get_mut(name) {
             known.idle_since = None;
             return Some(Arc::clone(&known.sequences));
         }
-        let has_room = |names: &Names| {
-            names.bytes + name.len() + BESIDE_NAME <= MOST_BYTES && names.known.len() < self.options.max_names
+        let has_room = |names: &SequenceTable| {
+            names.bytes + name.len() + NAME_OVERHEAD_BYTES <= MAX_SNAPSHOT_BYTES
+                && names.by_name.len() < self.options.max_names
         };
         if !has_room(&names) {
             // Nothing is known by these.
-            names.forget(|known| known.is_in_use() || known.sequences.last().is_some());
+            names.retain(|known| known.is_in_use() || known.sequences.last().is_some());
         }
         has_room(&names).then(|| names.add(name, 0))
     }
 
     /// An entry is stored, `next` being one above the highest of its numbers, or 0 if they do not count.
-    pub(crate) fn stored(&self, sequences: &Sequences, next: u64, position: Position) {
-        sequences.note_stored(next);
-        let since = self.since.load(Ordering::Relaxed) + 1;
-        self.since.store(since, Ordering::Relaxed);
-        if since >= self.every.load(Ordering::Relaxed) {
-            self.keep(position.next());
+    pub(crate) fn record_stored(&self, sequences: &Sequences, next: u64, position: Position) {
+        sequences.record_stored(next);
+        let since = self.entries_since_snapshot.load(Ordering::Relaxed) + 1;
+        self.entries_since_snapshot.store(since, Ordering::Relaxed);
+        if since >= self.snapshot_threshold.load(Ordering::Relaxed) {
+            self.snapshot(position.next());
         }
     }
 
     /// Keeps the numbers: all entries before this position have been noted.
-    pub(crate) fn keep(&self, before: Position) {
-        self.since.store(0, Ordering::Relaxed);
-        let names = self.names.lock();
-        let every = self.options.entries.max(ENTRIES_A_NAME * names.known.len() as u64);
-        self.every.store(every, Ordering::Relaxed);
-        let next = |known: &Known| known.sequences.stored.load(Ordering::Relaxed);
-        let stored = names.known.iter().filter(|(_, known)| next(known) > 0);
+    pub(crate) fn snapshot(&self, before: Position) {
+        self.entries_since_snapshot.store(0, Ordering::Relaxed);
+        let names = self.table.lock();
+        let every = self.options.entries.max(MIN_ENTRIES_PER_NAME * names.by_name.len() as u64);
+        self.snapshot_threshold.store(every, Ordering::Relaxed);
+        let next = |known: &ProducerRecord| known.sequences.stored.load(Ordering::Relaxed);
+        let stored = names.by_name.iter().filter(|(_, known)| next(known) > 0);
         let numbers: Properties =
             stored.map(|(name, known)| (name.clone(), next(known).to_string())).collect();
         drop(names);
@@ -223,17 +225,17 @@ impl Dedup {
     }
 
     /// Messages that were given to the ledger and are not stored are new when they come again; nothing is on its way.
-    pub(crate) fn forget_what_was_not_stored(&self) {
-        for known in self.names.lock().known.values() {
+    pub(crate) fn reset_to_stored(&self) {
+        for known in self.table.lock().by_name.values() {
             let stored = known.sequences.stored.load(Ordering::Relaxed);
             known.sequences.pushed.store(stored, Ordering::Relaxed);
         }
     }
 
     /// Forgets names by which nobody has published for long.
-    pub(crate) fn forget_idle(&self, now: Instant) {
+    pub(crate) fn remove_inactive(&self, now: Instant) {
         let most: Duration = self.options.inactivity;
-        self.names.lock().forget(|known| {
+        self.table.lock().retain(|known| {
             if known.is_in_use() {
                 known.idle_since = None;
                 return true;

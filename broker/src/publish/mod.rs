@@ -15,18 +15,18 @@ use folio_sync::atomic::{AtomicU8, Ordering};
 use folio_sync::unwind::contained;
 use folio_sync::{Arc, arc_dyn};
 
-use self::dedup::{Sequences, Verdict};
-use self::outcome::Nobody;
+use self::dedup::{DedupStatus, Sequences};
+use self::outcome::NoopListener;
 use crate::error::{Closed, ProducerError, PublishError};
-use crate::topic::Shared;
-use crate::util::gate::{Gate, Left};
+use crate::topic::TopicState;
+use crate::util::gate::{Gate, LeaveOutcome};
 
 pub(crate) use self::dedup::Dedup;
-pub(crate) use self::limits::{Budget, Pace};
+pub(crate) use self::limits::{PublishBufferLimiter, RateLimiter};
 pub use self::outcome::{Pressure, Published, Receipts};
-pub(crate) use self::roster::Roster;
-pub(crate) use self::seats::Seats;
-pub(crate) use self::told::Told;
+pub(crate) use self::roster::ProducerRegistry;
+pub(crate) use self::seats::ProducerTable;
+pub(crate) use self::told::PublishSink;
 pub use self::told::{OnItsWay, Stored};
 
 /// Who else may publish while a producer does.
@@ -89,32 +89,35 @@ impl Publish {
 ///
 /// What each message needs comes first.
 #[repr(C)]
-pub(crate) struct Core {
+pub(crate) struct ProducerState {
     gate: Gate,
-    seat: u32,
-    topic: Arc<Shared>,
-    receipts: Arc<dyn Receipts>,
+    index: u32,
+    publisher: Arc<TopicState>,
+    listener: Arc<dyn Receipts>,
     sequences: Option<Arc<Sequences>>,
     /// Why it is closed, once it is.
-    why: AtomicU8,
+    close_reason: AtomicU8,
     access: Access,
     epoch: u64,
     pub(crate) name: String,
 }
 
-impl Core {
+impl ProducerState {
     /// Closes it, under the lock of the roster; whether messages are on their way, or none if it was closed before.
     fn close(&self, why: Closed) -> Option<bool> {
         // Relaxed: published by the gate. The first reason stays, since only one closes at a time.
-        if self.why() == Closed::ByOwner {
-            self.why.store(why as u8, Ordering::Relaxed);
+        if self.close_reason() == Closed::ByOwner {
+            self.close_reason.store(why as u8, Ordering::Relaxed);
         }
         self.gate.close()
     }
 
-    fn why(&self) -> Closed {
+    fn close_reason(&self) -> Closed {
         // Relaxed: as above.
-        Closed::ALL.get(usize::from(self.why.load(Ordering::Relaxed))).copied().unwrap_or(Closed::ByOwner)
+        Closed::ALL
+            .get(usize::from(self.close_reason.load(Ordering::Relaxed)))
+            .copied()
+            .unwrap_or(Closed::ByOwner)
     }
 
     /// How many messages are on their way.
@@ -123,44 +126,44 @@ impl Core {
     }
 
     /// Tells of a message that does not go to the ledger.
-    fn tell(&self, sequence: u64, payload: Bytes, told: Result<Published, PublishError>) {
-        contained(|| self.receipts.published(sequence, told, self.topic.clock.coarse()));
+    fn complete_without_append(&self, sequence: u64, payload: Bytes, told: Result<Published, PublishError>) {
+        contained(|| self.listener.published(sequence, told, self.publisher.clock.coarse()));
         // Its destructor may be of a user's own making: the messages beside it are still to be counted and told.
         contained(|| drop(payload));
     }
 
-    fn tell_closed(&self, why: Closed) {
-        contained(|| self.receipts.closed(why));
+    fn notify_closed(&self, why: Closed) {
+        contained(|| self.listener.closed(why));
     }
 
     fn resume(&self) {
-        contained(|| self.receipts.resumed());
+        contained(|| self.listener.resumed());
     }
 
     /// So many messages are not on their way any more.
     #[inline]
-    fn left(self: &Arc<Self>, messages: u64) {
-        let left = self.gate.leave(messages, self.topic.options.max_pending_messages / 2);
+    fn finish(self: &Arc<Self>, messages: u64) {
+        let left = self.gate.leave(messages, self.publisher.options.max_pending_messages / 2);
         if left.resumes || left.drained {
-            self.follow(left);
+            self.resume_or_drain(left);
         }
     }
 
     #[cold]
-    fn follow(self: &Arc<Self>, left: Left) {
+    fn resume_or_drain(self: &Arc<Self>, left: LeaveOutcome) {
         if left.resumes {
             self.resume();
         }
         if left.drained {
-            Shared::drained(&self.topic, self);
+            TopicState::on_drained(&self.publisher, self);
         }
     }
 }
 
-impl Drop for Core {
+impl Drop for ProducerState {
     fn drop(&mut self) {
         // Their destructor may panic, and several producers may go at once, or as another panic passes: that would end the process.
-        let receipts = std::mem::replace(&mut self.receipts, arc_dyn!(Nobody => dyn Receipts));
+        let receipts = std::mem::replace(&mut self.listener, arc_dyn!(NoopListener => dyn Receipts));
         contained(|| drop(receipts));
     }
 }
@@ -171,7 +174,7 @@ impl Drop for Core {
 /// that nothing comes behind what is missing: whoever makes his producer again, and publishes again what was not told to be stored, has all of it in order.
 ///
 /// Dropping it closes it. What is on its way is stored.
-pub struct Producer(Arc<Core>);
+pub struct Producer(Arc<ProducerState>);
 
 impl Producer {
     /// Its name.
@@ -186,12 +189,12 @@ impl Producer {
 
     /// How often somebody has had the topic for himself; a producer that had it tells this when it [comes back](ProducerOptions::topic_epoch).
     pub fn topic_epoch(&self) -> u64 {
-        self.0.topic.topic_epoch()
+        self.0.publisher.topic_epoch()
     }
 
     /// Why the topic has closed it, if it has.
     pub(crate) fn closed(&self) -> Option<Closed> {
-        Some(self.0.why()).filter(|why| *why != Closed::ByOwner)
+        Some(self.0.close_reason()).filter(|why| *why != Closed::ByOwner)
     }
 
     /// How many of its messages are on their way.
@@ -202,17 +205,17 @@ impl Producer {
     /// Publishes a message. It is taken, whatever this says of the next one; what becomes of it is told.
     #[inline]
     pub fn publish(&mut self, message: Publish) -> Pressure {
-        let (producer, topic) = (&self.0, &self.0.topic);
+        let (producer, topic) = (&self.0, &self.0.publisher);
         let Some(pending) = producer.gate.enter(1) else {
-            producer.refuse(message);
+            producer.reject_closed(message);
             return Pressure::None;
         };
-        let mut load = Load::default();
+        let mut load = Admitted::default();
         match producer.admit(message, &mut load) {
             Some((payload, message)) => topic.ledger.append(payload, message),
-            None => producer.left(1),
+            None => producer.finish(1),
         }
-        producer.weigh(pending, &load)
+        producer.backpressure(pending, &load)
     }
 
     /// Publishes messages in their order, as [`publish`](Self::publish) does one by one; it is cheaper. None is left in `messages`, which keeps its room.
@@ -220,97 +223,105 @@ impl Producer {
     /// All of them are taken, whatever this says of the next one: whoever is to [wait](Pressure::Wait) has published too many at once if there were many. More than
     /// the ledger [queues](folio_ledger::LedgerOptions::max_queued) are not stored, which closes the topic's producers.
     pub fn publish_all(&mut self, messages: &mut Vec<Publish>) -> Pressure {
-        let (producer, topic) = (&self.0, &self.0.topic);
+        let (producer, topic) = (&self.0, &self.0.publisher);
         let Some(pending) = producer.gate.enter(messages.len() as u64) else {
-            messages.drain(..).for_each(|message| producer.refuse(message));
+            messages.drain(..).for_each(|message| producer.reject_closed(message));
             return Pressure::None;
         };
-        let (mut load, mut answered) = (Load::default(), 0);
+        let (mut load, mut answered) = (Admitted::default(), 0);
         topic.ledger.append_all(messages.drain(..).filter_map(|message| {
             let admitted = producer.admit(message, &mut load);
             answered += u64::from(admitted.is_none());
             admitted
         }));
         if answered > 0 {
-            producer.left(answered);
+            producer.finish(answered);
         }
-        producer.weigh(pending, &load)
+        producer.backpressure(pending, &load)
     }
 
     /// Closes it; `done` is called when all that was on its way has been told.
     pub fn close(self, done: impl FnOnce() + Send + 'static) {
-        Shared::close_producer(&self.0, Some(Box::new(done)));
+        TopicState::close_producer(&self.0, Some(Box::new(done)));
     }
 }
 
 /// What messages that were taken mean for the limits that producers share.
 #[derive(Default)]
-struct Load {
+struct Admitted {
     entries: u32,
     messages: u32,
     bytes: usize,
     /// There are too many bytes on their way.
-    is_too_much: bool,
+    is_buffer_full: bool,
 }
 
-impl Core {
+impl ProducerState {
     /// A message comes to a producer that is closed.
     #[cold]
-    fn refuse(&self, message: Publish) {
-        self.topic.counts.refused.add(1);
-        self.tell(message.sequence, message.payload, Err(PublishError::Closed(self.why())));
+    fn reject_closed(&self, message: Publish) {
+        self.publisher.counters.refused.add(1);
+        self.complete_without_append(
+            message.sequence,
+            message.payload,
+            Err(PublishError::Closed(self.close_reason())),
+        );
     }
 
     /// A message for the ledger; none if it was answered at once.
     #[inline]
-    fn admit(&self, message: Publish, load: &mut Load) -> Option<(Bytes, OnItsWay)> {
+    fn admit(&self, message: Publish, load: &mut Admitted) -> Option<(Bytes, OnItsWay)> {
         let Publish { payload, sequence, highest_sequence, messages, is_numbered } = message;
         let bytes = payload.len();
         let next = if is_numbered { highest_sequence.max(sequence).saturating_add(1) } else { 0 };
-        if let Some(told) = self.answer_at_once(sequence, next, &payload) {
-            self.tell(sequence, payload, told);
+        if let Some(told) = self.precheck(sequence, next, &payload) {
+            self.complete_without_append(sequence, payload, told);
             return None;
         }
         load.entries += 1;
         load.messages = load.messages.saturating_add(messages);
         load.bytes += bytes;
-        load.is_too_much |= self.topic.limits.budget.as_ref().is_some_and(|budget| budget.take(bytes));
+        load.is_buffer_full |=
+            self.publisher.limiters.buffer.as_ref().is_some_and(|budget| budget.acquire(bytes));
         // The limit on messages is below what fits.
         let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
-        Some((payload, OnItsWay { seat: self.seat, sequence, next, bytes, messages }))
+        Some((
+            payload,
+            OnItsWay { producer_index: self.index, sequence, next_sequence: next, bytes, messages },
+        ))
     }
 
     /// Whether the producer is to wait, with so many messages on their way, after these.
     #[inline]
-    fn weigh(self: &Arc<Self>, pending: u64, load: &Load) -> Pressure {
-        let topic = &self.topic;
-        let has_room = pending < topic.options.max_pending_messages && !load.is_too_much;
-        if load.entries == 0 || has_room && matches!(topic.limits.paces, [None, None]) {
+    fn backpressure(self: &Arc<Self>, pending: u64, load: &Admitted) -> Pressure {
+        let topic = &self.publisher;
+        let has_room = pending < topic.options.max_pending_messages && !load.is_buffer_full;
+        if load.entries == 0 || has_room && matches!(topic.limiters.rates, [None, None]) {
             return Pressure::None;
         }
-        self.hold(pending, load)
+        self.apply_limits(pending, load)
     }
 
-    fn hold(self: &Arc<Self>, pending: u64, load: &Load) -> Pressure {
-        let (limits, most) = (&self.topic.limits, self.topic.options.max_pending_messages);
+    fn apply_limits(self: &Arc<Self>, pending: u64, load: &Admitted) -> Pressure {
+        let (limits, most) = (&self.publisher.limiters, self.publisher.options.max_pending_messages);
         let mut pressure = Pressure::None;
-        if pending >= most && self.gate.hold(most / 2) {
+        if pending >= most && self.gate.pause(most / 2) {
             pressure = Pressure::Wait;
         }
-        if load.is_too_much
-            && let Some(budget) = &limits.budget
+        if load.is_buffer_full
+            && let Some(budget) = &limits.buffer
         {
-            budget.hold(self);
+            budget.pause(self);
             pressure = Pressure::Wait;
         }
-        let waits = limits.paces.iter().flatten();
-        let waits = waits.filter_map(|pace| Some((pace, pace.take(load.messages, load.bytes)?)));
+        let waits = limits.rates.iter().flatten();
+        let waits = waits.filter_map(|pace| Some((pace, pace.acquire(load.messages, load.bytes)?)));
         if let Some((pace, wait)) = waits.max_by_key(|(_, wait)| *wait) {
-            Pace::hold(pace, self, wait);
+            RateLimiter::pause(pace, self, wait);
             pressure = Pressure::Wait;
         }
         if pressure == Pressure::Wait {
-            self.topic.counts.held_producers.add(1);
+            self.publisher.counters.held_producers.add(1);
         }
         pressure
     }
@@ -318,7 +329,7 @@ impl Core {
     /// Whether a message is not to be delivered for longer than this.
     #[cold]
     fn is_delayed_beyond(&self, most: Duration, payload: &[u8]) -> bool {
-        let now = self.topic.clock.wall().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let now = self.publisher.clock.wall().duration_since(UNIX_EPOCH).unwrap_or_default();
         let entry = folio_wire::Entry::parse_trusted(payload).ok();
         let at = entry.and_then(|entry| entry.metadata.deliver_at_ms?.try_into().ok());
         at.is_some_and(|at| Duration::from_millis(at) > now.saturating_add(most))
@@ -326,36 +337,31 @@ impl Core {
 
     /// What can be said of a message without the ledger.
     #[inline]
-    fn answer_at_once(
-        &self,
-        sequence: u64,
-        next: u64,
-        payload: &[u8],
-    ) -> Option<Result<Published, PublishError>> {
-        let (topic, bytes, most) = (&self.topic, payload.len(), self.topic.max_message_bytes);
+    fn precheck(&self, sequence: u64, next: u64, payload: &[u8]) -> Option<Result<Published, PublishError>> {
+        let (topic, bytes, most) = (&self.publisher, payload.len(), self.publisher.max_message_bytes);
         if bytes > most {
-            topic.counts.refused.add(1);
+            topic.counters.refused.add(1);
             return Some(Err(PublishError::TooLarge { bytes, most }));
         }
         if let Some(most) = topic.options.max_delay
             && self.is_delayed_beyond(most, payload)
         {
-            topic.counts.refused.add(1);
+            topic.counters.refused.add(1);
             return Some(Err(PublishError::DelayedTooLong { most }));
         }
         let sequences = self.sequences.as_ref().filter(|_| next > 0)?;
         if next == u64::MAX {
-            topic.counts.refused.add(1);
+            topic.counters.refused.add(1);
             return Some(Err(PublishError::LastNumber));
         }
-        match sequences.judge(sequence, next) {
-            Verdict::New => None,
-            Verdict::Duplicate => {
-                topic.counts.duplicates.add(1);
+        match sequences.check_and_advance(sequence, next) {
+            DedupStatus::New => None,
+            DedupStatus::Duplicate => {
+                topic.counters.duplicates.add(1);
                 Some(Ok(Published::Duplicate))
             }
-            Verdict::Unknown => {
-                topic.counts.undecided.add(1);
+            DedupStatus::Unknown => {
+                topic.counters.undecided.add(1);
                 Some(Err(PublishError::Unknown))
             }
         }
@@ -364,7 +370,7 @@ impl Core {
 
 impl Drop for Producer {
     fn drop(&mut self) {
-        Shared::close_producer(&self.0, None);
+        TopicState::close_producer(&self.0, None);
     }
 }
 
@@ -378,18 +384,18 @@ impl fmt::Debug for Producer {
 }
 
 /// A producer that somebody asks for.
-pub(crate) struct Wanted {
+pub(crate) struct ProducerRequest {
     pub(crate) options: ProducerOptions,
-    pub(crate) receipts: Arc<dyn Receipts>,
+    pub(crate) listener: Arc<dyn Receipts>,
     pub(crate) done: folio_ledger::Done<Producer, ProducerError>,
 }
 
-impl Wanted {
+impl ProducerRequest {
     pub(crate) fn new(
         options: ProducerOptions,
         receipts: impl Receipts,
         done: folio_ledger::Done<Producer, ProducerError>,
     ) -> Self {
-        Self { options, receipts: arc_dyn!(receipts => dyn Receipts), done }
+        Self { options, listener: arc_dyn!(receipts => dyn Receipts), done }
     }
 }

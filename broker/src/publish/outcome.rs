@@ -80,8 +80,8 @@ impl<R: Receipts + ?Sized> Receipts for Arc<R> {
 }
 
 /// Hears nothing: in the place of receipts that go.
-pub(super) struct Nobody;
+pub(super) struct NoopListener;
 
-impl Receipts for Nobody {
+impl Receipts for NoopListener {
     fn published(&self, _: u64, _: Result<Published, PublishError>, _: Instant) {}
 }

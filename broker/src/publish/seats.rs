@@ -5,69 +5,69 @@
 use folio_sync::unwind::contained;
 use folio_sync::{Arc, Mutex};
 
-use super::Core;
+use super::ProducerState;
 
 /// How many seats are copied when one of them changes.
-const ROW: usize = 32;
+const PAGE_LEN: usize = 32;
 
-type Row = Arc<Vec<Option<Arc<Core>>>>;
+type Page = Arc<Vec<Option<Arc<ProducerState>>>>;
 
 /// Who sits at some moment.
 #[derive(Clone, Default)]
-pub(super) struct Look(Option<Arc<Vec<Row>>>);
+pub(super) struct TableSnapshot(Option<Arc<Vec<Page>>>);
 
-impl Look {
-    fn rows(&self) -> &[Row] {
+impl TableSnapshot {
+    fn pages(&self) -> &[Page] {
         self.0.as_ref().map_or(&[], |rows| rows)
     }
 
     #[inline]
-    pub(super) fn producer(&self, seat: u32) -> Option<&Arc<Core>> {
+    pub(super) fn producer(&self, seat: u32) -> Option<&Arc<ProducerState>> {
         let seat = seat as usize;
-        self.rows().get(seat / ROW)?.get(seat % ROW)?.as_ref()
+        self.pages().get(seat / PAGE_LEN)?.get(seat % PAGE_LEN)?.as_ref()
     }
 }
 
 /// The seats of a topic's producers. The lock is held for a look, or to change a row.
 #[derive(Clone, Default)]
-pub(crate) struct Seats(Arc<Mutex<Look>>);
+pub(crate) struct ProducerTable(Arc<Mutex<TableSnapshot>>);
 
-impl Seats {
-    pub(super) fn look(&self) -> Look {
+impl ProducerTable {
+    pub(super) fn snapshot(&self) -> TableSnapshot {
         self.0.lock().clone()
     }
 
     /// The first seat that is nobody's, for a producer that sits down next: one at a time.
-    pub(super) fn find(&self) -> u32 {
-        let look = self.look();
+    pub(super) fn free_index(&self) -> u32 {
+        let look = self.snapshot();
         (0..=u32::MAX).find(|seat| look.producer(*seat).is_none()).unwrap_or(u32::MAX)
     }
 
-    pub(super) fn sit(&self, producer: &Arc<Core>) {
-        self.change(producer.seat, Some(Arc::clone(producer)));
+    pub(super) fn insert(&self, producer: &Arc<ProducerState>) {
+        self.set(producer.index, Some(Arc::clone(producer)));
     }
 
     /// Not under a lock: the producer may go with that.
-    pub(super) fn stand_up(&self, producer: &Core) {
-        self.change(producer.seat, None);
+    pub(super) fn remove(&self, producer: &ProducerState) {
+        self.set(producer.index, None);
     }
 
-    fn change(&self, seat: u32, producer: Option<Arc<Core>>) {
+    fn set(&self, seat: u32, producer: Option<Arc<ProducerState>>) {
         let at = seat as usize;
         let mut now = self.0.lock();
-        let mut rows = now.rows().to_vec();
-        if rows.len() <= at / ROW {
-            rows.resize_with(at / ROW + 1, Row::default);
+        let mut rows = now.pages().to_vec();
+        if rows.len() <= at / PAGE_LEN {
+            rows.resize_with(at / PAGE_LEN + 1, Page::default);
         }
-        let mut row = (*rows[at / ROW]).clone();
-        if row.len() <= at % ROW {
-            row.resize_with(at % ROW + 1, || None);
+        let mut row = (*rows[at / PAGE_LEN]).clone();
+        if row.len() <= at % PAGE_LEN {
+            row.resize_with(at % PAGE_LEN + 1, || None);
         }
-        row[at % ROW] = producer;
-        rows[at / ROW] = Arc::new(row);
+        row[at % PAGE_LEN] = producer;
+        rows[at / PAGE_LEN] = Arc::new(row);
         // Nothing is kept where nobody sits.
         let is_used = rows.iter().any(|row| row.iter().any(Option::is_some));
-        let before = std::mem::replace(&mut *now, Look(is_used.then(|| Arc::new(rows))));
+        let before = std::mem::replace(&mut *now, TableSnapshot(is_used.then(|| Arc::new(rows))));
         drop(now);
         contained(|| drop(before));
     }

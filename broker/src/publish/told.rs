@@ -6,17 +6,17 @@ use folio_ledger::{AppendError, AppendSink, Appended, Position};
 use folio_sync::Arc;
 use folio_sync::time::Instant;
 
-use super::seats::Seats;
-use super::{Core, Published};
-use crate::topic::Shared;
+use super::seats::ProducerTable;
+use super::{ProducerState, Published};
+use crate::topic::TopicState;
 
 /// A message on its way to storage: the token of a topic's ledger, which only the topic makes.
 pub struct OnItsWay {
     /// Its producer's seat.
-    pub(super) seat: u32,
+    pub(super) producer_index: u32,
     pub(super) sequence: u64,
     /// One above the highest of its numbers; 0 if they do not count.
-    pub(super) next: u64,
+    pub(super) next_sequence: u64,
     pub(super) bytes: u32,
     pub(super) messages: u32,
 }
@@ -28,38 +28,38 @@ impl fmt::Debug for OnItsWay {
 }
 
 /// Hears of stored messages, for the topic.
-pub(crate) struct Told(pub(crate) Seats);
+pub(crate) struct PublishSink(pub(crate) ProducerTable);
 
-impl AppendSink<OnItsWay> for Told {
+impl AppendSink<OnItsWay> for PublishSink {
     fn appended(&self, message: OnItsWay, result: Result<Position, AppendError>, at: Instant) {
-        let seats = self.0.look();
+        let seats = self.0.snapshot();
         // It sits as long as this is on its way.
-        let Some(producer) = seats.producer(message.seat) else { return };
-        let mut leaving = Leaving::of(producer);
+        let Some(producer) = seats.producer(message.producer_index) else { return };
+        let mut leaving = CompletionGuard::new(producer);
         let told = match result {
             Ok(position) => {
-                leaving.stored(&message, position);
+                leaving.record_stored(&message, position);
                 Ok(Published::At(position))
             }
             Err(error) => {
-                leaving.leaves(&message);
+                leaving.record_completed(&message);
                 // No message comes behind this one, whoever's it is, before its producer knows.
-                Err(Shared::not_stored(&producer.topic, error))
+                Err(TopicState::on_append_failed(&producer.publisher, error))
             }
         };
-        producer.receipts.published(message.sequence, told, at);
+        producer.listener.published(message.sequence, told, at);
     }
 
     fn all_appended(&self, messages: &mut Appended<'_, OnItsWay>, at: Instant) {
-        let seats = self.0.look();
+        let seats = self.0.snapshot();
         while let Some(first) = messages.peek() {
             // As above.
-            let Some(producer) = seats.producer(first.seat) else {
+            let Some(producer) = seats.producer(first.producer_index) else {
                 messages.next();
                 continue;
             };
-            let mut stored = Stored { messages, leaving: Leaving::of(producer) };
-            producer.receipts.all_published(&mut stored, at);
+            let mut stored = Stored { messages, guard: CompletionGuard::new(producer) };
+            producer.listener.all_published(&mut stored, at);
             // What was not looked at counts as told.
             stored.for_each(drop);
         }
@@ -69,7 +69,7 @@ impl AppendSink<OnItsWay> for Told {
 /// Messages of one producer that were stored together, in their order: the number of each, and its position.
 pub struct Stored<'a, 'm> {
     messages: &'a mut Appended<'m, OnItsWay>,
-    leaving: Leaving<'a>,
+    guard: CompletionGuard<'a>,
 }
 
 impl Iterator for Stored<'_, '_> {
@@ -77,55 +77,55 @@ impl Iterator for Stored<'_, '_> {
 
     #[inline]
     fn next(&mut self) -> Option<(u64, Position)> {
-        self.messages.peek().filter(|next| next.seat == self.leaving.producer.seat)?;
+        self.messages.peek().filter(|next| next.producer_index == self.guard.producer.index)?;
         let (message, position) = self.messages.next()?;
-        self.leaving.stored(&message, position);
+        self.guard.record_stored(&message, position);
         Some((message.sequence, position))
     }
 }
 
 impl fmt::Debug for Stored<'_, '_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Stored").field("producer", &self.leaving.producer.name).finish_non_exhaustive()
+        f.debug_struct("Stored").field("producer", &self.guard.producer.name).finish_non_exhaustive()
     }
 }
 
 /// Messages of one producer that are taken off their way together when all of them have been told, whether that panics or not.
-struct Leaving<'a> {
-    producer: &'a Arc<Core>,
+struct CompletionGuard<'a> {
+    producer: &'a Arc<ProducerState>,
     messages: u64,
     bytes: usize,
 }
 
-impl<'a> Leaving<'a> {
-    fn of(producer: &'a Arc<Core>) -> Self {
+impl<'a> CompletionGuard<'a> {
+    fn new(producer: &'a Arc<ProducerState>) -> Self {
         Self { producer, messages: 0, bytes: 0 }
     }
 
     #[inline]
-    fn stored(&mut self, message: &OnItsWay, position: Position) {
-        let topic = &self.producer.topic;
+    fn record_stored(&mut self, message: &OnItsWay, position: Position) {
+        let topic = &self.producer.publisher;
         if let (Some(dedup), Some(sequences)) = (&topic.dedup, &self.producer.sequences) {
-            dedup.stored(sequences, message.next, position);
+            dedup.record_stored(sequences, message.next_sequence, position);
         }
         if message.messages != 1 {
-            topic.counts.messages_beside_entries.add(u64::from(message.messages).wrapping_sub(1));
+            topic.counters.extra_batch_messages.add(u64::from(message.messages).wrapping_sub(1));
         }
-        self.leaves(message);
+        self.record_completed(message);
     }
 
     #[inline]
-    fn leaves(&mut self, message: &OnItsWay) {
+    fn record_completed(&mut self, message: &OnItsWay) {
         self.messages += 1;
         self.bytes += message.bytes as usize;
     }
 }
 
-impl Drop for Leaving<'_> {
+impl Drop for CompletionGuard<'_> {
     fn drop(&mut self) {
-        if let Some(budget) = &self.producer.topic.limits.budget {
-            budget.give_back(self.bytes);
+        if let Some(budget) = &self.producer.publisher.limiters.buffer {
+            budget.release(self.bytes);
         }
-        self.producer.left(self.messages);
+        self.producer.finish(self.messages);
     }
 }

@@ -7,13 +7,13 @@ use folio_sync::atomic::Ordering;
 use folio_sync::{Arc, step};
 
 use super::Subscription;
-use crate::dispatch::{ACKED, Acking, BACK, FLOW, Member, Shared};
+use crate::dispatch::{ACKED, AckGuard, ConsumerState, DispatchState, FLOW, REDELIVER};
 use crate::error::AckError;
 
 /// A consumer that has joined a subscription; dropped, it leaves. Nothing is delivered to it then but what is at this moment.
 pub struct ConsumerHandle {
     pub(super) subscription: Subscription,
-    pub(super) member: Arc<Member>,
+    pub(super) consumer: Arc<ConsumerState>,
 }
 
 impl ConsumerHandle {
@@ -21,8 +21,8 @@ impl ConsumerHandle {
     pub fn flow(&self, permits: u32) {
         if permits > 0 {
             // If there were some before, the dispatcher is to look at this one already.
-            if self.member.grant(permits.into()) && self.member.is_sharing {
-                self.shared().note_ready(&self.member);
+            if self.consumer.grant(permits.into()) && self.consumer.is_shared {
+                self.state().push_ready(&self.consumer);
             }
             self.subscription.0.demand(FLOW);
         }
@@ -30,9 +30,9 @@ impl ConsumerHandle {
 
     /// What was delivered and [not handed on](crate::Handed::Later) is written; called once for each such time.
     pub fn written(&self) {
-        self.member.note_written();
-        if self.member.is_sharing {
-            self.shared().note_ready(&self.member);
+        self.consumer.complete_write();
+        if self.consumer.is_shared {
+            self.state().push_ready(&self.consumer);
         }
         self.subscription.0.demand(FLOW);
     }
@@ -42,10 +42,10 @@ impl ConsumerHandle {
     /// # Errors
     /// [`AckError`]: none of them is, then.
     pub fn acknowledge(&self, positions: impl AsRef<[Position]>) -> Result<u64, AckError> {
-        let _acking = self.begin()?;
+        let _acking = self.begin_ack()?;
         let positions = positions.as_ref();
         let count = self.cursor().delete(positions).map_err(AckError::Cursor)?;
-        self.note_done(positions, None);
+        self.report_acks(positions, None);
         Ok(count)
     }
 
@@ -64,8 +64,8 @@ impl ConsumerHandle {
     /// # Errors
     /// [`AckError`]: none of them is, then.
     pub fn acknowledge_before(&self, position: Position) -> Result<u64, AckError> {
-        let _acking = self.begin()?;
-        if self.member.is_sharing {
+        let _acking = self.begin_ack()?;
+        if self.consumer.is_shared {
             return Err(AckError::Shared);
         }
         self.cursor().mark_delete(position).map_err(AckError::Cursor)
@@ -76,21 +76,21 @@ impl ConsumerHandle {
     /// # Errors
     /// [`AckError`]: none of them is, then.
     pub fn acknowledge_part(&self, position: Position, left: &[u64]) -> Result<bool, AckError> {
-        let _acking = self.begin()?;
+        let _acking = self.begin_ack()?;
         let is_done = self.cursor().delete_part(position, left).map_err(AckError::Cursor)?;
         if is_done {
-            self.note_done(&[position], None);
-        } else if self.member.is_sharing
+            self.report_acks(&[position], None);
+        } else if self.consumer.is_shared
             && let Some(left) = self.left_of(position)
         {
-            self.note_done(&[], Some((position, left.iter().map(|word| word.count_ones()).sum())));
+            self.report_acks(&[], Some((position, left.iter().map(|word| word.count_ones()).sum())));
         }
         Ok(is_done)
     }
 
     /// Once it is done with, and not before: others may wait for that.
-    fn note_done(&self, done: &[Position], less: Option<(Position, u32)>) {
-        if self.member.is_sharing && self.shared().note_done(&self.member, done, less) {
+    fn report_acks(&self, done: &[Position], less: Option<(Position, u32)>) {
+        if self.consumer.is_shared && self.state().push_acks(&self.consumer, done, less) {
             self.subscription.0.demand(ACKED);
         }
     }
@@ -105,28 +105,28 @@ impl ConsumerHandle {
     /// Messages that are on their way have an older [epoch](crate::Batch::epoch) than what comes from now on, if this is a greater one than before; with a smaller one nothing is done.
     pub fn redeliver(&self, epoch: u64) {
         // Relaxed: a number; the demand comes after it.
-        if self.member.epoch.fetch_max(epoch, Ordering::Relaxed) <= epoch {
-            self.give_back(None);
+        if self.consumer.epoch.fetch_max(epoch, Ordering::Relaxed) <= epoch {
+            self.request_redelivery(None);
         }
     }
 
     /// Has these messages come again, of those that it has and has not acknowledged, perhaps to others; each then says [how often](crate::Batch::redeliveries) that was so. Where one consumer gets all messages in order, all come again.
     pub fn redeliver_only(&self, positions: impl Into<Vec<Position>>) {
-        self.give_back(Some(positions.into()));
+        self.request_redelivery(Some(positions.into()));
     }
 
-    fn give_back(&self, positions: Option<Vec<Position>>) {
-        if self.member.is_sharing {
-            self.shared().note_back(&self.member, positions);
-        } else if !self.member.is_active() {
+    fn request_redelivery(&self, positions: Option<Vec<Position>>) {
+        if self.consumer.is_shared {
+            self.state().push_redelivery(&self.consumer, positions);
+        } else if !self.consumer.is_active() {
             return;
         }
-        self.subscription.0.demand(BACK);
+        self.subscription.0.demand(REDELIVER);
     }
 
     /// Leaves if nobody else consumes; false if others do, and it stays. After that its subscription can be [deleted](crate::Topic::unsubscribe).
     pub fn close_if_alone(&self) -> bool {
-        let is_alone = self.shared().members.lock().is_alone(&self.member);
+        let is_alone = self.state().membership.lock().is_alone(&self.consumer);
         if is_alone {
             self.close();
         }
@@ -134,13 +134,13 @@ impl ConsumerHandle {
     }
 
     /// Whether others get messages, too, so that a single one can come again.
-    pub(crate) fn is_sharing(&self) -> bool {
-        self.member.is_sharing
+    pub(crate) fn is_shared(&self) -> bool {
+        self.consumer.is_shared
     }
 
     /// Leaves, as it does when it is dropped.
     pub fn close(&self) {
-        self.subscription.0.remove(&self.member, None);
+        self.subscription.0.remove_consumer(&self.consumer, None);
     }
 
     /// Its subscription.
@@ -149,18 +149,18 @@ impl ConsumerHandle {
     }
 
     /// Begins to acknowledge: a subscription that goes to another place waits for it.
-    fn begin(&self) -> Result<Acking<'_>, AckError> {
-        let acking = self.member.acks.begin().ok_or(AckError::Closed)?;
-        let is_gone = step!("dispatch.acknowledge", self.member.is_gone());
+    fn begin_ack(&self) -> Result<AckGuard<'_>, AckError> {
+        let acking = self.consumer.ack_gate.begin().ok_or(AckError::Closed)?;
+        let is_gone = step!("dispatch.acknowledge", self.consumer.is_closed());
         if is_gone { Err(AckError::Closed) } else { Ok(acking) }
     }
 
-    fn shared(&self) -> &Shared {
-        &self.subscription.0.shared
+    fn state(&self) -> &DispatchState {
+        &self.subscription.0.state
     }
 
     fn cursor(&self) -> &ManagedCursor {
-        &self.shared().cursor
+        &self.state().cursor
     }
 }
 
@@ -172,6 +172,6 @@ impl Drop for ConsumerHandle {
 
 impl fmt::Debug for ConsumerHandle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ConsumerHandle").field("name", &self.member.options.name).finish_non_exhaustive()
+        f.debug_struct("ConsumerHandle").field("name", &self.consumer.options.name).finish_non_exhaustive()
     }
 }

@@ -6,16 +6,16 @@ use folio_ledger::{Entry, Position, ScanOptions};
 use folio_sync::{Arc, Counter, Mutex};
 
 use super::Subscription;
-use crate::dispatch::{Counts, MORE, SKIPPED};
+use crate::dispatch::{DispatchCounters, ENTRIES, SKIPPED};
 
 /// How many bytes of payload there are from a position on: exactly, from where one of its ledgers begins.
 pub(crate) type BytesFrom = dyn Fn(Position) -> u64 + Send + Sync;
 
 /// How long one look reads at most, so that it ends before the next; that one goes on.
-const TIME: Duration = Duration::from_secs(30);
+const SCAN_TIMEOUT: Duration = Duration::from_secs(30);
 
-fn a_while() -> ScanOptions {
-    ScanOptions { time: Some(TIME), ..ScanOptions::default() }
+fn bounded_scan() -> ScanOptions {
+    ScanOptions { time: Some(SCAN_TIMEOUT), ..ScanOptions::default() }
 }
 
 /// Where the next ledger begins.
@@ -25,12 +25,17 @@ const fn next_ledger(position: Position) -> Position {
 
 impl Subscription {
     /// Lets go of all before this position, unless the subscription has gone back since its mark was here.
-    fn let_go(&self, mark: Position, before: Position, count: impl Fn(&Counts) -> &Counter) {
-        let shared = &self.0.shared;
+    fn discard_before(
+        &self,
+        mark: Position,
+        before: Position,
+        count: impl Fn(&DispatchCounters) -> &Counter,
+    ) {
+        let shared = &self.0.state;
         if shared.cursor.mark_deleted() >= mark {
             // What cannot be done now is with the next look.
-            count(&shared.counts).add(shared.cursor.mark_delete(before).unwrap_or(0));
-            self.0.demand(MORE | SKIPPED);
+            count(&shared.counters).add(shared.cursor.mark_delete(before).unwrap_or(0));
+            self.0.demand(ENTRIES | SKIPPED);
         }
     }
 
@@ -38,7 +43,7 @@ impl Subscription {
     ///
     /// Those that cannot be read have no time: they go with one behind them that is too old.
     pub(crate) fn expire(&self, before_ms: u64) {
-        let mark = self.0.shared.cursor.mark_deleted();
+        let mark = self.0.state.cursor.mark_deleted();
         let end = Arc::new(Mutex::new(None));
         let (seen, subscription) = (Arc::clone(&end), self.clone());
         let is_old = move |entry: &Entry| {
@@ -49,21 +54,21 @@ impl Subscription {
             }
             is_old.unwrap_or(true)
         };
-        self.0.shared.cursor.scan(a_while(), is_old, move |_| {
+        self.0.state.cursor.scan(bounded_scan(), is_old, move |_| {
             // What was seen before a failure is too old, too.
             let end = end.lock().take();
             if let Some(end) = end {
-                subscription.let_go(mark, end, |counts| &counts.expired);
+                subscription.discard_before(mark, end, |counts| &counts.expired);
             }
         });
     }
 
     /// Lets go of the oldest messages, no more than it takes until the others have at most so many bytes.
     pub(crate) fn drop_oldest(&self, most: u64, bytes_from: Arc<BytesFrom>) {
-        let cursor = &self.0.shared.cursor;
+        let cursor = &self.0.state.cursor;
         let mut mark = cursor.mark_deleted();
         while bytes_from(next_ledger(mark)) > most {
-            self.let_go(mark, next_ledger(mark), |counts| &counts.dropped);
+            self.discard_before(mark, next_ledger(mark), |counts| &counts.dropped);
             let next = cursor.mark_deleted();
             if next <= mark {
                 return;
@@ -80,7 +85,7 @@ impl Subscription {
             }
             is_here
         };
-        cursor.scan(a_while(), see, move |scanned| {
+        cursor.scan(bounded_scan(), see, move |scanned| {
             let sizes = std::mem::take(&mut *sizes.lock());
             let behind = bytes_from(next_ledger(mark));
             let mut bytes = sizes.iter().fold(behind, |sum, (_, bytes)| sum.saturating_add(*bytes));
@@ -90,7 +95,7 @@ impl Subscription {
                 is_one
             });
             if let (Some((last, _)), Ok(_)) = (too_many.last(), scanned) {
-                subscription.let_go(mark, last.next(), |counts| &counts.dropped);
+                subscription.discard_before(mark, last.next(), |counts| &counts.dropped);
             }
         });
     }

@@ -13,7 +13,8 @@ use folio_turn::Turn;
 
 use crate::consumer::Consumer;
 use crate::dispatch::{
-    Around, Behind, CLOSE, Dispatch, MEMBERS, MORE, Member, Notifier, SKIPPED, Shared, State, demand,
+    CLOSE, ConsumerState, DeferredSeek, DispatchContext, DispatchState, Dispatcher, ENTRIES, MEMBERSHIP,
+    Notifier, SKIPPED, SubscriptionPhase, demand,
 };
 use crate::error::{Closed, SubscribeError};
 use crate::options::{ConsumerOptions, SubscriptionOptions};
@@ -23,8 +24,8 @@ pub(crate) use self::letting_go::BytesFrom;
 pub use self::statistics::{ConsumerStatistics, SubscriptionStatistics};
 
 pub(crate) struct Inner {
-    pub(crate) shared: Arc<Shared>,
-    turn: Turn<Dispatch>,
+    pub(crate) state: Arc<DispatchState>,
+    turn: Turn<Dispatcher>,
     notifier: Arc<Notifier>,
 }
 
@@ -39,21 +40,22 @@ pub struct Subscription(pub(crate) Arc<Inner>, Option<Arc<SubscriptionOptions>>)
 
 impl Subscription {
     /// Over a cursor that tells this notifier.
-    pub(crate) fn over(
-        around: Around,
+    pub(crate) fn new(
+        around: DispatchContext,
         options: SubscriptionOptions,
         notifier: Arc<Notifier>,
         cursor: ManagedCursor,
     ) -> Self {
         let executor = Arc::clone(&around.executor);
-        let shared = Arc::new(Shared::new(around, cursor, options, Arc::clone(&notifier)));
-        let turn = Turn::builder(Dispatch::new(Arc::clone(&shared), options)).yield_to(Arc::clone(&executor));
-        notifier.tells(turn.clone(), executor);
-        Self(Arc::new(Inner { shared, turn, notifier }), None)
+        let shared = Arc::new(DispatchState::new(around, cursor, options, Arc::clone(&notifier)));
+        let turn =
+            Turn::builder(Dispatcher::new(Arc::clone(&shared), options)).yield_to(Arc::clone(&executor));
+        notifier.attach(turn.clone(), executor);
+        Self(Arc::new(Inner { state: shared, turn, notifier }), None)
     }
 
     /// One that is still there, for who asks for nothing of it.
-    pub(crate) const fn again(inner: Arc<Inner>) -> Self {
+    pub(crate) const fn from_inner(inner: Arc<Inner>) -> Self {
         Self(inner, None)
     }
 
@@ -69,39 +71,44 @@ impl Subscription {
         consumer: impl Consumer,
     ) -> Result<ConsumerHandle, SubscribeError> {
         let consumer = arc_dyn!(consumer => dyn Consumer);
-        let shared = &self.0.shared;
+        let shared = &self.0.state;
         let others = {
-            let mut members = shared.members.lock();
-            members.be_of(self.1.as_deref())?;
-            let has_place = members.all.len() < members.most() && members.may_have(&options.hashes);
-            if has_place { Vec::new() } else { members.all.clone() }
+            let mut members = shared.membership.lock();
+            members.adopt_options(self.1.as_deref())?;
+            let has_place =
+                members.consumers.len() < members.max_consumers() && members.accepts_hashes(&options.hashes);
+            if has_place { Vec::new() } else { members.consumers.clone() }
         };
         for other in others {
             let mut is_alive = true;
-            contained(|| is_alive = other.consumer.is_alive());
+            contained(|| is_alive = other.callbacks.is_alive());
             if !is_alive {
-                self.0.remove(&other, Some(Closed::Replaced));
+                self.0.remove_consumer(&other, Some(Closed::Replaced));
             }
         }
-        let mut members = shared.members.lock();
-        members.be_of(self.1.as_deref())?;
-        match members.state {
-            State::Open if members.all.len() >= members.most() => return Err(SubscribeError::Busy),
-            State::Open if !members.may_have(&options.hashes) => return Err(SubscribeError::Hashes),
-            State::Open => {}
-            State::Moving => return Err(SubscribeError::Moving),
-            State::Ended(why) => return Err(SubscribeError::Closed(why)),
+        let mut members = shared.membership.lock();
+        members.adopt_options(self.1.as_deref())?;
+        match members.phase {
+            SubscriptionPhase::Open if members.consumers.len() >= members.max_consumers() => {
+                return Err(SubscribeError::Busy);
+            }
+            SubscriptionPhase::Open if !members.accepts_hashes(&options.hashes) => {
+                return Err(SubscribeError::Hashes);
+            }
+            SubscriptionPhase::Open => {}
+            SubscriptionPhase::Seeking => return Err(SubscribeError::Moving),
+            SubscriptionPhase::Closed(why) => return Err(SubscribeError::Closed(why)),
         }
-        let member = Arc::new(Member::new(options, consumer, members.options.kind));
-        members.all.push(Arc::clone(&member));
+        let member = Arc::new(ConsumerState::new(options, consumer, members.options.kind));
+        members.consumers.push(Arc::clone(&member));
         drop(members);
-        self.0.demand(MEMBERS | MORE);
-        Ok(ConsumerHandle { subscription: self.clone(), member })
+        self.0.demand(MEMBERSHIP | ENTRIES);
+        Ok(ConsumerHandle { subscription: self.clone(), consumer: member })
     }
 
     /// The same for who asks for it with these options, which it has if there are no consumers; refused if there are some of another kind.
-    pub(crate) fn of(self, options: Option<SubscriptionOptions>) -> Result<Self, SubscribeError> {
-        self.0.shared.members.lock().be_of(options.as_ref())?;
+    pub(crate) fn with_options(self, options: Option<SubscriptionOptions>) -> Result<Self, SubscribeError> {
+        self.0.state.membership.lock().adopt_options(options.as_ref())?;
         Ok(Self(self.0, options.map(Arc::new)))
     }
 
@@ -109,7 +116,7 @@ impl Subscription {
     ///
     /// Its consumers are closed, and may come again after that.
     pub fn seek(&self, position: Position, done: Done<(), SubscribeError>) {
-        self.0.move_to(done, move |cursor, done| cursor.reset(position, done));
+        self.0.seek_with(done, move |cursor, done| cursor.reset(position, done));
     }
 
     /// Goes to the first message that was published at this time, in milliseconds since 1970, or later, as the producers say; otherwise as [`seek`](Self::seek).
@@ -120,7 +127,7 @@ impl Subscription {
             let entry = folio_wire::Entry::parse_trusted(&entry.payload);
             entry.is_ok_and(|entry| entry.metadata.publish_time_ms >= publish_time_ms)
         };
-        self.0.move_to(done, move |cursor, done| cursor.reset_to_first(is_behind, done));
+        self.0.seek_with(done, move |cursor, done| cursor.reset_to_first(is_behind, done));
     }
 
     /// Lets go of the first messages that are not acknowledged, at most so many, whether consumers have them or not; how many they were.
@@ -128,28 +135,28 @@ impl Subscription {
     /// # Errors
     /// While nothing can be acknowledged.
     pub fn skip(&self, messages: u64) -> Result<u64, CursorError> {
-        self.0.shared.cursor.skip(messages).inspect(|_| self.0.demand(MORE | SKIPPED))
+        self.0.state.cursor.skip(messages).inspect(|_| self.0.demand(ENTRIES | SKIPPED))
     }
 
     /// Has all written that was acknowledged before; `done` hears when that is so.
     pub fn flush(&self, done: Done<Kept, CursorError>) {
-        self.0.shared.cursor.flush(done);
+        self.0.state.cursor.flush(done);
     }
 
     /// The position of the first message that is not acknowledged.
     pub fn mark_deleted(&self) -> Position {
-        self.0.shared.cursor.mark_deleted()
+        self.0.state.cursor.mark_deleted()
     }
 
     /// Messages that are published and not read for this subscription yet.
     pub fn unread(&self) -> u64 {
-        self.0.shared.cursor.unread()
+        self.0.state.cursor.unread()
     }
 
     /// What it has done and has.
     pub fn statistics(&self) -> SubscriptionStatistics {
-        let Shared { counts, cursor, members, .. } = &*self.0.shared;
-        let members = members.lock().all.clone();
+        let DispatchState { counters: counts, cursor, membership: members, .. } = &*self.0.state;
+        let members = members.lock().consumers.clone();
         let consumers = members.iter().map(|member| ConsumerStatistics {
             name: member.options.name.clone(),
             is_active: member.is_active(),
@@ -165,7 +172,7 @@ impl Subscription {
             delivered: counts.delivered.get(),
             held: counts.held.get(),
             rewinds: counts.rewinds.get(),
-            disowned_reads: counts.disowned_reads.get(),
+            disowned_reads: counts.stale_reads.get(),
             failed_reads: counts.failed_reads.get(),
             refusals: counts.refusals.get(),
             filtered: counts.filtered.get(),
@@ -176,96 +183,96 @@ impl Subscription {
             unacked: counts.unacked.get(),
             permits: counts.permits.get().cast_signed(),
             is_reading: counts.reading.get() > 0,
-            is_rereading: counts.rereading.get() > 0,
+            is_rereading: counts.replaying.get() > 0,
             consumers: consumers.collect(),
         }
     }
 
     /// Whether consumers have joined.
     pub(crate) fn is_in_use(&self) -> bool {
-        !self.0.shared.members.lock().all.is_empty()
+        !self.0.state.membership.lock().consumers.is_empty()
     }
 
     /// Nothing comes any more, for this reason: consumers are closed.
-    pub(crate) fn end(&self, why: Closed) {
-        self.0.end(State::Ended(why), why);
+    pub(crate) fn close(&self, why: Closed) {
+        self.0.close_consumers(SubscriptionPhase::Closed(why), why);
         self.0.close();
     }
 
     /// There may be more to deliver than before.
-    pub(crate) fn look(&self) {
-        self.0.demand(MORE);
+    pub(crate) fn wake(&self) {
+        self.0.demand(ENTRIES);
     }
 }
 
 impl Inner {
     fn demand(&self, what: folio_turn::Demand) {
-        demand(&self.turn, &*self.shared.executor, what);
+        demand(&self.turn, &*self.state.executor, what);
     }
 
     /// A consumer leaves, or is closed; what it has not acknowledged comes again.
-    fn remove(&self, member: &Arc<Member>, why: Option<Closed>) {
+    fn remove_consumer(&self, member: &Arc<ConsumerState>, why: Option<Closed>) {
         // First: who sees others in its place sees that it is gone.
-        let is_first = member.leave();
-        self.shared.members.lock().remove(member);
+        let is_first = member.close();
+        self.state.membership.lock().remove(member);
         if is_first {
             if let Some(why) = why {
-                contained(|| member.consumer.closed(why));
+                contained(|| member.callbacks.closed(why));
             }
-            self.demand(MEMBERS);
+            self.demand(MEMBERSHIP);
         }
     }
 
     /// Closes all consumers, which are told; none if that was so already, or they cannot be now.
-    fn end(&self, state: State, why: Closed) -> Option<Vec<Arc<Member>>> {
-        let mut members = self.shared.members.lock();
-        let is_open = members.state == State::Open;
-        if is_open || matches!(state, State::Ended(_)) {
-            members.state = state;
+    fn close_consumers(&self, state: SubscriptionPhase, why: Closed) -> Option<Vec<Arc<ConsumerState>>> {
+        let mut members = self.state.membership.lock();
+        let is_open = members.phase == SubscriptionPhase::Open;
+        if is_open || matches!(state, SubscriptionPhase::Closed(_)) {
+            members.phase = state;
         }
-        let all = if is_open { members.take() } else { Vec::new() };
+        let all = if is_open { members.remove_all() } else { Vec::new() };
         drop(members);
-        for member in all.iter().filter(|member| member.leave()) {
-            contained(|| member.consumer.closed(why));
+        for member in all.iter().filter(|member| member.close()) {
+            contained(|| member.callbacks.closed(why));
         }
-        self.demand(MEMBERS);
+        self.demand(MEMBERSHIP);
         is_open.then_some(all)
     }
 
     /// Closes the consumers, and has the cursor go to another place when nothing of them is being acknowledged any more.
-    fn move_to(
+    fn seek_with(
         self: &Arc<Self>,
         done: Done<(), SubscribeError>,
         goes: impl FnOnce(&ManagedCursor, Done<(), CursorError>) + Send + 'static,
     ) {
-        let Some(closed) = self.end(State::Moving, Closed::Moved) else {
-            let state = self.shared.members.lock().state;
+        let Some(closed) = self.close_consumers(SubscriptionPhase::Seeking, Closed::Moved) else {
+            let state = self.state.membership.lock().phase;
             return done.tell(Err(match state {
-                State::Ended(why) => SubscribeError::Closed(why),
+                SubscriptionPhase::Closed(why) => SubscribeError::Closed(why),
                 _ => SubscribeError::Moving,
             }));
         };
         let subscription = Arc::clone(self);
         let moved = Done::new(move |moved: Result<(), _>| {
-            let mut members = subscription.shared.members.lock();
-            if members.state == State::Moving {
-                members.state = State::Open;
+            let mut members = subscription.state.membership.lock();
+            if members.phase == SubscriptionPhase::Seeking {
+                members.phase = SubscriptionPhase::Open;
             }
             drop(members);
             done.tell(moved.map_err(SubscribeError::Cursor));
         });
-        let shared = Arc::clone(&self.shared);
-        let behind = Arc::new(Behind::new(move || goes(&shared.cursor, moved)));
+        let shared = Arc::clone(&self.state);
+        let behind = Arc::new(DeferredSeek::new(move || goes(&shared.cursor, moved)));
         for member in closed {
-            member.acks.end(&behind);
+            member.ack_gate.close(&behind);
         }
     }
 
     /// Ends it: what a consumer is being given at this moment is the last, and what was held is dropped.
     fn close(&self) {
-        self.shared.close();
+        self.state.close();
         // The listener would keep the dispatcher alive.
-        self.notifier.forget();
+        self.notifier.detach();
         self.demand(CLOSE);
     }
 }

@@ -8,15 +8,15 @@ use folio_sync::time::Clock;
 use folio_sync::timers::Timers;
 use folio_sync::{Arc, Executor, arc_dyn};
 
-use crate::dispatch::Load;
+use crate::dispatch::UnackedLimiter;
 use crate::options::TopicOptions;
-use crate::publish::{Budget, Pace};
+use crate::publish::{PublishBufferLimiter, RateLimiter};
 
 /// Where the dispatchers of topics run: an executor for each, by its name; many may share one.
 ///
 /// Consumers are called there. It need not be serial: each dispatcher is its own turn.
 #[derive(Clone)]
-pub struct Dispatchers(Arc<Find>);
+pub struct Dispatchers(Arc<SelectExecutor>);
 
 impl Dispatchers {
     /// All on this one.
@@ -35,10 +35,10 @@ impl Dispatchers {
 
     /// Each on the one that this finds.
     pub fn by(find: impl Fn(&str) -> Arc<dyn Executor> + Send + Sync + 'static) -> Self {
-        Self(arc_dyn!(find => Find))
+        Self(arc_dyn!(find => SelectExecutor))
     }
 
-    pub(crate) fn find(&self, name: &str) -> Arc<dyn Executor> {
+    pub(crate) fn executor_for(&self, name: &str) -> Arc<dyn Executor> {
         (self.0)(name)
     }
 }
@@ -49,18 +49,18 @@ impl fmt::Debug for Dispatchers {
     }
 }
 
-type Find = dyn Fn(&str) -> Arc<dyn Executor> + Send + Sync;
+type SelectExecutor = dyn Fn(&str) -> Arc<dyn Executor> + Send + Sync;
 
 /// What topics share.
 #[derive(Clone)]
-pub(crate) struct Around {
+pub(crate) struct TopicContext {
     pub(crate) factory: LedgerFactory,
     pub(crate) dispatchers: Dispatchers,
     pub(crate) timers: Arc<dyn Timers>,
     pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) budget: Option<Arc<Budget>>,
-    pub(crate) pace: Option<Arc<Pace>>,
-    pub(crate) load: Option<Arc<Load>>,
+    pub(crate) buffer_limiter: Option<Arc<PublishBufferLimiter>>,
+    pub(crate) rate_limiter: Option<Arc<RateLimiter>>,
+    pub(crate) unacked_limiter: Option<Arc<UnackedLimiter>>,
 }
 
 /// The options of topics, and of their ledgers, which share them.

@@ -11,31 +11,32 @@ use folio_sync::time::{Clock, Instant};
 use folio_sync::timers::Timers;
 use folio_sync::{Arc, Counter, Executor, Mutex};
 
-use self::subscriptions::Subscriptions;
+use self::subscriptions::SubscriptionRegistry;
 use crate::backlog::DEDUP_CURSOR;
-use crate::dispatch::Load;
+use crate::dispatch::UnackedLimiter;
 use crate::error::{Closed, ProducerError, TopicError};
 use crate::options::TopicOptions;
 use crate::publish::{
-    Budget, Dedup, OnItsWay, Pace, Producer, ProducerOptions, Receipts, Roster, Seats, Told, Wanted,
+    Dedup, OnItsWay, Producer, ProducerOptions, ProducerRegistry, ProducerRequest, ProducerTable,
+    PublishBufferLimiter, PublishSink, RateLimiter, Receipts,
 };
 
 pub use self::context::Dispatchers;
-pub(crate) use self::context::{Around, SharedOptions};
+pub(crate) use self::context::{SharedOptions, TopicContext};
 pub use self::statistics::TopicStatistics;
 pub use self::subscriptions::SubscriptionInfo;
 
 /// Limits that hold back producers.
-pub(crate) struct Limits {
-    pub(crate) budget: Option<Arc<Budget>>,
+pub(crate) struct PublishLimiters {
+    pub(crate) buffer: Option<Arc<PublishBufferLimiter>>,
     /// The topic's own, and that of all topics.
-    pub(crate) paces: [Option<Arc<Pace>>; 2],
+    pub(crate) rates: [Option<Arc<RateLimiter>>; 2],
 }
 
 /// What a topic counts beside its ledger.
 #[derive(Debug, Default)]
-pub(crate) struct Counts {
-    pub(crate) messages_beside_entries: Counter,
+pub(crate) struct PublishCounters {
+    pub(crate) extra_batch_messages: Counter,
     pub(crate) duplicates: Counter,
     pub(crate) undecided: Counter,
     pub(crate) refused: Counter,
@@ -46,60 +47,60 @@ pub(crate) struct Counts {
 }
 
 /// What a topic's handle and its producers share.
-pub(crate) struct Shared {
+pub(crate) struct TopicState {
     pub(crate) name: String,
     pub(crate) ledger: Arc<ManagedLedger<OnItsWay>>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) options: Arc<TopicOptions>,
     pub(crate) max_message_bytes: usize,
     pub(crate) dedup: Option<Dedup>,
-    pub(crate) limits: Limits,
+    pub(crate) limiters: PublishLimiters,
     /// Locked for a look.
-    pub(crate) roster: Mutex<Roster>,
-    pub(crate) seats: Seats,
+    pub(crate) registry: Mutex<ProducerRegistry>,
+    pub(crate) producers: ProducerTable,
     /// The ledger number that was reserved for this opening. It makes generated producer names unique.
-    pub(crate) opened_at: u64,
-    pub(crate) counts: Counts,
+    pub(crate) open_id: u64,
+    pub(crate) counters: PublishCounters,
     /// Locked for a look.
-    pub(crate) subscriptions: Mutex<Subscriptions>,
+    pub(crate) subscriptions: Mutex<SubscriptionRegistry>,
     /// Runs the dispatchers.
     pub(crate) executor: Arc<dyn Executor>,
     pub(crate) timers: Arc<dyn Timers>,
     /// What is not acknowledged, of all topics, if there is a limit.
-    pub(crate) load: Option<Arc<Load>>,
+    pub(crate) unacked_limiter: Option<Arc<UnackedLimiter>>,
     /// Nothing behind this is delivered.
-    pub(crate) max_position: Arc<Mutex<Position>>,
+    pub(crate) max_read_position: Arc<Mutex<Position>>,
     /// When it was last looked after.
-    kept_at: Mutex<Instant>,
+    last_snapshot_at: Mutex<Instant>,
 }
 
 /// A topic: producers publish to it, and subscriptions share its messages out.
 ///
 /// It is opened by a [`Broker`](crate::Broker), and cheap to clone.
 #[derive(Clone)]
-pub struct Topic(pub(crate) Arc<Shared>);
+pub struct Topic(pub(crate) Arc<TopicState>);
 
 impl Topic {
     /// Opens a topic: its ledger, and what was known of its producers.
     pub(crate) fn open(
-        around: &Around,
+        around: &TopicContext,
         name: &str,
         SharedOptions { topic: options, ledger }: SharedOptions,
         done: Done<Self, TopicError>,
     ) {
-        let (next, seats) = (around.clone(), Seats::default());
-        let told = Told(seats.clone());
+        let (next, seats) = (around.clone(), ProducerTable::default());
+        let told = PublishSink(seats.clone());
         let opened = Done::new(move |opened: Result<ManagedLedger<_>, _>| match opened {
-            Ok(ledger) => Self::know_producers(next, Arc::new(ledger), seats, options, done),
+            Ok(ledger) => Self::recover_dedup(next, Arc::new(ledger), seats, options, done),
             Err(error) => done.tell(Err(TopicError::Open(error))),
         });
         around.factory.open_with(name, ledger, told, opened);
     }
 
-    fn know_producers(
-        around: Around,
+    fn recover_dedup(
+        around: TopicContext,
         ledger: Arc<ManagedLedger<OnItsWay>>,
-        seats: Seats,
+        seats: ProducerTable,
         options: Arc<TopicOptions>,
         done: Done<Self, TopicError>,
     ) {
@@ -110,9 +111,9 @@ impl Topic {
         let cursor = Done::new(move |cursor| match cursor {
             Ok(cursor) => Dedup::recover(deduplication, cursor, move |known| match known {
                 Ok(dedup) => done.tell(Ok(Self::new(&around, ledger, seats, options, Some(dedup)))),
-                Err(error) => Self::not_opened(&ledger, TopicError::Deduplication(error), done),
+                Err(error) => Self::fail_open(&ledger, TopicError::Deduplication(error), done),
             }),
-            Err(error) => Self::not_opened(&ledger, TopicError::Cursor(error), done),
+            Err(error) => Self::fail_open(&ledger, TopicError::Cursor(error), done),
         });
         // What was published before anybody wanted to know duplicates is none's: there may have been any number of names.
         let repair = deduplication.repair;
@@ -121,41 +122,41 @@ impl Topic {
     }
 
     /// The ledger is closed before it is told, so that the topic can be opened again.
-    fn not_opened(ledger: &ManagedLedger<OnItsWay>, error: TopicError, done: Done<Self, TopicError>) {
+    fn fail_open(ledger: &ManagedLedger<OnItsWay>, error: TopicError, done: Done<Self, TopicError>) {
         ledger.close(Done::new(|_| done.tell(Err(error))));
     }
 
     fn new(
-        around: &Around,
+        around: &TopicContext,
         ledger: Arc<ManagedLedger<OnItsWay>>,
-        seats: Seats,
+        seats: ProducerTable,
         options: Arc<TopicOptions>,
         dedup: Option<Dedup>,
     ) -> Self {
-        let own = Pace::new(options.publish_rate, &around.clock, &around.timers);
-        let topic = Self(Arc::new(Shared {
+        let own = RateLimiter::new(options.publish_rate, &around.clock, &around.timers);
+        let topic = Self(Arc::new(TopicState {
             name: ledger.name().to_owned(),
             clock: Arc::clone(&around.clock),
             max_message_bytes: options.max_message_bytes.min(ledger.max_entry_bytes()).min(u32::MAX as usize),
             dedup,
-            limits: Limits {
-                budget: around.budget.as_ref().map(Arc::clone),
-                paces: [own, around.pace.as_ref().map(Arc::clone)],
+            limiters: PublishLimiters {
+                buffer: around.buffer_limiter.as_ref().map(Arc::clone),
+                rates: [own, around.rate_limiter.as_ref().map(Arc::clone)],
             },
-            roster: Mutex::new(Roster::new(&ledger)),
-            seats,
-            opened_at: ledger.epoch() - 1,
-            counts: Counts::default(),
+            registry: Mutex::new(ProducerRegistry::new(&ledger)),
+            producers: seats,
+            open_id: ledger.epoch() - 1,
+            counters: PublishCounters::default(),
             subscriptions: Mutex::default(),
-            executor: around.dispatchers.find(ledger.name()),
+            executor: around.dispatchers.executor_for(ledger.name()),
             timers: Arc::clone(&around.timers),
-            load: around.load.as_ref().map(Arc::clone),
-            max_position: Arc::new(Mutex::new(Position::LATEST)),
-            kept_at: Mutex::new(around.clock.now()),
+            unacked_limiter: around.unacked_limiter.as_ref().map(Arc::clone),
+            max_read_position: Arc::new(Mutex::new(Position::LATEST)),
+            last_snapshot_at: Mutex::new(around.clock.now()),
             options,
             ledger,
         }));
-        topic.0.clean_up();
+        topic.0.delete_stale_dedup_cursor();
         topic
     }
 
@@ -179,12 +180,12 @@ impl Topic {
         receipts: impl Receipts,
         done: Done<Producer, ProducerError>,
     ) {
-        Shared::producer(&self.0, Wanted::new(options, receipts, done));
+        TopicState::add_producer(&self.0, ProducerRequest::new(options, receipts, done));
     }
 
     /// Why nothing can be published any more, if so.
     pub fn closed(&self) -> Option<Closed> {
-        self.0.roster.lock().ended()
+        self.0.registry.lock().close_reason()
     }
 
     /// How many published messages the slowest subscription has not read yet: by this, whoever publishes much can hold back until it has caught up.
@@ -199,15 +200,15 @@ impl Topic {
     ///
     /// If it hears an error the topic has no end, though its producers were told so: consumers are closed, and whoever asks for the topic again has it opened.
     pub fn terminate(&self, done: Done<Position, TopicError>) {
-        Shared::end(&self.0, Closed::Terminated);
+        TopicState::close(&self.0, Closed::Terminated);
         let topic = Arc::clone(&self.0);
         self.0.ledger.flush(move || {
             let of = Arc::clone(&topic);
             let ended = Done::new(move |end: Result<_, _>| {
                 if end.is_err() {
-                    let why = topic.gone().unwrap_or(Closed::Unloaded);
-                    topic.roster.lock().has_no_end(why);
-                    topic.end_subscriptions(why);
+                    let why = topic.ledger_close_reason().unwrap_or(Closed::Unloaded);
+                    topic.registry.lock().replace_close_reason(why);
+                    topic.close_subscriptions(why);
                 }
                 done.tell(end.map_err(TopicError::Ledger));
             });
@@ -216,22 +217,22 @@ impl Topic {
     }
 
     /// Whether it can be used: if not, whoever wants it has it opened again.
-    pub(crate) fn is_there(&self) -> bool {
-        matches!(self.closed(), None | Some(Closed::Terminated)) && self.0.gone().is_none()
+    pub(crate) fn is_usable(&self) -> bool {
+        matches!(self.closed(), None | Some(Closed::Terminated)) && self.0.ledger_close_reason().is_none()
     }
 
     /// Closes it after what was published before; `done` hears when it can be opened again.
     pub(crate) fn close(&self, done: Done<(), TopicError>) {
-        let why = self.0.gone().unwrap_or(Closed::Unloaded);
-        Shared::end(&self.0, why);
-        self.0.end_subscriptions(why);
+        let why = self.0.ledger_close_reason().unwrap_or(Closed::Unloaded);
+        TopicState::close(&self.0, why);
+        self.0.close_subscriptions(why);
         let topic = Arc::clone(&self.0);
         self.0.ledger.flush(move || {
             // Who was publishing as this ended may have come behind the flush: what is confirmed now is noted when all before has been told.
             let (closes, before) = (Arc::clone(&topic), topic.ledger.last_confirmed().next());
             topic.ledger.flush(move || {
                 if let Some(dedup) = &closes.dedup {
-                    dedup.keep(before);
+                    dedup.snapshot(before);
                 }
                 closes
                     .ledger
@@ -242,8 +243,8 @@ impl Topic {
 
     /// Deletes it with all that it has.
     pub(crate) fn delete(&self, done: Done<(), TopicError>) {
-        Shared::end(&self.0, Closed::Deleted);
-        self.0.end_subscriptions(Closed::Deleted);
+        TopicState::close(&self.0, Closed::Deleted);
+        self.0.close_subscriptions(Closed::Deleted);
         let done = Done::new(|deleted: Result<_, _>| done.tell(deleted.map_err(TopicError::Ledger)));
         self.0.ledger.delete(done);
     }
@@ -255,11 +256,11 @@ impl Topic {
 
     /// What it has done and has.
     pub fn statistics(&self) -> TopicStatistics {
-        let Shared { counts, ledger, roster, dedup, .. } = &*self.0;
+        let TopicState { counters: counts, ledger, registry: roster, dedup, .. } = &*self.0;
         let stored = ledger.statistics();
         let producers = roster.lock().producers().map(|one| (one.name.clone(), one.pending())).collect();
         TopicStatistics {
-            messages: stored.appended_entries.wrapping_add(counts.messages_beside_entries.get()),
+            messages: stored.appended_entries.wrapping_add(counts.extra_batch_messages.get()),
             bytes: stored.appended_bytes,
             duplicates: counts.duplicates.get(),
             undecided: counts.undecided.get(),
@@ -275,9 +276,9 @@ impl Topic {
     }
 }
 
-impl Shared {
+impl TopicState {
     /// Why its ledger does nothing any more, if so. Whoever reads, or writes what is kept beside messages, may be the first to find that out.
-    fn gone(&self) -> Option<Closed> {
+    fn ledger_close_reason(&self) -> Option<Closed> {
         match self.ledger.state() {
             LedgerState::Closed => Some(Closed::Unloaded),
             LedgerState::Fenced => Some(Closed::Fenced),
@@ -288,27 +289,27 @@ impl Shared {
 
     /// Whether somebody publishes to it, or reads from it.
     pub(crate) fn is_in_use(&self) -> bool {
-        self.roster.lock().live() > 0 || self.has_consumers()
+        self.registry.lock().live() > 0 || self.has_consumers()
     }
 
     /// Whether something is to be done for it now and then.
-    pub(crate) fn needs_care(&self) -> bool {
+    pub(crate) fn needs_maintenance(&self) -> bool {
         let options = &self.options;
         let lets_go = options.message_ttl.is_some() || options.backlog_quota.is_some();
-        self.dedup.is_some() || lets_go || self.has_left_over()
+        self.dedup.is_some() || lets_go || self.has_stale_dedup_cursor()
     }
 
     /// Does what is to be done now and then.
-    pub(crate) fn look_after(this: &Arc<Self>) {
+    pub(crate) fn run_maintenance(this: &Arc<Self>) {
         let now = this.clock.now();
-        this.clean_up();
-        Self::let_go_of_messages(this);
+        this.delete_stale_dedup_cursor();
+        Self::expire_and_evict(this);
         if this.options.backlog_quota.is_some() {
-            Self::keep_quota(this);
+            Self::enforce_quota(this);
         }
         let Some(dedup) = &this.dedup else { return };
-        dedup.forget_idle(now);
-        let mut kept_at = this.kept_at.lock();
+        dedup.remove_inactive(now);
+        let mut kept_at = this.last_snapshot_at.lock();
         if now.since(*kept_at) < dedup.interval() {
             return;
         }
@@ -318,24 +319,24 @@ impl Shared {
         let (topic, before) = (Arc::clone(this), this.ledger.last_confirmed().next());
         this.ledger.flush(move || {
             if let Some(dedup) = &topic.dedup {
-                dedup.keep(before);
+                dedup.snapshot(before);
             }
         });
     }
 
     /// Whether there is something to know duplicates by though nobody wants to know them any more: it would keep all messages.
-    fn has_left_over(&self) -> bool {
+    fn has_stale_dedup_cursor(&self) -> bool {
         self.dedup.is_none() && self.ledger.cursors().iter().any(|cursor| cursor.name == DEDUP_CURSOR)
     }
 
     /// Lets go of that.
-    fn clean_up(self: &Arc<Self>) {
-        if !self.has_left_over() {
+    fn delete_stale_dedup_cursor(self: &Arc<Self>) {
+        if !self.has_stale_dedup_cursor() {
             return;
         }
         let topic = Arc::clone(self);
         let done = Done::new(move |gone: Result<(), CursorError>| {
-            topic.counts.failed_cleanups.add(gone.is_err().into());
+            topic.counters.failed_cleanups.add(gone.is_err().into());
         });
         self.ledger.delete_cursor(DEDUP_CURSOR, done);
     }

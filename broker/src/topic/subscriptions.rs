@@ -7,40 +7,40 @@ use folio_ledger::{CursorError, CursorInfo, CursorOptions, Done, LedgerError, Ma
 use folio_sync::{Arc, arc_dyn};
 
 use crate::backlog::{self, DEDUP_CURSOR};
-use crate::dispatch::{Around, MORE, Notifier};
+use crate::dispatch::{DispatchContext, ENTRIES, Notifier};
 use crate::error::{Closed, SubscribeError};
 use crate::options::{Kind, OverQuota, Start, SubscriptionOptions, TopicOptions};
 use crate::subscription::{BytesFrom, Subscription, SubscriptionStatistics};
-use crate::topic::{Shared, Topic};
+use crate::topic::{Topic, TopicState};
 
 /// Who asked for a subscription that is being opened, and with which options if they matter.
-type Asked = (Option<SubscriptionOptions>, Done<Subscription, SubscribeError>);
+type SubscribeRequest = (Option<SubscriptionOptions>, Done<Subscription, SubscribeError>);
 
 /// Finds a subscription that ends with those who have it, while somebody does.
-type Find = Box<dyn Fn() -> Option<Subscription> + Send + Sync>;
+type WeakSubscription = Box<dyn Fn() -> Option<Subscription> + Send + Sync>;
 
-enum Place {
-    Opening(Vec<Asked>),
+enum SubscriptionSlot {
+    Opening(Vec<SubscribeRequest>),
     Open(Subscription),
 }
 
 /// Those that there are.
 #[derive(Default)]
-pub(crate) struct Subscriptions {
-    durable: BTreeMap<String, Place>,
+pub(crate) struct SubscriptionRegistry {
+    durable: BTreeMap<String, SubscriptionSlot>,
     /// Those without a name.
-    others: Vec<Find>,
-    ended: Option<Closed>,
+    non_durable: Vec<WeakSubscription>,
+    close_reason: Option<Closed>,
 }
 
-impl Subscriptions {
+impl SubscriptionRegistry {
     /// Those that are open.
-    fn open(&self) -> Vec<Subscription> {
+    fn all_open(&self) -> Vec<Subscription> {
         let durable = self.durable.values().filter_map(|place| match place {
-            Place::Open(subscription) => Some(subscription.clone()),
-            Place::Opening(_) => None,
+            SubscriptionSlot::Open(subscription) => Some(subscription.clone()),
+            SubscriptionSlot::Opening(_) => None,
         });
-        durable.chain(self.others.iter().filter_map(|find| find())).collect()
+        durable.chain(self.non_durable.iter().filter_map(|find| find())).collect()
     }
 }
 
@@ -74,32 +74,32 @@ impl Topic {
             return done.tell(Err(SubscribeError::Cursor(CursorError::AlreadyOpen)));
         }
         let all = this.subscriptions.lock();
-        if let Some(why) = all.ended {
+        if let Some(why) = all.close_reason {
             drop(all);
             return done.tell(Err(SubscribeError::Closed(why)));
         }
         if !options.is_durable {
             drop(all);
-            return done.tell(self.subscribe_without_name(&options));
+            return done.tell(self.subscribe_non_durable(&options));
         }
         drop(all);
-        Shared::subscription(this, name, (Some(options), done));
+        TopicState::subscription(this, name, (Some(options), done));
     }
 
-    fn subscribe_without_name(&self, options: &SubscriptionOptions) -> Result<Subscription, SubscribeError> {
+    fn subscribe_non_durable(&self, options: &SubscriptionOptions) -> Result<Subscription, SubscribeError> {
         let this = &self.0;
-        let (notifier, more) = listener();
-        let cursor = this.ledger.cursor(first(options), more);
-        let subscription = Subscription::over(this.dispatches(), *options, notifier, cursor);
+        let (notifier, more) = new_notifier();
+        let cursor = this.ledger.cursor(initial_position(options), more);
+        let subscription = Subscription::new(this.dispatch_context(), *options, notifier, cursor);
         let weak = Arc::downgrade(&subscription.0);
-        let find: Find = Box::new(move || weak.upgrade().map(Subscription::again));
+        let find: WeakSubscription = Box::new(move || weak.upgrade().map(Subscription::from_inner));
         // What one of them may be the last to have is dropped when the lock is free.
         let mut all = this.subscriptions.lock();
-        let found: Vec<_> = all.others.iter().map(|find| find()).collect();
+        let found: Vec<_> = all.non_durable.iter().map(|find| find()).collect();
         let mut is_there = found.iter().map(Option::is_some);
-        all.others.retain(|_| is_there.next().unwrap_or(true));
-        all.others.push(find);
-        let ended = all.ended;
+        all.non_durable.retain(|_| is_there.next().unwrap_or(true));
+        all.non_durable.push(find);
+        let ended = all.close_reason;
         drop(all);
         ended.map_or(Ok(subscription), |why| Err(SubscribeError::Closed(why)))
     }
@@ -111,7 +111,9 @@ impl Topic {
         }
         let mut all = self.0.subscriptions.lock();
         let ended = match all.durable.get(name) {
-            Some(Place::Open(subscription)) if !subscription.is_in_use() => all.durable.remove(name),
+            Some(SubscriptionSlot::Open(subscription)) if !subscription.is_in_use() => {
+                all.durable.remove(name)
+            }
             Some(_) => {
                 drop(all);
                 return done.tell(Err(SubscribeError::Busy));
@@ -119,8 +121,8 @@ impl Topic {
             None => None,
         };
         drop(all);
-        if let Some(Place::Open(subscription)) = ended {
-            subscription.end(Closed::Deleted);
+        if let Some(SubscriptionSlot::Open(subscription)) = ended {
+            subscription.close(Closed::Deleted);
         }
         let done = Done::new(|gone: Result<_, _>| done.tell(gone.map_err(SubscribeError::Cursor)));
         self.0.ledger.delete_cursor(name, done);
@@ -131,8 +133,8 @@ impl Topic {
         let mut open: BTreeMap<_, _> = {
             let all = self.0.subscriptions.lock();
             let open = all.durable.iter().filter_map(|(name, place)| match place {
-                Place::Open(subscription) => Some((name.clone(), subscription.clone())),
-                Place::Opening(_) => None,
+                SubscriptionSlot::Open(subscription) => Some((name.clone(), subscription.clone())),
+                SubscriptionSlot::Opening(_) => None,
             });
             open.collect()
         };
@@ -146,13 +148,13 @@ impl Topic {
 
     /// Has nothing delivered behind this position, such as what belongs to something that is not decided yet, until it is set to a later one; [`Position::LATEST`] for all.
     pub fn set_max_read_position(&self, position: Position) {
-        *self.0.max_position.lock() = position;
-        let open = self.0.subscriptions.lock().open();
-        open.iter().for_each(Subscription::look);
+        *self.0.max_read_position.lock() = position;
+        let open = self.0.subscriptions.lock().all_open();
+        open.iter().for_each(Subscription::wake);
     }
 }
 
-fn first(options: &SubscriptionOptions) -> Position {
+fn initial_position(options: &SubscriptionOptions) -> Position {
     match options.start {
         Start::Earliest => Position::EARLIEST,
         Start::Latest => Position::LATEST,
@@ -160,25 +162,25 @@ fn first(options: &SubscriptionOptions) -> Position {
 }
 
 /// What tells a dispatcher of entries.
-fn listener() -> (Arc<Notifier>, impl Fn() + Send + Sync) {
+fn new_notifier() -> (Arc<Notifier>, impl Fn() + Send + Sync) {
     let notifier = Arc::new(Notifier::new());
     let told = Arc::clone(&notifier);
-    (notifier, move || told.tell(MORE))
+    (notifier, move || told.notify(ENTRIES))
 }
 
-impl Shared {
+impl TopicState {
     /// The durable subscription of this name, opened if it is not.
-    fn subscription(this: &Arc<Self>, name: &str, (options, done): Asked) {
+    fn subscription(this: &Arc<Self>, name: &str, (options, done): SubscribeRequest) {
         let mut all = this.subscriptions.lock();
         match all.durable.get_mut(name) {
-            Some(Place::Opening(asked)) => asked.push((options, done)),
-            Some(Place::Open(subscription)) => {
+            Some(SubscriptionSlot::Opening(asked)) => asked.push((options, done)),
+            Some(SubscriptionSlot::Open(subscription)) => {
                 let subscription = subscription.clone();
                 drop(all);
-                done.tell(subscription.of(options));
+                done.tell(subscription.with_options(options));
             }
             None => {
-                all.durable.insert(name.to_owned(), Place::Opening(vec![(options, done)]));
+                all.durable.insert(name.to_owned(), SubscriptionSlot::Opening(vec![(options, done)]));
                 drop(all);
                 Self::open_subscription(this, name, options);
             }
@@ -186,7 +188,7 @@ impl Shared {
     }
 
     /// Lets go of what is too old, or too much, for each durable subscription.
-    pub(crate) fn let_go_of_messages(this: &Arc<Self>) {
+    pub(crate) fn expire_and_evict(this: &Arc<Self>) {
         let TopicOptions { message_ttl, backlog_quota, .. } = *this.options;
         let drops = backlog_quota.filter(|quota| quota.then == OverQuota::DropOldest);
         if message_ttl.is_none() && drops.is_none() {
@@ -213,35 +215,38 @@ impl Shared {
 
     /// Opens it, or makes it for who has options for it.
     fn open_subscription(this: &Arc<Self>, name: &str, wanted: Option<SubscriptionOptions>) {
-        let (notifier, more) = listener();
+        let (notifier, more) = new_notifier();
         let (topic, opens) = (Arc::clone(this), name.to_owned());
         let options = wanted.unwrap_or(SubscriptionOptions::new(Kind::Exclusive));
         let done = Done::new(move |cursor: Result<ManagedCursor, CursorError>| {
             let is_gone = matches!(cursor, Err(CursorError::Deleted | CursorError::NotFound));
-            if is_gone && let Some(options) = topic.wanted(&opens) {
+            if is_gone && let Some(options) = topic.requested_options(&opens) {
                 return Self::open_after_deletion(&topic, &opens, options);
             }
             let opened = cursor
-                .map(|cursor| Subscription::over(topic.dispatches(), options, notifier, cursor))
+                .map(|cursor| Subscription::new(topic.dispatch_context(), options, notifier, cursor))
                 .map_err(|error| match error {
                     // Who asks for the topic again has it opened again.
                     CursorError::Ledger(LedgerError::Fenced) => {
-                        SubscribeError::Closed(Self::end(&topic, Closed::Fenced))
+                        SubscribeError::Closed(Self::close(&topic, Closed::Fenced))
                     }
                     error => SubscribeError::Cursor(error),
                 });
-            topic.opened_subscription(opens, opened);
+            topic.on_subscription_opened(opens, opened);
         });
-        let cursor =
-            CursorOptions { first: first(&options), create: wanted.is_some(), ..CursorOptions::default() };
+        let cursor = CursorOptions {
+            first: initial_position(&options),
+            create: wanted.is_some(),
+            ..CursorOptions::default()
+        };
         this.ledger.open_cursor(name, cursor, more, done);
     }
 
     /// How somebody wants the subscription that is being opened, who would have it made.
-    fn wanted(&self, name: &str) -> Option<SubscriptionOptions> {
+    fn requested_options(&self, name: &str) -> Option<SubscriptionOptions> {
         match self.subscriptions.lock().durable.get(name)? {
-            Place::Opening(asked) => asked.iter().find_map(|(options, _)| *options),
-            Place::Open(_) => None,
+            SubscriptionSlot::Opening(asked) => asked.iter().find_map(|(options, _)| *options),
+            SubscriptionSlot::Open(_) => None,
         }
     }
 
@@ -250,50 +255,50 @@ impl Shared {
         let (topic, deleted) = (Arc::clone(this), name.to_owned());
         let done = Done::new(move |gone: Result<(), CursorError>| match gone {
             Ok(()) | Err(CursorError::NotFound) => Self::open_subscription(&topic, &deleted, Some(options)),
-            Err(error) => topic.opened_subscription(deleted, Err(SubscribeError::Cursor(error))),
+            Err(error) => topic.on_subscription_opened(deleted, Err(SubscribeError::Cursor(error))),
         });
         this.ledger.delete_cursor(name, done);
     }
 
-    fn opened_subscription(&self, name: String, opened: Result<Subscription, SubscribeError>) {
+    fn on_subscription_opened(&self, name: String, opened: Result<Subscription, SubscribeError>) {
         let mut all = self.subscriptions.lock();
-        let Some(Place::Opening(asked)) = all.durable.remove(&name) else { return };
-        let ended = all.ended;
+        let Some(SubscriptionSlot::Opening(asked)) = all.durable.remove(&name) else { return };
+        let ended = all.close_reason;
         if let (Ok(subscription), None) = (&opened, ended) {
-            all.durable.insert(name, Place::Open(subscription.clone()));
+            all.durable.insert(name, SubscriptionSlot::Open(subscription.clone()));
         }
         drop(all);
         let opened = ended.map_or(opened, |why| Err(SubscribeError::Closed(why)));
         for (options, done) in asked {
-            done.tell(opened.clone().and_then(|subscription| subscription.of(options)));
+            done.tell(opened.clone().and_then(|subscription| subscription.with_options(options)));
         }
     }
 
-    fn dispatches(&self) -> Around {
-        Around {
+    fn dispatch_context(&self) -> DispatchContext {
+        DispatchContext {
             topic: self.name.clone(),
-            contents: self.options.contents,
-            max_position: Arc::clone(&self.max_position),
+            format: self.options.contents,
+            max_read_position: Arc::clone(&self.max_read_position),
             executor: Arc::clone(&self.executor),
             timers: Arc::clone(&self.timers),
             clock: Arc::clone(&self.clock),
-            load: self.load.as_ref().map(Arc::clone),
+            unacked_limiter: self.unacked_limiter.as_ref().map(Arc::clone),
         }
     }
 
     /// Closes all subscriptions, for good.
-    pub(crate) fn end_subscriptions(&self, why: Closed) {
+    pub(crate) fn close_subscriptions(&self, why: Closed) {
         let mut all = self.subscriptions.lock();
-        all.ended.get_or_insert(why);
-        let open = all.open();
-        let (durable, others) = (std::mem::take(&mut all.durable), std::mem::take(&mut all.others));
+        all.close_reason.get_or_insert(why);
+        let open = all.all_open();
+        let (durable, others) = (std::mem::take(&mut all.durable), std::mem::take(&mut all.non_durable));
         drop(all);
         for subscription in &open {
-            subscription.end(why);
+            subscription.close(why);
         }
         drop((open, others));
         for place in durable.into_values() {
-            if let Place::Opening(asked) = place {
+            if let SubscriptionSlot::Opening(asked) = place {
                 for (_, done) in asked {
                     done.tell(Err(SubscribeError::Closed(why)));
                 }
@@ -303,7 +308,7 @@ impl Shared {
 
     /// Whether somebody consumes.
     pub(crate) fn has_consumers(&self) -> bool {
-        let open = self.subscriptions.lock().open();
+        let open = self.subscriptions.lock().all_open();
         open.iter().any(Subscription::is_in_use)
     }
 }

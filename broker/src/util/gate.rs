@@ -26,15 +26,15 @@ use folio_sync::step;
 /// Nothing more comes.
 const CLOSED: u64 = 1 << 63;
 /// The producer waits until it is told to go on.
-const HELD: u64 = 1 << 62;
-const COUNT: u64 = HELD - 1;
+const PAUSED: u64 = 1 << 62;
+const COUNT: u64 = PAUSED - 1;
 
 #[derive(Debug, Default)]
 pub(crate) struct Gate(AtomicU64);
 
 /// What follows when a message is not on its way any more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Left {
+pub(crate) struct LeaveOutcome {
     /// It was the last one of a producer that is closed.
     pub(crate) drained: bool,
     /// The producer is to be told to go on.
@@ -64,24 +64,24 @@ impl Gate {
 
     /// So many are not any more; a producer that is held goes on with `resume_at`.
     #[inline]
-    pub(crate) fn leave(&self, messages: u64, resume_at: u64) -> Left {
+    pub(crate) fn leave(&self, messages: u64, resume_at: u64) -> LeaveOutcome {
         let before = step!("gate.leave", self.0.fetch_sub(messages, Ordering::AcqRel));
         let count = (before & COUNT) - messages;
-        let resumes = before & HELD != 0 && count <= resume_at && self.resume();
-        Left { drained: before & CLOSED != 0 && count == 0, resumes }
+        let resumes = before & PAUSED != 0 && count <= resume_at && self.clear_paused();
+        LeaveOutcome { drained: before & CLOSED != 0 && count == 0, resumes }
     }
 
     /// The producer is to wait until it is told to go on; false if it need not, since there are no more than so many already.
-    pub(crate) fn hold(&self, resume_at: u64) -> bool {
+    pub(crate) fn pause(&self, resume_at: u64) -> bool {
         // Relaxed, as below: the count decides, which is in the same word.
-        let word = step!("gate.hold", self.0.fetch_or(HELD, Ordering::Relaxed));
+        let word = step!("gate.hold", self.0.fetch_or(PAUSED, Ordering::Relaxed));
         // Who takes the wish back tells nobody; who finds it taken is told, or has been.
-        word & COUNT > resume_at || !self.resume()
+        word & COUNT > resume_at || !self.clear_paused()
     }
 
     /// Takes the wish to be told; whether it was there.
-    fn resume(&self) -> bool {
-        self.0.fetch_and(!HELD, Ordering::Relaxed) & HELD != 0
+    fn clear_paused(&self) -> bool {
+        self.0.fetch_and(!PAUSED, Ordering::Relaxed) & PAUSED != 0
     }
 
     /// Lets nothing more come; whether messages are on their way. None if it was closed before.
@@ -117,10 +117,10 @@ mod tests {
     fn a_producer_that_is_held_goes_on_at_half() {
         let gate = Gate::default();
         assert_eq!(gate.enter(4), Some(4));
-        assert!(gate.hold(2));
+        assert!(gate.pause(2));
         assert_eq!([0; 4].map(|_| gate.leave(1, 2).resumes), [false, true, false, false]);
         assert!(gate.enter(1).is_some());
-        assert!(!gate.hold(2), "there are few already");
+        assert!(!gate.pause(2), "there are few already");
         assert!(!gate.leave(1, 2).resumes);
     }
 }

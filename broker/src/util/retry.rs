@@ -8,36 +8,36 @@ use folio_sync::{Job, unwind};
 /// How long it is waited before something is tried again: longer each time, and shorter again as it works.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Backoff {
-    first: Duration,
-    most: Duration,
+    initial: Duration,
+    max: Duration,
     next: Duration,
 }
 
 impl Backoff {
     pub(crate) const fn new(first: Duration, most: Duration) -> Self {
-        Self { first, most, next: first }
+        Self { initial: first, max: most, next: first }
     }
 
     /// How long to wait now; twice as long the next time.
     pub(crate) fn next(&mut self) -> Duration {
         let next = self.next;
-        self.next = next.saturating_mul(2).min(self.most);
+        self.next = next.saturating_mul(2).min(self.max);
         next
     }
 
     /// It worked: half as long the next time.
-    pub(crate) fn ease(&mut self) {
-        self.next = (self.next / 2).max(self.first);
+    pub(crate) fn halve(&mut self) {
+        self.next = (self.next / 2).max(self.initial);
     }
 
     /// It worked: as at first the next time.
     pub(crate) fn reset(&mut self) {
-        self.next = self.first;
+        self.next = self.initial;
     }
 }
 
 /// Runs something later; none if these timers do not take it.
-pub(crate) fn later(
+pub(crate) fn schedule(
     timers: &dyn Timers,
     delay: Duration,
     job: impl FnOnce() + Send + 'static,
@@ -63,9 +63,9 @@ mod tests {
         let mut backoff = Backoff::new(seconds(15), seconds(60));
         let mut waits = |count| (0..count).map(|_| backoff.next().as_secs()).collect::<Vec<_>>();
         assert_eq!(waits(5), [15, 30, 60, 60, 60]);
-        backoff.ease();
+        backoff.halve();
         assert_eq!(backoff.next(), seconds(30));
-        (0..5).for_each(|_| backoff.ease());
+        (0..5).for_each(|_| backoff.halve());
         assert_eq!(backoff.next(), seconds(15));
         backoff.reset();
         assert_eq!(backoff.next(), seconds(15));

@@ -6,8 +6,8 @@ use std::time::Duration;
 use folio_completer::Policy;
 use folio_sync::{Arc, Executor};
 
-use crate::error::{ConfigError, MAX_QUEUED_LIMIT};
 use super::submit::Handover;
+use crate::error::{ConfigError, MAX_QUEUED_LIMIT};
 
 /// Settings of a managed ledger; what it was opened with never changes. What is cached, and for how long, is the
 /// [`CacheManager`](folio_cache::CacheManager)'s business.
@@ -106,7 +106,6 @@ impl fmt::Debug for LedgerOptions {
             .finish_non_exhaustive()
     }
 }
-
 
 impl LedgerOptions {
     /// Whether they can be.

@@ -3,10 +3,10 @@
 use folio_ledger::Replayed;
 use folio_sync::unwind::contained;
 
-use super::routing::{Facts, Found, Holders, Seat, Waiting};
-use super::{Many, Place, due_by};
+use super::routing::{ConsumerIndex, EntryInfo, QueuedEntry, RoutingMetadata, UnackedHashes};
+use super::{ConsumerSlot, SharedDispatcher, due_by};
 use crate::consumer::{Filtered, Message};
-use crate::dispatch::reads::Reads;
+use crate::dispatch::reads::Reader;
 
 /// How many messages a consumer gets before it is another one's turn.
 const ROUND: u32 = 20;
@@ -14,17 +14,23 @@ const ROUND: u32 = 20;
 /// How long it takes at least until a message is looked at again that the filter would have later.
 const LATER_MS: u64 = 1_000;
 
-impl Many {
+impl SharedDispatcher {
     /// What an entry is that says this, if it is for a consumer now; else it is done with, or comes later.
-    fn sift(&mut self, reads: &Reads, message: &Message, found: Found, redeliveries: u32) -> Option<Facts> {
-        let Found { hash, mut messages, deliver_at_ms } = found;
+    fn sift(
+        &mut self,
+        reads: &Reader,
+        message: &Message,
+        found: RoutingMetadata,
+        redeliveries: u32,
+    ) -> Option<EntryInfo> {
+        let RoutingMetadata { hash, mut messages, deliver_at_ms } = found;
         if messages > 1 {
-            messages = reads.shared.left_of(message, messages);
+            messages = reads.state.unacked_messages(message, messages);
         }
         let bytes = u32::try_from(message.payload.len()).unwrap_or(u32::MAX);
-        let facts = Facts { hash, messages, bytes, redeliveries };
+        let facts = EntryInfo { hash, messages, bytes, redeliveries };
         if self.owners.is_none() && hash != 0 && self.holders.is_none() {
-            self.holders = Some(Holders::new());
+            self.holders = Some(UnackedHashes::new());
         }
         if let Some(at) = deliver_at_ms
             && at > due_by(reads)
@@ -40,8 +46,8 @@ impl Many {
             Filtered::Accept => Some(facts),
             Filtered::Drop => {
                 // If it cannot be deleted now it comes again, and is dropped then.
-                let deleted = reads.shared.cursor.delete([message.position]);
-                reads.shared.counts.filtered.add(deleted.unwrap_or(0));
+                let deleted = reads.state.cursor.delete([message.position]);
+                reads.state.counters.filtered.add(deleted.unwrap_or(0));
                 None
             }
             Filtered::Later => {
@@ -53,11 +59,11 @@ impl Many {
     }
 
     /// Shares out the next entries.
-    pub(super) fn hand_out(&mut self, reads: &Reads, messages: &mut Vec<Message>) {
+    pub(super) fn hand_out(&mut self, reads: &Reader, messages: &mut Vec<Message>) {
         // All payloads are looked at first: so the processor waits for several of them at a time.
         let mut found = std::mem::take(&mut self.found);
         found.clear();
-        found.extend(messages.iter().map(|message| self.keys.look(&message.payload)));
+        found.extend(messages.iter().map(|message| self.keys.parse(&message.payload)));
         for (at, message) in messages.drain(..).enumerate() {
             let Some(facts) = self.sift(reads, &message, found[at], 0) else {
                 contained(|| drop(message));
@@ -79,14 +85,14 @@ impl Many {
             }
             // Without what counts it as being read: others' reads do not wait for it.
             let Message { position, payload, .. } = message;
-            let waiting = Waiting { position, facts, payload: Some(payload), was_given: false };
+            let waiting = QueuedEntry { position, info: facts, payload: Some(payload), was_delivered: false };
             if seat.is_some() { self.bar(waiting) } else { self.keep(waiting) }
         }
         self.found = found;
     }
 
     /// Gives their payloads back to entries that wait for them.
-    pub(super) fn take_again(&mut self, reads: &Reads, replayed: Replayed) {
+    pub(super) fn take_again(&mut self, reads: &Reader, replayed: Replayed) {
         let hashes = std::mem::take(&mut self.rereading);
         let hash = |position| {
             let at = hashes.binary_search_by_key(&position, |(position, _)| *position);
@@ -97,8 +103,8 @@ impl Many {
         }
         for message in replayed.entries {
             let (position, hash) = (message.position, hash(message.position));
-            let redeliveries = self.find(position, hash).map(|waiting| waiting.facts.redeliveries);
-            let found = self.keys.look(&message.payload);
+            let redeliveries = self.find(position, hash).map(|waiting| waiting.info.redeliveries);
+            let found = self.keys.parse(&message.payload);
             let Some(facts) = redeliveries.and_then(|count| self.sift(reads, &message, found, count)) else {
                 self.take_out(position, hash);
                 contained(|| drop(message));
@@ -106,7 +112,7 @@ impl Many {
             };
             if let Some(waiting) = self.find(position, hash) {
                 let bytes = message.payload.len();
-                (waiting.facts, waiting.payload) = (facts, Some(message.payload));
+                (waiting.info, waiting.payload) = (facts, Some(message.payload));
                 self.unread -= 1;
                 self.held_bytes += bytes;
             }
@@ -115,15 +121,15 @@ impl Many {
     }
 
     /// Whether a consumer may have an entry: nobody else has messages of its hash. Then it holds that.
-    pub(super) fn may_have(&mut self, seat: Seat, facts: Facts) -> bool {
+    pub(super) fn may_have(&mut self, seat: ConsumerIndex, facts: EntryInfo) -> bool {
         match &mut self.holders {
-            Some(holders) if facts.hash != 0 => holders.hold(facts.hash, seat),
+            Some(holders) if facts.hash != 0 => holders.try_claim(facts.hash, seat),
             _ => true,
         }
     }
 
     /// Has a consumer get an entry in this step that it may have.
-    pub(super) fn put(&mut self, reads: &Reads, seat: Seat, message: Message, facts: Facts) {
+    pub(super) fn put(&mut self, reads: &Reader, seat: ConsumerIndex, message: Message, facts: EntryInfo) {
         let Some(Some(place)) = self.places.get_mut(usize::from(seat)) else { return };
         let messages = u64::from(facts.messages);
         // Before it is called: if it leaves now, this is known to have been its own.
@@ -153,22 +159,22 @@ impl Many {
     }
 
     /// Gives an entry that has waited to a consumer, unless it is done with meanwhile, or another one holds its hash.
-    pub(super) fn give(&mut self, reads: &Reads, seat: Seat, waiting: Waiting) {
+    pub(super) fn give(&mut self, reads: &Reader, seat: ConsumerIndex, waiting: QueuedEntry) {
         self.forget(&waiting);
-        let Waiting { position, facts, payload, was_given } = waiting;
+        let QueuedEntry { position, info: facts, payload, was_delivered: was_given } = waiting;
         let Some(payload) = payload else { return };
-        if (was_given || self.strays > 0) && reads.shared.cursor.is_deleted(position) {
+        if (was_given || self.strays > 0) && reads.state.cursor.is_deleted(position) {
             return contained(|| drop(payload));
         }
         if self.may_have(seat, facts) {
             self.put(reads, seat, Message::new(position, payload), facts);
         } else {
-            self.bar(Waiting { position, facts, payload: Some(payload), was_given });
+            self.bar(QueuedEntry { position, info: facts, payload: Some(payload), was_delivered: was_given });
         }
     }
 
     /// Gives what waits to those who are ready.
-    pub(super) fn serve(&mut self, reads: &Reads) {
+    pub(super) fn serve(&mut self, reads: &Reader) {
         loop {
             while let Some(seat) = self.to_serve.pop() {
                 if let Some(place) = self.place(seat) {
@@ -194,12 +200,13 @@ impl Many {
     }
 
     /// Whose turn it is, where whoever has permits gets a message.
-    pub(super) fn next(&mut self) -> Option<Seat> {
+    pub(super) fn next(&mut self) -> Option<ConsumerIndex> {
         if self.round.is_some_and(|(_, left)| left == 0) {
             self.pass();
         }
         let places = &self.places;
-        let is_ready = |seat: Seat| places[usize::from(seat)].as_ref().is_some_and(Place::is_ready);
+        let is_ready =
+            |seat: ConsumerIndex| places[usize::from(seat)].as_ref().is_some_and(ConsumerSlot::is_ready);
         let seat = self.rota.next(is_ready)?;
         if self.round.is_none_or(|(before, _)| before != seat) {
             self.round = Some((seat, ROUND));
@@ -209,18 +216,18 @@ impl Many {
 
     pub(super) fn pass(&mut self) {
         if self.round.take().is_some() {
-            self.rota.pass();
+            self.rota.advance();
         }
     }
 
     /// Calls the consumers.
-    pub(super) fn deliver(&mut self, reads: &Reads) {
+    pub(super) fn deliver(&mut self, reads: &Reader) {
         self.pass();
         let (mut delivered, mut given_back) = (0, 0);
         let mut outgoing = std::mem::take(&mut self.outgoing);
         for seat in outgoing.drain(..) {
             let Some(place) = self.place(seat) else { continue };
-            place.outlet.member.unacked.set(place.unacked);
+            place.outlet.consumer.unacked.set(place.unacked);
             let used = std::mem::take(&mut place.used);
             let before = place.outlet.permits;
             delivered += place.outlet.deliver(&mut place.out, used, &place.redeliveries);
@@ -229,6 +236,6 @@ impl Many {
         }
         self.outgoing = outgoing;
         self.permits += given_back;
-        reads.shared.counts.delivered.add(delivered);
+        reads.state.counters.delivered.add(delivered);
     }
 }

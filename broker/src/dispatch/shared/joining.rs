@@ -5,20 +5,20 @@ use std::collections::{BTreeSet, HashMap};
 use folio_sync::Arc;
 use folio_sync::unwind::contained;
 
-use super::routing::{Holders, Lane, Seat, Waiting};
-use super::{Many, Place};
-use crate::dispatch::members::{Meeting, Member};
-use crate::dispatch::outlet::Outlet;
-use crate::dispatch::reads::Reads;
+use super::routing::{ConsumerIndex, DispatchQueue, QueuedEntry, UnackedHashes};
+use super::{ConsumerSlot, SharedDispatcher};
+use crate::dispatch::members::{ConsumerState, MembershipUpdate};
+use crate::dispatch::outlet::ConsumerFlow;
+use crate::dispatch::reads::Reader;
 use crate::options::Kind;
 use crate::util::retry::cancel;
 
-impl Many {
+impl SharedDispatcher {
     /// Looks who has left and who has joined.
-    pub(in crate::dispatch) fn meet(
+    pub(in crate::dispatch) fn update_membership(
         &mut self,
-        reads: &mut Reads,
-        Meeting { options, generation, joined }: &Meeting,
+        reads: &mut Reader,
+        MembershipUpdate { options, generation, joined }: &MembershipUpdate,
     ) {
         if self.generation != Some(*generation) {
             // At some time there was nobody: all that is not acknowledged comes to who is there now.
@@ -28,12 +28,13 @@ impl Many {
             }
             self.generation = Some(*generation);
             reads.set_options(*options);
-            reads.go_back();
+            reads.rewind();
         }
-        let is_gone =
-            |place: &Option<Place>| place.as_ref().is_some_and(|place| place.outlet.member.is_gone());
+        let is_gone = |place: &Option<ConsumerSlot>| {
+            place.as_ref().is_some_and(|place| place.outlet.consumer.is_closed())
+        };
         let gone = (0..).zip(&self.places).filter(|(_, place)| is_gone(place));
-        let gone: Vec<Seat> = gone.map(|(seat, _)| seat).collect();
+        let gone: Vec<ConsumerIndex> = gone.map(|(seat, _)| seat).collect();
         // What they acknowledged before they left is noted by now, or found to be done with.
         self.open_mail(reads);
         if matches!(reads.options.kind, Kind::KeyShared(by) if by.is_ordered) {
@@ -43,7 +44,7 @@ impl Many {
         self.free_barred();
         self.find_draining();
         for member in joined {
-            member.tell_active(true);
+            member.notify_active(true);
         }
     }
 
@@ -53,7 +54,7 @@ impl Many {
         self.draining.clear();
         if self.holders.is_none() {
             for (seat, hash) in self.pending.hashes() {
-                let is_its_own = self.holders.get_or_insert_with(Holders::new).hold(hash, seat);
+                let is_its_own = self.holders.get_or_insert_with(UnackedHashes::new).try_claim(hash, seat);
                 debug_assert!(is_its_own, "hash {hash} is with two consumers");
             }
         }
@@ -70,13 +71,13 @@ impl Many {
     }
 
     /// Nobody is there: all that is not acknowledged comes again to whoever joins next.
-    pub(in crate::dispatch) fn clear(&mut self, reads: &mut Reads, kind: Kind) {
+    pub(in crate::dispatch) fn clear(&mut self, reads: &mut Reader, kind: Kind) {
         if let Some((timer, _)) = self.timer.take() {
-            cancel(&*reads.shared.timers, timer);
+            cancel(&*reads.state.timers, timer);
         }
-        reads.disown();
-        reads.forget_retry();
-        let before = std::mem::replace(self, Self::new(&reads.shared, kind));
+        reads.mark_stale();
+        reads.cancel_retry();
+        let before = std::mem::replace(self, Self::new(&reads.state, kind));
         self.known = before.known;
         contained(|| drop(before));
         self.count(reads);
@@ -87,7 +88,7 @@ impl Many {
     /// Nothing is delivered during an update, and a slow update lets more changes accumulate for the
     /// next one. To keep churn from starving delivery, queued entries are rerouted once per update
     /// rather than once per consumer, and a reconnect leaves the hash ring unchanged.
-    fn update_members(&mut self, reads: &Reads, gone: &[Seat], joined: &[Arc<Member>]) {
+    fn update_members(&mut self, reads: &Reader, gone: &[ConsumerIndex], joined: &[Arc<ConsumerState>]) {
         if gone.is_empty() && joined.is_empty() {
             return;
         }
@@ -95,7 +96,7 @@ impl Many {
         let departed: Vec<_> =
             gone.iter().filter_map(|&seat| Some((seat, self.remove_consumer(seat)?))).collect();
         if !departed.is_empty() {
-            self.rota.keep(|seat| self.places[usize::from(seat)].is_some());
+            self.rota.retain(|seat| self.places[usize::from(seat)].is_some());
         }
         // Pending acks refer to seats, so they are taken before any seat is reused.
         let mut displaced = self.take_pending_acks(gone);
@@ -105,11 +106,11 @@ impl Many {
             by_name.entry(&*member.options.name).or_default().push(member);
         }
         for (seat, mut place) in departed {
-            if let Some(member) = by_name.get_mut(&*place.outlet.member.options.name).and_then(Vec::pop) {
+            if let Some(member) = by_name.get_mut(&*place.outlet.consumer.options.name).and_then(Vec::pop) {
                 self.add_consumer(seat, member, place.lane);
             } else {
                 if let Some(owners) = &mut self.owners {
-                    owners.leave(seat);
+                    owners.remove(seat);
                 }
                 self.free.push(seat);
                 displaced.extend(place.lane.take());
@@ -117,13 +118,16 @@ impl Many {
         }
 
         let mut previous_owners = BTreeSet::new();
-        for member in joined.iter().filter(|member| member.seat().is_none()) {
-            let next = Seat::try_from(self.places.len()).ok().filter(|seat| *seat < Seat::MAX);
+        for member in joined.iter().filter(|member| member.index().is_none()) {
+            let next =
+                ConsumerIndex::try_from(self.places.len()).ok().filter(|seat| *seat < ConsumerIndex::MAX);
             let Some(seat) = self.free.pop().or(next) else { break };
-            self.add_consumer(seat, member, Lane::default());
+            self.add_consumer(seat, member, DispatchQueue::default());
             match &mut self.owners {
-                Some(owners) if uses_ring => previous_owners.extend(owners.join(seat, &member.options.name)),
-                Some(owners) => owners.choose(seat, &member.options.hashes),
+                Some(owners) if uses_ring => {
+                    previous_owners.extend(owners.add_to_ring(seat, &member.options.name))
+                }
+                Some(owners) => owners.add_sticky(seat, &member.options.hashes),
                 None => {}
             }
         }
@@ -131,12 +135,11 @@ impl Many {
     }
 
     /// Routes `displaced`, and the queued entries whose hash has a new owner.
-    fn reroute(&mut self, mut displaced: Vec<Waiting>, previous_owners: &BTreeSet<Seat>) {
+    fn reroute(&mut self, mut displaced: Vec<QueuedEntry>, previous_owners: &BTreeSet<ConsumerIndex>) {
         if let Some(owners) = &self.owners {
             for &seat in previous_owners {
                 let Some(Some(place)) = self.places.get_mut(usize::from(seat)) else { continue };
-                displaced
-                    .extend(place.lane.extract(|waiting| owners.owner(waiting.facts.hash) != Some(seat)));
+                displaced.extend(place.lane.extract(|waiting| owners.owner(waiting.info.hash) != Some(seat)));
             }
             displaced.extend(self.common.take());
         }
@@ -150,13 +153,13 @@ impl Many {
     }
 
     /// Returns the unacknowledged entries of removed consumers, counted as waiting but not yet routed.
-    fn take_pending_acks(&mut self, seats: &[Seat]) -> Vec<Waiting> {
+    fn take_pending_acks(&mut self, seats: &[ConsumerIndex]) -> Vec<QueuedEntry> {
         let mut entries = Vec::new();
-        for position in self.pending.of(seats) {
-            if let Some((seat, facts)) = self.pending.settle(position) {
+        for position in self.pending.positions_of(seats) {
+            if let Some((seat, facts)) = self.pending.remove(position) {
                 self.unacked -= u64::from(facts.messages);
                 self.release(seat, facts.hash);
-                let waiting = Waiting { position, facts, payload: None, was_given: true };
+                let waiting = QueuedEntry { position, info: facts, payload: None, was_delivered: true };
                 self.note(&waiting);
                 entries.push(waiting);
             }
@@ -165,11 +168,11 @@ impl Many {
     }
 
     /// Adds a consumer at a vacant seat, with `lane` as its queue. Does not assign hashes.
-    fn add_consumer(&mut self, seat: Seat, member: &Arc<Member>, lane: Lane) {
-        member.sit(Some(seat));
-        let mut outlet = Outlet::new(Arc::clone(member));
+    fn add_consumer(&mut self, seat: ConsumerIndex, member: &Arc<ConsumerState>, lane: DispatchQueue) {
+        member.set_index(Some(seat));
+        let mut outlet = ConsumerFlow::new(Arc::clone(member));
         self.permits += outlet.take_permits();
-        let place = Place {
+        let place = ConsumerSlot {
             outlet,
             lane,
             out: Vec::new(),
@@ -188,9 +191,9 @@ impl Many {
     }
 
     /// Removes a consumer and returns its state. Its seat stays reserved and keeps its hashes.
-    fn remove_consumer(&mut self, seat: Seat) -> Option<Place> {
+    fn remove_consumer(&mut self, seat: ConsumerIndex) -> Option<ConsumerSlot> {
         let place = self.places.get_mut(usize::from(seat)).and_then(Option::take)?;
-        place.outlet.member.sit(None);
+        place.outlet.consumer.set_index(None);
         self.consumers -= 1;
         self.permits -= place.outlet.permits;
         self.full -= usize::from(place.is_full);

@@ -17,22 +17,25 @@ use folio_ledger::{Position, Wait};
 use folio_sync::timers::TimerId;
 use folio_turn::{Demand, Next, Turn};
 
-use self::routing::{Delayed, Found, Holders, Keys, Lane, Owners, Pending, Rota, Waiting};
-use super::load::Load;
-use super::outlet::Outlet;
-use super::reads::{Outcome, Reads};
-use super::state::{Mail, Shared};
-use super::{DUE, Dispatch, FLOW, MEMBERS, MORE, RESULT, RETRY, SKIPPED};
+use self::routing::{
+    DelayedEntries, DispatchQueue, HashSelector, PendingAcks, PriorityRoundRobin, QueuedEntry,
+    RoutingMetadata, RoutingParser, UnackedHashes,
+};
+use super::load::UnackedLimiter;
+use super::outlet::ConsumerFlow;
+use super::reads::{ReadOutcome, Reader};
+use super::state::{ConsumerEvents, DispatchState};
+use super::{DELAY_DUE, Dispatcher, ENTRIES, FLOW, MEMBERSHIP, READ_DONE, RETRY, SKIPPED};
 use crate::consumer::Message;
 use crate::options::Kind;
 
-pub(super) use self::routing::{MOST_SEATS, Seat};
+pub(super) use self::routing::{ConsumerIndex, MAX_SHARED_CONSUMERS};
 
 /// A consumer that has joined.
-struct Place {
-    outlet: Outlet,
+struct ConsumerSlot {
+    outlet: ConsumerFlow,
     /// What waits for it alone.
-    lane: Lane,
+    lane: DispatchQueue,
     /// Messages to deliver in this step, how often they have come again, if one has, and how many permits they use.
     out: Vec<Message>,
     redeliveries: Vec<u32>,
@@ -45,45 +48,45 @@ struct Place {
     is_listed: bool,
 }
 
-impl Place {
+impl ConsumerSlot {
     fn is_ready(&self) -> bool {
         !self.is_full && self.outlet.is_ready()
     }
 
     fn priority(&self) -> i32 {
-        self.outlet.member.options.priority
+        self.outlet.consumer.options.priority
     }
 }
 
 /// Consumers that share messages.
-pub(super) struct Many {
-    places: Vec<Option<Place>>,
-    free: Vec<Seat>,
+pub(super) struct SharedDispatcher {
+    places: Vec<Option<ConsumerSlot>>,
+    free: Vec<ConsumerIndex>,
     consumers: usize,
     /// How often there had been nobody when they joined.
     generation: Option<u64>,
-    keys: Keys,
+    keys: RoutingParser,
     /// Room for what the messages of a read say.
-    found: Vec<Found>,
+    found: Vec<RoutingMetadata>,
     /// Whom each key belongs to; none where whoever has permits gets a message.
-    owners: Option<Owners>,
+    owners: Option<HashSelector>,
     /// Who has messages of a hash. By key that is the owner, and is not counted but while consumers come and go, and as long as some hashes are draining.
-    holders: Option<Holders>,
+    holders: Option<UnackedHashes>,
     /// Hashes of which another consumer has messages than the one to whom they belong now.
     draining: HashSet<u16>,
     /// What others hold than those to whom it belongs.
-    barred: HashMap<u16, Lane>,
+    barred: HashMap<u16, DispatchQueue>,
     /// What waits for whoever has permits, or belongs to nobody.
-    common: Lane,
-    pending: Pending,
-    delayed: Delayed,
+    common: DispatchQueue,
+    pending: PendingAcks,
+    delayed: DelayedEntries,
     /// The timer for the first of them, and when that is due.
     timer: Option<(TimerId, u64)>,
-    rota: Rota,
+    rota: PriorityRoundRobin,
     /// Whose turn it is, and how many messages it gets yet.
-    round: Option<(Seat, u32)>,
-    to_serve: Vec<Seat>,
-    outgoing: Vec<Seat>,
+    round: Option<(ConsumerIndex, u32)>,
+    to_serve: Vec<ConsumerIndex>,
+    outgoing: Vec<ConsumerIndex>,
     /// Those of all consumers together.
     permits: i64,
     unacked: u64,
@@ -105,13 +108,13 @@ pub(super) struct Many {
     awaits_end: bool,
     /// How many entries were acknowledged that nobody had: they may be among those that wait.
     strays: usize,
-    mail: Mail,
+    mail: ConsumerEvents,
 }
 
-impl Many {
-    pub(super) fn new(shared: &Shared, kind: Kind) -> Self {
+impl SharedDispatcher {
+    pub(super) fn new(shared: &DispatchState, kind: Kind) -> Self {
         let (owners, key_of) = match kind {
-            Kind::KeyShared(by) => (Some(Owners::new()), Some(by.key_of)),
+            Kind::KeyShared(by) => (Some(HashSelector::new()), Some(by.key_of)),
             _ => (None, None),
         };
         Self {
@@ -119,17 +122,17 @@ impl Many {
             free: Vec::new(),
             consumers: 0,
             generation: None,
-            keys: Keys::new(shared.contents, key_of),
+            keys: RoutingParser::new(shared.format, key_of),
             found: Vec::new(),
             owners,
             holders: None,
             draining: HashSet::new(),
             barred: HashMap::new(),
-            common: Lane::default(),
-            pending: Pending::default(),
-            delayed: Delayed::default(),
+            common: DispatchQueue::default(),
+            pending: PendingAcks::default(),
+            delayed: DelayedEntries::default(),
             timer: None,
-            rota: Rota::default(),
+            rota: PriorityRoundRobin::default(),
             round: None,
             to_serve: Vec::new(),
             outgoing: Vec::new(),
@@ -145,23 +148,23 @@ impl Many {
             rereading: Vec::new(),
             awaits_end: false,
             strays: 0,
-            mail: Mail::default(),
+            mail: ConsumerEvents::default(),
         }
     }
 
-    fn place(&mut self, seat: Seat) -> Option<&mut Place> {
+    fn place(&mut self, seat: ConsumerIndex) -> Option<&mut ConsumerSlot> {
         self.places.get_mut(usize::from(seat))?.as_mut()
     }
 
-    fn is_ready(&self, seat: Seat) -> bool {
-        self.places.get(usize::from(seat)).and_then(Option::as_ref).is_some_and(Place::is_ready)
+    fn is_ready(&self, seat: ConsumerIndex) -> bool {
+        self.places.get(usize::from(seat)).and_then(Option::as_ref).is_some_and(ConsumerSlot::is_ready)
     }
 
     /// A consumer may be ready for more.
-    fn wake(&mut self, seat: Seat) {
+    fn wake(&mut self, seat: ConsumerIndex) {
         if let Some(Some(place)) = self.places.get_mut(usize::from(seat)) {
             if place.is_ready() {
-                self.rota.enter(place.priority(), seat);
+                self.rota.insert(place.priority(), seat);
             }
             if !std::mem::replace(&mut place.is_listed, true) {
                 self.to_serve.push(seat);
@@ -170,13 +173,13 @@ impl Many {
     }
 
     /// What is first for somebody with permits and to be read again.
-    fn find_absent(&mut self, reads: &Reads) -> Vec<Position> {
-        let (most, most_bytes) = (reads.batch(), reads.options.max_read_bytes);
+    fn find_absent(&mut self, reads: &Reader) -> Vec<Position> {
+        let (most, most_bytes) = (reads.batch_size(), reads.options.max_read_bytes);
         let mut bytes = 0_u64;
         let rereading = &mut self.rereading;
         rereading.clear();
-        let mut add = |lane: &mut Lane, wanted: usize| {
-            for Waiting { position, facts, .. } in lane.absent().take(wanted) {
+        let mut add = |lane: &mut DispatchQueue, wanted: usize| {
+            for QueuedEntry { position, info: facts, .. } in lane.leading_replays().take(wanted) {
                 bytes += u64::from(facts.bytes);
                 if rereading.len() >= most || bytes > most_bytes && !rereading.is_empty() {
                     break;
@@ -198,22 +201,23 @@ impl Many {
     }
 
     /// What all subscriptions have not acknowledged, once it knows this one's.
-    fn load<'a>(&mut self, reads: &'a Reads) -> Option<&'a Load> {
-        let load = reads.shared.load.as_deref()?;
-        load.change(std::mem::replace(&mut self.known, self.unacked), self.unacked);
+    fn load<'a>(&mut self, reads: &'a Reader) -> Option<&'a UnackedLimiter> {
+        let load = reads.state.unacked_limiter.as_deref()?;
+        load.update(std::mem::replace(&mut self.known, self.unacked), self.unacked);
         Some(load)
     }
 
     /// How many entries to read next.
-    fn wanted(&mut self, reads: &Reads) -> usize {
+    fn wanted(&mut self, reads: &Reader) -> usize {
         if let Some(load) = self.load(reads) {
-            self.is_held = load.holds(self.is_held, self.unacked, &reads.shared.notifier);
+            self.is_held = load.block_if_over_limit(self.is_held, self.unacked, &reads.state.notifier);
         }
         let options = &reads.options;
         let least = if self.is_full { options.max_unacked.div_ceil(2) } else { options.max_unacked };
         self.is_full = self.unacked >= least.max(1);
         let places = &self.places;
-        let is_ready = |seat: Seat| places[usize::from(seat)].as_ref().is_some_and(Place::is_ready);
+        let is_ready =
+            |seat: ConsumerIndex| places[usize::from(seat)].as_ref().is_some_and(ConsumerSlot::is_ready);
         let Some(first) = self.rota.next(is_ready).and_then(|seat| places[usize::from(seat)].as_ref()) else {
             return 0;
         };
@@ -229,7 +233,7 @@ impl Many {
         }
         let most =
             options.max_held_per_consumer.max(1).saturating_mul(self.consumers).min(options.max_held.max(1));
-        let batch = reads.batch().min(most.saturating_sub(self.waiting));
+        let batch = reads.batch_size().min(most.saturating_sub(self.waiting));
         // By key they are for others, too.
         if self.owners.is_some() {
             return batch;
@@ -238,12 +242,12 @@ impl Many {
         batch.min(first.outlet.entries_for(self.permits.max(first.outlet.permits)))
     }
 
-    fn read(&mut self, reads: &mut Reads, turn: &Turn<Dispatch>) -> Next {
+    fn read(&mut self, reads: &mut Reader, turn: &Turn<Dispatcher>) -> Next {
         // What came before goes first: the tail may be waited at for ever.
-        if self.unread > 0 && !reads.is_cut_off {
+        if self.unread > 0 && !reads.is_ledger_closed {
             let positions = self.find_absent(reads);
             if !positions.is_empty() {
-                reads.read_again(turn, positions);
+                reads.replay(turn, positions);
                 return Next::Again;
             }
         }
@@ -261,21 +265,21 @@ impl Many {
     }
 
     /// Nothing more comes: all are told once nothing can come again.
-    fn end(&mut self, reads: &Reads) {
-        if reads.close_if_gone() {
+    fn end(&mut self, reads: &Reader) {
+        if reads.close_consumers_if_ledger_closed() {
             return;
         }
-        self.awaits_end = reads.shared.cursor.backlog() > 0;
+        self.awaits_end = reads.state.cursor.backlog() > 0;
         if !self.awaits_end {
             // Who hears of it may look.
             self.count(reads);
-            self.places.iter().flatten().for_each(|place| place.outlet.member.tell_end());
+            self.places.iter().flatten().for_each(|place| place.outlet.consumer.notify_end());
         }
     }
 
-    fn count(&mut self, reads: &Reads) {
+    fn count(&mut self, reads: &Reader) {
         self.load(reads);
-        let counts = &reads.shared.counts;
+        let counts = &reads.state.counters;
         counts.held.set(self.waiting as u64);
         counts.delayed.set(self.delayed.len() as u64);
         counts.unacked.set(self.unacked);
@@ -283,7 +287,7 @@ impl Many {
     }
 
     /// There is nothing to do, unless consumers have said meanwhile what is waited for.
-    fn rest(&mut self, reads: &Reads) -> Next {
+    fn rest(&mut self, reads: &Reader) -> Next {
         self.count(reads);
         // Other subscriptions may wait for room that is made here.
         let makes_room = self.known > 0;
@@ -294,33 +298,33 @@ impl Many {
             || self.awaits_end
             || makes_room;
         if waits {
-            let mut mail = reads.shared.mail.lock();
-            if !mail.done.is_empty() || !mail.less.is_empty() {
+            let mut mail = reads.state.events.lock();
+            if !mail.acked.is_empty() || !mail.partially_acked.is_empty() {
                 return Next::Again;
             }
-            mail.is_awaited = true;
+            mail.wake_on_ack = true;
         }
         Next::Idle
     }
 
-    pub(super) fn step(&mut self, reads: &mut Reads, turn: &Turn<Dispatch>, demand: Demand) -> Next {
+    pub(super) fn step(&mut self, reads: &mut Reader, turn: &Turn<Dispatcher>, demand: Demand) -> Next {
         self.open_mail(reads);
         if demand.contains(SKIPPED) {
-            self.forget_before(reads.shared.cursor.mark_deleted());
+            self.forget_before(reads.state.cursor.mark_deleted());
         }
-        if demand.contains(DUE) {
+        if demand.contains(DELAY_DUE) {
             self.timer = None;
         }
         let mut failed = None;
-        if demand.contains(RESULT) {
-            match reads.fetch() {
-                Outcome::Messages(mut messages) => {
+        if demand.contains(READ_DONE) {
+            match reads.take_result() {
+                ReadOutcome::Messages(mut messages) => {
                     self.hand_out(reads, &mut messages);
-                    reads.reuse(messages);
+                    reads.recycle(messages);
                 }
-                Outcome::Replayed(replayed) => self.take_again(reads, replayed),
-                Outcome::Failed(error) => failed = Some(error),
-                Outcome::Nothing => {}
+                ReadOutcome::Replayed(replayed) => self.take_again(reads, replayed),
+                ReadOutcome::Failed(error) => failed = Some(error),
+                ReadOutcome::Nothing => {}
             }
         }
         self.release_delayed(reads);
@@ -328,13 +332,13 @@ impl Many {
         self.deliver(reads);
         if let Some(error) = failed {
             for place in self.places.iter().flatten() {
-                place.outlet.member.call(|consumer| consumer.read_failed(&error));
+                place.outlet.consumer.call(|consumer| consumer.read_failed(&error));
             }
             // What failed once may fail again at once: the timer is waited for, or another reason to dispatch.
-            return if reads.is_cut_off { Next::Again } else { self.rest(reads) };
+            return if reads.is_ledger_closed { Next::Again } else { self.rest(reads) };
         }
-        let is_reason = [MORE, FLOW, MEMBERS, RETRY].into_iter().any(|reason| demand.contains(reason));
-        if self.consumers == 0 || reads.is_reading() || reads.is_waiting() && !is_reason {
+        let is_reason = [ENTRIES, FLOW, MEMBERSHIP, RETRY].into_iter().any(|reason| demand.contains(reason));
+        if self.consumers == 0 || reads.is_reading() || reads.is_backing_off() && !is_reason {
             return self.rest(reads);
         }
         self.read(reads, turn)
@@ -342,16 +346,16 @@ impl Many {
 }
 
 /// The time of day since 1970.
-fn now(reads: &Reads) -> Duration {
-    reads.shared.clock.wall().duration_since(UNIX_EPOCH).unwrap_or_default()
+fn now(reads: &Reader) -> Duration {
+    reads.state.clock.wall().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
-fn now_ms(reads: &Reads) -> u64 {
+fn now_ms(reads: &Reader) -> u64 {
     u64::try_from(now(reads).as_millis()).unwrap_or(u64::MAX)
 }
 
 /// What is due by then is delivered now.
-fn due_by(reads: &Reads) -> u64 {
+fn due_by(reads: &Reader) -> u64 {
     let tick = if reads.options.is_delay_strict { Duration::ZERO } else { reads.options.delay_tick };
     now_ms(reads).saturating_add(u64::try_from(tick.as_millis()).unwrap_or(u64::MAX))
 }

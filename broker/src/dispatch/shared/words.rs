@@ -3,19 +3,19 @@
 use folio_ledger::Position;
 use folio_sync::atomic::Ordering;
 
-use super::Many;
-use super::routing::{Seat, Waiting};
-use crate::dispatch::reads::Reads;
+use super::SharedDispatcher;
+use super::routing::{ConsumerIndex, QueuedEntry};
+use crate::dispatch::reads::Reader;
 
-impl Many {
+impl SharedDispatcher {
     /// Reads what consumers have said.
-    pub(super) fn open_mail(&mut self, reads: &Reads) {
+    pub(super) fn open_mail(&mut self, reads: &Reader) {
         let mut mail = std::mem::take(&mut self.mail);
-        std::mem::swap(&mut *reads.shared.mail.lock(), &mut mail);
+        std::mem::swap(&mut *reads.state.events.lock(), &mut mail);
         // Most of what one consumer has done with is here together.
         let mut together = None;
-        for position in mail.done.drain(..) {
-            let Some((seat, facts)) = self.pending.settle(position) else {
+        for position in mail.acked.drain(..) {
+            let Some((seat, facts)) = self.pending.remove(position) else {
                 self.strays += 1;
                 continue;
             };
@@ -32,19 +32,19 @@ impl Many {
         if let Some((seat, messages)) = together {
             self.settled(reads, seat, messages);
         }
-        for (position, left) in mail.less.drain(..) {
-            if let Some((seat, less)) = self.pending.lessen(position, left) {
+        for (position, left) in mail.partially_acked.drain(..) {
+            if let Some((seat, less)) = self.pending.set_remaining(position, left) {
                 self.settled(reads, seat, less.into());
             }
         }
-        for (member, positions) in mail.back.drain(..) {
-            if let Some(seat) = member.seat() {
+        for (member, positions) in mail.redeliver.drain(..) {
+            if let Some(seat) = member.index() {
                 self.give_back(reads, seat, positions);
             }
         }
         // What those who have left gave last is never counted, and not taken off as they are looked at.
-        for member in mail.ready.drain(..).filter(|member| !member.is_gone()) {
-            if let Some(seat) = member.seat()
+        for member in mail.ready.drain(..).filter(|member| !member.is_closed()) {
+            if let Some(seat) = member.index()
                 && let Some(place) = self.place(seat)
             {
                 let granted = place.outlet.take_permits();
@@ -52,18 +52,18 @@ impl Many {
                 self.wake(seat);
             }
         }
-        mail.is_awaited = false;
+        mail.wake_on_ack = false;
         self.mail = mail;
     }
 
     /// Messages of a consumer are done with, or to come again.
-    pub(super) fn settled(&mut self, reads: &Reads, seat: Seat, messages: u64) {
+    pub(super) fn settled(&mut self, reads: &Reader, seat: ConsumerIndex, messages: u64) {
         self.unacked -= messages;
         let most = reads.options.max_unacked_per_consumer.max(1);
         let Some(place) = self.place(seat) else { return };
         place.unacked -= messages;
         let unacked = place.unacked;
-        place.outlet.member.unacked.set(unacked);
+        place.outlet.consumer.unacked.set(unacked);
         if place.is_full && unacked <= most / 2 {
             place.is_full = false;
             self.full -= 1;
@@ -72,21 +72,26 @@ impl Many {
     }
 
     /// A consumer would have these come again, or all that it has.
-    pub(super) fn give_back(&mut self, reads: &Reads, seat: Seat, positions: Option<Vec<Position>>) {
+    pub(super) fn give_back(
+        &mut self,
+        reads: &Reader,
+        seat: ConsumerIndex,
+        positions: Option<Vec<Position>>,
+    ) {
         let Some(place) = self.place(seat) else { return };
         if positions.is_none() {
-            place.outlet.epoch = place.outlet.member.epoch.load(Ordering::Relaxed);
+            place.outlet.epoch = place.outlet.consumer.epoch.load(Ordering::Relaxed);
         }
-        for position in positions.unwrap_or_else(|| self.pending.of(&[seat])) {
-            if self.pending.with(position) == Some(seat)
-                && let Some((_, mut facts)) = self.pending.settle(position)
+        for position in positions.unwrap_or_else(|| self.pending.positions_of(&[seat])) {
+            if self.pending.consumer_of(position) == Some(seat)
+                && let Some((_, mut facts)) = self.pending.remove(position)
             {
                 self.settled(reads, seat, facts.messages.into());
                 self.release(seat, facts.hash);
                 facts.redeliveries = facts.redeliveries.saturating_add(1);
-                self.keep(Waiting { position, facts, payload: None, was_given: true });
+                self.keep(QueuedEntry { position, info: facts, payload: None, was_delivered: true });
             } else {
-                reads.shared.counts.ignored.add(1);
+                reads.state.counters.ignored.add(1);
             }
         }
     }

@@ -1,32 +1,32 @@
 //! Who has messages of which keys.
 
-use super::{HASHES, Seat};
+use super::{ConsumerIndex, HASH_RANGE};
 
 /// For each hash the one consumer that has messages of it which are not done with.
 ///
 /// As long as it has some nobody else is given any, whoever the hash belongs to meanwhile.
 #[derive(Debug)]
-pub(crate) struct Holders {
+pub(crate) struct UnackedHashes {
     /// How many it has, in the lower half, and its seat in the upper one: one look for both.
     words: Vec<u64>,
 }
 
-impl Holders {
+impl UnackedHashes {
     /// Its memory is touched as hashes are used.
     pub(crate) fn new() -> Self {
-        Self { words: vec![0; HASHES] }
+        Self { words: vec![0; HASH_RANGE] }
     }
 
     /// Who has messages of this hash.
-    pub(crate) fn holder(&self, hash: u16) -> Option<Seat> {
+    pub(crate) fn holder(&self, hash: u16) -> Option<ConsumerIndex> {
         let word = self.words[usize::from(hash)];
-        if word & COUNT == 0 { None } else { Seat::try_from(word >> 32).ok() }
+        if word & COUNT == 0 { None } else { ConsumerIndex::try_from(word >> 32).ok() }
     }
 
     /// A consumer is to have one more; false if another one has some.
     #[must_use]
     #[inline]
-    pub(crate) fn hold(&mut self, hash: u16, seat: Seat) -> bool {
+    pub(crate) fn try_claim(&mut self, hash: u16, seat: ConsumerIndex) -> bool {
         debug_assert_ne!(hash, 0, "0 stands for none");
         let (word, seat) = (&mut self.words[usize::from(hash)], u64::from(seat) << 32);
         if *word & COUNT == 0 {

@@ -10,7 +10,7 @@ use crate::util::hash::murmur3_32;
 
 /// What a message says.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Found {
+pub(crate) struct RoutingMetadata {
     /// The hash of what decides who gets it; 0 if nothing does.
     pub(crate) hash: u16,
     /// How many messages it has.
@@ -21,34 +21,34 @@ pub(crate) struct Found {
 
 /// Looks at messages.
 #[derive(Debug)]
-pub(crate) struct Keys {
-    contents: Contents,
+pub(crate) struct RoutingParser {
+    format: Contents,
     /// Where the key is in raw payloads; none if keys do not matter.
     key_of: Option<KeyOf>,
     /// Room for a key that is not there as such.
-    key: Vec<u8>,
+    key_buffer: Vec<u8>,
 }
 
-impl Keys {
+impl RoutingParser {
     pub(crate) fn new(contents: Contents, key_of: Option<KeyOf>) -> Self {
-        Self { contents, key_of, key: Vec::new() }
+        Self { format: contents, key_of, key_buffer: Vec::new() }
     }
 
     /// What a message says. One that cannot be read, or whose key cannot be found, since that panics, counts as having an empty key.
-    pub(crate) fn look(&mut self, payload: &[u8]) -> Found {
-        let alone = Found { messages: 1, ..Found::default() };
-        match (self.contents, self.key_of) {
+    pub(crate) fn parse(&mut self, payload: &[u8]) -> RoutingMetadata {
+        let alone = RoutingMetadata { messages: 1, ..RoutingMetadata::default() };
+        match (self.format, self.key_of) {
             (Contents::Raw, None) => alone,
             (Contents::Raw, Some(key_of)) => {
                 let key = unwind::catch(|| key_of(payload)).unwrap_or_else(|payload| {
                     unwind::discard(payload);
                     &[]
                 });
-                Found { hash: hash_of(key), ..alone }
+                RoutingMetadata { hash: hash_of(key), ..alone }
             }
             (Contents::Entries, key_of) => {
                 let Ok(Entry { metadata, .. }) = Entry::parse_trusted(payload) else {
-                    return Found { hash: key_of.map_or(0, |_| hash_of(&[])), ..alone };
+                    return RoutingMetadata { hash: key_of.map_or(0, |_| hash_of(&[])), ..alone };
                 };
                 let hash = match (key_of, metadata.chunk_uuid) {
                     (Some(_), _) => self.key_hash(&metadata),
@@ -57,7 +57,7 @@ impl Keys {
                     (None, None) => 0,
                 };
                 let deliver_at_ms = metadata.deliver_at_ms.and_then(|at| u64::try_from(at).ok());
-                Found { hash, messages: metadata.messages(), deliver_at_ms }
+                RoutingMetadata { hash, messages: metadata.messages(), deliver_at_ms }
             }
         }
     }
@@ -66,14 +66,18 @@ impl Keys {
         match (metadata.ordering_key, metadata.partition_key) {
             (None, Some(key)) if metadata.partition_key_is_base64 => {
                 // What is no base64 is a key as it is.
-                if decode_base64(key, &mut self.key) { hash_of(&self.key) } else { hash_of(key) }
+                if decode_base64(key, &mut self.key_buffer) {
+                    hash_of(&self.key_buffer)
+                } else {
+                    hash_of(key)
+                }
             }
             (Some(key), _) | (None, Some(key)) => hash_of(key),
             (None, None) => {
-                self.key.clear();
+                self.key_buffer.clear();
                 // A vector takes all that is written.
-                let _ = write!(self.key, "{}-{}", metadata.producer_name, metadata.sequence_id);
-                hash_of(&self.key)
+                let _ = write!(self.key_buffer, "{}-{}", metadata.producer_name, metadata.sequence_id);
+                hash_of(&self.key_buffer)
             }
         }
     }

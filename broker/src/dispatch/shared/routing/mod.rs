@@ -10,26 +10,26 @@ mod owners;
 mod pending;
 mod rota;
 
-pub(crate) use self::delayed::Delayed;
-pub(crate) use self::holders::Holders;
-pub(crate) use self::keys::{Found, Keys};
-pub(crate) use self::lane::{Lane, Waiting};
-pub(crate) use self::owners::Owners;
-pub(crate) use self::pending::Pending;
-pub(crate) use self::rota::Rota;
+pub(crate) use self::delayed::DelayedEntries;
+pub(crate) use self::holders::UnackedHashes;
+pub(crate) use self::keys::{RoutingMetadata, RoutingParser};
+pub(crate) use self::lane::{DispatchQueue, QueuedEntry};
+pub(crate) use self::owners::HashSelector;
+pub(crate) use self::pending::PendingAcks;
+pub(crate) use self::rota::PriorityRoundRobin;
 
 /// A consumer, as long as it has joined.
-pub(crate) type Seat = u16;
+pub(crate) type ConsumerIndex = u16;
 
 /// How many consumers may share messages.
-pub(crate) const MOST_SEATS: usize = 65_000;
+pub(crate) const MAX_SHARED_CONSUMERS: usize = 65_000;
 
 /// How many values the hash of a key has; 0 stands for none.
-pub(crate) const HASHES: usize = 1 << 16;
+pub(crate) const HASH_RANGE: usize = 1 << 16;
 
 /// What is known of an entry while its payload may be elsewhere.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Facts {
+pub(crate) struct EntryInfo {
     /// The hash by which it belongs to others; 0 if it does not matter who gets it.
     pub(crate) hash: u16,
     /// How many of its messages are not acknowledged.

@@ -4,51 +4,51 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt::Write as _;
 use std::ops::RangeInclusive;
 
-use super::{HASHES, Seat};
+use super::{ConsumerIndex, HASH_RANGE};
 use crate::util::hash::murmur3_32;
 
 /// How many places each consumer has on the ring.
-const PLACES: u32 = 100;
+const RING_POINTS: u32 = 100;
 
 /// A place on the ring: the last hash that belongs to it, which of several in the same place comes first, and whose it is.
 ///
 /// The order of two does not depend on others, so that one who comes or goes moves nothing between them.
-type Place = (u16, u16, Seat);
+type RingPoint = (u16, u16, ConsumerIndex);
 
 /// What a consumer has.
 #[derive(Debug)]
-enum Share {
+enum Assignment {
     /// Its places on the ring, by its name and its number among those of the same name.
-    Ring { name: String, number: u32, places: Vec<Place> },
+    Ring { name: String, number: u32, places: Vec<RingPoint> },
     /// The hashes that it asked for.
-    Chosen(Vec<RangeInclusive<u16>>),
+    Sticky(Vec<RangeInclusive<u16>>),
 }
 
 /// Whom each hash belongs to: the one whose place on a ring comes next, or who asked for it.
 #[derive(Debug)]
-pub(crate) struct Owners {
+pub(crate) struct HashSelector {
     /// One more than the seat of each hash's owner; 0 if it has none.
-    table: Vec<Seat>,
-    ring: BTreeSet<Place>,
-    shares: BTreeMap<Seat, Share>,
+    table: Vec<ConsumerIndex>,
+    ring: BTreeSet<RingPoint>,
+    assignments: BTreeMap<ConsumerIndex, Assignment>,
     /// The numbers of those with the same name.
     names: HashMap<String, BTreeSet<u32>>,
 }
 
-impl Owners {
+impl HashSelector {
     pub(crate) fn new() -> Self {
         let (ring, shares, names) = (BTreeSet::new(), BTreeMap::new(), HashMap::new());
-        Self { table: vec![0; HASHES], ring, shares, names }
+        Self { table: vec![0; HASH_RANGE], ring, assignments: shares, names }
     }
 
     /// The owner of a hash.
     #[inline]
-    pub(crate) fn owner(&self, hash: u16) -> Option<Seat> {
+    pub(crate) fn owner(&self, hash: u16) -> Option<ConsumerIndex> {
         self.table[usize::from(hash)].checked_sub(1)
     }
 
     /// A consumer has its share from now on; who had some of that before.
-    pub(crate) fn join(&mut self, seat: Seat, name: &str) -> BTreeSet<Seat> {
+    pub(crate) fn add_to_ring(&mut self, seat: ConsumerIndex, name: &str) -> BTreeSet<ConsumerIndex> {
         let numbers = self.names.entry(name.to_owned()).or_default();
         let next = numbers.last().map_or(0, |last| last + 1);
         // Many may have one name: a free number is looked for only if there is one.
@@ -57,7 +57,7 @@ impl Owners {
         let number = if has_free { (0..next).find(is_free).unwrap_or(next) } else { next };
         numbers.insert(number);
         let mut text = String::new();
-        let places = (0..PLACES).map(|place| {
+        let places = (0..RING_POINTS).map(|place| {
             text.clear();
             // A string takes all that is written.
             let _ = write!(text, "{name}-{number}-{place}");
@@ -75,28 +75,28 @@ impl Owners {
                 }
             }
         }
-        self.shares.insert(seat, Share::Ring { name: name.to_owned(), number, places });
+        self.assignments.insert(seat, Assignment::Ring { name: name.to_owned(), number, places });
         losers.remove(&seat);
         losers
     }
 
     /// A consumer has these hashes from now on, which are nobody's.
-    pub(crate) fn choose(&mut self, seat: Seat, hashes: &[RangeInclusive<u16>]) {
+    pub(crate) fn add_sticky(&mut self, seat: ConsumerIndex, hashes: &[RangeInclusive<u16>]) {
         for range in hashes {
             self.assign(range, Some(seat));
         }
-        self.shares.insert(seat, Share::Chosen(hashes.to_vec()));
+        self.assignments.insert(seat, Assignment::Sticky(hashes.to_vec()));
     }
 
     /// A consumer is gone: its hashes are others', or nobody's.
-    pub(crate) fn leave(&mut self, seat: Seat) {
-        match self.shares.remove(&seat) {
-            Some(Share::Chosen(hashes)) => {
+    pub(crate) fn remove(&mut self, seat: ConsumerIndex) {
+        match self.assignments.remove(&seat) {
+            Some(Assignment::Sticky(hashes)) => {
                 for range in hashes {
                     self.assign(&range, None);
                 }
             }
-            Some(Share::Ring { name, number, places }) => {
+            Some(Assignment::Ring { name, number, places }) => {
                 if let Some(numbers) = self.names.get_mut(&name) {
                     numbers.remove(&number);
                     if numbers.is_empty() {
@@ -118,7 +118,7 @@ impl Owners {
         }
     }
 
-    fn first_at(&self, hash: u16) -> Option<Place> {
+    fn first_at(&self, hash: u16) -> Option<RingPoint> {
         self.ring.range((hash, 0, 0)..).next().copied().filter(|place| place.0 == hash)
     }
 
@@ -134,7 +134,7 @@ impl Owners {
     }
 
     /// Assigns a range of hashes that all have the same owner, and returns that previous owner.
-    fn assign(&mut self, hashes: &RangeInclusive<u16>, to: Option<Seat>) -> Option<Seat> {
+    fn assign(&mut self, hashes: &RangeInclusive<u16>, to: Option<ConsumerIndex>) -> Option<ConsumerIndex> {
         let slots = self.table.get_mut(usize::from(*hashes.start())..=usize::from(*hashes.end()))?;
         let previous = slots.first()?.checked_sub(1);
         slots.fill(to.map_or(0, |seat| seat + 1));

@@ -5,13 +5,13 @@ use std::hash::{BuildHasherDefault, Hasher};
 
 use folio_ledger::Position;
 
-use super::{Facts, Seat};
+use super::{ConsumerIndex, EntryInfo};
 
 /// Mixes the numbers of a position, which nobody outside chooses.
 #[derive(Default)]
-pub(crate) struct Mix(u64);
+pub(crate) struct PositionHasher(u64);
 
-impl Hasher for Mix {
+impl Hasher for PositionHasher {
     fn write_i64(&mut self, number: i64) {
         self.0 = (self.0.rotate_left(32) ^ number.cast_unsigned()).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     }
@@ -29,47 +29,47 @@ impl Hasher for Mix {
 }
 
 /// How many entries that follow each other a row has at most.
-const MOST_IN_ROW: usize = 1 << 16;
+const MAX_WINDOW_LEN: usize = 1 << 16;
 /// How much room a row keeps while nobody has anything of it.
-const MOST_IDLE: usize = 1 << 12;
+const MAX_IDLE_CAPACITY: usize = 1 << 12;
 /// How many rows there are at most: consumers may have entries of several small ledgers.
-const MOST_ROWS: usize = 8;
+const MAX_WINDOWS: usize = 8;
 /// A row begins with a multiple of this: consumers need not get its entries in order.
-const STEP: u32 = 1 << 10;
+const WINDOW_ALIGNMENT: u32 = 1 << 10;
 
 /// Who has an entry: one more than the seat, or 0 for nobody.
 #[derive(Clone, Copy, Debug, Default)]
 struct Slot {
-    seat: Seat,
-    facts: Facts,
+    consumer: ConsumerIndex,
+    info: EntryInfo,
 }
 
 /// Entries of a ledger that follow each other.
 #[derive(Debug)]
-struct Row {
+struct Window {
     ledger: i64,
     first: i64,
     slots: VecDeque<Slot>,
     /// How many of them somebody has.
-    taken: usize,
+    occupied: usize,
 }
 
-type Others = HashMap<Position, Slot, BuildHasherDefault<Mix>>;
+type Overflow = HashMap<Position, Slot, BuildHasherDefault<PositionHasher>>;
 
-impl Row {
+impl Window {
     fn new(Position { ledger, entry }: Position) -> Self {
-        Self { ledger, first: entry, slots: VecDeque::new(), taken: 0 }
+        Self { ledger, first: entry, slots: VecDeque::new(), occupied: 0 }
     }
 
     /// Puts an entry in its place; false if that is before the row.
-    fn put(&mut self, entry: i64, slot: Slot, others: &mut Others) -> bool {
+    fn insert(&mut self, entry: i64, slot: Slot, others: &mut Overflow) -> bool {
         if self.slots.is_empty() {
-            self.first = entry - entry % i64::from(STEP);
+            self.first = entry - entry % i64::from(WINDOW_ALIGNMENT);
         }
         let Ok(mut at) = usize::try_from(entry - self.first) else { return false };
-        if at >= MOST_IN_ROW {
+        if at >= MAX_WINDOW_LEN {
             // Half of it, so that this is seldom.
-            self.put_away((at - MOST_IN_ROW / 2).min(self.slots.len()), others);
+            self.spill((at - MAX_WINDOW_LEN / 2).min(self.slots.len()), others);
             if self.slots.is_empty() {
                 self.first = entry;
             }
@@ -83,16 +83,16 @@ impl Row {
         } else {
             self.slots[at] = slot;
         }
-        self.taken += 1;
+        self.occupied += 1;
         true
     }
 
     /// Puts the first entries to the others.
-    fn put_away(&mut self, count: usize, others: &mut Others) {
+    fn spill(&mut self, count: usize, others: &mut Overflow) {
         for slot in self.slots.drain(..count) {
-            if slot.seat > 0 {
+            if slot.consumer > 0 {
                 others.insert(Position { ledger: self.ledger, entry: self.first }, slot);
-                self.taken -= 1;
+                self.occupied -= 1;
             }
             self.first += 1;
         }
@@ -106,36 +106,36 @@ impl Row {
     fn get(&mut self, entry: i64) -> Option<&mut Slot> {
         // Anybody may ask for any position.
         let at = usize::try_from(entry.checked_sub(self.first)?).ok()?;
-        self.slots.get_mut(at).filter(|slot| slot.seat > 0)
+        self.slots.get_mut(at).filter(|slot| slot.consumer > 0)
     }
 }
 
 /// Entries that consumers have and have not acknowledged, each with one of them.
 #[derive(Debug, Default)]
-pub(crate) struct Pending {
+pub(crate) struct PendingAcks {
     /// Those of the last ledgers, in their order: most are acknowledged while they are here.
-    rows: VecDeque<Row>,
-    others: Others,
+    windows: VecDeque<Window>,
+    overflow: Overflow,
     /// How many each consumer has.
     counts: Vec<usize>,
 }
 
-impl Pending {
+impl PendingAcks {
     /// A consumer is given an entry that nobody has.
-    pub(crate) fn add(&mut self, position: Position, seat: Seat, facts: Facts) {
-        debug_assert_eq!(self.with(position), None, "{position} is with two consumers");
-        let slot = Slot { seat: seat + 1, facts };
-        if self.rows.back().is_none_or(|last| last.ledger < position.ledger) {
-            if self.rows.len() == MOST_ROWS
-                && let Some(mut oldest) = self.rows.pop_front()
+    pub(crate) fn add(&mut self, position: Position, seat: ConsumerIndex, facts: EntryInfo) {
+        debug_assert_eq!(self.consumer_of(position), None, "{position} is with two consumers");
+        let slot = Slot { consumer: seat + 1, info: facts };
+        if self.windows.back().is_none_or(|last| last.ledger < position.ledger) {
+            if self.windows.len() == MAX_WINDOWS
+                && let Some(mut oldest) = self.windows.pop_front()
             {
-                oldest.put_away(oldest.slots.len(), &mut self.others);
+                oldest.spill(oldest.slots.len(), &mut self.overflow);
             }
-            self.rows.push_back(Row::new(position));
+            self.windows.push_back(Window::new(position));
         }
-        let others = &mut self.others;
-        let row = self.rows.iter_mut().rev().find(|row| row.ledger == position.ledger);
-        if !row.is_some_and(|row| row.put(position.entry, slot, others)) {
+        let others = &mut self.overflow;
+        let row = self.windows.iter_mut().rev().find(|row| row.ledger == position.ledger);
+        if !row.is_some_and(|row| row.insert(position.entry, slot, others)) {
             others.insert(position, slot);
         }
         let number = usize::from(seat);
@@ -147,34 +147,34 @@ impl Pending {
 
     /// Where an entry is that somebody has.
     fn slot(&mut self, position: Position) -> Option<&mut Slot> {
-        let row = self.rows.iter_mut().rev().find(|row| row.ledger == position.ledger);
+        let row = self.windows.iter_mut().rev().find(|row| row.ledger == position.ledger);
         match row.and_then(|row| row.get(position.entry)) {
-            None if self.others.is_empty() => None,
-            None => self.others.get_mut(&position),
+            None if self.overflow.is_empty() => None,
+            None => self.overflow.get_mut(&position),
             found => found,
         }
     }
 
     /// An entry is nobody's any more: whose it was, once.
-    pub(crate) fn settle(&mut self, position: Position) -> Option<(Seat, Facts)> {
-        let at = self.rows.iter().rposition(|row| row.ledger == position.ledger);
+    pub(crate) fn remove(&mut self, position: Position) -> Option<(ConsumerIndex, EntryInfo)> {
+        let at = self.windows.iter().rposition(|row| row.ledger == position.ledger);
         let of_row = at.and_then(|at| {
-            let row = &mut self.rows[at];
+            let row = &mut self.windows[at];
             let place = row.get(position.entry)?;
-            let slot = Slot { seat: std::mem::take(&mut place.seat), facts: place.facts };
-            row.taken -= 1;
-            if row.taken == 0 {
+            let slot = Slot { consumer: std::mem::take(&mut place.consumer), info: place.info };
+            row.occupied -= 1;
+            if row.occupied == 0 {
                 // The next ones begin anew, in the same room unless that is much.
                 row.slots.clear();
-                if row.slots.capacity() > MOST_IDLE || at + 1 < self.rows.len() {
-                    self.rows.remove(at);
+                if row.slots.capacity() > MAX_IDLE_CAPACITY || at + 1 < self.windows.len() {
+                    self.windows.remove(at);
                 }
             }
             Some(slot)
         });
-        let Slot { seat, facts } = match of_row {
-            None if self.others.is_empty() => return None,
-            None => self.others.remove(&position)?,
+        let Slot { consumer: seat, info: facts } = match of_row {
+            None if self.overflow.is_empty() => return None,
+            None => self.overflow.remove(&position)?,
             Some(slot) => slot,
         };
         self.counts[usize::from(seat - 1)] -= 1;
@@ -182,34 +182,35 @@ impl Pending {
     }
 
     /// Of an entry so many messages are left: who has it, and how many they are fewer.
-    pub(crate) fn lessen(&mut self, position: Position, left: u32) -> Option<(Seat, u32)> {
+    pub(crate) fn set_remaining(&mut self, position: Position, left: u32) -> Option<(ConsumerIndex, u32)> {
         let slot = self.slot(position)?;
         // What was said of two parts at once may come in any order.
-        let less = slot.facts.messages.saturating_sub(left);
-        slot.facts.messages -= less;
-        Some((slot.seat - 1, less))
+        let less = slot.info.messages.saturating_sub(left);
+        slot.info.messages -= less;
+        Some((slot.consumer - 1, less))
     }
 
     /// Who has an entry.
-    pub(crate) fn with(&mut self, position: Position) -> Option<Seat> {
-        self.slot(position).map(|slot| slot.seat - 1)
+    pub(crate) fn consumer_of(&mut self, position: Position) -> Option<ConsumerIndex> {
+        self.slot(position).map(|slot| slot.consumer - 1)
     }
 
     /// Who has an entry of which hash, for each that has one.
-    pub(crate) fn hashes(&self) -> impl Iterator<Item = (Seat, u16)> {
-        let slots = self.rows.iter().flat_map(|row| &row.slots).chain(self.others.values());
+    pub(crate) fn hashes(&self) -> impl Iterator<Item = (ConsumerIndex, u16)> {
+        let slots = self.windows.iter().flat_map(|row| &row.slots).chain(self.overflow.values());
         slots
-            .filter(|slot| slot.seat > 0 && slot.facts.hash != 0)
-            .map(|slot| (slot.seat - 1, slot.facts.hash))
+            .filter(|slot| slot.consumer > 0 && slot.info.hash != 0)
+            .map(|slot| (slot.consumer - 1, slot.info.hash))
     }
 
     /// What these consumers have, in order, as they are: it looks at what all have.
-    pub(crate) fn of(&self, seats: &[Seat]) -> Vec<Position> {
+    pub(crate) fn positions_of(&self, seats: &[ConsumerIndex]) -> Vec<Position> {
         let count = seats.iter().filter_map(|seat| self.counts.get(usize::from(*seat))).sum();
         let is_theirs =
-            |slot: &Slot| slot.seat.checked_sub(1).is_some_and(|seat| seats.binary_search(&seat).is_ok());
-        let others = self.others.iter().map(|(position, slot)| (*position, slot));
-        let own = self.rows.iter().flat_map(Row::entries).chain(others).filter(|(_, slot)| is_theirs(slot));
+            |slot: &Slot| slot.consumer.checked_sub(1).is_some_and(|seat| seats.binary_search(&seat).is_ok());
+        let others = self.overflow.iter().map(|(position, slot)| (*position, slot));
+        let own =
+            self.windows.iter().flat_map(Window::entries).chain(others).filter(|(_, slot)| is_theirs(slot));
         let mut own: Vec<_> = own.map(|(position, _)| position).take(count).collect();
         own.sort_unstable();
         own

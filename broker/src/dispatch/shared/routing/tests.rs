@@ -27,8 +27,8 @@ impl Random {
         self.0 % bound
     }
 
-    fn seat(&mut self, bound: u64) -> Seat {
-        Seat::try_from(self.below(bound)).expect("it is small")
+    fn seat(&mut self, bound: u64) -> ConsumerIndex {
+        ConsumerIndex::try_from(self.below(bound)).expect("it is small")
     }
 }
 
@@ -36,21 +36,23 @@ fn at(entry: u64) -> Position {
     Position { ledger: 3, entry: entry.cast_signed() }
 }
 
-fn facts(messages: u32) -> Facts {
-    Facts { messages, ..Facts::default() }
+fn facts(messages: u32) -> EntryInfo {
+    EntryInfo { messages, ..EntryInfo::default() }
 }
 
 /// X11: what waits is in the order of the topic, whatever order it came in, and what is to be read again lets nothing overtake it.
 #[test]
 fn a_lane_is_in_the_order_of_the_topic() {
     for seed in 0..60 {
-        let (mut random, mut lane, mut plain) = (Random::new(seed), Lane::default(), BTreeMap::new());
+        let (mut random, mut lane, mut plain) =
+            (Random::new(seed), DispatchQueue::default(), BTreeMap::new());
         for _ in 0..300 {
             let entry = random.below(60);
             match random.below(6) {
                 0..3 if !plain.contains_key(&entry) => {
                     let payload = (random.below(3) > 0).then(|| Bytes::from_static(b"here"));
-                    let waiting = Waiting { position: at(entry), facts: facts(1), payload, was_given: false };
+                    let waiting =
+                        QueuedEntry { position: at(entry), info: facts(1), payload, was_delivered: false };
                     lane.push(waiting.clone());
                     plain.insert(entry, waiting);
                 }
@@ -58,7 +60,7 @@ fn a_lane_is_in_the_order_of_the_topic() {
                     let first = plain.first_entry().filter(|first| first.get().payload.is_some());
                     assert_eq!(lane.pop(), first.map(OccupiedEntry::remove));
                 }
-                4 => assert_eq!(lane.take_out(at(entry)), plain.remove(&entry)),
+                4 => assert_eq!(lane.remove(at(entry)), plain.remove(&entry)),
                 5 if random.below(4) == 0 => {
                     let gone: Vec<_> =
                         plain.extract_if(.., |of, _| of % 3 == 0).map(|(_, gone)| gone).collect();
@@ -66,7 +68,7 @@ fn a_lane_is_in_the_order_of_the_topic() {
                 }
                 _ => {
                     let missing = plain.values().take_while(|waiting| waiting.payload.is_none());
-                    assert!(lane.absent().eq(missing));
+                    assert!(lane.leading_replays().eq(missing));
                     assert_eq!(lane.find(at(entry)).map(|found| &*found), plain.get(&entry));
                 }
             }
@@ -80,8 +82,8 @@ fn a_lane_is_in_the_order_of_the_topic() {
 #[test]
 fn an_entry_that_is_pending_is_settled_once() {
     for seed in 0..40 {
-        let (mut random, mut pending) = (Random::new(seed), Pending::default());
-        let mut plain: BTreeMap<Position, (Seat, Facts)> = BTreeMap::new();
+        let (mut random, mut pending) = (Random::new(seed), PendingAcks::default());
+        let mut plain: BTreeMap<Position, (ConsumerIndex, EntryInfo)> = BTreeMap::new();
         for step in 0..2_000 {
             // Near each other, with some far behind, some before, and other ledgers now and then.
             let far = [0, 0, 0, 0, 0, 10_000, 20_000, 500_000][usize::try_from(random.below(8)).unwrap()];
@@ -93,7 +95,7 @@ fn an_entry_that_is_pending_is_settled_once() {
                     pending.add(position, seat, facts(5));
                     plain.insert(position, (seat, facts(5)));
                 }
-                8..13 => assert_eq!(pending.settle(position), plain.remove(&position)),
+                8..13 => assert_eq!(pending.remove(position), plain.remove(&position)),
                 13 | 14 => {
                     let left = u32::try_from(random.below(6)).unwrap();
                     let less = plain.get_mut(&position).map(|(seat, facts)| {
@@ -101,17 +103,17 @@ fn an_entry_that_is_pending_is_settled_once() {
                         facts.messages -= less;
                         (*seat, less)
                     });
-                    assert_eq!(pending.lessen(position, left), less);
+                    assert_eq!(pending.set_remaining(position, left), less);
                 }
                 15 if random.below(10) == 0 => {
                     let of = plain.iter().filter(|(_, (of, _))| *of == seat).map(|(position, _)| *position);
                     let of: Vec<_> = of.collect();
-                    assert_eq!(pending.of(&[seat]), of);
+                    assert_eq!(pending.positions_of(&[seat]), of);
                     for position in of {
-                        assert_eq!(pending.settle(position), plain.remove(&position));
+                        assert_eq!(pending.remove(position), plain.remove(&position));
                     }
                 }
-                _ => assert_eq!(pending.with(position), plain.get(&position).map(|(seat, _)| *seat)),
+                _ => assert_eq!(pending.consumer_of(position), plain.get(&position).map(|(seat, _)| *seat)),
             }
         }
     }
@@ -121,8 +123,9 @@ fn an_entry_that_is_pending_is_settled_once() {
 #[test]
 fn positions_at_regular_distances_are_spread() {
     for distance in [1, 3, 64, 1 << 10, 1 << 16, 1 << 20] {
-        let place =
-            |n: u64| BuildHasherDefault::<pending::Mix>::default().hash_one(at(n * distance)) & 0xffff;
+        let place = |n: u64| {
+            BuildHasherDefault::<pending::PositionHasher>::default().hash_one(at(n * distance)) & 0xffff
+        };
         let places = (0..10_000).map(place).collect::<BTreeSet<_>>().len();
         assert!(places > 5_000, "{places} at a distance of {distance}");
     }
@@ -131,18 +134,18 @@ fn positions_at_regular_distances_are_spread() {
 /// K7, K8, K10: a hash is one consumer's until all that it has of it is done with.
 #[test]
 fn a_hash_has_one_holder() {
-    let mut holders = Holders::new();
-    assert!(holders.hold(7, 1) && holders.hold(7, 1) && holders.hold(8, 2));
-    assert!(!holders.hold(7, 2), "another one has some");
+    let mut holders = UnackedHashes::new();
+    assert!(holders.try_claim(7, 1) && holders.try_claim(7, 1) && holders.try_claim(8, 2));
+    assert!(!holders.try_claim(7, 2), "another one has some");
     assert_eq!((holders.holder(7), holders.holder(9)), (Some(1), None));
     assert!(!holders.release(7));
-    assert!(!holders.hold(7, 2));
+    assert!(!holders.try_claim(7, 2));
     assert!(holders.release(7), "that was the last one");
-    assert!(holders.hold(7, 2));
+    assert!(holders.try_claim(7, 2));
     assert_eq!(holders.holder(7), Some(2));
 }
 
-fn owners(all: &Owners) -> Vec<Option<Seat>> {
+fn owners(all: &HashSelector) -> Vec<Option<ConsumerIndex>> {
     (0..=u16::MAX).map(|hash| all.owner(hash)).collect()
 }
 
@@ -150,20 +153,20 @@ fn owners(all: &Owners) -> Vec<Option<Seat>> {
 #[test]
 fn who_comes_or_goes_moves_nothing_between_others() {
     for (seed, most) in [(0, 6), (1, 40), (2, 700)] {
-        let (mut random, mut all, mut seats) = (Random::new(seed), Owners::new(), BTreeSet::new());
+        let (mut random, mut all, mut seats) = (Random::new(seed), HashSelector::new(), BTreeSet::new());
         let mut before = owners(&all);
         for _ in 0..30 {
             let seat = random.seat(most);
             let comes = seats.insert(seat);
             if comes {
                 // Many have the same name.
-                let losers = all.join(seat, if seat % 3 == 0 { "same" } else { "other" });
+                let losers = all.add_to_ring(seat, if seat % 3 == 0 { "same" } else { "other" });
                 let after = owners(&all);
                 let lost = before.iter().zip(&after).filter(|(before, after)| before != after);
                 assert_eq!(lost.filter_map(|(before, _)| *before).collect::<BTreeSet<_>>(), losers);
             } else {
                 seats.remove(&seat);
-                all.leave(seat);
+                all.remove(seat);
             }
             let after = owners(&all);
             for (before, after) in before.iter().zip(&after).filter(|(before, after)| before != after) {
@@ -179,9 +182,9 @@ fn who_comes_or_goes_moves_nothing_between_others() {
 #[test]
 fn each_consumer_has_about_its_share_of_the_keys_and_always_the_same() {
     for count in [20, 1_000] {
-        let mut all = Owners::new();
+        let mut all = HashSelector::new();
         for seat in 0..count {
-            all.join(seat, &format!("consumer {seat}"));
+            all.add_to_ring(seat, &format!("consumer {seat}"));
         }
         let mut shares = vec![0; usize::from(count)];
         let before = owners(&all);
@@ -189,8 +192,8 @@ fn each_consumer_has_about_its_share_of_the_keys_and_always_the_same() {
         let even = (1 << 16) / i32::from(count);
         let (least, most) = (shares.iter().min().copied(), shares.iter().max().copied());
         assert!(least > Some(even / 4) && most < Some(even * 2), "{least:?} to {most:?} of {even}");
-        all.leave(3);
-        all.join(3, "consumer 3");
+        all.remove(3);
+        all.add_to_ring(3, "consumer 3");
         assert_eq!(owners(&all), before);
     }
 }
@@ -198,11 +201,11 @@ fn each_consumer_has_about_its_share_of_the_keys_and_always_the_same() {
 /// K4: hashes that consumers have asked for are their own, and others are nobody's.
 #[test]
 fn chosen_hashes_are_their_consumers_own() {
-    let mut all = Owners::new();
-    all.choose(0, &[0..=9, 20..=29]);
-    all.choose(1, &[10..=19]);
+    let mut all = HashSelector::new();
+    all.add_sticky(0, &[0..=9, 20..=29]);
+    all.add_sticky(1, &[10..=19]);
     assert_eq!([5, 15, 25, 30].map(|hash| all.owner(hash)), [Some(0), Some(1), Some(0), None]);
-    all.leave(0);
+    all.remove(0);
     assert_eq!([5, 15, 25, 30].map(|hash| all.owner(hash)), [None, Some(1), None, None]);
 }
 
@@ -210,7 +213,7 @@ fn chosen_hashes_are_their_consumers_own() {
 #[test]
 fn delayed_messages_come_by_their_times() {
     for seed in 0..100 {
-        let (mut random, mut delayed) = (Random::new(seed), Delayed::default());
+        let (mut random, mut delayed) = (Random::new(seed), DelayedEntries::default());
         let (mut plain, mut entry) = (BTreeSet::new(), 0);
         for now in 0..300 {
             for _ in 0..random.below(3) {
@@ -219,7 +222,7 @@ fn delayed_messages_come_by_their_times() {
                 plain.insert((due, at(entry)));
                 entry += 1;
             }
-            assert_eq!(delayed.first_at(), plain.first().map(|(due, _)| *due));
+            assert_eq!(delayed.next_due_ms(), plain.first().map(|(due, _)| *due));
             if random.below(5) == 0 {
                 while let Some((position, _)) = delayed.take_due(now) {
                     assert_eq!(plain.pop_first().map(|(due, of)| (due <= now, of)), Some((true, position)));
@@ -227,13 +230,13 @@ fn delayed_messages_come_by_their_times() {
                 assert!(plain.first().is_none_or(|(due, _)| *due > now));
             }
             if random.below(50) == 0 {
-                delayed.forget_before(at(entry / 2));
+                delayed.remove_before(at(entry / 2));
                 plain.retain(|(_, position)| *position >= at(entry / 2));
             }
             assert_eq!(delayed.len(), plain.len());
         }
     }
-    let mut alike = Delayed::default();
+    let mut alike = DelayedEntries::default();
     (0..10).for_each(|n| alike.add(n, at(n), facts(1)));
     assert!(alike.is_in_order());
     alike.add(3, at(10), facts(1));
@@ -243,15 +246,15 @@ fn delayed_messages_come_by_their_times() {
 /// H2: those with the lowest priority number get messages in turns, and others while none of them is ready.
 #[test]
 fn consumers_take_turns_by_priority() {
-    let mut rota = Rota::default();
+    let mut rota = PriorityRoundRobin::default();
     for (priority, seat) in [(1, 5), (0, 1), (0, 2), (0, 3), (1, 6), (0, 2)] {
-        rota.enter(priority, seat);
+        rota.insert(priority, seat);
     }
     let mut ready = BTreeSet::from([1, 2, 3, 5, 6]);
-    let turns = |count: usize, ready: &BTreeSet<Seat>, rota: &mut Rota| {
+    let turns = |count: usize, ready: &BTreeSet<ConsumerIndex>, rota: &mut PriorityRoundRobin| {
         let turn = |_| {
             let seat = rota.next(|seat| ready.contains(&seat));
-            rota.pass();
+            rota.advance();
             seat.unwrap_or(0)
         };
         (0..count).map(turn).collect::<Vec<_>>()
@@ -261,8 +264,8 @@ fn consumers_take_turns_by_priority() {
     assert_eq!(turns(3, &ready, &mut rota), [3, 1, 3]);
     ready = BTreeSet::from([5, 6]);
     assert_eq!(turns(3, &ready, &mut rota), [5, 6, 5]);
-    rota.enter(0, 2);
-    rota.keep(|seat| seat != 5);
+    rota.insert(0, 2);
+    rota.retain(|seat| seat != 5);
     ready.insert(2);
     assert_eq!(turns(2, &ready, &mut rota), [2, 2]);
     ready.remove(&2);
@@ -273,11 +276,11 @@ fn consumers_take_turns_by_priority() {
 /// K1, K2: the key of an entry is its ordering key, or its partition key, decoded if that is needed, or its own; its hash is never 0.
 #[test]
 fn a_message_says_its_key() {
-    let mut keys = Keys::new(Contents::Entries, Some(|payload| payload));
+    let mut keys = RoutingParser::new(Contents::Entries, Some(|payload| payload));
     let mut hash = |change: &dyn Fn(&mut Metadata<'static>)| {
         let mut metadata = Metadata::new("shop", 7, 0);
         change(&mut metadata);
-        keys.look(&Entry::new(metadata, b"").encode().expect("it can be written")).hash
+        keys.parse(&Entry::new(metadata, b"").encode().expect("it can be written")).hash
     };
     let of = |key: &[u8]| u16::try_from(murmur3_32(key) & 0x7fff_ffff & 0xffff).unwrap().max(1);
     assert_eq!(hash(&|_| ()), of(b"shop-7"));
@@ -297,5 +300,5 @@ fn a_message_says_its_key() {
         (metadata.partition_key, metadata.ordering_key) = (Some(&b"a key"[..]), Some(&b"another"[..]));
     };
     assert_eq!(hash(&both), of(b"another"));
-    assert_eq!(keys.look(b"not an entry").hash, 1, "an empty key has the hash 0, which stands for none");
+    assert_eq!(keys.parse(b"not an entry").hash, 1, "an empty key has the hash 0, which stands for none");
 }
