@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use folio_sync::{Arc, Mutex};
 
-use super::queue::ConsumerInner;
-use super::receiving::{ConsumerSettings, ReceiveError, Received};
+use super::consumer_types::{ConsumerSettings, ReceiveError, Received};
+use super::receiver_queue::ConsumerInner;
 use super::wake_all;
 use crate::broker::Broker;
 use crate::error::AckError;

@@ -33,11 +33,11 @@
 //! ```
 
 mod consumer;
+mod consumer_types;
 mod producer;
-mod pump;
-mod queue;
-mod receiving;
-mod sending;
+mod producer_driver;
+mod producer_types;
+mod receiver_queue;
 
 use std::task::Waker;
 
@@ -48,9 +48,9 @@ pub use folio_ledger::wait;
 pub use folio_ledger::{Answer, ask};
 
 pub use self::consumer::{Consumer, Joined, Receive};
+pub use self::consumer_types::{ConsumerSettings, ReceiveError, Received};
 pub use self::producer::{Producer, Room, Sent};
-pub use self::receiving::{ConsumerSettings, ReceiveError, Received};
-pub use self::sending::{Full, Outgoing, ProducerSettings, SendError};
+pub use self::producer_types::{Full, Outgoing, ProducerSettings, SendError};
 
 /// Wakes those who wait, not under a lock.
 fn wake_all(wakers: Vec<Waker>) {

@@ -12,8 +12,8 @@ use folio_sync::time::Instant;
 use folio_sync::{Arc, Executor, Mutex};
 use folio_turn::{Demand, Turn};
 
-use super::pump::ProducerDriver;
-use super::sending::{Full, Outgoing, ProducerSettings, SendError};
+use super::producer_driver::ProducerDriver;
+use super::producer_types::{Full, Outgoing, ProducerSettings, SendError};
 use crate::broker::{ActiveSenders, Broker, SenderGuard};
 use crate::error::{Closed, PublishError, TopicError};
 use crate::options::Contents;

@@ -17,36 +17,38 @@
 //! | `close` | a consumer's flag | whoever has it leave, before MEMBERS or CLOSE |
 //! | `acknowledge` | a consumer's flag | whoever acknowledges; a subscription that goes to another place waits for those that have begun |
 //!
-//! Either one consumer gets [all](single), or several [share](shared) them. When another one is chosen than before, nobody gets anything for a while, so that what the old one acknowledges has its time: a timer leaves SWITCH. Another one leaves DUE when a
+//! Either one consumer gets [all](single_active), or several [share](shared) them. When another one is chosen than before, nobody gets anything for a while, so that what the old one acknowledges has its time: a timer leaves SWITCH. Another one leaves DUE when a
 //! delayed message is.
 //!
 //! After a read that failed a timer leaves RETRY; any other reason to dispatch may read again before. From a ledger that is closed, or has another owner,
 //! nothing is read any more, and the end is told. A turn that the executor does not take keeps its
 //! demand, and nobody's ownership: the next demand schedules it, or a timer that is set then, at most one at a time.
 
-mod acking;
-mod load;
-mod members;
+mod ack_gate;
+mod consumer_state;
+mod flow;
+mod membership;
 mod notifier;
-mod outlet;
-mod reads;
+mod reader;
 mod shared;
-mod single;
+mod single_active;
 mod state;
+mod unacked_limiter;
 
 use folio_sync::{Arc, Executor, RejectReason};
 use folio_turn::{Demand, Next, Panicked, Recovery, Stranded, Turn, Why, Work};
 
-use self::reads::Reader;
+use self::reader::Reader;
 use self::shared::SharedDispatcher;
-use self::single::SingleActiveDispatcher;
+use self::single_active::SingleActiveDispatcher;
 use crate::options::SubscriptionOptions;
 
-pub(crate) use self::acking::{AckGuard, DeferredSeek};
-pub(crate) use self::load::UnackedLimiter;
-pub(crate) use self::members::{ConsumerState, SubscriptionPhase};
+pub(crate) use self::ack_gate::{AckGuard, DeferredSeek};
+pub(crate) use self::consumer_state::ConsumerState;
+pub(crate) use self::membership::SubscriptionPhase;
 pub(crate) use self::notifier::Notifier;
 pub(crate) use self::state::{DispatchContext, DispatchCounters, DispatchState};
+pub(crate) use self::unacked_limiter::UnackedLimiter;
 
 /// The ledger has more entries.
 pub(crate) const ENTRIES: Demand = Demand::soft(0);

@@ -6,10 +6,11 @@ use folio_sync::time::Clock;
 use folio_sync::timers::Timers;
 use folio_sync::{Arc, Counter, Executor, Mutex};
 
-use super::load::UnackedLimiter;
-use super::members::{ConsumerState, Membership};
+use super::ConsumerState;
+use super::membership::Membership;
 use super::notifier::Notifier;
-use super::reads::ReadResult;
+use super::reader::ReadResult;
+use super::unacked_limiter::UnackedLimiter;
 use crate::consumer::Message;
 use crate::options::{Contents, SubscriptionOptions};
 

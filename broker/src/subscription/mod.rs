@@ -1,7 +1,7 @@
 //! Subscriptions: a cursor, a dispatcher, and consumers that come and go.
 
+mod expiry;
 mod handle;
-mod letting_go;
 mod statistics;
 
 use std::fmt;
@@ -19,8 +19,8 @@ use crate::dispatch::{
 use crate::error::{Closed, SubscribeError};
 use crate::options::{ConsumerOptions, SubscriptionOptions};
 
+pub(crate) use self::expiry::BytesFrom;
 pub use self::handle::ConsumerHandle;
-pub(crate) use self::letting_go::BytesFrom;
 pub use self::statistics::{ConsumerStatistics, SubscriptionStatistics};
 
 pub(crate) struct Inner {

@@ -4,11 +4,11 @@
 //! come again waits without its payload, and is read again when it is first and there are permits. A consumer that has messages of a key *holds* its hash: what comes for another owner meanwhile is *barred*, until all that
 //! is held is acknowledged, given back, or left.
 
-mod dealing;
-mod joining;
+mod assign;
+mod events;
+mod queueing;
+mod rebalance;
 mod routing;
-mod waiting;
-mod words;
 
 use std::collections::{HashMap, HashSet};
 use std::time::{Duration, UNIX_EPOCH};
@@ -21,10 +21,10 @@ use self::routing::{
     DelayedEntries, DispatchQueue, HashSelector, PendingAcks, PriorityRoundRobin, QueuedEntry,
     RoutingMetadata, RoutingParser, UnackedHashes,
 };
-use super::load::UnackedLimiter;
-use super::outlet::ConsumerFlow;
-use super::reads::{ReadOutcome, Reader};
+use super::flow::ConsumerFlow;
+use super::reader::{ReadOutcome, Reader};
 use super::state::{ConsumerEvents, DispatchState};
+use super::unacked_limiter::UnackedLimiter;
 use super::{DELAY_DUE, Dispatcher, ENTRIES, FLOW, MEMBERSHIP, READ_DONE, RETRY, SKIPPED};
 use crate::consumer::Message;
 use crate::options::Kind;

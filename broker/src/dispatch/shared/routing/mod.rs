@@ -3,20 +3,20 @@
 //! An entry that was read is in one place at a time: *pending* with the consumer that has it, in a *lane* while it waits for one, or *delayed*. Consumers are known by their *seats*.
 
 mod delayed;
-mod holders;
-mod keys;
-mod lane;
-mod owners;
-mod pending;
-mod rota;
+mod dispatch_queue;
+mod hash_selector;
+mod parser;
+mod pending_acks;
+mod round_robin;
+mod unacked_hashes;
 
 pub(crate) use self::delayed::DelayedEntries;
-pub(crate) use self::holders::UnackedHashes;
-pub(crate) use self::keys::{RoutingMetadata, RoutingParser};
-pub(crate) use self::lane::{DispatchQueue, QueuedEntry};
-pub(crate) use self::owners::HashSelector;
-pub(crate) use self::pending::PendingAcks;
-pub(crate) use self::rota::PriorityRoundRobin;
+pub(crate) use self::dispatch_queue::{DispatchQueue, QueuedEntry};
+pub(crate) use self::hash_selector::HashSelector;
+pub(crate) use self::parser::{RoutingMetadata, RoutingParser};
+pub(crate) use self::pending_acks::PendingAcks;
+pub(crate) use self::round_robin::PriorityRoundRobin;
+pub(crate) use self::unacked_hashes::UnackedHashes;
 
 /// A consumer, as long as it has joined.
 pub(crate) type ConsumerIndex = u16;

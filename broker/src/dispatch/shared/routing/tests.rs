@@ -124,7 +124,7 @@ fn an_entry_that_is_pending_is_settled_once() {
 fn positions_at_regular_distances_are_spread() {
     for distance in [1, 3, 64, 1 << 10, 1 << 16, 1 << 20] {
         let place = |n: u64| {
-            BuildHasherDefault::<pending::PositionHasher>::default().hash_one(at(n * distance)) & 0xffff
+            BuildHasherDefault::<pending_acks::PositionHasher>::default().hash_one(at(n * distance)) & 0xffff
         };
         let places = (0..10_000).map(place).collect::<BTreeSet<_>>().len();
         assert!(places > 5_000, "{places} at a distance of {distance}");

@@ -4,7 +4,7 @@ use folio_sync::Arc;
 use folio_sync::atomic::Ordering;
 use folio_sync::unwind::contained;
 
-use super::members::ConsumerState;
+use super::ConsumerState;
 use crate::consumer::{Batch, Handed, Message};
 
 /// A consumer that gets messages, as the owner of the turn sees it.

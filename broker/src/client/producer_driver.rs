@@ -12,7 +12,7 @@ use folio_turn::{Demand, Next, Ownership, Panicked, Recovery, Stranded, Turn, Wo
 use folio_wire::{Entry, Metadata};
 
 use super::producer::{EventSender, ProducerEvent, ProducerInbox, SendRequest, SendResult};
-use super::sending::{Outgoing, ProducerSettings, SendError};
+use super::producer_types::{Outgoing, ProducerSettings, SendError};
 use super::wake_all;
 use crate::broker::Broker;
 use crate::error::{Closed, PublishError, TopicError};

@@ -7,9 +7,10 @@ use folio_sync::unwind::contained;
 
 use super::routing::{ConsumerIndex, DispatchQueue, QueuedEntry, UnackedHashes};
 use super::{ConsumerSlot, SharedDispatcher};
-use crate::dispatch::members::{ConsumerState, MembershipUpdate};
-use crate::dispatch::outlet::ConsumerFlow;
-use crate::dispatch::reads::Reader;
+use crate::dispatch::ConsumerState;
+use crate::dispatch::flow::ConsumerFlow;
+use crate::dispatch::membership::MembershipUpdate;
+use crate::dispatch::reader::Reader;
 use crate::options::Kind;
 use crate::util::retry::cancel;
 

@@ -6,7 +6,7 @@ use folio_sync::unwind::contained;
 use super::routing::{ConsumerIndex, EntryInfo, QueuedEntry, RoutingMetadata, UnackedHashes};
 use super::{ConsumerSlot, SharedDispatcher, due_by};
 use crate::consumer::{Filtered, Message};
-use crate::dispatch::reads::Reader;
+use crate::dispatch::reader::Reader;
 
 /// How many messages a consumer gets before it is another one's turn.
 const ROUND: u32 = 20;

@@ -5,10 +5,9 @@ use folio_sync::Arc;
 use folio_sync::atomic::Ordering;
 use folio_turn::{Demand, Next, Turn};
 
-use super::members::ConsumerState;
-use super::outlet::ConsumerFlow;
-use super::reads::{ReadOutcome, Reader};
-use super::{Dispatcher, FAILOVER, MEMBERSHIP, READ_DONE, REDELIVER};
+use super::flow::ConsumerFlow;
+use super::reader::{ReadOutcome, Reader};
+use super::{ConsumerState, Dispatcher, FAILOVER, MEMBERSHIP, READ_DONE, REDELIVER};
 use crate::consumer::Message;
 use crate::options::{Kind, SubscriptionOptions};
 use crate::util::retry::schedule;

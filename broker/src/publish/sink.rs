@@ -6,7 +6,7 @@ use folio_ledger::{AppendError, AppendSink, Appended, Position};
 use folio_sync::Arc;
 use folio_sync::time::Instant;
 
-use super::seats::ProducerTable;
+use super::table::ProducerTable;
 use super::{ProducerState, Published};
 use crate::topic::TopicState;
 

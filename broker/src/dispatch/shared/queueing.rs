@@ -9,7 +9,7 @@ use folio_sync::unwind::contained;
 use super::routing::{ConsumerIndex, DispatchQueue, QueuedEntry};
 use super::{SharedDispatcher, due_by, now};
 use crate::dispatch::DELAY_DUE;
-use crate::dispatch::reads::Reader;
+use crate::dispatch::reader::Reader;
 use crate::util::retry::{cancel, schedule};
 
 impl SharedDispatcher {

@@ -5,7 +5,7 @@ use folio_sync::atomic::Ordering;
 
 use super::SharedDispatcher;
 use super::routing::{ConsumerIndex, QueuedEntry};
-use crate::dispatch::reads::Reader;
+use crate::dispatch::reader::Reader;
 
 impl SharedDispatcher {
     /// Reads what consumers have said.

@@ -9,7 +9,7 @@ use folio_sync::unwind::contained;
 use folio_sync::{Arc, Mutex};
 use folio_wire::{Batch as Messages, Entry};
 
-use super::receiving::{ConsumerSettings, ReceiveError, Received};
+use super::consumer_types::{ConsumerSettings, ReceiveError, Received};
 use super::wake_all;
 use crate::broker::Broker;
 use crate::consumer::{Batch, Consumer as Outlet, Handed, Message};
