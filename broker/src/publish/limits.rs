@@ -161,3 +161,10 @@ impl fmt::Debug for RateLimiter {
         f.debug_struct("Pace").field("rate", &self.rate).finish_non_exhaustive()
     }
 }
+
+/// Limits that hold back producers.
+pub(crate) struct PublishLimiters {
+    pub(crate) buffer: Option<Arc<PublishBufferLimiter>>,
+    /// The topic's own, and that of all topics.
+    pub(crate) rates: [Option<Arc<RateLimiter>>; 2],
+}

@@ -8,12 +8,12 @@ use folio_sync::atomic::{AtomicU8, Ordering};
 use folio_sync::unwind::contained;
 use folio_sync::{Arc, arc_dyn};
 
+use super::Publisher;
 use super::dedup::{DedupStatus, Sequences};
 use super::limits::RateLimiter;
 use super::listener::{NoopListener, Pressure, Published, Receipts};
 use super::sink::OnItsWay;
 use crate::error::{Closed, ProducerError, PublishError};
-use crate::topic::TopicState;
 use crate::util::gate::{Gate, LeaveOutcome};
 
 /// Who else may publish while a producer does.
@@ -79,7 +79,7 @@ impl Publish {
 pub(crate) struct ProducerState {
     pub(super) gate: Gate,
     pub(super) index: u32,
-    pub(super) publisher: Arc<TopicState>,
+    pub(super) publisher: Arc<Publisher>,
     pub(super) listener: Arc<dyn Receipts>,
     pub(super) sequences: Option<Arc<Sequences>>,
     /// Why it is closed, once it is.
@@ -142,7 +142,7 @@ impl ProducerState {
             self.resume();
         }
         if left.drained {
-            TopicState::on_drained(&self.publisher, self);
+            self.publisher.on_drained(self);
         }
     }
 }
@@ -229,7 +229,7 @@ impl Producer {
 
     /// Closes it; `done` is called when all that was on its way has been told.
     pub fn close(self, done: impl FnOnce() + Send + 'static) {
-        TopicState::close_producer(&self.0, Some(Box::new(done)));
+        Publisher::close_producer(&self.0, Some(Box::new(done)));
     }
 }
 
@@ -357,7 +357,7 @@ impl ProducerState {
 
 impl Drop for Producer {
     fn drop(&mut self) {
-        TopicState::close_producer(&self.0, None);
+        Publisher::close_producer(&self.0, None);
     }
 }
 

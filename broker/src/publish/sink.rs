@@ -8,7 +8,6 @@ use folio_sync::time::Instant;
 
 use super::table::ProducerTable;
 use super::{ProducerState, Published};
-use crate::topic::TopicState;
 
 /// A message on its way to storage: the token of a topic's ledger, which only the topic makes.
 pub struct OnItsWay {
@@ -44,7 +43,7 @@ impl AppendSink<OnItsWay> for PublishSink {
             Err(error) => {
                 leaving.record_completed(&message);
                 // No message comes behind this one, whoever's it is, before its producer knows.
-                Err(TopicState::on_append_failed(&producer.publisher, error))
+                Err(producer.publisher.on_append_failed(error))
             }
         };
         producer.listener.published(message.sequence, told, at);

@@ -9,7 +9,7 @@ use std::fmt;
 use folio_ledger::{CursorError, CursorOptions, Done, LedgerState, ManagedLedger, Position};
 use folio_sync::time::{Clock, Instant};
 use folio_sync::timers::Timers;
-use folio_sync::{Arc, Counter, Executor, Mutex};
+use folio_sync::{Arc, Executor, Mutex};
 
 use self::subscriptions::SubscriptionRegistry;
 use crate::backlog::DEDUP_CURSOR;
@@ -17,8 +17,8 @@ use crate::dispatch::UnackedLimiter;
 use crate::error::{Closed, ProducerError, TopicError};
 use crate::options::TopicOptions;
 use crate::publish::{
-    Dedup, OnItsWay, Producer, ProducerOptions, ProducerRegistry, ProducerRequest, ProducerTable,
-    PublishBufferLimiter, PublishSink, RateLimiter, Receipts,
+    Dedup, OnItsWay, Producer, ProducerOptions, ProducerRequest, ProducerTable, PublishLimiters, PublishSink,
+    Publisher, RateLimiter, Receipts,
 };
 
 pub use self::context::Dispatchers;
@@ -26,50 +26,22 @@ pub(crate) use self::context::{SharedOptions, TopicContext};
 pub use self::statistics::TopicStatistics;
 pub use self::subscriptions::SubscriptionInfo;
 
-/// Limits that hold back producers.
-pub(crate) struct PublishLimiters {
-    pub(crate) buffer: Option<Arc<PublishBufferLimiter>>,
-    /// The topic's own, and that of all topics.
-    pub(crate) rates: [Option<Arc<RateLimiter>>; 2],
-}
-
-/// What a topic counts beside its ledger.
-#[derive(Debug, Default)]
-pub(crate) struct PublishCounters {
-    pub(crate) extra_batch_messages: Counter,
-    pub(crate) duplicates: Counter,
-    pub(crate) undecided: Counter,
-    pub(crate) refused: Counter,
-    pub(crate) not_stored: Counter,
-    pub(crate) fences: Counter,
-    pub(crate) held_producers: Counter,
-    pub(crate) failed_cleanups: Counter,
-}
-
-/// What a topic's handle and its producers share.
+/// The state that the clones of a [`Topic`] share.
 pub(crate) struct TopicState {
-    pub(crate) name: String,
-    pub(crate) ledger: Arc<ManagedLedger<OnItsWay>>,
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) options: Arc<TopicOptions>,
-    pub(crate) max_message_bytes: usize,
-    pub(crate) dedup: Option<Dedup>,
-    pub(crate) limiters: PublishLimiters,
+    name: String,
+    ledger: Arc<ManagedLedger<OnItsWay>>,
+    clock: Arc<dyn Clock>,
+    options: Arc<TopicOptions>,
+    publisher: Arc<Publisher>,
     /// Locked for a look.
-    pub(crate) registry: Mutex<ProducerRegistry>,
-    pub(crate) producers: ProducerTable,
-    /// The ledger number that was reserved for this opening. It makes generated producer names unique.
-    pub(crate) open_id: u64,
-    pub(crate) counters: PublishCounters,
-    /// Locked for a look.
-    pub(crate) subscriptions: Mutex<SubscriptionRegistry>,
+    subscriptions: Mutex<SubscriptionRegistry>,
     /// Runs the dispatchers.
-    pub(crate) executor: Arc<dyn Executor>,
-    pub(crate) timers: Arc<dyn Timers>,
+    executor: Arc<dyn Executor>,
+    timers: Arc<dyn Timers>,
     /// What is not acknowledged, of all topics, if there is a limit.
-    pub(crate) unacked_limiter: Option<Arc<UnackedLimiter>>,
+    unacked_limiter: Option<Arc<UnackedLimiter>>,
     /// Nothing behind this is delivered.
-    pub(crate) max_read_position: Arc<Mutex<Position>>,
+    max_read_position: Arc<Mutex<Position>>,
     /// When it was last looked after.
     last_snapshot_at: Mutex<Instant>,
 }
@@ -134,19 +106,22 @@ impl Topic {
         dedup: Option<Dedup>,
     ) -> Self {
         let own = RateLimiter::new(options.publish_rate, &around.clock, &around.timers);
+        let limiters = PublishLimiters {
+            buffer: around.buffer_limiter.clone(),
+            rates: [own, around.rate_limiter.clone()],
+        };
+        let publisher = Publisher::new(
+            Arc::clone(&ledger),
+            Arc::clone(&around.clock),
+            Arc::clone(&options),
+            limiters,
+            seats,
+            dedup,
+        );
         let topic = Self(Arc::new(TopicState {
             name: ledger.name().to_owned(),
             clock: Arc::clone(&around.clock),
-            max_message_bytes: options.max_message_bytes.min(ledger.max_entry_bytes()).min(u32::MAX as usize),
-            dedup,
-            limiters: PublishLimiters {
-                buffer: around.buffer_limiter.as_ref().map(Arc::clone),
-                rates: [own, around.rate_limiter.as_ref().map(Arc::clone)],
-            },
-            registry: Mutex::new(ProducerRegistry::new(&ledger)),
-            producers: seats,
-            open_id: ledger.epoch() - 1,
-            counters: PublishCounters::default(),
+            publisher: Arc::new(publisher),
             subscriptions: Mutex::default(),
             executor: around.dispatchers.executor_for(ledger.name()),
             timers: Arc::clone(&around.timers),
@@ -180,12 +155,12 @@ impl Topic {
         receipts: impl Receipts,
         done: Done<Producer, ProducerError>,
     ) {
-        TopicState::add_producer(&self.0, ProducerRequest::new(options, receipts, done));
+        self.0.publisher.add_producer(ProducerRequest::new(options, receipts, done));
     }
 
     /// Why nothing can be published any more, if so.
     pub fn closed(&self) -> Option<Closed> {
-        self.0.registry.lock().close_reason()
+        self.0.publisher.registry.lock().close_reason()
     }
 
     /// How many published messages the slowest subscription has not read yet: by this, whoever publishes much can hold back until it has caught up.
@@ -200,14 +175,14 @@ impl Topic {
     ///
     /// If it hears an error the topic has no end, though its producers were told so: consumers are closed, and whoever asks for the topic again has it opened.
     pub fn terminate(&self, done: Done<Position, TopicError>) {
-        TopicState::close(&self.0, Closed::Terminated);
+        self.0.publisher.close(Closed::Terminated);
         let topic = Arc::clone(&self.0);
         self.0.ledger.flush(move || {
             let of = Arc::clone(&topic);
             let ended = Done::new(move |end: Result<_, _>| {
                 if end.is_err() {
                     let why = topic.ledger_close_reason().unwrap_or(Closed::Unloaded);
-                    topic.registry.lock().replace_close_reason(why);
+                    topic.publisher.registry.lock().replace_close_reason(why);
                     topic.close_subscriptions(why);
                 }
                 done.tell(end.map_err(TopicError::Ledger));
@@ -224,14 +199,14 @@ impl Topic {
     /// Closes it after what was published before; `done` hears when it can be opened again.
     pub(crate) fn close(&self, done: Done<(), TopicError>) {
         let why = self.0.ledger_close_reason().unwrap_or(Closed::Unloaded);
-        TopicState::close(&self.0, why);
+        self.0.publisher.close(why);
         self.0.close_subscriptions(why);
         let topic = Arc::clone(&self.0);
         self.0.ledger.flush(move || {
             // Who was publishing as this ended may have come behind the flush: what is confirmed now is noted when all before has been told.
             let (closes, before) = (Arc::clone(&topic), topic.ledger.last_confirmed().next());
             topic.ledger.flush(move || {
-                if let Some(dedup) = &closes.dedup {
+                if let Some(dedup) = &closes.publisher.dedup {
                     dedup.snapshot(before);
                 }
                 closes
@@ -243,7 +218,7 @@ impl Topic {
 
     /// Deletes it with all that it has.
     pub(crate) fn delete(&self, done: Done<(), TopicError>) {
-        TopicState::close(&self.0, Closed::Deleted);
+        self.0.publisher.close(Closed::Deleted);
         self.0.close_subscriptions(Closed::Deleted);
         let done = Done::new(|deleted: Result<_, _>| done.tell(deleted.map_err(TopicError::Ledger)));
         self.0.ledger.delete(done);
@@ -256,8 +231,8 @@ impl Topic {
 
     /// What it has done and has.
     pub fn statistics(&self) -> TopicStatistics {
-        let TopicState { counters: counts, ledger, registry: roster, dedup, .. } = &*self.0;
-        let stored = ledger.statistics();
+        let Publisher { counters: counts, registry: roster, dedup, .. } = &*self.0.publisher;
+        let stored = self.0.ledger.statistics();
         let producers = roster.lock().producers().map(|one| (one.name.clone(), one.pending())).collect();
         TopicStatistics {
             messages: stored.appended_entries.wrapping_add(counts.extra_batch_messages.get()),
@@ -289,14 +264,14 @@ impl TopicState {
 
     /// Whether somebody publishes to it, or reads from it.
     pub(crate) fn is_in_use(&self) -> bool {
-        self.registry.lock().live() > 0 || self.has_consumers()
+        self.publisher.registry.lock().live() > 0 || self.has_consumers()
     }
 
     /// Whether something is to be done for it now and then.
     pub(crate) fn needs_maintenance(&self) -> bool {
         let options = &self.options;
         let lets_go = options.message_ttl.is_some() || options.backlog_quota.is_some();
-        self.dedup.is_some() || lets_go || self.has_stale_dedup_cursor()
+        self.publisher.dedup.is_some() || lets_go || self.has_stale_dedup_cursor()
     }
 
     /// Does what is to be done now and then.
@@ -305,9 +280,9 @@ impl TopicState {
         this.delete_stale_dedup_cursor();
         Self::expire_and_evict(this);
         if this.options.backlog_quota.is_some() {
-            Self::enforce_quota(this);
+            this.publisher.enforce_quota();
         }
-        let Some(dedup) = &this.dedup else { return };
+        let Some(dedup) = &this.publisher.dedup else { return };
         dedup.remove_inactive(now);
         let mut kept_at = this.last_snapshot_at.lock();
         if now.since(*kept_at) < dedup.interval() {
@@ -318,7 +293,7 @@ impl TopicState {
         // What is confirmed now is noted when all before has been told.
         let (topic, before) = (Arc::clone(this), this.ledger.last_confirmed().next());
         this.ledger.flush(move || {
-            if let Some(dedup) = &topic.dedup {
+            if let Some(dedup) = &topic.publisher.dedup {
                 dedup.snapshot(before);
             }
         });
@@ -326,7 +301,8 @@ impl TopicState {
 
     /// Whether there is something to know duplicates by though nobody wants to know them any more: it would keep all messages.
     fn has_stale_dedup_cursor(&self) -> bool {
-        self.dedup.is_none() && self.ledger.cursors().iter().any(|cursor| cursor.name == DEDUP_CURSOR)
+        self.publisher.dedup.is_none()
+            && self.ledger.cursors().iter().any(|cursor| cursor.name == DEDUP_CURSOR)
     }
 
     /// Lets go of that.
@@ -336,7 +312,7 @@ impl TopicState {
         }
         let topic = Arc::clone(self);
         let done = Done::new(move |gone: Result<(), CursorError>| {
-            topic.counters.failed_cleanups.add(gone.is_err().into());
+            topic.publisher.counters.failed_cleanups.add(gone.is_err().into());
         });
         self.ledger.delete_cursor(DEDUP_CURSOR, done);
     }

@@ -228,7 +228,7 @@ impl TopicState {
                 .map_err(|error| match error {
                     // Who asks for the topic again has it opened again.
                     CursorError::Ledger(LedgerError::Fenced) => {
-                        SubscribeError::Closed(Self::close(&topic, Closed::Fenced))
+                        SubscribeError::Closed(topic.publisher.close(Closed::Fenced))
                     }
                     error => SubscribeError::Cursor(error),
                 });

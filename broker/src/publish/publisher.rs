@@ -1,0 +1,351 @@
+//! Who may publish to a topic, who waits to, and what follows when a message is not stored.
+//!
+//! # Protocol
+//! | the topic is | next | by |
+//! |---|---|---|
+//! | open | mending: all producers are closed, and nobody new comes | whoever is told first that a message was not stored |
+//! | mending | open: what had been numbered and is not stored is forgotten, and the ledger appends again | whoever finds that no message is on its way any more, of producers that are gone, too |
+//! | open, mending | ended | whoever closes, terminates or deletes it; or finds another owner |
+//!
+//! A producer whose name is taken over has had all of its messages told before the next one begins: two of a name never have messages on their way.
+
+use std::collections::BTreeMap;
+
+use folio_ledger::{AppendError, Done, LedgerError, LedgerState, ManagedLedger};
+use folio_sync::atomic::AtomicU8;
+use folio_sync::time::Clock;
+use folio_sync::unwind::contained;
+use folio_sync::{Arc, Counter, Mutex};
+
+use super::registry::{Decision, DeferredCallbacks, DrainCallback, EPOCH_PROPERTY, ProducerRegistry, State};
+use super::{
+    Access, Dedup, OnItsWay, Producer, ProducerOptions, ProducerRequest, ProducerState, ProducerTable,
+    PublishLimiters, Receipts,
+};
+use crate::backlog::over_quota;
+use crate::error::{Closed, MAX_PRODUCER_NAME_BYTES, ProducerError, PublishError};
+use crate::options::{OverQuota, TopicOptions};
+use crate::util::gate::Gate;
+
+/// What a topic counts beside its ledger.
+#[derive(Debug, Default)]
+pub(crate) struct PublishCounters {
+    pub(crate) extra_batch_messages: Counter,
+    pub(crate) duplicates: Counter,
+    pub(crate) undecided: Counter,
+    pub(crate) refused: Counter,
+    pub(crate) not_stored: Counter,
+    pub(crate) fences: Counter,
+    pub(crate) held_producers: Counter,
+    pub(crate) failed_cleanups: Counter,
+}
+
+/// The publishing side of a topic, shared by the topic and its producers.
+///
+/// It has no reference to the topic's subscriptions, so a producer does not keep them alive.
+pub(crate) struct Publisher {
+    pub(super) ledger: Arc<ManagedLedger<OnItsWay>>,
+    pub(super) clock: Arc<dyn Clock>,
+    pub(super) options: Arc<TopicOptions>,
+    /// The configured message size limit, capped at what storage accepts.
+    pub(super) max_message_bytes: usize,
+    /// Boxed to keep topics without deduplication small.
+    pub(crate) dedup: Option<Box<Dedup>>,
+    pub(super) limiters: PublishLimiters,
+    pub(crate) registry: Mutex<ProducerRegistry>,
+    pub(super) producers: ProducerTable,
+    /// The ledger ID that was reserved when the topic was opened. It makes generated producer names unique.
+    open_id: u64,
+    pub(crate) counters: PublishCounters,
+}
+
+impl Publisher {
+    /// Creates the publisher of a newly opened topic. `producers` must be the table of the ledger's sink.
+    pub(crate) fn new(
+        ledger: Arc<ManagedLedger<OnItsWay>>,
+        clock: Arc<dyn Clock>,
+        options: Arc<TopicOptions>,
+        limiters: PublishLimiters,
+        producers: ProducerTable,
+        dedup: Option<Dedup>,
+    ) -> Self {
+        Self {
+            max_message_bytes: options.max_message_bytes.min(ledger.max_entry_bytes()).min(u32::MAX as usize),
+            registry: Mutex::new(ProducerRegistry::new(&ledger)),
+            open_id: ledger.epoch() - 1,
+            counters: PublishCounters::default(),
+            dedup: dedup.map(Box::new),
+            ledger,
+            clock,
+            options,
+            limiters,
+            producers,
+        }
+    }
+
+    /// Lets somebody publish, now or when he may.
+    pub(crate) fn add_producer(self: &Arc<Self>, wanted: ProducerRequest) {
+        if let Some(name) = &wanted.options.name {
+            let bytes = name.len();
+            if bytes > MAX_PRODUCER_NAME_BYTES {
+                return wanted.done.tell(Err(ProducerError::Name { bytes }));
+            }
+        }
+        self.remove_dead_conflicts(&wanted.options);
+        self.registry.lock().waiting.push_back(wanted);
+        self.admit_waiting();
+    }
+
+    /// Removes those who keep out somebody, or would have him wait, and are not there any more.
+    fn remove_dead_conflicts(self: &Arc<Self>, wanted: &ProducerOptions) {
+        let is_dead = |receipts: &Arc<dyn Receipts>| {
+            let mut is_alive = true;
+            contained(|| is_alive = receipts.is_alive());
+            !is_alive
+        };
+        let is_shared = |access| access == Access::Shared;
+        let (live, waiting) = {
+            let roster = self.registry.lock();
+            let is_in_the_way = |other: &&Arc<ProducerState>| {
+                let has_name = wanted.name.as_deref() == Some(&other.name);
+                has_name || !is_shared(wanted.access) || !is_shared(other.access)
+            };
+            let live: Vec<_> = roster.live.values().filter(is_in_the_way).map(Arc::clone).collect();
+            let waiting = roster.waiting.iter().filter(|other| !is_shared(other.options.access));
+            (live, waiting.map(|other| Arc::clone(&other.listener)).collect::<Vec<_>>())
+        };
+        // First those who wait: one of them would be let in for the other.
+        for dead in waiting.iter().filter(|receipts| is_dead(receipts)) {
+            let mut roster = self.registry.lock();
+            let at = roster.waiting.iter().position(|other| Arc::ptr_eq(&other.listener, dead));
+            let gone = at.and_then(|at| roster.waiting.remove(at));
+            drop(roster);
+            if let Some(gone) = gone {
+                gone.done.tell(Err(ProducerError::Closed(Closed::Replaced)));
+            }
+        }
+        for dead in live.iter().filter(|producer| is_dead(&producer.listener)) {
+            self.remove(dead, Closed::Replaced, None);
+        }
+    }
+
+    /// Lets in those who wait and need not any more.
+    fn admit_waiting(self: &Arc<Self>) {
+        let (mut news, mut raise) = (DeferredCallbacks::default(), None);
+        let limits = (self.options.max_producers, over_quota(&self.ledger, self.options.backlog_quota));
+        let mut roster = self.registry.lock();
+        for wanted in std::mem::take(&mut roster.waiting) {
+            match roster.decide(&wanted.options, limits, &mut news) {
+                Decision::Wait => roster.waiting.push_back(wanted),
+                Decision::Reject(error) => news.replies.push((wanted, Err(error))),
+                Decision::Admit => {
+                    let admitted = self.admit_one(&mut roster, &wanted);
+                    news.replies.push((wanted, admitted));
+                }
+                Decision::IncrementEpoch => {
+                    roster.awaiting_epoch = Some(Box::new(wanted));
+                    raise = Some(roster.epoch + 1);
+                }
+            }
+        }
+        drop(roster);
+        news.run();
+        if let Some(epoch) = raise {
+            let mut properties = (*self.ledger.properties()).clone();
+            properties.insert(EPOCH_PROPERTY.to_owned(), epoch.to_string());
+            let publisher = Arc::clone(self);
+            let done = Done::new(move |written| publisher.on_epoch_written(epoch, written));
+            self.ledger.set_properties(properties, done);
+        }
+    }
+
+    /// The epoch is written, or is not, with which somebody has the topic for himself.
+    fn on_epoch_written(self: &Arc<Self>, epoch: u64, written: Result<(), LedgerError>) {
+        let mut news = DeferredCallbacks::default();
+        let mut roster = self.registry.lock();
+        if written.is_ok() {
+            roster.epoch = epoch;
+        }
+        if let Some(wanted) = roster.awaiting_epoch.take().map(|wanted| *wanted) {
+            match (written, roster.state) {
+                (Ok(()), State::Open) => {
+                    let admitted = self.admit_one(&mut roster, &wanted);
+                    news.replies.push((wanted, admitted));
+                }
+                (Ok(()), _) => roster.waiting.push_front(wanted),
+                (Err(error), _) => {
+                    news.replies.push((wanted, Err(ProducerError::Storage(error.to_string()))));
+                }
+            }
+        }
+        drop(roster);
+        news.run();
+        self.admit_waiting();
+    }
+
+    fn admit_one(
+        self: &Arc<Self>,
+        roster: &mut ProducerRegistry,
+        wanted: &ProducerRequest,
+    ) -> Result<Producer, ProducerError> {
+        let name = wanted.options.name.clone().unwrap_or_else(|| {
+            roster.generated_names += 1;
+            format!("folio-{}-{}", self.open_id, roster.generated_names)
+        });
+        let sequences = match &self.dedup {
+            Some(dedup) => Some(dedup.sequences(&name).ok_or(ProducerError::TooMany)?),
+            None => None,
+        };
+        let producer = Arc::new(ProducerState {
+            name: name.clone(),
+            epoch: wanted.options.epoch,
+            access: wanted.options.access,
+            listener: Arc::clone(&wanted.listener),
+            gate: Gate::default(),
+            index: self.producers.free_index(),
+            close_reason: AtomicU8::new(Closed::ByOwner as u8),
+            sequences,
+            publisher: Arc::clone(self),
+        });
+        self.producers.insert(&producer);
+        roster.live.insert(name, Arc::clone(&producer));
+        Ok(Producer(producer))
+    }
+
+    /// Its owner closes a producer.
+    pub(crate) fn close_producer(producer: &Arc<ProducerState>, done: Option<DrainCallback>) {
+        producer.publisher.remove(producer, Closed::ByOwner, done);
+    }
+
+    fn remove(self: &Arc<Self>, producer: &Arc<ProducerState>, why: Closed, mut done: Option<DrainCallback>) {
+        let mut news = DeferredCallbacks::default();
+        let mut roster = self.registry.lock();
+        if let Some(is_busy) = producer.close(why) {
+            roster.live.remove(&producer.name);
+            if roster.live.is_empty() {
+                // Its memory goes, too.
+                roster.live = BTreeMap::new();
+            }
+            if is_busy {
+                roster.draining.push((Arc::clone(producer), done.take()));
+            } else {
+                news.removed.push(Arc::clone(producer));
+            }
+            if why != Closed::ByOwner {
+                news.closed.push((Arc::clone(producer), why));
+            }
+        } else {
+            let mut leaving = roster.draining.iter_mut();
+            if let Some((_, waits)) = leaving.find(|(leaving, _)| Arc::ptr_eq(leaving, producer))
+                && waits.is_none()
+            {
+                *waits = done.take();
+            }
+        }
+        drop(roster);
+        news.drained.extend(done);
+        news.run();
+        self.admit_waiting();
+    }
+
+    /// Nothing of a producer that is closed is on its way any more.
+    pub(crate) fn on_drained(self: &Arc<Self>, producer: &Arc<ProducerState>) {
+        let mut roster = self.registry.lock();
+        let at = roster.draining.iter().position(|(leaving, _)| Arc::ptr_eq(leaving, producer));
+        let left = at.map(|at| roster.draining.swap_remove(at));
+        if roster.draining.is_empty() {
+            roster.draining = Vec::new();
+        }
+        let is_mended = roster.draining.is_empty() && roster.state == State::Recovering;
+        if let (true, Some(dedup)) = (is_mended, &self.dedup) {
+            dedup.reset_to_stored();
+        }
+        drop(roster);
+        self.producers.remove(producer);
+        if let Some((_, Some(drained))) = left {
+            contained(drained);
+        }
+        if is_mended {
+            // No publish is in flight. On a full disk the deduplication cursor must not hold back trimming.
+            if let Some(dedup) = &self.dedup {
+                dedup.snapshot(self.ledger.last_confirmed().next());
+            }
+            let publisher = Arc::clone(self);
+            self.ledger.ready(Done::new(move |state| publisher.on_recovered(&state)));
+        } else {
+            self.admit_waiting();
+        }
+    }
+
+    /// The ledger appends again, or never will.
+    fn on_recovered(self: &Arc<Self>, ledger: &Result<LedgerState, LedgerError>) {
+        let ended = match ledger {
+            Ok(LedgerState::Closed) | Err(_) => Some(Closed::Unloaded),
+            Ok(LedgerState::Terminated) => Some(Closed::Terminated),
+            Ok(LedgerState::Fenced) => Some(Closed::Fenced),
+            Ok(LedgerState::FencedForDeletion) => Some(Closed::Deleted),
+            Ok(_) => None,
+        };
+        let mut roster = self.registry.lock();
+        if roster.state == State::Recovering {
+            roster.state = ended.map_or(State::Open, State::Closed);
+        }
+        drop(roster);
+        self.admit_waiting();
+    }
+
+    /// A message was not stored: nobody publishes any more until all that is on its way is told. What its producer is told.
+    pub(crate) fn on_append_failed(&self, error: AppendError) -> PublishError {
+        self.counters.not_stored.add(1);
+        let end = match error {
+            AppendError::Closed => Some(Closed::Unloaded),
+            AppendError::Terminated => Some(Closed::Terminated),
+            AppendError::Fenced => Some(Closed::Fenced),
+            _ => None,
+        };
+        if let Some(why) = end {
+            return PublishError::Closed(self.close(why));
+        }
+        let mut news = DeferredCallbacks::default();
+        let mut roster = self.registry.lock();
+        if roster.state == State::Open {
+            roster.state = State::Recovering;
+            self.counters.fences.add(1);
+            roster.close_all(Closed::NotStored, &mut news);
+        }
+        drop(roster);
+        news.run();
+        PublishError::NotStored(error)
+    }
+
+    /// Nothing is published any more, for good; the first reason for that.
+    pub(crate) fn close(&self, why: Closed) -> Closed {
+        let mut news = DeferredCallbacks::default();
+        let mut roster = self.registry.lock();
+        let why = roster.close_reason().unwrap_or(why);
+        roster.state = State::Closed(why);
+        roster.close_all(why, &mut news);
+        for wanted in std::mem::take(&mut roster.waiting) {
+            news.replies.push((wanted, Err(ProducerError::Closed(why))));
+        }
+        drop(roster);
+        news.run();
+        why
+    }
+
+    /// Closes the producers if there is more to read than may be, and lets those in who waited for there to be less.
+    pub(crate) fn enforce_quota(self: &Arc<Self>) {
+        if let Some(OverQuota::HoldProducers | OverQuota::RefuseProducers) =
+            over_quota(&self.ledger, self.options.backlog_quota)
+        {
+            let mut news = DeferredCallbacks::default();
+            self.registry.lock().close_all(Closed::Quota, &mut news);
+            news.run();
+        }
+        self.admit_waiting();
+    }
+
+    pub(crate) fn topic_epoch(&self) -> u64 {
+        self.registry.lock().epoch
+    }
+}
