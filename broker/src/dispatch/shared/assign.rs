@@ -1,241 +1,182 @@
-//! Who gets what.
+//! Assigns new, replayed and queued entries to consumers.
 
 use folio_ledger::Replayed;
 use folio_sync::unwind::contained;
 
-use super::routing::{ConsumerIndex, EntryInfo, QueuedEntry, RoutingMetadata, UnackedHashes};
-use super::{ConsumerSlot, SharedDispatcher, due_by};
+use super::SharedDispatcher;
+use super::delay::due_cutoff_ms;
+use super::routing::{ConsumerIndex, EntryInfo, NO_HASH, QueuedEntry, RoutingMetadata};
 use crate::consumer::{Filtered, Message};
 use crate::dispatch::reader::Reader;
 
-/// How many messages a consumer gets before it is another one's turn.
-const ROUND: u32 = 20;
-
-/// How long it takes at least until a message is looked at again that the filter would have later.
-const LATER_MS: u64 = 1_000;
+/// Minimum time until the filter sees an entry again after it returned [`Filtered::Later`].
+const FILTER_RETRY_MS: u64 = 1_000;
 
 impl SharedDispatcher {
-    /// What an entry is that says this, if it is for a consumer now; else it is done with, or comes later.
-    fn sift(
+    /// Delays or drops the entry if its delivery time or the filter requires that.
+    ///
+    /// Returns the entry's information if it is to be delivered now.
+    fn apply_delay_and_filter(
         &mut self,
-        reads: &Reader,
+        reader: &Reader,
         message: &Message,
-        found: RoutingMetadata,
+        metadata: RoutingMetadata,
         redeliveries: u32,
     ) -> Option<EntryInfo> {
-        let RoutingMetadata { hash, mut messages, deliver_at_ms } = found;
+        let RoutingMetadata { hash, mut messages, deliver_at_ms } = metadata;
         if messages > 1 {
-            messages = reads.state.unacked_messages(message, messages);
+            messages = reader.state.unacked_messages(message, messages);
         }
         let bytes = u32::try_from(message.payload.len()).unwrap_or(u32::MAX);
-        let facts = EntryInfo { hash, messages, bytes, redeliveries };
-        if self.owners.is_none() && hash != 0 && self.holders.is_none() {
-            self.holders = Some(UnackedHashes::new());
-        }
-        if let Some(at) = deliver_at_ms
-            && at > due_by(reads)
+        let info = EntryInfo { hash, messages, bytes, redeliveries };
+        self.router.track_if_chunk(hash);
+        if let Some(due_ms) = deliver_at_ms
+            && due_ms > due_cutoff_ms(reader)
         {
-            self.delayed.add(at, message.position, facts);
+            self.delayed.add(due_ms, message.position, info);
             return None;
         }
         let mut filtered = Filtered::Accept;
-        if let Some(filter) = reads.options.filter {
+        if let Some(filter) = reader.options.filter {
             contained(|| filtered = filter(message));
         }
         match filtered {
-            Filtered::Accept => Some(facts),
+            Filtered::Accept => Some(info),
             Filtered::Drop => {
-                // If it cannot be deleted now it comes again, and is dropped then.
-                let deleted = reads.state.cursor.delete([message.position]);
-                reads.state.counters.filtered.add(deleted.unwrap_or(0));
+                // If the acknowledgement fails, the entry is filtered again when it is next read.
+                let acked = reader.state.cursor.delete([message.position]);
+                reader.state.counters.filtered.add(acked.unwrap_or(0));
                 None
             }
             Filtered::Later => {
-                // Not with what is due now.
-                self.delayed.add(due_by(reads).saturating_add(LATER_MS), message.position, facts);
+                // Counted from the cutoff, so that the entry is not due again in this step.
+                self.delayed.add(
+                    due_cutoff_ms(reader).saturating_add(FILTER_RETRY_MS),
+                    message.position,
+                    info,
+                );
                 None
             }
         }
     }
 
-    /// Shares out the next entries.
-    pub(super) fn hand_out(&mut self, reads: &Reader, messages: &mut Vec<Message>) {
-        // All payloads are looked at first: so the processor waits for several of them at a time.
-        let mut found = std::mem::take(&mut self.found);
-        found.clear();
-        found.extend(messages.iter().map(|message| self.keys.parse(&message.payload)));
-        for (at, message) in messages.drain(..).enumerate() {
-            let Some(facts) = self.sift(reads, &message, found[at], 0) else {
+    /// Assigns newly read entries to ready consumers and queues the rest. Leaves `messages` empty.
+    pub(super) fn assign_new(&mut self, reader: &Reader, messages: &mut Vec<Message>) {
+        // Parsing all payloads in one loop lets the CPU overlap their cache misses.
+        let mut parsed = std::mem::take(&mut self.parsed);
+        parsed.clear();
+        parsed.extend(messages.iter().map(|message| self.parser.parse(&message.payload)));
+        for (message, metadata) in messages.drain(..).zip(&parsed) {
+            let Some(info) = self.apply_delay_and_filter(reader, &message, *metadata, 0) else {
                 contained(|| drop(message));
                 continue;
             };
-            let seat = match self.destination(facts.hash) {
-                Some(seat) => {
-                    let place = self.places[usize::from(seat)].as_ref();
-                    place.filter(|place| place.lane.is_empty() && place.is_ready()).map(|_| seat)
-                }
-                None if self.owners.is_none() && self.common.is_empty() => self.next(),
-                None => None,
-            };
-            if let Some(seat) = seat
-                && self.may_have(seat, facts)
+            if let Some(consumer) = self.select_consumer(info.hash)
+                && self.router.try_claim_hash(consumer, info.hash)
             {
-                self.put(reads, seat, message, facts);
+                self.assign(reader, consumer, message, info);
                 continue;
             }
-            // Without what counts it as being read: others' reads do not wait for it.
+            // Drops the entry's in-flight read permit, so that queued entries do not block other reads.
             let Message { position, payload, .. } = message;
-            let waiting = QueuedEntry { position, info: facts, payload: Some(payload), was_delivered: false };
-            if seat.is_some() { self.bar(waiting) } else { self.keep(waiting) }
+            self.enqueue(QueuedEntry { position, info, payload: Some(payload), was_delivered: false });
         }
-        self.found = found;
+        self.parsed = parsed;
     }
 
-    /// Gives their payloads back to entries that wait for them.
-    pub(super) fn take_again(&mut self, reads: &Reader, replayed: Replayed) {
-        let hashes = std::mem::take(&mut self.rereading);
-        let hash = |position| {
-            let at = hashes.binary_search_by_key(&position, |(position, _)| *position);
-            at.map_or(0, |at| hashes[at].1)
+    /// Selects a ready consumer that can take a new entry without overtaking a queued one.
+    #[inline]
+    fn select_consumer(&mut self, hash: u16) -> Option<ConsumerIndex> {
+        match self.router.destination(hash) {
+            Some(index) => {
+                (!self.queue.has_entries_for(index) && self.consumers.is_ready(index)).then_some(index)
+            }
+            None if self.router.is_key_shared() || self.queue.has_unassigned() => None,
+            None => self.consumers.select_round_robin(),
+        }
+    }
+
+    /// Stores replayed payloads in their queued entries, and dequeues entries that are not to be delivered.
+    pub(super) fn on_replayed(&mut self, reader: &Reader, replayed: Replayed) {
+        let requested = std::mem::take(&mut self.replaying);
+        let hash_at = |position| {
+            let index = requested.binary_search_by_key(&position, |(position, _)| *position);
+            index.map_or(NO_HASH, |index| requested[index].1)
         };
         for position in replayed.deleted {
-            self.take_out(position, hash(position));
+            self.queue.remove(position, hash_at(position), &self.router, &mut self.consumers);
         }
         for message in replayed.entries {
-            let (position, hash) = (message.position, hash(message.position));
-            let redeliveries = self.find(position, hash).map(|waiting| waiting.info.redeliveries);
-            let found = self.keys.parse(&message.payload);
-            let Some(facts) = redeliveries.and_then(|count| self.sift(reads, &message, found, count)) else {
-                self.take_out(position, hash);
+            let (position, hash) = (message.position, hash_at(message.position));
+            let redeliveries =
+                self.queue.find_to_replay(position, hash, &self.router).map(|entry| entry.info.redeliveries);
+            let metadata = self.parser.parse(&message.payload);
+            let info =
+                redeliveries.and_then(|count| self.apply_delay_and_filter(reader, &message, metadata, count));
+            let Some(info) = info else {
+                self.queue.remove(position, hash, &self.router, &mut self.consumers);
                 contained(|| drop(message));
                 continue;
             };
-            if let Some(waiting) = self.find(position, hash) {
-                let bytes = message.payload.len();
-                (waiting.info, waiting.payload) = (facts, Some(message.payload));
-                self.unread -= 1;
-                self.held_bytes += bytes;
+            self.queue.set_replayed(position, hash, info, message.payload, &self.router);
+            if let Some(consumer) = self.router.destination(hash) {
+                self.consumers.wake(consumer);
             }
-            self.wake_owner(hash);
         }
     }
 
-    /// Whether a consumer may have an entry: nobody else has messages of its hash. Then it holds that.
-    pub(super) fn may_have(&mut self, seat: ConsumerIndex, facts: EntryInfo) -> bool {
-        match &mut self.holders {
-            Some(holders) if facts.hash != 0 => holders.try_claim(facts.hash, seat),
-            _ => true,
+    /// Queues the delayed entries that are due, and sets the timer for the next one.
+    pub(super) fn enqueue_due(&mut self, reader: &Reader) {
+        if self.delayed.len() > 0 {
+            let cutoff = due_cutoff_ms(reader);
+            while let Some((position, info)) = self.delayed.take_due(cutoff) {
+                self.enqueue(QueuedEntry { position, info, payload: None, was_delivered: false });
+            }
         }
+        self.delay_timer.set(&reader.state, self.delayed.next_due_ms());
     }
 
-    /// Has a consumer get an entry in this step that it may have.
-    pub(super) fn put(&mut self, reads: &Reader, seat: ConsumerIndex, message: Message, facts: EntryInfo) {
-        let Some(Some(place)) = self.places.get_mut(usize::from(seat)) else { return };
-        let messages = u64::from(facts.messages);
-        // Before it is called: if it leaves now, this is known to have been its own.
-        self.pending.add(message.position, seat, facts);
-        place.unacked += messages;
-        self.unacked += messages;
-        if !place.is_full && place.unacked >= reads.options.max_unacked_per_consumer.max(1) {
-            place.is_full = true;
-            self.full += 1;
-        }
-        place.outlet.permits -= i64::from(facts.messages);
-        self.permits -= i64::from(facts.messages);
-        place.used += i64::from(facts.messages);
-        if place.out.is_empty() {
-            self.outgoing.push(seat);
-        }
-        if facts.redeliveries > 0 || !place.redeliveries.is_empty() {
-            place.redeliveries.resize(place.out.len(), 0);
-            place.redeliveries.push(facts.redeliveries);
-        }
-        place.out.push(message);
-        if let Some((of, left)) = &mut self.round
-            && *of == seat
-        {
-            *left = left.saturating_sub(facts.messages.max(1));
-        }
-    }
-
-    /// Gives an entry that has waited to a consumer, unless it is done with meanwhile, or another one holds its hash.
-    pub(super) fn give(&mut self, reads: &Reader, seat: ConsumerIndex, waiting: QueuedEntry) {
-        self.forget(&waiting);
-        let QueuedEntry { position, info: facts, payload, was_delivered: was_given } = waiting;
-        let Some(payload) = payload else { return };
-        if (was_given || self.strays > 0) && reads.state.cursor.is_deleted(position) {
-            return contained(|| drop(payload));
-        }
-        if self.may_have(seat, facts) {
-            self.put(reads, seat, Message::new(position, payload), facts);
-        } else {
-            self.bar(QueuedEntry { position, info: facts, payload: Some(payload), was_delivered: was_given });
-        }
-    }
-
-    /// Gives what waits to those who are ready.
-    pub(super) fn serve(&mut self, reads: &Reader) {
+    /// Assigns queued entries until no ready consumer has a deliverable one.
+    pub(super) fn assign_queued(&mut self, reader: &Reader) {
         loop {
-            while let Some(seat) = self.to_serve.pop() {
-                if let Some(place) = self.place(seat) {
-                    place.is_listed = false;
-                }
-                while self.is_ready(seat)
-                    && let Some(waiting) = self.place(seat).and_then(|place| place.lane.pop())
+            while let Some(consumer) = self.consumers.pop_woken() {
+                while self.consumers.is_ready(consumer)
+                    && let Some(entry) = self.queue.pop(Some(consumer))
                 {
-                    self.give(reads, seat, waiting);
+                    self.assign_dequeued(reader, consumer, entry);
                 }
             }
-            while self.owners.is_none()
-                && !self.common.is_empty()
-                && let Some(seat) = self.next()
-                && let Some(waiting) = self.common.pop()
+            while !self.router.is_key_shared()
+                && self.queue.has_unassigned()
+                && let Some(consumer) = self.consumers.select_round_robin()
+                && let Some(entry) = self.queue.pop(None)
             {
-                self.give(reads, seat, waiting);
+                self.assign_dequeued(reader, consumer, entry);
             }
-            if self.to_serve.is_empty() {
+            if !self.consumers.has_woken() {
                 return;
             }
         }
     }
 
-    /// Whose turn it is, where whoever has permits gets a message.
-    pub(super) fn next(&mut self) -> Option<ConsumerIndex> {
-        if self.round.is_some_and(|(_, left)| left == 0) {
-            self.pass();
+    /// Assigns `entry`, unless it was acknowledged while queued. Requeues it if its hash is held elsewhere.
+    fn assign_dequeued(&mut self, reader: &Reader, consumer: ConsumerIndex, entry: QueuedEntry) {
+        let QueuedEntry { position, info, payload, was_delivered } = entry;
+        let Some(payload) = payload else { return };
+        if (was_delivered || self.has_unmatched_acks) && reader.state.cursor.is_deleted(position) {
+            return contained(|| drop(payload));
         }
-        let places = &self.places;
-        let is_ready =
-            |seat: ConsumerIndex| places[usize::from(seat)].as_ref().is_some_and(ConsumerSlot::is_ready);
-        let seat = self.rota.next(is_ready)?;
-        if self.round.is_none_or(|(before, _)| before != seat) {
-            self.round = Some((seat, ROUND));
-        }
-        Some(seat)
-    }
-
-    pub(super) fn pass(&mut self) {
-        if self.round.take().is_some() {
-            self.rota.advance();
+        if self.router.try_claim_hash(consumer, info.hash) {
+            self.assign(reader, consumer, Message::new(position, payload), info);
+        } else {
+            self.enqueue(QueuedEntry { position, info, payload: Some(payload), was_delivered });
         }
     }
 
-    /// Calls the consumers.
-    pub(super) fn deliver(&mut self, reads: &Reader) {
-        self.pass();
-        let (mut delivered, mut given_back) = (0, 0);
-        let mut outgoing = std::mem::take(&mut self.outgoing);
-        for seat in outgoing.drain(..) {
-            let Some(place) = self.place(seat) else { continue };
-            place.outlet.consumer.unacked.set(place.unacked);
-            let used = std::mem::take(&mut place.used);
-            let before = place.outlet.permits;
-            delivered += place.outlet.deliver(&mut place.out, used, &place.redeliveries);
-            given_back += place.outlet.permits - before;
-            place.redeliveries.clear();
-        }
-        self.outgoing = outgoing;
-        self.permits += given_back;
-        reads.state.counters.delivered.add(delivered);
+    /// Adds an entry to the batch of `consumer`, which must be ready and have claimed the entry's hash.
+    fn assign(&mut self, reader: &Reader, consumer: ConsumerIndex, message: Message, info: EntryInfo) {
+        // Recorded before delivery, so that the entry is redelivered if the consumer closes in between.
+        self.pending.add(message.position, consumer, info);
+        self.consumers.add_to_batch(consumer, message, info, reader.options.max_unacked_per_consumer);
     }
 }

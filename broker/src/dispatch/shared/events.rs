@@ -1,4 +1,4 @@
-//! What consumers say.
+//! Applies the acknowledgements, redelivery requests and permits that consumers have sent.
 
 use folio_ledger::Position;
 use folio_sync::atomic::Ordering;
@@ -8,90 +8,70 @@ use super::routing::{ConsumerIndex, QueuedEntry};
 use crate::dispatch::reader::Reader;
 
 impl SharedDispatcher {
-    /// Reads what consumers have said.
-    pub(super) fn open_mail(&mut self, reads: &Reader) {
-        let mut mail = std::mem::take(&mut self.mail);
-        std::mem::swap(&mut *reads.state.events.lock(), &mut mail);
-        // Most of what one consumer has done with is here together.
-        let mut together = None;
-        for position in mail.acked.drain(..) {
-            let Some((seat, facts)) = self.pending.remove(position) else {
-                self.strays += 1;
+    /// Takes all buffered consumer events and applies them.
+    pub(super) fn process_events(&mut self, reader: &Reader) {
+        let mut events = std::mem::take(&mut self.spare_events);
+        std::mem::swap(&mut *reader.state.events.lock(), &mut events);
+        let max_unacked = reader.options.max_unacked_per_consumer;
+        self.apply_acks(events.acked.drain(..), max_unacked);
+        for (position, remaining) in events.partially_acked.drain(..) {
+            if let Some((consumer, acked)) = self.pending.set_remaining(position, remaining) {
+                self.consumers.subtract_unacked(consumer, acked.into(), max_unacked);
+            }
+        }
+        for (consumer, positions) in events.redeliver.drain(..) {
+            if let Some(index) = consumer.index() {
+                self.redeliver(reader, index, positions);
+            }
+        }
+        // The last permits of a closed consumer never enter the total, so its removal does not subtract them.
+        for consumer in events.ready.drain(..).filter(|consumer| !consumer.is_closed()) {
+            if let Some(index) = consumer.index() {
+                self.consumers.take_permits(index);
+            }
+        }
+        events.wake_on_ack = false;
+        self.spare_events = events;
+    }
+
+    fn apply_acks(&mut self, positions: impl Iterator<Item = Position>, max_unacked: u64) {
+        // Consecutive acknowledgements mostly come from one consumer, whose count is updated once per run.
+        let mut run = None;
+        for position in positions {
+            let Some((consumer, info)) = self.remove_pending(position) else {
+                self.has_unmatched_acks = true;
                 continue;
             };
-            self.release(seat, facts.hash);
-            match &mut together {
-                Some((of, messages)) if *of == seat => *messages += u64::from(facts.messages),
-                others => {
-                    if let Some((seat, messages)) = others.replace((seat, u64::from(facts.messages))) {
-                        self.settled(reads, seat, messages);
+            match &mut run {
+                Some((current, messages)) if *current == consumer => *messages += u64::from(info.messages),
+                run => {
+                    if let Some((previous, messages)) = run.replace((consumer, u64::from(info.messages))) {
+                        self.consumers.subtract_unacked(previous, messages, max_unacked);
                     }
                 }
             }
         }
-        if let Some((seat, messages)) = together {
-            self.settled(reads, seat, messages);
-        }
-        for (position, left) in mail.partially_acked.drain(..) {
-            if let Some((seat, less)) = self.pending.set_remaining(position, left) {
-                self.settled(reads, seat, less.into());
-            }
-        }
-        for (member, positions) in mail.redeliver.drain(..) {
-            if let Some(seat) = member.index() {
-                self.give_back(reads, seat, positions);
-            }
-        }
-        // What those who have left gave last is never counted, and not taken off as they are looked at.
-        for member in mail.ready.drain(..).filter(|member| !member.is_closed()) {
-            if let Some(seat) = member.index()
-                && let Some(place) = self.place(seat)
-            {
-                let granted = place.outlet.take_permits();
-                self.permits += granted;
-                self.wake(seat);
-            }
-        }
-        mail.wake_on_ack = false;
-        self.mail = mail;
-    }
-
-    /// Messages of a consumer are done with, or to come again.
-    pub(super) fn settled(&mut self, reads: &Reader, seat: ConsumerIndex, messages: u64) {
-        self.unacked -= messages;
-        let most = reads.options.max_unacked_per_consumer.max(1);
-        let Some(place) = self.place(seat) else { return };
-        place.unacked -= messages;
-        let unacked = place.unacked;
-        place.outlet.consumer.unacked.set(unacked);
-        if place.is_full && unacked <= most / 2 {
-            place.is_full = false;
-            self.full -= 1;
-            self.wake(seat);
+        if let Some((consumer, messages)) = run {
+            self.consumers.subtract_unacked(consumer, messages, max_unacked);
         }
     }
 
-    /// A consumer would have these come again, or all that it has.
-    pub(super) fn give_back(
-        &mut self,
-        reads: &Reader,
-        seat: ConsumerIndex,
-        positions: Option<Vec<Position>>,
-    ) {
-        let Some(place) = self.place(seat) else { return };
+    /// Queues the consumer's pending entries at `positions` for redelivery, or all of them for `None`.
+    fn redeliver(&mut self, reader: &Reader, consumer: ConsumerIndex, positions: Option<Vec<Position>>) {
+        let Some(flow) = self.consumers.flow_mut(consumer) else { return };
         if positions.is_none() {
-            place.outlet.epoch = place.outlet.consumer.epoch.load(Ordering::Relaxed);
+            flow.epoch = flow.consumer.epoch.load(Ordering::Relaxed);
         }
-        for position in positions.unwrap_or_else(|| self.pending.positions_of(&[seat])) {
-            if self.pending.consumer_of(position) == Some(seat)
-                && let Some((_, mut facts)) = self.pending.remove(position)
+        let max_unacked = reader.options.max_unacked_per_consumer;
+        for position in positions.unwrap_or_else(|| self.pending.positions_of(&[consumer])) {
+            if self.pending.consumer_of(position) == Some(consumer)
+                && let Some((_, mut info)) = self.remove_pending(position)
             {
-                self.settled(reads, seat, facts.messages.into());
-                self.release(seat, facts.hash);
-                facts.redeliveries = facts.redeliveries.saturating_add(1);
-                self.keep(QueuedEntry { position, info: facts, payload: None, was_delivered: true });
+                self.consumers.subtract_unacked(consumer, info.messages.into(), max_unacked);
+                info.redeliveries = info.redeliveries.saturating_add(1);
+                self.enqueue(QueuedEntry { position, info, payload: None, was_delivered: true });
             } else {
-                reads.state.counters.ignored.add(1);
+                reader.state.counters.ignored.add(1);
             }
         }
     }

@@ -5,6 +5,7 @@
 mod delayed;
 mod dispatch_queue;
 mod hash_selector;
+mod key_router;
 mod parser;
 mod pending_acks;
 mod round_robin;
@@ -13,6 +14,7 @@ mod unacked_hashes;
 pub(crate) use self::delayed::DelayedEntries;
 pub(crate) use self::dispatch_queue::{DispatchQueue, QueuedEntry};
 pub(crate) use self::hash_selector::HashSelector;
+pub(crate) use self::key_router::KeyRouter;
 pub(crate) use self::parser::{RoutingMetadata, RoutingParser};
 pub(crate) use self::pending_acks::PendingAcks;
 pub(crate) use self::round_robin::PriorityRoundRobin;
@@ -26,6 +28,9 @@ pub(crate) const MAX_SHARED_CONSUMERS: usize = 65_000;
 
 /// How many values the hash of a key has; 0 stands for none.
 pub(crate) const HASH_RANGE: usize = 1 << 16;
+
+/// The hash of an entry that any consumer may receive. No key hashes to this value.
+pub(crate) const NO_HASH: u16 = 0;
 
 /// What is known of an entry while its payload may be elsewhere.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

@@ -5,6 +5,7 @@ use std::io::Write as _;
 use folio_sync::unwind;
 use folio_wire::{Entry, Metadata};
 
+use super::NO_HASH;
 use crate::options::{Contents, KeyOf};
 use crate::util::hash::murmur3_32;
 
@@ -48,13 +49,13 @@ impl RoutingParser {
             }
             (Contents::Entries, key_of) => {
                 let Ok(Entry { metadata, .. }) = Entry::parse_trusted(payload) else {
-                    return RoutingMetadata { hash: key_of.map_or(0, |_| hash_of(&[])), ..alone };
+                    return RoutingMetadata { hash: key_of.map_or(NO_HASH, |_| hash_of(&[])), ..alone };
                 };
                 let hash = match (key_of, metadata.chunk_uuid) {
                     (Some(_), _) => self.key_hash(&metadata),
                     // All parts of a message go where the first one went.
                     (None, Some(uuid)) => hash_of(uuid.as_bytes()),
-                    (None, None) => 0,
+                    (None, None) => NO_HASH,
                 };
                 let deliver_at_ms = metadata.deliver_at_ms.and_then(|at| u64::try_from(at).ok());
                 RoutingMetadata { hash, messages: metadata.messages(), deliver_at_ms }

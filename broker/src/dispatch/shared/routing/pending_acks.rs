@@ -5,7 +5,7 @@ use std::hash::{BuildHasherDefault, Hasher};
 
 use folio_ledger::Position;
 
-use super::{ConsumerIndex, EntryInfo};
+use super::{ConsumerIndex, EntryInfo, NO_HASH};
 
 /// Mixes the numbers of a position, which nobody outside chooses.
 #[derive(Default)]
@@ -199,7 +199,7 @@ impl PendingAcks {
     pub(crate) fn hashes(&self) -> impl Iterator<Item = (ConsumerIndex, u16)> {
         let slots = self.windows.iter().flat_map(|row| &row.slots).chain(self.overflow.values());
         slots
-            .filter(|slot| slot.consumer > 0 && slot.info.hash != 0)
+            .filter(|slot| slot.consumer > 0 && slot.info.hash != NO_HASH)
             .map(|slot| (slot.consumer - 1, slot.info.hash))
     }
 

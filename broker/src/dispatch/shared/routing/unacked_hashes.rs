@@ -1,6 +1,6 @@
 //! Who has messages of which keys.
 
-use super::{ConsumerIndex, HASH_RANGE};
+use super::{ConsumerIndex, HASH_RANGE, NO_HASH};
 
 /// For each hash the one consumer that has messages of it which are not done with.
 ///
@@ -27,7 +27,7 @@ impl UnackedHashes {
     #[must_use]
     #[inline]
     pub(crate) fn try_claim(&mut self, hash: u16, seat: ConsumerIndex) -> bool {
-        debug_assert_ne!(hash, 0, "0 stands for none");
+        debug_assert_ne!(hash, NO_HASH);
         let (word, seat) = (&mut self.words[usize::from(hash)], u64::from(seat) << 32);
         if *word & COUNT == 0 {
             *word = seat | 1;

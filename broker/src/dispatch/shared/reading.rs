@@ -1,0 +1,90 @@
+//! Decides what a shared dispatcher reads next.
+
+use folio_ledger::{Position, Wait};
+use folio_turn::{Next, Turn};
+
+use super::SharedDispatcher;
+use crate::dispatch::Dispatcher;
+use crate::dispatch::reader::Reader;
+
+impl SharedDispatcher {
+    /// Starts a replay or a read of new entries if a consumer can use it, and otherwise goes idle.
+    pub(super) fn read_more(&mut self, reader: &mut Reader, turn: &Turn<Dispatcher>) -> Next {
+        // Replays go first, because the wait for new entries may never end.
+        if self.queue.size().to_replay > 0 && !reader.is_ledger_closed {
+            let positions = self.plan_replay(reader);
+            if !positions.is_empty() {
+                reader.replay(turn, positions);
+                return Next::Again;
+            }
+        }
+        match reader.wait() {
+            Wait::More => {
+                self.limits.update(reader, self.consumers.totals().unacked);
+                let max_entries = self.entries_to_read(reader);
+                if max_entries > 0 && reader.read(turn, max_entries) {
+                    return Next::Again;
+                }
+            }
+            Wait::Waiting => {}
+            Wait::Closed => self.on_end_of_topic(reader),
+        }
+        self.idle(reader)
+    }
+
+    /// Records the entries that ready consumers need replayed, and returns their positions in order.
+    fn plan_replay(&mut self, reader: &Reader) -> Vec<Position> {
+        let (max_entries, max_bytes) = (reader.batch_size(), reader.options.max_read_bytes);
+        let mut bytes = 0_u64;
+        let replaying = &mut self.replaying;
+        replaying.clear();
+        let mut add = |consumer, count| {
+            for entry in self.queue.leading_replays(consumer).take(count) {
+                bytes += u64::from(entry.info.bytes);
+                if replaying.len() >= max_entries || bytes > max_bytes && !replaying.is_empty() {
+                    break;
+                }
+                replaying.push((entry.position, entry.info.hash));
+            }
+        };
+        let mut total = 0_usize;
+        for (index, flow) in self.consumers.iter().filter(|(index, _)| self.consumers.is_ready(*index)) {
+            let entries = flow.entries_for(flow.permits);
+            total = total.saturating_add(entries);
+            add(Some(index), entries);
+        }
+        if !self.router.is_key_shared() && total > 0 {
+            add(None, total);
+        }
+        replaying.sort_unstable();
+        replaying.iter().map(|(position, _)| *position).collect()
+    }
+
+    /// Returns how many new entries to read: 0 if no consumer is ready or a limit is reached.
+    fn entries_to_read(&mut self, reader: &Reader) -> usize {
+        let Some(first) = self.consumers.first_ready() else { return 0 };
+        let (options, queued, totals) = (&reader.options, self.queue.size(), self.consumers.totals());
+        // If delivery times ascend, the unread entries are assumed to be due after those already tracked.
+        let has_fixed_delay =
+            self.delayed.len() >= options.max_same_delay.max(1) && self.delayed.is_in_order();
+        if self.limits.is_blocked()
+            || has_fixed_delay
+            || self.delayed.len() >= options.max_delayed.max(1)
+            || queued.payload_bytes >= options.max_held_bytes.max(1)
+        {
+            return 0;
+        }
+        let max_queued =
+            options.max_held_per_consumer.max(1).saturating_mul(totals.attached).min(options.max_held.max(1));
+        let batch = reader.batch_size().min(max_queued.saturating_sub(queued.entries));
+        // Permits do not bound a `Key_Shared` read, because some entries belong to other consumers.
+        if self.router.is_key_shared() {
+            return batch;
+        }
+        // The total can be negative even though this consumer has permits.
+        let permits = totals.permits;
+        self.consumers
+            .flow_mut(first)
+            .map_or(0, |flow| batch.min(flow.entries_for(permits.max(flow.permits))))
+    }
+}
