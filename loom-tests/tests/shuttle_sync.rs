@@ -156,7 +156,7 @@ fn a_second_drop_is_caught() {
 }
 
 #[test]
-#[should_panic(expected = "1 iterations show nothing")]
+#[should_panic(expected = "`iterations` must be at least 2, got 1")]
 fn a_single_iteration_is_refused() {
     shuttle_check("once", 1, || ());
 }

@@ -98,7 +98,7 @@ fn why_not_caught(output: &Output) -> Option<&'static str> {
     let Some((_, log)) = output.log.split_once("running 1 test") else { return Some("did not run its test") };
     if output.code == Some(0) {
         Some("NOT CAUGHT")
-    } else if log.contains("exceeded maximum number of branches") || log.contains("executions see nothing") {
+    } else if log.contains("exceeded maximum number of branches") || log.contains("too few executions") {
         Some("reached a limit of the model checker")
     } else if log.contains("signal: 11")
         || log.contains("overflowed its stack")
