@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use folio_broker::client::{Consumer, ConsumerSettings, Producer, ProducerSettings, ask, wait};
-use folio_broker::{Broker, BrokerOptions, BrokerParts, Kind};
+use folio_broker::{Broker, BrokerOptions, BrokerParts, SubscriptionType};
 use folio_executor::OrderedExecutor;
 use folio_ledger::CacheOptions;
 use folio_ledger::storage::layer::{Directory, Hold, Mode, RealDirectory, RealFile, RealLock, StoreFile};
@@ -46,7 +46,9 @@ fn measure(folder: &Path) -> Outcome<f64> {
     let pool = OrderedExecutor::builder().threads(1).build()?;
     let parts = BrokerParts::ordered(&pool, log, metadata, CacheOptions::default())?;
     let broker = Broker::new(BrokerOptions::default(), parts)?;
-    let join = |name: &str| Consumer::join(&broker, "backlog", name, ConsumerSettings::new(Kind::Exclusive));
+    let join = |name: &str| {
+        Consumer::join(&broker, "backlog", name, ConsumerSettings::new(SubscriptionType::Exclusive))
+    };
 
     wait(join("retains the backlog").joined())?;
     let filler = Producer::new(

@@ -18,7 +18,7 @@ use std::thread;
 use folio_broker::client::{
     Consumer, ConsumerSettings, Outgoing, Producer, ProducerSettings, ReceiveError, ask, wait,
 };
-use folio_broker::{Broker, BrokerOptions, BrokerParts, KeyShared, Kind};
+use folio_broker::{Broker, BrokerOptions, BrokerParts, KeyShared, SubscriptionType};
 use folio_executor::OrderedExecutor;
 use folio_ledger::CacheOptions;
 use folio_ledger::storage::{MemoryMetadata, MemoryStorage};
@@ -86,7 +86,7 @@ fn main() -> Result<(), Failure> {
 
 /// Adds up readings until its shift is over, or there are no more; whether these have ended.
 fn add_up(broker: &Broker, name: &str, sums: &[AtomicU64]) -> Result<bool, Failure> {
-    let mut settings = ConsumerSettings::new(Kind::KeyShared(KeyShared::default()));
+    let mut settings = ConsumerSettings::new(SubscriptionType::KeyShared(KeyShared::default()));
     name.clone_into(&mut settings.consumer.name);
     settings.queue = 100;
     let readings = Consumer::join(broker, "readings", "sums", settings);

@@ -19,7 +19,7 @@ use std::time::Duration;
 use folio_broker::client::{
     Consumer, ConsumerSettings, Producer, ProducerSettings, ReceiveError, Received, Sent, ask, wait,
 };
-use folio_broker::{Broker, BrokerOptions, BrokerParts, Deduplication, Kind, Published};
+use folio_broker::{Broker, BrokerOptions, BrokerParts, Deduplication, Published, SubscriptionType};
 use folio_executor::OrderedExecutor;
 use folio_ledger::CacheOptions;
 use folio_ledger::storage::{MemoryMetadata, MemoryStorage};
@@ -95,7 +95,7 @@ fn end(broker: &Broker, topic: &str) -> Result<(), Failure> {
 
 /// Writes bills until it dies, or there are no more orders; whether these have ended.
 fn clerk(broker: &Broker, name: &str, again: &AtomicUsize) -> Result<bool, Failure> {
-    let mut settings = ConsumerSettings::new(Kind::Failover);
+    let mut settings = ConsumerSettings::new(SubscriptionType::Failover);
     name.clone_into(&mut settings.consumer.name);
     settings.subscription.takeover_delay = Duration::from_millis(10);
     let orders = Consumer::join(broker, "orders", "billing", settings);
@@ -139,7 +139,7 @@ fn settle(
 
 /// Counts the bills, which are in the order of the orders.
 fn audit(broker: &Broker) -> Result<usize, Failure> {
-    let bills = Consumer::join(broker, "bills", "audit", ConsumerSettings::new(Kind::Exclusive));
+    let bills = Consumer::join(broker, "bills", "audit", ConsumerSettings::new(SubscriptionType::Exclusive));
     for order in 0.. {
         match wait(bills.receive()) {
             Ok(bill) if bill.payload == format!("order {order}") => bills.acknowledge(&bill)?,

@@ -15,7 +15,7 @@ use std::thread;
 use std::time::Duration;
 
 use folio_broker::client::{Consumer, ConsumerSettings, Producer, ProducerSettings, ReceiveError, ask, wait};
-use folio_broker::{Broker, BrokerOptions, BrokerParts, Kind};
+use folio_broker::{Broker, BrokerOptions, BrokerParts, SubscriptionType};
 use folio_executor::OrderedExecutor;
 use folio_ledger::CacheOptions;
 use folio_ledger::storage::{MemoryMetadata, MemoryStorage};
@@ -59,7 +59,12 @@ fn main() -> Result<(), Failure> {
     }
 
     end(&broker, "hopeless jobs")?;
-    let hopeless = Consumer::join(&broker, "hopeless jobs", "office", ConsumerSettings::new(Kind::Exclusive));
+    let hopeless = Consumer::join(
+        &broker,
+        "hopeless jobs",
+        "office",
+        ConsumerSettings::new(SubscriptionType::Exclusive),
+    );
     let mut aside = 0;
     while let Ok(job) = wait(hopeless.receive()) {
         hopeless.acknowledge(&job)?;
@@ -85,7 +90,7 @@ fn is_possible(job: usize, redeliveries: u32) -> bool {
 
 /// Does so many jobs, if there are as many; how many it has done.
 fn work(broker: &Broker, most: usize) -> Result<usize, Failure> {
-    let mut settings = ConsumerSettings::new(Kind::Shared);
+    let mut settings = ConsumerSettings::new(SubscriptionType::Shared);
     (settings.queue, settings.retry_after) = (50, Duration::from_millis(5));
     let jobs = Consumer::join(broker, "jobs", "workers", settings);
     let mut aside = None;

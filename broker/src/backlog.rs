@@ -2,7 +2,7 @@
 
 use folio_ledger::{CursorInfo, ManagedLedger};
 
-use crate::options::{BacklogQuota, OverQuota};
+use crate::options::{BacklogQuota, BacklogQuotaPolicy};
 
 /// Name of the cursor that stores the deduplication snapshot. It is not a subscription.
 pub(crate) const DEDUP_CURSOR: &str = "folio.deduplication";
@@ -27,7 +27,7 @@ pub(crate) fn exceeds<T: Send + 'static>(
 pub(crate) fn over_quota<T: Send + 'static>(
     ledger: &ManagedLedger<T>,
     quota: Option<BacklogQuota>,
-) -> Option<OverQuota> {
+) -> Option<BacklogQuotaPolicy> {
     let quota = quota?;
     subscription_cursors(ledger).any(|cursor| exceeds(ledger, &cursor, quota)).then_some(quota.then)
 }

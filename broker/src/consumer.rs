@@ -3,7 +3,7 @@
 use folio_ledger::{Entry, ReadError};
 use folio_sync::Arc;
 
-use crate::error::Closed;
+use crate::error::CloseReason;
 
 /// A message as a consumer gets it, or several that are stored as one: an entry of the topic's ledger, its payload shared.
 pub type Message = Entry;
@@ -39,7 +39,7 @@ pub type Filter = fn(&Message) -> Filtered;
 /// Whether a consumer is ready for more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[must_use = "who is not ready gets nothing more"]
-pub enum Handed {
+pub enum WriteStatus {
     /// It is.
     On,
     /// Not before it says that these messages are [written](crate::ConsumerHandle::written), which it may have done already.
@@ -55,7 +55,7 @@ pub trait Consumer: Send + Sync + 'static {
     /// Takes messages.
     ///
     /// Never more than it has given permits for, but that several which are stored as one come together.
-    fn deliver(&self, batch: Batch<'_>) -> Handed;
+    fn deliver(&self, batch: Batch<'_>) -> WriteStatus;
 
     /// Whether this consumer gets messages now, of those that there are; told when that changes, and once it is known.
     fn active(&self, is_active: bool) {
@@ -66,7 +66,7 @@ pub trait Consumer: Send + Sync + 'static {
     fn ended(&self) {}
 
     /// It gets nothing any more, and what it has not acknowledged comes again to others. Unless the topic is gone for good, or another one has taken its place, it may come again.
-    fn closed(&self, why: Closed) {
+    fn closed(&self, why: CloseReason) {
         let _ = why;
     }
 
@@ -84,7 +84,7 @@ pub trait Consumer: Send + Sync + 'static {
 }
 
 impl<C: Consumer + ?Sized> Consumer for Arc<C> {
-    fn deliver(&self, batch: Batch<'_>) -> Handed {
+    fn deliver(&self, batch: Batch<'_>) -> WriteStatus {
         (**self).deliver(batch)
     }
 
@@ -96,7 +96,7 @@ impl<C: Consumer + ?Sized> Consumer for Arc<C> {
         (**self).ended();
     }
 
-    fn closed(&self, why: Closed) {
+    fn closed(&self, why: CloseReason) {
         (**self).closed(why);
     }
 

@@ -15,7 +15,7 @@ pub const MAX_PRODUCER_NAME_BYTES: usize = 200;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 #[repr(u8)]
-pub enum Closed {
+pub enum CloseReason {
     /// By whoever had it.
     ByOwner,
     /// A message of the topic was not stored. Make the producer again, and publish what was not told to be stored, in the same order.
@@ -36,7 +36,7 @@ pub enum Closed {
     Quota,
 }
 
-impl Closed {
+impl CloseReason {
     pub(crate) const ALL: [Self; 9] = [
         Self::ByOwner,
         Self::NotStored,
@@ -50,7 +50,7 @@ impl Closed {
     ];
 }
 
-impl fmt::Display for Closed {
+impl fmt::Display for CloseReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::ByOwner => "closed by its owner",
@@ -82,7 +82,7 @@ pub enum ProducerError {
     /// The topic remembers as many producers for deduplication as it can. Others may come when some of them have been away for long.
     TooMany,
     /// The topic takes nothing any more.
-    Closed(Closed),
+    Closed(CloseReason),
     /// What the topic keeps of its producers could not be written, in words.
     Storage(String),
     /// The topic is gone, or its threads are.
@@ -118,7 +118,7 @@ impl Unanswered for ProducerError {
 #[non_exhaustive]
 pub enum PublishError {
     /// The producer takes nothing any more.
-    Closed(Closed),
+    Closed(CloseReason),
     /// It is larger than the topic takes. The producer goes on.
     TooLarge {
         /// How many bytes it has.
@@ -135,7 +135,7 @@ pub enum PublishError {
     LastNumber,
     /// One of the same number is on its way: publish it again when that was told.
     Unknown,
-    /// It was not stored, as far as is known. The producer is [closed](Receipts::closed), and so are the topic's others.
+    /// It was not stored, as far as is known. The producer is [closed](ProducerListener::closed), and so are the topic's others.
     NotStored(AppendError),
 }
 
@@ -173,7 +173,7 @@ pub enum SubscribeError {
     /// It is being moved to another position. Try again.
     Moving,
     /// Nothing comes any more.
-    Closed(Closed),
+    Closed(CloseReason),
     /// What is kept of it could not be had.
     Cursor(CursorError),
     /// The topic is gone, or its threads are.

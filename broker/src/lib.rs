@@ -11,8 +11,8 @@
 //! |---|---|---|
 //! | open a broker | [`BrokerParts::ordered`], [`Broker::new`], [`BrokerOptions`] | the same, or [`BrokerParts`] with executors of your own |
 //! | open a topic | done by the clients | [`Broker::topic`], [`TopicOptions`] |
-//! | publish | [`client::Producer`], [`client::Outgoing`] | [`Topic::producer`], [`Publish`], [`Receipts`] |
-//! | subscribe | [`client::Consumer::join`] with a [`Kind`] | [`Topic::subscribe`], [`SubscriptionOptions`], [`Subscription::consumer`] |
+//! | publish | [`client::Producer`], [`client::Outgoing`] | [`Topic::producer`], [`Publish`], [`ProducerListener`] |
+//! | subscribe | [`client::Consumer::join`] with a [`SubscriptionType`] | [`Topic::subscribe`], [`SubscriptionOptions`], [`Subscription::consumer`] |
 //! | receive | [`client::Consumer::receive`] | [`Consumer`] is called with each [`Batch`]; [`ConsumerHandle::flow`] gives permits |
 //! | acknowledge | [`client::Consumer::acknowledge`] | [`ConsumerHandle::acknowledge`] |
 //! | limit | [`Deduplication`], [`BacklogQuota`], [`PublishRate`] | the same |
@@ -28,6 +28,7 @@
 mod backlog;
 mod broker;
 pub mod client;
+mod compat;
 mod consumer;
 mod dispatch;
 mod error;
@@ -38,20 +39,29 @@ mod topic;
 mod util;
 
 pub use broker::{Broker, BrokerParts};
-pub use consumer::{Batch, Consumer, Filter, Filtered, Handed, Message};
+pub use consumer::{Batch, Consumer, Filter, Filtered, Message, WriteStatus};
 pub use error::{
-    AckError, Closed, MAX_PRODUCER_NAME_BYTES, OptionsError, ProducerError, PublishError, SubscribeError,
-    TopicError,
+    AckError, CloseReason, MAX_PRODUCER_NAME_BYTES, OptionsError, ProducerError, PublishError,
+    SubscribeError, TopicError,
 };
 pub use options::{
-    BacklogQuota, BrokerOptions, ConsumerOptions, Contents, Deduplication, KeyOf, KeyShared, Kind, OverQuota,
-    PublishRate, Start, SubscriptionOptions, TopicOptions,
+    BacklogQuota, BacklogQuotaPolicy, BrokerOptions, ConsumerOptions, Deduplication, InitialPosition, KeyOf,
+    KeyShared, PayloadFormat, PublishRate, SubscriptionOptions, SubscriptionType, TopicOptions,
 };
 pub use publish::{
-    Access, OnItsWay, Pressure, Producer, ProducerOptions, Publish, Published, Receipts, Stored,
+    AccessMode, Backpressure, PendingPublish, Producer, ProducerListener, ProducerOptions, Publish,
+    Published, Stored,
 };
 pub use subscription::{ConsumerHandle, ConsumerStatistics, Subscription, SubscriptionStatistics};
 pub use topic::{Dispatchers, SubscriptionInfo, Topic, TopicStatistics};
+
+// Type names of earlier releases. Re-exports, because a type alias would break `use Old::Variant`.
+#[doc(no_inline)]
+pub use self::{
+    AccessMode as Access, BacklogQuotaPolicy as OverQuota, Backpressure as Pressure, CloseReason as Closed,
+    InitialPosition as Start, PayloadFormat as Contents, PendingPublish as OnItsWay,
+    ProducerListener as Receipts, SubscriptionType as Kind, WriteStatus as Handed,
+};
 
 /// The example of the README, which is run with those here.
 #[cfg(doctest)]

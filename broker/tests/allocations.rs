@@ -15,7 +15,7 @@ fn main() {}
 #[cfg(not(any(loom, shuttle)))]
 fn main() {
     count::the_counter_sees_an_allocation();
-    for kind in [folio_broker::Kind::Exclusive, support::KEY_SHARED] {
+    for kind in [folio_broker::SubscriptionType::Exclusive, support::KEY_SHARED] {
         count::a_message_allocates_nothing_beyond_its_payload(kind);
     }
     count::idle_topics_take_little();
@@ -28,7 +28,7 @@ mod count {
     use std::time::Duration;
 
     use bytes::Bytes;
-    use folio_broker::{Batch, Consumer, Handed, Kind, SubscriptionOptions};
+    use folio_broker::{Batch, Consumer, SubscriptionOptions, SubscriptionType, WriteStatus};
     use folio_executor::OrderedExecutor;
     use folio_ledger::Position;
     use folio_sync::test_util::alloc::{Counting, Counts};
@@ -57,7 +57,7 @@ mod count {
     }
 
     impl Consumer for Client {
-        fn deliver(&self, Batch { messages, .. }: Batch<'_>) -> Handed {
+        fn deliver(&self, Batch { messages, .. }: Batch<'_>) -> WriteStatus {
             let mut positions = self.positions.lock();
             positions.extend(messages.drain(..).map(|message| message.position));
             let subscription = self.subscription.get();
@@ -65,7 +65,7 @@ mod count {
             subscription.flow(self.number, u32::try_from(positions.len()).unwrap());
             self.received.fetch_add(positions.len() as u64, Ordering::Release);
             positions.clear();
-            Handed::On
+            WriteStatus::On
         }
     }
 
@@ -78,13 +78,13 @@ mod count {
     }
 
     impl Scene {
-        fn new(kind: Kind) -> Self {
+        fn new(kind: SubscriptionType) -> Self {
             let pool = OrderedExecutor::builder().threads(2).build().unwrap();
             let [worker, dispatcher] = [0, 1].map(|thread| pool.workers()[thread].clone());
             // Ledgers that are full go as they are acknowledged.
             let topic = running_topic(|options| options.min_roll_age = Duration::ZERO, worker, dispatcher);
             let subscription = Place::default();
-            let consumers = if matches!(kind, Kind::Exclusive) { 1 } else { CONSUMERS };
+            let consumers = if matches!(kind, SubscriptionType::Exclusive) { 1 } else { CONSUMERS };
             let clients: Vec<_> = (0..consumers)
                 .map(|number| {
                     Arc::new(Client {
@@ -131,7 +131,7 @@ mod count {
         }
     }
 
-    pub(super) fn a_message_allocates_nothing_beyond_its_payload(kind: Kind) {
+    pub(super) fn a_message_allocates_nothing_beyond_its_payload(kind: SubscriptionType) {
         const MESSAGES: u64 = 400_000;
         let mut scene = Scene::new(kind);
         scene.publish(50_000);

@@ -16,8 +16,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, UNIX_EPOCH};
 
 use folio_broker::{
-    Batch, Consumer, ConsumerHandle, ConsumerOptions, Handed, KeyShared, Kind, Producer, Subscription,
-    SubscriptionOptions, Topic, TopicOptions,
+    Batch, Consumer, ConsumerHandle, ConsumerOptions, KeyShared, Producer, Subscription, SubscriptionOptions,
+    SubscriptionType, Topic, TopicOptions, WriteStatus,
 };
 use folio_ledger::{Policy, Position};
 use folio_sync::time::Clock;
@@ -44,14 +44,14 @@ struct Desk(Arc<Mutex<(Vec<Noted>, bool)>>);
 type Noted = (u64, Position, u32);
 
 impl Consumer for Desk {
-    fn deliver(&self, batch: Batch<'_>) -> Handed {
+    fn deliver(&self, batch: Batch<'_>) -> WriteStatus {
         let mut desk = self.0.lock();
         for (number, message) in batch.messages.iter().enumerate() {
             let sequence = Entry::parse(&message.payload).unwrap().metadata.sequence_id;
             let redeliveries = batch.redeliveries.get(number).copied().unwrap_or(0);
             desk.0.push((sequence, message.position, redeliveries));
         }
-        if desk.1 { Handed::Later } else { Handed::On }
+        if desk.1 { WriteStatus::Later } else { WriteStatus::On }
     }
 }
 
@@ -75,7 +75,7 @@ struct Run {
     topic: Topic,
     producer: Producer,
     subscription: Subscription,
-    kind: Kind,
+    kind: SubscriptionType,
     readers: Vec<Reader>,
     joined: u64,
     sent: u64,
@@ -104,7 +104,7 @@ fn options(completion: Policy) -> TopicOptions {
     options
 }
 
-fn subscribe(house: &House, topic: &Topic, kind: Kind) -> Subscription {
+fn subscribe(house: &House, topic: &Topic, kind: SubscriptionType) -> Subscription {
     let mut options = SubscriptionOptions::new(kind);
     (options.read_batch, options.max_held, options.max_held_per_consumer) = (5, 30, 8);
     (options.max_unacked_per_consumer, options.max_unacked) = (MOST, 2 * MOST);
@@ -119,7 +119,7 @@ impl Run {
         let house = if seed.is_multiple_of(3) { House::uncached(options) } else { House::new(options) };
         let mut by = KeyShared::default();
         by.is_ordered = !seed.is_multiple_of(8);
-        let kind = if seed % 4 == 1 { Kind::Shared } else { Kind::KeyShared(by) };
+        let kind = if seed % 4 == 1 { SubscriptionType::Shared } else { SubscriptionType::KeyShared(by) };
         let topic = house.topic();
         let (_, producer) = producer(&topic, "one");
         let subscription = subscribe(&house, &topic, kind);
@@ -321,7 +321,7 @@ impl Run {
     fn skip(&mut self) {
         let count = self.random.below(4);
         let skipped = self.subscription.skip(count).unwrap();
-        let mark = self.subscription.mark_deleted();
+        let mark = self.subscription.first_unacked();
         // Messages have their numbers in the order in which they are stored.
         for number in 0..self.topic.ledger().entries_between(Position::EARLIEST, mark) {
             if self.done.insert(number) {
@@ -383,14 +383,14 @@ impl Run {
                 assert!(self.due.get(&number).is_none_or(|due| *due <= now), "{number} comes too early");
                 self.positions.insert(number, position);
                 reader.delivered += 1;
-                if let (Kind::Shared, Some(whole)) = (self.kind, whole_of(number)) {
+                if let (SubscriptionType::Shared, Some(whole)) = (self.kind, whole_of(number)) {
                     let other = self
                         .with
                         .iter()
                         .find(|(other, with)| whole_of(**other) == Some(whole) && **with != reader.number);
                     assert_eq!(other, None, "{number} comes to {}", reader.number);
                 }
-                if let Kind::KeyShared(KeyShared { is_ordered: true, .. }) = self.kind {
+                if let SubscriptionType::KeyShared(KeyShared { is_ordered: true, .. }) = self.kind {
                     let of_key = |other: &u64| other % KEYS == number % KEYS;
                     let others = self.with.iter().filter(|(other, _)| of_key(other));
                     for (other, with) in others {

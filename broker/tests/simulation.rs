@@ -16,8 +16,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use folio_broker::{
-    Closed, ConsumerHandle, ConsumerOptions, Deduplication, Kind, Producer, ProducerError, ProducerOptions,
-    Publish, PublishError, Published, SubscribeError, Subscription, SubscriptionOptions, Topic, TopicOptions,
+    CloseReason, ConsumerHandle, ConsumerOptions, Deduplication, Producer, ProducerError, ProducerOptions,
+    Publish, PublishError, Published, SubscribeError, Subscription, SubscriptionOptions, SubscriptionType,
+    Topic, TopicOptions,
 };
 use folio_ledger::storage::StoreError;
 use folio_ledger::{Done, Policy, Position, Wait};
@@ -71,7 +72,7 @@ impl Client {
                 Heard::Told(number, Err(error)) => panic!("{number}: {error}"),
                 Heard::Resumed => {}
                 Heard::Closed(why) => {
-                    assert_ne!(why, Closed::Replaced, "nobody else has its name");
+                    assert_ne!(why, CloseReason::Replaced, "nobody else has its name");
                     *counts.entry("closed").or_default() += 1;
                     self.producer = None;
                 }
@@ -161,7 +162,7 @@ fn options(completion: Policy, is_trimmed: bool) -> TopicOptions {
 }
 
 fn subscribe(house: &House, topic: &Topic) -> Subscription {
-    let mut options = SubscriptionOptions::new(Kind::Failover);
+    let mut options = SubscriptionOptions::new(SubscriptionType::Failover);
     (options.read_batch, options.takeover_delay) = (3, Duration::from_millis(5));
     (options.retry_first, options.retry_most) = (Duration::from_millis(1), SOON);
     house.try_subscribe(topic, options).unwrap()
@@ -338,7 +339,7 @@ impl Run {
                         assert!(reader.unwritten <= 1, "nothing more before that is written");
                     }
                     Got::Closed(why) => {
-                        assert!(matches!(why, Closed::Unloaded | Closed::Moved), "{why}");
+                        assert!(matches!(why, CloseReason::Unloaded | CloseReason::Moved), "{why}");
                         reader.is_closed = true;
                     }
                     Got::Active(_) => {}

@@ -75,7 +75,7 @@ mod machine {
         let cursor = ledger.cursor(Position::EARLIEST, || ());
         let mut orders = 0;
         while cursor.wait() == Wait::More {
-            for entry in wait(ask(|done| cursor.read(100, Vec::new(), |read| done.tell(read))))? {
+            for entry in wait(ask(|done| cursor.read(100, Vec::new(), |read| done.complete(read))))? {
                 assert_eq!(entry.payload, format!("order {orders}"), "in order, and once");
                 orders += 1;
             }

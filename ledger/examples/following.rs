@@ -122,7 +122,7 @@ mod machine {
             match cursor.wait() {
                 Wait::More => {
                     // A read of cached entries is answered on this thread, before the call returns.
-                    buffer = wait(ask(|done| cursor.read(1_000, buffer, |read| done.tell(read))))?;
+                    buffer = wait(ask(|done| cursor.read(1_000, buffer, |read| done.complete(read))))?;
                     for entry in &buffer {
                         let (producer, number) = decode(&entry.payload);
                         assert_eq!(number, next[producer], "the entries of a producer are in order");

@@ -19,7 +19,7 @@ pub trait Unanswered {
 ///
 /// let (tell, told) = std::sync::mpsc::channel();
 /// let done = Done::new(move |answer: Result<i64, StoreError>| tell.send(answer).unwrap());
-/// done.tell(Ok(7));
+/// done.complete(Ok(7));
 /// assert_eq!(told.recv(), Ok(Ok(7)));
 /// ```
 pub struct Done<T, E: Unanswered>(Option<Callback<T, E>>);
@@ -33,7 +33,7 @@ impl<T, E: Unanswered> Done<T, E> {
     }
 
     /// Answers.
-    pub fn tell(mut self, answer: Result<T, E>) {
+    pub fn complete(mut self, answer: Result<T, E>) {
         self.invoke(answer);
     }
 

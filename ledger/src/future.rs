@@ -34,7 +34,7 @@ impl<T, E: Unanswered> Promise<T, E> {
     }
 
     /// Tells it; wakes who waits.
-    pub fn tell(self, result: Result<T, E>) {
+    pub fn complete(self, result: Result<T, E>) {
         self.set_result(result);
     }
 
@@ -69,7 +69,7 @@ pub struct Promises;
 
 impl AppendSink<Promise> for Promises {
     fn appended(&self, promise: Promise, result: Result<Position, AppendError>, _at: Instant) {
-        promise.tell(result);
+        promise.complete(result);
     }
 }
 
@@ -136,6 +136,6 @@ impl<T, E> fmt::Debug for Answer<T, E> {
 /// ```
 pub fn ask<T: Send + 'static, E: Unanswered + Send + 'static>(call: impl FnOnce(Done<T, E>)) -> Answer<T, E> {
     let (promise, answer) = Promise::new();
-    call(Done::new(move |told| promise.tell(told)));
+    call(Done::new(move |told| promise.complete(told)));
     answer
 }

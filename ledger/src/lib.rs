@@ -16,7 +16,7 @@
 //! let cursor = wait(ask(|done| ledger.open_cursor("billing", CursorOptions::default(), || (), done)))?;
 //!
 //! wait(ledger.append_future(Bytes::from_static(b"hello")))?;
-//! let entries = wait(ask(|done| cursor.read_or_wait(100, Vec::new(), |read| done.tell(read))))?;
+//! let entries = wait(ask(|done| cursor.read_or_wait(100, Vec::new(), |read| done.complete(read))))?;
 //! assert_eq!(entries[0].payload, "hello");
 //! cursor.mark_delete(cursor.position())?;
 //!
@@ -53,6 +53,7 @@
 mod append;
 #[cfg(not(any(loom, shuttle)))]
 mod catalog;
+mod compat;
 mod cursor;
 mod done;
 mod encoding;
@@ -74,8 +75,8 @@ mod wait;
 
 pub use append::{AppendSink, Appended, Callbacks};
 pub use cursor::{
-    CursorError, Kept, MAX_CURSOR_NAME_BYTES, MAX_PROPERTIES_BYTES, ManagedCursor, ReadBounds, Replayed,
-    ScanError, ScanOptions, ScanOutcome,
+    CursorError, MAX_CURSOR_NAME_BYTES, MAX_PROPERTIES_BYTES, ManagedCursor, PersistStatus, ReadBounds,
+    Replayed, ScanError, ScanOptions, ScanOutcome,
 };
 pub use done::{Done, Unanswered};
 pub use encoding::Properties;
@@ -95,6 +96,10 @@ pub use repair::{RepairError, RepairReport, release_rescued, repair};
 pub use tail::Wait;
 #[cfg(not(any(loom, shuttle)))]
 pub use wait::wait;
+
+// Type names of earlier releases. Re-exports, because a type alias would break `use Old::Variant`.
+#[doc(no_inline)]
+pub use self::PersistStatus as Kept;
 
 /// The example of the README, which is run with those here.
 #[cfg(doctest)]

@@ -14,7 +14,7 @@ use folio_sync::{Arc, Executor, Mutex, arc_dyn, thread};
 use crate::append::{AppendRequest, AppendSink};
 use crate::cursor::ManagedCursor;
 use crate::error::AppendError;
-use crate::managed::{FactoryParts, LedgerFactory, LedgerOptions, ManagedLedger, Workers};
+use crate::managed::{Appender, FactoryParts, LedgerFactory, LedgerOptions, ManagedLedger, Workers};
 use crate::position::Position;
 use crate::storage::{
     Append, Appended, Capabilities, Done, Durability, FenceScope, LedgerInfo, LogStorage, MemoryMetadata,
@@ -51,7 +51,7 @@ impl<A: Answers> LogStorage for Numbers<A> {
     }
 
     fn create(&self, _group: &str, _ledger: i64, _epoch: u64, done: Done<()>) {
-        done.tell(Ok(()));
+        done.complete(Ok(()));
     }
 
     fn append(&self, _append: Append, done: Done<Appended>) {
@@ -62,29 +62,29 @@ impl<A: Answers> LogStorage for Numbers<A> {
         // Relaxed: what it says is to be ordered by the ledger.
         let is_there = ledger >= self.deleted.load(Ordering::Relaxed);
         let missing = StoreError::NoSuchEntry(Position { ledger, entry: first });
-        done.tell(if is_there { Ok(vec![Bytes::new(); limits.entries]) } else { Err(missing) });
+        done.complete(if is_there { Ok(vec![Bytes::new(); limits.entries]) } else { Err(missing) });
     }
 
     fn last_confirmed(&self, ledger: i64, done: Done<i64>) {
-        done.tell(Err(StoreError::NoSuchLedger(ledger)));
+        done.complete(Err(StoreError::NoSuchLedger(ledger)));
     }
 
     fn close(&self, _ledger: i64, _epoch: u64, done: Done<i64>) {
-        done.tell(Ok(0));
+        done.complete(Ok(0));
     }
 
     fn recover(&self, ledger: i64, _epoch: u64, done: Done<i64>) {
-        done.tell(Err(StoreError::NoSuchLedger(ledger)));
+        done.complete(Err(StoreError::NoSuchLedger(ledger)));
     }
 
     fn delete(&self, ledger: i64, _epoch: u64, done: Done<()>) {
         // Relaxed: as above.
         self.deleted.fetch_max(ledger + 1, Ordering::Relaxed);
-        done.tell(Ok(()));
+        done.complete(Ok(()));
     }
 
     fn list(&self, _group: &str, done: Done<Vec<LedgerInfo>>) {
-        done.tell(Ok(Vec::new()));
+        done.complete(Ok(Vec::new()));
     }
 }
 
@@ -93,7 +93,7 @@ struct AtOnce;
 
 impl Answers for AtOnce {
     fn append(&self, done: Done<Appended>) {
-        done.tell(Ok(KEPT));
+        done.complete(Ok(KEPT));
     }
 }
 
@@ -244,7 +244,7 @@ impl Late {
     fn answer(&self) {
         let held = std::mem::take(&mut *self.0.lock());
         for done in held {
-            done.tell(Ok(KEPT));
+            done.complete(Ok(KEPT));
         }
     }
 }

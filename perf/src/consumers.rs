@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::thread;
 use std::time::Duration;
 
-use folio_broker::{Batch, Closed, Consumer, ConsumerHandle, Handed, Message};
+use folio_broker::{Batch, CloseReason, Consumer, ConsumerHandle, Message, WriteStatus};
 use folio_executor::Worker;
 use folio_ledger::Position;
 use folio_sync::Mutex;
@@ -100,7 +100,7 @@ impl Client {
 }
 
 impl Consumer for Client {
-    fn deliver(&self, Batch { messages, permits, .. }: Batch<'_>) -> Handed {
+    fn deliver(&self, Batch { messages, permits, .. }: Batch<'_>) -> WriteStatus {
         let mut mail = self.mail.lock();
         mail.permits += permits;
         let (high, _) = self.around.settings.consumers.watermarks;
@@ -109,13 +109,13 @@ impl Consumer for Client {
             mail.is_full = mail.bytes > high;
         }
         mail.messages.append(messages);
-        let handed = if mail.is_full { Handed::Later } else { Handed::On };
+        let handed = if mail.is_full { WriteStatus::Later } else { WriteStatus::On };
         drop(mail);
         self.demand(MAIL);
         handed
     }
 
-    fn closed(&self, _why: Closed) {
+    fn closed(&self, _why: CloseReason) {
         self.around.trouble.closed.fetch_add(1, Ordering::Relaxed);
     }
 }

@@ -1,6 +1,6 @@
 //! Subscription types and their ordering guarantees.
 
-use folio_broker::{KeyShared, Kind};
+use folio_broker::{KeyShared, SubscriptionType};
 
 use crate::payload;
 
@@ -42,13 +42,13 @@ impl Sharing {
     }
 
     /// Returns the corresponding subscription type of the broker.
-    pub(crate) fn kind(self) -> Kind {
+    pub(crate) fn kind(self) -> SubscriptionType {
         match self {
-            Self::Exclusive => Kind::Exclusive,
-            Self::Failover => Kind::Failover,
-            Self::Shared => Kind::Shared,
+            Self::Exclusive => SubscriptionType::Exclusive,
+            Self::Failover => SubscriptionType::Failover,
+            Self::Shared => SubscriptionType::Shared,
             // `key_of` applies only to raw payloads. Pulsar entries carry the key in their metadata.
-            Self::KeyShared => Kind::KeyShared(KeyShared::by(payload::key_of)),
+            Self::KeyShared => SubscriptionType::KeyShared(KeyShared::by(payload::key_of)),
         }
     }
 }

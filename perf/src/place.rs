@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use folio_broker::{
-    Broker, BrokerOptions, BrokerParts, Contents, Deduplication, Dispatchers, Topic, TopicOptions,
+    Broker, BrokerOptions, BrokerParts, Deduplication, Dispatchers, PayloadFormat, Topic, TopicOptions,
 };
 use folio_executor::{OrderedExecutor, Worker};
 use folio_ledger::{
@@ -119,7 +119,7 @@ impl Place {
 pub(crate) fn topic_options(settings: &Settings) -> TopicOptions {
     let mut options = TopicOptions::default();
     options.ledger = ledger_options(settings);
-    options.contents = if settings.has_entries() { Contents::Entries } else { Contents::Raw };
+    options.contents = if settings.has_entries() { PayloadFormat::Entries } else { PayloadFormat::Raw };
     if settings.broker.deduplication {
         let mut deduplication = Deduplication::default();
         deduplication.max_names = deduplication.max_names.max(settings.producers.count as usize);

@@ -12,9 +12,9 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use folio_broker::{
-    Batch, Broker, BrokerOptions, BrokerParts, Consumer, ConsumerOptions, Dispatchers, Handed, KeyShared,
-    Kind, Message, Producer, ProducerOptions, Publish, PublishError, Published, Receipts,
-    SubscriptionOptions, Topic,
+    Batch, Broker, BrokerOptions, BrokerParts, Consumer, ConsumerOptions, Dispatchers, KeyShared, Message,
+    Producer, ProducerListener, ProducerOptions, Publish, PublishError, Published, SubscriptionOptions,
+    SubscriptionType, Topic, WriteStatus,
 };
 use folio_ledger::storage::{
     self, Append, Appended, Capabilities, LedgerInfo, LogStorage, MemoryMetadata, MemoryStorage, ReadLimits,
@@ -184,7 +184,7 @@ impl LogStorage for MarkedStore {
             append,
             storage::Done::new(move |kept| {
                 marks.0.lock().appended = Instant::now();
-                done.tell(kept);
+                done.complete(kept);
             }),
         );
     }
@@ -221,7 +221,7 @@ struct MarkedSink {
     at_nanos: [AtomicU64; 64],
 }
 
-impl Receipts for MarkedSink {
+impl ProducerListener for MarkedSink {
     fn published(&self, sequence: u64, _: Result<Published, PublishError>, at: folio_sync::time::Instant) {
         if sequence.is_multiple_of(BATCH.into()) {
             self.marks.0.lock().told = Some(Instant::now());
@@ -236,11 +236,11 @@ impl Receipts for MarkedSink {
 struct Kept(Mutex<Vec<Message>>, Marks);
 
 impl Consumer for Kept {
-    fn deliver(&self, Batch { messages, .. }: Batch<'_>) -> Handed {
+    fn deliver(&self, Batch { messages, .. }: Batch<'_>) -> WriteStatus {
         let began = Instant::now();
         self.0.lock().append(messages);
         self.1.0.lock().delivering += began.elapsed().as_secs_f64();
-        Handed::On
+        WriteStatus::On
     }
 }
 
@@ -263,7 +263,7 @@ pub fn stages(batches: usize, ledger_entries: u64) -> Result<Stages, RunError> {
     let (worker, dispatcher) = (Stepped::default(), Stepped::default());
     let (topic, mut producer) = open(ledger_entries, (&worker, &dispatcher), &marks)?;
     let consumers: Vec<_> = (0..CONSUMERS).map(|_| Arc::new(Kept(Mutex::default(), marks.clone()))).collect();
-    let kind = Kind::KeyShared(KeyShared::by(payload::key_of));
+    let kind = SubscriptionType::KeyShared(KeyShared::by(payload::key_of));
     let mut options = SubscriptionOptions::new(kind);
     (options.is_durable, options.read_batch) = (false, 1_000);
     let subscription = ask(&worker, |done| topic.subscribe("stages", options, done))?;

@@ -19,9 +19,9 @@ use std::thread;
 
 use bytes::Bytes;
 use folio_broker::{
-    Batch, Broker, BrokerOptions, BrokerParts, Consumer, ConsumerHandle, ConsumerOptions, Contents,
-    Dispatchers, Handed, KeyShared, Kind, Pressure, ProducerOptions, Publish, PublishError, Published,
-    Receipts, Subscription, SubscriptionOptions, Topic,
+    Backpressure, Batch, Broker, BrokerOptions, BrokerParts, Consumer, ConsumerHandle, ConsumerOptions,
+    Dispatchers, KeyShared, PayloadFormat, ProducerListener, ProducerOptions, Publish, PublishError,
+    Published, Subscription, SubscriptionOptions, SubscriptionType, Topic, WriteStatus,
 };
 use folio_executor::OrderedExecutor;
 use folio_ledger::storage::{MemoryMetadata, MemoryStorage};
@@ -46,12 +46,14 @@ const BATCH: usize = 1_000;
 /// Returns the `broker` group. It has no gates: dispatch is covered by the end-to-end targets.
 pub fn group() -> Group {
     let by_key = |consumers: usize, keys| {
-        move |effort| by_consumers(effort, Kind::KeyShared(KeyShared::by(key_of)), consumers, keys)
+        move |effort| {
+            by_consumers(effort, SubscriptionType::KeyShared(KeyShared::by(key_of)), consumers, keys)
+        }
     };
     let dispatch = vec![
         Case::new("cursor", by_cursor),
-        Case::new("consumer", |effort| by_consumers(effort, Kind::Exclusive, 1, 1_000)),
-        Case::new("20 in turns", |effort| by_consumers(effort, Kind::Shared, 20, 1_000)),
+        Case::new("consumer", |effort| by_consumers(effort, SubscriptionType::Exclusive, 1, 1_000)),
+        Case::new("20 in turns", |effort| by_consumers(effort, SubscriptionType::Shared, 20, 1_000)),
         Case::new("1 by key", by_key(1, 1_000)),
         Case::new("20 by key", by_key(20, 1_000)),
         Case::new("1000 by key", by_key(1_000, 100_000)),
@@ -88,7 +90,7 @@ fn key_of(payload: &[u8]) -> &[u8] {
 /// Counts successful publishes.
 struct Stored(AtomicU64);
 
-impl Receipts for Stored {
+impl ProducerListener for Stored {
     fn published(&self, _sequence: u64, told: Result<Published, PublishError>, _at: Instant) {
         told.expect("the publish should succeed");
         self.0.fetch_add(1, Ordering::Release);
@@ -117,7 +119,8 @@ impl World {
         let factory =
             LedgerFactory::new(LedgerOptions::default(), parts).expect("the options should be valid");
         let mut options = BrokerOptions::default();
-        (options.topic.contents, options.topic.ledger.max_entries_per_ledger) = (Contents::Raw, 1_000_000);
+        (options.topic.contents, options.topic.ledger.max_entries_per_ledger) =
+            (PayloadFormat::Raw, 1_000_000);
         let parts = BrokerParts::new(&factory, Dispatchers::one(dispatches), timers, clock);
         let broker = Broker::new(options, parts).expect("the options should be valid");
         let topic = answer(|done| broker.topic("benchmark", done));
@@ -129,7 +132,7 @@ impl World {
         for n in 0..messages {
             // Each payload starts with its key.
             let key = usize::try_from(n % u64::from(keys)).expect("the key should fit in usize") * 4;
-            if producer.publish(Publish::new(n, payloads.slice(key..key + 128))) == Pressure::Wait {
+            if producer.publish(Publish::new(n, payloads.slice(key..key + 128))) == Backpressure::Wait {
                 while stored.0.load(Ordering::Acquire) + 500 < n {
                     thread::yield_now();
                 }
@@ -161,7 +164,7 @@ struct Client {
 }
 
 impl Consumer for Client {
-    fn deliver(&self, Batch { messages, .. }: Batch<'_>) -> Handed {
+    fn deliver(&self, Batch { messages, .. }: Batch<'_>) -> WriteStatus {
         let handle = self.handle.get().and_then(Weak::upgrade).expect("the handle is set before `flow`");
         let positions: Vec<_> = messages.iter().map(|message| message.position).collect();
         handle.acknowledge(&positions).expect("the acknowledgement should succeed");
@@ -169,7 +172,7 @@ impl Consumer for Client {
         if received + positions.len() as u64 == self.wanted {
             self.waits.unpark();
         }
-        Handed::On
+        WriteStatus::On
     }
 
     fn active(&self, _is_active: bool) {
@@ -178,13 +181,13 @@ impl Consumer for Client {
     }
 }
 
-fn subscribe(world: &World, kind: Kind) -> Subscription {
+fn subscribe(world: &World, kind: SubscriptionType) -> Subscription {
     let mut options = SubscriptionOptions::new(kind);
     (options.is_durable, options.read_batch) = (false, BATCH);
     answer(|done| world.topic.subscribe("", options, done))
 }
 
-fn by_consumers(effort: Effort, kind: Kind, consumers: usize, keys: u32) -> Sample {
+fn by_consumers(effort: Effort, kind: SubscriptionType, consumers: usize, keys: u32) -> Sample {
     let messages = effort.scale(MESSAGES);
     let world = World::open(messages, keys);
     let subscription = subscribe(&world, kind);
@@ -225,8 +228,8 @@ fn by_consumers(effort: Effort, kind: Kind, consumers: usize, keys: u32) -> Samp
 struct Guest(thread::Thread, AtomicBool);
 
 impl Consumer for Guest {
-    fn deliver(&self, _batch: Batch<'_>) -> Handed {
-        Handed::On
+    fn deliver(&self, _batch: Batch<'_>) -> WriteStatus {
+        WriteStatus::On
     }
 
     fn active(&self, _is_active: bool) {
@@ -238,7 +241,7 @@ impl Consumer for Guest {
 fn comes_and_goes(effort: Effort, others: usize) -> Sample {
     let times = effort.scale(2_000);
     let world = World::open(1, 1);
-    let subscription = subscribe(&world, Kind::KeyShared(KeyShared::by(key_of)));
+    let subscription = subscribe(&world, SubscriptionType::KeyShared(KeyShared::by(key_of)));
     let join = |name: String| {
         let guest = Arc::new(Guest(thread::current(), AtomicBool::new(false)));
         let handle = subscription.consumer(ConsumerOptions::named(name), Arc::clone(&guest));

@@ -218,7 +218,7 @@ impl Broker {
     /// The topic of this name; it is opened if it is not. Whoever else had it open, in whatever process, is fenced by that.
     pub fn topic(&self, name: &str, done: Done<Topic, TopicError>) {
         if self.0.registry.lock().is_draining {
-            return done.tell(Err(TopicError::Shut));
+            return done.complete(Err(TopicError::Shut));
         }
         self.topic_while_draining(name, done);
     }
@@ -228,7 +228,7 @@ impl Broker {
         let mut places = self.0.registry.lock();
         if places.is_shut_down {
             drop(places);
-            return done.tell(Err(TopicError::Shut));
+            return done.complete(Err(TopicError::Shut));
         }
         match places.by_name.get_mut(name) {
             None => {
@@ -240,7 +240,7 @@ impl Broker {
             Some(TopicSlot::Open(topic)) if topic.is_usable() => {
                 let topic = topic.clone();
                 drop(places);
-                done.tell(Ok(topic));
+                done.complete(Ok(topic));
             }
             Some(place) => {
                 // It has had another owner, or its ledger was closed: it is opened again.
@@ -276,7 +276,7 @@ impl Broker {
             self.schedule_maintenance();
         }
         for done in asked {
-            done.tell(if is_shut { Err(TopicError::Shut) } else { opened.clone() });
+            done.complete(if is_shut { Err(TopicError::Shut) } else { opened.clone() });
         }
     }
 
@@ -285,7 +285,7 @@ impl Broker {
         let mut places = self.0.registry.lock();
         let Some(place) = places.by_name.get_mut(name) else {
             drop(places);
-            return done.tell(Ok(()));
+            return done.complete(Ok(()));
         };
         match place {
             TopicSlot::Opening(asked) => {
@@ -322,10 +322,10 @@ impl Broker {
         }
         drop(places);
         for done in closes {
-            done.tell(closed.clone());
+            done.complete(closed.clone());
         }
         for done in refused {
-            done.tell(Err(TopicError::Shut));
+            done.complete(Err(TopicError::Shut));
         }
         if is_wanted {
             self.open(name.to_owned());
@@ -339,7 +339,7 @@ impl Broker {
             name,
             Done::new(move |topic: Result<Topic, _>| match topic {
                 Ok(topic) => broker.delete_open(&topic, done),
-                Err(error) => done.tell(Err(error)),
+                Err(error) => done.complete(Err(error)),
             }),
         );
     }
@@ -353,7 +353,7 @@ impl Broker {
             |place: &TopicSlot| matches!(place, TopicSlot::Open(open) if Arc::ptr_eq(&open.0, &topic.0));
         let Some(place) = place.filter(|place| is_this(place) && !is_in_use) else {
             drop(places);
-            return done.tell(Err(TopicError::InUse));
+            return done.complete(Err(TopicError::InUse));
         };
         let before = std::mem::replace(place, TopicSlot::Closing { asked: Vec::new(), closes: vec![done] });
         drop(places);

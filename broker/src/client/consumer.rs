@@ -45,9 +45,9 @@ impl Consumer {
     ///
     /// ```
     /// # use folio_broker::client::{Consumer, ConsumerSettings, Producer, ProducerSettings, wait};
-    /// # use folio_broker::{Broker, Kind, Start};
+    /// # use folio_broker::{Broker, SubscriptionType, InitialPosition};
     /// # fn follows(broker: &Broker, producer: &Producer) -> Result<(), Box<dyn std::error::Error>> {
-    /// let settings = ConsumerSettings::new(Kind::Exclusive).starting(Start::Latest);
+    /// let settings = ConsumerSettings::new(SubscriptionType::Exclusive).starting(InitialPosition::Latest);
     /// let consumer = Consumer::join(broker, "orders", "audit", settings);
     /// wait(consumer.joined())?;
     /// wait(producer.send("it gets this")?)?;
@@ -84,9 +84,9 @@ impl Consumer {
         let handle = self.handle_for_ack(message)?;
         match message.part {
             None => handle.acknowledge([message.position]).map(drop),
-            Some((part, of)) => {
-                handle.acknowledge_part(message.position, &ack_set_without(part..part + 1, of)).map(drop)
-            }
+            Some((part, of)) => handle
+                .acknowledge_batch_indexes(message.position, &ack_set_without(part..part + 1, of))
+                .map(drop),
         }
     }
 
@@ -100,7 +100,9 @@ impl Consumer {
             None => handle.acknowledge_up_to(message.position).map(drop),
             Some((part, of)) => {
                 handle.acknowledge_before(message.position)?;
-                handle.acknowledge_part(message.position, &ack_set_without(0..part + 1, of)).map(drop)
+                handle
+                    .acknowledge_batch_indexes(message.position, &ack_set_without(0..part + 1, of))
+                    .map(drop)
             }
         }
     }
@@ -129,7 +131,7 @@ impl Consumer {
         self.0.redeliver_all();
     }
 
-    /// Ends reception: whoever waits for a message is told that it is [closed](crate::Closed::ByOwner).
+    /// Ends reception: whoever waits for a message is told that it is [closed](crate::CloseReason::ByOwner).
     ///
     /// Messages that were received can still be acknowledged. Drop the consumer after that; then the others go to other consumers.
     pub fn stop(&self) {

@@ -6,8 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use folio_ledger::Position;
 
-use crate::error::{Closed, SubscribeError, TopicError};
-use crate::options::{ConsumerOptions, Kind, Start, SubscriptionOptions};
+use crate::error::{CloseReason, SubscribeError, TopicError};
+use crate::options::{ConsumerOptions, InitialPosition, SubscriptionOptions, SubscriptionType};
 
 /// Settings of a [`Consumer`](super::Consumer).
 #[derive(Clone, Debug)]
@@ -24,7 +24,7 @@ pub struct ConsumerSettings {
 
 impl ConsumerSettings {
     /// Settings for a subscription of this kind, with defaults for the rest.
-    pub fn new(kind: Kind) -> Self {
+    pub fn new(kind: SubscriptionType) -> Self {
         let subscription = SubscriptionOptions::new(kind);
         Self {
             subscription,
@@ -34,9 +34,9 @@ impl ConsumerSettings {
         }
     }
 
-    /// The same for a subscription that begins here if it is new. With `Start::Latest` it gets what is sent after it [has joined](super::Consumer::joined).
+    /// The same for a subscription that begins here if it is new. With `InitialPosition::Latest` it gets what is sent after it [has joined](super::Consumer::joined).
     #[must_use]
-    pub fn starting(mut self, start: Start) -> Self {
+    pub fn starting(mut self, start: InitialPosition) -> Self {
         self.subscription.start = start;
         self
     }
@@ -49,7 +49,7 @@ pub enum ReceiveError {
     /// The topic was terminated, and all its messages have been received.
     Ended,
     /// The consumer was closed for good.
-    Closed(Closed),
+    Closed(CloseReason),
     /// It could not join the subscription.
     Subscribe(SubscribeError),
     /// The topic could not be opened.

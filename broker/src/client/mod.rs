@@ -7,7 +7,7 @@
 //!
 //! ```
 //! use folio_broker::client::{Consumer, ConsumerSettings, Producer, ProducerSettings, ask, wait};
-//! use folio_broker::{Broker, BrokerOptions, BrokerParts, Kind};
+//! use folio_broker::{Broker, BrokerOptions, BrokerParts, SubscriptionType};
 //! use folio_executor::OrderedExecutor;
 //! use folio_ledger::storage::{MemoryMetadata, MemoryStorage};
 //! use folio_ledger::CacheOptions;
@@ -16,7 +16,7 @@
 //! let parts = BrokerParts::ordered(&pool, MemoryStorage::new(), MemoryMetadata::new(), CacheOptions::default())?;
 //! let broker = Broker::new(BrokerOptions::default(), parts)?;
 //!
-//! let consumer = Consumer::join(&broker, "orders", "billing", ConsumerSettings::new(Kind::Exclusive));
+//! let consumer = Consumer::join(&broker, "orders", "billing", ConsumerSettings::new(SubscriptionType::Exclusive));
 //! wait(consumer.joined())?;
 //! let producer = Producer::new(&broker, "orders", ProducerSettings::default());
 //! wait(producer.send("hello")?)?;

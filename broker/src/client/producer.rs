@@ -15,9 +15,9 @@ use folio_turn::{Demand, Turn};
 use super::producer_driver::ProducerDriver;
 use super::producer_types::{Full, Outgoing, ProducerSettings, SendError};
 use crate::broker::{ActiveSenders, Broker, SenderGuard};
-use crate::error::{Closed, PublishError, TopicError};
-use crate::options::Contents;
-use crate::publish::{self as broker, Published, Receipts};
+use crate::error::{CloseReason, PublishError, TopicError};
+use crate::options::PayloadFormat;
+use crate::publish::{self as broker, ProducerListener, Published};
 
 pub(super) type SendResult = Result<Published, SendError>;
 
@@ -39,10 +39,10 @@ pub(super) enum ProducerEvent {
     GetLastSequenceId(Promise<Option<u64>, SendError>),
     /// Nobody sends any more.
     HandleDropped,
-    ConnectResult(Result<(broker::Producer, Contents), SendError>),
+    ConnectResult(Result<(broker::Producer, PayloadFormat), SendError>),
     Receipt(u64, Result<Published, PublishError>),
     Resumed,
-    Closed(Closed),
+    Closed(CloseReason),
     /// It is time to try again.
     Connect,
     /// The topic has not answered for long, having been asked as often as this.
@@ -92,7 +92,7 @@ impl EventSender {
     }
 }
 
-impl Receipts for EventSender {
+impl ProducerListener for EventSender {
     fn published(&self, sequence: u64, told: Result<Published, PublishError>, _at: Instant) {
         self.submit(ProducerEvent::Receipt(sequence, told));
     }
@@ -101,7 +101,7 @@ impl Receipts for EventSender {
         self.submit(ProducerEvent::Resumed);
     }
 
-    fn closed(&self, why: Closed) {
+    fn closed(&self, why: CloseReason) {
         self.submit(ProducerEvent::Closed(why));
     }
 }
@@ -172,7 +172,7 @@ impl Producer {
         };
         if is_shut {
             drop(mail);
-            told.tell(Err(SendError::Topic(TopicError::Shut)));
+            told.complete(Err(SendError::Topic(TopicError::Shut)));
             return Ok(answer);
         }
         mail.in_flight += 1;

@@ -15,9 +15,9 @@ use super::producer::{EventSender, ProducerEvent, ProducerInbox, SendRequest, Se
 use super::producer_types::{Outgoing, ProducerSettings, SendError};
 use super::wake_all;
 use crate::broker::Broker;
-use crate::error::{Closed, PublishError, TopicError};
-use crate::options::Contents;
-use crate::publish::{self as broker, Pressure, ProducerOptions, Publish, Published};
+use crate::error::{CloseReason, PublishError, TopicError};
+use crate::options::PayloadFormat;
+use crate::publish::{self as broker, Backpressure, ProducerOptions, Publish, Published};
 use crate::topic::Topic;
 use crate::util::retry::{Backoff, cancel, schedule};
 
@@ -43,7 +43,7 @@ pub(super) struct ProducerDriver {
     name: Option<String>,
     retry_timeout: Duration,
     inbox: Arc<Mutex<ProducerInbox>>,
-    connection: Option<(broker::Producer, Contents)>,
+    connection: Option<(broker::Producer, PayloadFormat)>,
     /// The topic has been asked, or a timer is set for that.
     is_connecting: bool,
     /// Fires when the topic has not answered for long, for the epoch that it has been asked with.
@@ -173,7 +173,7 @@ impl ProducerDriver {
             self.complete_send(0, told, Err(why.clone()));
         }
         for asked in std::mem::take(&mut self.last_sequence_waiters) {
-            asked.tell(Err(why.clone()));
+            asked.complete(Err(why.clone()));
         }
         self.terminal_error = Some(why);
     }
@@ -186,7 +186,7 @@ impl ProducerDriver {
         let wakers = std::mem::take(&mut mail.capacity_wakers);
         let busy = if mail.in_flight == 0 { mail.shutdown_guard.take() } else { None };
         drop(mail);
-        promise.tell(told);
+        promise.complete(told);
         wake_all(wakers);
         let mut waiting = self.flushes.iter_mut().filter(|flush| at < flush.remaining).peekable();
         let first = waiting.peek_mut().map_or(&mut self.unflushed_error, |flush| &mut flush.first_error);
@@ -195,7 +195,7 @@ impl ProducerDriver {
         while self.flushes.front().is_some_and(|flush| flush.remaining == 0)
             && let Some(flush) = self.flushes.pop_front()
         {
-            flush.promise.tell(flush.first_error.map_or(Ok(()), Err));
+            flush.promise.complete(flush.first_error.map_or(Ok(()), Err));
         }
         // The broker may be shut by this.
         drop(busy);
@@ -204,7 +204,7 @@ impl ProducerDriver {
     fn flush(&mut self, told: Promise<(), SendError>) {
         let (left, failed) = (self.pending.len() + self.unsequenced.len(), self.unflushed_error.take());
         if left == 0 {
-            return told.tell(failed.map_or(Ok(()), Err));
+            return told.complete(failed.map_or(Ok(()), Err));
         }
         self.flushes.push_back(PendingFlush { remaining: left, first_error: failed, promise: told });
     }
@@ -217,8 +217,8 @@ impl ProducerDriver {
             },
             ProducerEvent::Flush(told) => self.flush(told),
             ProducerEvent::GetLastSequenceId(told) => match &self.terminal_error {
-                _ if self.next_sequence_id.is_some() => told.tell(Ok(self.initial_last_sequence_id)),
-                Some(why) => told.tell(Err(why.clone())),
+                _ if self.next_sequence_id.is_some() => told.complete(Ok(self.initial_last_sequence_id)),
+                Some(why) => told.complete(Err(why.clone())),
                 None => self.last_sequence_waiters.push(told),
             },
             ProducerEvent::HandleDropped => self.is_closing = true,
@@ -247,7 +247,7 @@ impl ProducerDriver {
             ProducerEvent::Closed(why) => {
                 self.connection = None;
                 match why {
-                    Closed::NotStored | Closed::Unloaded | Closed::Quota => {
+                    CloseReason::NotStored | CloseReason::Unloaded | CloseReason::Quota => {
                         self.reconnect(turn, SendError::Closed(why));
                     }
                     why => self.close_with_error(SendError::Closed(why)),
@@ -265,7 +265,7 @@ impl ProducerDriver {
     fn on_connect_result(
         &mut self,
         turn: &Turn<Self>,
-        connected: Result<(broker::Producer, Contents), SendError>,
+        connected: Result<(broker::Producer, PayloadFormat), SendError>,
     ) {
         match connected {
             Ok((producer, contents)) => {
@@ -279,7 +279,7 @@ impl ProducerDriver {
                     self.next_sequence_id =
                         Some(self.initial_last_sequence_id.map_or(0, |last| last.saturating_add(1)));
                     for asked in std::mem::take(&mut self.last_sequence_waiters) {
-                        asked.tell(Ok(self.initial_last_sequence_id));
+                        asked.complete(Ok(self.initial_last_sequence_id));
                     }
                 }
                 // All that was on its way before is told.
@@ -319,8 +319,8 @@ impl ProducerDriver {
             let number = number.unwrap_or(*next);
             *next = number.saturating_add(1).max(*next);
             let entry = match contents {
-                Contents::Raw => payload,
-                Contents::Entries => {
+                PayloadFormat::Raw => payload,
+                PayloadFormat::Entries => {
                     let wall = self.broker.clock().wall().duration_since(UNIX_EPOCH).unwrap_or_default();
                     let time = u64::try_from(wall.as_millis()).unwrap_or(u64::MAX);
                     let mut metadata = Metadata::new(producer.name(), number, time);
@@ -340,7 +340,7 @@ impl ProducerDriver {
         {
             self.sent_count += 1;
             let publish = Publish::new(message.sequence_id, message.entry.clone());
-            self.is_paused = producer.publish(publish) == Pressure::Wait;
+            self.is_paused = producer.publish(publish) == Backpressure::Wait;
         }
         for (at, told, bytes) in refused {
             let most = u32::MAX as usize;
@@ -366,7 +366,7 @@ impl Work for ProducerDriver {
             && self.pending.is_empty()
         {
             // What it has keeps this.
-            self.close_with_error(SendError::Closed(Closed::ByOwner));
+            self.close_with_error(SendError::Closed(CloseReason::ByOwner));
         }
         Next::Idle
     }

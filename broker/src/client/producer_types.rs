@@ -6,14 +6,14 @@ use std::time::{Duration, UNIX_EPOCH};
 use bytes::Bytes;
 use folio_ledger::Unanswered;
 
-use crate::error::{Closed, ProducerError, PublishError, TopicError};
+use crate::error::{CloseReason, ProducerError, PublishError, TopicError};
 
 /// Settings of a [`Producer`](super::Producer).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProducerSettings {
     /// The producer's name, unique in its topic; without one it gets a name that was never used.
     ///
-    /// After a crash, a producer of the same name continues the numbers of the one before. If that one is still connected, it [ends](Closed::Replaced).
+    /// After a crash, a producer of the same name continues the numbers of the one before. If that one is still connected, it [ends](CloseReason::Replaced).
     pub name: Option<String>,
     /// How many messages may be in flight: sent and not answered; 10,000 by default, and at least 1.
     pub max_pending: usize,
@@ -34,7 +34,7 @@ impl ProducerSettings {
     }
 }
 
-/// A message to send, with its properties. In topics with [raw](crate::Contents::Raw) contents only the payload is stored.
+/// A message to send, with its properties. In topics with [raw](crate::PayloadFormat::Raw) contents only the payload is stored.
 ///
 /// ```
 /// use std::time::{Duration, SystemTime};
@@ -50,7 +50,7 @@ pub struct Outgoing {
     pub payload: Bytes,
     /// A number [of your own](super::Producer::send_numbered); without one it gets the next.
     pub number: Option<u64>,
-    /// The key, by which [`KeyShared`](crate::Kind::KeyShared) consumers divide the messages; those of one key come in order. A message without one counts as having a key of its own.
+    /// The key, by which [`KeyShared`](crate::SubscriptionType::KeyShared) consumers divide the messages; those of one key come in order. A message without one counts as having a key of its own.
     pub key: Option<Bytes>,
     /// When to deliver it to `Shared` and `KeyShared` consumers, in milliseconds since 1970; `Exclusive` and `Failover` consumers get it at once.
     ///
@@ -103,7 +103,7 @@ pub enum SendError {
     /// This message alone was refused; others are not affected.
     Refused(PublishError),
     /// The producer has ended: its topic was terminated, or another producer took its name.
-    Closed(Closed),
+    Closed(CloseReason),
     /// The topic does not accept this producer.
     Producer(ProducerError),
     /// The topic could not be opened.
@@ -115,7 +115,9 @@ impl SendError {
     pub(super) fn is_permanent(&self) -> bool {
         match self {
             Self::Topic(error) => error.is_final(),
-            Self::Producer(ProducerError::Closed(why)) => *why != Closed::Unloaded && *why != Closed::Quota,
+            Self::Producer(ProducerError::Closed(why)) => {
+                *why != CloseReason::Unloaded && *why != CloseReason::Quota
+            }
             // The one before may be leaving.
             Self::Producer(error) => matches!(error, ProducerError::Fenced | ProducerError::Name { .. }),
             Self::Refused(_) | Self::Closed(_) => true,

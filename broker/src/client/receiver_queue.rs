@@ -12,8 +12,8 @@ use folio_wire::{Batch as Messages, Entry};
 use super::consumer_types::{ConsumerSettings, ReceiveError, Received};
 use super::wake_all;
 use crate::broker::Broker;
-use crate::consumer::{Batch, Consumer as Outlet, Handed, Message};
-use crate::error::{Closed, SubscribeError, TopicError};
+use crate::consumer::{Batch, Consumer as Outlet, Message, WriteStatus};
+use crate::error::{CloseReason, SubscribeError, TopicError};
 use crate::subscription::{ConsumerHandle, Subscription};
 use crate::topic::Topic;
 use crate::util::retry::{Backoff, schedule};
@@ -83,7 +83,7 @@ impl ConsumerInner {
     pub(super) fn poll_receive(&self, mut waker: Option<Waker>) -> Poll<Result<Received, ReceiveError>> {
         let mut queue = self.queue.lock();
         if queue.is_stopped {
-            return Poll::Ready(Err(ReceiveError::Closed(Closed::ByOwner)));
+            return Poll::Ready(Err(ReceiveError::Closed(CloseReason::ByOwner)));
         }
         let Some(message) = queue.messages.pop_front() else {
             if let Some(why) = &queue.terminal_error {
@@ -111,7 +111,7 @@ impl ConsumerInner {
     ) -> Poll<Result<Subscription, ReceiveError>> {
         let mut queue = self.queue.lock();
         if queue.is_stopped {
-            return Poll::Ready(Err(ReceiveError::Closed(Closed::ByOwner)));
+            return Poll::Ready(Err(ReceiveError::Closed(CloseReason::ByOwner)));
         }
         if let Some(handle) = queue.handle.clone() {
             drop(queue);
@@ -180,7 +180,7 @@ impl ConsumerInner {
                 SubscribeError::Moving
                 | SubscribeError::Unanswered
                 | SubscribeError::Cursor(CursorError::Ledger(_) | CursorError::Resetting)
-                | SubscribeError::Closed(Closed::Unloaded),
+                | SubscribeError::Closed(CloseReason::Unloaded),
             ) => return Self::schedule_resubscribe(this),
             Err(error) => return this.close_with_error(ReceiveError::Subscribe(error)),
         };
@@ -250,7 +250,7 @@ impl ConsumerInner {
         let is_readable = metadata.compression == 0 && !metadata.is_encrypted();
         let (true, Some(_)) = (is_readable, metadata.messages_in_batch) else { return into.push_back(whole) };
         let handle = self.queue.lock().handle.clone();
-        let left = handle.and_then(|handle| handle.left_of(entry.position));
+        let left = handle.and_then(|handle| handle.ack_set(entry.position));
         let is_left = |part: u32| {
             let word = left.as_ref().map(|left| left.get(part as usize / 64).copied().unwrap_or(0));
             word.is_none_or(|word| word >> (part % 64) & 1 == 1)
@@ -276,7 +276,7 @@ impl ConsumerInner {
 }
 
 impl Outlet for DeliveryListener {
-    fn deliver(&self, batch: Batch<'_>) -> Handed {
+    fn deliver(&self, batch: Batch<'_>) -> WriteStatus {
         let mut messages = VecDeque::new();
         for (number, entry) in batch.messages.drain(..).enumerate() {
             let redeliveries = batch.redeliveries.get(number).copied().unwrap_or(0);
@@ -284,7 +284,7 @@ impl Outlet for DeliveryListener {
         }
         let mut queue = self.inner.queue.lock();
         if queue.connection_id != self.connection_id {
-            return Handed::On;
+            return WriteStatus::On;
         }
         if batch.epoch < queue.consumer_epoch {
             // They come again; their permits are given again.
@@ -293,7 +293,7 @@ impl Outlet for DeliveryListener {
             if let Some(handle) = handle {
                 handle.flow(batch.permits);
             }
-            return Handed::On;
+            return WriteStatus::On;
         }
         // What an entry could not be taken apart into has used permits, too.
         queue.used_permits += u64::from(batch.permits).saturating_sub(messages.len() as u64);
@@ -301,17 +301,17 @@ impl Outlet for DeliveryListener {
         let wakers = std::mem::take(&mut queue.wakers);
         drop(queue);
         wake_all(wakers);
-        Handed::On
+        WriteStatus::On
     }
 
     fn ended(&self) {
         self.inner.close_with_error(ReceiveError::Ended);
     }
 
-    fn closed(&self, why: Closed) {
+    fn closed(&self, why: CloseReason) {
         let mut queue = self.inner.queue.lock();
         queue.connection_id += 1;
-        queue.seek_count += u64::from(why == Closed::Moved);
+        queue.seek_count += u64::from(why == CloseReason::Moved);
         let (handle, dropped) = (queue.handle.take(), queue.take_all());
         let is_dropped = queue.is_dropped;
         drop(queue);
@@ -319,7 +319,7 @@ impl Outlet for DeliveryListener {
         contained(|| drop(dropped));
         match why {
             _ if is_dropped => {}
-            Closed::Unloaded | Closed::Moved => ConsumerInner::subscribe(&self.inner),
+            CloseReason::Unloaded | CloseReason::Moved => ConsumerInner::subscribe(&self.inner),
             why => self.inner.close_with_error(ReceiveError::Closed(why)),
         }
     }

@@ -6,8 +6,8 @@ use folio_sync::{Arc, Counter, arc_dyn, step};
 
 use super::ack_gate::AckGate;
 use super::shared::ConsumerIndex;
-use crate::consumer::{Batch, Consumer, Handed};
-use crate::options::{ConsumerOptions, Kind};
+use crate::consumer::{Batch, Consumer, WriteStatus};
+use crate::options::{ConsumerOptions, SubscriptionType};
 
 /// A consumer that has joined.
 pub(crate) struct ConsumerState {
@@ -38,7 +38,7 @@ pub(crate) struct ConsumerState {
 
 // Relaxed, all that is not explained: numbers and flags; the demand that comes with them orders what else there is.
 impl ConsumerState {
-    pub(crate) fn new(options: ConsumerOptions, consumer: Arc<dyn Consumer>, kind: Kind) -> Self {
+    pub(crate) fn new(options: ConsumerOptions, consumer: Arc<dyn Consumer>, kind: SubscriptionType) -> Self {
         Self {
             callbacks: consumer,
             granted: AtomicI64::new(0),
@@ -141,7 +141,7 @@ impl Drop for ConsumerState {
 struct NoopConsumer;
 
 impl Consumer for NoopConsumer {
-    fn deliver(&self, _batch: Batch<'_>) -> Handed {
-        Handed::On
+    fn deliver(&self, _batch: Batch<'_>) -> WriteStatus {
+        WriteStatus::On
     }
 }

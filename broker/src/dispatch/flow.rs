@@ -5,7 +5,7 @@ use folio_sync::atomic::Ordering;
 use folio_sync::unwind::contained;
 
 use super::ConsumerState;
-use crate::consumer::{Batch, Handed, Message};
+use crate::consumer::{Batch, Message, WriteStatus};
 
 /// A consumer that gets messages, as the owner of the turn sees it.
 pub(super) struct ConsumerFlow {
@@ -62,11 +62,11 @@ impl ConsumerFlow {
         self.permits += used - i64::from(permits);
         self.consumer.permits.set(self.permits.cast_unsigned());
         let epoch = self.epoch;
-        let mut handed = Handed::On;
+        let mut handed = WriteStatus::On;
         self.consumer.call(|consumer| {
             handed = consumer.deliver(Batch { messages, permits, epoch, redeliveries });
         });
-        if handed == Handed::Later {
+        if handed == WriteStatus::Later {
             self.consumer.defer_write();
         }
         contained(|| messages.clear());

@@ -6,8 +6,8 @@ use folio_sync::Arc;
 
 use super::ConsumerState;
 use super::shared::MAX_SHARED_CONSUMERS;
-use crate::error::{Closed, SubscribeError};
-use crate::options::{KeyShared, Kind, SubscriptionOptions};
+use crate::error::{CloseReason, SubscribeError};
+use crate::options::{KeyShared, SubscriptionOptions, SubscriptionType};
 use crate::util::hash::murmur3_32;
 
 /// What a subscription can do for consumers.
@@ -16,7 +16,7 @@ pub(crate) enum SubscriptionPhase {
     Open,
     /// It goes to another place; who wants to join comes again.
     Seeking,
-    Closed(Closed),
+    Closed(CloseReason),
 }
 
 /// Who has joined.
@@ -64,15 +64,15 @@ impl Membership {
     pub(crate) fn max_consumers(&self) -> usize {
         let most = self.options.max_consumers.max(1);
         match self.options.kind {
-            Kind::Exclusive => 1,
-            Kind::Failover => most,
-            Kind::Shared | Kind::KeyShared(_) => most.min(MAX_SHARED_CONSUMERS),
+            SubscriptionType::Exclusive => 1,
+            SubscriptionType::Failover => most,
+            SubscriptionType::Shared | SubscriptionType::KeyShared(_) => most.min(MAX_SHARED_CONSUMERS),
         }
     }
 
     /// Whether a consumer may have these hashes, if it is to have its own.
     pub(crate) fn accepts_hashes(&self, hashes: &[RangeInclusive<u16>]) -> bool {
-        if !matches!(self.options.kind, Kind::KeyShared(KeyShared { is_sticky: true, .. })) {
+        if !matches!(self.options.kind, SubscriptionType::KeyShared(KeyShared { is_sticky: true, .. })) {
             return true;
         }
         let taken = self.consumers.iter().flat_map(|member| &member.options.hashes);
@@ -114,9 +114,9 @@ impl Membership {
     /// Who gets all messages now, of this topic.
     pub(crate) fn active_consumer(&self, topic: &str) -> Option<Arc<ConsumerState>> {
         match self.options.kind {
-            Kind::Exclusive => self.consumers.first().map(Arc::clone),
-            Kind::Failover => self.failover_consumer(topic),
-            Kind::Shared | Kind::KeyShared(_) => None,
+            SubscriptionType::Exclusive => self.consumers.first().map(Arc::clone),
+            SubscriptionType::Failover => self.failover_consumer(topic),
+            SubscriptionType::Shared | SubscriptionType::KeyShared(_) => None,
         }
     }
 

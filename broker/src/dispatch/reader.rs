@@ -8,7 +8,7 @@ use folio_turn::Turn;
 
 use super::{DispatchState, Dispatcher, READ_DONE, RETRY, demand};
 use crate::consumer::{Consumer, Message};
-use crate::error::Closed;
+use crate::error::CloseReason;
 use crate::options::SubscriptionOptions;
 use crate::util::retry::{Backoff, cancel, schedule};
 
@@ -248,9 +248,9 @@ impl Reader {
     /// Nothing more comes here, though it may elsewhere: closes all consumers, if so.
     pub(super) fn close_consumers_if_ledger_closed(&self) -> bool {
         let why = match self.state.cursor.ledger_state() {
-            LedgerState::Closed => Closed::Unloaded,
-            LedgerState::Fenced => Closed::Fenced,
-            LedgerState::FencedForDeletion => Closed::Deleted,
+            LedgerState::Closed => CloseReason::Unloaded,
+            LedgerState::Fenced => CloseReason::Fenced,
+            LedgerState::FencedForDeletion => CloseReason::Deleted,
             _ => return false,
         };
         let members = self.state.membership.lock().consumers.clone();

@@ -9,7 +9,7 @@ use super::flow::ConsumerFlow;
 use super::reader::{ReadOutcome, Reader};
 use super::{ConsumerState, Dispatcher, FAILOVER, MEMBERSHIP, READ_DONE, REDELIVER};
 use crate::consumer::Message;
-use crate::options::{Kind, SubscriptionOptions};
+use crate::options::{SubscriptionOptions, SubscriptionType};
 use crate::util::retry::schedule;
 
 /// Who gets all messages, if anybody does.
@@ -37,7 +37,7 @@ impl SingleActiveDispatcher {
         };
         if !stays {
             self.deactivate(reads);
-            let takes_over = matches!(options.kind, Kind::Failover) && self.had_consumer;
+            let takes_over = matches!(options.kind, SubscriptionType::Failover) && self.had_consumer;
             let waits = takes_over && !options.takeover_delay.is_zero();
             if waits && !may_switch && chosen.is_some() {
                 self.is_failover_pending = self.is_failover_pending || schedule_failover(reads, &options);

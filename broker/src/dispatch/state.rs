@@ -12,7 +12,7 @@ use super::notifier::Notifier;
 use super::reader::ReadResult;
 use super::unacked_limiter::UnackedLimiter;
 use crate::consumer::Message;
-use crate::options::{Contents, SubscriptionOptions};
+use crate::options::{PayloadFormat, SubscriptionOptions};
 
 /// What a subscription counts.
 #[derive(Debug, Default)]
@@ -69,7 +69,7 @@ pub(crate) struct ConsumerEvents {
 pub(crate) struct DispatchState {
     pub(crate) topic: String,
     pub(crate) cursor: ManagedCursor,
-    pub(super) format: Contents,
+    pub(super) format: PayloadFormat,
     /// Nothing behind this is delivered.
     pub(super) max_read_position: Arc<Mutex<Position>>,
     /// Locked for a look.
@@ -91,7 +91,7 @@ pub(crate) struct DispatchState {
 /// What a dispatcher works with.
 pub(crate) struct DispatchContext {
     pub(crate) topic: String,
-    pub(crate) format: Contents,
+    pub(crate) format: PayloadFormat,
     pub(crate) max_read_position: Arc<Mutex<Position>>,
     pub(crate) executor: Arc<dyn Executor>,
     pub(crate) timers: Arc<dyn Timers>,
@@ -147,7 +147,7 @@ impl DispatchState {
     /// How many permits a message uses: one for each that it has and that is not acknowledged.
     #[inline]
     pub(super) fn permits_for(&self, message: &Message) -> i64 {
-        if self.format == Contents::Raw {
+        if self.format == PayloadFormat::Raw {
             return 1;
         }
         // What cannot be read is one message to whoever gets it.
@@ -160,7 +160,7 @@ impl DispatchState {
 
     /// How many of an entry's messages are not acknowledged.
     pub(super) fn unacked_messages(&self, message: &Message, messages: u32) -> u32 {
-        let left = self.cursor.left_of(message.position);
+        let left = self.cursor.ack_set(message.position);
         left.map_or(messages, |left| left.iter().map(|word| word.count_ones()).sum::<u32>().min(messages))
     }
 

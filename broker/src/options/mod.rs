@@ -8,11 +8,13 @@ use folio_ledger::{LedgerOptions, Policy};
 
 use crate::error::OptionsError;
 
-pub use self::subscription::{ConsumerOptions, KeyOf, KeyShared, Kind, Start, SubscriptionOptions};
+pub use self::subscription::{
+    ConsumerOptions, InitialPosition, KeyOf, KeyShared, SubscriptionOptions, SubscriptionType,
+};
 
 /// What the payloads of a topic's messages are.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Contents {
+pub enum PayloadFormat {
     /// Entries of [`folio_wire`], which say who published them, when, and how many messages they have.
     #[default]
     Entries,
@@ -51,8 +53,8 @@ impl Default for Deduplication {
 
 /// What is done when a subscription has more to read than it may.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum OverQuota {
-    /// Producers are [closed](crate::Closed::Quota), and who wants to publish waits until there is less.
+pub enum BacklogQuotaPolicy {
+    /// Producers are [closed](crate::CloseReason::Quota), and who wants to publish waits until there is less.
     HoldProducers,
     /// Producers are closed, and who wants to publish is refused.
     RefuseProducers,
@@ -66,7 +68,7 @@ pub struct BacklogQuota {
     /// Bytes of payload from the first message on that is not acknowledged, as far as the ledger [knows](folio_ledger::ManagedLedger::bytes_from) them. What is acknowledged behind that one may count, too.
     pub bytes: u64,
     /// What is done if it has more. It is looked at every minute, and when somebody wants to publish.
-    pub then: OverQuota,
+    pub then: BacklogQuotaPolicy,
 }
 
 /// Settings of a topic; what it was opened with never changes.
@@ -76,14 +78,14 @@ pub struct TopicOptions {
     /// message that is not stored is [not stored either](LedgerOptions::stop_after_failure), whatever is said here.
     pub ledger: LedgerOptions,
     /// What its payloads are.
-    pub contents: Contents,
+    pub contents: PayloadFormat,
     /// Whether messages are stored once that are published again; not by default. Those that are there when it is turned on are not known.
     pub deduplication: Option<Deduplication>,
     /// How large the payload of a message may be; 5 MiB by default, and no more than storage takes.
     pub max_message_bytes: usize,
     /// For how long, from when it is published, a message may be delayed; for any time by default.
     pub max_delay: Option<Duration>,
-    /// How many messages a producer may have on their way before he is to [wait](crate::Pressure::Wait); 1,000 by default. He goes on at half.
+    /// How many messages a producer may have on their way before he is to [wait](crate::Backpressure::Wait); 1,000 by default. He goes on at half.
     pub max_pending_messages: u64,
     /// How many producers there may be; any number by default.
     pub max_producers: usize,
@@ -100,7 +102,7 @@ impl Default for TopicOptions {
     fn default() -> Self {
         Self {
             ledger: LedgerOptions { completion: Policy::Inline, ..LedgerOptions::default() },
-            contents: Contents::Entries,
+            contents: PayloadFormat::Entries,
             deduplication: None,
             max_message_bytes: 5 << 20,
             max_delay: None,
@@ -127,7 +129,7 @@ impl TopicOptions {
             return Err(OptionsError::Nothing);
         }
         let reads = self.deduplication.is_some() || self.message_ttl.is_some() || self.max_delay.is_some();
-        if self.contents == Contents::Raw && reads {
+        if self.contents == PayloadFormat::Raw && reads {
             return Err(OptionsError::RawContents);
         }
         Ok(())

@@ -9,7 +9,7 @@ use crate::error::SubscribeError;
 /// How a subscription shares its messages out.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
-pub enum Kind {
+pub enum SubscriptionType {
     /// There is one consumer, which gets all of them, in order; another one is refused.
     ///
     /// Nothing is read that it has no permits for, so nothing is held for it. It is alone in this subscription only: another one of the same topic has
@@ -31,7 +31,7 @@ pub enum Kind {
     KeyShared(KeyShared),
 }
 
-impl Kind {
+impl SubscriptionType {
     /// Whether consumers of the one are consumers of the other.
     pub(crate) fn is_compatible_with(&self, other: &Self) -> bool {
         match (self, other) {
@@ -51,7 +51,7 @@ impl Kind {
 /// How consumers share keys.
 #[derive(Clone, Copy, Debug)]
 pub struct KeyShared {
-    /// Finds the key in a payload, where payloads are [raw](crate::Contents::Raw). Entries say it themselves: their ordering key, or their partition key; without one each counts as having its own.
+    /// Finds the key in a payload, where payloads are [raw](crate::PayloadFormat::Raw). Entries say it themselves: their ordering key, or their partition key; without one each counts as having its own.
     pub key_of: KeyOf,
     /// Each consumer says which [hashes](ConsumerOptions::hashes) are its own; not by default: then all are split among those who are there, and as few as possible change hands when one comes or goes.
     pub is_sticky: bool,
@@ -77,7 +77,7 @@ pub type KeyOf = fn(&[u8]) -> &[u8];
 
 /// Where a subscription begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Start {
+pub enum InitialPosition {
     /// With the first message of the topic that is still there.
     Earliest,
     /// With what is published from now on.
@@ -88,9 +88,9 @@ pub enum Start {
 #[derive(Clone, Copy, Debug)]
 pub struct SubscriptionOptions {
     /// How messages are shared out.
-    pub kind: Kind,
+    pub kind: SubscriptionType,
     /// Where it begins if it is new.
-    pub start: Start,
+    pub start: InitialPosition,
     /// Whether it outlives those who use it, and the process; true by default. One that does not has no name: whoever asks for one has another.
     pub is_durable: bool,
     /// How many messages are read at a time, at most; 500 by default, and at least 1. It is one after a read that failed, and doubled as reads succeed.
@@ -129,10 +129,10 @@ pub struct SubscriptionOptions {
 
 impl SubscriptionOptions {
     /// Of this kind, durable, from the first message on, otherwise as by default.
-    pub const fn new(kind: Kind) -> Self {
+    pub const fn new(kind: SubscriptionType) -> Self {
         Self {
             kind,
-            start: Start::Earliest,
+            start: InitialPosition::Earliest,
             is_durable: true,
             read_batch: 500,
             max_read_bytes: 5 << 20,

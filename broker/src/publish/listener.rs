@@ -5,7 +5,7 @@ use folio_sync::Arc;
 use folio_sync::time::Instant;
 
 use super::Stored;
-use crate::error::{Closed, PublishError};
+use crate::error::{CloseReason, PublishError};
 
 /// What became of a message that is in the topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,17 +19,17 @@ pub enum Published {
 /// Whether a producer may go on at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[must_use = "whoever goes on though he is to wait fills the memory"]
-pub enum Pressure {
+pub enum Backpressure {
     /// There is room for more.
     None,
-    /// The message was taken, and the next one is to wait until the producer is told to [go on](Receipts::resumed), which may have been already.
+    /// The message was taken, and the next one is to wait until the producer is told to [go on](ProducerListener::resumed), which may have been already.
     Wait,
 }
 
 /// Hears what becomes of a producer and its messages.
 ///
 /// Called on the ledger's worker, or on the thread whose call decides it, perhaps before that call returns. It must not block; a panic ends there.
-pub trait Receipts: Send + Sync + 'static {
+pub trait ProducerListener: Send + Sync + 'static {
     /// What became of the message of this number; `at` is when that was known. Once for each that was published, in their order, but that what is refused, or is there
     /// already, is told at once.
     fn published(&self, sequence: u64, told: Result<Published, PublishError>, at: Instant);
@@ -43,11 +43,11 @@ pub trait Receipts: Send + Sync + 'static {
         }
     }
 
-    /// The producer may go on that was to [wait](Pressure::Wait).
+    /// The producer may go on that was to [wait](Backpressure::Wait).
     fn resumed(&self) {}
 
     /// The producer takes nothing any more, for this reason. What was on its way is told all the same.
-    fn closed(&self, why: Closed) {
+    fn closed(&self, why: CloseReason) {
         let _ = why;
     }
 
@@ -57,7 +57,7 @@ pub trait Receipts: Send + Sync + 'static {
     }
 }
 
-impl<R: Receipts + ?Sized> Receipts for Arc<R> {
+impl<R: ProducerListener + ?Sized> ProducerListener for Arc<R> {
     fn published(&self, sequence: u64, told: Result<Published, PublishError>, at: Instant) {
         (**self).published(sequence, told, at);
     }
@@ -70,7 +70,7 @@ impl<R: Receipts + ?Sized> Receipts for Arc<R> {
         (**self).resumed();
     }
 
-    fn closed(&self, why: Closed) {
+    fn closed(&self, why: CloseReason) {
         (**self).closed(why);
     }
 
@@ -82,6 +82,6 @@ impl<R: Receipts + ?Sized> Receipts for Arc<R> {
 /// Hears nothing: in the place of receipts that go.
 pub(super) struct NoopListener;
 
-impl Receipts for NoopListener {
+impl ProducerListener for NoopListener {
     fn published(&self, _: u64, _: Result<Published, PublishError>, _: Instant) {}
 }

@@ -11,11 +11,11 @@ mod table;
 
 pub(crate) use self::dedup::Dedup;
 pub(crate) use self::limits::{PublishBufferLimiter, PublishLimiters, RateLimiter};
-pub use self::listener::{Pressure, Published, Receipts};
+pub use self::listener::{Backpressure, ProducerListener, Published};
 pub(crate) use self::producer::ProducerRequest;
 use self::producer::ProducerState;
-pub use self::producer::{Access, Producer, ProducerOptions, Publish};
+pub use self::producer::{AccessMode, Producer, ProducerOptions, Publish};
 pub(crate) use self::publisher::Publisher;
 pub(crate) use self::sink::PublishSink;
-pub use self::sink::{OnItsWay, Stored};
+pub use self::sink::{PendingPublish, Stored};
 pub(crate) use self::table::ProducerTable;

@@ -11,14 +11,14 @@ use folio_sync::{Arc, arc_dyn};
 use super::Publisher;
 use super::dedup::{DedupStatus, Sequences};
 use super::limits::RateLimiter;
-use super::listener::{NoopListener, Pressure, Published, Receipts};
-use super::sink::OnItsWay;
-use crate::error::{Closed, ProducerError, PublishError};
+use super::listener::{Backpressure, NoopListener, ProducerListener, Published};
+use super::sink::PendingPublish;
+use crate::error::{CloseReason, ProducerError, PublishError};
 use crate::util::gate::{Gate, LeaveOutcome};
 
 /// Who else may publish while a producer does.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Access {
+pub enum AccessMode {
     /// Others may, too.
     #[default]
     Shared,
@@ -36,7 +36,7 @@ pub struct ProducerOptions {
     /// Its name, which no other producer of the topic has meanwhile; without one it gets one that none ever had.
     pub name: Option<String>,
     /// Who else may publish.
-    pub access: Access,
+    pub access: AccessMode,
     /// How often its client has made it: one of the same name with a smaller number is closed for it, instead of refusing this one.
     pub epoch: u64,
     /// The [epoch of the topic](Producer::topic_epoch) that it had before: refused if somebody has had the topic for himself since.
@@ -53,7 +53,7 @@ impl ProducerOptions {
 /// A message to publish, or several that are stored as one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Publish {
-    /// What is stored: an entry of [`folio_wire`] with the same numbers, unless the topic has other [contents](crate::Contents).
+    /// What is stored: an entry of [`folio_wire`] with the same numbers, unless the topic has other [contents](crate::PayloadFormat).
     pub payload: Bytes,
     /// The producer's number for it; of several the lowest. Greater each time.
     pub sequence: u64,
@@ -80,31 +80,31 @@ pub(crate) struct ProducerState {
     pub(super) gate: Gate,
     pub(super) index: u32,
     pub(super) publisher: Arc<Publisher>,
-    pub(super) listener: Arc<dyn Receipts>,
+    pub(super) listener: Arc<dyn ProducerListener>,
     pub(super) sequences: Option<Arc<Sequences>>,
     /// Why it is closed, once it is.
     pub(super) close_reason: AtomicU8,
-    pub(super) access: Access,
+    pub(super) access: AccessMode,
     pub(super) epoch: u64,
     pub(crate) name: String,
 }
 
 impl ProducerState {
     /// Closes it, under the lock of the roster; whether messages are on their way, or none if it was closed before.
-    pub(super) fn close(&self, why: Closed) -> Option<bool> {
+    pub(super) fn close(&self, why: CloseReason) -> Option<bool> {
         // Relaxed: published by the gate. The first reason stays, since only one closes at a time.
-        if self.close_reason() == Closed::ByOwner {
+        if self.close_reason() == CloseReason::ByOwner {
             self.close_reason.store(why as u8, Ordering::Relaxed);
         }
         self.gate.close()
     }
 
-    fn close_reason(&self) -> Closed {
+    fn close_reason(&self) -> CloseReason {
         // Relaxed: as above.
-        Closed::ALL
+        CloseReason::ALL
             .get(usize::from(self.close_reason.load(Ordering::Relaxed)))
             .copied()
-            .unwrap_or(Closed::ByOwner)
+            .unwrap_or(CloseReason::ByOwner)
     }
 
     /// How many messages are on their way.
@@ -119,7 +119,7 @@ impl ProducerState {
         contained(|| drop(payload));
     }
 
-    pub(super) fn notify_closed(&self, why: Closed) {
+    pub(super) fn notify_closed(&self, why: CloseReason) {
         contained(|| self.listener.closed(why));
     }
 
@@ -150,14 +150,14 @@ impl ProducerState {
 impl Drop for ProducerState {
     fn drop(&mut self) {
         // Their destructor may panic, and several producers may go at once, or as another panic passes: that would end the process.
-        let receipts = std::mem::replace(&mut self.listener, arc_dyn!(NoopListener => dyn Receipts));
+        let receipts = std::mem::replace(&mut self.listener, arc_dyn!(NoopListener => dyn ProducerListener));
         contained(|| drop(receipts));
     }
 }
 
 /// Publishes messages to a topic.
 ///
-/// Messages are stored in the order in which they are published; what becomes of each is told to its [`Receipts`]. When a message of the topic is not stored, all producers are closed, so
+/// Messages are stored in the order in which they are published; what becomes of each is told to its [`ProducerListener`]. When a message of the topic is not stored, all producers are closed, so
 /// that nothing comes behind what is missing: whoever makes his producer again, and publishes again what was not told to be stored, has all of it in order.
 ///
 /// Dropping it closes it. What is on its way is stored.
@@ -180,8 +180,8 @@ impl Producer {
     }
 
     /// Why the topic has closed it, if it has.
-    pub(crate) fn closed(&self) -> Option<Closed> {
-        Some(self.0.close_reason()).filter(|why| *why != Closed::ByOwner)
+    pub(crate) fn closed(&self) -> Option<CloseReason> {
+        Some(self.0.close_reason()).filter(|why| *why != CloseReason::ByOwner)
     }
 
     /// How many of its messages are on their way.
@@ -191,11 +191,11 @@ impl Producer {
 
     /// Publishes a message. It is taken, whatever this says of the next one; what becomes of it is told.
     #[inline]
-    pub fn publish(&mut self, message: Publish) -> Pressure {
+    pub fn publish(&mut self, message: Publish) -> Backpressure {
         let (producer, topic) = (&self.0, &self.0.publisher);
         let Some(pending) = producer.gate.enter(1) else {
             producer.reject_closed(message);
-            return Pressure::None;
+            return Backpressure::None;
         };
         let mut load = Admitted::default();
         match producer.admit(message, &mut load) {
@@ -207,13 +207,13 @@ impl Producer {
 
     /// Publishes messages in their order, as [`publish`](Self::publish) does one by one; it is cheaper. None is left in `messages`, which keeps its room.
     ///
-    /// All of them are taken, whatever this says of the next one: whoever is to [wait](Pressure::Wait) has published too many at once if there were many. More than
+    /// All of them are taken, whatever this says of the next one: whoever is to [wait](Backpressure::Wait) has published too many at once if there were many. More than
     /// the ledger [queues](folio_ledger::LedgerOptions::max_queued) are not stored, which closes the topic's producers.
-    pub fn publish_all(&mut self, messages: &mut Vec<Publish>) -> Pressure {
+    pub fn publish_all(&mut self, messages: &mut Vec<Publish>) -> Backpressure {
         let (producer, topic) = (&self.0, &self.0.publisher);
         let Some(pending) = producer.gate.enter(messages.len() as u64) else {
             messages.drain(..).for_each(|message| producer.reject_closed(message));
-            return Pressure::None;
+            return Backpressure::None;
         };
         let (mut load, mut answered) = (Admitted::default(), 0);
         topic.ledger.append_all(messages.drain(..).filter_map(|message| {
@@ -257,7 +257,7 @@ impl ProducerState {
 
     /// A message for the ledger; none if it was answered at once.
     #[inline]
-    fn admit(&self, message: Publish, load: &mut Admitted) -> Option<(Bytes, OnItsWay)> {
+    fn admit(&self, message: Publish, load: &mut Admitted) -> Option<(Bytes, PendingPublish)> {
         let Publish { payload, sequence, highest_sequence, messages, is_numbered } = message;
         let bytes = payload.len();
         let next = if is_numbered { highest_sequence.max(sequence).saturating_add(1) } else { 0 };
@@ -274,40 +274,40 @@ impl ProducerState {
         let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
         Some((
             payload,
-            OnItsWay { producer_index: self.index, sequence, next_sequence: next, bytes, messages },
+            PendingPublish { producer_index: self.index, sequence, next_sequence: next, bytes, messages },
         ))
     }
 
     /// Whether the producer is to wait, with so many messages on their way, after these.
     #[inline]
-    fn backpressure(self: &Arc<Self>, pending: u64, load: &Admitted) -> Pressure {
+    fn backpressure(self: &Arc<Self>, pending: u64, load: &Admitted) -> Backpressure {
         let topic = &self.publisher;
         let has_room = pending < topic.options.max_pending_messages && !load.is_buffer_full;
         if load.entries == 0 || has_room && matches!(topic.limiters.rates, [None, None]) {
-            return Pressure::None;
+            return Backpressure::None;
         }
         self.apply_limits(pending, load)
     }
 
-    fn apply_limits(self: &Arc<Self>, pending: u64, load: &Admitted) -> Pressure {
+    fn apply_limits(self: &Arc<Self>, pending: u64, load: &Admitted) -> Backpressure {
         let (limits, most) = (&self.publisher.limiters, self.publisher.options.max_pending_messages);
-        let mut pressure = Pressure::None;
+        let mut pressure = Backpressure::None;
         if pending >= most && self.gate.pause(most / 2) {
-            pressure = Pressure::Wait;
+            pressure = Backpressure::Wait;
         }
         if load.is_buffer_full
             && let Some(budget) = &limits.buffer
         {
             budget.pause(self);
-            pressure = Pressure::Wait;
+            pressure = Backpressure::Wait;
         }
         let waits = limits.rates.iter().flatten();
         let waits = waits.filter_map(|pace| Some((pace, pace.acquire(load.messages, load.bytes)?)));
         if let Some((pace, wait)) = waits.max_by_key(|(_, wait)| *wait) {
             RateLimiter::pause(pace, self, wait);
-            pressure = Pressure::Wait;
+            pressure = Backpressure::Wait;
         }
-        if pressure == Pressure::Wait {
+        if pressure == Backpressure::Wait {
             self.publisher.counters.held_producers.add(1);
         }
         pressure
@@ -373,16 +373,16 @@ impl fmt::Debug for Producer {
 /// A producer that somebody asks for.
 pub(crate) struct ProducerRequest {
     pub(crate) options: ProducerOptions,
-    pub(crate) listener: Arc<dyn Receipts>,
+    pub(crate) listener: Arc<dyn ProducerListener>,
     pub(crate) done: folio_ledger::Done<Producer, ProducerError>,
 }
 
 impl ProducerRequest {
     pub(crate) fn new(
         options: ProducerOptions,
-        receipts: impl Receipts,
+        receipts: impl ProducerListener,
         done: folio_ledger::Done<Producer, ProducerError>,
     ) -> Self {
-        Self { options, listener: arc_dyn!(receipts => dyn Receipts), done }
+        Self { options, listener: arc_dyn!(receipts => dyn ProducerListener), done }
     }
 }

@@ -19,12 +19,12 @@ use folio_sync::{Arc, Counter, Mutex};
 
 use super::registry::{Decision, DeferredCallbacks, DrainCallback, EPOCH_PROPERTY, ProducerRegistry, State};
 use super::{
-    Access, Dedup, OnItsWay, Producer, ProducerOptions, ProducerRequest, ProducerState, ProducerTable,
-    PublishLimiters, Receipts,
+    AccessMode, Dedup, PendingPublish, Producer, ProducerListener, ProducerOptions, ProducerRequest,
+    ProducerState, ProducerTable, PublishLimiters,
 };
 use crate::backlog::over_quota;
-use crate::error::{Closed, MAX_PRODUCER_NAME_BYTES, ProducerError, PublishError};
-use crate::options::{OverQuota, TopicOptions};
+use crate::error::{CloseReason, MAX_PRODUCER_NAME_BYTES, ProducerError, PublishError};
+use crate::options::{BacklogQuotaPolicy, TopicOptions};
 use crate::util::gate::Gate;
 
 /// What a topic counts beside its ledger.
@@ -44,7 +44,7 @@ pub(crate) struct PublishCounters {
 ///
 /// It has no reference to the topic's subscriptions, so a producer does not keep them alive.
 pub(crate) struct Publisher {
-    pub(super) ledger: Arc<ManagedLedger<OnItsWay>>,
+    pub(super) ledger: Arc<ManagedLedger<PendingPublish>>,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) options: Arc<TopicOptions>,
     /// The configured message size limit, capped at what storage accepts.
@@ -62,7 +62,7 @@ pub(crate) struct Publisher {
 impl Publisher {
     /// Creates the publisher of a newly opened topic. `producers` must be the table of the ledger's sink.
     pub(crate) fn new(
-        ledger: Arc<ManagedLedger<OnItsWay>>,
+        ledger: Arc<ManagedLedger<PendingPublish>>,
         clock: Arc<dyn Clock>,
         options: Arc<TopicOptions>,
         limiters: PublishLimiters,
@@ -88,7 +88,7 @@ impl Publisher {
         if let Some(name) = &wanted.options.name {
             let bytes = name.len();
             if bytes > MAX_PRODUCER_NAME_BYTES {
-                return wanted.done.tell(Err(ProducerError::Name { bytes }));
+                return wanted.done.complete(Err(ProducerError::Name { bytes }));
             }
         }
         self.remove_dead_conflicts(&wanted.options);
@@ -98,12 +98,12 @@ impl Publisher {
 
     /// Removes those who keep out somebody, or would have him wait, and are not there any more.
     fn remove_dead_conflicts(self: &Arc<Self>, wanted: &ProducerOptions) {
-        let is_dead = |receipts: &Arc<dyn Receipts>| {
+        let is_dead = |receipts: &Arc<dyn ProducerListener>| {
             let mut is_alive = true;
             contained(|| is_alive = receipts.is_alive());
             !is_alive
         };
-        let is_shared = |access| access == Access::Shared;
+        let is_shared = |access| access == AccessMode::Shared;
         let (live, waiting) = {
             let roster = self.registry.lock();
             let is_in_the_way = |other: &&Arc<ProducerState>| {
@@ -121,11 +121,11 @@ impl Publisher {
             let gone = at.and_then(|at| roster.waiting.remove(at));
             drop(roster);
             if let Some(gone) = gone {
-                gone.done.tell(Err(ProducerError::Closed(Closed::Replaced)));
+                gone.done.complete(Err(ProducerError::Closed(CloseReason::Replaced)));
             }
         }
         for dead in live.iter().filter(|producer| is_dead(&producer.listener)) {
-            self.remove(dead, Closed::Replaced, None);
+            self.remove(dead, CloseReason::Replaced, None);
         }
     }
 
@@ -203,7 +203,7 @@ impl Publisher {
             listener: Arc::clone(&wanted.listener),
             gate: Gate::default(),
             index: self.producers.free_index(),
-            close_reason: AtomicU8::new(Closed::ByOwner as u8),
+            close_reason: AtomicU8::new(CloseReason::ByOwner as u8),
             sequences,
             publisher: Arc::clone(self),
         });
@@ -214,10 +214,15 @@ impl Publisher {
 
     /// Its owner closes a producer.
     pub(crate) fn close_producer(producer: &Arc<ProducerState>, done: Option<DrainCallback>) {
-        producer.publisher.remove(producer, Closed::ByOwner, done);
+        producer.publisher.remove(producer, CloseReason::ByOwner, done);
     }
 
-    fn remove(self: &Arc<Self>, producer: &Arc<ProducerState>, why: Closed, mut done: Option<DrainCallback>) {
+    fn remove(
+        self: &Arc<Self>,
+        producer: &Arc<ProducerState>,
+        why: CloseReason,
+        mut done: Option<DrainCallback>,
+    ) {
         let mut news = DeferredCallbacks::default();
         let mut roster = self.registry.lock();
         if let Some(is_busy) = producer.close(why) {
@@ -231,7 +236,7 @@ impl Publisher {
             } else {
                 news.removed.push(Arc::clone(producer));
             }
-            if why != Closed::ByOwner {
+            if why != CloseReason::ByOwner {
                 news.closed.push((Arc::clone(producer), why));
             }
         } else {
@@ -271,7 +276,7 @@ impl Publisher {
                 dedup.snapshot(self.ledger.last_confirmed().next());
             }
             let publisher = Arc::clone(self);
-            self.ledger.ready(Done::new(move |state| publisher.on_recovered(&state)));
+            self.ledger.resume_appends(Done::new(move |state| publisher.on_recovered(&state)));
         } else {
             self.admit_waiting();
         }
@@ -280,10 +285,10 @@ impl Publisher {
     /// The ledger appends again, or never will.
     fn on_recovered(self: &Arc<Self>, ledger: &Result<LedgerState, LedgerError>) {
         let ended = match ledger {
-            Ok(LedgerState::Closed) | Err(_) => Some(Closed::Unloaded),
-            Ok(LedgerState::Terminated) => Some(Closed::Terminated),
-            Ok(LedgerState::Fenced) => Some(Closed::Fenced),
-            Ok(LedgerState::FencedForDeletion) => Some(Closed::Deleted),
+            Ok(LedgerState::Closed) | Err(_) => Some(CloseReason::Unloaded),
+            Ok(LedgerState::Terminated) => Some(CloseReason::Terminated),
+            Ok(LedgerState::Fenced) => Some(CloseReason::Fenced),
+            Ok(LedgerState::FencedForDeletion) => Some(CloseReason::Deleted),
             Ok(_) => None,
         };
         let mut roster = self.registry.lock();
@@ -298,9 +303,9 @@ impl Publisher {
     pub(crate) fn on_append_failed(&self, error: AppendError) -> PublishError {
         self.counters.not_stored.add(1);
         let end = match error {
-            AppendError::Closed => Some(Closed::Unloaded),
-            AppendError::Terminated => Some(Closed::Terminated),
-            AppendError::Fenced => Some(Closed::Fenced),
+            AppendError::Closed => Some(CloseReason::Unloaded),
+            AppendError::Terminated => Some(CloseReason::Terminated),
+            AppendError::Fenced => Some(CloseReason::Fenced),
             _ => None,
         };
         if let Some(why) = end {
@@ -311,7 +316,7 @@ impl Publisher {
         if roster.state == State::Open {
             roster.state = State::Recovering;
             self.counters.fences.add(1);
-            roster.close_all(Closed::NotStored, &mut news);
+            roster.close_all(CloseReason::NotStored, &mut news);
         }
         drop(roster);
         news.run();
@@ -319,7 +324,7 @@ impl Publisher {
     }
 
     /// Nothing is published any more, for good; the first reason for that.
-    pub(crate) fn close(&self, why: Closed) -> Closed {
+    pub(crate) fn close(&self, why: CloseReason) -> CloseReason {
         let mut news = DeferredCallbacks::default();
         let mut roster = self.registry.lock();
         let why = roster.close_reason().unwrap_or(why);
@@ -335,11 +340,11 @@ impl Publisher {
 
     /// Closes the producers if there is more to read than may be, and lets those in who waited for there to be less.
     pub(crate) fn enforce_quota(self: &Arc<Self>) {
-        if let Some(OverQuota::HoldProducers | OverQuota::RefuseProducers) =
+        if let Some(BacklogQuotaPolicy::HoldProducers | BacklogQuotaPolicy::RefuseProducers) =
             over_quota(&self.ledger, self.options.backlog_quota)
         {
             let mut news = DeferredCallbacks::default();
-            self.registry.lock().close_all(Closed::Quota, &mut news);
+            self.registry.lock().close_all(CloseReason::Quota, &mut news);
             news.run();
         }
         self.admit_waiting();

@@ -6,9 +6,9 @@ use folio_ledger::{LedgerState, ManagedLedger};
 use folio_sync::Arc;
 use folio_sync::unwind::contained;
 
-use super::{Access, OnItsWay, Producer, ProducerOptions, ProducerRequest, ProducerState};
-use crate::error::{Closed, ProducerError};
-use crate::options::OverQuota;
+use super::{AccessMode, PendingPublish, Producer, ProducerOptions, ProducerRequest, ProducerState};
+use crate::error::{CloseReason, ProducerError};
+use crate::options::BacklogQuotaPolicy;
 
 /// The property of the ledger that has the topic's epoch.
 pub(super) const EPOCH_PROPERTY: &str = "folio.topic-epoch";
@@ -17,7 +17,7 @@ pub(super) const EPOCH_PROPERTY: &str = "folio.topic-epoch";
 pub(super) enum State {
     Open,
     Recovering,
-    Closed(Closed),
+    Closed(CloseReason),
 }
 
 /// Called when nothing of a producer is on its way any more.
@@ -51,7 +51,7 @@ pub(super) enum Decision {
 pub(super) struct DeferredCallbacks {
     /// Producers of which nothing is on its way any more.
     pub(super) removed: Vec<Arc<ProducerState>>,
-    pub(super) closed: Vec<(Arc<ProducerState>, Closed)>,
+    pub(super) closed: Vec<(Arc<ProducerState>, CloseReason)>,
     pub(super) replies: Vec<(ProducerRequest, Result<Producer, ProducerError>)>,
     pub(super) drained: Vec<DrainCallback>,
 }
@@ -65,7 +65,7 @@ impl DeferredCallbacks {
             producer.notify_closed(why);
         }
         for (wanted, answer) in self.replies {
-            wanted.done.tell(answer);
+            wanted.done.complete(answer);
         }
         for drained in self.drained {
             contained(drained);
@@ -74,10 +74,10 @@ impl DeferredCallbacks {
 }
 
 impl ProducerRegistry {
-    pub(crate) fn new(ledger: &ManagedLedger<OnItsWay>) -> Self {
+    pub(crate) fn new(ledger: &ManagedLedger<PendingPublish>) -> Self {
         let is_terminated = ledger.state() == LedgerState::Terminated;
         Self {
-            state: if is_terminated { State::Closed(Closed::Terminated) } else { State::Open },
+            state: if is_terminated { State::Closed(CloseReason::Terminated) } else { State::Open },
             live: BTreeMap::new(),
             draining: Vec::new(),
             waiting: VecDeque::new(),
@@ -87,12 +87,12 @@ impl ProducerRegistry {
         }
     }
 
-    pub(crate) fn close_reason(&self) -> Option<Closed> {
+    pub(crate) fn close_reason(&self) -> Option<CloseReason> {
         if let State::Closed(why) = self.state { Some(why) } else { None }
     }
 
     /// The end that was told could not be written: it is closed for this reason instead.
-    pub(crate) fn replace_close_reason(&mut self, why: Closed) {
+    pub(crate) fn replace_close_reason(&mut self, why: CloseReason) {
         self.state = State::Closed(why);
     }
 
@@ -110,14 +110,14 @@ impl ProducerRegistry {
     }
 
     /// Closes those that are live, but for this one.
-    pub(super) fn close_all(&mut self, why: Closed, news: &mut DeferredCallbacks) {
+    pub(super) fn close_all(&mut self, why: CloseReason, news: &mut DeferredCallbacks) {
         for (_, producer) in std::mem::take(&mut self.live) {
             self.close(producer, why, news);
         }
     }
 
     /// Closes one that is not listed as live any more.
-    fn close(&mut self, producer: Arc<ProducerState>, why: Closed, news: &mut DeferredCallbacks) {
+    fn close(&mut self, producer: Arc<ProducerState>, why: CloseReason, news: &mut DeferredCallbacks) {
         match producer.close(why) {
             Some(true) => self.draining.push((Arc::clone(&producer), None)),
             Some(false) => news.removed.push(Arc::clone(&producer)),
@@ -129,18 +129,18 @@ impl ProducerRegistry {
     pub(super) fn decide(
         &mut self,
         options: &ProducerOptions,
-        (most, quota): (usize, Option<OverQuota>),
+        (most, quota): (usize, Option<BacklogQuotaPolicy>),
         news: &mut DeferredCallbacks,
     ) -> Decision {
         if let State::Closed(why) = self.state {
             return Decision::Reject(ProducerError::Closed(why));
         }
         match quota {
-            Some(OverQuota::HoldProducers) => return Decision::Wait,
-            Some(OverQuota::RefuseProducers) => {
-                return Decision::Reject(ProducerError::Closed(Closed::Quota));
+            Some(BacklogQuotaPolicy::HoldProducers) => return Decision::Wait,
+            Some(BacklogQuotaPolicy::RefuseProducers) => {
+                return Decision::Reject(ProducerError::Closed(CloseReason::Quota));
             }
-            Some(OverQuota::DropOldest) | None => {}
+            Some(BacklogQuotaPolicy::DropOldest) | None => {}
         }
         if options.topic_epoch.is_some_and(|epoch| epoch < self.epoch) {
             return Decision::Reject(ProducerError::Fenced);
@@ -151,12 +151,12 @@ impl ProducerRegistry {
         let name = options.name.as_deref();
         let mut others = self.live.values().filter(|other| Some(other.name.as_str()) != name).peekable();
         let is_refused = match options.access {
-            Access::Shared => {
-                let waits = |wanted: &ProducerRequest| wanted.options.access != Access::Shared;
-                others.any(|other| other.access != Access::Shared) || self.waiting.iter().any(waits)
+            AccessMode::Shared => {
+                let waits = |wanted: &ProducerRequest| wanted.options.access != AccessMode::Shared;
+                others.any(|other| other.access != AccessMode::Shared) || self.waiting.iter().any(waits)
             }
-            Access::Exclusive => others.peek().is_some(),
-            Access::ExclusiveWithFencing | Access::WaitForExclusive => false,
+            AccessMode::Exclusive => others.peek().is_some(),
+            AccessMode::ExclusiveWithFencing | AccessMode::WaitForExclusive => false,
         };
         let before = name.and_then(|name| self.live.get(name));
         if is_refused || before.is_some_and(|before| before.epoch >= options.epoch) {
@@ -166,14 +166,14 @@ impl ProducerRegistry {
             return Decision::Reject(ProducerError::TooMany);
         }
         if let Some(before) = name.and_then(|name| self.live.remove(name)) {
-            self.close(before, Closed::Replaced, news);
+            self.close(before, CloseReason::Replaced, news);
         }
-        if options.access == Access::ExclusiveWithFencing {
-            self.close_all(Closed::Replaced, news);
+        if options.access == AccessMode::ExclusiveWithFencing {
+            self.close_all(CloseReason::Replaced, news);
         }
         match options.access {
-            Access::Shared if name.is_some_and(|name| self.is_draining(name)) => Decision::Wait,
-            Access::Shared => Decision::Admit,
+            AccessMode::Shared if name.is_some_and(|name| self.is_draining(name)) => Decision::Wait,
+            AccessMode::Shared => Decision::Admit,
             _ if self.live.is_empty() && self.draining.is_empty() => Decision::IncrementEpoch,
             _ => Decision::Wait,
         }

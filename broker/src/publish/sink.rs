@@ -10,7 +10,7 @@ use super::table::ProducerTable;
 use super::{ProducerState, Published};
 
 /// A message on its way to storage: the token of a topic's ledger, which only the topic makes.
-pub struct OnItsWay {
+pub struct PendingPublish {
     /// Its producer's seat.
     pub(super) producer_index: u32,
     pub(super) sequence: u64,
@@ -20,17 +20,17 @@ pub struct OnItsWay {
     pub(super) messages: u32,
 }
 
-impl fmt::Debug for OnItsWay {
+impl fmt::Debug for PendingPublish {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("OnItsWay").field("sequence", &self.sequence).finish_non_exhaustive()
+        f.debug_struct("PendingPublish").field("sequence", &self.sequence).finish_non_exhaustive()
     }
 }
 
 /// Hears of stored messages, for the topic.
 pub(crate) struct PublishSink(pub(crate) ProducerTable);
 
-impl AppendSink<OnItsWay> for PublishSink {
-    fn appended(&self, message: OnItsWay, result: Result<Position, AppendError>, at: Instant) {
+impl AppendSink<PendingPublish> for PublishSink {
+    fn appended(&self, message: PendingPublish, result: Result<Position, AppendError>, at: Instant) {
         let seats = self.0.snapshot();
         // It sits as long as this is on its way.
         let Some(producer) = seats.producer(message.producer_index) else { return };
@@ -49,7 +49,7 @@ impl AppendSink<OnItsWay> for PublishSink {
         producer.listener.published(message.sequence, told, at);
     }
 
-    fn all_appended(&self, messages: &mut Appended<'_, OnItsWay>, at: Instant) {
+    fn all_appended(&self, messages: &mut Appended<'_, PendingPublish>, at: Instant) {
         let seats = self.0.snapshot();
         while let Some(first) = messages.peek() {
             // As above.
@@ -67,7 +67,7 @@ impl AppendSink<OnItsWay> for PublishSink {
 
 /// Messages of one producer that were stored together, in their order: the number of each, and its position.
 pub struct Stored<'a, 'm> {
-    messages: &'a mut Appended<'m, OnItsWay>,
+    messages: &'a mut Appended<'m, PendingPublish>,
     guard: CompletionGuard<'a>,
 }
 
@@ -102,7 +102,7 @@ impl<'a> CompletionGuard<'a> {
     }
 
     #[inline]
-    fn record_stored(&mut self, message: &OnItsWay, position: Position) {
+    fn record_stored(&mut self, message: &PendingPublish, position: Position) {
         let topic = &self.producer.publisher;
         if let (Some(dedup), Some(sequences)) = (&topic.dedup, &self.producer.sequences) {
             dedup.record_stored(sequences, message.next_sequence, position);
@@ -114,7 +114,7 @@ impl<'a> CompletionGuard<'a> {
     }
 
     #[inline]
-    fn record_completed(&mut self, message: &OnItsWay) {
+    fn record_completed(&mut self, message: &PendingPublish) {
         self.messages += 1;
         self.bytes += message.bytes as usize;
     }

@@ -32,7 +32,7 @@ impl Subscription {
         count: impl Fn(&DispatchCounters) -> &Counter,
     ) {
         let shared = &self.0.state;
-        if shared.cursor.mark_deleted() >= mark {
+        if shared.cursor.first_unacked() >= mark {
             // What cannot be done now is with the next look.
             count(&shared.counters).add(shared.cursor.mark_delete(before).unwrap_or(0));
             self.0.demand(ENTRIES | SKIPPED);
@@ -43,7 +43,7 @@ impl Subscription {
     ///
     /// Those that cannot be read have no time: they go with one behind them that is too old.
     pub(crate) fn expire(&self, before_ms: u64) {
-        let mark = self.0.state.cursor.mark_deleted();
+        let mark = self.0.state.cursor.first_unacked();
         let end = Arc::new(Mutex::new(None));
         let (seen, subscription) = (Arc::clone(&end), self.clone());
         let is_old = move |entry: &Entry| {
@@ -66,10 +66,10 @@ impl Subscription {
     /// Lets go of the oldest messages, no more than it takes until the others have at most so many bytes.
     pub(crate) fn drop_oldest(&self, most: u64, bytes_from: Arc<BytesFrom>) {
         let cursor = &self.0.state.cursor;
-        let mut mark = cursor.mark_deleted();
+        let mut mark = cursor.first_unacked();
         while bytes_from(next_ledger(mark)) > most {
             self.discard_before(mark, next_ledger(mark), |counts| &counts.dropped);
-            let next = cursor.mark_deleted();
+            let next = cursor.first_unacked();
             if next <= mark {
                 return;
             }

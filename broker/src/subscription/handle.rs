@@ -28,7 +28,7 @@ impl ConsumerHandle {
         }
     }
 
-    /// What was delivered and [not handed on](crate::Handed::Later) is written; called once for each such time.
+    /// What was delivered and [not handed on](crate::WriteStatus::Later) is written; called once for each such time.
     pub fn written(&self) {
         self.consumer.complete_write();
         if self.consumer.is_shared {
@@ -75,13 +75,13 @@ impl ConsumerHandle {
     ///
     /// # Errors
     /// [`AckError`]: none of them is, then.
-    pub fn acknowledge_part(&self, position: Position, left: &[u64]) -> Result<bool, AckError> {
+    pub fn acknowledge_batch_indexes(&self, position: Position, left: &[u64]) -> Result<bool, AckError> {
         let _acking = self.begin_ack()?;
-        let is_done = self.cursor().delete_part(position, left).map_err(AckError::Cursor)?;
+        let is_done = self.cursor().delete_batch_indexes(position, left).map_err(AckError::Cursor)?;
         if is_done {
             self.report_acks(&[position], None);
         } else if self.consumer.is_shared
-            && let Some(left) = self.left_of(position)
+            && let Some(left) = self.ack_set(position)
         {
             self.report_acks(&[], Some((position, left.iter().map(|word| word.count_ones()).sum())));
         }
@@ -96,8 +96,8 @@ impl ConsumerHandle {
     }
 
     /// The messages of an entry that are not acknowledged, as [`acknowledge_part`](Self::acknowledge_part) takes them; none if it was never acknowledged in part, or is as a whole.
-    pub fn left_of(&self, position: Position) -> Option<Vec<u64>> {
-        self.cursor().left_of(position)
+    pub fn ack_set(&self, position: Position) -> Option<Vec<u64>> {
+        self.cursor().ack_set(position)
     }
 
     /// Has all messages come again that it has not acknowledged: to itself if it gets them all, else perhaps to others. Permits stay as they are.

@@ -6,7 +6,7 @@ mod statistics;
 
 use std::fmt;
 
-use folio_ledger::{CursorError, Done, Kept, ManagedCursor, Position};
+use folio_ledger::{CursorError, Done, ManagedCursor, PersistStatus, Position};
 use folio_sync::unwind::contained;
 use folio_sync::{Arc, arc_dyn};
 use folio_turn::Turn;
@@ -16,7 +16,7 @@ use crate::dispatch::{
     CLOSE, ConsumerState, DeferredSeek, DispatchContext, DispatchState, Dispatcher, ENTRIES, MEMBERSHIP,
     Notifier, SKIPPED, SubscriptionPhase, demand,
 };
-use crate::error::{Closed, SubscribeError};
+use crate::error::{CloseReason, SubscribeError};
 use crate::options::{ConsumerOptions, SubscriptionOptions};
 
 pub(crate) use self::expiry::BytesFrom;
@@ -83,7 +83,7 @@ impl Subscription {
             let mut is_alive = true;
             contained(|| is_alive = other.callbacks.is_alive());
             if !is_alive {
-                self.0.remove_consumer(&other, Some(Closed::Replaced));
+                self.0.remove_consumer(&other, Some(CloseReason::Replaced));
             }
         }
         let mut members = shared.membership.lock();
@@ -121,7 +121,7 @@ impl Subscription {
 
     /// Goes to the first message that was published at this time, in milliseconds since 1970, or later, as the producers say; otherwise as [`seek`](Self::seek).
     ///
-    /// Times are to follow each other as the messages do. Where payloads are [raw](crate::Contents::Raw) they have none, and it goes behind all of them.
+    /// Times are to follow each other as the messages do. Where payloads are [raw](crate::PayloadFormat::Raw) they have none, and it goes behind all of them.
     pub fn seek_to_time(&self, publish_time_ms: u64, done: Done<(), SubscribeError>) {
         let is_behind = move |entry: &folio_ledger::Entry| {
             let entry = folio_wire::Entry::parse_trusted(&entry.payload);
@@ -139,13 +139,13 @@ impl Subscription {
     }
 
     /// Has all written that was acknowledged before; `done` hears when that is so.
-    pub fn flush(&self, done: Done<Kept, CursorError>) {
+    pub fn flush(&self, done: Done<PersistStatus, CursorError>) {
         self.0.state.cursor.flush(done);
     }
 
     /// The position of the first message that is not acknowledged.
-    pub fn mark_deleted(&self) -> Position {
-        self.0.state.cursor.mark_deleted()
+    pub fn first_unacked(&self) -> Position {
+        self.0.state.cursor.first_unacked()
     }
 
     /// Messages that are published and not read for this subscription yet.
@@ -167,7 +167,7 @@ impl Subscription {
         });
         SubscriptionStatistics {
             backlog: cursor.backlog(),
-            left_out: cursor.left_out(),
+            left_out: cursor.unpersisted_acks(),
             unread: cursor.unread(),
             delivered: counts.delivered.get(),
             held: counts.held.get(),
@@ -194,7 +194,7 @@ impl Subscription {
     }
 
     /// Nothing comes any more, for this reason: consumers are closed.
-    pub(crate) fn close(&self, why: Closed) {
+    pub(crate) fn close(&self, why: CloseReason) {
         self.0.close_consumers(SubscriptionPhase::Closed(why), why);
         self.0.close();
     }
@@ -211,7 +211,7 @@ impl Inner {
     }
 
     /// A consumer leaves, or is closed; what it has not acknowledged comes again.
-    fn remove_consumer(&self, member: &Arc<ConsumerState>, why: Option<Closed>) {
+    fn remove_consumer(&self, member: &Arc<ConsumerState>, why: Option<CloseReason>) {
         // First: who sees others in its place sees that it is gone.
         let is_first = member.close();
         self.state.membership.lock().remove(member);
@@ -224,7 +224,7 @@ impl Inner {
     }
 
     /// Closes all consumers, which are told; none if that was so already, or they cannot be now.
-    fn close_consumers(&self, state: SubscriptionPhase, why: Closed) -> Option<Vec<Arc<ConsumerState>>> {
+    fn close_consumers(&self, state: SubscriptionPhase, why: CloseReason) -> Option<Vec<Arc<ConsumerState>>> {
         let mut members = self.state.membership.lock();
         let is_open = members.phase == SubscriptionPhase::Open;
         if is_open || matches!(state, SubscriptionPhase::Closed(_)) {
@@ -245,9 +245,9 @@ impl Inner {
         done: Done<(), SubscribeError>,
         goes: impl FnOnce(&ManagedCursor, Done<(), CursorError>) + Send + 'static,
     ) {
-        let Some(closed) = self.close_consumers(SubscriptionPhase::Seeking, Closed::Moved) else {
+        let Some(closed) = self.close_consumers(SubscriptionPhase::Seeking, CloseReason::Moved) else {
             let state = self.state.membership.lock().phase;
-            return done.tell(Err(match state {
+            return done.complete(Err(match state {
                 SubscriptionPhase::Closed(why) => SubscribeError::Closed(why),
                 _ => SubscribeError::Moving,
             }));
@@ -259,7 +259,7 @@ impl Inner {
                 members.phase = SubscriptionPhase::Open;
             }
             drop(members);
-            done.tell(moved.map_err(SubscribeError::Cursor));
+            done.complete(moved.map_err(SubscribeError::Cursor));
         });
         let shared = Arc::clone(&self.state);
         let behind = Arc::new(DeferredSeek::new(move || goes(&shared.cursor, moved)));

@@ -14,11 +14,11 @@ use folio_sync::{Arc, Executor, Mutex};
 use self::subscriptions::SubscriptionRegistry;
 use crate::backlog::DEDUP_CURSOR;
 use crate::dispatch::UnackedLimiter;
-use crate::error::{Closed, ProducerError, TopicError};
+use crate::error::{CloseReason, ProducerError, TopicError};
 use crate::options::TopicOptions;
 use crate::publish::{
-    Dedup, OnItsWay, Producer, ProducerOptions, ProducerRequest, ProducerTable, PublishLimiters, PublishSink,
-    Publisher, RateLimiter, Receipts,
+    Dedup, PendingPublish, Producer, ProducerListener, ProducerOptions, ProducerRequest, ProducerTable,
+    PublishLimiters, PublishSink, Publisher, RateLimiter,
 };
 
 pub use self::context::Dispatchers;
@@ -29,7 +29,7 @@ pub use self::subscriptions::SubscriptionInfo;
 /// The state that the clones of a [`Topic`] share.
 pub(crate) struct TopicState {
     name: String,
-    ledger: Arc<ManagedLedger<OnItsWay>>,
+    ledger: Arc<ManagedLedger<PendingPublish>>,
     clock: Arc<dyn Clock>,
     options: Arc<TopicOptions>,
     publisher: Arc<Publisher>,
@@ -64,25 +64,25 @@ impl Topic {
         let told = PublishSink(seats.clone());
         let opened = Done::new(move |opened: Result<ManagedLedger<_>, _>| match opened {
             Ok(ledger) => Self::recover_dedup(next, Arc::new(ledger), seats, options, done),
-            Err(error) => done.tell(Err(TopicError::Open(error))),
+            Err(error) => done.complete(Err(TopicError::Open(error))),
         });
         around.factory.open_with(name, ledger, told, opened);
     }
 
     fn recover_dedup(
         around: TopicContext,
-        ledger: Arc<ManagedLedger<OnItsWay>>,
+        ledger: Arc<ManagedLedger<PendingPublish>>,
         seats: ProducerTable,
         options: Arc<TopicOptions>,
         done: Done<Self, TopicError>,
     ) {
         let Some(deduplication) = options.deduplication else {
-            return done.tell(Ok(Self::new(&around, ledger, seats, options, None)));
+            return done.complete(Ok(Self::new(&around, ledger, seats, options, None)));
         };
         let of = Arc::clone(&ledger);
         let cursor = Done::new(move |cursor| match cursor {
             Ok(cursor) => Dedup::recover(deduplication, cursor, move |known| match known {
-                Ok(dedup) => done.tell(Ok(Self::new(&around, ledger, seats, options, Some(dedup)))),
+                Ok(dedup) => done.complete(Ok(Self::new(&around, ledger, seats, options, Some(dedup)))),
                 Err(error) => Self::fail_open(&ledger, TopicError::Deduplication(error), done),
             }),
             Err(error) => Self::fail_open(&ledger, TopicError::Cursor(error), done),
@@ -94,13 +94,13 @@ impl Topic {
     }
 
     /// The ledger is closed before it is told, so that the topic can be opened again.
-    fn fail_open(ledger: &ManagedLedger<OnItsWay>, error: TopicError, done: Done<Self, TopicError>) {
-        ledger.close(Done::new(|_| done.tell(Err(error))));
+    fn fail_open(ledger: &ManagedLedger<PendingPublish>, error: TopicError, done: Done<Self, TopicError>) {
+        ledger.close(Done::new(|_| done.complete(Err(error))));
     }
 
     fn new(
         around: &TopicContext,
-        ledger: Arc<ManagedLedger<OnItsWay>>,
+        ledger: Arc<ManagedLedger<PendingPublish>>,
         seats: ProducerTable,
         options: Arc<TopicOptions>,
         dedup: Option<Dedup>,
@@ -147,19 +147,19 @@ impl Topic {
 
     /// Lets somebody publish; `done` has the producer, or hears why there is none.
     ///
-    /// That is so at once, unless he is to [have the topic for himself](crate::Access), messages of a producer of the same name are on their way, or a message was not stored and the topic
+    /// That is so at once, unless he is to [have the topic for himself](crate::AccessMode), messages of a producer of the same name are on their way, or a message was not stored and the topic
     /// is not done with that.
     pub fn producer(
         &self,
         options: ProducerOptions,
-        receipts: impl Receipts,
+        receipts: impl ProducerListener,
         done: Done<Producer, ProducerError>,
     ) {
         self.0.publisher.add_producer(ProducerRequest::new(options, receipts, done));
     }
 
     /// Why nothing can be published any more, if so.
-    pub fn closed(&self) -> Option<Closed> {
+    pub fn closed(&self) -> Option<CloseReason> {
         self.0.publisher.registry.lock().close_reason()
     }
 
@@ -175,17 +175,17 @@ impl Topic {
     ///
     /// If it hears an error the topic has no end, though its producers were told so: consumers are closed, and whoever asks for the topic again has it opened.
     pub fn terminate(&self, done: Done<Position, TopicError>) {
-        self.0.publisher.close(Closed::Terminated);
+        self.0.publisher.close(CloseReason::Terminated);
         let topic = Arc::clone(&self.0);
         self.0.ledger.flush(move || {
             let of = Arc::clone(&topic);
             let ended = Done::new(move |end: Result<_, _>| {
                 if end.is_err() {
-                    let why = topic.ledger_close_reason().unwrap_or(Closed::Unloaded);
+                    let why = topic.ledger_close_reason().unwrap_or(CloseReason::Unloaded);
                     topic.publisher.registry.lock().replace_close_reason(why);
                     topic.close_subscriptions(why);
                 }
-                done.tell(end.map_err(TopicError::Ledger));
+                done.complete(end.map_err(TopicError::Ledger));
             });
             of.ledger.terminate(ended);
         });
@@ -193,12 +193,13 @@ impl Topic {
 
     /// Whether it can be used: if not, whoever wants it has it opened again.
     pub(crate) fn is_usable(&self) -> bool {
-        matches!(self.closed(), None | Some(Closed::Terminated)) && self.0.ledger_close_reason().is_none()
+        matches!(self.closed(), None | Some(CloseReason::Terminated))
+            && self.0.ledger_close_reason().is_none()
     }
 
     /// Closes it after what was published before; `done` hears when it can be opened again.
     pub(crate) fn close(&self, done: Done<(), TopicError>) {
-        let why = self.0.ledger_close_reason().unwrap_or(Closed::Unloaded);
+        let why = self.0.ledger_close_reason().unwrap_or(CloseReason::Unloaded);
         self.0.publisher.close(why);
         self.0.close_subscriptions(why);
         let topic = Arc::clone(&self.0);
@@ -209,23 +210,23 @@ impl Topic {
                 if let Some(dedup) = &closes.publisher.dedup {
                     dedup.snapshot(before);
                 }
-                closes
-                    .ledger
-                    .close(Done::new(|closed: Result<_, _>| done.tell(closed.map_err(TopicError::Ledger))));
+                closes.ledger.close(Done::new(|closed: Result<_, _>| {
+                    done.complete(closed.map_err(TopicError::Ledger))
+                }));
             });
         });
     }
 
     /// Deletes it with all that it has.
     pub(crate) fn delete(&self, done: Done<(), TopicError>) {
-        self.0.publisher.close(Closed::Deleted);
-        self.0.close_subscriptions(Closed::Deleted);
-        let done = Done::new(|deleted: Result<_, _>| done.tell(deleted.map_err(TopicError::Ledger)));
+        self.0.publisher.close(CloseReason::Deleted);
+        self.0.close_subscriptions(CloseReason::Deleted);
+        let done = Done::new(|deleted: Result<_, _>| done.complete(deleted.map_err(TopicError::Ledger)));
         self.0.ledger.delete(done);
     }
 
     /// Its ledger: to look at, and to read by cursors of one's own.
-    pub fn ledger(&self) -> &ManagedLedger<OnItsWay> {
+    pub fn ledger(&self) -> &ManagedLedger<PendingPublish> {
         &self.0.ledger
     }
 
@@ -253,11 +254,11 @@ impl Topic {
 
 impl TopicState {
     /// Why its ledger does nothing any more, if so. Whoever reads, or writes what is kept beside messages, may be the first to find that out.
-    fn ledger_close_reason(&self) -> Option<Closed> {
+    fn ledger_close_reason(&self) -> Option<CloseReason> {
         match self.ledger.state() {
-            LedgerState::Closed => Some(Closed::Unloaded),
-            LedgerState::Fenced => Some(Closed::Fenced),
-            LedgerState::FencedForDeletion => Some(Closed::Deleted),
+            LedgerState::Closed => Some(CloseReason::Unloaded),
+            LedgerState::Fenced => Some(CloseReason::Fenced),
+            LedgerState::FencedForDeletion => Some(CloseReason::Deleted),
             _ => None,
         }
     }

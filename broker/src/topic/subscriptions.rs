@@ -8,8 +8,10 @@ use folio_sync::{Arc, arc_dyn};
 
 use crate::backlog::{self, DEDUP_CURSOR};
 use crate::dispatch::{DispatchContext, ENTRIES, Notifier};
-use crate::error::{Closed, SubscribeError};
-use crate::options::{Kind, OverQuota, Start, SubscriptionOptions, TopicOptions};
+use crate::error::{CloseReason, SubscribeError};
+use crate::options::{
+    BacklogQuotaPolicy, InitialPosition, SubscriptionOptions, SubscriptionType, TopicOptions,
+};
 use crate::subscription::{BytesFrom, Subscription, SubscriptionStatistics};
 use crate::topic::{Topic, TopicState};
 
@@ -30,7 +32,7 @@ pub(crate) struct SubscriptionRegistry {
     durable: BTreeMap<String, SubscriptionSlot>,
     /// Those without a name.
     non_durable: Vec<WeakSubscription>,
-    close_reason: Option<Closed>,
+    close_reason: Option<CloseReason>,
 }
 
 impl SubscriptionRegistry {
@@ -68,19 +70,19 @@ impl Topic {
     ) {
         let this = &self.0;
         if let Err(error) = options.validate() {
-            return done.tell(Err(error));
+            return done.complete(Err(error));
         }
         if name == DEDUP_CURSOR {
-            return done.tell(Err(SubscribeError::Cursor(CursorError::AlreadyOpen)));
+            return done.complete(Err(SubscribeError::Cursor(CursorError::AlreadyOpen)));
         }
         let all = this.subscriptions.lock();
         if let Some(why) = all.close_reason {
             drop(all);
-            return done.tell(Err(SubscribeError::Closed(why)));
+            return done.complete(Err(SubscribeError::Closed(why)));
         }
         if !options.is_durable {
             drop(all);
-            return done.tell(self.subscribe_non_durable(&options));
+            return done.complete(self.subscribe_non_durable(&options));
         }
         drop(all);
         TopicState::subscription(this, name, (Some(options), done));
@@ -107,7 +109,7 @@ impl Topic {
     /// Deletes the subscription of this name, if it has no consumers; `done` hears when it is gone.
     pub fn unsubscribe(&self, name: &str, done: Done<(), SubscribeError>) {
         if name == DEDUP_CURSOR {
-            return done.tell(Err(SubscribeError::Cursor(CursorError::AlreadyOpen)));
+            return done.complete(Err(SubscribeError::Cursor(CursorError::AlreadyOpen)));
         }
         let mut all = self.0.subscriptions.lock();
         let ended = match all.durable.get(name) {
@@ -116,15 +118,15 @@ impl Topic {
             }
             Some(_) => {
                 drop(all);
-                return done.tell(Err(SubscribeError::Busy));
+                return done.complete(Err(SubscribeError::Busy));
             }
             None => None,
         };
         drop(all);
         if let Some(SubscriptionSlot::Open(subscription)) = ended {
-            subscription.close(Closed::Deleted);
+            subscription.close(CloseReason::Deleted);
         }
-        let done = Done::new(|gone: Result<_, _>| done.tell(gone.map_err(SubscribeError::Cursor)));
+        let done = Done::new(|gone: Result<_, _>| done.complete(gone.map_err(SubscribeError::Cursor)));
         self.0.ledger.delete_cursor(name, done);
     }
 
@@ -156,8 +158,8 @@ impl Topic {
 
 fn initial_position(options: &SubscriptionOptions) -> Position {
     match options.start {
-        Start::Earliest => Position::EARLIEST,
-        Start::Latest => Position::LATEST,
+        InitialPosition::Earliest => Position::EARLIEST,
+        InitialPosition::Latest => Position::LATEST,
     }
 }
 
@@ -177,7 +179,7 @@ impl TopicState {
             Some(SubscriptionSlot::Open(subscription)) => {
                 let subscription = subscription.clone();
                 drop(all);
-                done.tell(subscription.with_options(options));
+                done.complete(subscription.with_options(options));
             }
             None => {
                 all.durable.insert(name.to_owned(), SubscriptionSlot::Opening(vec![(options, done)]));
@@ -190,7 +192,7 @@ impl TopicState {
     /// Lets go of what is too old, or too much, for each durable subscription.
     pub(crate) fn expire_and_evict(this: &Arc<Self>) {
         let TopicOptions { message_ttl, backlog_quota, .. } = *this.options;
-        let drops = backlog_quota.filter(|quota| quota.then == OverQuota::DropOldest);
+        let drops = backlog_quota.filter(|quota| quota.then == BacklogQuotaPolicy::DropOldest);
         if message_ttl.is_none() && drops.is_none() {
             return;
         }
@@ -217,7 +219,7 @@ impl TopicState {
     fn open_subscription(this: &Arc<Self>, name: &str, wanted: Option<SubscriptionOptions>) {
         let (notifier, more) = new_notifier();
         let (topic, opens) = (Arc::clone(this), name.to_owned());
-        let options = wanted.unwrap_or(SubscriptionOptions::new(Kind::Exclusive));
+        let options = wanted.unwrap_or(SubscriptionOptions::new(SubscriptionType::Exclusive));
         let done = Done::new(move |cursor: Result<ManagedCursor, CursorError>| {
             let is_gone = matches!(cursor, Err(CursorError::Deleted | CursorError::NotFound));
             if is_gone && let Some(options) = topic.requested_options(&opens) {
@@ -228,7 +230,7 @@ impl TopicState {
                 .map_err(|error| match error {
                     // Who asks for the topic again has it opened again.
                     CursorError::Ledger(LedgerError::Fenced) => {
-                        SubscribeError::Closed(topic.publisher.close(Closed::Fenced))
+                        SubscribeError::Closed(topic.publisher.close(CloseReason::Fenced))
                     }
                     error => SubscribeError::Cursor(error),
                 });
@@ -270,7 +272,7 @@ impl TopicState {
         drop(all);
         let opened = ended.map_or(opened, |why| Err(SubscribeError::Closed(why)));
         for (options, done) in asked {
-            done.tell(opened.clone().and_then(|subscription| subscription.with_options(options)));
+            done.complete(opened.clone().and_then(|subscription| subscription.with_options(options)));
         }
     }
 
@@ -287,7 +289,7 @@ impl TopicState {
     }
 
     /// Closes all subscriptions, for good.
-    pub(crate) fn close_subscriptions(&self, why: Closed) {
+    pub(crate) fn close_subscriptions(&self, why: CloseReason) {
         let mut all = self.subscriptions.lock();
         all.close_reason.get_or_insert(why);
         let open = all.all_open();
@@ -300,7 +302,7 @@ impl TopicState {
         for place in durable.into_values() {
             if let SubscriptionSlot::Opening(asked) = place {
                 for (_, done) in asked {
-                    done.tell(Err(SubscribeError::Closed(why)));
+                    done.complete(Err(SubscribeError::Closed(why)));
                 }
             }
         }

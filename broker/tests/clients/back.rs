@@ -11,7 +11,7 @@ use bytes::Bytes;
 use folio_broker::client::{
     Consumer, ConsumerSettings, Full, Outgoing, Producer, ProducerSettings, ReceiveError, SendError,
 };
-use folio_broker::{Closed, KeyShared, Kind, Publish, Published};
+use folio_broker::{CloseReason, KeyShared, Publish, Published, SubscriptionType};
 use folio_ledger::storage::StoreError;
 use folio_ledger::{Done, Position};
 
@@ -131,7 +131,7 @@ fn a_producer_ends_when_nothing_can_be_stored_for_long() {
     for _ in 0..5 {
         house.wait(Duration::from_secs(1));
     }
-    let ended = Poll::Ready(Err(SendError::Closed(Closed::NotStored)));
+    let ended = Poll::Ready(Err(SendError::Closed(CloseReason::NotStored)));
     assert!(sent.iter_mut().all(|sent| look(sent) == ended));
     assert_eq!(look(&mut producer.send("2").unwrap()), ended);
 }
@@ -146,7 +146,7 @@ fn the_end_of_a_topic_is_told_to_both() {
     house.topic().terminate(Done::new(|_| ()));
     house.run();
     assert!(matches!(look(&mut sent), Poll::Ready(Ok(_))));
-    let terminated = Poll::Ready(Err(SendError::Closed(Closed::Terminated)));
+    let terminated = Poll::Ready(Err(SendError::Closed(CloseReason::Terminated)));
     assert_eq!(look(&mut producer.send("late").unwrap()), terminated);
     assert_eq!(consumer.try_receive().unwrap().unwrap().payload, "last");
     assert_eq!(consumer.try_receive(), Err(ReceiveError::Ended));
@@ -234,7 +234,7 @@ fn another_one_takes_the_place_of_who_leaves() {
 /// A8, X9: a message that could not be dealt with comes again after a while, and says how often; where one consumer gets all, they stay in order.
 #[test]
 fn what_could_not_be_dealt_with_comes_again() {
-    for kind in [Kind::Shared, Kind::Exclusive] {
+    for kind in [SubscriptionType::Shared, SubscriptionType::Exclusive] {
         let house = House::new(once());
         let producer = Producer::new(&house.broker, "orders", ProducerSettings::default());
         let mut settings = ConsumerSettings::new(kind);
@@ -252,7 +252,7 @@ fn what_could_not_be_dealt_with_comes_again() {
         let again = consumer.try_receive().unwrap().unwrap();
         assert_eq!(
             (&again.payload, again.redeliveries),
-            (&first.payload, u32::from(matches!(kind, Kind::Shared)))
+            (&first.payload, u32::from(matches!(kind, SubscriptionType::Shared)))
         );
         consumer.acknowledge(&again).unwrap();
         assert_eq!(receive(&house, &consumer), numbers(0..0));
@@ -269,14 +269,16 @@ fn what_could_not_be_dealt_with_comes_again() {
 fn a_consumer_that_is_stopped_can_acknowledge_what_it_has() {
     let house = House::new(once());
     let producer = Producer::new(&house.broker, "orders", ProducerSettings::default());
-    let join = || Consumer::join(&house.broker, "orders", "billing", ConsumerSettings::new(Kind::Shared));
+    let join = || {
+        Consumer::join(&house.broker, "orders", "billing", ConsumerSettings::new(SubscriptionType::Shared))
+    };
     let first = join();
     house.run();
     let _sent: Vec<_> = (0..3).map(|n| producer.send(n.to_string()).unwrap()).collect();
     house.run();
     let message = first.try_receive().unwrap().unwrap();
     first.stop();
-    let stopped = ReceiveError::Closed(Closed::ByOwner);
+    let stopped = ReceiveError::Closed(CloseReason::ByOwner);
     assert_eq!(first.try_receive(), Err(stopped.clone()));
     first.acknowledge(&message).unwrap();
     drop(first);
@@ -297,7 +299,7 @@ fn a_consumer_that_is_stopped_can_acknowledge_what_it_has() {
 fn keys_and_times_are_sent_with_a_message() {
     let house = House::new(once());
     let producer = Producer::new(&house.broker, "orders", ProducerSettings::default());
-    let mut settings = ConsumerSettings::new(Kind::KeyShared(KeyShared::default()));
+    let mut settings = ConsumerSettings::new(SubscriptionType::KeyShared(KeyShared::default()));
     settings.subscription.delay_tick = Duration::ZERO;
     let consumer = Consumer::join(&house.broker, "orders", "billing", settings);
     house.run();
@@ -385,7 +387,7 @@ fn a_batch_that_cannot_be_read_is_one_message() {
 /// F1, G22: entries that say that they have very many messages, and have not, use no permits for good.
 #[test]
 fn entries_that_claim_too_much_stop_no_consumer() {
-    for kind in [Kind::Exclusive, Kind::Shared] {
+    for kind in [SubscriptionType::Exclusive, SubscriptionType::Shared] {
         let house = House::new(once());
         let (_, mut one) = producer(&house.topic(), "one");
         for n in 0..30 {

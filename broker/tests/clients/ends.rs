@@ -10,7 +10,10 @@ use std::time::Duration;
 use folio_broker::client::{
     Consumer, ConsumerSettings, Outgoing, Producer, ProducerSettings, ReceiveError, SendError, Sent,
 };
-use folio_broker::{AckError, Closed, Kind, PublishError, Published, Start, SubscribeError, TopicError};
+use folio_broker::{
+    AckError, CloseReason, InitialPosition, PublishError, Published, SubscribeError, SubscriptionType,
+    TopicError,
+};
 use folio_ledger::Position;
 use folio_ledger::storage::StoreError;
 
@@ -74,7 +77,7 @@ fn a_broker_is_shut_though_what_was_sent_cannot_be_stored() {
     (0..29).for_each(|_| house.wait(Duration::from_secs(1)));
     assert!(shut.none_yet());
     (0..5).for_each(|_| house.wait(Duration::from_secs(1)));
-    assert_eq!(look(&mut sent), Poll::Ready(Err(SendError::Closed(Closed::NotStored))));
+    assert_eq!(look(&mut sent), Poll::Ready(Err(SendError::Closed(CloseReason::NotStored))));
     shut.once().unwrap();
 }
 
@@ -178,7 +181,7 @@ fn a_name_is_taken_over_from_a_producer_that_came_back_often() {
     let mut sent = second.send("0").unwrap();
     house.run();
     assert!(matches!(look(&mut sent), Poll::Ready(Ok(Published::At(_)))));
-    let replaced = Poll::Ready(Err(SendError::Closed(Closed::Replaced)));
+    let replaced = Poll::Ready(Err(SendError::Closed(CloseReason::Replaced)));
     assert_eq!(look(&mut first.send("1").unwrap()), replaced);
     house.unload();
     house.wait(Duration::from_secs(1));
@@ -195,7 +198,7 @@ fn a_consumer_is_told_when_it_has_joined() {
     drop(send_all(&producer, 0..5));
     house.run();
     let join = || {
-        let settings = ConsumerSettings::new(Kind::Exclusive).starting(Start::Latest);
+        let settings = ConsumerSettings::new(SubscriptionType::Exclusive).starting(InitialPosition::Latest);
         Consumer::join(&house.broker, "orders", "audit", settings)
     };
     let alarm = Arc::new(Alarm::default());

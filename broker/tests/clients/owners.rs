@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use folio_broker::client::{Producer, ProducerSettings};
-use folio_broker::{Access, Closed, Kind, ProducerOptions, TopicError};
+use folio_broker::{AccessMode, CloseReason, ProducerOptions, SubscriptionType, TopicError};
 
 use crate::support::clients::{consumer, numbers, once, receive};
 use crate::support::house::{Got, House, ask, join, producer, publish, wants};
@@ -21,15 +21,15 @@ fn a_topic_that_its_reader_has_lost_is_opened_again() {
     let house = House::new(once());
     let (topic, one) = house.topic_of(10);
     drop(one);
-    let subscription = house.subscribe(&topic, Kind::Exclusive);
+    let subscription = house.subscribe(&topic, SubscriptionType::Exclusive);
     let (mail, handle) = join(&subscription, "one", 5);
     house.run();
     lose(&house);
     handle.acknowledge(mail.positions()).unwrap();
     house.wait(Duration::from_secs(5));
     let again = house.topic();
-    assert!(mail.take().contains(&Got::Closed(Closed::Fenced)), "who had it hears why");
-    let (mail, _handle) = join(&house.subscribe(&again, Kind::Exclusive), "one", 100);
+    assert!(mail.take().contains(&Got::Closed(CloseReason::Fenced)), "who had it hears why");
+    let (mail, _handle) = join(&house.subscribe(&again, SubscriptionType::Exclusive), "one", 100);
     house.run();
     assert_eq!(mail.entries(), (0..10).collect::<Vec<_>>());
 }
@@ -59,7 +59,7 @@ fn a_topic_that_an_exclusive_producer_has_lost_is_opened_again() {
     house.run();
     lose(&house);
     let mut options = ProducerOptions::named("me");
-    options.access = Access::Exclusive;
+    options.access = AccessMode::Exclusive;
     let wants = || {
         let (_, wanted) = wants(&house.topic(), options.clone());
         house.run();
@@ -75,7 +75,7 @@ fn a_topic_that_could_not_be_ended_goes_on() {
     let house = House::new(once());
     let (topic, one) = house.topic_of(10);
     drop(one);
-    let (mail, _handle) = join(&house.subscribe(&topic, Kind::Exclusive), "one", 100);
+    let (mail, _handle) = join(&house.subscribe(&topic, SubscriptionType::Exclusive), "one", 100);
     house.run();
     lose(&house);
     let ended = ask(|done| topic.terminate(done));
@@ -83,7 +83,7 @@ fn a_topic_that_could_not_be_ended_goes_on() {
     assert!(matches!(ended.once(), Err(TopicError::Ledger(_))));
     assert_eq!(
         (topic.closed(), mail.take().pop()),
-        (Some(Closed::Fenced), Some(Got::Closed(Closed::Fenced)))
+        (Some(CloseReason::Fenced), Some(Got::Closed(CloseReason::Fenced)))
     );
     let (ear, mut one) = producer(&house.topic(), "one");
     publish(&mut one, [10]);

@@ -3,8 +3,8 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use folio_broker::{
-    Access, BrokerOptions, Closed, Pressure, ProducerError, ProducerOptions, Publish, PublishError,
-    PublishRate, Published, TopicOptions,
+    AccessMode, Backpressure, BrokerOptions, CloseReason, ProducerError, ProducerOptions, Publish,
+    PublishError, PublishRate, Published, TopicOptions,
 };
 use folio_ledger::AppendError;
 use folio_ledger::storage::StoreError;
@@ -14,7 +14,7 @@ use folio_sync::{Arc, Mutex};
 use crate::support::go_off;
 use crate::support::house::{Ear, Heard, House, ask, entry, kept, producer, publish, send, stored, wants};
 
-fn named(name: &str, access: Access) -> ProducerOptions {
+fn named(name: &str, access: AccessMode) -> ProducerOptions {
     let mut options = ProducerOptions::named(name);
     options.access = access;
     options
@@ -74,10 +74,10 @@ fn nothing_is_stored_behind_a_message_that_is_not() {
     house.run();
     let failed = |n| Heard::Told(n, Err(PublishError::NotStored(AppendError::Storage(StoreError::Full))));
     let behind = |n| Heard::Told(n, Err(PublishError::NotStored(AppendError::Stopped)));
-    assert_eq!(first.take(), [stored(1, 0), Heard::Closed(Closed::NotStored), failed(2), behind(3)]);
-    assert_eq!(second.take(), [Heard::Closed(Closed::NotStored), failed(1)]);
+    assert_eq!(first.take(), [stored(1, 0), Heard::Closed(CloseReason::NotStored), failed(2), behind(3)]);
+    assert_eq!(second.take(), [Heard::Closed(CloseReason::NotStored), failed(1)]);
     publish(&mut one, [4]);
-    assert_eq!(first.take(), [Heard::Told(4, Err(PublishError::Closed(Closed::NotStored)))]);
+    assert_eq!(first.take(), [Heard::Told(4, Err(PublishError::Closed(CloseReason::NotStored)))]);
 
     let (first, mut again) = producer(&topic, "one");
     assert_eq!(again.last_sequence(), Some(1), "what was not stored is new");
@@ -105,7 +105,7 @@ fn a_topic_that_failed_takes_producers_again_when_all_is_told() {
     let place: Arc<Mutex<Vec<_>>> = Arc::default();
     let (ear, wants_more, topic_of) = (Ear::default(), Arc::clone(&place), topic.clone());
     ear.hook(move |heard| {
-        if let Heard::Closed(Closed::NotStored) = heard {
+        if let Heard::Closed(CloseReason::NotStored) = heard {
             // In the middle of it, as a client would that comes back at once.
             let wanted = wants(&topic_of, ProducerOptions::named("three"));
             assert!(wanted.1.none_yet(), "messages are on their way");
@@ -139,7 +139,7 @@ fn a_name_is_one_producers() {
     assert!(wanted.none_yet(), "a message of that name is on its way");
     house.run();
     let newer = wanted.once().unwrap();
-    assert_eq!(old.take(), [Heard::Closed(Closed::Replaced), stored(1, 0)]);
+    assert_eq!(old.take(), [Heard::Closed(CloseReason::Replaced), stored(1, 0)]);
     assert_eq!(wants(&topic, again.clone()).1.once().err(), Some(ProducerError::Busy));
     drop(producer_one);
     assert_eq!(topic.statistics().producers.len(), 1, "the old one's end is not the newer one's");
@@ -147,7 +147,7 @@ fn a_name_is_one_producers() {
     let (dead, _dead) = producer(&topic, "one");
     dead.die();
     let (_, _alive) = producer(&topic, "one");
-    assert_eq!(dead.take(), [Heard::Closed(Closed::Replaced)]);
+    assert_eq!(dead.take(), [Heard::Closed(CloseReason::Replaced)]);
     let made_up = [0; 3].map(|_| wants(&topic, ProducerOptions::default()).1.once().unwrap());
     assert!(made_up[0].name() != made_up[1].name() && made_up[1].name() != made_up[2].name());
     let long = "n".repeat(201);
@@ -160,18 +160,18 @@ fn a_name_is_one_producers() {
 fn who_is_dead_does_not_keep_the_topic_for_himself() {
     let house = House::new(kept());
     let topic = house.topic();
-    let (alone, wanted) = wants(&topic, named("alone", Access::Exclusive));
+    let (alone, wanted) = wants(&topic, named("alone", AccessMode::Exclusive));
     house.run();
     let _alone = wanted.once().unwrap();
-    let (waits, waiting) = wants(&topic, named("waits", Access::WaitForExclusive));
+    let (waits, waiting) = wants(&topic, named("waits", AccessMode::WaitForExclusive));
     assert_eq!(wants(&topic, ProducerOptions::named("two")).1.once().err(), Some(ProducerError::Busy));
     waits.die();
     alone.die();
     let (_, wanted) = wants(&topic, ProducerOptions::named("two"));
     house.run();
     assert!(wanted.once().is_ok());
-    assert_eq!(waiting.once().err(), Some(ProducerError::Closed(Closed::Replaced)));
-    assert_eq!(alone.take(), [Heard::Closed(Closed::Replaced)]);
+    assert_eq!(waiting.once().err(), Some(ProducerError::Closed(CloseReason::Replaced)));
+    assert_eq!(alone.take(), [Heard::Closed(CloseReason::Replaced)]);
 }
 
 /// P5: who wants the topic for himself is refused, waits, or sends the others away; and who had it before somebody else did does not get it back.
@@ -180,8 +180,8 @@ fn a_topic_can_be_one_producers_alone() {
     let house = House::new(kept());
     let topic = house.topic();
     let (others, mut one) = producer(&topic, "one");
-    assert_eq!(wants(&topic, named("two", Access::Exclusive)).1.once().err(), Some(ProducerError::Busy));
-    let (_, waits) = wants(&topic, named("two", Access::WaitForExclusive));
+    assert_eq!(wants(&topic, named("two", AccessMode::Exclusive)).1.once().err(), Some(ProducerError::Busy));
+    let (_, waits) = wants(&topic, named("two", AccessMode::WaitForExclusive));
     house.run();
     assert!(waits.none_yet());
     assert_eq!(wants(&topic, ProducerOptions::named("three")).1.once().err(), Some(ProducerError::Busy));
@@ -192,7 +192,7 @@ fn a_topic_can_be_one_producers_alone() {
     let two = waits.once().unwrap();
     assert_eq!((two.topic_epoch(), others.take()), (1, vec![stored(1, 0)]));
     assert_eq!(wants(&topic, ProducerOptions::named("three")).1.once().err(), Some(ProducerError::Busy));
-    let (_, fencing) = wants(&topic, named("four", Access::ExclusiveWithFencing));
+    let (_, fencing) = wants(&topic, named("four", AccessMode::ExclusiveWithFencing));
     house.run();
     let four = fencing.once().unwrap();
     assert_eq!(four.topic_epoch(), 2);
@@ -201,7 +201,7 @@ fn a_topic_can_be_one_producers_alone() {
     // The next process knows who had it last.
     house.unload();
     let topic = house.topic();
-    let mut back = named("two", Access::Exclusive);
+    let mut back = named("two", AccessMode::Exclusive);
     back.topic_epoch = Some(1);
     assert_eq!(wants(&topic, back.clone()).1.once().err(), Some(ProducerError::Fenced));
     back.topic_epoch = Some(2);
@@ -219,13 +219,13 @@ fn a_producer_with_too_many_messages_on_their_way_is_to_wait() {
     let topic = house.topic();
     let (ear, mut one) = producer(&topic, "one");
     let pressure: Vec<_> = (0..12).map(|n| one.publish(Publish::new(n, entry("one", n)))).collect();
-    assert_eq!(pressure.iter().position(|pressure| *pressure == Pressure::Wait), Some(9));
+    assert_eq!(pressure.iter().position(|pressure| *pressure == Backpressure::Wait), Some(9));
     assert_eq!(ear.take(), []);
     house.run();
     let heard = ear.take();
     assert_eq!(heard.iter().position(|heard| *heard == Heard::Resumed), Some(12), "{heard:?}");
     assert_eq!((heard.len(), one.pending(), topic.statistics().held_producers), (13, 0, 3));
-    assert_eq!(one.publish(Publish::new(12, entry("one", 12))), Pressure::None);
+    assert_eq!(one.publish(Publish::new(12, entry("one", 12))), Backpressure::None);
 }
 
 /// P6: the same for the bytes of all topics together.
@@ -239,15 +239,15 @@ fn producers_wait_while_too_many_bytes_are_on_their_way() {
     let (first, mut one) = producer(&topic, "one");
     let (second, mut two) = producer(&topic, "two");
     for n in 1..=4 {
-        assert_eq!(one.publish(Publish::new(n, entry("one", n))), Pressure::None);
+        assert_eq!(one.publish(Publish::new(n, entry("one", n))), Backpressure::None);
     }
-    assert_eq!(two.publish(Publish::new(1, entry("two", 1))), Pressure::Wait);
+    assert_eq!(two.publish(Publish::new(1, entry("two", 1))), Backpressure::Wait);
     house.run();
     assert!(!first.take().contains(&Heard::Resumed), "he does not wait");
     let heard = second.take();
     assert_eq!(heard.len(), 2);
     assert!(heard.contains(&Heard::Resumed));
-    assert_eq!(two.publish(Publish::new(2, entry("two", 2))), Pressure::None);
+    assert_eq!(two.publish(Publish::new(2, entry("two", 2))), Backpressure::None);
     options.max_publish_bytes = None;
     assert!(house.broker.set_options(options).is_err(), "it is the broker's for good");
 }
@@ -278,7 +278,7 @@ fn publish_for_ten_seconds(house: &House) {
         let mut published = 0;
         loop {
             (sequence, published) = (sequence + 1, published + 1);
-            if one.publish(Publish::new(sequence, entry("one", sequence))) == Pressure::Wait {
+            if one.publish(Publish::new(sequence, entry("one", sequence))) == Backpressure::Wait {
                 return published;
             }
         }
@@ -335,16 +335,16 @@ fn a_message_that_is_too_large_is_refused_and_closes_nobody() {
 /// P2: who publishes to a topic that ends hears that, and what was on its way is stored.
 #[test]
 fn producers_of_a_topic_that_ends_hear_why() {
-    for why in [Closed::Terminated, Closed::Unloaded, Closed::Deleted, Closed::Fenced] {
+    for why in [CloseReason::Terminated, CloseReason::Unloaded, CloseReason::Deleted, CloseReason::Fenced] {
         let house = House::new(kept());
         let topic = house.topic();
         let (ear, mut one) = producer(&topic, "one");
         publish(&mut one, [1]);
         let mut expected = vec![Heard::Closed(why), stored(1, 0)];
         match why {
-            Closed::Terminated => topic.terminate(folio_ledger::Done::new(|_| ())),
-            Closed::Unloaded => house.unload(),
-            Closed::Deleted => {
+            CloseReason::Terminated => topic.terminate(folio_ledger::Done::new(|_| ())),
+            CloseReason::Unloaded => house.unload(),
+            CloseReason::Deleted => {
                 house.run();
                 let refused = ask(|done| house.broker.delete("orders", done));
                 assert!(refused.once().is_err(), "somebody publishes");
@@ -408,6 +408,6 @@ fn a_producer_that_panics_as_it_is_told_holds_up_nobody() {
     house.shelf.fail_appends(0, [StoreError::Full]);
     publish(&mut one, [3, 4]);
     house.run();
-    assert_eq!((first.take().len(), second.take()), (3, vec![Heard::Closed(Closed::NotStored)]));
+    assert_eq!((first.take().len(), second.take()), (3, vec![Heard::Closed(CloseReason::NotStored)]));
     assert!(wants(&topic, ProducerOptions::named("one")).1.once().is_ok());
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::thread;
 
-use folio_broker::{Batch, Consumer, Handed, Kind, Start, SubscriptionOptions};
+use folio_broker::{Batch, Consumer, InitialPosition, SubscriptionOptions, SubscriptionType, WriteStatus};
 use folio_executor::OrderedExecutor;
 use folio_ledger::{Handover, LedgerOptions, Policy, Position};
 use folio_sync::{Arc, Mutex};
@@ -45,13 +45,13 @@ fn a_subscription_at_the_latest_message_gets_everything_after_it() {
         let subscriber = scope.spawn(|| {
             let mut opened = Vec::new();
             while opened.len() < 5 || (opened.len() < 40 && !done.load(Ordering::Acquire)) {
-                let mut options = SubscriptionOptions::new(Kind::Exclusive);
-                options.start = Start::Latest;
+                let mut options = SubscriptionOptions::new(SubscriptionType::Exclusive);
+                options.start = InitialPosition::Latest;
                 let inbox = Inbox::new();
                 let before = topic.ledger().last_confirmed().next();
                 let consumers = vec![Arc::clone(&inbox)];
                 let subscription = Subscribed::new(&topic, options, consumers).unwrap();
-                let begins = subscription.mark_deleted();
+                let begins = subscription.first_unacked();
                 let after = topic.ledger().last_confirmed().next();
                 assert!((before..=after).contains(&begins), "{before} <= {begins} <= {after}");
                 let begins = begins.entry;
@@ -93,7 +93,7 @@ impl Client {
 }
 
 impl Consumer for Client {
-    fn deliver(&self, Batch { messages, .. }: Batch<'_>) -> Handed {
+    fn deliver(&self, Batch { messages, .. }: Batch<'_>) -> WriteStatus {
         let count = i64::try_from(messages.len()).unwrap();
         let before = self.permits.fetch_sub(count, Ordering::Relaxed);
         assert!(before >= count, "{count} messages for {before} permits");
@@ -112,7 +112,7 @@ impl Consumer for Client {
             self.permits.fetch_add(i64::from(Self::WINDOW), Ordering::Relaxed);
             subscription.flow(self.number, Self::WINDOW);
         }
-        Handed::On
+        WriteStatus::On
     }
 
     fn ended(&self) {
@@ -165,7 +165,7 @@ fn consumers_by_key_beside_publishers_get_each_message_once() {
         let received: i64 = clients.iter().map(|client| client.received.load(Ordering::Acquire)).sum();
         assert_eq!(received, 2 * EACH);
         let end = Position { ledger: 0, entry: 2 * EACH };
-        assert_eq!((opened.mark_deleted(), opened.unread(), opened.held()), (end, 0, 0));
+        assert_eq!((opened.first_unacked(), opened.unread(), opened.held()), (end, 0, 0));
         let mut keys: Vec<_> = clients.iter().flat_map(|client| client.last_of_keys.lock().clone()).collect();
         keys.sort_unstable();
         let last = EACH / i64::from(KEYS) - 1;
@@ -188,7 +188,7 @@ fn a_close_beside_publishing_ends_with_a_beginning() {
         let topic = topic(&pool, if round % 2 == 0 { Policy::Inline } else { Policy::Affine });
         let inbox = Inbox::new();
         let consumers = vec![Arc::clone(&inbox)];
-        let options = SubscriptionOptions::new(Kind::Exclusive);
+        let options = SubscriptionOptions::new(SubscriptionType::Exclusive);
         let subscription = Subscribed::new(&topic, options, consumers).unwrap();
         subscription.flow(0, 1_000_000);
         thread::scope(|scope| {

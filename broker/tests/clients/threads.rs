@@ -6,7 +6,7 @@ use std::thread;
 use std::time::Duration;
 
 use folio_broker::client::{Consumer, ConsumerSettings, Producer, ProducerSettings, Sent, wait};
-use folio_broker::{Broker, BrokerOptions, BrokerParts, Deduplication, Dispatchers, Kind};
+use folio_broker::{Broker, BrokerOptions, BrokerParts, Deduplication, Dispatchers, SubscriptionType};
 use folio_executor::OrderedExecutor;
 use folio_ledger::storage::{MemoryMetadata, StoreError};
 use folio_ledger::{FactoryParts, LedgerFactory, LedgerOptions, Workers};
@@ -87,7 +87,8 @@ fn producers_beside_failures_and_closes_have_each_message_there_once() {
         is_done.store(true, Ordering::Release);
     });
     shelf.fail_appends(0, []);
-    let consumer = Consumer::join(&broker, "orders", "audit", ConsumerSettings::new(Kind::Failover));
+    let consumer =
+        Consumer::join(&broker, "orders", "audit", ConsumerSettings::new(SubscriptionType::Failover));
     let mut next = [0; PRODUCERS];
     for _ in 0..PRODUCERS * MESSAGES {
         let message = wait(consumer.receive()).unwrap();

@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use folio_broker::{
-    Closed, Deduplication, Pressure, ProducerOptions, Publish, PublishError, Published, Receipts, Stored,
+    Backpressure, CloseReason, Deduplication, ProducerListener, ProducerOptions, Publish, PublishError,
+    Published, Stored,
 };
 use folio_ledger::AppendError;
 use folio_sync::time::Instant;
@@ -31,19 +32,19 @@ fn messages_published_together_are_stored_in_their_order() {
 
     let mut all = messages([2, 1, 3, 4]);
     all[2].payload = vec![0; 1_001].into();
-    assert_eq!(one.publish_all(&mut all), Pressure::None);
+    assert_eq!(one.publish_all(&mut all), Backpressure::None);
     assert_eq!((all.len(), one.pending()), (0, 2));
     let refused = PublishError::TooLarge { bytes: 1_001, most: 1_000 };
     assert_eq!(ear.take(), [Heard::Told(1, Ok(Published::Duplicate)), Heard::Told(3, Err(refused))]);
     house.run();
     assert_eq!(ear.take(), [stored(2, 1), stored(4, 2)]);
-    assert_eq!(one.publish_all(&mut all), Pressure::None, "nothing is nothing");
+    assert_eq!(one.publish_all(&mut all), Backpressure::None, "nothing is nothing");
     assert_eq!(one.pending(), 0);
 
     house.unload();
-    assert_eq!(ear.take(), [Heard::Closed(Closed::Unloaded)]);
+    assert_eq!(ear.take(), [Heard::Closed(CloseReason::Unloaded)]);
     let _pressure = one.publish_all(&mut messages([5, 6]));
-    let closed = |n| Heard::Told(n, Err(PublishError::Closed(Closed::Unloaded)));
+    let closed = |n| Heard::Told(n, Err(PublishError::Closed(CloseReason::Unloaded)));
     assert_eq!(ear.take(), [closed(5), closed(6)]);
 }
 
@@ -54,8 +55,8 @@ fn a_producer_that_publishes_too_many_together_is_to_wait() {
     options.max_pending_messages = 10;
     let house = House::new(options);
     let (ear, mut one) = producer(&house.topic(), "one");
-    assert_eq!(one.publish_all(&mut messages(0..9)), Pressure::None);
-    assert_eq!(one.publish_all(&mut messages(9..30)), Pressure::Wait);
+    assert_eq!(one.publish_all(&mut messages(0..9)), Backpressure::None);
+    assert_eq!(one.publish_all(&mut messages(9..30)), Backpressure::Wait);
     house.run();
     let heard = ear.take();
     assert_eq!(heard.iter().filter(|heard| **heard == Heard::Resumed).count(), 1);
@@ -73,7 +74,7 @@ fn messages_beyond_what_the_ledger_queues_are_told_not_to_be_stored() {
     let _pressure = one.publish_all(&mut messages(0..200));
     house.run();
     let not_stored = |n, why| Heard::Told(n, Err(PublishError::NotStored(why)));
-    let mut expected = vec![Heard::Closed(Closed::NotStored)];
+    let mut expected = vec![Heard::Closed(CloseReason::NotStored)];
     expected.extend((100..200).map(|n| not_stored(n, AppendError::Rejected(RejectReason::Full))));
     expected.extend((0..100).map(|n| not_stored(n, AppendError::Stopped)));
     assert_eq!(ear.take(), expected);
@@ -92,7 +93,7 @@ const ENOUGH: u64 = 2;
 /// Here it panics.
 const PANICS: u64 = 5;
 
-impl Receipts for Picky {
+impl ProducerListener for Picky {
     fn published(&self, sequence: u64, _told: Result<Published, PublishError>, _at: Instant) {
         self.0.lock().push(sequence);
     }
@@ -165,17 +166,17 @@ fn refused_payloads_that_panic_hold_up_nothing() {
     assert_eq!(one.pending(), 0);
 
     house.unload();
-    assert_eq!(ear.take(), [Heard::Closed(Closed::Unloaded)]);
+    assert_eq!(ear.take(), [Heard::Closed(CloseReason::Unloaded)]);
     let _pressure = one.publish(bomb(5));
     let _pressure = one.publish_all(&mut vec![bomb(6), bomb(7)]);
-    let closed = |n| Heard::Told(n, Err(PublishError::Closed(Closed::Unloaded)));
+    let closed = |n| Heard::Told(n, Err(PublishError::Closed(CloseReason::Unloaded)));
     assert_eq!(ear.take(), [closed(5), closed(6), closed(7)]);
 }
 
 /// Panics whatever it hears, and when it is dropped.
 struct Fragile;
 
-impl Receipts for Fragile {
+impl ProducerListener for Fragile {
     fn published(&self, _sequence: u64, _told: Result<Published, PublishError>, _at: Instant) {
         go_off();
     }

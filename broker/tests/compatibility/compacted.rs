@@ -51,7 +51,7 @@ pub(crate) fn verify(root: &Path) {
     assert_eq!(topic.ledger().statistics().rescued_entries, LEDGERS.cast_unsigned());
     let cursor = topic.ledger().cursor(Position::EARLIEST, || ());
     for ledger in 0..LEDGERS {
-        let entries = wait(ask(|done| cursor.read(1, Vec::new(), |read| done.tell(read)))).unwrap();
+        let entries = wait(ask(|done| cursor.read(1, Vec::new(), |read| done.complete(read)))).unwrap();
         assert_eq!(
             (entries[0].position, &entries[0].payload),
             (Position { ledger, entry: 0 }, &payload(ledger))

@@ -1,7 +1,7 @@
 //! The data in every fixture store. Existing archives depend on these values: do not change them.
 
 use folio_broker::client::Outgoing;
-use folio_broker::{KeyShared, Kind};
+use folio_broker::{KeyShared, SubscriptionType};
 use folio_ledger::Properties;
 
 /// A topic that spans several ledgers and segments, with one subscription of each type.
@@ -24,7 +24,7 @@ pub(crate) const LARGE_CURSOR: &str = "large";
 /// A subscription and the messages it has acknowledged.
 pub(crate) struct Acks {
     pub(crate) subscription: &'static str,
-    pub(crate) kind: Kind,
+    pub(crate) kind: SubscriptionType,
     /// All sequence IDs below this one are acknowledged.
     prefix: u64,
     /// So are all multiples of this number, which leaves holes.
@@ -43,19 +43,19 @@ impl Acks {
 }
 
 pub(crate) const BATCH_ACKS: Acks =
-    Acks { subscription: "partial", kind: Kind::Shared, prefix: 5, stride: 3 };
+    Acks { subscription: "partial", kind: SubscriptionType::Shared, prefix: 5, stride: 3 };
 
 pub(crate) fn order_acks() -> [Acks; 4] {
     [
-        Acks { subscription: "exclusive", kind: Kind::Exclusive, prefix: 70, stride: 2 },
-        Acks { subscription: "failover", kind: Kind::Failover, prefix: 90, stride: 7 },
+        Acks { subscription: "exclusive", kind: SubscriptionType::Exclusive, prefix: 70, stride: 2 },
+        Acks { subscription: "failover", kind: SubscriptionType::Failover, prefix: 90, stride: 7 },
         Acks {
             subscription: "key-shared",
-            kind: Kind::KeyShared(KeyShared::default()),
+            kind: SubscriptionType::KeyShared(KeyShared::default()),
             prefix: 65,
             stride: 3,
         },
-        Acks { subscription: "shared", kind: Kind::Shared, prefix: 130, stride: 5 },
+        Acks { subscription: "shared", kind: SubscriptionType::Shared, prefix: 130, stride: 5 },
     ]
 }
 

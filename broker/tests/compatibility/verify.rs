@@ -124,14 +124,14 @@ fn verify_orders(node: &Node) {
 
 fn verify_batches(node: &Node) {
     let topic = node.topic(BATCHES);
-    assert_eq!(topic.closed(), Some(folio_broker::Closed::Terminated));
+    assert_eq!(topic.closed(), Some(folio_broker::CloseReason::Terminated));
     let messages = drain(&node.consumer(BATCHES, &BATCH_ACKS));
     let payloads: Vec<_> = messages.iter().map(|message| message.payload.clone()).collect();
     let expected: Vec<_> = BATCH_ACKS.unacked(BATCH_SIZE.into()).iter().map(u64::to_string).collect();
     assert_eq!(payloads, expected);
 
     let cursor = node.large_cursor();
-    assert!(cursor.left_of(messages[0].position) == Some(large_ack_set()), "the large ack set differs");
+    assert!(cursor.ack_set(messages[0].position) == Some(large_ack_set()), "the large ack set differs");
     assert_eq!(*cursor.properties(), properties());
 }
 

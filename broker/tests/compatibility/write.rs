@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use folio_broker::client::{Consumer, Producer, ProducerSettings, ask, wait};
-use folio_broker::{Access, ProducerOptions, Publish, PublishError, Published, Receipts};
+use folio_broker::{AccessMode, ProducerListener, ProducerOptions, Publish, PublishError, Published};
 use folio_ledger::storage::{
     Append, Appended, Capabilities, Done, LedgerInfo, LogStorage, LogSummary, ReadLimits,
 };
@@ -113,13 +113,13 @@ fn write_batches(node: &Node) {
     (metadata.messages_in_batch, metadata.highest_sequence_id) = (Some(BATCH_SIZE), Some(highest_sequence));
     let mut batch = Publish::new(0, Entry::new(metadata, &payload).encode().unwrap().into());
     (batch.messages, batch.highest_sequence) = (BATCH_SIZE, highest_sequence);
-    let options = ProducerOptions { access: Access::Exclusive, ..ProducerOptions::named(PRODUCER) };
+    let options = ProducerOptions { access: AccessMode::Exclusive, ..ProducerOptions::named(PRODUCER) };
     let mut producer = wait(ask(|done| topic.producer(options, IgnoreReceipts, done))).unwrap();
     let _pressure = producer.publish(batch);
     acknowledge(&consumer, &BATCH_ACKS, BATCH_SIZE.into());
 
     let position = wait(ask(|done| topic.terminate(done))).unwrap();
-    cursor.delete_part(position, &large_ack_set()).unwrap();
+    cursor.delete_batch_indexes(position, &large_ack_set()).unwrap();
     cursor.set_properties(properties()).unwrap();
     wait(ask(|done| cursor.flush(done))).unwrap();
 }
@@ -137,7 +137,7 @@ fn acknowledge(consumer: &Consumer, acks: &Acks, count: u64) {
 
 struct IgnoreReceipts;
 
-impl Receipts for IgnoreReceipts {
+impl ProducerListener for IgnoreReceipts {
     fn published(&self, _sequence: u64, _result: Result<Published, PublishError>, _at: Instant) {}
 }
 
@@ -154,7 +154,7 @@ impl<L: LogStorage> LogStorage for DeleteLimiter<L> {
         let sender = self.sender.clone();
         if self.count.fetch_add(1, Ordering::Relaxed) < self.limit {
             let report = move |result| {
-                done.tell(result);
+                done.complete(result);
                 sender.send(()).unwrap();
             };
             self.log.delete(ledger, epoch, Done::new(report));

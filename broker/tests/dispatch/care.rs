@@ -3,8 +3,8 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use folio_broker::{
-    BacklogQuota, BrokerParts, Closed, Kind, OptionsError, OverQuota, ProducerError, ProducerOptions,
-    Publish, TopicOptions,
+    BacklogQuota, BacklogQuotaPolicy, BrokerParts, CloseReason, OptionsError, ProducerError, ProducerOptions,
+    Publish, SubscriptionType, TopicOptions,
 };
 use folio_executor::OrderedExecutor;
 use folio_ledger::storage::{MemoryMetadata, MemoryStorage};
@@ -22,7 +22,7 @@ fn messages_that_are_too_old_are_let_go_of() {
     let house = House::new(options);
     house.clock.set_wall(UNIX_EPOCH + MINUTE * 100);
     let topic = house.topic();
-    let subscription = house.subscribe(&topic, Kind::Exclusive);
+    let subscription = house.subscribe(&topic, SubscriptionType::Exclusive);
     let (_, mut one) = producer(&topic, "one");
     for n in 0..20 {
         let _goes_on = one.publish(Publish::new(n, entry_at("one", n, 60_000 * (85 + n))));
@@ -56,7 +56,7 @@ fn messages_that_are_not_too_old_stay_whatever_is_among_them() {
         let house = House::new(options);
         house.clock.set_wall(UNIX_EPOCH + MINUTE * 100);
         let topic = house.topic();
-        let subscription = house.subscribe(&topic, Kind::Exclusive);
+        let subscription = house.subscribe(&topic, SubscriptionType::Exclusive);
         let (_, mut one) = producer(&topic, "one");
         for n in 0..21 {
             let minute = if [0, 10].contains(&n) { 85 } else { 99 };
@@ -77,12 +77,13 @@ fn no_more_is_dropped_than_is_too_much() {
     let bytes = entry("one", 1).len() as u64;
     for ledgers in [1, 4] {
         let mut options = kept();
-        options.backlog_quota = Some(BacklogQuota { bytes: 50 * bytes, then: OverQuota::DropOldest });
+        options.backlog_quota =
+            Some(BacklogQuota { bytes: 50 * bytes, then: BacklogQuotaPolicy::DropOldest });
         (options.ledger.max_entries_per_ledger, options.ledger.min_roll_age) =
             (100 / ledgers, Duration::ZERO);
         let house = House::new(options);
         let topic = house.topic();
-        let subscription = house.subscribe(&topic, Kind::Exclusive);
+        let subscription = house.subscribe(&topic, SubscriptionType::Exclusive);
         let (_, mut one) = producer(&topic, "one");
         let _goes_on = one.publish(Publish::new(0, vec![0; 100_000].into()));
         publish(&mut one, 1..50);
@@ -114,12 +115,16 @@ fn no_more_is_dropped_than_is_too_much() {
 #[test]
 fn a_subscription_has_as_much_to_read_as_may_be() {
     let bytes = entry("one", 1).len() as u64;
-    for then in [OverQuota::HoldProducers, OverQuota::RefuseProducers, OverQuota::DropOldest] {
+    for then in [
+        BacklogQuotaPolicy::HoldProducers,
+        BacklogQuotaPolicy::RefuseProducers,
+        BacklogQuotaPolicy::DropOldest,
+    ] {
         let mut options = kept();
         options.backlog_quota = Some(BacklogQuota { bytes: 10 * bytes, then });
         let house = House::new(options);
         let topic = house.topic();
-        let subscription = house.subscribe(&topic, Kind::Exclusive);
+        let subscription = house.subscribe(&topic, SubscriptionType::Exclusive);
         let (ear, mut one) = producer(&topic, "one");
         publish(&mut one, 0..10);
         house.run();
@@ -129,21 +134,21 @@ fn a_subscription_has_as_much_to_read_as_may_be() {
         assert_eq!(ear.take().len(), 15, "{then:?}: it is enough");
         house.wait(MINUTE);
         let backlog = subscription.statistics().backlog;
-        if then == OverQuota::DropOldest {
+        if then == BacklogQuotaPolicy::DropOldest {
             assert_eq!((backlog, subscription.statistics().dropped, ear.take()), (10, 5, vec![]));
             continue;
         }
-        assert_eq!((backlog, ear.take()), (15, vec![Heard::Closed(Closed::Quota)]));
+        assert_eq!((backlog, ear.take()), (15, vec![Heard::Closed(CloseReason::Quota)]));
         let (_, wanted) = wants(&topic, ProducerOptions::named("two"));
         let (mail, handle) = join(&subscription, "one", 100);
         house.run();
         handle.acknowledge(mail.positions()).unwrap();
-        if then == OverQuota::HoldProducers {
+        if then == BacklogQuotaPolicy::HoldProducers {
             assert!(wanted.none_yet());
             house.wait(MINUTE);
             assert!(wanted.once().is_ok());
         } else {
-            assert_eq!(wanted.once().err(), Some(ProducerError::Closed(Closed::Quota)));
+            assert_eq!(wanted.once().err(), Some(ProducerError::Closed(CloseReason::Quota)));
             producer(&topic, "two");
         }
     }
@@ -158,7 +163,7 @@ fn ledgers_go_when_all_is_acknowledged() {
         let house = House::new(options);
         let topic = house.topic();
         let subscriptions = ["one", "two"].map(|name| {
-            let options = folio_broker::SubscriptionOptions::new(Kind::Exclusive);
+            let options = folio_broker::SubscriptionOptions::new(SubscriptionType::Exclusive);
             let subscribed = ask(|done| topic.subscribe(name, options, done));
             house.run();
             subscribed.once().unwrap()
@@ -188,7 +193,7 @@ fn settings_are_for_topics_that_are_opened_later() {
     assert_eq!(topic.options().max_message_bytes, 5 << 20);
     house.unload();
     assert_eq!(house.topic().options().max_message_bytes, 7);
-    options.topic.contents = folio_broker::Contents::Raw;
+    options.topic.contents = folio_broker::PayloadFormat::Raw;
     options.topic.message_ttl = Some(MINUTE);
     assert_eq!(house.broker.set_options(options.clone()), Err(OptionsError::RawContents));
     options.topic.message_ttl = None;

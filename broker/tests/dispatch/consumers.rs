@@ -63,7 +63,7 @@ fn a_consumer_may_acknowledge_and_give_permits_inside_a_delivery() {
     subscription.flow(0, 3);
     scene.publish(0..1_000, 1);
     assert_eq!(inbox.entries(), (0..1_000).collect::<Vec<_>>());
-    assert_eq!((subscription.mark_deleted().entry, subscription.unread()), (1_000, 0));
+    assert_eq!((subscription.first_unacked().entry, subscription.unread()), (1_000, 0));
     assert!(inbox.calls() >= 333, "never more than three at a time: {} calls", inbox.calls());
     place.lock().take();
 }

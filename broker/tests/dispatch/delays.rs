@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use folio_broker::{Kind, Producer, SubscriptionOptions};
+use folio_broker::{Producer, SubscriptionOptions, SubscriptionType};
 use folio_sync::time::Clock;
 
 use crate::support::KEY_SHARED;
@@ -10,7 +10,7 @@ use crate::support::house::{House, ask, join, kept, producer, send, send_keyed};
 
 /// A topic, and a subscription of this kind that does without a tick.
 fn scene(
-    kind: Kind,
+    kind: SubscriptionType,
     change: impl FnOnce(&mut SubscriptionOptions),
 ) -> (House, Producer, folio_broker::Subscription) {
     let house = House::new(kept());
@@ -35,7 +35,7 @@ const MS: Duration = Duration::from_millis(1);
 /// L1, L2, G25: a delayed message comes when it is due, and others meanwhile; who gets all messages gets it at once.
 #[test]
 fn a_delayed_message_comes_when_it_is_due() {
-    for kind in [Kind::Shared, KEY_SHARED] {
+    for kind in [SubscriptionType::Shared, KEY_SHARED] {
         let (house, mut producer, subscription) = scene(kind, |_| ());
         let one = join(&subscription, "one", 100);
         for (n, by) in [(0, 500), (1, -5), (2, 200), (3, 200), (4, 0)] {
@@ -52,7 +52,7 @@ fn a_delayed_message_comes_when_it_is_due() {
         assert_eq!((one.0.entries(), subscription.statistics().delayed), (vec![0], 0));
         assert_eq!((subscription.statistics().backlog, house.timers.pending()), (5, 1), "that of the broker");
     }
-    let (house, mut producer, subscription) = scene(Kind::Exclusive, |_| ());
+    let (house, mut producer, subscription) = scene(SubscriptionType::Exclusive, |_| ());
     let one = join(&subscription, "one", 100);
     delay(&house, &mut producer, 0, 500);
     house.run();
@@ -62,7 +62,8 @@ fn a_delayed_message_comes_when_it_is_due() {
 /// L2, L3, G25: messages that are due and nobody has permits for stay, and come with the next permits, without a timer.
 #[test]
 fn due_messages_wait_for_permits() {
-    let (house, mut producer, subscription) = scene(Kind::Shared, |options| options.read_batch = 2);
+    let (house, mut producer, subscription) =
+        scene(SubscriptionType::Shared, |options| options.read_batch = 2);
     let one = join(&subscription, "one", 1);
     (0..9).for_each(|n| delay(&house, &mut producer, n, 10));
     house.run();
@@ -81,7 +82,7 @@ fn due_messages_wait_for_permits() {
 #[test]
 fn a_tick_brings_several_messages_unless_it_is_strict() {
     for is_strict in [false, true] {
-        let (house, mut producer, subscription) = scene(Kind::Shared, |options| {
+        let (house, mut producer, subscription) = scene(SubscriptionType::Shared, |options| {
             (options.delay_tick, options.is_delay_strict) = (Duration::from_secs(1), is_strict);
         });
         let one = join(&subscription, "one", 100);
@@ -104,7 +105,7 @@ fn a_tick_brings_several_messages_unless_it_is_strict() {
 #[test]
 fn messages_that_are_delayed_alike_are_not_read_ahead() {
     let change = |options: &mut SubscriptionOptions| (options.max_same_delay, options.read_batch) = (10, 5);
-    let (house, mut producer, subscription) = scene(Kind::Shared, change);
+    let (house, mut producer, subscription) = scene(SubscriptionType::Shared, change);
     let one = join(&subscription, "one", 100);
     for n in 0..40 {
         delay(&house, &mut producer, n, 100);
@@ -125,7 +126,7 @@ fn messages_that_are_delayed_alike_are_not_read_ahead() {
 /// L5: what is delayed is known again to who comes next, also in another process; what is let go of is forgotten.
 #[test]
 fn delayed_messages_are_known_again() {
-    let (house, mut producer, subscription) = scene(Kind::Shared, |_| ());
+    let (house, mut producer, subscription) = scene(SubscriptionType::Shared, |_| ());
     let one = join(&subscription, "one", 100);
     (0..6).for_each(|n| delay(&house, &mut producer, n, 100));
     house.run();
@@ -143,7 +144,7 @@ fn delayed_messages_are_known_again() {
     house.run();
     assert!(flushed.once().is_ok());
     let next = house.next();
-    let mut options = SubscriptionOptions::new(Kind::Shared);
+    let mut options = SubscriptionOptions::new(SubscriptionType::Shared);
     options.delay_tick = Duration::ZERO;
     let subscription = next.try_subscribe(&next.topic(), options).unwrap();
     let one = join(&subscription, "one", 100);

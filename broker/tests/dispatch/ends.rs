@@ -1,6 +1,6 @@
 //! How subscriptions and topics end: nothing comes after a close, everything before the end, and nothing is left behind.
 
-use folio_broker::{AckError, Kind, SubscribeError, SubscriptionOptions};
+use folio_broker::{AckError, SubscribeError, SubscriptionOptions, SubscriptionType};
 use folio_ledger::{Done, Policy, ReadError};
 use folio_sync::{Arc, Mutex};
 
@@ -16,8 +16,8 @@ fn the_number_of_consumers_must_fit_the_kind() {
         let consumers = (0..consumers).map(|_| Inbox::new()).collect();
         Subscribed::new(&scene.topic, options, consumers).err()
     };
-    assert_eq!(subscribe(Kind::Exclusive, 2, usize::MAX), Some(SubscribeError::Busy));
-    for kind in [Kind::Failover, Kind::Shared, KEY_SHARED] {
+    assert_eq!(subscribe(SubscriptionType::Exclusive, 2, usize::MAX), Some(SubscribeError::Busy));
+    for kind in [SubscriptionType::Failover, SubscriptionType::Shared, KEY_SHARED] {
         assert_eq!(subscribe(kind, 4, 3), Some(SubscribeError::Busy));
         assert_eq!(subscribe(kind, 3, 3), None);
     }
@@ -328,7 +328,7 @@ fn a_topic_is_opened_once_at_a_time_and_keeps_its_messages() {
     assert_eq!(told(|done| scene.broker.unload("topic", done), run), Ok(()));
     let again = Stage::new(open());
     let inbox = Inbox::new();
-    let options = SubscriptionOptions::new(Kind::Exclusive);
+    let options = SubscriptionOptions::new(SubscriptionType::Exclusive);
     let subscription = Subscribed::new(&again, options, vec![Arc::clone(&inbox)]).unwrap();
     subscription.flow(0, 10);
     again.publish(payload(0, 1));

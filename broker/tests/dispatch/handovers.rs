@@ -1,15 +1,17 @@
 //! How often a message changes threads on its way, counted by the executors.
 
-use folio_broker::{Kind, SubscriptionOptions};
+use folio_broker::{SubscriptionOptions, SubscriptionType};
 use folio_ledger::Policy;
 
 use crate::support::{KEY_SHARED, Scene};
 
 /// Publishes batches and lets them through; hand-overs to the ledger's worker and to the dispatcher.
-fn handovers(policy: Policy, kind: Kind, batches: i64, each: i64) -> (usize, usize) {
+fn handovers(policy: Policy, kind: SubscriptionType, batches: i64, each: i64) -> (usize, usize) {
     let scene = Scene::with(|options| options.completion = policy);
-    let (inboxes, subscription) =
-        scene.subscribe(SubscriptionOptions::new(kind), if matches!(kind, Kind::Exclusive) { 1 } else { 4 });
+    let (inboxes, subscription) = scene.subscribe(
+        SubscriptionOptions::new(kind),
+        if matches!(kind, SubscriptionType::Exclusive) { 1 } else { 4 },
+    );
     (0..inboxes.len()).for_each(|consumer| subscription.flow(consumer, 1_000_000));
     scene.run();
     let before = (scene.worker.handovers(), scene.dispatcher.handovers());
@@ -33,7 +35,7 @@ fn handovers(policy: Policy, kind: Kind, batches: i64, each: i64) -> (usize, usi
 /// Two a batch: to the ledger's worker, and to the dispatcher; acknowledging and giving permits are none.
 #[test]
 fn a_batch_changes_threads_twice() {
-    for kind in [Kind::Exclusive, KEY_SHARED] {
+    for kind in [SubscriptionType::Exclusive, KEY_SHARED] {
         assert_eq!(handovers(Policy::Inline, kind, 20, 500), (20, 20));
         assert_eq!(handovers(Policy::Inline, kind, 100, 1), (100, 100), "at most two a message");
     }
@@ -48,7 +50,7 @@ fn affine_completion_costs_two_more() {
 #[test]
 fn a_dispatcher_that_has_much_to_do_stays_on_its_thread() {
     let scene = Scene::new();
-    let mut options = SubscriptionOptions::new(Kind::Exclusive);
+    let mut options = SubscriptionOptions::new(SubscriptionType::Exclusive);
     options.read_batch = 1;
     let (inboxes, subscription) = scene.subscribe(options, 1);
     scene.run();

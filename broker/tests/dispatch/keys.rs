@@ -3,8 +3,8 @@
 use std::ops::RangeInclusive;
 
 use folio_broker::{
-    ConsumerHandle, ConsumerOptions, KeyShared, Kind, Producer, SubscribeError, Subscription,
-    SubscriptionOptions,
+    ConsumerHandle, ConsumerOptions, KeyShared, Producer, SubscribeError, Subscription, SubscriptionOptions,
+    SubscriptionType,
 };
 use folio_ledger::Policy;
 
@@ -28,7 +28,7 @@ impl Scene {
         let house = House::new(topic);
         let topic = house.topic();
         let (_, producer) = producer(&topic, "one");
-        let mut options = SubscriptionOptions::new(Kind::KeyShared(KeyShared::default()));
+        let mut options = SubscriptionOptions::new(SubscriptionType::KeyShared(KeyShared::default()));
         change(&mut options);
         let subscription = house.try_subscribe(&topic, options).unwrap();
         Self { house, producer, subscription, sent: 0 }
@@ -166,7 +166,7 @@ fn without_order_keys_move_at_once() {
     let mut scene = Scene::new(Policy::Inline, |options| {
         let mut by = KeyShared::default();
         by.is_ordered = false;
-        options.kind = Kind::KeyShared(by);
+        options.kind = SubscriptionType::KeyShared(by);
     });
     let one = scene.join("one", 1_000);
     scene.send(50);
@@ -184,7 +184,7 @@ fn consumers_may_name_their_hashes() {
     let mut scene = Scene::new(Policy::Inline, |options| {
         let mut by = KeyShared::default();
         by.is_sticky = true;
-        options.kind = Kind::KeyShared(by);
+        options.kind = SubscriptionType::KeyShared(by);
     });
     let join = |hashes: &[RangeInclusive<u16>]| {
         let (mail, mut options) = (Mail::default(), ConsumerOptions::default());

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use folio_broker::{Batch, Consumer, Handed, KeyShared, Kind, Start, SubscriptionOptions};
+use folio_broker::{
+    Batch, Consumer, InitialPosition, KeyShared, SubscriptionOptions, SubscriptionType, WriteStatus,
+};
 use folio_ledger::Position;
 use folio_sync::Arc;
 
@@ -44,7 +46,7 @@ fn an_exclusive_consumer_gets_what_it_has_permits_for_in_order() {
 #[test]
 fn nothing_is_read_beyond_the_batch_or_the_permits() {
     let scene = Scene::uncached();
-    let mut options = SubscriptionOptions::new(Kind::Exclusive);
+    let mut options = SubscriptionOptions::new(SubscriptionType::Exclusive);
     options.read_batch = 8;
     let (inboxes, subscription) = scene.subscribe(options, 1);
     scene.publish(0..50, 1);
@@ -211,7 +213,7 @@ fn a_key_function_that_panics_loses_nothing() {
 
     let scene = Scene::new();
     let mut options = by_key(10, 100);
-    options.kind = Kind::KeyShared(KeyShared::by(picky));
+    options.kind = SubscriptionType::KeyShared(KeyShared::by(picky));
     let (inboxes, subscription) = scene.subscribe(options, 4);
     (0..4).for_each(|consumer| subscription.flow(consumer, 100));
     scene.publish(0..50, 50);
@@ -226,16 +228,16 @@ fn a_key_function_that_panics_loses_nothing() {
 fn a_subscription_begins_where_it_is_told() {
     let scene = Scene::new();
     scene.publish(0..10, 1);
-    let mut options = SubscriptionOptions::new(Kind::Exclusive);
+    let mut options = SubscriptionOptions::new(SubscriptionType::Exclusive);
     let (earliest, first) = scene.subscribe(options, 1);
-    options.start = Start::Latest;
+    options.start = InitialPosition::Latest;
     let (latest, second) = scene.subscribe(options, 1);
     first.flow(0, 100);
     second.flow(0, 100);
     scene.publish(10..15, 1);
     assert_eq!(earliest[0].entries(), (0..15).collect::<Vec<_>>());
     assert_eq!(latest[0].entries(), (10..15).collect::<Vec<_>>());
-    assert_eq!([first.mark_deleted(), second.mark_deleted()].map(|position| position.entry), [0, 10]);
+    assert_eq!([first.first_unacked(), second.first_unacked()].map(|position| position.entry), [0, 10]);
 }
 
 /// Acknowledged messages go by whole ledgers: a subscription at the earliest message begins with a ledger that is not full, or that some other needs.
@@ -259,10 +261,10 @@ fn the_earliest_message_is_the_first_of_a_ledger_that_is_still_needed() {
         numbers[0]
     };
     assert_eq!(first.acknowledge(&positions[1..]), Ok(9_999));
-    assert_eq!((first.mark_deleted(), earliest(10_000)), (positions[0], 0));
+    assert_eq!((first.first_unacked(), earliest(10_000)), (positions[0], 0));
     assert_eq!(first.acknowledge(positions), Ok(1));
     scene.publish(10_000..10_010, 1);
-    assert_eq!((first.mark_deleted(), earliest(10_010)), (Position { ledger: 2, entry: 2_000 }, 8_000));
+    assert_eq!((first.first_unacked(), earliest(10_010)), (Position { ledger: 2, entry: 2_000 }, 8_000));
     assert_eq!(scene.topic.ledger().statistics().trimmed_ledgers, 2);
 }
 
@@ -271,9 +273,9 @@ fn the_earliest_message_is_the_first_of_a_ledger_that_is_still_needed() {
 struct Count(AtomicUsize);
 
 impl Consumer for Count {
-    fn deliver(&self, batch: Batch<'_>) -> Handed {
+    fn deliver(&self, batch: Batch<'_>) -> WriteStatus {
         self.0.fetch_add(batch.messages.len(), Ordering::Relaxed);
-        Handed::On
+        WriteStatus::On
     }
 }
 

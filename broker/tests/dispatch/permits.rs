@@ -1,7 +1,7 @@
 //! Permits: how many messages a consumer gets, and how many entries are read for them.
 
 use crate::support::house::{Got, House, Mail, batch, join, kept, publish};
-use folio_broker::{ConsumerOptions, Kind, SubscriptionOptions};
+use folio_broker::{ConsumerOptions, SubscriptionOptions, SubscriptionType};
 use std::time::Duration;
 
 /// F1, F6, F7, F12, G18, G22: permits are for messages, not for entries; a batch may go beyond them, and then as many are to come before there is more.
@@ -13,7 +13,7 @@ fn permits_are_for_messages_and_a_batch_may_go_beyond_them() {
         let _goes_on = one.publish(batch("one", 100 * n, 100));
     }
     house.run();
-    let subscription = house.subscribe(&topic, Kind::Exclusive);
+    let subscription = house.subscribe(&topic, SubscriptionType::Exclusive);
     let (mail, handle) = join(&subscription, "one", 1);
     house.run();
     assert_eq!(mail.take(), [Got::Active(true), Got::Entries(vec![0], 100, 0)]);
@@ -39,7 +39,7 @@ fn as_many_entries_are_read_as_there_are_permits_for() {
         let _goes_on = one.publish(batch("one", 10 * n, 10));
     }
     house.run();
-    let subscription = house.subscribe(&topic, Kind::Exclusive);
+    let subscription = house.subscribe(&topic, SubscriptionType::Exclusive);
     let (mail, handle) = join(&subscription, "one", 1);
     house.run();
     assert_eq!(mail.entries(), [0]);
@@ -56,7 +56,7 @@ fn what_an_entry_has_on_average_follows_slowly() {
     let _goes_on = one.publish(batch("one", 0, 10));
     publish(&mut one, 10..50);
     house.run();
-    let subscription = house.subscribe(&topic, Kind::Exclusive);
+    let subscription = house.subscribe(&topic, SubscriptionType::Exclusive);
     let (mail, handle) = join(&subscription, "one", 1);
     house.run();
     mail.take();
@@ -72,7 +72,7 @@ fn what_an_entry_has_on_average_follows_slowly() {
 fn permits_are_their_consumers_own() {
     let house = House::new(kept());
     let (topic, mut one) = house.topic_of(10);
-    let mut options = SubscriptionOptions::new(Kind::Failover);
+    let mut options = SubscriptionOptions::new(SubscriptionType::Failover);
     options.takeover_delay = Duration::ZERO;
     let subscription = house.try_subscribe(&topic, options).unwrap();
     let (first, leaves) = join(&subscription, "a", 3);

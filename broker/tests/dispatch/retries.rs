@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use folio_broker::{Kind, SubscribeError, SubscriptionOptions};
+use folio_broker::{SubscribeError, SubscriptionOptions, SubscriptionType};
 use folio_ledger::{CacheOptions, Policy, ReadError};
 use folio_sync::timers::{TimerId, Timers};
 use folio_sync::{Arc, Job, RejectReason, Rejected, arc_dyn};
@@ -91,7 +91,7 @@ fn a_read_that_takes_too_long_is_repeated() {
 #[test]
 fn the_delays_are_options() {
     let scene = Scene::uncached();
-    let mut options = SubscriptionOptions::new(Kind::Exclusive);
+    let mut options = SubscriptionOptions::new(SubscriptionType::Exclusive);
     (options.retry_first, options.retry_most) = (10 * MILLI, 30 * MILLI);
     let (_inboxes, subscription) = scene.subscribe(options, 1);
     subscription.flow(0, 10);
@@ -102,7 +102,7 @@ fn the_delays_are_options() {
         assert_eq!(reads_after(&scene, MILLI), 1);
     }
     let refused = |first, most| {
-        let mut options = SubscriptionOptions::new(Kind::Exclusive);
+        let mut options = SubscriptionOptions::new(SubscriptionType::Exclusive);
         (options.retry_first, options.retry_most) = (first, most);
         let consumers = vec![Inbox::new()];
         Subscribed::new(&scene.topic, options, consumers).err()
@@ -214,7 +214,7 @@ fn a_dispatcher_that_is_refused_is_offered_again_though_nobody_asks() {
                 options.completion = Policy::Affine;
             }
         });
-        let mut options = SubscriptionOptions::new(Kind::Exclusive);
+        let mut options = SubscriptionOptions::new(SubscriptionType::Exclusive);
         options.read_batch = 1;
         let (inboxes, subscription) = scene.subscribe(options, 1);
         scene.run();

@@ -4,8 +4,8 @@ use std::ops::Range;
 use std::time::Duration;
 
 use folio_broker::{
-    AckError, BrokerOptions, Closed, ConsumerHandle, ConsumerOptions, Filtered, KeyShared, Kind,
-    SubscribeError, Subscription, SubscriptionOptions,
+    AckError, BrokerOptions, CloseReason, ConsumerHandle, ConsumerOptions, Filtered, KeyShared,
+    SubscribeError, Subscription, SubscriptionOptions, SubscriptionType,
 };
 use folio_ledger::Policy;
 
@@ -19,7 +19,7 @@ fn all(range: Range<i64>) -> Vec<i64> {
 /// A subscription to a topic with so many messages.
 fn shared(house: &House, messages: u64, change: impl FnOnce(&mut SubscriptionOptions)) -> Subscription {
     let (topic, _) = house.topic_of(messages);
-    let mut options = SubscriptionOptions::new(Kind::Shared);
+    let mut options = SubscriptionOptions::new(SubscriptionType::Shared);
     change(&mut options);
     house.try_subscribe(&topic, options).unwrap()
 }
@@ -153,7 +153,7 @@ fn a_message_is_acknowledged_once_by_whomever() {
     let (one, two) = (join(&subscription, "one", 6), join(&subscription, "two", 0));
     house.run();
     assert_eq!(two.1.acknowledge(at_each([0, 1])), Ok(2));
-    assert_eq!(subscription.mark_deleted().entry, 2, "it is so when the call returns");
+    assert_eq!(subscription.first_unacked().entry, 2, "it is so when the call returns");
     assert_eq!(one.1.acknowledge(at_each([1, 2])), Ok(1));
     assert_eq!(one.1.acknowledge(at_each([1, 2])), Ok(0));
     one.1.redeliver_only(at_each([1, 2]));
@@ -176,17 +176,17 @@ fn a_batch_is_acknowledged_in_parts() {
     let _goes_on = producer.publish(batch("two", 0, 10));
     house.run();
     assert_eq!(one.0.take(), [Got::Active(true), Got::Entries(vec![0], 10, 0)]);
-    assert_eq!(one.1.acknowledge_part(at_each([0])[0], &[0b11_1111_0000]), Ok(false));
-    assert_eq!(one.1.acknowledge_part(at_each([0])[0], &[0b11_1001_1111]), Ok(false));
+    assert_eq!(one.1.acknowledge_batch_indexes(at_each([0])[0], &[0b11_1111_0000]), Ok(false));
+    assert_eq!(one.1.acknowledge_batch_indexes(at_each([0])[0], &[0b11_1001_1111]), Ok(false));
     one.1.flow(1);
     house.run();
     assert_eq!(subscription.statistics().unacked, 4);
     one.1.redeliver_only(at_each([0]));
     house.run();
     assert_eq!(one.0.take(), [Got::Entries(vec![0], 4, 0)]);
-    assert_eq!(one.1.left_of(at_each([0])[0]), Some(vec![0b11_1001_0000]));
+    assert_eq!(one.1.ack_set(at_each([0])[0]), Some(vec![0b11_1001_0000]));
     assert_eq!(subscription.statistics().permits, 1 - 4);
-    assert_eq!(one.1.acknowledge_part(at_each([0])[0], &[0]), Ok(true));
+    assert_eq!(one.1.acknowledge_batch_indexes(at_each([0])[0], &[0]), Ok(true));
     one.1.flow(5);
     house.run();
     assert_eq!((subscription.statistics().unacked, one.0.entries()), (0, vec![]));
@@ -243,7 +243,7 @@ fn a_broker_has_as_many_unacknowledged_messages_as_may_be() {
     (options.topic, options.max_unacked) = (kept(), Some(100));
     let house = House::with(options);
     let great = shared(&house, 200, |options| options.read_batch = 10);
-    let small = house.subscribe_to(&house.topic(), "small", Kind::Shared);
+    let small = house.subscribe_to(&house.topic(), "small", SubscriptionType::Shared);
     let (one, two) = (join(&great, "one", 95), join(&small, "two", 10));
     house.run();
     assert_eq!([&one, &two].map(|consumer| consumer.0.entries().len()), [95, 10]);
@@ -362,7 +362,7 @@ fn a_filter_decides_what_is_delivered() {
 /// X12: what waited, or was with a consumer, is nobody's when a subscription that is shared goes to another place; all from there on comes, as if for the first time.
 #[test]
 fn a_subscription_that_is_shared_goes_to_another_place() {
-    for kind in [Kind::Shared, Kind::KeyShared(KeyShared::default())] {
+    for kind in [SubscriptionType::Shared, SubscriptionType::KeyShared(KeyShared::default())] {
         let house = House::new(kept());
         let subscription = shared(&house, 20, |options| options.kind = kind);
         let one = join(&subscription, "one", 10);
@@ -393,14 +393,14 @@ fn consumers_that_share_are_told_of_the_end() {
     house.run();
     assert_eq!(deleted.once(), Err(SubscribeError::Busy));
     assert!(!one.1.close_if_alone(), "another one consumes");
-    let alone = house.subscribe_to(&topic, "alone", Kind::Shared);
+    let alone = house.subscribe_to(&topic, "alone", SubscriptionType::Shared);
     let three = join(&alone, "three", 1);
     assert!(three.1.close_if_alone());
     let deleted = ask(|done| topic.unsubscribe("alone", done));
     house.run();
     assert_eq!(deleted.once(), Ok(()));
     house.unload();
-    let closed = Got::Closed(Closed::Unloaded);
+    let closed = Got::Closed(CloseReason::Unloaded);
     assert_eq!(one.0.take().last(), Some(&closed));
     assert_eq!(two.0.take().last(), Some(&closed));
     assert_eq!(one.1.acknowledge(at_each([0])), Err(AckError::Closed));

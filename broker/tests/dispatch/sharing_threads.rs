@@ -8,7 +8,9 @@ use std::time::Duration;
 use folio_broker::client::{
     Consumer, ConsumerSettings, Outgoing, Producer, ProducerSettings, ReceiveError, wait,
 };
-use folio_broker::{Broker, BrokerOptions, BrokerParts, Deduplication, Dispatchers, KeyShared, Kind};
+use folio_broker::{
+    Broker, BrokerOptions, BrokerParts, Deduplication, Dispatchers, KeyShared, SubscriptionType,
+};
 use folio_executor::OrderedExecutor;
 use folio_ledger::storage::MemoryMetadata;
 use folio_ledger::{FactoryParts, LedgerFactory, LedgerOptions, Workers};
@@ -38,7 +40,7 @@ fn open(pool: &OrderedExecutor) -> Broker {
 /// What the threads of a test share.
 struct Office {
     broker: Broker,
-    kind: Kind,
+    kind: SubscriptionType,
     dealt_with: Mutex<BTreeSet<usize>>,
     gone: AtomicUsize,
     is_over: AtomicBool,
@@ -93,7 +95,7 @@ impl Office {
 /// X9, X10, X12, G3, G17: whatever closes them, and however they come and go, all is dealt with, and all hear of the end.
 #[test]
 fn clients_that_share_messages_deal_with_all_of_them() {
-    for kind in [Kind::Shared, Kind::KeyShared(KeyShared::default())] {
+    for kind in [SubscriptionType::Shared, SubscriptionType::KeyShared(KeyShared::default())] {
         let pool = OrderedExecutor::builder().threads(2).build().unwrap();
         let office = Arc::new(Office {
             broker: open(&pool),

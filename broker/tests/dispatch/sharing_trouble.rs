@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use folio_broker::{
-    AckError, Batch, BrokerOptions, Closed, Consumer, ConsumerHandle, ConsumerOptions, Filtered, Handed,
-    KeyShared, Kind, SubscribeError, Subscription, SubscriptionOptions,
+    AckError, Batch, BrokerOptions, CloseReason, Consumer, ConsumerHandle, ConsumerOptions, Filtered,
+    KeyShared, SubscribeError, Subscription, SubscriptionOptions, SubscriptionType, WriteStatus,
 };
 use folio_ledger::{Done, Position};
 use folio_sync::{Arc, Mutex};
@@ -15,12 +15,12 @@ use folio_wire::Entry;
 use crate::support::house::{Got, House, Mail, batch, join, kept, producer, send, send_keyed};
 use crate::support::{at_each, go_off};
 
-fn by_key() -> Kind {
-    Kind::KeyShared(KeyShared::default())
+fn by_key() -> SubscriptionType {
+    SubscriptionType::KeyShared(KeyShared::default())
 }
 
 /// A subscription to a topic with so many messages, of fifty keys.
-fn scene(house: &House, kind: Kind, messages: u64) -> Subscription {
+fn scene(house: &House, kind: SubscriptionType, messages: u64) -> Subscription {
     let topic = house.topic();
     let (_, mut one) = producer(&topic, "one");
     send_keyed(&mut one, 0..messages, 50);
@@ -32,7 +32,7 @@ fn scene(house: &House, kind: Kind, messages: u64) -> Subscription {
 #[test]
 fn a_part_that_comes_again_does_not_wait_for_who_has_no_others() {
     let house = House::new(kept());
-    let subscription = scene(&house, Kind::Shared, 0);
+    let subscription = scene(&house, SubscriptionType::Shared, 0);
     let one = join(&subscription, "one", 2);
     let (_, mut producer) = producer(&house.topic(), "two");
     for part in 0..2 {
@@ -57,7 +57,7 @@ fn a_part_that_comes_again_does_not_wait_for_who_has_no_others() {
 /// H11, G5: who shares messages of a ledger that is closed hears of it, also if some were to come again.
 #[test]
 fn what_is_to_come_again_does_not_hide_the_end() {
-    for kind in [Kind::Shared, by_key()] {
+    for kind in [SubscriptionType::Shared, by_key()] {
         let house = House::new(kept());
         let subscription = scene(&house, kind, 10);
         let one = join(&subscription, "one", 2);
@@ -68,7 +68,7 @@ fn what_is_to_come_again_does_not_hide_the_end() {
         house.run();
         one.1.flow(100);
         house.run();
-        assert_eq!(one.0.take().last(), Some(&Got::Closed(Closed::Unloaded)));
+        assert_eq!(one.0.take().last(), Some(&Got::Closed(CloseReason::Unloaded)));
     }
 }
 
@@ -78,7 +78,7 @@ fn a_filter_has_its_time() {
     static ASKED: AtomicUsize = AtomicUsize::new(0);
     let house = House::new(kept());
     let (topic, _) = house.topic_of(2);
-    let mut options = SubscriptionOptions::new(Kind::Shared);
+    let mut options = SubscriptionOptions::new(SubscriptionType::Shared);
     options.filter = Some(|message| {
         let is_first = message.position.entry == 0;
         ASKED.fetch_add(is_first.into(), Ordering::Relaxed);
@@ -121,7 +121,7 @@ fn payloads_that_panic_as_they_are_dropped_take_no_others_along() {
         if is_bomb { Bytes::from_owner(Bomb(payload)) } else { payload }
     });
     let (topic, _) = house.topic_of(5);
-    let mut options = SubscriptionOptions::new(Kind::Shared);
+    let mut options = SubscriptionOptions::new(SubscriptionType::Shared);
     options.filter =
         Some(|message| if message.position.entry == 1 { Filtered::Drop } else { Filtered::Accept });
     let subscription = house.try_subscribe(&topic, options).unwrap();
@@ -142,8 +142,8 @@ fn payloads_that_panic_as_they_are_dropped_take_no_others_along() {
 struct Guest;
 
 impl Consumer for Guest {
-    fn deliver(&self, _batch: Batch<'_>) -> Handed {
-        Handed::On
+    fn deliver(&self, _batch: Batch<'_>) -> WriteStatus {
+        WriteStatus::On
     }
 }
 
@@ -157,7 +157,7 @@ impl Drop for Guest {
 #[test]
 fn a_consumer_that_panics_as_it_is_dropped_takes_no_permits_along() {
     let house = House::new(kept());
-    let subscription = scene(&house, Kind::Shared, 10);
+    let subscription = scene(&house, SubscriptionType::Shared, 10);
     let one = join(&subscription, "one", 0);
     house.run();
     let guest = subscription.consumer(ConsumerOptions::default(), Guest).unwrap();
@@ -189,7 +189,7 @@ fn what_is_acknowledged_while_it_waits_is_not_delivered() {
 #[test]
 fn positions_that_cannot_be_are_nobodys() {
     let house = House::new(kept());
-    let subscription = scene(&house, Kind::Shared, 20);
+    let subscription = scene(&house, SubscriptionType::Shared, 20);
     let one = join(&subscription, "one", 10);
     house.run();
     assert_eq!(one.1.acknowledge(at_each([0])), Ok(1));
@@ -198,7 +198,10 @@ fn positions_that_cannot_be_are_nobodys() {
     one.1.redeliver_only(wrong);
     for position in wrong[1..].iter().copied() {
         assert!(matches!(one.1.acknowledge([position]), Err(AckError::Cursor(_))), "{position}");
-        assert!(matches!(one.1.acknowledge_part(position, &[1]), Err(AckError::Cursor(_))), "{position}");
+        assert!(
+            matches!(one.1.acknowledge_batch_indexes(position, &[1]), Err(AckError::Cursor(_))),
+            "{position}"
+        );
         assert_eq!(one.1.acknowledge_up_to(position), Err(AckError::Shared));
     }
     house.run();
@@ -209,7 +212,7 @@ fn positions_that_cannot_be_are_nobodys() {
 #[test]
 fn who_acknowledges_for_another_one_may_leave() {
     let house = House::new(kept());
-    let subscription = scene(&house, Kind::Shared, 5);
+    let subscription = scene(&house, SubscriptionType::Shared, 5);
     let (one, two) = (join(&subscription, "one", 5), join(&subscription, "two", 0));
     house.run();
     let two = Arc::new(two.1);
@@ -227,9 +230,9 @@ fn a_subscription_makes_room_for_others_as_it_is_acknowledged() {
     let mut options = BrokerOptions::default();
     (options.topic, options.max_unacked) = (kept(), Some(100));
     let house = House::with(options);
-    let great = scene(&house, Kind::Shared, 200);
+    let great = scene(&house, SubscriptionType::Shared, 200);
     let others = ["a", "b", "c", "d", "e", "f"].map(|name| {
-        let other = house.subscribe_to(&house.topic(), name, Kind::Shared);
+        let other = house.subscribe_to(&house.topic(), name, SubscriptionType::Shared);
         join(&other, name, 14)
     });
     let one = join(&great, "one", 20);
@@ -250,7 +253,7 @@ fn hashes_of_a_consumer_that_is_not_alive_are_free() {
     let house = House::new(kept());
     let mut by = KeyShared::default();
     by.is_sticky = true;
-    let subscription = scene(&house, Kind::KeyShared(by), 10);
+    let subscription = scene(&house, SubscriptionType::KeyShared(by), 10);
     let join = || {
         let (mail, mut options) = (Mail::default(), ConsumerOptions::default());
         options.hashes = vec![0..=u16::MAX];
@@ -264,7 +267,7 @@ fn hashes_of_a_consumer_that_is_not_alive_are_free() {
     one.0.die();
     let two = join().unwrap();
     house.run();
-    assert_eq!(one.0.take().last(), Some(&Got::Closed(Closed::Replaced)));
+    assert_eq!(one.0.take().last(), Some(&Got::Closed(CloseReason::Replaced)));
     assert_eq!(two.0.entries().len(), 10);
 }
 
@@ -291,12 +294,12 @@ fn what_another_one_holds_is_not_read_again() {
 #[test]
 fn the_dispatcher_is_told_of_many_parts() {
     let house = House::new(kept());
-    let subscription = scene(&house, Kind::Shared, 0);
+    let subscription = scene(&house, SubscriptionType::Shared, 0);
     let one = join(&subscription, "one", 10);
     let _goes_on = producer(&house.topic(), "two").1.publish(batch("two", 0, 10));
     house.run();
     for _ in 0..10_000 {
-        assert_eq!(one.1.acknowledge_part(at_each([0])[0], &[1]), Ok(false));
+        assert_eq!(one.1.acknowledge_batch_indexes(at_each([0])[0], &[1]), Ok(false));
     }
     assert_eq!(house.dispatcher.queued(), 1);
     house.run();
@@ -340,9 +343,9 @@ impl Office {
 struct Clerk(Arc<Office>);
 
 impl Consumer for Clerk {
-    fn deliver(&self, batch: Batch<'_>) -> Handed {
+    fn deliver(&self, batch: Batch<'_>) -> WriteStatus {
         for position in batch.messages.drain(..).map(|message| message.position) {
-            let Some(somebody) = self.0.somebody() else { return Handed::On };
+            let Some(somebody) = self.0.somebody() else { return WriteStatus::On };
             match self.0.below(100) {
                 0..60 => drop(somebody.acknowledge([position])),
                 60..75 => somebody.redeliver_only([position]),
@@ -362,10 +365,10 @@ impl Consumer for Clerk {
                 somebody.flow(2);
             }
         }
-        Handed::On
+        WriteStatus::On
     }
 
-    fn closed(&self, _why: Closed) {
+    fn closed(&self, _why: CloseReason) {
         Office::hire(&self.0);
     }
 }
@@ -375,7 +378,8 @@ impl Consumer for Clerk {
 fn consumers_may_do_anything_inside_a_delivery() {
     for seed in 1..40_u64 {
         let house = House::new(kept());
-        let subscription = scene(&house, if seed.is_multiple_of(3) { Kind::Shared } else { by_key() }, 200);
+        let subscription =
+            scene(&house, if seed.is_multiple_of(3) { SubscriptionType::Shared } else { by_key() }, 200);
         let office = Arc::new(Office {
             random: Mutex::new(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15)),
             subscription: Mutex::new(Some(subscription.clone())),

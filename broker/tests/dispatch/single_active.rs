@@ -2,7 +2,9 @@
 
 use crate::support::at;
 use crate::support::house::{Got, House, Mail, ask, batch, join, kept, producer, publish};
-use folio_broker::{AckError, Closed, ConsumerOptions, Kind, SubscribeError, SubscriptionOptions};
+use folio_broker::{
+    AckError, CloseReason, ConsumerOptions, SubscribeError, SubscriptionOptions, SubscriptionType,
+};
 use folio_ledger::Policy;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,18 +21,18 @@ fn affine() -> House {
 fn an_exclusive_subscription_has_one_consumer() {
     let house = House::new(kept());
     let (topic, _one) = house.topic_of(3);
-    let subscription = house.subscribe(&topic, Kind::Exclusive);
+    let subscription = house.subscribe(&topic, SubscriptionType::Exclusive);
     let (first, handle) = join(&subscription, "first", 2);
     house.run();
     assert_eq!(first.take(), [Got::Active(true), Got::Entries(vec![0, 1], 2, 0)]);
     let refused = subscription.consumer(ConsumerOptions::default(), Mail::default());
     assert_eq!(refused.err(), Some(SubscribeError::Busy));
-    let shared = SubscriptionOptions::new(Kind::Failover);
+    let shared = SubscriptionOptions::new(SubscriptionType::Failover);
     assert_eq!(house.try_subscribe(&topic, shared).err(), Some(SubscribeError::OtherKind));
     first.die();
     let (second, _second) = join(&subscription, "second", 10);
     house.run();
-    assert_eq!(first.take(), [Got::Closed(Closed::Replaced)]);
+    assert_eq!(first.take(), [Got::Closed(CloseReason::Replaced)]);
     assert_eq!(second.take(), [Got::Active(true), Got::Entries(vec![0, 1, 2], 3, 0)]);
     assert_eq!(handle.acknowledge([at(0)]), Err(AckError::Closed));
 }
@@ -45,7 +47,7 @@ fn the_active_one_of_several_is_chosen_by_priority_and_name() {
         let opened = ask(|done| house.broker.topic(name, done));
         house.run();
         let topic = opened.once().unwrap();
-        let mut options = SubscriptionOptions::new(Kind::Failover);
+        let mut options = SubscriptionOptions::new(SubscriptionType::Failover);
         options.takeover_delay = Duration::ZERO;
         let subscription = house.try_subscribe(&topic, options).unwrap();
         let join = |name: &str, priority: i32| {
@@ -85,7 +87,7 @@ fn topics_are_spread_among_consumers() {
     for number in 0..20 {
         let opened = ask(|done| house.broker.topic(&format!("topic {number}"), done));
         house.run();
-        let subscription = house.subscribe(&opened.once().unwrap(), Kind::Failover);
+        let subscription = house.subscribe(&opened.once().unwrap(), SubscriptionType::Failover);
         let chosen = [["a", "b", "c"], ["c", "b", "a"]].map(|names| {
             let joined = names.map(|name| join(&subscription, name, 0));
             house.run();
@@ -105,7 +107,7 @@ fn topics_are_spread_among_consumers() {
 fn what_is_acknowledged_before_another_one_takes_over_does_not_come_again() {
     let house = House::new(kept());
     let (topic, mut one) = house.topic_of(5);
-    let subscription = house.subscribe(&topic, Kind::Failover);
+    let subscription = house.subscribe(&topic, SubscriptionType::Failover);
     let (old, handle) = join(&subscription, "old", 100);
     house.run();
     assert_eq!(old.entries(), [0, 1, 2, 3, 4], "the first one has nobody to wait for");
@@ -134,7 +136,7 @@ fn what_is_acknowledged_before_another_one_takes_over_does_not_come_again() {
 fn a_read_for_another_consumer_is_dropped_and_read_again() {
     let house = affine();
     let (topic, _one) = house.topic_of(5);
-    let mut options = SubscriptionOptions::new(Kind::Failover);
+    let mut options = SubscriptionOptions::new(SubscriptionType::Failover);
     options.takeover_delay = Duration::ZERO;
     let subscription = house.try_subscribe(&topic, options).unwrap();
     let (old, handle) = join(&subscription, "old", 100);
@@ -154,7 +156,7 @@ fn a_subscription_goes_on_after_all_came_again_beside_a_read() {
     for leaves_first in [false, true] {
         let house = affine();
         let (topic, mut one) = house.topic_of(0);
-        let subscription = house.subscribe(&topic, Kind::Exclusive);
+        let subscription = house.subscribe(&topic, SubscriptionType::Exclusive);
         let (mail, handle) = join(&subscription, "one", 100);
         house.run();
         publish(&mut one, [0, 1]);
@@ -186,7 +188,7 @@ fn a_subscription_goes_on_after_all_came_again_beside_a_read() {
 fn cached_messages_are_delivered_without_the_worker() {
     let house = House::new(kept());
     let (topic, _one) = house.topic_of(0);
-    let subscription = house.subscribe(&topic, Kind::Exclusive);
+    let subscription = house.subscribe(&topic, SubscriptionType::Exclusive);
     let (mail, handle) = join(&subscription, "one", 1);
     house.run();
     let (_, mut two) = producer(&topic, "two");
@@ -206,7 +208,7 @@ fn cached_messages_are_delivered_without_the_worker() {
 fn the_next_messages_come_when_the_last_ones_are_written() {
     let house = House::new(kept());
     let (topic, mut one) = house.topic_of(3);
-    let subscription = house.subscribe(&topic, Kind::Exclusive);
+    let subscription = house.subscribe(&topic, SubscriptionType::Exclusive);
     let (mail, handle) = join(&subscription, "one", 2);
     mail.be_slow(true);
     house.run();
@@ -226,7 +228,7 @@ fn the_next_messages_come_when_the_last_ones_are_written() {
 fn what_is_not_acknowledged_comes_again() {
     let house = House::new(kept());
     let (topic, _one) = house.topic_of(6);
-    let subscription = house.subscribe(&topic, Kind::Failover);
+    let subscription = house.subscribe(&topic, SubscriptionType::Failover);
     let (mail, handle) = join(&subscription, "one", 8);
     let (_, standby) = join(&subscription, "one", 8);
     house.run();
@@ -264,21 +266,21 @@ fn messages_are_acknowledged_one_by_one_or_up_to_one() {
     let (topic, mut one) = house.topic_of(6);
     let _goes_on = one.publish(batch("one", 10, 10));
     house.run();
-    let subscription = house.subscribe(&topic, Kind::Exclusive);
+    let subscription = house.subscribe(&topic, SubscriptionType::Exclusive);
     let (mail, handle) = join(&subscription, "one", 100);
     house.run();
     assert_eq!(handle.acknowledge([at(4)]), Ok(1));
     assert_eq!(handle.acknowledge_up_to(at(2)), Ok(3));
-    assert_eq!((subscription.mark_deleted(), subscription.statistics().backlog), (at(3), 3));
+    assert_eq!((subscription.first_unacked(), subscription.statistics().backlog), (at(3), 3));
     assert!(matches!(handle.acknowledge_up_to(at(9)), Err(AckError::Cursor(_))));
     // Up to the seventh message of the batch.
     assert_eq!(handle.acknowledge_up_to(at(5)), Ok(2));
-    assert_eq!(handle.acknowledge_part(at(6), &[0b11_1000_0000]), Ok(false));
+    assert_eq!(handle.acknowledge_batch_indexes(at(6), &[0b11_1000_0000]), Ok(false));
     mail.take();
     handle.redeliver(0);
     house.run();
     assert_eq!(mail.take(), [Got::Entries(vec![6], 3, 0)], "F1: three of ten are left");
-    assert_eq!(handle.acknowledge_part(at(6), &[0]), Ok(true));
+    assert_eq!(handle.acknowledge_batch_indexes(at(6), &[0]), Ok(true));
     assert_eq!(subscription.statistics().backlog, 0);
 }
 
@@ -287,7 +289,7 @@ fn messages_are_acknowledged_one_by_one_or_up_to_one() {
 fn a_consumer_that_was_active_before_writes_what_it_had_first() {
     let house = House::new(kept());
     let (topic, _one) = house.topic_of(4);
-    let mut options = SubscriptionOptions::new(Kind::Failover);
+    let mut options = SubscriptionOptions::new(SubscriptionType::Failover);
     (options.takeover_delay, options.read_batch) = (Duration::ZERO, 2);
     let subscription = house.try_subscribe(&topic, options).unwrap();
     let (mail, handle) = join(&subscription, "one", 100);
@@ -314,7 +316,7 @@ fn a_consumer_that_was_active_before_writes_what_it_had_first() {
 fn a_read_that_fails_for_another_consumer_holds_up_nobody() {
     let house = House::uncached(kept());
     let (topic, _one) = house.topic_of(3);
-    let subscription = house.subscribe(&topic, Kind::Exclusive);
+    let subscription = house.subscribe(&topic, SubscriptionType::Exclusive);
     house.shelf.wait(true);
     let (_, handle) = join(&subscription, "old", 100);
     house.run();

@@ -2,7 +2,7 @@
 
 use std::thread;
 
-use folio_broker::{AckError, Closed, Kind};
+use folio_broker::{AckError, CloseReason, SubscriptionType};
 use folio_ledger::{Policy, Position};
 use folio_sync::Arc;
 use folio_sync::test_util::pause::{Stop, When};
@@ -202,7 +202,7 @@ fn a_consumer_stalled_as_it_acknowledges() {
     for (when, acknowledged) in [(When::Before, Err(AckError::Closed)), (When::After, Ok(10))] {
         let house = House::new(kept());
         let (topic, _one) = house.topic_of(10);
-        let subscription = house.subscribe(&topic, Kind::Exclusive);
+        let subscription = house.subscribe(&topic, SubscriptionType::Exclusive);
         let (mail, handle) = join(&subscription, "one", 100);
         house.run();
         let (positions, stop) = (mail.positions(), Stop::new("dispatch.acknowledge", when));
@@ -211,7 +211,7 @@ fn a_consumer_stalled_as_it_acknowledges() {
             let stopped = stop.stopped();
             let moved = ask(|done| subscription.seek(Position::EARLIEST, done));
             house.run();
-            assert_eq!(mail.take().pop(), Some(Got::Closed(Closed::Moved)));
+            assert_eq!(mail.take().pop(), Some(Got::Closed(CloseReason::Moved)));
             assert!(moved.none_yet(), "it waits for what has begun");
             drop(stopped);
             assert_eq!(thread.join().unwrap(), acknowledged);

@@ -2,7 +2,9 @@
 
 use crate::support::at;
 use crate::support::house::{Got, House, Mail, ask, entry_at, join, kept, publish};
-use folio_broker::{AckError, Closed, ConsumerOptions, KeyShared, Kind, SubscribeError, SubscriptionOptions};
+use folio_broker::{
+    AckError, CloseReason, ConsumerOptions, KeyShared, SubscribeError, SubscriptionOptions, SubscriptionType,
+};
 use folio_ledger::Position;
 use std::time::Duration;
 
@@ -11,13 +13,13 @@ use std::time::Duration;
 fn a_subscription_goes_to_another_place() {
     let house = House::new(kept());
     let (topic, _one) = house.topic_of(6);
-    let subscription = house.subscribe(&topic, Kind::Exclusive);
+    let subscription = house.subscribe(&topic, SubscriptionType::Exclusive);
     let (mail, handle) = join(&subscription, "one", 100);
     house.run();
     handle.acknowledge_up_to(at(5)).unwrap();
     mail.take();
     let moved = ask(|done| subscription.seek(at(2), done));
-    assert_eq!(mail.take(), [Got::Closed(Closed::Moved)]);
+    assert_eq!(mail.take(), [Got::Closed(CloseReason::Moved)]);
     let joins = subscription.consumer(ConsumerOptions::default(), Mail::default());
     assert_eq!(joins.err(), Some(SubscribeError::Moving));
     let twice = ask(|done| subscription.seek_to_time(0, done));
@@ -39,11 +41,11 @@ fn a_subscription_goes_to_a_time() {
         let _goes_on = one.publish(folio_broker::Publish::new(n, entry));
     }
     house.run();
-    let subscription = house.subscribe(&topic, Kind::Exclusive);
+    let subscription = house.subscribe(&topic, SubscriptionType::Exclusive);
     for (time, first) in [(1_035, 4), (0, 0), (1_090, 9), (2_000, 10)] {
         let moved = ask(|done| subscription.seek_to_time(time, done));
         house.run();
-        assert_eq!((moved.once(), subscription.mark_deleted()), (Ok(()), at(first)));
+        assert_eq!((moved.once(), subscription.first_unacked()), (Ok(()), at(first)));
     }
 }
 
@@ -53,7 +55,7 @@ fn nothing_is_delivered_behind_the_last_position_that_may_be_read() {
     let house = House::new(kept());
     let (topic, mut one) = house.topic_of(3);
     topic.set_max_read_position(at(1));
-    let subscription = house.subscribe(&topic, Kind::Exclusive);
+    let subscription = house.subscribe(&topic, SubscriptionType::Exclusive);
     let (mail, _handle) = join(&subscription, "one", 100);
     house.run();
     publish(&mut one, [3]);
@@ -72,7 +74,7 @@ fn nothing_is_delivered_behind_the_last_position_that_may_be_read() {
 fn a_subscription_outlives_its_consumers_and_the_process() {
     let house = House::new(kept());
     let (topic, _one) = house.topic_of(6);
-    let subscription = house.subscribe(&topic, Kind::Exclusive);
+    let subscription = house.subscribe(&topic, SubscriptionType::Exclusive);
     let (mail, handle) = join(&subscription, "one", 100);
     house.run();
     handle.acknowledge([at(0), at(1), at(4)]).unwrap();
@@ -83,12 +85,12 @@ fn a_subscription_outlives_its_consumers_and_the_process() {
     assert!(kept.once().is_ok());
     mail.take();
     house.unload();
-    assert_eq!(mail.take(), [Got::Closed(Closed::Unloaded)]);
+    assert_eq!(mail.take(), [Got::Closed(CloseReason::Unloaded)]);
     let next = house.next();
     let topic = next.topic();
     let all = topic.subscriptions();
     assert_eq!((all.len(), all[0].name.as_str(), all[0].backlog), (1, "billing", 3));
-    let subscription = next.subscribe(&topic, Kind::Exclusive);
+    let subscription = next.subscribe(&topic, SubscriptionType::Exclusive);
     let (mail, handle) = join(&subscription, "one", 100);
     next.run();
     assert_eq!(mail.entries(), [2, 3, 5]);
@@ -97,7 +99,7 @@ fn a_subscription_outlives_its_consumers_and_the_process() {
     next.run();
     assert_eq!((gone.once(), topic.subscriptions().len()), (Ok(()), 0));
     let closed = subscription.consumer(ConsumerOptions::default(), Mail::default());
-    assert_eq!(closed.err(), Some(SubscribeError::Closed(Closed::Deleted)));
+    assert_eq!(closed.err(), Some(SubscribeError::Closed(CloseReason::Deleted)));
 }
 
 /// Whoever asks for a subscription that has no consumers decides how it is, though it was opened before, for instance to let go of old messages.
@@ -105,8 +107,8 @@ fn a_subscription_outlives_its_consumers_and_the_process() {
 fn the_options_are_those_of_who_asks_while_there_are_no_consumers() {
     let house = House::new(kept());
     let (topic, _one) = house.topic_of(6);
-    house.subscribe(&topic, Kind::Exclusive);
-    let mut options = SubscriptionOptions::new(Kind::Failover);
+    house.subscribe(&topic, SubscriptionType::Exclusive);
+    let mut options = SubscriptionOptions::new(SubscriptionType::Failover);
     (options.read_batch, options.takeover_delay) = (2, Duration::ZERO);
     let subscription = house.try_subscribe(&topic, options).unwrap();
     let (first, handle) = join(&subscription, "a", 100);
@@ -125,8 +127,8 @@ fn the_options_are_those_of_who_asks_while_there_are_no_consumers() {
 fn a_consumer_joins_the_kind_that_was_asked_for() {
     let house = House::new(kept());
     let (topic, _one) = house.topic_of(10);
-    let alone = house.subscribe(&topic, Kind::Exclusive);
-    let shared = house.subscribe(&topic, Kind::Shared);
+    let alone = house.subscribe(&topic, SubscriptionType::Exclusive);
+    let shared = house.subscribe(&topic, SubscriptionType::Shared);
     let (mail, handle) = join(&alone, "a", 5);
     let refused = shared.consumer(ConsumerOptions::named("b"), Mail::default());
     assert_eq!(refused.err(), Some(SubscribeError::OtherKind));
@@ -147,14 +149,15 @@ fn a_subscription_can_be_made_while_the_one_before_is_deleted() {
         options.message_ttl = Some(Duration::from_secs(600));
         let house = House::new(options);
         let (topic, _one) = house.topic_of(10);
-        let (mail, handle) = join(&house.subscribe(&topic, Kind::Exclusive), "one", 100);
+        let (mail, handle) = join(&house.subscribe(&topic, SubscriptionType::Exclusive), "one", 100);
         house.run();
         handle.acknowledge(mail.positions()).unwrap();
         drop(handle);
         let gone = ask(|done| topic.unsubscribe("billing", done));
         house.timers.advance(Duration::from_secs(60));
-        let again = wants_it
-            .then(|| ask(|done| topic.subscribe("billing", SubscriptionOptions::new(Kind::Shared), done)));
+        let again = wants_it.then(|| {
+            ask(|done| topic.subscribe("billing", SubscriptionOptions::new(SubscriptionType::Shared), done))
+        });
         house.run();
         assert_eq!(gone.once(), Ok(()));
         assert_eq!(topic.subscriptions().len(), usize::from(wants_it));
@@ -169,7 +172,7 @@ fn a_subscription_can_be_made_while_the_one_before_is_deleted() {
 fn messages_that_are_shared_out_are_acknowledged_one_by_one() {
     let house = House::new(kept());
     let (topic, _one) = house.topic_of(2);
-    let by_key = Kind::KeyShared(KeyShared::default());
+    let by_key = SubscriptionType::KeyShared(KeyShared::default());
     let subscription = house.subscribe(&topic, by_key);
     let (mail, handle) = join(&subscription, "one", 100);
     house.run();
@@ -185,10 +188,10 @@ fn a_topic_that_another_owner_has_is_opened_again() {
     let (topic, _one) = house.topic_of(2);
     let next = house.next();
     let theirs = next.topic();
-    let fenced = house.try_subscribe(&topic, SubscriptionOptions::new(Kind::Exclusive));
+    let fenced = house.try_subscribe(&topic, SubscriptionOptions::new(SubscriptionType::Exclusive));
     assert!(fenced.is_err(), "its cursors are another's");
     let again = house.topic();
-    let subscription = house.subscribe(&again, Kind::Exclusive);
+    let subscription = house.subscribe(&again, SubscriptionType::Exclusive);
     let (mail, _handle) = join(&subscription, "one", 100);
     house.run();
     assert_eq!((mail.entries(), theirs.closed()), (vec![0, 1], None), "who has lost it has not noticed yet");

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use folio_broker::client::{Consumer, ConsumerSettings, Producer, ProducerSettings, Received, ask, wait};
-use folio_broker::{Broker, BrokerOptions, BrokerParts, Kind, Topic, TopicError};
+use folio_broker::{Broker, BrokerOptions, BrokerParts, SubscriptionType, Topic, TopicError};
 use folio_executor::OrderedExecutor;
 use folio_ledger::storage::{LogStorage, MetadataStore};
 use folio_ledger::{CacheOptions, LedgerStatistics};
@@ -57,8 +57,12 @@ impl Node {
     }
 
     pub(crate) fn subscribe(&self, topic: &str, subscription: &str) -> Consumer {
-        let consumer =
-            Consumer::join(self.broker(), topic, subscription, ConsumerSettings::new(Kind::Shared));
+        let consumer = Consumer::join(
+            self.broker(),
+            topic,
+            subscription,
+            ConsumerSettings::new(SubscriptionType::Shared),
+        );
         wait(consumer.joined()).unwrap();
         consumer
     }

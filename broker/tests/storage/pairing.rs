@@ -3,7 +3,7 @@
 use std::fs;
 
 use folio_broker::client::{Consumer, ConsumerSettings, ask, wait};
-use folio_broker::{BrokerOptions, Kind, TopicError};
+use folio_broker::{BrokerOptions, SubscriptionType, TopicError};
 use folio_ledger::storage::layer::RealDirectory;
 use folio_ledger::storage::{FileOptions, FileStorage, LogStorage, OpenError, RedbMetadata, RedbOptions};
 use folio_ledger::{Mismatch, inspect};
@@ -19,7 +19,8 @@ fn assert_refused(store: &Store, mismatch: &Mismatch) {
     for name in [ORDERS, "another topic"] {
         assert_eq!(node.topic(name).unwrap_err(), TopicError::Open(mismatch.clone().into()));
     }
-    let consumer = Consumer::join(node.broker(), ORDERS, BILLING, ConsumerSettings::new(Kind::Shared));
+    let consumer =
+        Consumer::join(node.broker(), ORDERS, BILLING, ConsumerSettings::new(SubscriptionType::Shared));
     let error = wait(consumer.receive()).unwrap_err().to_string();
     assert!(error.contains(&mismatch.to_string()), "{error}");
 }

@@ -3,7 +3,7 @@
 use std::fs;
 
 use folio_broker::client::{Consumer, ConsumerSettings, ask, wait};
-use folio_broker::{BrokerOptions, Deduplication, Kind, Start};
+use folio_broker::{BrokerOptions, Deduplication, InitialPosition, SubscriptionType};
 use folio_ledger::storage::{METADATA_FILE, OpenError};
 use folio_ledger::{CursorOptions, Position, RepairError, inspect, release_rescued, repair};
 use folio_test_support::wait_until;
@@ -48,7 +48,7 @@ fn cursors_that_never_read_rescued_entries_do_not_release_them() {
             wait(ask(|done| topic.ledger().open_cursor("late", CursorOptions::default(), || (), done)));
         drop(cursor.unwrap());
         wait(ask(|done| topic.ledger().delete_cursor("late", done))).unwrap();
-        let latest = ConsumerSettings::new(Kind::Shared).starting(Start::Latest);
+        let latest = ConsumerSettings::new(SubscriptionType::Shared).starting(InitialPosition::Latest);
         let consumer = Consumer::join(node.broker(), ORDERS, "late", latest);
         wait(consumer.joined()).unwrap();
         node.publish(ORDERS, 20..21);

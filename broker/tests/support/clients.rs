@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
 
 use folio_broker::client::{Consumer, ConsumerSettings};
-use folio_broker::{Deduplication, Kind, TopicOptions};
+use folio_broker::{Deduplication, SubscriptionType, TopicOptions};
 
 use super::house::{House, kept};
 
@@ -35,7 +35,7 @@ pub(crate) fn look<F: Future + Unpin>(future: &mut F) -> Poll<F::Output> {
 
 /// One that is alone, with room for so many messages.
 pub(crate) fn consumer(house: &House, queue: u32) -> Consumer {
-    let mut settings = ConsumerSettings::new(Kind::Exclusive);
+    let mut settings = ConsumerSettings::new(SubscriptionType::Exclusive);
     settings.queue = queue;
     Consumer::join(&house.broker, "orders", "billing", settings)
 }

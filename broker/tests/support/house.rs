@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use folio_broker::{
-    Batch, Broker, BrokerOptions, BrokerParts, Closed, Consumer, ConsumerHandle, ConsumerOptions,
-    Dispatchers, Handed, Kind, Producer, ProducerError, ProducerOptions, Publish, PublishError, Published,
-    Receipts, SubscribeError, Subscription, SubscriptionOptions, Topic, TopicError, TopicOptions,
+    Batch, Broker, BrokerOptions, BrokerParts, CloseReason, Consumer, ConsumerHandle, ConsumerOptions,
+    Dispatchers, Producer, ProducerError, ProducerListener, ProducerOptions, Publish, PublishError,
+    Published, SubscribeError, Subscription, SubscriptionOptions, SubscriptionType, Topic, TopicError,
+    TopicOptions, WriteStatus,
 };
 use folio_ledger::storage::{self, Change, Expected, MemoryMetadata, MetadataStore as _};
 use folio_ledger::{
@@ -24,7 +25,7 @@ use super::{Shelf, manager};
 pub(crate) enum Heard {
     Told(u64, Result<Published, PublishError>),
     Resumed,
-    Closed(Closed),
+    Closed(CloseReason),
 }
 
 type Hook = dyn Fn(&Heard) + Send + Sync;
@@ -64,7 +65,7 @@ impl Ear {
     }
 }
 
-impl Receipts for Ear {
+impl ProducerListener for Ear {
     fn published(&self, sequence: u64, told: Result<Published, PublishError>, _at: Instant) {
         self.hear(&Heard::Told(sequence, told));
     }
@@ -73,7 +74,7 @@ impl Receipts for Ear {
         self.hear(&Heard::Resumed);
     }
 
-    fn closed(&self, why: Closed) {
+    fn closed(&self, why: CloseReason) {
         self.hear(&Heard::Closed(why));
     }
 
@@ -94,7 +95,7 @@ pub(crate) enum Got {
     Entries(Vec<i64>, u32, u64),
     Active(bool),
     Ended,
-    Closed(Closed),
+    Closed(CloseReason),
 }
 
 /// A consumer that remembers.
@@ -142,7 +143,7 @@ impl Mail {
 }
 
 impl Consumer for Mail {
-    fn deliver(&self, batch: Batch<'_>) -> Handed {
+    fn deliver(&self, batch: Batch<'_>) -> WriteStatus {
         let positions = batch.messages.iter().map(|message| message.position);
         self.0.positions.lock().extend(positions.clone());
         assert!([0, batch.messages.len()].contains(&batch.redeliveries.len()));
@@ -150,7 +151,7 @@ impl Consumer for Mail {
         self.0.again.lock().extend(again.map(|(position, count)| (position.entry, *count)));
         let entries = positions.map(|position| position.entry).collect();
         self.0.got.lock().push(Got::Entries(entries, batch.permits, batch.epoch));
-        if *self.0.is_slow.lock() { Handed::Later } else { Handed::On }
+        if *self.0.is_slow.lock() { WriteStatus::Later } else { WriteStatus::On }
     }
 
     fn active(&self, is_active: bool) {
@@ -161,7 +162,7 @@ impl Consumer for Mail {
         self.0.got.lock().push(Got::Ended);
     }
 
-    fn closed(&self, why: Closed) {
+    fn closed(&self, why: CloseReason) {
         self.0.got.lock().push(Got::Closed(why));
     }
 
@@ -486,14 +487,14 @@ impl House {
 
     /// Another subscription.
     #[track_caller]
-    pub(crate) fn subscribe_to(&self, topic: &Topic, name: &str, kind: Kind) -> Subscription {
+    pub(crate) fn subscribe_to(&self, topic: &Topic, name: &str, kind: SubscriptionType) -> Subscription {
         let subscribed = ask(|done| topic.subscribe(name, SubscriptionOptions::new(kind), done));
         self.run();
         subscribed.once().expect("nobody minds")
     }
 
     #[track_caller]
-    pub(crate) fn subscribe(&self, topic: &Topic, kind: Kind) -> Subscription {
+    pub(crate) fn subscribe(&self, topic: &Topic, kind: SubscriptionType) -> Subscription {
         self.try_subscribe(topic, SubscriptionOptions::new(kind)).expect("nobody minds")
     }
 }

@@ -12,10 +12,10 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use folio_broker::{
-    AckError, Batch, Broker, BrokerOptions, BrokerParts, Closed, Consumer, ConsumerHandle, ConsumerOptions,
-    Contents, Dispatchers, Handed, KeyShared, Kind, Message, Producer, ProducerOptions, Publish,
-    PublishError, Published, Receipts, SubscribeError, Subscription, SubscriptionOptions, Topic,
-    TopicOptions,
+    AckError, Batch, Broker, BrokerOptions, BrokerParts, CloseReason, Consumer, ConsumerHandle,
+    ConsumerOptions, Dispatchers, KeyShared, Message, PayloadFormat, Producer, ProducerListener,
+    ProducerOptions, Publish, PublishError, Published, SubscribeError, Subscription, SubscriptionOptions,
+    SubscriptionType, Topic, TopicOptions, WriteStatus,
 };
 use folio_ledger::storage::{
     Append, Appended, Capabilities, Done, LedgerInfo, LogStorage, MemoryMetadata, MemoryStorage, ReadLimits,
@@ -88,7 +88,7 @@ pub(crate) fn parse(payload: &[u8]) -> (u32, i64) {
 }
 
 /// By key, as above, among as many consumers as join.
-pub(crate) const KEY_SHARED: Kind = Kind::KeyShared(KeyShared::by(key_of));
+pub(crate) const KEY_SHARED: SubscriptionType = SubscriptionType::KeyShared(KeyShared::by(key_of));
 
 type Hook = dyn Fn(&mut Vec<Message>) + Send + Sync;
 
@@ -154,7 +154,7 @@ impl Inbox {
 }
 
 impl Consumer for Inbox {
-    fn deliver(&self, Batch { messages, .. }: Batch<'_>) -> Handed {
+    fn deliver(&self, Batch { messages, .. }: Batch<'_>) -> WriteStatus {
         assert!(!messages.is_empty(), "there is something to deliver");
         *self.calls.lock() += 1;
         self.received.lock().extend_from_slice(messages);
@@ -162,10 +162,10 @@ impl Consumer for Inbox {
         if let Some(hook) = hook {
             hook(messages);
         }
-        Handed::On
+        WriteStatus::On
     }
 
-    fn closed(&self, _why: Closed) {
+    fn closed(&self, _why: CloseReason) {
         *self.ended.lock() += 1;
     }
 
@@ -224,8 +224,8 @@ impl Subscribed {
         self.subscription.statistics().held
     }
 
-    pub(crate) fn mark_deleted(&self) -> Position {
-        self.subscription.mark_deleted()
+    pub(crate) fn first_unacked(&self) -> Position {
+        self.subscription.first_unacked()
     }
 
     /// All consumers leave.
@@ -258,7 +258,7 @@ impl Place {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Deaf;
 
-impl Receipts for Deaf {
+impl ProducerListener for Deaf {
     fn published(&self, _sequence: u64, _told: Result<Published, PublishError>, _at: Moment) {}
 }
 
@@ -383,7 +383,7 @@ impl LogStorage for Shelf {
         } else if !appends.fails.is_empty() {
             let error = appends.fails.remove(0);
             drop(appends);
-            return done.tell(Err(error));
+            return done.complete(Err(error));
         }
         drop(appends);
         self.0.memory.append(append, done);
@@ -395,12 +395,12 @@ impl LogStorage for Shelf {
             return waiting.push(done);
         }
         if *self.0.fails.lock() {
-            return done.tell(Err(StoreError::Failed("planted".to_owned())));
+            return done.complete(Err(StoreError::Failed("planted".to_owned())));
         }
         let wraps = *self.0.wraps.lock();
         let done = match wraps {
             Some(wraps) => Done::new(move |read: Result<Vec<Bytes>, _>| {
-                done.tell(read.map(|read| read.into_iter().map(wraps).collect()));
+                done.complete(read.map(|read| read.into_iter().map(wraps).collect()));
             }),
             None => done,
         };
@@ -467,7 +467,7 @@ pub(crate) fn told<T: Send + 'static, E: Unanswered + Send + 'static>(
 /// Options of topics whose payloads are anything.
 pub(crate) fn raw() -> TopicOptions {
     let mut options = TopicOptions::default();
-    options.contents = Contents::Raw;
+    options.contents = PayloadFormat::Raw;
     options
 }
 
@@ -589,7 +589,8 @@ impl Scene {
 
     /// One consumer that gets everything.
     pub(crate) fn exclusive(&self) -> (Arc<Inbox>, Subscribed) {
-        let (mut inboxes, subscription) = self.subscribe(SubscriptionOptions::new(Kind::Exclusive), 1);
+        let (mut inboxes, subscription) =
+            self.subscribe(SubscriptionOptions::new(SubscriptionType::Exclusive), 1);
         (inboxes.remove(0), subscription)
     }
 

@@ -33,7 +33,7 @@ const EVICT_INTERVAL_ENTRIES: i64 = 1024;
 
 /// How far what was deleted is kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kept {
+pub enum PersistStatus {
     /// In memory, and with the next write, which is soon.
     InMemory,
     /// In the metadata store, but for what there is no [room](crate::LedgerOptions::max_cursor_bytes) for: these entries come again after a restart. The mark, and its
@@ -77,9 +77,9 @@ pub(crate) struct PersistState {
     /// Something has changed that is not being written.
     pub(crate) is_dirty: bool,
     /// Who waits for what is not being written.
-    pub(crate) next_write_waiters: Vec<Done<Kept, CursorError>>,
+    pub(crate) next_write_waiters: Vec<Done<PersistStatus, CursorError>>,
     /// Who waits for what is.
-    pub(crate) in_flight_waiters: Vec<Done<Kept, CursorError>>,
+    pub(crate) in_flight_waiters: Vec<Done<PersistStatus, CursorError>>,
     pub(crate) pending_reset: Option<PendingReset>,
     /// Why nothing changes any more.
     pub(crate) close_reason: Option<CursorError>,
@@ -162,10 +162,10 @@ impl PersistState {
     }
 
     /// How far what was written last is kept.
-    pub(crate) fn last_write_status(&self) -> Kept {
+    pub(crate) fn last_write_status(&self) -> PersistStatus {
         match self.unpersisted_acks {
-            0 => Kept::Persisted,
-            left_out => Kept::Partly { left_out },
+            0 => PersistStatus::Persisted,
+            left_out => PersistStatus::Partly { left_out },
         }
     }
 
@@ -183,8 +183,8 @@ impl PersistState {
         &mut self,
         urgent: bool,
         rests: bool,
-        done: Done<Kept, CursorError>,
-    ) -> Reply<Kept> {
+        done: Done<PersistStatus, CursorError>,
+    ) -> Reply<PersistStatus> {
         if let Some(why) = &self.close_reason {
             return Reply::Ready(done, Err(why.clone()));
         }
@@ -192,7 +192,7 @@ impl PersistState {
             PersistPhase::Writing if !self.is_dirty => self.in_flight_waiters.push(done),
             _ if !self.is_dirty => return Reply::Ready(done, Ok(self.last_write_status())),
             PersistPhase::Writing | PersistPhase::Throttled if rests && !urgent => {
-                return Reply::Ready(done, Ok(Kept::InMemory));
+                return Reply::Ready(done, Ok(PersistStatus::InMemory));
             }
             _ => self.next_write_waiters.push(done),
         }
@@ -225,7 +225,7 @@ pub(super) enum Reply<T> {
 /// Who is told that nothing changes any more.
 #[must_use]
 pub(crate) struct AbortedWaiters {
-    waiters: Vec<Done<Kept, CursorError>>,
+    waiters: Vec<Done<PersistStatus, CursorError>>,
     reset: Option<PendingReset>,
     reason: CursorError,
 }
@@ -234,10 +234,10 @@ impl AbortedWaiters {
     /// Tells them; not under a lock.
     pub(crate) fn notify(self) {
         for done in self.waiters {
-            done.tell(Err(self.reason.clone()));
+            done.complete(Err(self.reason.clone()));
         }
         if let Some(reset) = self.reset {
-            reset.done.tell(Err(self.reason));
+            reset.done.complete(Err(self.reason));
         }
     }
 }

@@ -3,7 +3,7 @@
 use folio_sync::Arc;
 use folio_sync::atomic::Ordering;
 
-use super::ack_state::{AckEffects, AckState, AckStateInner, Kept, PendingReset, Reply};
+use super::ack_state::{AckEffects, AckState, AckStateInner, PendingReset, PersistStatus, Reply};
 use super::error::CursorError;
 use super::record::check_properties;
 use super::{CursorCore, ManagedCursor};
@@ -17,13 +17,13 @@ fn report_persist_status(
     ledger: &LedgerCore,
     marks: &Arc<AckState>,
     urgent: bool,
-    done: Done<Kept, CursorError>,
+    done: Done<PersistStatus, CursorError>,
 ) {
     let rests = !ledger.cursor_interval.is_zero();
     let mut deleted = marks.lock();
     let answer = match &mut deleted.persist {
         Some(keeping) => keeping.request_status(urgent, rests, done),
-        None => Reply::Ready(done, Ok(Kept::InMemory)),
+        None => Reply::Ready(done, Ok(PersistStatus::InMemory)),
     };
     drop(deleted);
     answer.dispatch(ledger, marks);
@@ -33,7 +33,7 @@ impl<T> Reply<T> {
     /// Tells, or asks the owner; not under a lock.
     fn dispatch(self, ledger: &LedgerCore, marks: &Arc<AckState>) {
         match self {
-            Self::Ready(done, answer) => done.tell(answer),
+            Self::Ready(done, answer) => done.complete(answer),
             Self::Deferred { wake_writer: true } => {
                 ledger.send_request(WriterRequest::PersistCursor(Arc::clone(marks)))
             }
@@ -103,7 +103,7 @@ impl AckStateInner {
 
 impl ManagedCursor {
     /// The mark: the position of the first entry that is not deleted. All before it are.
-    pub fn mark_deleted(&self) -> Position {
+    pub fn first_unacked(&self) -> Position {
         self.ledger.position_of(self.core.ack_state.first_unacked())
     }
 
@@ -140,7 +140,7 @@ impl ManagedCursor {
     ///
     /// # Errors
     /// As [`delete`](Self::delete).
-    pub fn delete_part(&self, position: Position, left: &[u64]) -> Result<bool, CursorError> {
+    pub fn delete_batch_indexes(&self, position: Position, left: &[u64]) -> Result<bool, CursorError> {
         let end = self.core.tail.confirmed();
         let mut is_deleted = false;
         self.update_acks(|deleted| {
@@ -153,7 +153,7 @@ impl ManagedCursor {
     }
 
     /// The messages that are left of an entry, as [`delete_part`](Self::delete_part) takes them; none if it was never deleted in part, or is deleted.
-    pub fn left_of(&self, position: Position) -> Option<Vec<u64>> {
+    pub fn ack_set(&self, position: Position) -> Option<Vec<u64>> {
         let offset = self.ledger.spans.lock().exact_offset(position)?;
         self.core.ack_state.lock().acks.ack_set(offset).map(<[u64]>::to_vec)
     }
@@ -266,22 +266,22 @@ impl ManagedCursor {
     /// it is written.
     ///
     /// `done` is called here, or on the ledger's worker; it must not block. One that has no name keeps nothing.
-    pub fn kept(&self, done: Done<Kept, CursorError>) {
+    pub fn persist_status(&self, done: Done<PersistStatus, CursorError>) {
         report_persist_status(&self.ledger, &self.core.ack_state, false, done);
     }
 
     /// Has all written that was deleted before and is not yet, whatever the options allow; `done` hears when that is so. Otherwise as [`kept`](Self::kept).
-    pub fn flush(&self, done: Done<Kept, CursorError>) {
+    pub fn flush(&self, done: Done<PersistStatus, CursorError>) {
         report_persist_status(&self.ledger, &self.core.ack_state, true, done);
     }
 
     /// Writes what is to be kept, and lets others open it; `done` hears when it is written, or why it is not.
-    pub fn close(self, done: Done<Kept, CursorError>) {
+    pub fn close(self, done: Done<PersistStatus, CursorError>) {
         let (ledger, marks) = (Arc::clone(&self.ledger), Arc::clone(&self.core.ack_state));
         // It is open until that is done.
         let done = Done::new(move |kept| {
             drop(self);
-            done.tell(kept);
+            done.complete(kept);
         });
         report_persist_status(&ledger, &marks, true, done);
     }

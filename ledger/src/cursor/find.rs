@@ -49,7 +49,7 @@ impl ManagedCursor {
         let (ledger, core) = (Arc::clone(&self.ledger), Arc::clone(&self.core));
         self.find(is_behind, move |found| match found {
             Ok(position) => reset(&ledger, &core, position, done),
-            Err(error) => done.tell(Err(error.into())),
+            Err(error) => done.complete(Err(error.into())),
         });
     }
 }

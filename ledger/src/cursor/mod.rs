@@ -35,7 +35,7 @@ pub(crate) use self::record::{count_acks, renumber_acks};
 pub(crate) use self::snapshot::CursorSnapshot;
 use self::wait::WaitSlot;
 
-pub use self::ack_state::Kept;
+pub use self::ack_state::PersistStatus;
 pub use self::error::CursorError;
 pub use self::read::ReadBounds;
 pub use self::record::{MAX_CURSOR_NAME_BYTES, MAX_PROPERTIES_BYTES};
@@ -164,7 +164,7 @@ impl CursorCore {
 ///     loop {
 ///         match cursor.wait() {
 ///             Wait::More => {
-///                 let read = ask(|done| cursor.read(100, buffer, |read| done.tell(read)));
+///                 let read = ask(|done| cursor.read(100, buffer, |read| done.complete(read)));
 ///                 buffer = wait(read).expect("memory does not fail");
 ///                 all.extend(buffer.drain(..).map(|entry| entry.payload));
 ///                 // What is read and done with need not be kept.
@@ -278,7 +278,7 @@ impl ManagedCursor {
     }
 
     /// How many deleted entries the last write had no room for: after a restart they come again.
-    pub fn left_out(&self) -> u64 {
+    pub fn unpersisted_acks(&self) -> u64 {
         self.core.ack_state.unpersisted_acks()
     }
 
@@ -302,7 +302,7 @@ impl fmt::Debug for ManagedCursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ManagedCursor")
             .field("position", &self.position())
-            .field("mark_deleted", &self.mark_deleted())
+            .field("mark_deleted", &self.first_unacked())
             .field("backlog", &self.backlog())
             .finish_non_exhaustive()
     }

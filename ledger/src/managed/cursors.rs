@@ -84,10 +84,10 @@ impl<T: Send + 'static> ManagedLedger<T> {
         done: Done<ManagedCursor, CursorError>,
     ) {
         if name.is_empty() || name.len() > MAX_CURSOR_NAME_BYTES {
-            return done.tell(Err(CursorError::Name { bytes: name.len() }));
+            return done.complete(Err(CursorError::Name { bytes: name.len() }));
         }
         if let Err(error) = check_properties(&options.properties) {
-            return done.tell(Err(error));
+            return done.complete(Err(error));
         }
         let more = arc_dyn!(more => Listener);
         let opening = OpenCursorRequest { name: name.to_owned(), options, listener: more, done };
@@ -95,7 +95,7 @@ impl<T: Send + 'static> ManagedLedger<T> {
             if owner.accepts_changes() {
                 owner.open_cursor(turn, opening);
             } else {
-                opening.done.tell(Err(owner.rejection_error().into()));
+                opening.done.complete(Err(owner.rejection_error().into()));
             }
         });
     }
@@ -107,7 +107,7 @@ impl<T: Send + 'static> ManagedLedger<T> {
             if owner.accepts_changes() {
                 owner.delete_cursor(turn, &name, done);
             } else {
-                done.tell(Err(owner.rejection_error().into()));
+                done.complete(Err(owner.rejection_error().into()));
             }
         });
     }

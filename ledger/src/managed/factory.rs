@@ -181,7 +181,7 @@ struct Shared {
 ///
 /// let cursor = ledger.cursor(Position::EARLIEST, || ());
 /// assert_eq!(wait(ledger.append_future(Bytes::from_static(b"entry")))?.to_string(), "0:0");
-/// let entries = wait(ask(|done| cursor.read(100, Vec::new(), |read| done.tell(read))))?;
+/// let entries = wait(ask(|done| cursor.read(100, Vec::new(), |read| done.complete(read))))?;
 /// assert_eq!(entries[0].payload, "entry");
 ///
 /// // The end: what is left of the ledgers goes before the threads that they run on.
@@ -250,14 +250,14 @@ impl LedgerFactory {
     ) {
         let options = options.into();
         if name.is_empty() || name.len() > MAX_NAME_BYTES {
-            return done.tell(Err(LedgerOpenError::Name { bytes: name.len() }));
+            return done.complete(Err(LedgerOpenError::Name { bytes: name.len() }));
         }
         if let Err(error) = options.validate() {
-            return done.tell(Err(LedgerOpenError::Config(error)));
+            return done.complete(Err(LedgerOpenError::Config(error)));
         }
         let registered = match self.register(name) {
             Ok(registered) => registered,
-            Err(error) => return done.tell(Err(error)),
+            Err(error) => return done.complete(Err(error)),
         };
         let FactoryParts { log, metadata, cache, timers, workers } = &self.0.parts;
         let around = LedgerContext {
@@ -340,7 +340,7 @@ impl LedgerFactory {
             (std::mem::take(&mut names.shutdown_waiters), names.close_error.clone().map_or(Ok(()), Err));
         drop(names);
         for done in waiting {
-            done.tell(result.clone());
+            done.complete(result.clone());
         }
     }
 }

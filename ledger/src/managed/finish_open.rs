@@ -95,7 +95,7 @@ impl<T: Send + 'static> OpenOp<T> {
             }
         };
         *core.request_handler.lock() = Some(folio_sync::arc_dyn!(asks => RequestHandler));
-        done.tell(Ok(ManagedLedger::new(adds, core, registered)));
+        done.complete(Ok(ManagedLedger::new(adds, core, registered)));
     }
 }
 

@@ -85,12 +85,12 @@ impl LedgerIdAllocator {
     pub(crate) fn reserve(&self, above: i64, most: Duration, done: Done<i64>) {
         if above > MAX_LEDGER_ID {
             return done
-                .tell(Err(StoreError::Invalid("there is no number for a ledger behind the last one")));
+                .complete(Err(StoreError::Invalid("there is no number for a ledger behind the last one")));
         }
         let mut block = self.block.lock();
         if let Some(number) = block.take(above) {
             drop(block);
-            return done.tell(Ok(number));
+            return done.complete(Ok(number));
         }
         let patience = Arc::new(Mutex::new(RetryTimer::Unset));
         let (ends, timers) = (Arc::clone(&patience), Arc::clone(&self.timers));
@@ -99,7 +99,7 @@ impl LedgerIdAllocator {
             if let RetryTimer::Armed(alarm) = before {
                 let _unrun = timers.cancel(alarm);
             }
-            done.tell(number);
+            done.complete(number);
         });
         block.waiters.push((above, most, done));
         let asks = !block.is_refilling;
@@ -182,7 +182,7 @@ impl LedgerIdAllocator {
         for (above, most, done) in waiting {
             match result {
                 Ok(_) => self.reserve(above, most, done),
-                Err(error) => done.tell(Err(error.clone())),
+                Err(error) => done.complete(Err(error.clone())),
             }
         }
     }

@@ -180,7 +180,7 @@ impl<T: Send + 'static> ManagedLedger<T> {
             if deleted.is_ok() {
                 registered.release();
             }
-            done.tell(deleted);
+            done.complete(deleted);
         });
         self.post(|owner, turn| owner.delete(turn, done));
     }
@@ -217,8 +217,8 @@ impl<T: Send + 'static> ManagedLedger<T> {
     ///
     /// When no ledger could be made, all appends fail from then on until this: whoever must keep an order sees to it first that
     /// nothing comes behind those that failed.
-    pub fn ready(&self, done: Done<LedgerState, LedgerError>) {
-        self.post(|owner, _| done.tell(Ok(owner.resume_appends())));
+    pub fn resume_appends(&self, done: Done<LedgerState, LedgerError>) {
+        self.post(|owner, _| done.complete(Ok(owner.resume_appends())));
     }
 
     /// Its name.
@@ -311,8 +311,8 @@ impl<T: Send + 'static> ManagedLedger<T> {
 
     /// A worker beside the ledger's own.
     #[cfg(all(test, loom))]
-    pub(crate) fn appender(&self) -> crate::append::Appender<T> {
-        crate::append::Appender::new(self.submitter.writer.clone(), self.submitter.rejecter.clone())
+    pub(crate) fn appender(&self) -> super::Appender<T> {
+        super::Appender::new(self.submitter.writer.clone(), self.submitter.rejecter.clone())
     }
 
     /// How many appends are on their way: queued for the worker, or given to the store and not settled.
@@ -360,7 +360,7 @@ impl<T: Send + 'static> CloseHandle<T> {
         let done = Done::new(move |closed| {
             // It may be opened again by who hears of it.
             registered.release_with_result(&closed);
-            done.tell(closed);
+            done.complete(closed);
         });
         // It comes before what is in the line, which may be what holds it up.
         desk.post(&*core.worker, LedgerWriter::begin_close);

@@ -293,7 +293,7 @@ fn get_all(metadata: &Arc<dyn MetadataStore>, keys: Vec<(String, u64)>, done: Do
                 if all.0 == 0 { all.2.take().map(|done| (std::mem::take(&mut all.1), done)) } else { None };
             drop(all);
             if let Some((found, done)) = last {
-                done.tell(Ok(found));
+                done.complete(Ok(found));
             }
         });
         contained(|| metadata.get(&key, found));

@@ -23,6 +23,8 @@ mod writer;
 
 pub(crate) use self::core::{CursorRegistry, LedgerCore, WriterRequest};
 pub(crate) use self::span::{LedgerSpan, LedgerSpans};
+#[cfg(all(test, loom))]
+pub(crate) use self::submit::Appender;
 #[cfg(not(any(loom, shuttle)))]
 pub(crate) use self::{
     ids::NEXT_LEDGER_KEY,

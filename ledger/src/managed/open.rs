@@ -105,7 +105,7 @@ fn fail_request<T: Send + 'static>(asked: &Mutex<Option<OpenRequest<T>>>, error:
     if let Some((registered, done)) = asked {
         // It can be opened again by who hears of it.
         drop(registered);
-        done.tell(Err(error));
+        done.complete(Err(error));
     }
 }
 
@@ -201,7 +201,7 @@ impl<T: Send + 'static> OpenOp<T> {
             metadata: Arc::clone(&self.context.metadata),
         });
         self.then(
-            |_, done| task::spawn(async move { done.tell(Ok(calls.await)) }),
+            |_, done| task::spawn(async move { done.complete(Ok(calls.await)) }),
             |opening, result| match result {
                 Ok(result) => next(opening, result),
                 Err(error) => opening.fail(error),

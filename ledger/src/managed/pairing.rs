@@ -94,7 +94,7 @@ impl PairingCheck {
             let mut state = self.0.lock();
             if let Some(unlisted_below) = state.unlisted_below {
                 drop(state);
-                return done.tell(Ok(unlisted_below));
+                return done.complete(Ok(unlisted_below));
             }
             state.waiters.push(done);
             if state.started_at.is_none_or(|started_at| now.since(started_at) >= timeout) {
@@ -114,7 +114,7 @@ impl PairingCheck {
             let waiting = std::mem::take(&mut state.waiters);
             drop(state);
             for done in waiting {
-                done.tell(result.clone());
+                done.complete(result.clone());
             }
         });
         task::spawn(async move {
@@ -126,7 +126,7 @@ impl PairingCheck {
             }
             // The caller may reopen the stores as soon as it has the result.
             drop((stores, ids));
-            done.tell(result);
+            done.complete(result);
         });
     }
 }

@@ -3,7 +3,7 @@
 use folio_sync::atomic::AtomicU32;
 
 use super::*;
-use crate::cursor::{CursorError, CursorHead, Kept, cursor_key};
+use crate::cursor::{CursorError, CursorHead, PersistStatus, cursor_key};
 use crate::encoding::Properties;
 use crate::managed::CursorOptions;
 use crate::storage::{MetadataStore, Versioned};
@@ -135,7 +135,7 @@ fn kept(metadata: &MemoryMetadata) -> CursorHead {
 fn reset_racing_delete() {
     model("reset racing delete", || {
         let (ledger, cursor, worker, metadata) = durable();
-        let position = cursor.mark_deleted();
+        let position = cursor.first_unacked();
         let cursor = Arc::new(cursor);
         let deletes = Arc::clone(&cursor);
         let runs = worker.clone();
@@ -154,7 +154,7 @@ fn reset_racing_delete() {
         worker.run_all();
         assert_eq!(told.counts(), (1, 0));
         assert!(matches!(count, Ok(0 | 1) | Err(CursorError::Resetting)));
-        assert_eq!((cursor.mark_deleted(), cursor.backlog()), (end, 0));
+        assert_eq!((cursor.first_unacked(), cursor.backlog()), (end, 0));
         assert_eq!(kept(&metadata).first_unacked, (position.ledger, 2));
         drop(cursor);
         close(ledger, &worker);
@@ -166,7 +166,7 @@ fn reset_racing_delete() {
 fn properties_racing_delete() {
     model("properties racing delete", || {
         let (ledger, cursor, worker, metadata) = durable();
-        let position = cursor.mark_deleted();
+        let position = cursor.first_unacked();
         let cursor = Arc::new(cursor);
         let changes = Arc::clone(&cursor);
         let runs = worker.clone();
@@ -178,7 +178,7 @@ fn properties_racing_delete() {
         other.join().unwrap();
         let told = Told::default();
         let tells = told.clone();
-        cursor.flush(done::Done::new(move |kept| tells.note(kept == Ok(Kept::Persisted))));
+        cursor.flush(done::Done::new(move |kept| tells.note(kept == Ok(PersistStatus::Persisted))));
         worker.run_all();
         assert_eq!(told.counts(), (1, 0));
         let kept = kept(&metadata);

@@ -24,7 +24,7 @@ mod tests {
     fn an_answer_is_told_once_and_a_dropped_one_too() {
         let (tell, told) = mpsc::channel();
         let answer = |tell: mpsc::Sender<_>| Done::new(move |answer| tell.send(answer).unwrap());
-        answer(tell.clone()).tell(Ok(3));
+        answer(tell.clone()).complete(Ok(3));
         drop(answer(tell));
         assert_eq!(told.iter().collect::<Vec<_>>(), [Ok(3), Err(StoreError::Dropped)]);
     }
@@ -32,7 +32,7 @@ mod tests {
     #[test]
     fn a_panic_of_who_is_told_ends_there() {
         let planted = || std::panic::resume_unwind(Box::new("planted"));
-        Done::<()>::new(move |_| planted()).tell(Ok(()));
+        Done::<()>::new(move |_| planted()).complete(Ok(()));
         drop(Done::<()>::new(move |_| planted()));
     }
 }

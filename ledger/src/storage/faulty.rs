@@ -105,7 +105,7 @@ impl FaultyStorage {
     }
 
     fn schedule_completion<T: Send + 'static>(&self, done: Done<T>, answer: Result<T, StoreError>) {
-        self.schedule(Job::new(move || done.tell(answer)));
+        self.schedule(Job::new(move || done.complete(answer)));
     }
 
     fn append_now(&self, mut append: Append) -> Result<Appended, StoreError> {
@@ -153,7 +153,7 @@ impl LogStorage for FaultyStorage {
     fn append(&self, append: Append, done: Done<Appended>) {
         let ledger = append.ledger;
         let answer = self.append_now(append);
-        let job = Job::new(move || done.tell(answer));
+        let job = Job::new(move || done.complete(answer));
         self.state.lock().append_completions.entry(ledger).or_default().push_back(job);
         let state = Arc::clone(&self.state);
         self.schedule(Job::new(move || {

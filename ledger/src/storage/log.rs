@@ -58,7 +58,7 @@ pub trait LogStorage: Send + Sync + 'static {
     /// Recovery uses this to restore the size of a ledger that was open at a crash. The default returns
     /// `None`, and the size is then estimated from the ledger's first entries.
     fn payload_bytes(&self, _ledger: i64, done: Done<Option<u64>>) {
-        done.tell(Ok(None));
+        done.complete(Ok(None));
     }
 
     /// Returns the store id and all groups, or `None` if the store does not support pairing (the default).
@@ -66,12 +66,12 @@ pub trait LogStorage: Send + Sync + 'static {
     /// A factory uses this to detect missing, older or foreign metadata before it opens any managed ledger.
     /// A store that returns `Some` must also implement [`pair`](Self::pair).
     fn summary(&self, done: Done<Option<LogSummary>>) {
-        done.tell(Ok(None));
+        done.complete(Ok(None));
     }
 
     /// Durably sets the store id unless one is already set, and returns the id that the store now has.
     fn pair(&self, _store_id: u64, done: Done<u64>) {
-        done.tell(Err(StoreError::Invalid("the log store does not support pairing")));
+        done.complete(Err(StoreError::Invalid("the log store does not support pairing")));
     }
 }
 

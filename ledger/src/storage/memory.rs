@@ -160,39 +160,39 @@ impl LogStorage for MemoryStorage {
     }
 
     fn create(&self, group: &str, ledger: i64, epoch: u64, done: Done<()>) {
-        done.tell(self.create_now(group, ledger, epoch));
+        done.complete(self.create_now(group, ledger, epoch));
     }
 
     fn append(&self, mut append: Append, done: Done<Appended>) {
-        done.tell(self.append_now(&mut append));
+        done.complete(self.append_now(&mut append));
         // Those that were refused.
         drop_all(append.entries);
     }
 
     fn read(&self, ledger: i64, first: i64, limits: ReadLimits, done: Done<Vec<Bytes>>) {
-        done.tell(self.read_now(ledger, first, limits));
+        done.complete(self.read_now(ledger, first, limits));
     }
 
     fn last_confirmed(&self, ledger: i64, done: Done<i64>) {
         let last = self.state.lock().table.row(ledger).map(|row| row.next_entry - 1);
-        done.tell(last);
+        done.complete(last);
     }
 
     fn close(&self, ledger: i64, epoch: u64, done: Done<i64>) {
-        done.tell(self.close_now(ledger, epoch));
+        done.complete(self.close_now(ledger, epoch));
     }
 
     fn recover(&self, ledger: i64, epoch: u64, done: Done<i64>) {
-        done.tell(self.recover_now(ledger, epoch));
+        done.complete(self.recover_now(ledger, epoch));
     }
 
     fn delete(&self, ledger: i64, epoch: u64, done: Done<()>) {
-        done.tell(self.delete_now(ledger, epoch));
+        done.complete(self.delete_now(ledger, epoch));
     }
 
     fn list(&self, group: &str, done: Done<Vec<LedgerInfo>>) {
         let list = self.state.lock().table.list(group);
-        done.tell(Ok(list));
+        done.complete(Ok(list));
     }
 
     fn payload_bytes(&self, ledger: i64, done: Done<Option<u64>>) {
@@ -200,7 +200,7 @@ impl LogStorage for MemoryStorage {
         let entries = ledgers.entries.get(&ledger).into_iter().flat_map(|entries| entries.iter_from(0));
         let bytes = ledgers.table.row(ledger).map(|_| Some(entries.map(|entry| entry.len() as u64).sum()));
         drop(ledgers);
-        done.tell(bytes);
+        done.complete(bytes);
     }
 }
 
@@ -253,7 +253,7 @@ impl MemoryMetadata {
 impl MetadataStore for MemoryMetadata {
     fn get(&self, key: &str, done: Done<Option<Versioned>>) {
         let value = self.state.lock().values.get(key).cloned();
-        done.tell(Ok(value));
+        done.complete(Ok(value));
     }
 
     fn list(&self, prefix: &str, done: Done<Vec<(String, u64)>>) {
@@ -262,11 +262,11 @@ impl MetadataStore for MemoryMetadata {
         let keys = from.take_while(|(key, _)| key.starts_with(prefix));
         let list = keys.map(|(key, value)| (key.clone(), value.version)).collect();
         drop(values);
-        done.tell(Ok(list));
+        done.complete(Ok(list));
     }
 
     fn commit(&self, mut changes: Vec<Change>, done: Done<Vec<Option<u64>>>) {
-        done.tell(self.commit_now(&mut changes));
+        done.complete(self.commit_now(&mut changes));
         drop_all(changes);
     }
 }

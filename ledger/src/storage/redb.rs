@@ -106,7 +106,7 @@ struct CommitRequest {
 
 impl CommitRequest {
     fn complete(self, answer: CommitResult) {
-        self.done.tell(answer);
+        self.done.complete(answer);
         drop_all(self.changes);
     }
 }
@@ -470,7 +470,7 @@ impl MetadataStore for RedbMetadata {
             None => Ok(None),
             Some(stored) => decode_value(key, stored.value()).map(Some).ok_or(RedbError::ChecksumMismatch),
         });
-        done.tell(value);
+        done.complete(value);
     }
 
     fn list(&self, prefix: &str, done: Done<Vec<(String, u64)>>) {
@@ -486,7 +486,7 @@ impl MetadataStore for RedbMetadata {
             }
             Ok(list)
         });
-        done.tell(list);
+        done.complete(list);
     }
 
     fn commit(&self, changes: Vec<Change>, done: Done<Vec<Option<u64>>>) {

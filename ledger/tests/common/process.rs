@@ -32,7 +32,7 @@ pub(crate) fn answer<T: Send + 'static, E: Unanswered + Send + 'static>(
 /// Reads all that there is.
 pub(crate) fn read_all(cursor: &ManagedCursor, mut see: impl FnMut(Entry)) {
     while cursor.wait() == Wait::More {
-        let read = answer(|done| cursor.read(1_000, Vec::new(), |read| done.tell(read)));
+        let read = answer(|done| cursor.read(1_000, Vec::new(), |read| done.complete(read)));
         read.unwrap().into_iter().for_each(&mut see);
     }
 }

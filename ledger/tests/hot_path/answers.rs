@@ -79,7 +79,7 @@ fn failures_of_storage_in_ledger_after_ledger_fail_appends_until_the_owner_is_re
     assert_eq!(scene.ledger.state(), LedgerState::WriteFailed);
     assert_eq!(read_all(&keeps), entries(0..2), "what was appended can be read");
     let (tell, told) = std::sync::mpsc::channel();
-    scene.ledger.ready(folio_ledger::Done::new(move |state| tell.send(state).unwrap()));
+    scene.ledger.resume_appends(folio_ledger::Done::new(move |state| tell.send(state).unwrap()));
     scene.worker.run_all();
     assert_eq!(told.try_recv(), Ok(Ok(LedgerState::ClosedLedger)));
     scene.give(8..9);
@@ -103,7 +103,7 @@ fn appends_fail_when_no_other_ledger_can_be_made() {
         let why = if mood == Mood::Fails { broken() } else { StoreError::Dropped };
         assert_eq!(scene.heard.take(), failed(2..4, &AppendError::Storage(why)), "{mood:?}");
         assert_eq!((scene.ledger.state(), scene.confirmed()), (LedgerState::WriteFailed, 2));
-        scene.ledger.ready(folio_ledger::Done::new(|_| ()));
+        scene.ledger.resume_appends(folio_ledger::Done::new(|_| ()));
         scene.worker.run_all();
     }
     scene.storage.set_creates(Mood::Good);
@@ -279,7 +279,7 @@ impl Late {
         let asked: Vec<_> = self.held.lock().drain(..N).collect();
         let kept = Appended { last: 0, durability: Durability::Memory };
         let answered = asked.into_iter().zip(answers);
-        answered.map(|((asked, done), answer)| (done.tell(answer.map(|()| kept)), asked).1).collect()
+        answered.map(|((asked, done), answer)| (done.complete(answer.map(|()| kept)), asked).1).collect()
     }
 
     /// How much waits for its answer.

@@ -37,7 +37,7 @@ fn a_cursor_begins_where_it_is_told() {
     scene.fill(10..15);
     assert_eq!(read_all(&tail), entries(10..15));
     assert_eq!(read_all(&ahead), entries(10..15), "what is beyond the tail is at the tail");
-    assert_eq!(ahead.mark_deleted(), at(10));
+    assert_eq!(ahead.first_unacked(), at(10));
 }
 
 #[test]
@@ -175,17 +175,17 @@ fn entries_are_deleted_in_any_order_and_the_mark_follows() {
     for n in (1..300).rev() {
         assert_eq!(cursor.delete([at(n)]), Ok(1));
         assert_eq!(cursor.delete([at(n)]), Ok(0), "once");
-        assert_eq!(cursor.mark_deleted(), at(0));
+        assert_eq!(cursor.first_unacked(), at(0));
         assert!(cursor.is_deleted(at(n)) && !cursor.is_deleted(at(0)));
     }
     assert_eq!(cursor.delete(positions(0..300)), Ok(1));
-    assert_eq!(cursor.mark_deleted(), at(300));
+    assert_eq!(cursor.first_unacked(), at(300));
     cursor.mark_delete(at(10)).unwrap();
-    assert_eq!(cursor.mark_deleted(), at(300), "never back");
+    assert_eq!(cursor.first_unacked(), at(300), "never back");
     scene.fill(300..310);
     cursor.delete([at(305)]).unwrap();
     cursor.mark_delete(at(305)).unwrap();
-    assert_eq!(cursor.mark_deleted(), at(306), "what was deleted beyond counts");
+    assert_eq!(cursor.first_unacked(), at(306), "what was deleted beyond counts");
 }
 
 #[test]
@@ -204,7 +204,7 @@ fn only_entries_of_the_ledger_that_are_there_can_be_deleted() {
         assert_eq!(cursor.mark_delete(position), Err(CursorError::NoSuchEntry(position)));
     }
     assert_eq!(cursor.clear_backlog(), Ok(10));
-    assert_eq!(cursor.mark_deleted(), at(10), "what comes later is not deleted");
+    assert_eq!(cursor.first_unacked(), at(10), "what comes later is not deleted");
     scene.fill(10..12);
     assert_eq!(read_all(&cursor), entries(10..12));
 }
@@ -336,7 +336,7 @@ fn the_earliest_entry_is_the_first_that_is_still_there() {
     for begins in [Position::EARLIEST, rolled(0), rolled(8_999)] {
         let (second, _) = scene.cursor_at(begins);
         assert!(gone < second.position().ledger);
-        assert_eq!((second.position(), second.mark_deleted()), (rolled(9_000), rolled(9_000)));
+        assert_eq!((second.position(), second.first_unacked()), (rolled(9_000), rolled(9_000)));
         assert!(read_across(&scene, &second).into_iter().eq((9_000..10_000).map(payload)));
         assert!(second.is_deleted(rolled(8_999)) && second.delete([rolled(8_999)]) == Ok(0));
     }
@@ -430,7 +430,7 @@ fn deletes_of_many_threads_count_each_entry_once() {
                     let mine = (0..ENTRIES).map(|n| (n * 7_919 + thread * 4_111) % ENTRIES);
                     let deleted = mine.filter(|n| {
                         let fresh = cursor.delete([at(*n)]) == Ok(1);
-                        let now = cursor.mark_deleted();
+                        let now = cursor.first_unacked();
                         assert!(now >= mark, "the mark went back");
                         mark = now;
                         assert!(cursor.is_deleted(at(*n)));
@@ -442,7 +442,7 @@ fn deletes_of_many_threads_count_each_entry_once() {
             .collect();
         threads.into_iter().map(|thread| thread.join().unwrap()).sum()
     });
-    assert_eq!((deleted, cursor.mark_deleted()), (20_000, at(ENTRIES)));
+    assert_eq!((deleted, cursor.first_unacked()), (20_000, at(ENTRIES)));
     assert_eq!(cursor.unread(), 0);
 }
 
@@ -488,7 +488,7 @@ fn storage_that_panics_as_it_trims_harms_nobody() {
         cursor.mark_delete(rolled(8_500)).unwrap();
         scene.worker.run_all();
         scene.storage.set(Mood::Good);
-        assert_eq!((cursor.mark_deleted(), kept(&scene)), (rolled(8_500), (1_500, 10_000)), "{mood:?}");
+        assert_eq!((cursor.first_unacked(), kept(&scene)), (rolled(8_500), (1_500, 10_000)), "{mood:?}");
         assert!(read_across(&scene, &cursor).into_iter().eq((8_500..10_000).map(payload)));
         cursor.mark_delete(rolled(10_000)).unwrap();
         scene.worker.run_all();

@@ -134,7 +134,7 @@ impl LogStorage for Nowhere {
 
     fn append(&self, append: Append, done: Done<Appended>) {
         let last = append.first + i64::try_from(append.entries.len()).unwrap() - 1;
-        done.tell(if self.keeps {
+        done.complete(if self.keeps {
             Ok(Appended { last, durability: Durability::Memory })
         } else {
             Err(broken())

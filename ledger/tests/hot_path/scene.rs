@@ -168,7 +168,7 @@ pub(crate) struct Held {
 
 impl Held {
     pub(crate) fn tell(self, answer: Result<(), StoreError>) {
-        self.done.tell(answer.map(|()| self.appended));
+        self.done.complete(answer.map(|()| self.appended));
     }
 }
 
@@ -265,21 +265,21 @@ impl LogStorage for Shelf {
 
     fn create(&self, group: &str, ledger: i64, epoch: u64, done: Done<()>) {
         if let Err(error) = self.ask(Asked::Create(ledger)) {
-            return done.tell(Err(error));
+            return done.complete(Err(error));
         }
         let created = answer(|done| self.0.memory.create(group, ledger, epoch, done));
         self.0.ledgers.lock().insert(ledger, 0);
-        done.tell(created);
+        done.complete(created);
     }
 
     fn append(&self, append: Append, done: Done<Appended>) {
         let (ledger, count) = (append.ledger, append.entries.len());
         let asked = self.ask(Asked::Append(Position { ledger, entry: append.first }, count));
         if self.fails() {
-            return done.tell(Err(broken()));
+            return done.complete(Err(broken()));
         }
         if let Err(error) = asked {
-            return done.tell(Err(error));
+            return done.complete(Err(error));
         }
         let hook = self.0.on_append.lock().clone();
         let appended = answer(|done| self.0.memory.append(append, done)).expect("memory takes what follows");
@@ -292,7 +292,7 @@ impl LogStorage for Shelf {
             answers.held.push(Held { appended, done });
         } else {
             drop(answers);
-            done.tell(Ok(appended));
+            done.complete(Ok(appended));
         }
     }
 
@@ -302,7 +302,7 @@ impl LogStorage for Shelf {
                 limits.entries -= usize::from(mood == Mood::Short);
                 self.0.memory.read(ledger, first, limits, done);
             }
-            Err(error) => done.tell(Err(error)),
+            Err(error) => done.complete(Err(error)),
         }
     }
 
@@ -321,7 +321,7 @@ impl LogStorage for Shelf {
 
     fn delete(&self, ledger: i64, epoch: u64, done: Done<()>) {
         if let Err(error) = self.ask(Asked::Delete(ledger)) {
-            return done.tell(Err(error));
+            return done.complete(Err(error));
         }
         self.0.ledgers.lock().remove(&ledger);
         self.0.memory.delete(ledger, epoch, done);

@@ -47,7 +47,7 @@ fn follow(ledger: &ManagedLedger<i64>, waiting: &Arc<AtomicI64>) -> (i64, u64) {
             }
             Wait::Closed => {
                 assert_eq!(
-                    (cursor.mark_deleted(), told.load(Ordering::Acquire)),
+                    (cursor.first_unacked(), told.load(Ordering::Acquire)),
                     (ledger.valid_from(last.next()), waits),
                     "told once a wait"
                 );

@@ -9,7 +9,7 @@ use crate::child::{Since, needs_round, run_child, say};
 use crate::process::{Process, answer, read_all};
 use bytes::Bytes;
 use folio_ledger::storage::Seed;
-use folio_ledger::{Callbacks, CursorOptions, Done, Kept, LedgerOptions, ManagedCursor, Position};
+use folio_ledger::{Callbacks, CursorOptions, Done, LedgerOptions, ManagedCursor, PersistStatus, Position};
 use folio_test_support::{TempDir, count};
 
 /// Where the child is to write, and the number of its first entry, by these names in its environment.
@@ -85,11 +85,11 @@ fn child() {
             assert_eq!(cursor.delete(&positions), Ok(numbers.len() as u64));
             deleted += numbers.len();
             let done = Done::new(move |kept| {
-                if kept.unwrap() == Kept::Persisted {
+                if kept.unwrap() == PersistStatus::Persisted {
                     say(&format!("={deleted}"));
                 }
             });
-            if seed.below(8) == 0 { cursor.flush(done) } else { cursor.kept(done) }
+            if seed.below(8) == 0 { cursor.flush(done) } else { cursor.persist_status(done) }
         }
     }
 }

@@ -115,7 +115,7 @@ fn ask_ledger(scene: &Shared, ledger: &Ledger, what: u64) {
         5 => ledger.close(done(scene, "close")),
         6 => ledger.delete(done(scene, "delete")),
         7 => drop(scene.ledger.lock().take()),
-        8..10 => ledger.ready(done(scene, "ready")),
+        8..10 => ledger.resume_appends(done(scene, "ready")),
         10..13 => ledger.set_properties([].into(), done(scene, "set")),
         13..17 => {
             let told = question(scene, "flush");

@@ -119,9 +119,9 @@ fn all_is_told_once(round: u64, handover: Handover) {
     match round % 5 {
         0 => ledger.close(done),
         1 => ledger.delete(done),
-        2 => ledger.terminate(Done::new(move |_| done.tell(Ok(())))),
+        2 => ledger.terminate(Done::new(move |_| done.complete(Ok(())))),
         3 => world.factory.shutdown(done),
-        _ => ledger.flush(move || done.tell(Ok(()))),
+        _ => ledger.flush(move || done.complete(Ok(()))),
     }
     ended.recv_timeout(HANG_TIMEOUT).expect("the end is told");
     for thread in appenders {
@@ -219,7 +219,7 @@ fn a_small_full_disk() {
         let mut more = 0;
         while more == 0 {
             if ledger.state() == folio_ledger::LedgerState::WriteFailed {
-                ledger.ready(Done::new(|_| ()));
+                ledger.resume_appends(Done::new(|_| ()));
             }
             more = put(1);
             assert!(Instant::now() < until, "round {round}: no room after all was deleted: {ledger:?}");

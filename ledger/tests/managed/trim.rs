@@ -36,7 +36,7 @@ fn ledgers_go_when_the_slowest_cursor_has_deleted_them() {
     assert_eq!(slow.delete([at(1, 3)]), Ok(1));
     world.worker.run_all();
     assert_eq!(world.stores.ledgers(NAME), [3]);
-    assert_eq!(slow.mark_deleted(), at(3, 0));
+    assert_eq!(slow.first_unacked(), at(3, 0));
     slow.clear_backlog().unwrap();
     ledger.trim();
     world.worker.run_all();
@@ -55,7 +55,7 @@ fn the_last_closed_ledger_goes_too() {
     cursor.clear_backlog().unwrap();
     world.worker.run_all();
     assert_eq!(world.stores.ledgers(NAME), [1]);
-    assert_eq!((cursor.position(), cursor.mark_deleted()), (at(1, 0), at(1, 0)));
+    assert_eq!((cursor.position(), cursor.first_unacked()), (at(1, 0), at(1, 0)));
 }
 
 /// Nobody reads: what is behind goes as the next ledger comes.

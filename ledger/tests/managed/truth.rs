@@ -55,7 +55,7 @@ fn disturb(world: &World, ledger: &ManagedLedger<i64>, seed: &mut Seed, next: &m
             12..16 => (0..seed.below(9)).for_each(|_| _ = world.worker.run_next()),
             16 => _ = world.stores.let_go(),
             17 => world.wait(Duration::from_secs(seed.below(10))),
-            18 => ledger.ready(Done::new(|_| ())),
+            18 => ledger.resume_appends(Done::new(|_| ())),
             _ if seed.below(6) == 0 => ledger.terminate(Done::new(|_| ())),
             _ => {}
         }

@@ -11,8 +11,8 @@ use folio_ledger::storage::{
 };
 use folio_ledger::{
     AppendError, AppendSink, CacheManager, CacheOptions, CursorError, CursorOptions, Entry, FactoryParts,
-    Kept, LedgerError, LedgerFactory, LedgerOpenError, LedgerOptions, LedgerState, ManagedCursor,
-    ManagedLedger, Position, ReadError, Wait, Workers,
+    LedgerError, LedgerFactory, LedgerOpenError, LedgerOptions, LedgerState, ManagedCursor, ManagedLedger,
+    PersistStatus, Position, ReadError, Wait, Workers,
 };
 use folio_sync::test_util::{ManualClock, ManualExecutor, ManualTimers};
 use folio_sync::time::Instant;
@@ -176,33 +176,33 @@ impl Stores {
         match fault {
             None | Some(Fault::Works) => {
                 drop(plan);
-                done.tell(work(&self.0));
+                done.complete(work(&self.0));
             }
             Some(Fault::Fails(error)) => {
                 drop(plan);
-                done.tell(Err(error));
+                done.complete(Err(error));
             }
             Some(Fault::Loses(error)) => {
                 drop(plan);
                 drop(work(&self.0));
-                done.tell(Err(error));
+                done.complete(Err(error));
             }
             Some(Fault::Held) => {
                 drop(plan);
                 let answer = work(&self.0);
-                self.0.plan.lock().held.push((op, Box::new(move || done.tell(answer))));
+                self.0.plan.lock().held.push((op, Box::new(move || done.complete(answer))));
             }
             Some(Fault::HeldLoses(error)) => {
                 drop(plan);
                 drop(work(&self.0));
-                self.0.plan.lock().held.push((op, Box::new(move || done.tell(Err(error)))));
+                self.0.plan.lock().held.push((op, Box::new(move || done.complete(Err(error)))));
             }
             Some(Fault::HeldAndFails(error)) => {
-                plan.held.push((op, Box::new(move || done.tell(Err(error)))));
+                plan.held.push((op, Box::new(move || done.complete(Err(error)))));
             }
             Some(Fault::Stuck) => {
                 let stores = self.clone();
-                plan.held.push((op, Box::new(move || done.tell(work(&stores.0)))));
+                plan.held.push((op, Box::new(move || done.complete(work(&stores.0)))));
             }
         }
     }
@@ -471,7 +471,7 @@ impl World {
     /// Says that appends may be tried again.
     #[track_caller]
     pub(crate) fn ready(&self, ledger: &ManagedLedger<i64>) -> LedgerState {
-        self.ask(|done| ledger.ready(done)).once().expect("it answers")
+        self.ask(|done| ledger.resume_appends(done)).once().expect("it answers")
     }
 
     /// Reads at most so many.
@@ -543,7 +543,7 @@ pub(crate) fn cursor(world: &World, ledger: &ManagedLedger<i64>) -> ManagedCurso
 pub(crate) fn flush(world: &World, cursor: &ManagedCursor) {
     let kept = ask(|done| cursor.flush(done));
     world.worker.run_all();
-    assert_eq!(kept.once(), Ok(Kept::Persisted));
+    assert_eq!(kept.once(), Ok(PersistStatus::Persisted));
 }
 
 /// The number that an entry carries.

@@ -125,7 +125,8 @@ impl Run {
         self.model.handles[handle].asked += 1;
         self.counts.add("ready after a failure");
         let mail = self.mail.clone();
-        self.ledgers[&handle].ready(Done::new(move |result| mail.post(Event::Ready { handle, result })));
+        self.ledgers[&handle]
+            .resume_appends(Done::new(move |result| mail.post(Event::Ready { handle, result })));
     }
 
     /// Drops a managed ledger, with its cursors.

@@ -252,7 +252,7 @@ impl Run {
             let (tell, told) = std::sync::mpsc::channel();
             self.cursors[&cursor].reset(to, Done::new(move |result| tell.send(result).unwrap()));
             assert_eq!(told.try_recv(), Ok(Ok(())), "what is kept nowhere is reset at once");
-            let begin = log.numbers.of(self.cursors[&cursor].mark_deleted());
+            let begin = log.numbers.of(self.cursors[&cursor].first_unacked());
             assert!((begins.0..=begins.1).contains(&begin), "it is reset to {begin}, not {begins:?}");
             marks.borrow_mut().now.reset(begin);
             return self.model.readers.get_mut(&cursor).expect("it is open").move_to(begin);
@@ -297,7 +297,7 @@ impl Run {
             self.counts.add("cursors flushed");
             self.cursors[&cursor].flush(done);
         } else {
-            self.cursors[&cursor].kept(done);
+            self.cursors[&cursor].persist_status(done);
         }
     }
 

@@ -139,7 +139,7 @@ impl Run {
         let position = self.some_position(handle, near);
         let drawn = u128::from(self.seed.draw()) << 64 | u128::from(self.seed.draw());
         let left = if self.seed.happens(200) { 0 } else { drawn & ((1 << MESSAGES) - 1) };
-        let result = self.cursors[&cursor].delete_part(position, &words(left));
+        let result = self.cursors[&cursor].delete_batch_indexes(position, &words(left));
         let Some(result) = self.changed(cursor, result) else { return };
         self.counts.add("deletes in part");
         let log = &self.model.logs[self.model.handles[handle].name];
@@ -148,7 +148,7 @@ impl Run {
         let deleted = &mut marks.borrow_mut().now;
         let expected = entry.is_some_and(|entry| deleted.delete_part(entry, left));
         assert_eq!(is_deleted, expected, "cursor {cursor} deletes a part of {position}");
-        let now = self.cursors[&cursor].left_of(position).map(|mut left| {
+        let now = self.cursors[&cursor].ack_set(position).map(|mut left| {
             left.resize(2, 0);
             u128::from(left[1]) << 64 | u128::from(left[0])
         });

@@ -85,7 +85,7 @@ pub(crate) enum Event {
         name: usize,
         promised: Option<((u32, u32), Deleted)>,
         is_closed: bool,
-        result: Result<folio_ledger::Kept, CursorError>,
+        result: Result<folio_ledger::PersistStatus, CursorError>,
     },
     /// A cursor was reset, or not, while another reset was on its way.
     Reset {
@@ -180,7 +180,7 @@ impl AppendSink<Token> for Sink {
     fn appended(&self, token: Token, result: Result<Position, AppendError>, _at: Instant) {
         self.0.post(Event::Told { id: token.id, result: result.clone() });
         if let Some(promise) = token.promise {
-            promise.tell(result);
+            promise.complete(result);
         }
     }
 }

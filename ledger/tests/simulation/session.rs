@@ -102,7 +102,7 @@ fn with<T>(fault: Fault, call: impl FnOnce() -> Result<T, StoreError>) -> Result
 }
 
 fn answer<T: Send + 'static>(done: Done<T>, with: Result<T, StoreError>) -> Answer {
-    Box::new(move || done.tell(with))
+    Box::new(move || done.complete(with))
 }
 
 impl State {

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use folio_ledger::{CursorError, Kept, LedgerError, ManagedCursor, Position, ReadError, Replayed};
+use folio_ledger::{CursorError, LedgerError, ManagedCursor, PersistStatus, Position, ReadError, Replayed};
 
 use super::cursor_name;
 use super::deleted::Deleted;
@@ -30,7 +30,7 @@ impl Run {
             }
             let numbers = &self.model.logs[self.model.handles[reader.handle].name].numbers;
             let confirmed = numbers.behind(ledger.last_confirmed());
-            let (mark, backlog) = (numbers.of(cursor.mark_deleted()), cursor.backlog());
+            let (mark, backlog) = (numbers.of(cursor.first_unacked()), cursor.backlog());
             assert_eq!(mark, marks.now.first_left(), "I53: the mark of cursor {no}");
             assert_eq!(backlog, marks.now.backlog(confirmed), "I61: the backlog of cursor {no}");
             reader.check_place(numbers.of(cursor.position()), confirmed);
@@ -199,7 +199,7 @@ impl Run {
         name: usize,
         promised: Option<((u32, u32), Deleted)>,
         is_closed: bool,
-        result: Result<Kept, CursorError>,
+        result: Result<PersistStatus, CursorError>,
     ) {
         let known = &mut self.model.handles[handle];
         known.asked -= 1;
@@ -208,17 +208,17 @@ impl Run {
             marks.borrow_mut().is_open = false;
         }
         match result {
-            Ok(Kept::Persisted) => {
+            Ok(PersistStatus::Persisted) => {
                 self.counts.add("kept: persisted");
                 let promised: Vec<_> =
                     promised.into_iter().map(|(era, promised)| (name, era, promised)).collect();
                 self.model.check_promised(handle, &promised);
             }
-            Ok(Kept::Partly { left_out }) => {
+            Ok(PersistStatus::Partly { left_out }) => {
                 assert!(left_out > 0 && self.model.is_limited, "there is room for cursor {name}");
                 self.counts.add("kept: partly");
             }
-            Ok(Kept::InMemory) => self.counts.add("kept: in memory"),
+            Ok(PersistStatus::InMemory) => self.counts.add("kept: in memory"),
             Err(CursorError::Deleted) => {
                 assert!(marks.is_none_or(|marks| marks.borrow().is_going), "cursor {name} is not deleted");
             }

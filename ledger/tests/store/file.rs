@@ -211,7 +211,7 @@ fn an_answer_may_be_the_last_to_hold_the_store() {
                 thread::yield_now();
             }
             drop(gone);
-            told.tell(made);
+            told.complete(made);
         });
         store.create("g", 1, 1, done);
     });

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use folio_broker::{
-    KeyShared, Kind, ProducerOptions, Publish, PublishError, Published, Receipts, Start, SubscriptionOptions,
-    Topic,
+    InitialPosition, KeyShared, ProducerListener, ProducerOptions, Publish, PublishError, Published,
+    SubscriptionOptions, SubscriptionType, Topic,
 };
 use folio_ledger::storage::MemoryStorage;
 use folio_ledger::{Done, Policy, Position};
@@ -26,11 +26,11 @@ fn publish_against_subscribe() {
             let _spurious = spurious_every(5);
             let scene = Scene::new(completion, each);
             let publisher = scene.publisher();
-            let mut options = SubscriptionOptions::new(Kind::Exclusive);
-            options.start = Start::Latest;
+            let mut options = SubscriptionOptions::new(SubscriptionType::Exclusive);
+            options.start = InitialPosition::Latest;
             let before = scene.topic.ledger().last_confirmed();
             let (inboxes, subscription) = scene.subscribe(options, 1);
-            let begins = subscription.subscription.mark_deleted();
+            let begins = subscription.subscription.first_unacked();
             let after = scene.topic.ledger().last_confirmed();
             assert!(before < begins && begins <= scene.topic.ledger().valid_from(after.next()));
             inboxes[0].grant(&subscription, 100);
@@ -54,7 +54,7 @@ fn permits_by_key_against_publishing() {
             let _spurious = spurious_every(5);
             let scene = Scene::new(Policy::Inline, each);
             let mut options =
-                SubscriptionOptions::new(Kind::KeyShared(KeyShared::by(|payload| &payload[..1])));
+                SubscriptionOptions::new(SubscriptionType::KeyShared(KeyShared::by(|payload| &payload[..1])));
             (options.read_batch, options.max_held) = (3, 2);
             let (inboxes, subscription) = scene.subscribe(options, 2);
             let publisher = scene.publisher();
@@ -85,7 +85,7 @@ fn permits_by_key_against_publishing() {
             let left = scene
                 .topic
                 .ledger()
-                .entries_between(subscription.subscription.mark_deleted(), Position::LATEST);
+                .entries_between(subscription.subscription.first_unacked(), Position::LATEST);
             let held = subscription.subscription.statistics().held;
             assert_eq!((held, subscription.subscription.unread(), left), (0, 0, 0));
             drop(subscription);
@@ -104,7 +104,7 @@ fn refusals_against_publishing() {
             let _spurious = spurious_every(5);
             let scene = Scene::new(completion, each);
             scene.refuses.store(2, Ordering::Relaxed);
-            let mut options = SubscriptionOptions::new(Kind::Exclusive);
+            let mut options = SubscriptionOptions::new(SubscriptionType::Exclusive);
             options.read_batch = 2;
             let (inboxes, subscription) = scene.subscribe(options, 1);
             let inbox = Arc::clone(&inboxes[0]);
@@ -143,7 +143,8 @@ fn topic_closed_against_everything() {
         shuttle_check("close, everything", SCHEDULES, move || {
             let _spurious = spurious_every(5);
             let scene = Scene::new(completion, each);
-            let (inboxes, subscription) = scene.subscribe(SubscriptionOptions::new(Kind::Exclusive), 1);
+            let (inboxes, subscription) =
+                scene.subscribe(SubscriptionOptions::new(SubscriptionType::Exclusive), 1);
             let inbox = Arc::clone(&inboxes[0]);
             let publisher = scene.publisher();
             let (gives, given) = (Arc::clone(&subscription), Arc::clone(&inbox));
@@ -179,7 +180,7 @@ struct Ear {
     waits: thread::Thread,
 }
 
-impl Receipts for Ear {
+impl ProducerListener for Ear {
     fn published(&self, sequence: u64, told: Result<Published, PublishError>, _at: Instant) {
         self.told.lock().push((sequence, told.is_ok()));
         self.waits.unpark();
@@ -223,7 +224,7 @@ fn failures_against_publishing() {
             let _spurious = spurious_every(5);
             let log = Narrow { memory: MemoryStorage::new(), appends: AtomicUsize::new(0), fails };
             let scene = Scene::over(log, Policy::Inline, ALL_IN_ONE);
-            let (inboxes, joined) = scene.subscribe(SubscriptionOptions::new(Kind::Exclusive), 1);
+            let (inboxes, joined) = scene.subscribe(SubscriptionOptions::new(SubscriptionType::Exclusive), 1);
             inboxes[0].grant(&joined, 100);
             let threads = [b'a', b'b'].map(|key| {
                 let topic = scene.topic.clone();

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use folio_broker::{
-    AckError, Batch, Broker, BrokerOptions, BrokerParts, Consumer, ConsumerHandle, ConsumerOptions, Contents,
-    Dispatchers, Handed, ProducerOptions, Publish, PublishError, Published, Receipts, Subscription,
-    SubscriptionOptions, Topic,
+    AckError, Batch, Broker, BrokerOptions, BrokerParts, Consumer, ConsumerHandle, ConsumerOptions,
+    Dispatchers, PayloadFormat, ProducerListener, ProducerOptions, Publish, PublishError, Published,
+    Subscription, SubscriptionOptions, Topic, WriteStatus,
 };
 use folio_executor::{OrderedExecutor, Worker};
 use folio_ledger::storage::{
@@ -32,7 +32,7 @@ pub(super) const ALL_IN_ONE: u64 = 50;
 #[derive(Clone, Default)]
 pub(super) struct Publishes(pub(super) Arc<AtomicUsize>);
 
-impl Receipts for Publishes {
+impl ProducerListener for Publishes {
     fn published(&self, _sequence: u64, told: Result<Published, PublishError>, _at: Instant) {
         if told.is_ok() {
             self.0.fetch_add(1, Ordering::Relaxed);
@@ -79,7 +79,7 @@ impl LogStorage for Narrow {
     fn append(&self, append: Append, done: storage::Done<Appended>) {
         let number = self.appends.fetch_add(1, Ordering::Relaxed);
         if number < 8 && self.fails >> number & 1 == 1 {
-            return done.tell(Err(StoreError::Full));
+            return done.complete(Err(StoreError::Full));
         }
         self.memory.append(append, done);
     }
@@ -179,7 +179,7 @@ impl Scene {
         let parts = FactoryParts::new(log, MemoryMetadata::new(), &cache(), of_ledger, workers);
         let factory = LedgerFactory::new(LedgerOptions::default(), parts).unwrap();
         let mut options = BrokerOptions::default();
-        (options.topic.ledger, options.topic.contents) = (ledger, Contents::Raw);
+        (options.topic.ledger, options.topic.contents) = (ledger, PayloadFormat::Raw);
         let (clock, refuses) = (ManualClock::new(), Arc::new(AtomicUsize::new(0)));
         let timers = ManualTimers::new(&clock);
         let moody = Moody {
@@ -285,7 +285,7 @@ impl Inbox {
 }
 
 impl Consumer for Inbox {
-    fn deliver(&self, Batch { messages, .. }: Batch<'_>) -> Handed {
+    fn deliver(&self, Batch { messages, .. }: Batch<'_>) -> WriteStatus {
         let count = messages.len();
         self.late.fetch_add(self.closed.load(Ordering::Relaxed).into(), Ordering::Relaxed);
         let received = {
@@ -300,7 +300,7 @@ impl Consumer for Inbox {
             assert_eq!(subscription.acknowledge(positions), Ok(count as u64));
             self.grant(&subscription, count);
         }
-        Handed::On
+        WriteStatus::On
     }
 
     fn ended(&self) {

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Mutex as Unseen;
 
 use folio_broker::{
-    Batch, Consumer, ConsumerHandle, ConsumerOptions, Handed, KeyShared, Kind, Subscription,
-    SubscriptionOptions,
+    Batch, Consumer, ConsumerHandle, ConsumerOptions, KeyShared, Subscription, SubscriptionOptions,
+    SubscriptionType, WriteStatus,
 };
 use folio_ledger::{Done, Policy, Position};
 use folio_sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -42,7 +42,7 @@ impl Desk {
 }
 
 impl Consumer for Desk {
-    fn deliver(&self, Batch { messages, .. }: Batch<'_>) -> Handed {
+    fn deliver(&self, Batch { messages, .. }: Batch<'_>) -> WriteStatus {
         for message in &*messages {
             let key = message.payload[0];
             if let Some(keys) = &self.keys {
@@ -55,7 +55,7 @@ impl Consumer for Desk {
         }
         self.delivered.fetch_add(messages.len(), Ordering::Relaxed);
         self.clerk.unpark();
-        Handed::On
+        WriteStatus::On
     }
 
     fn ended(&self) {
@@ -93,7 +93,7 @@ impl Scene {
         })
     }
 
-    fn sharing(&self, kind: Kind, change: impl FnOnce(&mut SubscriptionOptions)) -> Subscription {
+    fn sharing(&self, kind: SubscriptionType, change: impl FnOnce(&mut SubscriptionOptions)) -> Subscription {
         let mut options = SubscriptionOptions::new(kind);
         (options.is_durable, options.read_batch) = (false, 2);
         change(&mut options);
@@ -115,7 +115,7 @@ fn join_against_dispatch_and_acknowledgement() {
         shuttle_check("join, dispatch, acknowledge", SCHEDULES, move || {
             let _spurious = spurious_every(5);
             let scene = Scene::new(completion, ALL_IN_ONE);
-            let kind = Kind::KeyShared(KeyShared::by(|payload| &payload[..1]));
+            let kind = SubscriptionType::KeyShared(KeyShared::by(|payload| &payload[..1]));
             let (subscription, keys) = (scene.sharing(kind, |_| ()), Keys::default());
             let desks = [0, 1].map(|number| Desk::new(number, Some(&keys)));
             let first = sits(&subscription, &desks[0], 100);
@@ -139,7 +139,7 @@ fn permits_against_leaving() {
     shuttle_check("flow, leave", SCHEDULES, || {
         let _spurious = spurious_every(5);
         let scene = Scene::new(Policy::Inline, ALL_IN_ONE);
-        let subscription = scene.sharing(Kind::Shared, |_| ());
+        let subscription = scene.sharing(SubscriptionType::Shared, |_| ());
         let desks = [0, 1].map(|number| Desk::new(number, None));
         let (stays, leaves) =
             (sits(&subscription, &desks[0], 100), Arc::new(sits(&subscription, &desks[1], 1)));
@@ -174,7 +174,7 @@ fn blocking_against_unblocking() {
     shuttle_check("block, unblock", SCHEDULES, || {
         let _spurious = spurious_every(5);
         let scene = Scene::new(Policy::Inline, ALL_IN_ONE);
-        let subscription = scene.sharing(Kind::Shared, |options| {
+        let subscription = scene.sharing(SubscriptionType::Shared, |options| {
             (options.max_unacked_per_consumer, options.max_unacked) = (1, 2);
         });
         let desks = [0, 1].map(|number| Desk::new(number, None));

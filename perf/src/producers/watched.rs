@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 
 use crossbeam_utils::CachePadded;
-use folio_broker::{Closed, PublishError, Published, Receipts, Stored};
+use folio_broker::{CloseReason, ProducerListener, PublishError, Published, Stored};
 use folio_sync::time::Instant;
 
 /// A producer's publish receipts, written by the receipt callback and read by the driver thread.
@@ -24,7 +24,7 @@ pub(super) struct Hears {
     pub(super) watched: Arc<Watched>,
 }
 
-impl Receipts for Hears {
+impl ProducerListener for Hears {
     fn published(&self, sequence: u64, told: Result<Published, PublishError>, at: Instant) {
         if told.is_err() {
             self.watched.failed.fetch_add(1, Ordering::Relaxed);
@@ -46,8 +46,8 @@ impl Receipts for Hears {
         }
     }
 
-    fn closed(&self, why: Closed) {
-        if why != Closed::ByOwner {
+    fn closed(&self, why: CloseReason) {
+        if why != CloseReason::ByOwner {
             self.watched.closed.fetch_add(1, Ordering::Relaxed);
         }
     }

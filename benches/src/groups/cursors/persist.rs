@@ -2,7 +2,7 @@
 
 use std::sync::mpsc::channel;
 
-use folio_ledger::{Done, Kept, ManagedCursor};
+use folio_ledger::{Done, ManagedCursor, PersistStatus};
 
 use super::super::ledger::Storage;
 use super::super::storage::with_rate;
@@ -54,7 +54,10 @@ fn trial(storage: Storage, effort: Effort) -> Sample {
             }
         }
         drop(tell);
-        assert!(told.iter().all(|kept| kept == Ok(Kept::Persisted)), "every cursor should be persisted");
+        assert!(
+            told.iter().all(|kept| kept == Ok(PersistStatus::Persisted)),
+            "every cursor should be persisted"
+        );
     };
     write(0);
     let start = Mark::now();

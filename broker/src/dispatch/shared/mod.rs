@@ -34,7 +34,7 @@ use self::unacked_limits::UnackedLimits;
 use super::reader::{ReadOutcome, Reader};
 use super::state::{ConsumerEvents, DispatchState};
 use super::{DELAY_DUE, Dispatcher, ENTRIES, FLOW, MEMBERSHIP, READ_DONE, RETRY, SKIPPED};
-use crate::options::Kind;
+use crate::options::SubscriptionType;
 
 pub(super) use self::routing::{ConsumerIndex, MAX_SHARED_CONSUMERS};
 
@@ -64,9 +64,9 @@ pub(super) struct SharedDispatcher {
 }
 
 impl SharedDispatcher {
-    pub(super) fn new(state: &DispatchState, kind: Kind) -> Self {
+    pub(super) fn new(state: &DispatchState, kind: SubscriptionType) -> Self {
         let key_of = match kind {
-            Kind::KeyShared(policy) => Some(policy.key_of),
+            SubscriptionType::KeyShared(policy) => Some(policy.key_of),
             _ => None,
         };
         Self {
@@ -88,7 +88,7 @@ impl SharedDispatcher {
     }
 
     /// Drops all consumers and entries, and starts over as an empty dispatcher of type `kind`.
-    pub(super) fn clear(&mut self, reader: &mut Reader, kind: Kind) {
+    pub(super) fn clear(&mut self, reader: &mut Reader, kind: SubscriptionType) {
         self.delay_timer.set(&reader.state, None);
         reader.mark_stale();
         reader.cancel_retry();
@@ -102,7 +102,7 @@ impl SharedDispatcher {
     pub(super) fn step(&mut self, reader: &mut Reader, turn: &Turn<Dispatcher>, demand: Demand) -> Next {
         self.process_events(reader);
         if demand.contains(SKIPPED) {
-            let first_unacked = reader.state.cursor.mark_deleted();
+            let first_unacked = reader.state.cursor.first_unacked();
             self.delayed.remove_before(first_unacked);
             self.queue.remove_before(first_unacked, &self.router, &mut self.consumers);
         }

@@ -9,7 +9,7 @@ use super::routing::{ConsumerIndex, QueuedEntry};
 use crate::dispatch::ConsumerState;
 use crate::dispatch::membership::MembershipUpdate;
 use crate::dispatch::reader::Reader;
-use crate::options::Kind;
+use crate::options::SubscriptionType;
 
 impl SharedDispatcher {
     /// Detaches the consumers that have closed and attaches those that have joined.
@@ -29,7 +29,7 @@ impl SharedDispatcher {
         let closed: Vec<_> = closed.map(|(index, _)| index).collect();
         // Applies what they acknowledged before closing. A late ack is found in the cursor at redelivery.
         self.process_events(reader);
-        if matches!(reader.options.kind, Kind::KeyShared(policy) if policy.is_ordered) {
+        if matches!(reader.options.kind, SubscriptionType::KeyShared(policy) if policy.is_ordered) {
             self.router.begin_rebalance(&self.pending);
         }
         self.replace_consumers(reader, &closed, joined);
@@ -54,7 +54,8 @@ impl SharedDispatcher {
         if closed.is_empty() && joined.is_empty() {
             return;
         }
-        let uses_ring = matches!(reader.options.kind, Kind::KeyShared(policy) if !policy.is_sticky);
+        let uses_ring =
+            matches!(reader.options.kind, SubscriptionType::KeyShared(policy) if !policy.is_sticky);
         let departed = self.consumers.remove_all(closed);
         // Pending acks refer to consumer indexes, so they are taken before any index is reused.
         let mut displaced = self.take_pending_acks(closed);

@@ -149,7 +149,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
         });
         if let Err(error) = checked {
             // In a step of its own: the next change may be too large, too.
-            return done.tell(Err(error));
+            return done.complete(Err(error));
         }
         self.set_commit_timer(turn, asked, Self::on_record_written);
         contained(|| self.core.metadata.commit(changes, done));
@@ -293,17 +293,19 @@ impl<T: Send + 'static> LedgerWriter<T> {
             (MetadataOp::Trim, result) => self.finish_trim(turn, result),
             (MetadataOp::Properties(properties, done), Ok(())) => {
                 *self.core.properties.lock() = Arc::new(properties);
-                done.tell(Ok(()));
+                done.complete(Ok(()));
             }
-            (MetadataOp::Properties(_, done), Err(not)) => done.tell(Err(LedgerError::Storage(not.error))),
+            (MetadataOp::Properties(_, done), Err(not)) => {
+                done.complete(Err(LedgerError::Storage(not.error)))
+            }
             (MetadataOp::ReleaseRescued(done), Ok(())) => {
                 self.update_gauges_and_trim_at();
-                done.tell(Ok(()));
+                done.complete(Ok(()));
                 self.request_trim(turn);
             }
             (MetadataOp::ReleaseRescued(done), Err(not)) => {
                 self.schedule_trim_retry(turn);
-                done.tell(Err(LedgerError::Storage(not.error)));
+                done.complete(Err(LedgerError::Storage(not.error)));
             }
             (MetadataOp::Cursor(change), result) => {
                 self.finish_cursor_op(turn, change, result.map(|()| beside).map_err(|not| not.error));
@@ -329,7 +331,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
         for change in writing.into_iter().chain(queued) {
             match change {
                 MetadataOp::Properties(_, done) | MetadataOp::ReleaseRescued(done) => {
-                    done.tell(Err(why.clone()))
+                    done.complete(Err(why.clone()))
                 }
                 MetadataOp::Cursor(change) => change.fail(why),
                 MetadataOp::Roll { ledger, .. }

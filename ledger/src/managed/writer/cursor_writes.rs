@@ -326,10 +326,10 @@ impl<T: Send + 'static> LedgerWriter<T> {
         }
         let told_so = error.map_or(Ok(()), |error| Err(CursorError::from(LedgerError::Storage(error))));
         for done in told {
-            done.tell(told_so.clone().map(|()| written));
+            done.complete(told_so.clone().map(|()| written));
         }
         if let Some(reset) = reset {
-            reset.done.tell(told_so);
+            reset.done.complete(told_so);
         }
         if lets_go {
             self.request_trim(turn);

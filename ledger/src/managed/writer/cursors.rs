@@ -27,7 +27,7 @@ impl CursorOp {
     /// It is not made any more.
     pub(super) fn fail(self, why: &LedgerError) {
         match self {
-            Self::Create(.., opening) => opening.done.tell(Err(why.clone().into())),
+            Self::Create(.., opening) => opening.done.complete(Err(why.clone().into())),
             Self::Delete(marks) => {
                 let deleting = marks
                     .lock()
@@ -35,7 +35,7 @@ impl CursorOp {
                     .as_deref_mut()
                     .map(|keeping| std::mem::take(&mut keeping.delete_waiters));
                 for done in deleting.into_iter().flatten() {
-                    done.tell(Err(why.clone().into()));
+                    done.complete(Err(why.clone().into()));
                 }
             }
         }
@@ -46,7 +46,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
     /// Opens a durable cursor, or makes it.
     pub(crate) fn open_cursor(&mut self, turn: &Turn<Self>, opening: OpenCursorRequest) {
         if !self.state.is_readable() {
-            return opening.done.tell(Err(self.rejection_error().into()));
+            return opening.done.complete(Err(self.rejection_error().into()));
         }
         let mut cursors = self.core.cursors.lock();
         let known = cursors.durable.get(&opening.name).cloned();
@@ -75,11 +75,11 @@ impl<T: Send + 'static> LedgerWriter<T> {
                 let OpenCursorRequest { listener: more, done, .. } = opening;
                 let cursor = ManagedCursor::attach(&self.core, &mut cursors, marks, self.confirmed, more);
                 drop(cursors);
-                done.tell(Ok(cursor));
+                done.complete(Ok(cursor));
             }
             Some(Err(error)) => {
                 drop(cursors);
-                opening.done.tell(Err(error));
+                opening.done.complete(Err(error));
             }
             None => {
                 // One that is damaged begins where its marks are, another one where it is told. From now on nothing is trimmed that it needs.
@@ -119,12 +119,12 @@ impl<T: Send + 'static> LedgerWriter<T> {
     /// Deletes a durable cursor.
     pub(crate) fn delete_cursor(&mut self, turn: &Turn<Self>, name: &str, done: Done<(), CursorError>) {
         if !self.state.is_readable() {
-            return done.tell(Err(self.rejection_error().into()));
+            return done.complete(Err(self.rejection_error().into()));
         }
         let cursors = self.core.cursors.lock();
         let Some(marks) = cursors.durable.get(name).cloned() else {
             drop(cursors);
-            return done.tell(Err(CursorError::NotFound));
+            return done.complete(Err(CursorError::NotFound));
         };
         let reader = cursors.reader_of(&marks);
         drop(cursors);
@@ -199,7 +199,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
                     }
                 };
                 drop(cursors);
-                done.tell(opened);
+                done.complete(opened);
             }
             CursorOp::Delete(marks) => {
                 let mut cursors = self.core.cursors.lock();
@@ -217,7 +217,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
                 let deleting = std::mem::take(&mut keeping.delete_waiters);
                 drop((deleted, cursors));
                 for done in deleting {
-                    done.tell(result.clone().map(|_| ()));
+                    done.complete(result.clone().map(|_| ()));
                 }
             }
         }

@@ -21,7 +21,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
     /// Deletes all of it; `done` hears when it is gone.
     pub(crate) fn delete(&mut self, turn: &Turn<Self>, done: Done<(), LedgerError>) {
         if self.lifecycle.is_close_requested() {
-            return done.tell(Err(self.rejection_error()));
+            return done.complete(Err(self.rejection_error()));
         }
         if self.state == LedgerState::FencedForDeletion {
             self.lifecycle.delete_waiters.push(done);
@@ -29,7 +29,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
             self.abort_all(&LedgerError::Fenced);
             self.lifecycle.delete_waiters.push(done);
         } else {
-            return done.tell(Err(self.rejection_error()));
+            return done.complete(Err(self.rejection_error()));
         }
         if self.lifecycle.delete_waiters.len() == 1 {
             self.enqueue_metadata_op(turn, MetadataOp::Delete);
@@ -78,7 +78,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
                 drop(left);
                 let done = if is_last { done.lock().take() } else { None };
                 if let Some(done) = done {
-                    done.tell(result);
+                    done.complete(result);
                 }
             });
         }
@@ -145,7 +145,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
         self.clear_request();
         let result = result.map_err(LedgerError::Storage);
         for done in self.lifecycle.delete_waiters.drain(..) {
-            done.tell(result.clone());
+            done.complete(result.clone());
         }
     }
 }

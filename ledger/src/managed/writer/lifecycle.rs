@@ -101,10 +101,10 @@ impl<T: Send + 'static> LedgerWriter<T> {
     /// Appends nothing more, for good; `done` hears the position of the last entry.
     pub(crate) fn terminate(&mut self, done: Done<Position, LedgerError>) {
         if let (LedgerState::Terminated, Some(end)) = (self.state, self.lifecycle.terminated) {
-            return done.tell(Ok(end));
+            return done.complete(Ok(end));
         }
         if !self.accepts_changes() {
-            return done.tell(Err(self.rejection_error()));
+            return done.complete(Err(self.rejection_error()));
         }
         if self.transition(StateEvent::Terminate) {
             // A ledger that is being made comes too late. What was sent has its time.
@@ -156,7 +156,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
             Err(error) => Err(LedgerError::Storage(error)),
         };
         for done in self.lifecycle.terminate_waiters.drain(..) {
-            done.tell(result.clone());
+            done.complete(result.clone());
         }
     }
 
@@ -168,7 +168,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
             // What was to be deleted is another's.
             self.abort_metadata_ops(&LedgerError::Fenced);
             for done in self.lifecycle.delete_waiters.drain(..) {
-                done.tell(Err(LedgerError::Fenced));
+                done.complete(Err(LedgerError::Fenced));
             }
         } else if self.state == LedgerState::Closed && !self.lifecycle.is_closed {
             // Its last ledger is the other's to recover.
@@ -201,7 +201,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
     /// Closes it, after all that was appended before and what else it was asked for.
     pub(crate) fn close(&mut self, done: Done<(), LedgerError>) {
         if self.lifecycle.is_closed {
-            return done.tell(Ok(()));
+            return done.complete(Ok(()));
         }
         self.cursor_writes.request_final_flush(self.lifecycle.close_waiters.is_empty());
         self.lifecycle.close_waiters.push(done);
@@ -267,7 +267,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
         let result =
             self.cursor_writes.take_failure().map_or(result, |error| Err(LedgerError::Storage(error)));
         for done in self.lifecycle.close_waiters.drain(..) {
-            done.tell(result.clone());
+            done.complete(result.clone());
         }
     }
 
@@ -288,10 +288,10 @@ impl<T: Send + 'static> LedgerWriter<T> {
         // What was sent is failed with what gathers: nobody here can say what became of it.
         self.queue.lock().requeue_in_flight();
         for done in self.lifecycle.terminate_waiters.drain(..) {
-            done.tell(Err(why.clone()));
+            done.complete(Err(why.clone()));
         }
         for done in self.lifecycle.delete_waiters.drain(..) {
-            done.tell(Err(why.clone()));
+            done.complete(Err(why.clone()));
         }
     }
 }

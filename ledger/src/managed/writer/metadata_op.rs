@@ -45,7 +45,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
         if self.accepts_changes() {
             self.enqueue_metadata_op(turn, MetadataOp::Properties(properties, done));
         } else {
-            done.tell(Err(self.rejection_error()));
+            done.complete(Err(self.rejection_error()));
         }
     }
 

@@ -16,7 +16,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
         if self.accepts_changes() {
             self.enqueue_metadata_op(turn, MetadataOp::ReleaseRescued(done));
         } else {
-            done.tell(Err(self.rejection_error()));
+            done.complete(Err(self.rejection_error()));
         }
     }
 

@@ -327,7 +327,7 @@ fn answers_may_ask_again<S: LogStorage>(store: &Arc<S>) {
         let done = super::Done::new(move |answer: Result<_, _>| match answer {
             Ok(_) if entry < 20 => next(&then, entry + 1, end),
             Ok(_) => then.last_confirmed(5, end),
-            Err(error) => end.tell(Err(error)),
+            Err(error) => end.complete(Err(error)),
         });
         store.append(batch(5, 1, entry, 1), done);
     }

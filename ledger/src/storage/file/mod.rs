@@ -290,7 +290,7 @@ impl<D: Directory> LogStorage for FileStorage<D> {
 
     fn create(&self, group: &str, ledger: i64, epoch: u64, done: Done<()>) {
         if group.len() > MAX_GROUP_BYTES {
-            done.tell(Err(StoreError::TooLarge { bytes: group.len(), most: MAX_GROUP_BYTES }));
+            done.complete(Err(StoreError::TooLarge { bytes: group.len(), most: MAX_GROUP_BYTES }));
             return;
         }
         self.submit(WriteRequest::Create { group: group.to_owned(), ledger, epoch, done });
@@ -300,7 +300,7 @@ impl<D: Directory> LogStorage for FileStorage<D> {
         match LedgerTable::check_size(&append, &self.shared.capabilities) {
             Ok(weight) => self.submit(WriteRequest::Append { append, weight, done }),
             Err(error) => {
-                done.tell(Err(error));
+                done.complete(Err(error));
                 drop_all(append.entries);
             }
         }
@@ -309,13 +309,13 @@ impl<D: Directory> LogStorage for FileStorage<D> {
     fn read(&self, ledger: i64, first: i64, limits: ReadLimits, done: Done<Vec<Bytes>>) {
         match &self.read_pool {
             Some(readers) => readers.submit(ledger, first, limits, done),
-            None => done.tell(self.shared.read(ledger, first, limits)),
+            None => done.complete(self.shared.read(ledger, first, limits)),
         }
     }
 
     fn last_confirmed(&self, ledger: i64, done: Done<i64>) {
         let last = self.shared.state.lock().table.row(ledger).map(|row| row.next_entry - 1);
-        done.tell(last);
+        done.complete(last);
     }
 
     fn close(&self, ledger: i64, epoch: u64, done: Done<i64>) {
@@ -332,7 +332,7 @@ impl<D: Directory> LogStorage for FileStorage<D> {
 
     fn list(&self, group: &str, done: Done<Vec<LedgerInfo>>) {
         let list = self.shared.state.lock().table.list(group);
-        done.tell(Ok(list));
+        done.complete(Ok(list));
     }
 
     fn payload_bytes(&self, ledger: i64, done: Done<Option<u64>>) {
@@ -342,14 +342,14 @@ impl<D: Directory> LogStorage for FileStorage<D> {
         let bytes = written.chain(in_memory.map(|entry| entry.len() as u64)).sum();
         let bytes = state.table.row(ledger).map(|_| Some(bytes));
         drop(state);
-        done.tell(bytes);
+        done.complete(bytes);
     }
 
     fn summary(&self, done: Done<Option<LogSummary>>) {
         let state = self.shared.state.lock();
         let summary = LogSummary::new(state.table.store_id, state.table.groups.keys().cloned().collect());
         drop(state);
-        done.tell(Ok(Some(summary)));
+        done.complete(Ok(Some(summary)));
     }
 
     fn pair(&self, store_id: u64, done: Done<u64>) {

@@ -49,7 +49,7 @@ impl<D: Directory> ReadPool<D> {
         let mut queue = self.queue.lock();
         if let Err(error) = self.admit(&mut queue) {
             drop(queue);
-            return done.tell(Err(error));
+            return done.complete(Err(error));
         }
         queue.reads.push_back(ReadRequest { ledger, first, limits, done });
         let idle = queue.idle_threads.pop();
@@ -87,7 +87,7 @@ fn run_reader<D: Directory>(shared: &Shared<D>, queue: &Mutex<ReadQueue>) {
         queue.idle_threads.retain(|idle| idle.id() != current.id());
         if let Some(ReadRequest { ledger, first, limits, done }) = queue.reads.pop_front() {
             drop(queue);
-            contained(|| done.tell(shared.read(ledger, first, limits)));
+            contained(|| done.complete(shared.read(ledger, first, limits)));
         } else if queue.is_closed {
             return;
         } else {

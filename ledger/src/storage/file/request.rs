@@ -35,12 +35,12 @@ impl WriteRequest {
     pub(super) fn reject(self, error: StoreError) {
         match self {
             Self::Append { done, append, .. } => {
-                done.tell(Err(error));
+                done.complete(Err(error));
                 drop_all(append.entries);
             }
-            Self::Create { done, .. } | Self::Delete { done, .. } => done.tell(Err(error)),
-            Self::Close { done, .. } | Self::Recover { done, .. } => done.tell(Err(error)),
-            Self::Pair { done, .. } => done.tell(Err(error)),
+            Self::Create { done, .. } | Self::Delete { done, .. } => done.complete(Err(error)),
+            Self::Close { done, .. } | Self::Recover { done, .. } => done.complete(Err(error)),
+            Self::Pair { done, .. } => done.complete(Err(error)),
         }
     }
 }
@@ -106,11 +106,13 @@ impl Completion {
         }
         match self {
             Self::Appended(done, answer) => {
-                done.tell(override_with_failure(answer, failed).map(|last| Appended { last, durability }));
+                done.complete(
+                    override_with_failure(answer, failed).map(|last| Appended { last, durability }),
+                );
             }
-            Self::LastEntry(done, answer) => done.tell(override_with_failure(answer, failed)),
-            Self::Paired(done, answer) => done.tell(override_with_failure(answer, failed)),
-            Self::Unit(done, answer) => done.tell(override_with_failure(answer, failed)),
+            Self::LastEntry(done, answer) => done.complete(override_with_failure(answer, failed)),
+            Self::Paired(done, answer) => done.complete(override_with_failure(answer, failed)),
+            Self::Unit(done, answer) => done.complete(override_with_failure(answer, failed)),
         }
     }
 }

@@ -23,7 +23,7 @@ fn values_of_two_writes_are_not_joined() {
     billing.mark_delete_with(at(0, 0), properties).unwrap();
     world.append(&ledger, 0..3_000);
     for n in 0..3_000 {
-        billing.delete_part(at(0, n), &[0b0001]).unwrap();
+        billing.delete_batch_indexes(at(0, n), &[0b0001]).unwrap();
     }
     flush(&world, &billing);
     let next = World::over(world.stores.clone());
@@ -36,14 +36,14 @@ fn values_of_two_writes_are_not_joined() {
     world.worker.run_all();
     assert_eq!(reset.once(), Ok(()));
     for n in 0..3_000 {
-        billing.delete_part(at(0, n), &[0b0111]).unwrap();
+        billing.delete_batch_indexes(at(0, n), &[0b0111]).unwrap();
     }
     flush(&world, &billing);
     next.stores.let_go();
     next.worker.run_all();
     let newer = opened.once().unwrap();
     let again = cursor(&next, &newer);
-    assert_eq!((0..3_000).find(|&n| again.left_of(at(0, n)) != Some(vec![0b0111])), None);
+    assert_eq!((0..3_000).find(|&n| again.ack_set(at(0, n)) != Some(vec![0b0111])), None);
 }
 
 /// I59: an owner before that writes its cursors on and on does not keep the next one from taking them over.
@@ -65,7 +65,7 @@ fn an_owner_that_goes_on_to_write_is_fenced() {
     assert_eq!(ledger.state(), LedgerState::Fenced);
     assert!(billing.delete([at(99, 3)]).is_err());
     let again = cursor(&next, &newer);
-    assert!(again.mark_deleted() > at(0, 0), "what was kept stays so");
+    assert!(again.first_unacked() > at(0, 0), "what was kept stays so");
     again.clear_backlog().unwrap();
     flush(&next, &again);
 }

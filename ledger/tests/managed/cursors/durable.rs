@@ -5,8 +5,8 @@ use std::time::Duration;
 use crate::world::{Answers, CURSOR, Fault, Op, World, ask, at, broken, cursor, flush, payload, try_cursor};
 use folio_ledger::storage::StoreError;
 use folio_ledger::{
-    CursorError, CursorOptions, Kept, LedgerError, LedgerOptions, ManagedCursor, Position, Properties,
-    ReadError, Wait,
+    CursorError, CursorOptions, LedgerError, LedgerOptions, ManagedCursor, PersistStatus, Position,
+    Properties, ReadError, Wait,
 };
 use folio_sync::Arc;
 
@@ -116,11 +116,11 @@ fn all_that_came_during_a_write_is_the_next_one() {
     world.stores.plan(Op::Commit, Fault::Held);
     billing.delete([at(0, 1)]).unwrap();
     world.worker.run_all();
-    let first = ask(|done| billing.kept(done));
+    let first = ask(|done| billing.persist_status(done));
     let rest: Vec<_> = (2..10)
         .map(|n| {
             billing.delete([at(n / 4, n % 4)]).unwrap();
-            ask(|done| billing.kept(done))
+            ask(|done| billing.persist_status(done))
         })
         .collect();
     world.worker.run_all();
@@ -128,11 +128,11 @@ fn all_that_came_during_a_write_is_the_next_one() {
     world.stores.plan(Op::Commit, Fault::Held);
     world.stores.let_go();
     world.worker.run_all();
-    assert_eq!(first.once(), Ok(Kept::Persisted));
+    assert_eq!(first.once(), Ok(PersistStatus::Persisted));
     assert!(rest.iter().all(Answers::none_yet));
     world.stores.let_go();
     world.worker.run_all();
-    assert!(rest.iter().all(|kept| kept.once() == Ok(Kept::Persisted)));
+    assert!(rest.iter().all(|kept| kept.once() == Ok(PersistStatus::Persisted)));
     assert_eq!(world.stores.asked_of(Op::Commit).len(), 2);
 }
 
@@ -145,24 +145,24 @@ fn a_cursor_rests_between_two_writes() {
     world.append(&ledger, 0..20);
     drop(world.stores.asked());
     let writes = || world.stores.asked_of(Op::Commit).len();
-    let kept = || ask(|done| billing.kept(done)).once();
+    let kept = || ask(|done| billing.persist_status(done)).once();
     billing.delete([at(0, 1)]).unwrap();
     world.worker.run_all();
-    assert_eq!((writes(), kept()), (1, Ok(Kept::Persisted)));
+    assert_eq!((writes(), kept()), (1, Ok(PersistStatus::Persisted)));
     billing.delete([at(0, 2)]).unwrap();
     billing.delete([at(0, 3)]).unwrap();
     world.worker.run_all();
-    assert_eq!((writes(), kept()), (0, Ok(Kept::InMemory)));
+    assert_eq!((writes(), kept()), (0, Ok(PersistStatus::InMemory)));
     world.wait(Duration::from_secs(1));
-    assert_eq!((writes(), kept()), (1, Ok(Kept::Persisted)));
+    assert_eq!((writes(), kept()), (1, Ok(PersistStatus::Persisted)));
     billing.delete([at(1, 1)]).unwrap();
     flush(&world, &billing);
-    assert_eq!((writes(), kept()), (1, Ok(Kept::Persisted)));
+    assert_eq!((writes(), kept()), (1, Ok(PersistStatus::Persisted)));
     world.wait(Duration::from_secs(5));
     assert_eq!(writes(), 0, "there is nothing to write");
     billing.delete([at(1, 2)]).unwrap();
     world.worker.run_all();
-    assert_eq!((writes(), kept()), (1, Ok(Kept::Persisted)));
+    assert_eq!((writes(), kept()), (1, Ok(PersistStatus::Persisted)));
 }
 
 /// 4.8: a write that fails is told, changes nothing in memory, and is made up for.
@@ -177,7 +177,7 @@ fn a_write_that_fails_is_told_and_made_up_for() {
         let is_done = matches!(fault, Fault::Loses(_));
         world.stores.plan(Op::Commit, fault);
         billing.delete([at(0, 0)]).unwrap();
-        let kept = ask(|done| billing.kept(done));
+        let kept = ask(|done| billing.persist_status(done));
         world.worker.run_all();
         match kept.once() {
             Ok(kept) => assert!(is_done, "{kept:?}"),
@@ -186,9 +186,9 @@ fn a_write_that_fails_is_told_and_made_up_for() {
             }
             Err(error) => panic!("{error}"),
         }
-        assert_eq!(billing.mark_deleted(), at(0, 1));
+        assert_eq!(billing.first_unacked(), at(0, 1));
         world.wait(Duration::from_secs(1));
-        assert_eq!(ask(|done| billing.kept(done)).once(), Ok(Kept::Persisted));
+        assert_eq!(ask(|done| billing.persist_status(done)).once(), Ok(PersistStatus::Persisted));
         world.dies(ledger);
         let next = World::over(world.stores.clone());
         assert_eq!(next.open(options()).cursors()[0].mark_deleted, at(0, 1));
@@ -213,16 +213,16 @@ fn a_reset_that_is_told_is_applied() {
     assert_eq!(ask(|done| billing.reset(at(1, 1), done)).once(), Err(CursorError::Resetting));
     world.worker.run_all();
     assert!(reset.none_yet(), "what was being written goes first");
-    assert_eq!(billing.mark_deleted(), at(3, 0));
+    assert_eq!(billing.first_unacked(), at(3, 0));
     world.stores.plan(Op::Commit, Fault::Held);
     world.stores.let_go();
     world.worker.run_all();
     assert!(reset.none_yet(), "it is being written");
-    assert_eq!(billing.mark_deleted(), at(3, 0));
+    assert_eq!(billing.first_unacked(), at(3, 0));
     world.stores.let_go();
     world.worker.run_all();
     assert_eq!(reset.once(), Ok(()));
-    assert_eq!((billing.mark_deleted(), billing.position(), billing.backlog()), (at(1, 1), at(1, 1), 15));
+    assert_eq!((billing.first_unacked(), billing.position(), billing.backlog()), (at(1, 1), at(1, 1), 15));
     assert_eq!(rest(&world, &billing), payloads(5..20));
     world.dies(ledger);
     let next = World::over(world.stores.clone());
@@ -264,7 +264,7 @@ fn a_reset_that_is_not_kept_is_none() {
     let reset = ask(|done| billing.reset(Position::EARLIEST, done));
     world.worker.run_all();
     assert_eq!(reset.once(), Err(LedgerError::Storage(StoreError::Full).into()));
-    assert_eq!((billing.mark_deleted(), billing.position()), (at(3, 0), at(3, 0)));
+    assert_eq!((billing.first_unacked(), billing.position()), (at(3, 0), at(3, 0)));
     assert_eq!(billing.delete([at(3, 0)]), Ok(1));
 }
 
@@ -308,8 +308,8 @@ fn a_close_keeps_what_was_deleted() {
 fn who_is_told_may_ask_again() {
     fn go_on(cursor: &Arc<ManagedCursor>, n: i64, ends: std::sync::mpsc::Sender<i64>) {
         let next = Arc::clone(cursor);
-        cursor.flush(folio_ledger::Done::new(move |kept: Result<Kept, _>| {
-            assert_eq!(kept, Ok(Kept::Persisted));
+        cursor.flush(folio_ledger::Done::new(move |kept: Result<PersistStatus, _>| {
+            assert_eq!(kept, Ok(PersistStatus::Persisted));
             if n == 20 {
                 return ends.send(n).unwrap();
             }
@@ -338,7 +338,7 @@ fn a_write_that_comes_late_changes_nothing() {
     world.append(&ledger, 0..20);
     world.stores.plan(Op::Commit, Fault::Stuck);
     billing.mark_delete(at(0, 2)).unwrap();
-    let first = ask(|done| billing.kept(done));
+    let first = ask(|done| billing.persist_status(done));
     world.worker.run_all();
     world.wait(Duration::from_secs(60));
     assert!(matches!(first.once(), Err(CursorError::Ledger(LedgerError::Storage(_)))));

@@ -26,36 +26,36 @@ impl LogStorage for Huge {
     }
 
     fn create(&self, _group: &str, _ledger: i64, _epoch: u64, done: Done<()>) {
-        done.tell(Ok(()));
+        done.complete(Ok(()));
     }
 
     fn append(&self, _append: Append, done: Done<Appended>) {
-        done.tell(Err(StoreError::Full));
+        done.complete(Err(StoreError::Full));
     }
 
     fn read(&self, ledger: i64, first: i64, _limits: ReadLimits, done: Done<Vec<Bytes>>) {
-        done.tell(Err(StoreError::NoSuchEntry(Position { ledger, entry: first })));
+        done.complete(Err(StoreError::NoSuchEntry(Position { ledger, entry: first })));
     }
 
     fn last_confirmed(&self, ledger: i64, done: Done<i64>) {
-        done.tell(Ok(last_of(ledger)));
+        done.complete(Ok(last_of(ledger)));
     }
 
     fn close(&self, _ledger: i64, _epoch: u64, done: Done<i64>) {
         // Nothing was appended by this owner: the next one recovers what there is.
-        done.tell(Ok(-1));
+        done.complete(Ok(-1));
     }
 
     fn recover(&self, ledger: i64, _epoch: u64, done: Done<i64>) {
-        done.tell(Ok(last_of(ledger)));
+        done.complete(Ok(last_of(ledger)));
     }
 
     fn delete(&self, _ledger: i64, _epoch: u64, done: Done<()>) {
-        done.tell(Ok(()));
+        done.complete(Ok(()));
     }
 
     fn list(&self, _group: &str, done: Done<Vec<LedgerInfo>>) {
-        done.tell(Ok(Vec::new()));
+        done.complete(Ok(Vec::new()));
     }
 }
 
@@ -66,7 +66,7 @@ fn thirty_million_entries_with_holes_come_back() {
     Process::begin(Huge, &metadata).end();
     let first = Process::begin(Huge, &metadata);
     let cursor = first.cursor();
-    let ledger = cursor.mark_deleted().ledger;
+    let ledger = cursor.first_unacked().ledger;
     let at = |entry| Position { ledger, entry };
     let keys = || {
         let (tell, told) = channel();
@@ -89,7 +89,7 @@ fn thirty_million_entries_with_holes_come_back() {
 
     let second = Process::begin(Huge, &metadata);
     let cursor = second.cursor();
-    assert_eq!((cursor.mark_deleted(), cursor.backlog()), (at(0), 15_000_000));
+    assert_eq!((cursor.first_unacked(), cursor.backlog()), (at(0), 15_000_000));
     assert!((0..ENTRIES).step_by(9_999).all(|n| cursor.is_deleted(at(n)) == (n % 2 == 1)));
     cursor.mark_delete(at(ENTRIES)).unwrap();
     second.flush(&cursor);

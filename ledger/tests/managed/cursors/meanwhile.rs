@@ -6,8 +6,8 @@ use super::{Ledger, Read, numbers};
 use crate::world::{Answers, CURSOR, Fault, NAME, Op, World, ask, at, number, small};
 use folio_ledger::storage::StoreError;
 use folio_ledger::{
-    CursorError, CursorOptions, Entry, Kept, LedgerOpenError, LedgerOptions, LedgerState, ManagedCursor,
-    Position, ReadError, ScanOptions, ScanOutcome, Wait,
+    CursorError, CursorOptions, Entry, LedgerOpenError, LedgerOptions, LedgerState, ManagedCursor,
+    PersistStatus, Position, ReadError, ScanOptions, ScanOutcome, Wait,
 };
 use folio_sync::Arc;
 use folio_sync::atomic::{AtomicUsize, Ordering};
@@ -75,7 +75,7 @@ fn a_late_opening_leaves_the_cursors_of_a_newer_owner() {
     billing.mark_delete(at(0, 2)).unwrap();
     let kept = ask(|done| billing.flush(done));
     newest.worker.run_all();
-    assert_eq!(kept.once(), Ok(Kept::Persisted));
+    assert_eq!(kept.once(), Ok(PersistStatus::Persisted));
 }
 
 /// A cursor that is deleted while it is written is gone, and its ledger stays whose it is.
@@ -95,7 +95,10 @@ fn a_cursor_is_deleted_while_it_is_written() {
     let next = cursor(&world, &ledger);
     let_go(&world);
     assert_eq!(ledger.state(), LedgerState::Opened);
-    assert_eq!((next.backlog(), ask(|done| next.kept(done)).once()), (8, Ok(Kept::Persisted)));
+    assert_eq!(
+        (next.backlog(), ask(|done| next.persist_status(done)).once()),
+        (8, Ok(PersistStatus::Persisted))
+    );
     world.dies(ledger);
     let again = World::over(world.stores.clone());
     assert_eq!(again.open(options()).cursors()[0].backlog, 8);
@@ -379,7 +382,7 @@ fn an_entry_is_found_though_others_go_meanwhile() {
     world.wait(time * 2);
     assert!(ledger.statistics().entries < 12, "the middle has gone");
     let_go(&world);
-    assert_eq!((reset.once(), billing.mark_deleted()), (Ok(()), at(4, 2)));
+    assert_eq!((reset.once(), billing.first_unacked()), (Ok(()), at(4, 2)));
 }
 
 /// A read that was to wait, and could not be called off since its entries came, is told, though they were deleted meanwhile.

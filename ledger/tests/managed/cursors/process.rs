@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use folio_ledger::storage::{LogStorage, MetadataStore};
 use folio_ledger::{
-    CacheManager, CacheOptions, Callbacks, CursorError, CursorOptions, FactoryParts, Kept, LedgerFactory,
-    LedgerOptions, ManagedCursor, ManagedLedger, Position, Workers,
+    CacheManager, CacheOptions, Callbacks, CursorError, CursorOptions, FactoryParts, LedgerFactory,
+    LedgerOptions, ManagedCursor, ManagedLedger, PersistStatus, Position, Workers,
 };
 use folio_sync::Arc;
 use folio_sync::test_util::{ManualClock, ManualExecutor, ManualTimers};
@@ -65,7 +65,7 @@ impl Process {
     pub(crate) fn flush(&self, cursor: &ManagedCursor) {
         let (tell, told) = channel();
         cursor.flush(folio_ledger::Done::new(move |kept| tell.send(kept).unwrap()));
-        assert_eq!(heard(&self.worker, &told), Ok(Kept::Persisted));
+        assert_eq!(heard(&self.worker, &told), Ok(PersistStatus::Persisted));
     }
 
     pub(crate) fn end(self) {

@@ -315,9 +315,9 @@ fn entries_are_skipped() {
     let (world, ledger) = filled();
     let cursor = ledger.cursor(Position::EARLIEST, || ());
     cursor.delete([at(0, 1), at(0, 2)]).unwrap();
-    assert_eq!((cursor.skip(0), cursor.mark_deleted()), (Ok(0), at(0, 0)));
-    assert_eq!((cursor.skip(2), cursor.mark_deleted()), (Ok(2), at(1, 0)));
-    assert_eq!((cursor.skip(100), cursor.mark_deleted(), cursor.backlog()), (Ok(16), at(5, 0), 0));
+    assert_eq!((cursor.skip(0), cursor.first_unacked()), (Ok(0), at(0, 0)));
+    assert_eq!((cursor.skip(2), cursor.first_unacked()), (Ok(2), at(1, 0)));
+    assert_eq!((cursor.skip(100), cursor.first_unacked(), cursor.backlog()), (Ok(16), at(5, 0), 0));
     assert_eq!(read(&world, &cursor, 10), Ok(Vec::new()));
     assert_eq!(payload(3), "0003");
 }

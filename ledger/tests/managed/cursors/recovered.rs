@@ -6,7 +6,7 @@ use super::Ledger;
 use crate::world::{CURSOR, Fault, NAME, Op, World, ask, at, broken, cursor, flush, now, try_cursor};
 use folio_ledger::storage::{MetadataStore, StoreError};
 use folio_ledger::{
-    CursorError, CursorOptions, Kept, LedgerOptions, ManagedCursor, Position, Properties, ReadError,
+    CursorError, CursorOptions, LedgerOptions, ManagedCursor, PersistStatus, Position, Properties, ReadError,
     ScanOptions,
 };
 
@@ -34,20 +34,20 @@ fn filled(options: LedgerOptions) -> (World, Ledger, ManagedCursor) {
 #[test]
 fn messages_of_a_batch_come_back() {
     let (world, ledger, billing) = filled(options());
-    assert_eq!(billing.delete_part(at(1, 1), &[0b1011]), Ok(false));
-    assert_eq!(billing.delete_part(at(1, 1), &[0b1110]), Ok(false));
-    assert_eq!(billing.delete_part(at(1, 2), &[0, 1]), Ok(false));
-    assert_eq!(billing.left_of(at(1, 1)), Some(vec![0b1010]));
-    assert_eq!(billing.delete_part(at(1, 3), &[0]), Ok(true));
-    assert!(billing.is_deleted(at(1, 3)) && billing.left_of(at(1, 3)).is_none());
+    assert_eq!(billing.delete_batch_indexes(at(1, 1), &[0b1011]), Ok(false));
+    assert_eq!(billing.delete_batch_indexes(at(1, 1), &[0b1110]), Ok(false));
+    assert_eq!(billing.delete_batch_indexes(at(1, 2), &[0, 1]), Ok(false));
+    assert_eq!(billing.ack_set(at(1, 1)), Some(vec![0b1010]));
+    assert_eq!(billing.delete_batch_indexes(at(1, 3), &[0]), Ok(true));
+    assert!(billing.is_deleted(at(1, 3)) && billing.ack_set(at(1, 3)).is_none());
     flush(&world, &billing);
     world.dies(ledger);
     let next = World::over(world.stores.clone());
     let ledger = next.open(options());
     let again = cursor(&next, &ledger);
-    assert_eq!((again.left_of(at(1, 1)), again.left_of(at(1, 2))), (Some(vec![0b1010]), Some(vec![0, 1])));
+    assert_eq!((again.ack_set(at(1, 1)), again.ack_set(at(1, 2))), (Some(vec![0b1010]), Some(vec![0, 1])));
     assert!(again.is_deleted(at(1, 3)));
-    assert_eq!(again.delete_part(at(1, 1), &[0b0101]), Ok(true));
+    assert_eq!(again.delete_batch_indexes(at(1, 1), &[0b0101]), Ok(true));
     assert_eq!(again.backlog(), 18);
 }
 
@@ -68,7 +68,7 @@ fn properties_stay_with_their_mark() {
     let ledger = next.open(options());
     let again = cursor(&next, &ledger);
     assert_eq!((&*again.mark_properties(), &*again.properties()), (&properties("1"), &properties("its own")));
-    assert_eq!(again.mark_deleted(), at(2, 0));
+    assert_eq!(again.first_unacked(), at(2, 0));
 }
 
 /// I59, bug 46, bug 47: a cursor whose ledger is gone begins with the next that there is, and that is kept.
@@ -90,7 +90,7 @@ fn a_cursor_is_never_where_nothing_is() {
     let third = World::over(world.stores.clone());
     let ledger = third.open(options());
     let again = cursor(&third, &ledger);
-    assert!(again.mark_deleted() > begins && again.backlog() == 0);
+    assert!(again.first_unacked() > begins && again.backlog() == 0);
     third.append(&ledger, 22..24);
     assert_eq!(third.read_all(&again).len(), 2);
     assert_eq!(again.clear_backlog(), Ok(2));
@@ -117,7 +117,7 @@ fn a_damaged_cursor_is_told_and_repaired() {
     assert!(try_cursor(&next, &ledger, repairs.clone()).once().is_err());
     assert_eq!(ledger.cursors()[0].error, Some(damaged), "it is as it was");
     let again = try_cursor(&next, &ledger, repairs).once().unwrap();
-    assert_eq!((again.mark_deleted(), again.backlog()), (at(0, 0), 20));
+    assert_eq!((again.first_unacked(), again.backlog()), (at(0, 0), 20));
     flush(&next, &again);
     next.dies(ledger);
     assert_eq!(World::over(world.stores.clone()).open(options()).cursors()[0].error, None);
@@ -133,10 +133,13 @@ fn what_is_not_kept_comes_again() {
     world.worker.run_all();
     let left_out = ledger.cursors()[0].left_out;
     assert!((1..8).contains(&left_out), "{left_out}");
-    assert_eq!((billing.left_out(), ledger.statistics().left_out_entries), (left_out, left_out));
+    assert_eq!((billing.unpersisted_acks(), ledger.statistics().left_out_entries), (left_out, left_out));
     // Also who asks when all is written.
-    let again = ask(|done| billing.kept(done));
-    assert_eq!([kept.once(), again.once()], [Ok(Kept::Partly { left_out }), Ok(Kept::Partly { left_out })]);
+    let again = ask(|done| billing.persist_status(done));
+    assert_eq!(
+        [kept.once(), again.once()],
+        [Ok(PersistStatus::Partly { left_out }), Ok(PersistStatus::Partly { left_out })]
+    );
     world.dies(ledger);
     let next = World::over(world.stores.clone());
     let ledger = next.open(few);
@@ -146,7 +149,7 @@ fn what_is_not_kept_comes_again() {
     // Then there is room for all.
     again.delete((0..16).map(|n| at(n / 4, n % 4)).collect::<Vec<_>>()).unwrap();
     flush(&next, &again);
-    assert_eq!((again.left_out(), ledger.statistics().left_out_entries), (0, 0));
+    assert_eq!((again.unpersisted_acks(), ledger.statistics().left_out_entries), (0, 0));
 }
 
 /// A managed ledger that is deleted takes its cursors with it, and another one of the same name has none of them.
@@ -216,7 +219,7 @@ fn a_deleted_cursor_reads_nothing() {
     world.worker.run_all();
     assert_eq!(deleted.once(), Ok(()));
     assert_eq!(world.stores.ledgers(NAME), [5]);
-    assert_eq!((billing.position(), billing.mark_deleted()), (at(5, 0), at(5, 0)));
+    assert_eq!((billing.position(), billing.first_unacked()), (at(5, 0), at(5, 0)));
     assert_eq!(world.read(&billing, 1), Err(ReadError::Closed));
     let (tell, told) = std::sync::mpsc::channel();
     let tells = tell.clone();
@@ -234,7 +237,7 @@ fn too_many_properties_are_refused() {
     let refused = |bytes: usize| CursorError::TooLarge { bytes: bytes + 7 };
     assert_eq!(billing.set_properties(properties(30_000)), Err(refused(30_000)));
     assert_eq!(billing.mark_delete_with(at(1, 0), properties(30_000)), Err(refused(30_000)));
-    assert_eq!((billing.properties().len(), billing.mark_deleted()), (0, at(0, 0)));
+    assert_eq!((billing.properties().len(), billing.first_unacked()), (0, at(0, 0)));
     let large = CursorOptions { properties: properties(30_000), ..CursorOptions::default() };
     assert_eq!(
         ask(|done| ledger.open_cursor("other", large, || (), done)).once().unwrap_err(),
@@ -277,7 +280,7 @@ fn a_repaired_cursor_has_the_properties_that_can_be_read() {
     let properties = Properties::from([("p".to_owned(), "x".repeat(24_000))]);
     billing.set_properties(properties.clone()).unwrap();
     billing.mark_delete_with(at(0, 2), properties.clone()).unwrap();
-    (3..3_000).for_each(|n| assert_eq!(billing.delete_part(at(0, n), &[1]), Ok(false)));
+    (3..3_000).for_each(|n| assert_eq!(billing.delete_batch_indexes(at(0, n), &[1]), Ok(false)));
     flush(&world, &billing);
     world.dies(ledger);
     let [_, piece] = &keys(&world)[..] else { panic!("it has two values") };
@@ -286,7 +289,7 @@ fn a_repaired_cursor_has_the_properties_that_can_be_read() {
     let ledger = next.open(large);
     let repairs = CursorOptions { repair: true, ..CursorOptions::default() };
     let again = try_cursor(&next, &ledger, repairs).once().unwrap();
-    assert_eq!((again.mark_deleted(), again.left_of(at(0, 3))), (at(0, 2), None));
+    assert_eq!((again.first_unacked(), again.ack_set(at(0, 3))), (at(0, 2), None));
     assert_eq!((&*again.properties(), &*again.mark_properties()), (&properties, &properties));
 }
 
@@ -319,7 +322,7 @@ fn what_is_near_the_mark_is_kept_first() {
     let of = |n| at(n / 4, n % 4);
     // Some of each, in turns.
     for n in (0..200).step_by(4) {
-        billing.delete_part(of(n), &[1]).unwrap();
+        billing.delete_batch_indexes(of(n), &[1]).unwrap();
         billing.delete([of(n + 2)]).unwrap();
     }
     let kept = ask(|done| billing.flush(done));
@@ -329,7 +332,7 @@ fn what_is_near_the_mark_is_kept_first() {
     world.dies(ledger);
     let next = World::over(world.stores.clone());
     let again = cursor(&next, &next.open(few));
-    let is_kept = |n: i64| again.is_deleted(of(n)) || again.left_of(of(n)).is_some();
+    let is_kept = |n: i64| again.is_deleted(of(n)) || again.ack_set(of(n)).is_some();
     let kept = (0..200).step_by(2).take_while(|&n| is_kept(n)).count();
     assert!((4..100).contains(&kept), "{kept}");
     assert!(!(0..200).step_by(2).skip(kept).any(is_kept), "only what is behind them is not");
@@ -349,7 +352,7 @@ fn positions_of_a_lost_ledger_are_done_with() {
     let again = cursor(&next, &ledger);
     assert_eq!(again.delete([at(0, 0), at(5, 0)]), Ok(1));
     assert_eq!((again.is_deleted(at(5, 0)), again.is_deleted(at(4, 0))), (true, false));
-    assert_eq!(again.delete_part(at(5, 1), &[1]), Ok(false));
+    assert_eq!(again.delete_batch_indexes(at(5, 1), &[1]), Ok(false));
     let (tell, told) = std::sync::mpsc::channel();
     again.replay([at(5, 0), at(4, 0)], move |read| tell.send(read).unwrap());
     next.worker.run_all();

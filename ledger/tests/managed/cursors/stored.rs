@@ -19,7 +19,7 @@ fn a_cursor_that_the_disk_has_damaged_is_repaired() {
     let needle = "a needle in the file";
     cursor.set_properties(Properties::from([("a".to_owned(), needle.to_owned())])).unwrap();
     first.flush(&cursor);
-    let safe = cursor.mark_deleted();
+    let safe = cursor.first_unacked();
     drop(cursor);
     first.end();
     drop(metadata);

@@ -6,7 +6,7 @@ use folio_sync::unwind;
 use folio_wire::{Entry, Metadata};
 
 use super::NO_HASH;
-use crate::options::{Contents, KeyOf};
+use crate::options::{KeyOf, PayloadFormat};
 use crate::util::hash::murmur3_32;
 
 /// What a message says.
@@ -23,7 +23,7 @@ pub(crate) struct RoutingMetadata {
 /// Looks at messages.
 #[derive(Debug)]
 pub(crate) struct RoutingParser {
-    format: Contents,
+    format: PayloadFormat,
     /// Where the key is in raw payloads; none if keys do not matter.
     key_of: Option<KeyOf>,
     /// Room for a key that is not there as such.
@@ -31,7 +31,7 @@ pub(crate) struct RoutingParser {
 }
 
 impl RoutingParser {
-    pub(crate) fn new(contents: Contents, key_of: Option<KeyOf>) -> Self {
+    pub(crate) fn new(contents: PayloadFormat, key_of: Option<KeyOf>) -> Self {
         Self { format: contents, key_of, key_buffer: Vec::new() }
     }
 
@@ -39,15 +39,15 @@ impl RoutingParser {
     pub(crate) fn parse(&mut self, payload: &[u8]) -> RoutingMetadata {
         let alone = RoutingMetadata { messages: 1, ..RoutingMetadata::default() };
         match (self.format, self.key_of) {
-            (Contents::Raw, None) => alone,
-            (Contents::Raw, Some(key_of)) => {
+            (PayloadFormat::Raw, None) => alone,
+            (PayloadFormat::Raw, Some(key_of)) => {
                 let key = unwind::catch(|| key_of(payload)).unwrap_or_else(|payload| {
                     unwind::discard(payload);
                     &[]
                 });
                 RoutingMetadata { hash: hash_of(key), ..alone }
             }
-            (Contents::Entries, key_of) => {
+            (PayloadFormat::Entries, key_of) => {
                 let Ok(Entry { metadata, .. }) = Entry::parse_trusted(payload) else {
                     return RoutingMetadata { hash: key_of.map_or(NO_HASH, |_| hash_of(&[])), ..alone };
                 };

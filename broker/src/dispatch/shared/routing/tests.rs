@@ -9,7 +9,7 @@ use folio_ledger::Position;
 use folio_wire::{Entry, Metadata};
 
 use super::*;
-use crate::options::Contents;
+use crate::options::PayloadFormat;
 use crate::util::hash::murmur3_32;
 
 /// xorshift64
@@ -276,7 +276,7 @@ fn consumers_take_turns_by_priority() {
 /// K1, K2: the key of an entry is its ordering key, or its partition key, decoded if that is needed, or its own; its hash is never 0.
 #[test]
 fn a_message_says_its_key() {
-    let mut keys = RoutingParser::new(Contents::Entries, Some(|payload| payload));
+    let mut keys = RoutingParser::new(PayloadFormat::Entries, Some(|payload| payload));
     let mut hash = |change: &dyn Fn(&mut Metadata<'static>)| {
         let mut metadata = Metadata::new("shop", 7, 0);
         change(&mut metadata);
