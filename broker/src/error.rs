@@ -4,8 +4,8 @@ use std::fmt;
 use std::time::Duration;
 
 use folio_ledger::{
-    AppendError, CacheOptionsError, ConfigError, CursorError, LedgerError, LedgerOpenError, ScanError,
-    Unanswered,
+    AppendError, CacheOptionsError, ConfigError, CursorError, LedgerError, LedgerOpenError, ReadError,
+    ScanError, Unanswered,
 };
 
 /// How long the name of a producer may be.
@@ -48,64 +48,76 @@ impl CloseReason {
         Self::Moved,
         Self::Quota,
     ];
+
+    /// Returns `true` if the producer or consumer should reconnect: get the topic from the broker again,
+    /// then create a new producer or consumer.
+    ///
+    /// Returns `false` for [`Fenced`](Self::Fenced) and [`Replaced`](Self::Replaced), because reconnecting
+    /// would compete with the new owner.
+    pub fn is_retryable(self) -> bool {
+        match self {
+            Self::NotStored | Self::Unloaded | Self::Moved | Self::Quota => true,
+            Self::ByOwner | Self::Replaced | Self::Fenced | Self::Terminated | Self::Deleted => false,
+        }
+    }
 }
 
 impl fmt::Display for CloseReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::ByOwner => "closed by its owner",
-            Self::NotStored => "closed, since a message of the topic was not stored",
-            Self::Replaced => "closed, since another one has taken its place",
-            Self::Unloaded => "the topic is closed",
-            Self::Fenced => "the topic has another owner",
-            Self::Terminated => "the topic has an end",
-            Self::Deleted => "the topic or the subscription is deleted",
-            Self::Quota => "a subscription has more to read than it may",
-            Self::Moved => "closed, since the subscription goes to another place",
+            Self::ByOwner => "closed by the application",
+            Self::NotStored => "the producer was closed because the topic failed to store a message; check for a full disk, a storage error or a full append queue",
+            Self::Replaced => "replaced by another producer or consumer",
+            Self::Unloaded => "the topic was unloaded; open it again",
+            Self::Fenced => "the topic is fenced: another broker has opened it",
+            Self::Terminated => "the topic is terminated and accepts no more messages",
+            Self::Deleted => "the topic or subscription was deleted",
+            Self::Moved => "the consumer was closed by a seek; subscribe again",
+            Self::Quota => "a subscription exceeds the backlog quota; consume its backlog or raise `backlog_quota`",
         })
     }
 }
 
 /// Why there is no producer.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ProducerError {
     /// There is one of this name already, or one that has the topic for itself, or others where this one wants it for itself.
+    #[error("the topic has a producer with the same name, or one with a conflicting access mode")]
     Busy,
     /// Somebody has had the topic for himself since this producer did.
+    #[error("the producer is fenced: another producer has had exclusive access since its `topic_epoch`")]
     Fenced,
     /// A name has at most so many bytes.
+    #[error("the producer name must be at most {MAX_PRODUCER_NAME_BYTES} bytes long, got {bytes}")]
     Name {
         /// How many this one has.
         bytes: usize,
     },
     /// The topic remembers as many producers for deduplication as it can. Others may come when some of them have been away for long.
+    #[error("too many producers: the topic has reached `max_producers`, or its deduplication table is full")]
     TooMany,
     /// The topic takes nothing any more.
+    #[error("{0}")]
     Closed(CloseReason),
     /// What the topic keeps of its producers could not be written, in words.
+    #[error("failed to persist the topic epoch for exclusive access: {0}")]
     Storage(String),
     /// The topic is gone, or its threads are.
+    #[error("the request was dropped: the topic was closed, or its threads have stopped")]
     Unanswered,
 }
 
-impl fmt::Display for ProducerError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+impl ProducerError {
+    /// Returns `true` if creating the producer may succeed later, after getting the topic again.
+    pub fn is_retryable(&self) -> bool {
         match self {
-            Self::Busy => f.write_str("the topic has a producer that this one cannot be beside"),
-            Self::Fenced => f.write_str("another producer has had the topic for itself since"),
-            Self::Name { bytes } => {
-                write!(f, "a producer's name has at most {MAX_PRODUCER_NAME_BYTES} bytes, not {bytes}")
-            }
-            Self::TooMany => f.write_str("the topic remembers as many producers as it can"),
-            Self::Closed(why) => why.fmt(f),
-            Self::Storage(why) => write!(f, "the topic could not note its producer: {why}"),
-            Self::Unanswered => f.write_str("the topic is gone"),
+            Self::Closed(reason) => reason.is_retryable(),
+            Self::Busy | Self::TooMany | Self::Storage(_) | Self::Unanswered => true,
+            Self::Fenced | Self::Name { .. } => false,
         }
     }
 }
-
-impl std::error::Error for ProducerError {}
 
 impl Unanswered for ProducerError {
     fn unanswered() -> Self {
@@ -114,12 +126,14 @@ impl Unanswered for ProducerError {
 }
 
 /// Why a message is not in the topic, or not known to be.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PublishError {
     /// The producer takes nothing any more.
+    #[error("failed to publish: {0}")]
     Closed(CloseReason),
     /// It is larger than the topic takes. The producer goes on.
+    #[error("the message has {bytes} bytes, which exceeds the topic's limit of {most} bytes")]
     TooLarge {
         /// How many bytes it has.
         bytes: usize,
@@ -127,77 +141,80 @@ pub enum PublishError {
         most: usize,
     },
     /// It is not to be delivered for [longer](crate::TopicOptions::max_delay) than the topic keeps it back. The producer goes on.
+    #[error("the message's delivery delay exceeds the topic's `max_delay` of {most:?}")]
     DelayedTooLong {
         /// For how long it may be.
         most: Duration,
     },
     /// Its number is not below `u64::MAX - 1`, as it is to be where the topic looks for duplicates. The producer goes on.
+    #[error("with deduplication, the sequence ID must be less than 2^64 - 2")]
     LastNumber,
     /// One of the same number is on its way: publish it again when that was told.
+    #[error("a message with the same or a higher sequence ID is in flight; retry when it completes")]
     Unknown,
     /// It was not stored, as far as is known. The producer is [closed](ProducerListener::closed), and so are the topic's others.
-    NotStored(AppendError),
+    #[error("failed to publish: {0}")]
+    NotStored(#[source] AppendError),
 }
 
-impl fmt::Display for PublishError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+impl PublishError {
+    /// Returns `true` if publishing the message again may succeed later.
+    ///
+    /// Except after [`Unknown`](Self::Unknown), that needs a new producer. Without deduplication, a retry
+    /// can store the message twice.
+    pub fn is_retryable(&self) -> bool {
         match self {
-            Self::Closed(why) => write!(f, "not published: {why}"),
-            Self::TooLarge { bytes, most } => {
-                write!(f, "a message has at most {most} bytes here, not {bytes}")
-            }
-            Self::DelayedTooLong { most } => {
-                write!(f, "a message is delayed for at most {} s here", most.as_secs_f64())
-            }
-            Self::LastNumber => f.write_str("a message's number is to be below 2^64 - 2 here"),
-            Self::Unknown => f.write_str("a message of the same number is on its way"),
-            Self::NotStored(error) => write!(f, "not published: {error}"),
+            Self::Closed(reason) => reason.is_retryable(),
+            Self::NotStored(error) => error.is_retryable(),
+            Self::Unknown => true,
+            Self::TooLarge { .. } | Self::DelayedTooLong { .. } | Self::LastNumber => false,
         }
     }
 }
 
-impl std::error::Error for PublishError {}
-
 /// Why there is no subscription, or a consumer did not join it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SubscribeError {
     /// The consumer names no [hashes](crate::ConsumerOptions::hashes) where each has its own, or some that are another one's.
+    #[error(
+        "a sticky consumer needs non-empty `hashes` ranges that overlap no other range of the subscription"
+    )]
     Hashes,
     /// Reads that failed would be repeated at once, or sooner each time.
+    #[error("`retry_first` must be greater than 0, and `retry_most` must be at least `retry_first`")]
     RetryDelays,
     /// Others use it: it has as many consumers as it may have, or was to be deleted while it has some.
+    #[error("the subscription is in use by other consumers; close them first")]
     Busy,
     /// It has consumers of another kind.
+    #[error("the subscription has consumers of another subscription type or Key_Shared policy")]
     OtherKind,
     /// It is being moved to another position. Try again.
+    #[error("the subscription is seeking; retry when the seek completes")]
     Moving,
     /// Nothing comes any more.
+    #[error("{0}")]
     Closed(CloseReason),
     /// What is kept of it could not be had.
-    Cursor(CursorError),
+    #[error("subscription request failed: {0}")]
+    Cursor(#[source] CursorError),
     /// The topic is gone, or its threads are.
+    #[error("the request was dropped: the topic was closed, or its threads have stopped")]
     Unanswered,
 }
 
-impl fmt::Display for SubscribeError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+impl SubscribeError {
+    /// Returns `true` if the request may succeed later, after getting the topic again.
+    pub fn is_retryable(&self) -> bool {
         match self {
-            Self::Hashes => f.write_str("each consumer names hashes that are no other one's"),
-            Self::RetryDelays => {
-                f.write_str("a read is repeated after some time, the longest not below the first")
-            }
-            Self::Busy => f.write_str("the subscription is in use by other consumers"),
-            Self::OtherKind => f.write_str("the subscription has consumers of another kind"),
-            Self::Moving => f.write_str("the subscription is being moved to another position: try again"),
-            Self::Closed(why) => why.fmt(f),
-            Self::Cursor(error) => write!(f, "the subscription's cursor failed: {error}"),
-            Self::Unanswered => f.write_str("the topic is gone"),
+            Self::Closed(reason) => reason.is_retryable(),
+            Self::Cursor(error) => is_retryable_after_reopen(error),
+            Self::Busy | Self::Moving | Self::Unanswered => true,
+            Self::Hashes | Self::RetryDelays | Self::OtherKind => false,
         }
     }
 }
-
-impl std::error::Error for SubscribeError {}
 
 impl Unanswered for SubscribeError {
     fn unanswered() -> Self {
@@ -206,90 +223,73 @@ impl Unanswered for SubscribeError {
 }
 
 /// Why nothing was acknowledged.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum AckError {
     /// The consumer has left, or is closed: what it had not acknowledged comes again.
+    #[error("the consumer is closed; its unacknowledged messages will be redelivered")]
     Closed,
     /// The subscription has gone to another place since the message was received, which comes again if it is behind that.
+    #[error("the message was received before a seek and can no longer be acknowledged")]
     Moved,
     /// Messages are shared out: what comes before one is not this consumer's alone.
+    #[error("Shared and Key_Shared subscriptions do not support cumulative acknowledgement")]
     Shared,
     /// The subscription's cursor did not take it.
-    Cursor(CursorError),
+    #[error("failed to acknowledge: {0}")]
+    Cursor(#[source] CursorError),
 }
 
-impl fmt::Display for AckError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+impl AckError {
+    /// Returns `true` if the same acknowledgement may succeed later on the same consumer.
+    pub fn is_retryable(&self) -> bool {
         match self {
-            Self::Closed => f.write_str("the consumer is closed"),
-            Self::Moved => f.write_str("the subscription has gone to another place since"),
-            Self::Shared => f.write_str("messages that are shared out are acknowledged one by one"),
-            Self::Cursor(error) => error.fmt(f),
+            Self::Cursor(error) => error.is_retryable(),
+            Self::Closed | Self::Moved | Self::Shared => false,
         }
     }
 }
 
-impl std::error::Error for AckError {}
-
 /// Why a topic did not do what it was asked.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TopicError {
     /// Its ledger was not opened.
-    Open(LedgerOpenError),
+    #[error("failed to open the topic: {0}")]
+    Open(#[source] LedgerOpenError),
     /// It could not be read which messages are there. It is not open, since it might take one twice.
-    Deduplication(ScanError),
+    #[error("failed to recover the topic's deduplication state: {0}")]
+    Deduplication(#[source] ScanError),
     /// Its ledger did not do its part.
-    Ledger(LedgerError),
+    #[error("topic operation failed: {0}")]
+    Ledger(#[source] LedgerError),
     /// What is kept of a reader could not be had.
-    Cursor(CursorError),
+    #[error("failed to open the topic's deduplication cursor: {0}")]
+    Cursor(#[source] CursorError),
     /// Somebody publishes to it, or reads from it.
+    #[error("the topic is in use; close its producers and consumers first")]
     InUse,
     /// The broker is shut.
+    #[error("the broker is shut down")]
     Shut,
     /// The topic is gone, or its threads are.
+    #[error("the topic did not respond: the request timed out, or the broker's threads have stopped")]
     Unanswered,
 }
 
 impl TopicError {
-    /// Whether it would be the same again, however often it is tried.
-    pub(crate) fn is_final(&self) -> bool {
+    /// Returns `true` if the request may succeed later, after getting the topic again.
+    pub fn is_retryable(&self) -> bool {
         match self {
-            Self::Shut => true,
-            Self::Open(error) => matches!(
-                error,
-                LedgerOpenError::Name { .. }
-                    | LedgerOpenError::Config(_)
-                    | LedgerOpenError::NotFound
-                    | LedgerOpenError::Shut
-                    | LedgerOpenError::Damaged
-                    | LedgerOpenError::Mismatch(_)
-                    | LedgerOpenError::Version { .. }
-            ),
-            Self::Cursor(error) => matches!(error, CursorError::Damaged { .. }),
-            _ => false,
+            Self::Open(error) => error.is_retryable(),
+            Self::Deduplication(error) => error.is_retryable(),
+            Self::Ledger(error) => *error == LedgerError::Closed || error.is_retryable(),
+            Self::Cursor(error) => is_retryable_after_reopen(error),
+            Self::InUse | Self::Unanswered => true,
+            Self::Shut => false,
         }
     }
 }
-
-impl fmt::Display for TopicError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Open(error) => write!(f, "the topic could not be opened: {error}"),
-            Self::Deduplication(error) => {
-                write!(f, "it could not be read which messages the topic has: {error}")
-            }
-            Self::Ledger(error) => error.fmt(f),
-            Self::Cursor(error) => error.fmt(f),
-            Self::InUse => f.write_str("the topic is in use"),
-            Self::Shut => f.write_str("the broker is shut"),
-            Self::Unanswered => f.write_str("the topic is gone"),
-        }
-    }
-}
-
-impl std::error::Error for TopicError {}
 
 impl Unanswered for TopicError {
     fn unanswered() -> Self {
@@ -298,33 +298,32 @@ impl Unanswered for TopicError {
 }
 
 /// Which settings cannot be.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum OptionsError {
     /// One of the ledger's.
-    Ledger(ConfigError),
+    #[error("invalid ledger options: {0}")]
+    Ledger(#[source] ConfigError),
     /// One of the cache's.
-    Cache(CacheOptionsError),
+    #[error("invalid cache options: {0}")]
+    Cache(#[source] CacheOptionsError),
     /// A limit that lets nothing through.
+    #[error(
+        "`max_message_bytes`, `max_pending_messages`, `deduplication.max_names` and `max_producers` must be greater than 0"
+    )]
     Nothing,
     /// Something that has to know what the payloads are, where they are anything.
+    #[error(
+        "`deduplication`, `message_ttl` and `max_delay` need message metadata, which raw payloads lack; set `contents` to `PayloadFormat::Entries`"
+    )]
     RawContents,
     /// One that does not change as long as the broker is there, by its name.
+    #[error("`{0}` cannot be changed on a running broker; create a new broker to change it")]
     Fixed(&'static str),
 }
 
-impl fmt::Display for OptionsError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Ledger(error) => error.fmt(f),
-            Self::Cache(error) => error.fmt(f),
-            Self::Nothing => f.write_str("max_message_bytes, max_pending_messages, max_producers and max_names are not 0"),
-            Self::RawContents => f.write_str(
-                "deduplication, message_ttl and max_delay need entries: of raw contents it is not known who published them, and when",
-            ),
-            Self::Fixed(name) => write!(f, "{name} does not change while the broker is there"),
-        }
-    }
+/// Like [`CursorError::is_retryable`], but also `true` for a closed ledger, which the broker reopens.
+fn is_retryable_after_reopen(error: &CursorError) -> bool {
+    error.is_retryable()
+        || matches!(error, CursorError::Ledger(LedgerError::Closed) | CursorError::Read(ReadError::Closed))
 }
-
-impl std::error::Error for OptionsError {}

@@ -80,7 +80,9 @@ pub use cursor::{
 };
 pub use done::{Done, Unanswered};
 pub use encoding::Properties;
-pub use error::{AppendError, ConfigError, LedgerError, LedgerOpenError, Mismatch, ReadError};
+pub use error::{
+    AppendError, ConfigError, LedgerError, LedgerOpenError, MAX_NAME_BYTES, Mismatch, ReadError,
+};
 pub use folio_cache::{CacheManager, CacheOptions, CacheOptionsError};
 pub use folio_completer::Policy;
 pub use future::{Answer, AppendFuture, Promise, Promises, ask};
@@ -88,7 +90,7 @@ pub use future::{Answer, AppendFuture, Promise, Promises, ask};
 pub use inspect::inspect;
 pub use managed::{
     CursorInfo, CursorOptions, FactoryParts, Handover, LedgerFactory, LedgerOptions, LedgerState,
-    LedgerStatistics, MAX_NAME_BYTES, ManagedLedger, Workers,
+    LedgerStatistics, ManagedLedger, Workers,
 };
 pub use position::{Entry, Position};
 #[cfg(not(any(loom, shuttle)))]

@@ -1,6 +1,5 @@
 //! How a consumer behaves, and what it gives.
 
-use std::fmt;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -43,31 +42,34 @@ impl ConsumerSettings {
 }
 
 /// Why there is no message.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReceiveError {
     /// The topic was terminated, and all its messages have been received.
+    #[error("the topic is terminated, and all its messages have been received")]
     Ended,
     /// The consumer was closed for good.
+    #[error("{0}")]
     Closed(CloseReason),
     /// It could not join the subscription.
-    Subscribe(SubscribeError),
+    #[error("the consumer failed to subscribe: {0}")]
+    Subscribe(#[source] SubscribeError),
     /// The topic could not be opened.
-    Topic(TopicError),
+    #[error("the consumer failed to connect: {0}")]
+    Topic(#[source] TopicError),
 }
 
-impl fmt::Display for ReceiveError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+impl ReceiveError {
+    /// Returns `true` if a new consumer with the same settings may succeed later.
+    pub fn is_retryable(&self) -> bool {
         match self {
-            Self::Ended => f.write_str("the topic has an end, and all has been received"),
-            Self::Closed(why) => why.fmt(f),
-            Self::Subscribe(error) => error.fmt(f),
-            Self::Topic(error) => error.fmt(f),
+            Self::Closed(reason) => reason.is_retryable(),
+            Self::Subscribe(error) => error.is_retryable(),
+            Self::Topic(error) => error.is_retryable(),
+            Self::Ended => false,
         }
     }
 }
-
-impl std::error::Error for ReceiveError {}
 
 /// A message that was received.
 #[derive(Clone, Debug, PartialEq, Eq)]

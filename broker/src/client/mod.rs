@@ -38,6 +38,7 @@ mod producer;
 mod producer_driver;
 mod producer_types;
 mod receiver_queue;
+mod reconnect;
 
 use std::task::Waker;
 

@@ -13,7 +13,7 @@ use folio_wire::{Entry, Metadata};
 
 use super::producer::{EventSender, ProducerEvent, ProducerInbox, SendRequest, SendResult};
 use super::producer_types::{Outgoing, ProducerSettings, SendError};
-use super::wake_all;
+use super::{reconnect, wake_all};
 use crate::broker::Broker;
 use crate::error::{CloseReason, PublishError, TopicError};
 use crate::options::PayloadFormat;
@@ -286,7 +286,7 @@ impl ProducerDriver {
                 (self.sent_count, self.is_paused) = (0, false);
                 self.connection = Some((producer, contents));
             }
-            Err(why) if why.is_permanent() => self.close_with_error(why),
+            Err(why) if !reconnect::after_producer_error(&why) => self.close_with_error(why),
             Err(why) => self.reconnect(turn, why),
         }
     }

@@ -1,6 +1,5 @@
 //! How a producer behaves, and what can go wrong with it.
 
-use std::fmt;
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
@@ -82,61 +81,44 @@ impl Outgoing {
 }
 
 /// Too many messages are in flight: wait until there is [room](super::Producer::room).
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("`max_pending` messages are already in flight; await `Producer::room` before sending more")]
 pub struct Full {
     /// The message that was not sent.
     pub message: Outgoing,
 }
 
-impl fmt::Display for Full {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("too many messages are in flight: wait until there is room")
-    }
-}
-
-impl std::error::Error for Full {}
-
 /// Why a message was not stored, or is not known to be.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SendError {
     /// This message alone was refused; others are not affected.
-    Refused(PublishError),
+    #[error("the message was rejected: {0}")]
+    Refused(#[source] PublishError),
     /// The producer has ended: its topic was terminated, or another producer took its name.
+    #[error("{0}")]
     Closed(CloseReason),
     /// The topic does not accept this producer.
-    Producer(ProducerError),
+    #[error("the producer was rejected: {0}")]
+    Producer(#[source] ProducerError),
     /// The topic could not be opened.
-    Topic(TopicError),
+    #[error("the producer failed to connect: {0}")]
+    Topic(#[source] TopicError),
 }
 
 impl SendError {
-    /// Whether it would be the same again, however often the topic is asked.
-    pub(super) fn is_permanent(&self) -> bool {
+    /// Returns `true` if sending the message again may succeed later.
+    ///
+    /// Except after [`Refused`](Self::Refused), this producer has stopped, so that needs a new one.
+    pub fn is_retryable(&self) -> bool {
         match self {
-            Self::Topic(error) => error.is_final(),
-            Self::Producer(ProducerError::Closed(why)) => {
-                *why != CloseReason::Unloaded && *why != CloseReason::Quota
-            }
-            // The one before may be leaving.
-            Self::Producer(error) => matches!(error, ProducerError::Fenced | ProducerError::Name { .. }),
-            Self::Refused(_) | Self::Closed(_) => true,
+            Self::Closed(reason) => reason.is_retryable(),
+            Self::Refused(error) => error.is_retryable(),
+            Self::Producer(error) => error.is_retryable(),
+            Self::Topic(error) => error.is_retryable(),
         }
     }
 }
-
-impl fmt::Display for SendError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Refused(error) => error.fmt(f),
-            Self::Closed(why) => why.fmt(f),
-            Self::Producer(error) => error.fmt(f),
-            Self::Topic(error) => error.fmt(f),
-        }
-    }
-}
-
-impl std::error::Error for SendError {}
 
 impl Unanswered for SendError {
     fn unanswered() -> Self {

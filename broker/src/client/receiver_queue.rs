@@ -4,13 +4,13 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::task::{Poll, Waker};
 
-use folio_ledger::{CursorError, Done, Position};
+use folio_ledger::{Done, Position};
 use folio_sync::unwind::contained;
 use folio_sync::{Arc, Mutex};
 use folio_wire::{Batch as Messages, Entry};
 
 use super::consumer_types::{ConsumerSettings, ReceiveError, Received};
-use super::wake_all;
+use super::{reconnect, wake_all};
 use crate::broker::Broker;
 use crate::consumer::{Batch, Consumer as Outlet, Message, WriteStatus};
 use crate::error::{CloseReason, SubscribeError, TopicError};
@@ -158,7 +158,9 @@ impl ConsumerInner {
                 });
                 topic.subscribe(&name, options, done);
             }
-            Err(error) if error.is_final() => inner.close_with_error(ReceiveError::Topic(error)),
+            Err(error) if !reconnect::after_topic_error(&error) => {
+                inner.close_with_error(ReceiveError::Topic(error))
+            }
             Err(_) => Self::schedule_resubscribe(&inner),
         };
         this.broker.topic(&this.topic, Done::new(joins));
@@ -176,12 +178,9 @@ impl ConsumerInner {
         let joined = subscription.and_then(|subscription| subscription.consumer(options, ear));
         let handle = match joined {
             Ok(handle) => Arc::new(handle),
-            Err(
-                SubscribeError::Moving
-                | SubscribeError::Unanswered
-                | SubscribeError::Cursor(CursorError::Ledger(_) | CursorError::Resetting)
-                | SubscribeError::Closed(CloseReason::Unloaded),
-            ) => return Self::schedule_resubscribe(this),
+            Err(error) if reconnect::after_subscribe_error(&error) => {
+                return Self::schedule_resubscribe(this);
+            }
             Err(error) => return this.close_with_error(ReceiveError::Subscribe(error)),
         };
         this.backoff.lock().reset();

@@ -45,12 +45,13 @@ pub enum ScanOutcome {
 }
 
 /// Why a scan did not go on.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub struct ScanError {
     /// The last entry that it has seen.
     pub last: Option<Position>,
     /// Why; none if what looks at the entries panicked.
+    #[source]
     pub error: Option<ReadError>,
 }
 
@@ -59,22 +60,25 @@ impl ScanError {
     pub const fn new(last: Option<Position>, error: Option<ReadError>) -> Self {
         Self { last, error }
     }
+
+    /// Returns `true` if a read failed temporarily, so the scan may succeed later.
+    pub fn is_retryable(&self) -> bool {
+        self.error.as_ref().is_some_and(ReadError::is_retryable)
+    }
 }
 
 impl fmt::Display for ScanError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.error {
-            Some(error) => error.fmt(f)?,
-            None => f.write_str("who looked at the entries panicked")?,
+        f.write_str("scan failed")?;
+        if let Some(last) = self.last {
+            write!(f, " after entry {last}")?;
         }
-        match self.last {
-            Some(last) => write!(f, ", after {last}"),
-            None => Ok(()),
+        match &self.error {
+            Some(error) => write!(f, ": {error}"),
+            None => f.write_str(": the visitor panicked"),
         }
     }
 }
-
-impl std::error::Error for ScanError {}
 
 struct Scan<S, D> {
     ledger: Arc<LedgerCore>,

@@ -12,7 +12,6 @@ use folio_sync::timers::Timers;
 use folio_sync::unwind::contained;
 use folio_sync::{Arc, Mutex, SerialExecutor, arc_dyn};
 
-use super::MAX_NAME_BYTES;
 use super::core::{LedgerCore, WriterRequest};
 use super::ids::LedgerIdAllocator;
 use super::ledger::ManagedLedger;
@@ -21,7 +20,7 @@ use super::options::LedgerOptions;
 use super::pairing::PairingCheck;
 use crate::append::AppendSink;
 use crate::done::Done;
-use crate::error::{ConfigError, LedgerError, LedgerOpenError};
+use crate::error::{ConfigError, LedgerError, LedgerOpenError, MAX_NAME_BYTES};
 use crate::storage::{LogStorage, MetadataStore};
 
 #[cfg(not(any(loom, shuttle)))]

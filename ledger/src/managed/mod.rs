@@ -46,9 +46,6 @@ use std::time::UNIX_EPOCH;
 use folio_sync::time::Clock;
 use folio_sync::unwind::contained;
 
-/// How long the name of a managed ledger may be.
-pub const MAX_NAME_BYTES: usize = 500;
-
 /// Under which the metadata store has what it keeps of a managed ledger.
 pub(crate) fn record_key(name: &str) -> String {
     format!("ledgers/{name}")

@@ -9,8 +9,8 @@ use super::Source;
 use super::report::RepairReport;
 use crate::catalog::{Catalog, StoredCursor};
 use crate::cursor::parse_cursor_key;
-use crate::error::Mismatch;
-use crate::managed::{LedgerRecord, MAX_NAME_BYTES, NEXT_LEDGER_KEY, Pairing};
+use crate::error::{MAX_NAME_BYTES, Mismatch};
+use crate::managed::{LedgerRecord, NEXT_LEDGER_KEY, Pairing};
 use crate::position::Position;
 use crate::storage::{METADATA_FILE, MetadataReport};
 

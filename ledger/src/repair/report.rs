@@ -62,54 +62,19 @@ impl fmt::Display for RepairReport {
 }
 
 /// Why [`repair`](crate::repair()) did not finish. The source is unchanged.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RepairError {
     /// The source could not be read, or the destination could not be created.
-    Open(OpenError),
+    #[error("{0}")]
+    Open(#[from] OpenError),
     /// The destination is not empty.
+    #[error("{0} is not empty; repair needs a new or empty folder")]
     NotEmpty(PathBuf),
     /// The destination is inside the source.
+    #[error("{0} is inside the store to repair; choose a folder outside it")]
     InsideSource(PathBuf),
     /// Copying failed. The incomplete destination is refused by a factory, and must be removed before a retry.
-    Copy(StoreError),
-}
-
-impl fmt::Display for RepairError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Open(error) => error.fmt(f),
-            Self::NotEmpty(path) => {
-                write!(f, "{} is not empty; repair needs a new or empty folder", path.display())
-            }
-            Self::InsideSource(path) => {
-                write!(f, "{} is inside the store to repair; choose a folder outside it", path.display())
-            }
-            Self::Copy(error) => {
-                write!(f, "copying failed: {error}; remove the incomplete copy before retrying")
-            }
-        }
-    }
-}
-
-impl std::error::Error for RepairError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            Self::Open(error) => Some(error),
-            Self::Copy(error) => Some(error),
-            Self::NotEmpty(_) | Self::InsideSource(_) => None,
-        }
-    }
-}
-
-impl From<OpenError> for RepairError {
-    fn from(error: OpenError) -> Self {
-        Self::Open(error)
-    }
-}
-
-impl From<StoreError> for RepairError {
-    fn from(error: StoreError) -> Self {
-        Self::Copy(error)
-    }
+    #[error("copying failed: {0}; remove the incomplete copy before retrying")]
+    Copy(#[from] StoreError),
 }

@@ -5,31 +5,38 @@ use std::fmt;
 use crate::position::Position;
 
 /// Why a store did not do what it was asked.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum StoreError {
     /// There is no ledger of this number.
+    #[error("ledger {0} does not exist")]
     NoSuchLedger(i64),
     /// There is a ledger of this number already.
+    #[error("ledger {0} already exists")]
     Exists(i64),
     /// A newer owner has come, with this epoch: the caller is to stop.
+    #[error("the ledger is fenced by a newer owner with epoch {epoch}")]
     Fenced {
         /// The newest owner's.
         epoch: u64,
     },
     /// The ledger is closed for good; its last entry is this, -1 if it has none.
+    #[error("the ledger is closed; its last entry is {last}")]
     LedgerClosed {
         /// The last entry's number.
         last: i64,
     },
     /// The first entry of a batch must be the one after the last that was appended: nothing of the batch is kept.
+    #[error("append is out of order: the next entry ID must be {expected}")]
     OutOfOrder {
         /// The number of the entry that is next.
         expected: i64,
     },
     /// There is no such entry, or it is not confirmed yet.
+    #[error("entry {0} does not exist or is not confirmed yet")]
     NoSuchEntry(Position),
     /// An entry, a batch, a key or a value is larger than the store takes: nothing of it is kept.
+    #[error("{bytes} bytes exceed the store's limit of {most} bytes")]
     TooLarge {
         /// How large it is, in bytes.
         bytes: usize,
@@ -37,18 +44,25 @@ pub enum StoreError {
         most: usize,
     },
     /// There are as many ledgers as may be.
+    #[error("the store has reached its maximum number of ledgers")]
     TooManyLedgers,
     /// The caller asks for what makes no sense, in words.
+    #[error("{0}")]
     Invalid(&'static str),
     /// As much is waiting as may: nothing is kept; it may be asked again later.
+    #[error("the store's request queue is full; retry later")]
     Busy,
     /// There is no room left: nothing is kept. It may be asked again when there is; reads go on.
+    #[error("the store is out of space; free disk space or let consumers catch up")]
     Full,
     /// The system lets no more files be open: nothing is kept, nothing is read. It may be asked again when others are closed.
+    #[error("too many open files; raise the process limit or lower `max_open_files`")]
     TooManyFiles,
     /// What is stored is damaged, and is not given out.
+    #[error("{0}")]
     Damaged(Damage),
     /// The value of a key has another version: nothing of the changes is made.
+    #[error("version conflict on key {key:?}: {}", describe_version(*.found))]
     Conflict {
         /// The first key whose version is another.
         key: String,
@@ -56,15 +70,47 @@ pub enum StoreError {
         found: Option<u64>,
     },
     /// A write or a sync failed. What was on its way may be kept or not; nothing more is taken until the store is opened again.
+    #[error("the store failed and must be reopened: {0}")]
     Failed(String),
     /// A read failed, in words; it may be asked again.
+    #[error("storage read failed: {0}")]
     ReadFailed(String),
     /// The store is open for reading only.
+    #[error("the store is read-only")]
     ReadOnly,
     /// The store is shut.
+    #[error("the store is shut down")]
     Shut,
     /// The store dropped the call unanswered, or has yet to take back what found no room: what was asked may be done or not.
+    #[error("the store dropped the request; it may or may not have been applied")]
     Dropped,
+}
+
+impl StoreError {
+    /// Returns `true` if the failure is temporary, so the same request may succeed later.
+    pub fn is_retryable(&self) -> bool {
+        match self {
+            Self::Busy
+            | Self::Full
+            | Self::TooManyFiles
+            | Self::TooManyLedgers
+            | Self::ReadFailed(_)
+            | Self::Dropped => true,
+            Self::NoSuchLedger(_)
+            | Self::Exists(_)
+            | Self::Fenced { .. }
+            | Self::LedgerClosed { .. }
+            | Self::OutOfOrder { .. }
+            | Self::NoSuchEntry(_)
+            | Self::TooLarge { .. }
+            | Self::Invalid(_)
+            | Self::Damaged(_)
+            | Self::Conflict { .. }
+            | Self::Failed(_)
+            | Self::ReadOnly
+            | Self::Shut => false,
+        }
+    }
 }
 
 /// Stores that wait for files say so.
@@ -81,38 +127,9 @@ impl StoreError {
     }
 }
 
-impl fmt::Display for StoreError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NoSuchLedger(ledger) => write!(f, "there is no ledger {ledger}"),
-            Self::Exists(ledger) => write!(f, "there is a ledger {ledger} already"),
-            Self::Fenced { epoch } => write!(f, "fenced by the owner of epoch {epoch}"),
-            Self::LedgerClosed { last } => write!(f, "the ledger is closed; its last entry is {last}"),
-            Self::OutOfOrder { expected } => write!(f, "out of order: entry {expected} is next"),
-            Self::NoSuchEntry(position) => write!(f, "there is no entry {position}, or it is not confirmed"),
-            Self::TooLarge { bytes, most } => write!(f, "{bytes} bytes are too many: at most {most}"),
-            Self::TooManyLedgers => f.write_str("there are as many ledgers as may be"),
-            Self::Invalid(why) => f.write_str(why),
-            Self::Busy => f.write_str("as much is waiting as may: ask again later"),
-            Self::Full => f.write_str("there is no room left"),
-            Self::TooManyFiles => {
-                f.write_str("the system lets no more files be open: raise its limit, or lower max_open_files")
-            }
-            Self::Damaged(damage) => damage.fmt(f),
-            Self::Conflict { key, found: Some(found) } => {
-                write!(f, "{key} has version {found}, which is not the expected one")
-            }
-            Self::Conflict { key, found: None } => write!(f, "{key} has no value, and one was expected"),
-            Self::Failed(why) => write!(f, "the store failed, and has to be opened again: {why}"),
-            Self::ReadFailed(why) => write!(f, "a read failed: {why}"),
-            Self::ReadOnly => f.write_str("the store is open for reading only"),
-            Self::Shut => f.write_str("the store is shut"),
-            Self::Dropped => f.write_str("the store dropped the call unanswered"),
-        }
-    }
+fn describe_version(found: Option<u64>) -> String {
+    found.map_or("the key does not exist".to_owned(), |version| format!("the stored version is {version}"))
 }
-
-impl std::error::Error for StoreError {}
 
 /// What is damaged, and where.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -144,20 +144,27 @@ impl Cut {
 }
 
 /// Why a store is not opened.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenError {
     /// It is open elsewhere: in another process, or in this one by somebody who still has a factory, a ledger or a cursor.
+    #[error(
+        "{path} is open elsewhere; stop the other process, or drop this process's factory, ledgers and cursors first"
+    )]
     Locked {
         /// The folder, or the file of metadata.
         path: String,
     },
     /// There is none, and none is to be made.
+    #[error("there is no store in {path}")]
     NotFound {
         /// Where it was looked for.
         path: String,
     },
     /// The directory holds something else: no store is made there.
+    #[error(
+        "{path} is not a store: it contains the unrelated file {file}; use an empty directory, and name a metadata file in it {METADATA_FILE}"
+    )]
     NotAStore {
         /// The folder.
         path: String,
@@ -165,6 +172,7 @@ pub enum OpenError {
         file: String,
     },
     /// It is of another format.
+    #[error("{path} has format {found}, but this release supports format {supported}")]
     Format {
         /// The folder, or the file of metadata.
         path: String,
@@ -174,24 +182,40 @@ pub enum OpenError {
         supported: u32,
     },
     /// It is damaged; it can be opened for reading only.
+    #[error("the store is damaged; {}", .0.iter().map(Damage::to_string).collect::<Vec<_>>().join("; "))]
     Damaged(Vec<Damage>),
     /// The options make no sense, in words.
+    #[error("{0}")]
     Options(&'static str),
     /// The system says so.
+    #[error("failed to open {path}: {error}{}", missing_directory_hint(.error))]
     Io {
         /// The folder, or the file of metadata.
         path: String,
         /// What it says.
+        #[source]
         error: io::Error,
     },
     /// The folder holds a paired log, but its metadata file is missing or empty.
+    #[error(
+        "{path} is missing or empty, but the log beside it needs its metadata; restore the file, or run `folio repair`"
+    )]
     MetadataMissing {
         /// The metadata file.
         path: String,
     },
 }
 
+fn missing_directory_hint(error: &io::Error) -> &'static str {
+    if error.kind() == io::ErrorKind::NotFound { "; check that the directory exists" } else { "" }
+}
+
 impl OpenError {
+    /// Returns `true` if the store is locked, so opening it may succeed once its current user closes it.
+    pub fn is_retryable(&self) -> bool {
+        matches!(self, Self::Locked { .. })
+    }
+
     /// The same, of what is here: whoever opens a store says so.
     pub(crate) fn with_path(mut self, place: impl fmt::Display) -> Self {
         match &mut self {
@@ -211,46 +235,5 @@ impl OpenError {
 impl From<io::Error> for OpenError {
     fn from(error: io::Error) -> Self {
         Self::Io { path: String::new(), error }
-    }
-}
-
-impl fmt::Display for OpenError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Locked { path } => write!(
-                f,
-                "{path} is open elsewhere: in another process, or in this one, which has to drop its factory, ledgers and cursors first"
-            ),
-            Self::NotFound { path } => write!(f, "there is no store in {path}"),
-            Self::NotAStore { path, file } => write!(
-                f,
-                "{path} is not a store: {file} is none of its files; take an empty folder, and call metadata in it {METADATA_FILE}"
-            ),
-            Self::Format { path, found, supported } => {
-                write!(f, "{path} is of format {found}; this program knows format {supported}")
-            }
-            Self::Damaged(damages) => {
-                f.write_str("the store is damaged")?;
-                damages.iter().try_for_each(|damage| write!(f, "; {damage}"))
-            }
-            Self::MetadataMissing { path } => write!(
-                f,
-                "{path} is missing or empty, but the log beside it needs its metadata; restore the file, or run `folio repair`"
-            ),
-            Self::Options(why) => f.write_str(why),
-            Self::Io { path, error } if error.kind() == io::ErrorKind::NotFound => {
-                write!(f, "{path} cannot be opened, its folder has to be there: {error}")
-            }
-            Self::Io { path, error } => write!(f, "{path} cannot be opened: {error}"),
-        }
-    }
-}
-
-impl std::error::Error for OpenError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            Self::Io { error, .. } => Some(error),
-            _ => None,
-        }
     }
 }

@@ -1,0 +1,37 @@
+//! Decides after which connection errors the clients keep trying.
+//!
+//! The clients are more persistent than `is_retryable` suggests: they retry after every storage error,
+//! because a custom backend may recover from any of them.
+
+use folio_ledger::{CursorError, LedgerOpenError};
+
+use super::SendError;
+use crate::error::{CloseReason, SubscribeError, TopicError};
+
+/// Returns `true` if a client tries to open its topic again.
+pub(super) fn after_topic_error(error: &TopicError) -> bool {
+    match error {
+        TopicError::Open(LedgerOpenError::Storage(_) | LedgerOpenError::Unanswered) => true,
+        TopicError::Open(error) => error.is_retryable(),
+        error => !matches!(error, TopicError::Shut | TopicError::Cursor(CursorError::Damaged { .. })),
+    }
+}
+
+/// Returns `true` if a producer tries to connect again.
+pub(super) fn after_producer_error(error: &SendError) -> bool {
+    match error {
+        SendError::Topic(error) => after_topic_error(error),
+        error => error.is_retryable(),
+    }
+}
+
+/// Returns `true` if a consumer tries to subscribe again. A busy subscription is reported instead.
+pub(super) fn after_subscribe_error(error: &SubscribeError) -> bool {
+    matches!(
+        error,
+        SubscribeError::Moving
+            | SubscribeError::Unanswered
+            | SubscribeError::Cursor(CursorError::Ledger(_) | CursorError::Resetting)
+            | SubscribeError::Closed(CloseReason::Unloaded)
+    )
+}
