@@ -23,6 +23,20 @@ pub(crate) fn exceeds<T: Send + 'static>(
     ledger.bytes_from(cursor.mark_deleted) > quota.bytes
 }
 
+/// Logs a warning for each subscription that exceeds `quota`.
+pub(crate) fn log_over_quota<T: Send + 'static>(ledger: &ManagedLedger<T>, quota: BacklogQuota) {
+    for cursor in subscription_cursors(ledger).filter(|cursor| exceeds(ledger, cursor, quota)) {
+        tracing::warn!(
+            topic = ledger.name(),
+            subscription = cursor.name,
+            backlog_bytes = ledger.bytes_from(cursor.mark_deleted),
+            quota_bytes = quota.bytes,
+            policy = ?quota.then,
+            "backlog quota exceeded"
+        );
+    }
+}
+
 /// Returns the policy to apply if any subscription exceeds `quota`.
 pub(crate) fn over_quota<T: Send + 'static>(
     ledger: &ManagedLedger<T>,

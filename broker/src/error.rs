@@ -4,8 +4,8 @@ use std::fmt;
 use std::time::Duration;
 
 use folio_ledger::{
-    AppendError, CacheOptionsError, ConfigError, CursorError, LedgerError, LedgerOpenError, ReadError,
-    ScanError, Unanswered,
+    AppendError, CacheOptionsError, ConfigError, CursorError, LedgerError, LedgerOpenError, LedgerState,
+    ReadError, ScanError, Unanswered,
 };
 
 /// How long the name of a producer may be.
@@ -48,6 +48,16 @@ impl CloseReason {
         Self::Moved,
         Self::Quota,
     ];
+
+    /// Returns the reason that corresponds to a closed, fenced or deleted ledger, and otherwise `None`.
+    pub(crate) fn for_closed_ledger(state: LedgerState) -> Option<Self> {
+        match state {
+            LedgerState::Closed => Some(Self::Unloaded),
+            LedgerState::Fenced => Some(Self::Fenced),
+            LedgerState::FencedForDeletion => Some(Self::Deleted),
+            _ => None,
+        }
+    }
 
     /// Returns `true` if the producer or consumer should reconnect: get the topic from the broker again,
     /// then create a new producer or consumer.

@@ -262,6 +262,10 @@ impl Broker {
     }
 
     fn on_opened(&self, name: &str, opened: &Result<Topic, TopicError>) {
+        match opened {
+            Ok(topic) => tracing::info!(topic = name, epoch = topic.ledger().epoch(), "topic opened"),
+            Err(error) => tracing::warn!(topic = name, %error, "topic could not be opened"),
+        }
         let mut places = self.0.registry.lock();
         let asked = match places.by_name.remove(name) {
             Some(TopicSlot::Opening(asked)) => asked,

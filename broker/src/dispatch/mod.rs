@@ -47,7 +47,7 @@ pub(crate) use self::ack_gate::{AckGuard, DeferredSeek};
 pub(crate) use self::consumer_state::ConsumerState;
 pub(crate) use self::membership::SubscriptionPhase;
 pub(crate) use self::notifier::Notifier;
-pub(crate) use self::state::{DispatchContext, DispatchCounters, DispatchState};
+pub(crate) use self::state::{DispatchContext, DispatchState, subscription_event};
 pub(crate) use self::unacked_limiter::UnackedLimiter;
 
 /// The ledger has more entries.

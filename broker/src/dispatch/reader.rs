@@ -1,13 +1,13 @@
 //! Reads for a dispatcher, one at a time.
 
-use folio_ledger::{LedgerState, Position, ReadBounds, ReadError, Replayed, Wait};
+use folio_ledger::{Position, ReadBounds, ReadError, Replayed, Wait};
 use folio_sync::timers::TimerId;
 use folio_sync::unwind::contained;
 use folio_sync::{Arc, RejectReason, step};
 use folio_turn::Turn;
 
-use super::{DispatchState, Dispatcher, READ_DONE, RETRY, demand};
-use crate::consumer::{Consumer, Message};
+use super::{DispatchState, Dispatcher, READ_DONE, RETRY, demand, subscription_event};
+use crate::consumer::Message;
 use crate::error::CloseReason;
 use crate::options::SubscriptionOptions;
 use crate::util::retry::{Backoff, cancel, schedule};
@@ -197,7 +197,7 @@ impl Reader {
                     if let Some(began) = began {
                         self.state.cursor.seek(began);
                     }
-                    self.schedule_retry();
+                    self.schedule_retry(&error);
                 }
                 ReadOutcome::Failed(error)
             }
@@ -224,13 +224,15 @@ impl Reader {
     }
 
     /// Has a timer read again, unless one is set already.
-    fn schedule_retry(&mut self) {
+    fn schedule_retry(&mut self, error: &ReadError) {
         self.batch_size = 1;
         if self.retry_timer.is_none() {
+            let retry_in = self.backoff.next();
+            // Once per backoff, because every publish can trigger another failing read.
+            subscription_event!(warn, self.state, %error, ?retry_in, "read failed");
             // The notifier forgets the turn as the subscription is closed: the timer keeps nothing alive.
             let notifier = Arc::clone(&self.state.notifier);
-            self.retry_timer =
-                schedule(&*self.state.timers, self.backoff.next(), move || notifier.notify(RETRY));
+            self.retry_timer = schedule(&*self.state.timers, retry_in, move || notifier.notify(RETRY));
         }
     }
 
@@ -247,15 +249,12 @@ impl Reader {
 
     /// Nothing more comes here, though it may elsewhere: closes all consumers, if so.
     pub(super) fn close_consumers_if_ledger_closed(&self) -> bool {
-        let why = match self.state.cursor.ledger_state() {
-            LedgerState::Closed => CloseReason::Unloaded,
-            LedgerState::Fenced => CloseReason::Fenced,
-            LedgerState::FencedForDeletion => CloseReason::Deleted,
-            _ => return false,
+        let Some(why) = CloseReason::for_closed_ledger(self.state.cursor.ledger_state()) else {
+            return false;
         };
         let members = self.state.membership.lock().consumers.clone();
         for member in members.iter().filter(|member| member.close()) {
-            contained(|| member.callbacks.closed(why));
+            self.state.notify_closed(member, why);
         }
         true
     }

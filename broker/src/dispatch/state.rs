@@ -4,6 +4,7 @@ use folio_ledger::{ManagedCursor, Position};
 use folio_sync::atomic::{AtomicBool, Ordering};
 use folio_sync::time::Clock;
 use folio_sync::timers::Timers;
+use folio_sync::unwind::contained;
 use folio_sync::{Arc, Counter, Executor, Mutex};
 
 use super::ConsumerState;
@@ -12,6 +13,7 @@ use super::notifier::Notifier;
 use super::reader::ReadResult;
 use super::unacked_limiter::UnackedLimiter;
 use crate::consumer::Message;
+use crate::error::CloseReason;
 use crate::options::{PayloadFormat, SubscriptionOptions};
 
 /// What a subscription counts.
@@ -68,6 +70,7 @@ pub(crate) struct ConsumerEvents {
 /// What the dispatcher, the handles and the listener share.
 pub(crate) struct DispatchState {
     pub(crate) topic: String,
+    pub(crate) subscription: String,
     pub(crate) cursor: ManagedCursor,
     pub(super) format: PayloadFormat,
     /// Nothing behind this is delivered.
@@ -91,6 +94,7 @@ pub(crate) struct DispatchState {
 /// What a dispatcher works with.
 pub(crate) struct DispatchContext {
     pub(crate) topic: String,
+    pub(crate) subscription: String,
     pub(crate) format: PayloadFormat,
     pub(crate) max_read_position: Arc<Mutex<Position>>,
     pub(crate) executor: Arc<dyn Executor>,
@@ -108,6 +112,7 @@ impl DispatchState {
     ) -> Self {
         let DispatchContext {
             topic,
+            subscription,
             format: contents,
             max_read_position: max_position,
             executor,
@@ -117,6 +122,7 @@ impl DispatchState {
         } = around;
         Self {
             topic,
+            subscription,
             cursor,
             format: contents,
             max_read_position: max_position,
@@ -133,10 +139,20 @@ impl DispatchState {
         }
     }
 
-    /// Nothing is delivered any more; CLOSE is recorded after this.
-    pub(crate) fn close(&self) {
+    /// Nothing is delivered any more; CLOSE is recorded after this. Returns `false` if already closed.
+    pub(crate) fn close(&self) -> bool {
         // Relaxed: a flag that publishes nothing; who takes the demand that is recorded after it sees it.
-        self.closed.store(true, Ordering::Relaxed);
+        !self.closed.swap(true, Ordering::Relaxed)
+    }
+
+    /// Logs that the broker has closed `consumer`, and calls its `closed` callback.
+    pub(crate) fn notify_closed(&self, consumer: &ConsumerState, reason: CloseReason) {
+        if reason == CloseReason::Fenced {
+            subscription_event!(warn, self, consumer = consumer.options.name, "consumer fenced");
+        } else {
+            subscription_event!(debug, self, consumer = consumer.options.name, ?reason, "consumer closed");
+        }
+        contained(|| consumer.callbacks.closed(reason));
     }
 
     pub(super) fn is_closed(&self) -> bool {
@@ -202,3 +218,11 @@ impl DispatchState {
         std::mem::take(&mut mail.wake_on_ack) || is_much
     }
 }
+
+/// Emits a `tracing` event with the `topic` and `subscription` fields of a [`DispatchState`].
+macro_rules! subscription_event {
+    ($level:ident, $state:expr, $($rest:tt)+) => {
+        tracing::$level!(topic = $state.topic, subscription = $state.subscription, $($rest)+)
+    };
+}
+pub(crate) use subscription_event;

@@ -22,9 +22,9 @@ use super::{
     AccessMode, Dedup, PendingPublish, Producer, ProducerListener, ProducerOptions, ProducerRequest,
     ProducerState, ProducerTable, PublishLimiters,
 };
-use crate::backlog::over_quota;
+use crate::backlog::{log_over_quota, over_quota};
 use crate::error::{CloseReason, MAX_PRODUCER_NAME_BYTES, ProducerError, PublishError};
-use crate::options::{BacklogQuotaPolicy, TopicOptions};
+use crate::options::{BacklogQuota, BacklogQuotaPolicy, TopicOptions};
 use crate::util::gate::Gate;
 
 /// What a topic counts beside its ledger.
@@ -149,7 +149,7 @@ impl Publisher {
             }
         }
         drop(roster);
-        news.run();
+        news.run(self.ledger.name());
         if let Some(epoch) = raise {
             let mut properties = (*self.ledger.properties()).clone();
             properties.insert(EPOCH_PROPERTY.to_owned(), epoch.to_string());
@@ -179,7 +179,7 @@ impl Publisher {
             }
         }
         drop(roster);
-        news.run();
+        news.run(self.ledger.name());
         self.admit_waiting();
     }
 
@@ -236,9 +236,7 @@ impl Publisher {
             } else {
                 news.removed.push(Arc::clone(producer));
             }
-            if why != CloseReason::ByOwner {
-                news.closed.push((Arc::clone(producer), why));
-            }
+            news.closed.push((Arc::clone(producer), why));
         } else {
             let mut leaving = roster.draining.iter_mut();
             if let Some((_, waits)) = leaving.find(|(leaving, _)| Arc::ptr_eq(leaving, producer))
@@ -249,7 +247,7 @@ impl Publisher {
         }
         drop(roster);
         news.drained.extend(done);
-        news.run();
+        news.run(self.ledger.name());
         self.admit_waiting();
     }
 
@@ -285,15 +283,17 @@ impl Publisher {
     /// The ledger appends again, or never will.
     fn on_recovered(self: &Arc<Self>, ledger: &Result<LedgerState, LedgerError>) {
         let ended = match ledger {
-            Ok(LedgerState::Closed) | Err(_) => Some(CloseReason::Unloaded),
             Ok(LedgerState::Terminated) => Some(CloseReason::Terminated),
-            Ok(LedgerState::Fenced) => Some(CloseReason::Fenced),
-            Ok(LedgerState::FencedForDeletion) => Some(CloseReason::Deleted),
-            Ok(_) => None,
+            Ok(state) => CloseReason::for_closed_ledger(*state),
+            Err(_) => Some(CloseReason::Unloaded),
         };
+        if let Some(reason) = ended {
+            self.close(reason);
+            return;
+        }
         let mut roster = self.registry.lock();
         if roster.state == State::Recovering {
-            roster.state = ended.map_or(State::Open, State::Closed);
+            roster.state = State::Open;
         }
         drop(roster);
         self.admit_waiting();
@@ -313,13 +313,17 @@ impl Publisher {
         }
         let mut news = DeferredCallbacks::default();
         let mut roster = self.registry.lock();
-        if roster.state == State::Open {
+        let is_first = roster.state == State::Open;
+        if is_first {
             roster.state = State::Recovering;
             self.counters.fences.add(1);
             roster.close_all(CloseReason::NotStored, &mut news);
         }
         drop(roster);
-        news.run();
+        if is_first {
+            tracing::warn!(topic = self.ledger.name(), %error, "append failed; closing all producers");
+        }
+        news.run(self.ledger.name());
         PublishError::NotStored(error)
     }
 
@@ -327,6 +331,7 @@ impl Publisher {
     pub(crate) fn close(&self, why: CloseReason) -> CloseReason {
         let mut news = DeferredCallbacks::default();
         let mut roster = self.registry.lock();
+        let is_newly_fenced = why == CloseReason::Fenced && roster.close_reason().is_none();
         let why = roster.close_reason().unwrap_or(why);
         roster.state = State::Closed(why);
         roster.close_all(why, &mut news);
@@ -334,18 +339,20 @@ impl Publisher {
             news.replies.push((wanted, Err(ProducerError::Closed(why))));
         }
         drop(roster);
-        news.run();
+        if is_newly_fenced {
+            tracing::warn!(topic = self.ledger.name(), "topic fenced by another owner");
+        }
+        news.run(self.ledger.name());
         why
     }
 
     /// Closes the producers if there is more to read than may be, and lets those in who waited for there to be less.
-    pub(crate) fn enforce_quota(self: &Arc<Self>) {
-        if let Some(BacklogQuotaPolicy::HoldProducers | BacklogQuotaPolicy::RefuseProducers) =
-            over_quota(&self.ledger, self.options.backlog_quota)
-        {
+    pub(crate) fn enforce_quota(self: &Arc<Self>, quota: BacklogQuota) {
+        if quota.then != BacklogQuotaPolicy::DropOldest && over_quota(&self.ledger, Some(quota)).is_some() {
+            log_over_quota(&self.ledger, quota);
             let mut news = DeferredCallbacks::default();
             self.registry.lock().close_all(CloseReason::Quota, &mut news);
-            news.run();
+            news.run(self.ledger.name());
         }
         self.admit_waiting();
     }

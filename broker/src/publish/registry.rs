@@ -57,14 +57,23 @@ pub(super) struct DeferredCallbacks {
 }
 
 impl DeferredCallbacks {
-    pub(super) fn run(self) {
+    pub(super) fn run(self, topic: &str) {
         for producer in self.removed {
             producer.publisher.producers.remove(&producer);
         }
         for (producer, why) in self.closed {
-            producer.notify_closed(why);
+            tracing::debug!(topic, producer = producer.name, reason = ?why, "producer closed");
+            if why != CloseReason::ByOwner {
+                producer.notify_closed(why);
+            }
         }
         for (wanted, answer) in self.replies {
+            match &answer {
+                Ok(producer) => tracing::debug!(topic, producer = producer.name(), "producer connected"),
+                Err(error) => {
+                    tracing::debug!(topic, producer = wanted.options.name, %error, "producer rejected")
+                }
+            }
             wanted.done.complete(answer);
         }
         for drained in self.drained {

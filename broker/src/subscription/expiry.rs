@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use folio_ledger::{Entry, Position, ScanOptions};
+use folio_ledger::{Entry, Position, ScanError, ScanOptions, ScanOutcome};
 use folio_sync::{Arc, Counter, Mutex};
 
 use super::Subscription;
-use crate::dispatch::{DispatchCounters, ENTRIES, SKIPPED};
+use crate::dispatch::{ENTRIES, SKIPPED, subscription_event};
 
 /// How many bytes of payload there are from a position on: exactly, from where one of its ledgers begins.
 pub(crate) type BytesFrom = dyn Fn(Position) -> u64 + Send + Sync;
@@ -25,17 +25,30 @@ const fn next_ledger(position: Position) -> Position {
 
 impl Subscription {
     /// Lets go of all before this position, unless the subscription has gone back since its mark was here.
-    fn discard_before(
-        &self,
-        mark: Position,
-        before: Position,
-        count: impl Fn(&DispatchCounters) -> &Counter,
-    ) {
-        let shared = &self.0.state;
-        if shared.cursor.first_unacked() >= mark {
-            // What cannot be done now is with the next look.
-            count(&shared.counters).add(shared.cursor.mark_delete(before).unwrap_or(0));
-            self.0.demand(ENTRIES | SKIPPED);
+    ///
+    /// Returns the number of entries discarded.
+    fn discard_before(&self, mark: Position, before: Position, counter: &Counter) -> u64 {
+        let cursor = &self.0.state.cursor;
+        if cursor.first_unacked() < mark {
+            return 0;
+        }
+        // After a failure, the next maintenance run tries again.
+        let entries = cursor.mark_delete(before).unwrap_or(0);
+        counter.add(entries);
+        self.0.demand(ENTRIES | SKIPPED);
+        entries
+    }
+
+    fn evict_before(&self, mark: Position, before: Position) {
+        let state = &self.0.state;
+        if let entries @ 1.. = self.discard_before(mark, before, &state.counters.dropped) {
+            subscription_event!(warn, state, entries, "dropped the oldest entries to meet the backlog quota");
+        }
+    }
+
+    fn log_scan_failure(&self, result: &Result<ScanOutcome, ScanError>) {
+        if let Err(error) = result {
+            subscription_event!(warn, self.0.state, %error, "failed to scan the backlog");
         }
     }
 
@@ -54,11 +67,15 @@ impl Subscription {
             }
             is_old.unwrap_or(true)
         };
-        self.0.state.cursor.scan(bounded_scan(), is_old, move |_| {
+        self.0.state.cursor.scan(bounded_scan(), is_old, move |scanned| {
+            subscription.log_scan_failure(&scanned);
             // What was seen before a failure is too old, too.
             let end = end.lock().take();
-            if let Some(end) = end {
-                subscription.discard_before(mark, end, |counts| &counts.expired);
+            let state = &subscription.0.state;
+            if let Some(end) = end
+                && let entries @ 1.. = subscription.discard_before(mark, end, &state.counters.expired)
+            {
+                subscription_event!(info, state, entries, "entries expired");
             }
         });
     }
@@ -68,7 +85,7 @@ impl Subscription {
         let cursor = &self.0.state.cursor;
         let mut mark = cursor.first_unacked();
         while bytes_from(next_ledger(mark)) > most {
-            self.discard_before(mark, next_ledger(mark), |counts| &counts.dropped);
+            self.evict_before(mark, next_ledger(mark));
             let next = cursor.first_unacked();
             if next <= mark {
                 return;
@@ -86,6 +103,7 @@ impl Subscription {
             is_here
         };
         cursor.scan(bounded_scan(), see, move |scanned| {
+            subscription.log_scan_failure(&scanned);
             let sizes = std::mem::take(&mut *sizes.lock());
             let behind = bytes_from(next_ledger(mark));
             let mut bytes = sizes.iter().fold(behind, |sum, (_, bytes)| sum.saturating_add(*bytes));
@@ -95,7 +113,7 @@ impl Subscription {
                 is_one
             });
             if let (Some((last, _)), Ok(_)) = (too_many.last(), scanned) {
-                subscription.discard_before(mark, last.next(), |counts| &counts.dropped);
+                subscription.evict_before(mark, last.next());
             }
         });
     }

@@ -14,7 +14,7 @@ use folio_turn::Turn;
 use crate::consumer::Consumer;
 use crate::dispatch::{
     CLOSE, ConsumerState, DeferredSeek, DispatchContext, DispatchState, Dispatcher, ENTRIES, MEMBERSHIP,
-    Notifier, SKIPPED, SubscriptionPhase, demand,
+    Notifier, SKIPPED, SubscriptionPhase, demand, subscription_event,
 };
 use crate::error::{CloseReason, SubscribeError};
 use crate::options::{ConsumerOptions, SubscriptionOptions};
@@ -51,6 +51,7 @@ impl Subscription {
         let turn =
             Turn::builder(Dispatcher::new(Arc::clone(&shared), options)).yield_to(Arc::clone(&executor));
         notifier.attach(turn.clone(), executor);
+        subscription_event!(info, shared, durable = options.is_durable, "subscription opened");
         Self(Arc::new(Inner { state: shared, turn, notifier }), None)
     }
 
@@ -102,6 +103,7 @@ impl Subscription {
         let member = Arc::new(ConsumerState::new(options, consumer, members.options.kind));
         members.consumers.push(Arc::clone(&member));
         drop(members);
+        subscription_event!(debug, shared, consumer = member.options.name, "consumer connected");
         self.0.demand(MEMBERSHIP | ENTRIES);
         Ok(ConsumerHandle { subscription: self.clone(), consumer: member })
     }
@@ -196,7 +198,7 @@ impl Subscription {
     /// Nothing comes any more, for this reason: consumers are closed.
     pub(crate) fn close(&self, why: CloseReason) {
         self.0.close_consumers(SubscriptionPhase::Closed(why), why);
-        self.0.close();
+        self.0.close(why);
     }
 
     /// There may be more to deliver than before.
@@ -217,7 +219,10 @@ impl Inner {
         self.state.membership.lock().remove(member);
         if is_first {
             if let Some(why) = why {
-                contained(|| member.callbacks.closed(why));
+                self.state.notify_closed(member, why);
+            } else {
+                let (consumer, reason) = (&member.options.name, CloseReason::ByOwner);
+                subscription_event!(debug, self.state, consumer, ?reason, "consumer closed");
             }
             self.demand(MEMBERSHIP);
         }
@@ -233,7 +238,7 @@ impl Inner {
         let all = if is_open { members.remove_all() } else { Vec::new() };
         drop(members);
         for member in all.iter().filter(|member| member.close()) {
-            contained(|| member.callbacks.closed(why));
+            self.state.notify_closed(member, why);
         }
         self.demand(MEMBERSHIP);
         is_open.then_some(all)
@@ -269,8 +274,10 @@ impl Inner {
     }
 
     /// Ends it: what a consumer is being given at this moment is the last, and what was held is dropped.
-    fn close(&self) {
-        self.state.close();
+    fn close(&self, reason: CloseReason) {
+        if self.state.close() {
+            subscription_event!(info, self.state, ?reason, "subscription closed");
+        }
         // The listener would keep the dispatcher alive.
         self.notifier.detach();
         self.demand(CLOSE);
@@ -279,7 +286,7 @@ impl Inner {
 
 impl Drop for Inner {
     fn drop(&mut self) {
-        self.close();
+        self.close(CloseReason::ByOwner);
     }
 }
 

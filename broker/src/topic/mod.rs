@@ -6,7 +6,7 @@ mod subscriptions;
 
 use std::fmt;
 
-use folio_ledger::{CursorError, CursorOptions, Done, LedgerState, ManagedLedger, Position};
+use folio_ledger::{CursorError, CursorOptions, Done, LedgerError, ManagedLedger, Position};
 use folio_sync::time::{Clock, Instant};
 use folio_sync::timers::Timers;
 use folio_sync::{Arc, Executor, Mutex};
@@ -185,7 +185,7 @@ impl Topic {
                     topic.publisher.registry.lock().replace_close_reason(why);
                     topic.close_subscriptions(why);
                 }
-                done.complete(end.map_err(TopicError::Ledger));
+                topic.with_logging("terminated", done).complete(end);
             });
             of.ledger.terminate(ended);
         });
@@ -210,9 +210,7 @@ impl Topic {
                 if let Some(dedup) = &closes.publisher.dedup {
                     dedup.snapshot(before);
                 }
-                closes.ledger.close(Done::new(|closed: Result<_, _>| {
-                    done.complete(closed.map_err(TopicError::Ledger))
-                }));
+                closes.ledger.close(closes.with_logging("closed", done));
             });
         });
     }
@@ -221,8 +219,7 @@ impl Topic {
     pub(crate) fn delete(&self, done: Done<(), TopicError>) {
         self.0.publisher.close(CloseReason::Deleted);
         self.0.close_subscriptions(CloseReason::Deleted);
-        let done = Done::new(|deleted: Result<_, _>| done.complete(deleted.map_err(TopicError::Ledger)));
-        self.0.ledger.delete(done);
+        self.0.ledger.delete(self.0.with_logging("deleted", done));
     }
 
     /// Its ledger: to look at, and to read by cursors of one's own.
@@ -253,14 +250,25 @@ impl Topic {
 }
 
 impl TopicState {
+    /// Adapts `done` to a ledger operation and logs its result. `outcome` describes the topic on success.
+    fn with_logging<T: 'static>(
+        &self,
+        outcome: &'static str,
+        done: Done<T, TopicError>,
+    ) -> Done<T, LedgerError> {
+        let topic = self.name.clone();
+        Done::new(move |result: Result<T, LedgerError>| {
+            match &result {
+                Ok(_) => tracing::info!(topic, "topic {outcome}"),
+                Err(error) => tracing::warn!(topic, %error, "topic could not be {outcome}"),
+            }
+            done.complete(result.map_err(TopicError::Ledger));
+        })
+    }
+
     /// Why its ledger does nothing any more, if so. Whoever reads, or writes what is kept beside messages, may be the first to find that out.
     fn ledger_close_reason(&self) -> Option<CloseReason> {
-        match self.ledger.state() {
-            LedgerState::Closed => Some(CloseReason::Unloaded),
-            LedgerState::Fenced => Some(CloseReason::Fenced),
-            LedgerState::FencedForDeletion => Some(CloseReason::Deleted),
-            _ => None,
-        }
+        CloseReason::for_closed_ledger(self.ledger.state())
     }
 
     /// Whether somebody publishes to it, or reads from it.
@@ -280,8 +288,8 @@ impl TopicState {
         let now = this.clock.now();
         this.delete_stale_dedup_cursor();
         Self::expire_and_evict(this);
-        if this.options.backlog_quota.is_some() {
-            this.publisher.enforce_quota();
+        if let Some(quota) = this.options.backlog_quota {
+            this.publisher.enforce_quota(quota);
         }
         let Some(dedup) = &this.publisher.dedup else { return };
         dedup.remove_inactive(now);

@@ -82,17 +82,21 @@ impl Topic {
         }
         if !options.is_durable {
             drop(all);
-            return done.complete(self.subscribe_non_durable(&options));
+            return done.complete(self.subscribe_non_durable(name, &options));
         }
         drop(all);
         TopicState::subscription(this, name, (Some(options), done));
     }
 
-    fn subscribe_non_durable(&self, options: &SubscriptionOptions) -> Result<Subscription, SubscribeError> {
+    fn subscribe_non_durable(
+        &self,
+        name: &str,
+        options: &SubscriptionOptions,
+    ) -> Result<Subscription, SubscribeError> {
         let this = &self.0;
         let (notifier, more) = new_notifier();
         let cursor = this.ledger.cursor(initial_position(options), more);
-        let subscription = Subscription::new(this.dispatch_context(), *options, notifier, cursor);
+        let subscription = Subscription::new(this.dispatch_context(name), *options, notifier, cursor);
         let weak = Arc::downgrade(&subscription.0);
         let find: WeakSubscription = Box::new(move || weak.upgrade().map(Subscription::from_inner));
         // What one of them may be the last to have is dropped when the lock is free.
@@ -226,7 +230,7 @@ impl TopicState {
                 return Self::open_after_deletion(&topic, &opens, options);
             }
             let opened = cursor
-                .map(|cursor| Subscription::new(topic.dispatch_context(), options, notifier, cursor))
+                .map(|cursor| Subscription::new(topic.dispatch_context(&opens), options, notifier, cursor))
                 .map_err(|error| match error {
                     // Who asks for the topic again has it opened again.
                     CursorError::Ledger(LedgerError::Fenced) => {
@@ -263,6 +267,9 @@ impl TopicState {
     }
 
     fn on_subscription_opened(&self, name: String, opened: Result<Subscription, SubscribeError>) {
+        if let Err(error) = &opened {
+            tracing::warn!(topic = self.name, subscription = name, %error, "failed to open subscription");
+        }
         let mut all = self.subscriptions.lock();
         let Some(SubscriptionSlot::Opening(asked)) = all.durable.remove(&name) else { return };
         let ended = all.close_reason;
@@ -276,9 +283,10 @@ impl TopicState {
         }
     }
 
-    fn dispatch_context(&self) -> DispatchContext {
+    fn dispatch_context(&self, subscription: &str) -> DispatchContext {
         DispatchContext {
             topic: self.name.clone(),
+            subscription: subscription.to_owned(),
             format: self.options.contents,
             max_read_position: Arc::clone(&self.max_read_position),
             executor: Arc::clone(&self.executor),

@@ -1,0 +1,179 @@
+//! The `tracing` events of a broker.
+#![cfg(not(any(loom, shuttle)))]
+#![allow(
+    clippy::disallowed_types,
+    clippy::disallowed_methods,
+    reason = "tests run on the standard library only"
+)]
+
+mod support;
+
+use std::cell::RefCell;
+use std::io;
+use std::sync::Once;
+use std::time::{Duration, UNIX_EPOCH};
+
+use folio_broker::{BacklogQuota, BacklogQuotaPolicy, SubscriptionType, TopicOptions};
+
+use crate::support::house::{House, ask, entry, join, kept, publish};
+
+const MINUTE: Duration = Duration::from_secs(60);
+const TOPIC: &str = r#"topic="orders""#;
+const BOTH: &str = r#"topic="orders" subscription="billing""#;
+
+thread_local! {
+    /// Each test runs its whole broker on its own thread, so this holds only its events.
+    static LOG: RefCell<Vec<u8>> = RefCell::default();
+}
+
+struct LogWriter;
+
+impl io::Write for LogWriter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        LOG.with_borrow_mut(|log| log.write(bytes))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Returns a broker without a cache whose events of all levels are recorded.
+fn traced_broker(options: TopicOptions) -> House {
+    static INIT: Once = Once::new();
+    INIT.call_once(|| {
+        let format = tracing_subscriber::fmt().without_time().with_target(false).with_ansi(false);
+        format.with_max_level(tracing::Level::TRACE).with_writer(|| LogWriter).init();
+    });
+    LOG.take();
+    House::uncached(options)
+}
+
+/// Returns the events since the previous call.
+fn take_events() -> Vec<String> {
+    String::from_utf8_lossy(&LOG.take()).lines().map(|line| line.trim().to_owned()).collect()
+}
+
+fn take_warnings() -> Vec<String> {
+    take_events().iter().filter_map(|line| Some(line.strip_prefix("WARN ")?.to_owned())).collect()
+}
+
+#[test]
+fn lifecycle_is_logged_and_messages_are_not() {
+    let house = traced_broker(kept());
+    let (topic, mut producer) = house.topic_of(0);
+    let (received, consumer) = join(&house.subscribe(&topic, SubscriptionType::Shared), "a\nb", 1_000);
+    let epoch = topic.ledger().epoch();
+    assert_eq!(
+        take_events(),
+        [
+            format!("INFO topic opened {TOPIC} epoch={epoch}"),
+            format!(r#"DEBUG producer connected {TOPIC} producer="one""#),
+            format!("INFO subscription opened {BOTH} durable=true"),
+            format!(r#"DEBUG consumer connected {BOTH} consumer="a\nb""#),
+        ]
+    );
+
+    publish(&mut producer, 0..100);
+    house.run();
+    assert_eq!(consumer.acknowledge(received.positions()), Ok(100));
+    house.wait(MINUTE);
+    assert_eq!(take_events(), [""; 0]);
+
+    let shutdown = ask(|done| house.broker.shutdown(done));
+    house.run();
+    assert_eq!(shutdown.once(), Ok(()));
+    drop((producer, consumer));
+    assert_eq!(
+        take_events(),
+        [
+            format!(r#"DEBUG producer closed {TOPIC} producer="one" reason=Unloaded"#),
+            format!(r#"DEBUG consumer closed {BOTH} consumer="a\nb" reason=Unloaded"#),
+            format!("INFO subscription closed {BOTH} reason=Unloaded"),
+            format!("INFO topic closed {TOPIC}"),
+        ]
+    );
+}
+
+#[test]
+fn fencing_is_logged_once() {
+    let house = traced_broker(kept());
+    let (topic, mut producer) = house.topic_of(1);
+    let _consumer = join(&house.subscribe(&topic, SubscriptionType::Exclusive), "a", 10);
+    house.run();
+    let new_owner = house.next();
+    new_owner.topic();
+    publish(&mut producer, 1..50);
+    house.run();
+    assert_eq!(
+        take_warnings(),
+        [format!("topic fenced by another owner {TOPIC}"), format!(r#"consumer fenced {BOTH} consumer="a""#)]
+    );
+}
+
+#[test]
+fn failed_appends_are_logged_once_with_their_cause() {
+    let mut options = kept();
+    options.ledger.max_queued = 1;
+    let house = traced_broker(options);
+    let (_topic, mut producer) = house.topic_of(0);
+    publish(&mut producer, 0..50);
+    house.run();
+    let cause = "the ledger's worker rejected the entry: the queue is full";
+    assert_eq!(take_warnings(), [format!("append failed; closing all producers {TOPIC} error={cause}")]);
+}
+
+#[test]
+fn failed_reads_are_logged_once_per_backoff() {
+    let house = traced_broker(kept());
+    let (topic, mut producer) = house.topic_of(0);
+    let subscription = house.subscribe(&topic, SubscriptionType::Exclusive);
+    let (_, consumer) = join(&subscription, "a", 10);
+    house.shelf.fail(true);
+    for sequence in 0..10 {
+        publish(&mut producer, [sequence]);
+        consumer.flow(1);
+        house.run();
+    }
+    assert!(subscription.statistics().failed_reads >= 10);
+    house.wait(Duration::from_secs(15));
+    let warning = |seconds| format!("read failed {BOTH} error={} retry_in={seconds}s", support::broken());
+    assert_eq!(take_warnings(), [15, 30].map(warning));
+}
+
+#[test]
+fn exceeded_quota_names_the_subscription() {
+    let size = entry("one", 0).len() as u64;
+    let (backlog, bytes) = (10 * size, 4 * size);
+    for then in [
+        BacklogQuotaPolicy::HoldProducers,
+        BacklogQuotaPolicy::RefuseProducers,
+        BacklogQuotaPolicy::DropOldest,
+    ] {
+        let house =
+            traced_broker(TopicOptions { backlog_quota: Some(BacklogQuota { bytes, then }), ..kept() });
+        let (topic, _producer) = house.topic_of(10);
+        house.subscribe(&topic, SubscriptionType::Exclusive);
+        house.wait(MINUTE);
+        let expected = if then == BacklogQuotaPolicy::DropOldest {
+            format!("dropped the oldest entries to meet the backlog quota {BOTH} entries=6")
+        } else {
+            format!(
+                "backlog quota exceeded {BOTH} backlog_bytes={backlog} quota_bytes={bytes} policy={then:?}"
+            )
+        };
+        assert_eq!(take_warnings(), [expected]);
+    }
+}
+
+#[test]
+fn expiry_is_logged_only_when_entries_expire() {
+    let house = traced_broker(TopicOptions { message_ttl: Some(MINUTE), ..kept() });
+    house.clock.set_wall(UNIX_EPOCH + MINUTE * 100);
+    let (topic, _producer) = house.topic_of(10);
+    house.subscribe(&topic, SubscriptionType::Exclusive);
+    take_events();
+    house.wait(MINUTE);
+    house.wait(MINUTE);
+    assert_eq!(take_events(), [format!("INFO entries expired {BOTH} entries=10")]);
+}
