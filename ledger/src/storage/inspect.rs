@@ -1,8 +1,9 @@
 //! Looking at a store as a whole: what is there, and whether it is sound.
 
+mod json;
 mod managed;
 
-use std::fmt::{self, Write};
+use std::fmt;
 
 pub use self::managed::{CursorReport, ManagedReport};
 use super::error::Damage;
@@ -68,77 +69,6 @@ impl Inspection {
     fn all_damages(&self) -> impl Iterator<Item = &Damage> {
         self.damages.iter().chain(self.metadata.iter().flat_map(|metadata| &metadata.damages))
     }
-
-    /// The same as one object of JSON, with a line break at its end.
-    pub fn to_json(&self) -> String {
-        let ledgers = self.ledgers.iter().map(|ledger| {
-            let LedgerInfo { ledger: number, epoch, last, closed } = ledger.info;
-            format!(
-                "{{\"ledger\":{number},\"group\":{},\"epoch\":{epoch},\"last\":{last},\"closed\":{closed},\"entries\":{},\"bytes\":{}}}",
-                json_string(&ledger.group),
-                ledger.entries,
-                ledger.bytes
-            )
-        });
-        let damages = self.all_damages().map(|damage| {
-            let position = damage.position.map_or(String::new(), |position| {
-                format!("\"ledger\":{},\"entry\":{},", position.ledger, position.entry)
-            });
-            let key =
-                damage.key.as_ref().map_or(String::new(), |key| format!("\"key\":{},", json_string(key)));
-            format!(
-                "{{{position}{key}\"file\":{},\"offset\":{},\"what\":{}}}",
-                json_string(&damage.file),
-                damage.offset,
-                json_string(damage.what)
-            )
-        });
-        let cut = self.cut.as_ref().map_or("null".to_owned(), |cut| {
-            format!(
-                "{{\"file\":{},\"offset\":{},\"records\":{}}}",
-                json_string(&cut.file),
-                cut.offset,
-                cut.records
-            )
-        });
-        let metadata = self.metadata.as_ref().map_or("null".to_owned(), |metadata| {
-            format!("{{\"values\":{},\"bytes\":{}}}", metadata.values, metadata.bytes)
-        });
-        format!(
-            "{{\"sound\":{},\"segments\":{},\"records\":{},\"ledgers\":[{}],\"cut\":{cut},\"metadata\":{metadata},\"managed\":[{}],\"unlisted\":[{}],\"mismatches\":[{}],\"strays\":[{}],\"damages\":[{}]}}\n",
-            self.is_sound(),
-            self.segments,
-            self.records,
-            comma_separated(ledgers),
-            comma_separated(self.managed.iter().map(ManagedReport::to_json)),
-            comma_separated(self.unlisted.iter().map(i64::to_string)),
-            comma_separated(self.mismatches.iter().map(|mismatch| json_string(mismatch))),
-            comma_separated(self.strays.iter().map(|key| json_string(key))),
-            comma_separated(damages)
-        )
-    }
-}
-
-/// What stands between the brackets of an array.
-fn comma_separated(items: impl Iterator<Item = String>) -> String {
-    items.collect::<Vec<_>>().join(",")
-}
-
-/// A string of JSON.
-fn json_string(text: &str) -> String {
-    let mut quoted = String::from("\"");
-    for letter in text.chars() {
-        match letter {
-            '"' | '\\' => quoted.extend(['\\', letter]),
-            letter if letter.is_control() && (letter as u32) < 0x20 => {
-                // Writing to a string does not fail.
-                let _ = write!(quoted, "\\u{:04x}", letter as u32);
-            }
-            letter => quoted.push(letter),
-        }
-    }
-    quoted.push('"');
-    quoted
 }
 
 impl fmt::Display for Inspection {
@@ -215,14 +145,4 @@ pub fn inspect_log<D: Directory>(directory: D) -> Result<Inspection, OpenError> 
     let more: Vec<_> = others.into_iter().filter(|other| !is_known(other)).collect();
     damages.extend(more);
     Ok(Inspection { ledgers, segments, records: count, cut, damages, store_id, ..Inspection::default() })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn text_is_quoted() {
-        assert_eq!(json_string("a\"b\\c\n\u{1}é"), "\"a\\\"b\\\\c\\u000a\\u0001é\"");
-    }
 }

@@ -2,7 +2,6 @@
 
 use std::fmt;
 
-use super::{comma_separated, json_string};
 use crate::position::Position;
 
 /// What the metadata has of a managed ledger.
@@ -43,31 +42,6 @@ pub struct CursorReport {
     pub properties: usize,
     /// The epoch of the owner that has written it.
     pub epoch: u64,
-}
-
-impl ManagedReport {
-    pub(super) fn to_json(&self) -> String {
-        let Self { number, epoch, ledgers, properties, is_deleted, holds_rescued, .. } = self;
-        let terminated = self.terminated.map_or("null".to_owned(), |Position { ledger, entry }| {
-            format!("{{\"ledger\":{ledger},\"entry\":{entry}}}")
-        });
-        format!(
-            "{{\"name\":{},\"number\":{number},\"epoch\":{epoch},\"ledgers\":{ledgers},\"properties\":{properties},\"terminated\":{terminated},\"deleted\":{is_deleted},\"rescued\":{holds_rescued},\"cursors\":[{}]}}",
-            json_string(&self.name),
-            comma_separated(self.cursors.iter().map(CursorReport::to_json))
-        )
-    }
-}
-
-impl CursorReport {
-    fn to_json(&self) -> String {
-        let Self { name, mark_deleted: Position { ledger, entry }, deleted_behind, properties, epoch } = self;
-        let behind = deleted_behind.map_or("null".to_owned(), |count| count.to_string());
-        format!(
-            "{{\"name\":{},\"ledger\":{ledger},\"entry\":{entry},\"deleted_behind\":{behind},\"properties\":{properties},\"epoch\":{epoch}}}",
-            json_string(name)
-        )
-    }
 }
 
 /// In a line, and one for each cursor.

@@ -2,6 +2,9 @@
 
 use std::io::Write as _;
 
+use base64::Engine as _;
+use base64::alphabet::STANDARD;
+use base64::engine::general_purpose::{GeneralPurpose, NO_PAD};
 use folio_sync::unwind;
 use folio_wire::{Entry, Metadata};
 
@@ -90,26 +93,12 @@ fn hash_of(key: &[u8]) -> u16 {
     u16::from_be_bytes([low, lower]).max(1)
 }
 
+/// Ignores non-zero trailing bits, as the Java decoder that Pulsar uses does.
+const BASE64: GeneralPurpose = GeneralPurpose::new(&STANDARD, NO_PAD.with_decode_allow_trailing_bits(true));
+
 /// Decodes base64, with or without padding; false if it is none.
 fn decode_base64(text: &[u8], into: &mut Vec<u8>) -> bool {
     into.clear();
     let end = text.iter().rposition(|byte| *byte != b'=').map_or(0, |last| last + 1);
-    let (mut bits, mut count) = (0_u32, 0);
-    for byte in &text[..end] {
-        let six = match byte {
-            b'A'..=b'Z' => byte - b'A',
-            b'a'..=b'z' => byte - b'a' + 26,
-            b'0'..=b'9' => byte - b'0' + 52,
-            b'+' => 62,
-            b'/' => 63,
-            _ => return false,
-        };
-        (bits, count) = (bits << 6 | u32::from(six), count + 6);
-        if count >= 8 {
-            count -= 8;
-            into.push((bits >> count).to_le_bytes()[0]);
-        }
-    }
-    // A single letter has too few bits for a byte.
-    end % 4 != 1
+    BASE64.decode_vec(&text[..end], into).is_ok()
 }

@@ -290,9 +290,15 @@ fn a_message_says_its_key() {
             (metadata.partition_key, metadata.partition_key_is_base64) = (Some(text), true);
         }
     };
-    for (text, key) in
-        [(&b"YSBrZXk="[..], &b"a key"[..]), (b"YSBrZXk", b"a key"), (b"/+8=", b"\xff\xef"), (b"", b"")]
-    {
+    for (text, key) in [
+        (&b"YSBrZXk="[..], &b"a key"[..]),
+        (b"YSBrZXk", b"a key"),
+        (b"/+8=", b"\xff\xef"),
+        (b"", b""),
+        (b"YR===", b"a"),
+        (b"Y", b"Y"),
+        (b"YQ==YQ", b"YQ==YQ"),
+    ] {
         assert_eq!(hash(&encoded(text)), of(key), "{text:?}");
     }
     assert_eq!(hash(&encoded(b"no base64")), of(b"no base64"));

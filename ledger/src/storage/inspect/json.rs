@@ -1,0 +1,127 @@
+//! The JSON form of an [`Inspection`].
+//!
+//! This uses miniserde because linking `serde_json` adds `PartialEq<Value>` impls to the primitive types,
+//! which breaks type inference in dependent crates, for example in `assert_eq!(numbers, [])`.
+
+use std::borrow::Cow;
+
+use miniserde::Serialize;
+use miniserde::ser::{Fragment, Map};
+
+use super::{CursorReport, Inspection, LedgerReport, ManagedReport};
+use crate::position::Position;
+use crate::storage::error::Damage;
+
+type Field<'a> = (&'static str, Box<dyn Serialize + 'a>);
+
+/// A JSON object whose keys keep their insertion order.
+#[derive(Default)]
+struct Object<'a>(Vec<Field<'a>>);
+
+impl<'a> Object<'a> {
+    fn with(mut self, key: &'static str, value: impl Serialize + 'a) -> Self {
+        self.0.push((key, Box::new(value)));
+        self
+    }
+
+    fn with_position(self, position: Position) -> Self {
+        self.with("ledger", position.ledger).with("entry", position.entry)
+    }
+}
+
+impl Serialize for Object<'_> {
+    fn begin(&self) -> Fragment<'_> {
+        Fragment::Map(Box::new(Fields(self.0.iter())))
+    }
+}
+
+struct Fields<'a>(std::slice::Iter<'a, Field<'a>>);
+
+impl Map for Fields<'_> {
+    fn next(&mut self) -> Option<(Cow<'_, str>, &dyn Serialize)> {
+        let (key, value) = self.0.next()?;
+        Some((Cow::Borrowed(key), &**value))
+    }
+}
+
+impl Inspection {
+    /// Returns the inspection as one JSON object, followed by a newline.
+    pub fn to_json(&self) -> String {
+        let cut = self.cut.as_ref().map(|cut| {
+            Object::default().with("file", &cut.file).with("offset", cut.offset).with("records", cut.records)
+        });
+        let metadata = self
+            .metadata
+            .as_ref()
+            .map(|report| Object::default().with("values", report.values).with("bytes", report.bytes));
+        let object = Object::default()
+            .with("sound", self.is_sound())
+            .with("segments", self.segments)
+            .with("records", self.records)
+            .with("ledgers", self.ledgers.iter().map(ledger).collect::<Vec<_>>())
+            .with("cut", cut)
+            .with("metadata", metadata)
+            .with("managed", self.managed.iter().map(managed_ledger).collect::<Vec<_>>())
+            .with("unlisted", &self.unlisted)
+            .with("mismatches", &self.mismatches)
+            .with("strays", &self.strays)
+            .with("damages", self.all_damages().map(damage).collect::<Vec<_>>());
+        miniserde::json::to_string(&object) + "\n"
+    }
+}
+
+fn ledger(report: &LedgerReport) -> Object<'_> {
+    Object::default()
+        .with("ledger", report.info.ledger)
+        .with("group", &report.group)
+        .with("epoch", report.info.epoch)
+        .with("last", report.info.last)
+        .with("closed", report.info.closed)
+        .with("entries", report.entries)
+        .with("bytes", report.bytes)
+}
+
+fn managed_ledger(report: &ManagedReport) -> Object<'_> {
+    Object::default()
+        .with("name", &report.name)
+        .with("number", report.number)
+        .with("epoch", report.epoch)
+        .with("ledgers", report.ledgers)
+        .with("properties", report.properties)
+        .with("terminated", report.terminated.map(|end| Object::default().with_position(end)))
+        .with("deleted", report.is_deleted)
+        .with("rescued", report.holds_rescued)
+        .with("cursors", report.cursors.iter().map(cursor).collect::<Vec<_>>())
+}
+
+fn cursor(report: &CursorReport) -> Object<'_> {
+    Object::default()
+        .with("name", &report.name)
+        .with_position(report.mark_deleted)
+        .with("deleted_behind", report.deleted_behind)
+        .with("properties", report.properties)
+        .with("epoch", report.epoch)
+}
+
+fn damage(damage: &Damage) -> Object<'_> {
+    let mut object = Object::default();
+    if let Some(position) = damage.position {
+        object = object.with_position(position);
+    }
+    if let Some(key) = &damage.key {
+        object = object.with("key", key);
+    }
+    object.with("file", &damage.file).with("offset", damage.offset).with("what", damage.what)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Inspection;
+
+    #[test]
+    fn text_is_quoted() {
+        let json =
+            Inspection { strays: vec!["a\"b\\c\n\u{1}é".to_owned()], ..Inspection::default() }.to_json();
+        assert!(json.contains(r#""strays":["a\"b\\c\n\u0001é"]"#), "{json}");
+    }
+}
