@@ -1,8 +1,10 @@
 //! A background thread that allocates and removes segment files, so that appends do not wait for either.
 //!
 //! # Protocol
-//! The store's thread asks for one segment at a time, and takes it when it needs it, waiting if need be. One lock holds what was made; whoever waits leaves its
-//! thread there and is unparked.
+//!
+//! The writer thread requests one segment at a time and takes it when it is needed. The result is passed
+//! through a mutex. If it is not ready, the writer registers itself under that mutex and parks until the
+//! allocator unparks it.
 
 use std::io;
 
@@ -26,11 +28,11 @@ pub(super) struct SegmentAllocator<D: Directory> {
     tasks: Arc<Inbox<Task>>,
     handoff: Arc<Mutex<Handoff<D::File>>>,
     thread: Option<JoinHandle<()>>,
-    /// What is being made, or was and is not taken.
+    /// The slot of the allocation that was requested and has not been taken yet.
     pending_slot: Option<u32>,
 }
 
-/// Where what is made is left.
+/// Passes the result of an allocation to the writer thread.
 struct Handoff<F> {
     result: Option<AllocationResult<F>>,
     waiter: Option<Thread>,
@@ -55,14 +57,14 @@ impl<D: Directory> SegmentAllocator<D> {
         Ok(Self { tasks, handoff: made, thread: Some(thread), pending_slot: None })
     }
 
-    /// Whether one is being made, or was and is not taken.
+    /// Returns `true` if an allocation was requested and has not been taken yet.
     pub(super) fn has_pending(&self) -> bool {
         self.pending_slot.is_some()
     }
 
-    /// Asks for the file of a slot; not while another is asked.
+    /// Queues the allocation of the file for `slot`. No other allocation may be pending.
     pub(super) fn request_allocation(&mut self, slot: u32) {
-        // It is never closed before it is dropped, and there is one at a time.
+        // The queue is unbounded and stays open until `self` is dropped.
         if self.tasks.try_push(Task::Allocate(slot), 0).is_ok() {
             self.pending_slot = Some(slot);
         }
@@ -74,7 +76,7 @@ impl<D: Directory> SegmentAllocator<D> {
         let _queued = self.tasks.try_push(Task::Remove(segment), 0);
     }
 
-    /// Takes what was asked, with its slot.
+    /// Waits for the pending allocation and returns its slot and result, or `None` if none is pending.
     pub(super) fn wait_and_take(&mut self) -> Option<(u32, AllocationResult<D::File>)> {
         let slot = self.pending_slot.take()?;
         loop {
@@ -93,7 +95,7 @@ fn allocate_segment<D: Directory>(shared: &Shared<D>, slot: u32) -> AllocationRe
     let made = unwind::catch(|| shared.files.allocate(slot, shared.options.segment_bytes));
     made.unwrap_or_else(|payload| {
         unwind::discard(payload);
-        Err(io::Error::other("making it panicked"))
+        Err(io::Error::other("the allocation panicked"))
     })
 }
 

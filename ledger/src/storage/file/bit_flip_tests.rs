@@ -1,4 +1,6 @@
-//! A bit flipped in each field that there is: told or harmless, never a panic, never wrong data.
+//! Flips bits in every on-disk field, and checks that each flip is either detected or harmless.
+//!
+//! No flip may cause a panic or make a read return wrong data.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,24 +19,25 @@ use crate::storage::layer::{Directory, SimDirectory};
 use crate::storage::log::{Append, LedgerInfo, LogStorage, ReadLimits};
 use crate::storage::{Damage, StoreError};
 
-/// What becomes of a flipped bit.
+/// The outcome of a bit flip.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Fate {
-    /// The store is not opened, and says what is damaged.
+    /// Opening the store fails and reports the damage.
     AtOpen,
-    /// The entries of a record are not given out, and all others are.
+    /// Reading the entries of one record fails. All other entries are readable.
     AtRead,
-    /// The store has all that it had; looking at it as a whole tells.
+    /// All data is readable, and only an inspection reports the damage.
     Inspected,
-    /// Nobody can tell a difference.
+    /// All data is readable, and no damage is reported.
     Harmless,
 }
 use Fate::{AtOpen, AtRead, Harmless, Inspected};
 
-/// Each field by name, and what becomes of a flipped bit in it: in the newest segment, and in one that is sealed.
+/// A field name, and the expected outcome of a flip in the newest segment and in a sealed segment.
 type Row = (&'static str, Fate, Fate);
 
-/// Of a record of entries; the length and the generation are what finds the next record, too.
+/// Expected outcomes for a record of entries. The length and generation are also used to find the next
+/// record.
 const ENTRIES: [Row; 13] = [
     ("checksum", AtOpen, AtRead),
     ("checksum of the payload", AtOpen, AtRead),
@@ -50,7 +53,7 @@ const ENTRIES: [Row; 13] = [
     ("payload", AtOpen, AtRead),
     ("padding", Harmless, Harmless),
 ];
-/// Of a record that is no entry: its segment's index and the newer lists say all that it says once it is sealed.
+/// Expected outcomes for a control record. In a sealed segment, the index and newer snapshots supersede it.
 const CONTROL: [Row; 12] = [
     ("checksum", AtOpen, Inspected),
     ("checksum of the payload", AtOpen, Inspected),
@@ -65,22 +68,24 @@ const CONTROL: [Row; 12] = [
     ("payload", AtOpen, Inspected),
     ("padding", Harmless, Harmless),
 ];
-/// Of the list of ledgers, beside the fields of its record.
+/// Expected outcomes for the payload of a snapshot record.
 const LIST: [Row; 12] = [
     ("groups", AtOpen, Inspected),
     ("epoch of a group", AtOpen, Inspected),
     ("length of a name", AtOpen, Inspected),
     ("name", AtOpen, Inspected),
     ("ledgers", AtOpen, Inspected),
-    ("number", AtOpen, Inspected),
+    ("ledger ID", AtOpen, Inspected),
     ("group", AtOpen, Inspected),
     ("closed", AtOpen, Inspected),
     ("epoch of a ledger", AtOpen, Inspected),
     ("next", AtOpen, Inspected),
-    ("created in", AtOpen, Inspected),
-    ("created at", AtOpen, Inspected),
+    ("creation generation", AtOpen, Inspected),
+    ("creation offset", AtOpen, Inspected),
 ];
-/// Of a header, which is there twice; a crash may have left one of the newest as it is.
+/// Expected outcomes for one copy of a segment header.
+///
+/// A bad copy in the newest segment is not reported, because a crash can cause one.
 const HEADER: [Row; 7] = [
     ("magic", Harmless, Inspected),
     ("format", Harmless, Inspected),
@@ -88,13 +93,15 @@ const HEADER: [Row; 7] = [
     ("length", Harmless, Inspected),
     ("zeros", Harmless, Inspected),
     ("checksum", Harmless, Inspected),
-    ("behind it", Harmless, Harmless),
+    ("padding after the header", Harmless, Harmless),
 ];
-/// Of an index, whose segment says the same. A crash may have left it as it is; the newest segment has none.
+/// Expected outcomes for an index file, which only sealed segments have.
+///
+/// A bad index is not reported, because a crash can cause one and recovery scans the segment instead.
 const INDEX: [Row; 14] = [
     ("magic", Harmless, Harmless),
     ("generation", Harmless, Harmless),
-    ("end of all", Harmless, Harmless),
+    ("segment end", Harmless, Harmless),
     ("runs", Harmless, Harmless),
     ("ledger", Harmless, Harmless),
     ("first", Harmless, Harmless),
@@ -108,10 +115,10 @@ const INDEX: [Row; 14] = [
     ("checksum", Harmless, Harmless),
 ];
 
-/// A field of a file.
+/// The location of a field in a file, and the expected outcome of a flip in it.
 #[derive(Clone, Debug)]
 struct Place {
-    /// What it is a part of.
+    /// The name of the structure that contains the field.
     of: &'static str,
     field: &'static str,
     file: String,
@@ -119,7 +126,7 @@ struct Place {
     fate: Fate,
 }
 
-/// Cuts bytes into fields.
+/// Splits an encoded structure into its fields.
 struct Cutter<'a> {
     of: &'static str,
     file: &'a str,
@@ -136,7 +143,8 @@ impl<'a> Cutter<'a> {
 
     fn field(&mut self, field: &'static str, bytes: usize) {
         let row = self.rows.iter().find(|row| row.0 == field);
-        let &(_, newest, sealed) = row.unwrap_or_else(|| panic!("{} of {} has no row", field, self.of));
+        let &(_, newest, sealed) =
+            row.unwrap_or_else(|| panic!("no expected outcome for {} in {}", field, self.of));
         let fate = if self.newest { newest } else { sealed };
         if bytes > 0 {
             let bytes = self.at..self.at + bytes;
@@ -160,8 +168,8 @@ fn header(file: &str, copy: u64, of: &'static str, newest: bool) -> Vec<Place> {
     let begin = usize::try_from(copy).unwrap();
     let mut cutter = Cutter::new(of, file, begin, &HEADER, newest);
     cutter.fields(&segment::FIELDS);
-    assert_eq!(cutter.at, begin + segment::HEADER_BYTES, "each byte of a header has a field");
-    cutter.field("behind it", 8);
+    assert_eq!(cutter.at, begin + segment::HEADER_BYTES, "the fields must cover the segment header");
+    cutter.field("padding after the header", 8);
     cutter.places
 }
 
@@ -178,13 +186,13 @@ fn record(
         RecordKind::Recover => ("recovery", &CONTROL),
         RecordKind::Close => ("close", &CONTROL),
         RecordKind::Delete => ("deletion", &CONTROL),
-        RecordKind::Snapshot => ("list of ledgers", &CONTROL),
+        RecordKind::Snapshot => ("snapshot", &CONTROL),
         RecordKind::Pair => ("pairing", &CONTROL),
-        RecordKind::SyncMarker => ("mark", &CONTROL),
+        RecordKind::SyncMarker => ("sync marker", &CONTROL),
     };
     let mut cutter = Cutter::new(of, file, at, rows, newest);
     cutter.fields(&record::FIELDS);
-    assert_eq!(cutter.at, at + record::HEADER_BYTES, "each byte before the payload has a field");
+    assert_eq!(cutter.at, at + record::HEADER_BYTES, "the fields must cover the record header");
     match record.kind {
         RecordKind::Snapshot => list(&mut cutter, bytes),
         RecordKind::Entries | RecordKind::Moved => {
@@ -197,7 +205,7 @@ fn record(
     assert_eq!(
         cutter.at,
         at + record::HEADER_BYTES + record.payload.len(),
-        "each byte of the payload has a field"
+        "the fields must cover the payload"
     );
     cutter.field("padding", at + size - cutter.at);
     cutter.places
@@ -229,11 +237,11 @@ fn index_file(file: &str, bytes: &[u8]) -> Vec<Place> {
         (0..points).for_each(|_| cutter.fields(point));
     }
     cutter.fields(tail);
-    assert_eq!(cutter.at, bytes.len(), "each byte of an index has a field");
+    assert_eq!(cutter.at, bytes.len(), "the fields must cover the index file");
     cutter.places
 }
 
-/// All fields of all files.
+/// Returns every field of every segment and index file.
 fn places(directory: &SimDirectory) -> Vec<Place> {
     let names = directory.list().unwrap();
     let mut segments = Vec::new();
@@ -256,7 +264,7 @@ fn places(directory: &SimDirectory) -> Vec<Place> {
         while let Ok((found, size)) = Record::decode(&bytes[at..], generation) {
             let mut fields = record(name, &bytes, at, (&found, size), newest);
             if found.kind == RecordKind::SyncMarker {
-                // Nothing is behind it: it may just be being written.
+                // The marker is the last record, so damage to it looks like a torn write.
                 for place in &mut fields {
                     place.fate = Harmless;
                 }
@@ -272,7 +280,7 @@ fn places(directory: &SimDirectory) -> Vec<Place> {
 }
 
 const GROUPS: [&str; 3] = ["a", "bb", "ccc"];
-/// Entries of an append, which are in one record.
+/// The number of entries per append. They fit in one record.
 const BATCH: usize = 3;
 const ALL: ReadLimits = ReadLimits { entries: usize::MAX, bytes: usize::MAX };
 
@@ -287,7 +295,7 @@ fn payload(ledger: i64, entry: i64) -> Bytes {
     payload.into()
 }
 
-/// A store with records of each kind in a sealed segment and in the newest one.
+/// Builds a store that has entries and control records both in a sealed segment and in the newest one.
 fn store() -> SimDirectory {
     let directory = SimDirectory::new();
     let (store, _) = FileStorage::open(directory.clone(), options()).unwrap();
@@ -299,7 +307,7 @@ fn store() -> SimDirectory {
     for base in [10, 20] {
         let ledgers = [(base, "a"), (base + 1, "bb"), (base + 2, "ccc"), (base + 3, "bb")];
         for (ledger, group) in ledgers {
-            // The ledger of the third group is recovered: its group has an epoch.
+            // Recovery raises the epoch of group "ccc", so its next ledger needs a higher one.
             let epoch = if group == "ccc" { u64::try_from(base).unwrap() } else { 1 };
             ask(|done| store.create(group, ledger, epoch, done)).wait().unwrap();
         }
@@ -323,7 +331,7 @@ fn store() -> SimDirectory {
 
 type Truth = Vec<(LedgerInfo, Vec<Bytes>)>;
 
-/// What a store has; entries that are told to be damaged are left out and counted.
+/// Returns a store's ledgers, its readable entries, and the number of entries reported as damaged.
 fn contents(store: &FileStorage<SimDirectory>) -> (Vec<LedgerInfo>, BTreeMap<(i64, i64), Bytes>, usize) {
     let (mut list, mut all, mut bad) = (Vec::new(), BTreeMap::new(), 0);
     for group in GROUPS {
@@ -368,7 +376,7 @@ fn copy(directory: &SimDirectory) -> SimDirectory {
     copied
 }
 
-/// What becomes of a store with a flipped bit.
+/// Flips one bit of a field in a copy of the store, and returns the outcome.
 fn fate(whole: &SimDirectory, truth: &Truth, place: &Place, bit: usize) -> Fate {
     let directory = copy(whole);
     let mut bytes = directory.bytes(&place.file);
@@ -418,7 +426,7 @@ fn fate(whole: &SimDirectory, truth: &Truth, place: &Place, bit: usize) -> Fate 
     }
 }
 
-/// Of each field in each thing of a file the first and the last one.
+/// Returns the first and last occurrence of each combination of structure, field and expected outcome.
 fn chosen(all: Vec<Place>) -> Vec<Place> {
     let mut by_name: BTreeMap<_, Vec<Place>> = BTreeMap::new();
     for place in all {
@@ -432,18 +440,18 @@ fn chosen(all: Vec<Place>) -> Vec<Place> {
     by_name.into_values().flat_map(ends).collect()
 }
 
-/// Each bit of each field that the formats have, in the newest segment and in a sealed one.
+/// Covers each field of each format, both in the newest segment and in a sealed one.
 #[test]
 fn a_flipped_bit_of_any_field_is_told_or_harmless() {
     let whole = store();
     let truth = Arc::new(truth(&whole));
     let all = places(&whole);
-    // Each row is of a field that is there, in both kinds of segments where that is another thing.
+    // The store must contain every listed field, and each of these record kinds in more than one segment.
     let there: BTreeSet<_> = all.iter().map(|place| place.field).collect();
     for row in ENTRIES.iter().chain(&CONTROL).chain(&LIST).chain(&HEADER).chain(&INDEX) {
         assert!(there.contains(row.0), "no field {}", row.0);
     }
-    for of in ["entries", "creation", "recovery", "close", "deletion", "list of ledgers"] {
+    for of in ["entries", "creation", "recovery", "close", "deletion", "snapshot"] {
         let files: BTreeSet<_> = all.iter().filter(|place| place.of == of).map(|place| &place.file).collect();
         assert!(files.len() > 1, "{of} in {files:?}");
     }
@@ -456,7 +464,7 @@ fn a_flipped_bit_of_any_field_is_told_or_harmless() {
             thread::spawn(move || {
                 let mut counts = BTreeMap::<_, [usize; 2]>::new();
                 for (n, place) in places.iter().enumerate().filter(|(n, _)| n % 2 == half) {
-                    // Of long payloads the ends.
+                    // In a long field, flip only the first 16 and the last 8 bytes.
                     let bits = place.bytes.len() * 8;
                     for bit in
                         (0..bits).filter(|bit| (*bit < 128 || bits - bit <= 64) && (bit + n) % every == 0)
@@ -472,10 +480,10 @@ fn a_flipped_bit_of_any_field_is_told_or_harmless() {
         .collect();
     let mut counts = BTreeMap::new();
     for thread in threads {
-        for (fate, halves) in thread.join().expect("no flip is worse than that") {
+        for (fate, halves) in thread.join().expect("a bit flip had an unexpected outcome") {
             *counts.entry(fate).or_insert(0) += halves.iter().sum::<usize>();
         }
     }
     println!("{} fields: {counts:?}", places.len());
-    assert_eq!(counts.len(), 4, "each fate was met: {counts:?}");
+    assert_eq!(counts.len(), 4, "every outcome must occur: {counts:?}");
 }

@@ -1,6 +1,6 @@
-//! Reading numbers from bytes that may be anything.
+//! Bounds-checked decoding of little-endian integers from untrusted bytes.
 
-/// What is left to read; `None` as soon as there is too little.
+/// A reader over a byte slice. Each method returns `None` if too few bytes remain.
 pub(crate) struct ByteReader<'a>(pub(crate) &'a [u8]);
 
 impl<'a> ByteReader<'a> {
@@ -26,7 +26,9 @@ impl<'a> ByteReader<'a> {
         self.array().map(i64::from_le_bytes)
     }
 
-    /// A count of what takes at least so many bytes each: more than are left cannot be meant.
+    /// Reads the number of items that follow, each of which takes at least `min_item_bytes` bytes.
+    ///
+    /// Returns `None` if the remaining input cannot hold that many.
     pub(crate) fn bounded_count(&mut self, each: usize) -> Option<usize> {
         let count = usize::try_from(self.u32()?).ok()?;
         (count.checked_mul(each)? <= self.0.len()).then_some(count)

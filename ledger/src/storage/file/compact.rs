@@ -1,8 +1,8 @@
 //! Compaction: moving the live records of sparse segments to the active one.
 //!
-//! The writer thread compacts in short steps between batches. A step reads part of the sparsest sealed segment,
-//! appends a `Moved` copy of each live record, syncs, and only then updates the index. The segment is freed
-//! with its last record.
+//! The writer thread compacts in short steps between batches. A step reads part of the sparsest sealed
+//! segment, appends a `Moved` copy of each live record, syncs, and only then updates the index. The segment
+//! is freed with its last record.
 //!
 //! A crash leaves each entry in its old segment, its new one, or both. Recovery uses the newest copy, so no
 //! progress is stored. A read that fails because its segment was freed looks the entry up again.
@@ -39,7 +39,7 @@ pub(super) struct CompactionState {
     queue: Vec<(u64, Instant)>,
     /// The earliest time for another step after a failed write.
     retry_at: Instant,
-    /// The same after a failed read, for that segment only.
+    /// The earliest time for another step on a segment that could not be read, by generation.
     read_retry_at: HashMap<u64, Instant>,
     /// Segments with a live record that is damaged, or too large for the current segment size.
     immovable: HashSet<u64>,
@@ -113,7 +113,9 @@ impl<D: Directory> LogWriter<D> {
         Some(Duration::ZERO)
     }
 
-    /// Runs a step that is small enough to stop inside the smallest segment. Returns whether it moved entries.
+    /// Runs a step that is small enough to stop inside the smallest segment.
+    ///
+    /// Returns whether it moved entries.
     #[cfg(feature = "test-util")]
     pub(super) fn compact_now(&mut self) -> bool {
         self.refresh_compaction_queue(Instant::ORIGIN);
@@ -127,10 +129,12 @@ impl<D: Directory> LogWriter<D> {
         false
     }
 
-    /// Rolls to a small segment if a full disk has no other way to empty a sparse one. Nothing may be staged.
+    /// Rolls to a small segment if a full disk has no other way to empty a sparse one.
     ///
-    /// This applies if the garbage is in the active segment, or if the active segment has no space reserved for
-    /// compaction because an earlier release filled it.
+    /// Nothing may be staged.
+    ///
+    /// This applies if the garbage is in the active segment, or if the active segment has no space reserved
+    /// for compaction because an earlier release filled it.
     pub(super) fn roll_to_small_segment(&mut self) -> Result<(), StoreError> {
         let state = self.shared.state.lock();
         let sealed = state.index.segments.range(..self.active.generation);
@@ -218,12 +222,14 @@ impl<D: Directory> LogWriter<D> {
         })
     }
 
-    /// Stages copies of the live records in `bytes`, the start of the source's range. Returns whether it found any.
+    /// Stages copies of the live records in `bytes`, the start of the source's range.
+    ///
+    /// Returns whether it found any.
     fn stage_live_records(&mut self, source: &CompactionSource, bytes: &[u8]) -> Result<bool, StoreError> {
         // A larger record could seal a segment that is still sparse, which would then be moved again.
         let segment_bytes = self.shared.options.segment_bytes.into();
         let max_size = self.usable_bytes(segment_bytes) - self.sparse_threshold(segment_bytes);
-        let offset = |at: usize| source.range.start + u32::try_from(at).expect("a segment is smaller");
+        let offset = |at: usize| source.range.start + u32::try_from(at).expect("segment offsets fit in u32");
         // The entry after each staged record. Runs shrink from the front only, so a damaged record is never
         // skipped and lost.
         let mut successors = HashSet::new();

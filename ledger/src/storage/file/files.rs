@@ -1,17 +1,21 @@
-//! The files of segments, of which only so many are open.
+//! Access to segment files through an LRU cache of open handles.
 //!
 //! # Guarantees
-//! A file that somebody has is open: what is taken here is shared, and closed only by the last who has it. Nobody waits for another's opening, reading or
-//! writing, only for a short look at what is open.
+//!
+//! Handles are reference-counted, so a file stays open while it is in use. The cache lock is held briefly,
+//! and no thread waits for another to open, read or write a file.
 //!
 //! # Protocol
-//! One lock guards what is open. Whoever misses a file makes room under the lock, by taking out the one that was used the longest time ago and that nobody has,
-//! and counts its own as being opened; it closes and opens after it has left the lock. A file is shared under the lock only, so that one that nobody
-//! has stays so until it is taken out. The writer has the file that it writes, and the maker the one that it makes: these are never taken out.
+//!
+//! On a miss in a full cache, a thread evicts the least recently used idle handle. It then counts its own
+//! file in `pending_opens`. Both steps hold the lock, but the files are closed and opened outside it. An idle
+//! handle can only be cloned under the lock, so it cannot come into use during its eviction. The active
+//! segment and the segment being allocated are never idle, because the writer and the allocator hold them.
 //!
 //! # Limits
-//! As many as the options say; more only while more than those are in use at once. A process that may open no more closes its own idle ones first, and only then
-//! hears that there are too many.
+//!
+//! The cache exceeds `max_open_files` only if more files than that are in use at once. At the operating
+//! system's open-file limit, all idle handles are closed before the error is returned.
 
 use std::collections::HashMap;
 use std::io;
@@ -32,20 +36,20 @@ pub(super) struct SegmentFiles<D: Directory> {
 
 struct FileCache<F> {
     open: HashMap<u32, CachedFile<F>>,
-    /// How many are being opened.
+    /// The number of files that are being opened. They count towards the limit.
     pending_opens: usize,
-    /// Counts the uses.
+    /// A logical clock that advances on each access.
     access_counter: u64,
 }
 
 struct CachedFile<F> {
     file: Arc<F>,
-    /// When it was last taken.
+    /// The value of `access_counter` at the last access.
     last_access: u64,
 }
 
 impl<F> FileCache<F> {
-    /// The file of a slot, used now.
+    /// Returns the cached file for `slot`, if any, and marks it as most recently used.
     fn get_and_touch(&mut self, slot: u32) -> Option<Arc<F>> {
         let open = self.open.get_mut(&slot)?;
         self.access_counter += 1;
@@ -53,13 +57,13 @@ impl<F> FileCache<F> {
         Some(Arc::clone(&open.file))
     }
 
-    /// Adds the file of a slot that has none here.
+    /// Caches the file for a slot that is not cached yet.
     fn insert(&mut self, slot: u32, file: &Arc<F>) {
         self.access_counter += 1;
         self.open.insert(slot, CachedFile { file: Arc::clone(file), last_access: self.access_counter });
     }
 
-    /// Takes out the file that was used the longest time ago, of those that nobody has.
+    /// Removes and returns the least recently used idle file, or returns `None` if no file is idle.
     fn evict_idle(&mut self) -> Option<Arc<F>> {
         let idle = self.open.iter().filter(|(_, open)| Arc::strong_count(&open.file) == 1);
         let slot = idle.min_by_key(|(_, open)| open.last_access).map(|(&slot, _)| slot)?;
@@ -73,7 +77,7 @@ impl<D: Directory> SegmentFiles<D> {
         Self { directory, mode, max_open: most, cache: Mutex::new(pool) }
     }
 
-    /// The file of a segment that is there.
+    /// Returns the file of an existing segment, opening it if it is not cached.
     pub(super) fn get_or_open(&self, segment: &Segment) -> io::Result<Arc<D::File>> {
         let slot = segment.slot;
         if let Some(file) = self.get_or_reserve(Some(slot)) {
@@ -83,12 +87,12 @@ impl<D: Directory> SegmentFiles<D> {
         let mut pool = self.cache.lock();
         pool.pending_opens -= 1;
         let file = Arc::new(opened?);
-        // Another may have opened it as well: one of the two stays.
+        // If another thread opened the file concurrently, use its handle and close this one.
         if let Some(theirs) = pool.get_and_touch(slot) {
             drop(pool);
             return Ok(theirs);
         }
-        // Relaxed: `remove` sets the flag before it takes the pool's lock.
+        // Relaxed: `remove` sets the flag before it takes the cache lock.
         if !segment.is_removed.load(Ordering::Relaxed) {
             pool.insert(slot, &file);
         }
@@ -98,7 +102,7 @@ impl<D: Directory> SegmentFiles<D> {
     /// Removes a free segment and its index. A file that stays, or reappears after a power loss, is found to
     /// be free again when the store is next opened.
     pub(super) fn remove(&self, segment: &Segment) {
-        // Relaxed: `forget` takes the lock under which `get` reads the flag.
+        // Relaxed: `evict` takes the lock under which `get_or_open` reads the flag.
         segment.is_removed.store(true, Ordering::Relaxed);
         self.evict(segment.slot);
         for name in [&index_name(segment.slot), &segment.name] {
@@ -125,10 +129,10 @@ impl<D: Directory> SegmentFiles<D> {
         }
     }
 
-    /// Makes the file of a segment, full of zeros, on disk with its name.
+    /// Creates a zeroed segment file, syncs it and the directory, and returns the segment and its open file.
     pub(super) fn allocate(&self, slot: u32, bytes: u32) -> io::Result<(Arc<Segment>, Arc<D::File>)> {
         let name = file_name(slot);
-        // What was open under this name is another file now.
+        // A cached handle would refer to the file that is being replaced.
         self.evict(slot);
         self.get_or_reserve(None);
         let made = self.open_uncached(&name, Mode::Create);
@@ -140,7 +144,7 @@ impl<D: Directory> SegmentFiles<D> {
         let made = file.preallocate(u64::from(bytes)).and_then(|()| file.sync());
         made.and_then(|()| self.retry_with_eviction(|| self.directory.sync())).inspect_err(|_| {
             self.evict(slot);
-            // Nothing needs it; what stays is made again by whoever needs the slot.
+            // If the removal fails, the next allocation of this slot replaces the file.
             drop(self.directory.remove(&name));
         })?;
         Ok((Arc::new(Segment::new(slot, bytes.into())), file))
@@ -160,7 +164,9 @@ impl<D: Directory> SegmentFiles<D> {
         Some(Arc::new(segment))
     }
 
-    /// The file of this slot if it is open; if not, there is room for one, which counts as being opened.
+    /// Returns the cached file for `slot`, or reserves capacity for one more file and returns `None`.
+    ///
+    /// After `None`, the caller must decrement `pending_opens`.
     fn get_or_reserve(&self, slot: Option<u32>) -> Option<Arc<D::File>> {
         loop {
             let mut pool = self.cache.lock();
@@ -182,12 +188,14 @@ impl<D: Directory> SegmentFiles<D> {
         drop(gone);
     }
 
-    /// Opens a file of any kind, which does not count.
+    /// Opens any file in the directory without caching it or counting it towards the limit.
     pub(super) fn open_uncached(&self, name: &str, mode: Mode) -> io::Result<D::File> {
         self.retry_with_eviction(|| self.directory.open(name, mode))
     }
 
-    /// Does what needs another open file; while the system lets no more be open, those that nobody uses are closed.
+    /// Runs an operation that needs a file descriptor, and returns its result.
+    ///
+    /// While it fails on the open-file limit, closes an idle file and retries, until no idle file is left.
     fn retry_with_eviction<T>(&self, call: impl Fn() -> io::Result<T>) -> io::Result<T> {
         loop {
             match call() {
@@ -203,7 +211,7 @@ impl<D: Directory> SegmentFiles<D> {
     }
 }
 
-/// What a read of a file came to that failed.
+/// Converts an I/O error from reading the file `name` to a [`StoreError`].
 pub(super) fn read_error(name: &str, error: &io::Error) -> StoreError {
     if is_too_many_files(error) { StoreError::TooManyFiles } else { StoreError::read_failed(name, error) }
 }

@@ -1,20 +1,20 @@
-//! Where the entries of each ledger are: sparse, by segment.
+//! The sparse index of the entries in one segment, and the format of index files.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
 use super::codec::ByteReader;
 
-/// A point is kept for records that are so far apart: each, if they are as large as may be.
+/// The minimum distance between the seek points that are added to a run. About one fully packed record.
 const POINT_INTERVAL_BYTES: u32 = 32 * 1024;
 const MAGIC: [u8; 8] = *b"FOLIOID4";
 /// Marks an index of format 3, whose runs have no sizes.
 const MAGIC_V3: [u8; 8] = *b"FOLIOIDX";
 const MIN_RUN_BYTES: usize = 36;
-/// The fields of an index, how many bytes each has, and which come once a run and once a point of it.
+/// The name and size in bytes of each field of an index file, grouped as header, run, seek point and trailer.
 #[cfg(test)]
 pub(crate) const FIELDS: [&[(&str, usize)]; 4] = [
-    &[("magic", 8), ("generation", 8), ("end of all", 4), ("runs", 4)],
+    &[("magic", 8), ("generation", 8), ("segment end", 4), ("runs", 4)],
     &[
         ("ledger", 8),
         ("first", 8),
@@ -38,14 +38,14 @@ pub(crate) struct RecordExtent {
     pub(crate) payload_bytes: u32,
 }
 
-/// The entries of a ledger in one segment, which follow each other; others may be between them.
+/// Consecutive entries of one ledger in one segment. Other records may be interleaved with them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct EntryRun {
-    /// The number of the first entry.
+    /// The ID of the first entry.
     pub(crate) first_entry: i64,
-    /// The number after the last one.
+    /// The ID of the last entry plus 1.
     pub(crate) next_entry: i64,
-    /// Where the record of the last one ends.
+    /// The offset at which the run's last record ends.
     pub(crate) end_offset: u32,
     /// The total size of the run's records, or 0 until recovery has measured it.
     pub(crate) record_bytes: u32,
@@ -95,7 +95,7 @@ impl EntryRun {
         }
     }
 
-    /// Returns the part of the run that holds `entries`. A proper part has to be measured again.
+    /// Returns the part of the run that holds `entries`. Its sizes are reset to 0 unless it is the whole run.
     pub(crate) fn slice(&self, entries: Range<i64>) -> Self {
         let Range { start: first, end: next } = entries;
         if (first, next) == (self.first_entry, self.next_entry) {
@@ -119,7 +119,7 @@ impl EntryRun {
         self.seek_points[after.saturating_sub(1)].1
     }
 
-    /// Returns the points after `entry`, among the `count` entries that start there.
+    /// Returns the seek points after `entry`, among the `count` entries that start there.
     pub(crate) fn seek_points_after(&self, entry: i64, count: usize) -> Vec<(i64, u32)> {
         let end = entry.saturating_add(i64::try_from(count).unwrap_or(i64::MAX));
         let from = self.seek_points.partition_point(|&(of, _)| of <= entry);
@@ -132,18 +132,20 @@ impl EntryRun {
             && (self.start_offset()..self.end_offset).contains(&offset)
     }
 
-    /// Where the first entry is.
+    /// Returns the offset from which to scan for the run's first entry.
     pub(crate) fn start_offset(&self) -> u32 {
         self.seek_points[0].1
     }
 }
 
-/// The runs of one segment, as its records are met: one a ledger, unless entries are missing or were moved.
+/// The runs of one segment, by ledger and in file order.
+///
+/// A ledger has a single run unless entries are missing or were moved.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct SegmentIndex(pub(crate) BTreeMap<i64, Vec<EntryRun>>);
 
 impl SegmentIndex {
-    /// Adds a record with these entries of a ledger.
+    /// Adds a record to the run that it continues, or starts a new run.
     pub(crate) fn push(&mut self, ledger: i64, record: &RecordExtent) {
         let runs = self.0.entry(ledger).or_default();
         // Appended and moved records of one ledger can alternate.
@@ -153,18 +155,20 @@ impl SegmentIndex {
         }
     }
 
-    /// Forgets a ledger that was deleted.
+    /// Removes all runs of a ledger.
     pub(crate) fn remove_ledger(&mut self, ledger: i64) {
         self.0.remove(&ledger);
     }
 }
 
-/// The index of a sealed segment, as it is kept beside it. Whatever is wrong with it, the segment tells the same.
+/// Encodes the index file of a sealed segment whose records end at offset `end`.
+///
+/// The file is redundant: a missing or damaged index is rebuilt by scanning the segment.
 pub(crate) fn encode(generation: u64, end: u32, runs: &[(i64, &EntryRun)]) -> Vec<u8> {
     let mut bytes = MAGIC.to_vec();
     bytes.extend(generation.to_le_bytes());
     bytes.extend(end.to_le_bytes());
-    bytes.extend(u32::try_from(runs.len()).expect("a segment has fewer ledgers").to_le_bytes());
+    bytes.extend(u32::try_from(runs.len()).expect("a run count fits in u32").to_le_bytes());
     for (ledger, run) in runs {
         bytes.extend(ledger.to_le_bytes());
         bytes.extend(run.first_entry.to_le_bytes());
@@ -172,10 +176,9 @@ pub(crate) fn encode(generation: u64, end: u32, runs: &[(i64, &EntryRun)]) -> Ve
         bytes.extend(
             [run.end_offset, run.record_bytes, run.payload_bytes].into_iter().flat_map(u32::to_le_bytes),
         );
-        bytes
-            .extend(u32::try_from(run.seek_points.len()).expect("a segment has fewer entries").to_le_bytes());
+        bytes.extend(u32::try_from(run.seek_points.len()).expect("a run's length fits in u32").to_le_bytes());
         for (entry, offset) in &run.seek_points {
-            let distance = u32::try_from(entry - run.first_entry).expect("a segment has fewer entries");
+            let distance = u32::try_from(entry - run.first_entry).expect("a run's length fits in u32");
             bytes.extend(distance.to_le_bytes());
             bytes.extend(offset.to_le_bytes());
         }
@@ -184,13 +187,15 @@ pub(crate) fn encode(generation: u64, end: u32, runs: &[(i64, &EntryRun)]) -> Ve
     bytes
 }
 
-/// Returns `true` if `bytes` is an index of this generation that was written after the next segment began.
+/// Returns `true` if `bytes` is an index of `generation` written after the next segment was activated.
 pub(crate) fn proves_successor(bytes: &[u8], generation: u64) -> bool {
     // Format 3 wrote the index first.
     bytes.starts_with(&MAGIC) && decode(bytes, generation).is_some()
 }
 
-/// The index of this generation, if it is one; and where the segment ended when it was made.
+/// Decodes an index file, and returns the runs and the offset at which the segment's records ended.
+///
+/// Returns `None` if the file is invalid or belongs to another generation.
 pub(crate) fn decode(bytes: &[u8], generation: u64) -> Option<(SegmentIndex, u32)> {
     let (body, crc) = bytes.split_last_chunk::<4>()?;
     if crc32c::crc32c(body) != u32::from_le_bytes(*crc) {
@@ -251,7 +256,7 @@ mod tests {
     #[test]
     fn an_entry_is_found_from_the_nearest_point_before_it() {
         let runs = runs();
-        let [run] = &runs.0[&1][..] else { panic!("one run") };
+        let [run] = &runs.0[&1][..] else { panic!("expected exactly one run") };
         assert_eq!((run.first_entry, run.next_entry, run.start_offset()), (10, 1010, 8392));
         for entry in 10..1010 {
             let offset = 8192 + u32::try_from((entry - 10) * 3 + 1).unwrap() * 200;
@@ -263,7 +268,7 @@ mod tests {
         assert!(points.iter().all(|&(entry, offset)| run.seek_offset(entry) == offset && entry > 10));
         assert_eq!(run.seek_points_after(points[0].0 - 1, 2), points[..1]);
         assert_eq!(run.seek_points_after(points[0].0 - 1, 1), []);
-        assert!(run.seek_points.len() < 20, "it is sparse");
+        assert!(run.seek_points.len() < 20, "the index must be sparse");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! What looking at a store as a whole needs of it.
+//! Verifying a store's records for an inspection.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,12 +14,13 @@ use crate::storage::layer::{Directory, StoreFile};
 use crate::storage::log::LedgerInfo;
 use crate::storage::table::LedgerRow;
 
-/// What was found of a ledger.
+/// The scan results for one ledger.
 pub(crate) struct LedgerScan {
     pub(crate) group: String,
     pub(crate) info: LedgerInfo,
-    /// How many entries are sound, and their payloads' bytes.
+    /// The number of intact entries.
     pub(crate) entries: u64,
+    /// The total payload size of the intact entries.
     pub(crate) bytes: u64,
     /// In file order, which differs from entry order after compaction.
     spans: Vec<EntrySpan>,
@@ -34,19 +35,18 @@ struct EntrySpan {
     offsets: (u64, u64),
 }
 
-/// What was found of all records.
+/// The scan results for the whole log.
 #[derive(Default)]
 pub(crate) struct LogScan {
     pub(crate) ledgers: BTreeMap<i64, LedgerScan>,
     pub(crate) store_id: Option<u64>,
-    /// How many are sound.
     pub(crate) intact_records: u64,
-    /// What is not, and the generation of its segment.
+    /// The damage found, each with the generation of its segment.
     damages: Vec<(u64, Damage)>,
 }
 
 impl LogScan {
-    /// What is not sound: a record, or entries that are missing, of which the first is told.
+    /// Returns the damaged records and the gaps in ledgers. A gap is reported by its first entry.
     pub(crate) fn into_damages(self) -> impl Iterator<Item = Damage> {
         self.damages.into_iter().map(|(_, damage)| damage)
     }
@@ -79,13 +79,7 @@ impl LogScan {
                 match bad {
                     Some((_, damage)) => damage.position = position,
                     None => {
-                        self.add_damage(
-                            generation,
-                            &file,
-                            offsets.0,
-                            position,
-                            "entries are missing before this",
-                        );
+                        self.add_damage(generation, &file, offsets.0, position, "missing entries");
                     }
                 }
             }
@@ -116,7 +110,9 @@ impl LogScan {
 }
 
 impl<D: Directory> FileStorage<D> {
-    /// Checks every record of the segments that hold entries. Holds the state lock, so the store must be idle.
+    /// Checks every record of the segments that hold entries.
+    ///
+    /// Holds the state lock, so the store must be idle.
     pub(crate) fn check_records(&self) -> io::Result<LogScan> {
         let mut records = LogScan::default();
         let state = self.shared.state.lock();
@@ -138,20 +134,20 @@ impl<D: Directory> FileStorage<D> {
             let file = self.shared.files.get_or_open(segment)?;
             let size = u32::try_from(file.size()?).unwrap_or(u32::MAX);
             let bytes = read_all(&*file, size)?;
-            // A crash may leave one copy of the newest one torn; it is written again as the store is opened.
+            // A crash can tear one header copy of the newest segment. Opening the store rewrites it.
             if generation != newest && segment::read_header_copies(&*file)?.contains(&SegmentHeader::Damaged)
             {
-                records.add_damage(generation, &segment.name, 0, None, "a copy of the header is damaged");
+                records.add_damage(generation, &segment.name, 0, None, "corrupt segment header (one copy)");
             }
             let mut at = DATA_OFFSET as usize;
-            // Whether this place was on disk when a later record was written.
+            // Whether a later record proves that this offset was synced.
             let was_there = |at: usize| {
-                let offset = u32::try_from(at).expect("a segment is smaller");
+                let offset = u32::try_from(at).expect("segment offsets fit in u32");
                 find_record_synced_past(&bytes, generation, at, offset).is_some()
             };
-            // Other records were moved, or belong to an earlier ledger of this number.
+            // A record is not live if it was moved, or if its ledger was deleted, even if the ID was reused.
             let belongs = |at: usize, record: &Record<'_>| {
-                let offset = u32::try_from(at).expect("a segment is smaller");
+                let offset = u32::try_from(at).expect("segment offsets fit in u32");
                 state.index.run_containing(record, offset).is_some()
             };
             loop {
@@ -170,7 +166,7 @@ impl<D: Directory> FileStorage<D> {
                             records.add_entries(generation, &segment.name, at as u64, record);
                         }
                         let position = lost.map(|Record { ledger, entry, .. }| Position { ledger, entry });
-                        let what = "the checksum is wrong";
+                        let what = "checksum mismatch";
                         records.add_damage(generation, &segment.name, at as u64, position, what);
                         let Some(next) = find_record(&bytes, generation, at + 1, |_| true) else { break };
                         at = next;

@@ -26,7 +26,7 @@ pub(super) struct SegmentUsage {
     runs: BTreeSet<(i64, i64)>,
 }
 
-/// The generation and the segment that lost their last live entry.
+/// A segment that lost its last live entry, with its generation.
 type EmptiedSegment = (u64, Arc<Segment>);
 
 #[derive(Default)]
@@ -89,7 +89,7 @@ impl LocationIndex {
         let mut live = SegmentIndex::default();
         for (ledger, runs) in found.0 {
             let Some(row) = table.ledgers.get(&ledger) else { continue };
-            // Older runs belong to an earlier ledger of this number.
+            // Older runs belong to a deleted ledger with the same ID.
             for run in runs.iter().filter(|run| (generation, run.start_offset().into()) > row.created_at) {
                 // Compaction has moved the entries that a newer segment holds too.
                 let unmoved = self.gaps(ledger, run.first_entry..run.next_entry);
@@ -99,7 +99,7 @@ impl LocationIndex {
         live
     }
 
-    /// Adds the result of [`live_parts`](Self::live_parts).
+    /// Adds the result of [`live_runs`](Self::live_runs).
     pub(super) fn add_runs(&mut self, segment: &Arc<Segment>, generation: u64, runs: SegmentIndex) {
         for (ledger, runs) in runs.0 {
             for run in runs {
@@ -139,6 +139,8 @@ impl LocationIndex {
     }
 
     /// Removes the source of `copy`, which is the first record of its run and ends at `source_end`.
+    ///
+    /// Returns the source segment if it has no live entries left.
     pub(super) fn remove_record(
         &mut self,
         ledger: i64,
@@ -172,7 +174,7 @@ impl LocationIndex {
         runs.insert(search_runs(runs, located.run.first_entry), located);
     }
 
-    /// Removes a run from its segment's usage.
+    /// Removes a run from its segment's usage. Returns the segment if that was its last run.
     fn subtract_usage(
         &mut self,
         ledger: i64,

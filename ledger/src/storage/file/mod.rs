@@ -1,38 +1,58 @@
-//! A store in files: segments that all ledgers share, written by one thread.
+//! A file-backed log store. All ledgers share one sequence of segment files, written by a single thread.
 //!
 //! # Guarantees
-//! An append that was answered is read as it was appended, after whatever its durability says. What was refused is never there; what was never
-//! answered is there up to some entry, or not. Nothing damaged is given out, and nothing that was on disk is passed over in silence.
 //!
-//! # Protocol
-//! Callers put their requests into an inbox. One thread takes all that wait, writes them as one, syncs once, makes them visible, and answers in order; so the
-//! sync of one batch is the time in which the next one gathers. Reads run on an I/O pool (`readers`) and find their records through an index. Where `memory` is enough, the
-//! thread answers appends before it writes them, and readers find them beside the index until it has; whatever else is asked is written and synced first.
+//! - An acknowledged append reads back unchanged after any failure that its durability level covers.
+//! - A rejected append is never stored. An append that never completed may be stored up to any entry, or not
+//!   at all.
+//! - Damaged data is never returned, and data known to have been synced is never skipped silently.
 //!
-//! A segment begins with a list of all ledgers; so recovery reads the newest segment, and of the others their indexes. A segment is sealed, on disk as a
-//! whole, before the next one begins. One without entries of a ledger that is there is used again or removed, once the deletions are on disk (`space`).
-//! The live entries of a sparse segment are moved to the newest one (`compact`).
+//! # Writes and reads
 //!
-//! The log ends at the first record whose checksum is wrong, unless a later record says that this place was on disk when it was written: then it is damage, as it always is in a
-//! sealed segment. Behind the
-//! end there are only zeros before anything is written there: they are written, whatever is there, unless the log ends with the mark of a store that was shut, which is taken
-//! away before anything else. Where something is damaged a new mark comes first, since what says so may be behind the end, or be that mark. Recovery syncs what it found before it shows it.
+//! The writer thread uses group commit: it takes all queued requests, writes them together, syncs once, makes
+//! them visible, and completes them in order. The next batch accumulates during the sync. Reads run on an I/O
+//! pool (`read_pool`) and locate their records through an in-memory index.
 //!
-//! Where the disk is full, entries are refused first, then new ledgers, then recoveries and closes; for the deletion of each ledger there is always room.
+//! With `Durability::Memory`, appends are acknowledged before they are written and are served from memory
+//! until then. All other changes are written and synced before they complete, at every durability level.
+//!
+//! # Segments
+//!
+//! Each segment starts with a snapshot of the ledger table, so recovery replays only the newest segment and
+//! loads the index files of the others. A segment is fully synced (sealed) before the next one is activated.
+//! A segment without live entries is reused or removed once the deletions that emptied it are durable
+//! (`segment_pool`). The live entries of a sparse segment are moved to the active one (`compact`).
+//!
+//! A background thread allocates the next segment once a quarter of the active one is written. The file
+//! system reserves the space without writing it, so later writes need no more space and unwritten ranges read
+//! as zeros. Syncs to a new file are slower, because each must also record which extents have been written.
+//! Zero-filling the file would avoid that but delay other I/O, so it is done only on file systems that cannot
+//! preallocate.
+//!
+//! # Recovery
+//!
+//! The log ends at the first record that fails its checksum, unless a later record shows that this offset had
+//! already been synced. In that case the record is reported as damage. In a sealed segment, any later record
+//! is such proof.
+//!
+//! Recovery zeroes the rest of the newest segment before anything is appended. It skips this if the log ends
+//! with a shutdown marker, and overwrites the marker instead. If the segment contains damage, it first
+//! appends a sync marker, because the only proof of the damage may be the shutdown marker or a record after
+//! the end of the log. Recovered data is synced before it becomes visible.
 //!
 //! # Limits
-//! Damage to what was written last, by a process that was killed, cannot be told from a write that was under way: the log ends there, and what was whole behind it is
-//! lost and counted in the report. That may be all since the last sync. All else is found: in the newest segment as the store is
-//! opened, in others as they are read or inspected. A group whose ledgers are all deleted forgets its epoch. A second thread
-//! makes the next segment once a quarter of one is written. Opening a store that was not shut writes the rest of its newest segment.
 //!
-//! The room of a segment is asked of the file system, which gives it without writing: later writes need no more, and what was not written yet is read as zeros, as if they had
-//! been written. Syncs take longer as long as a segment is new, since the system notes with each which parts are written now; zeros beforehand would make them
-//! quicker, and hold up others for as long as they are written. Where the file system has no such thing, zeros are written.
-//!
-//! The entries of one append share records of some size, and a record that is damaged is lost as a whole: they are named if its header is sound, or if others of
-//! their ledger follow. Of the segments' files only some are open, whatever their number.
-//! Where the system lets no more be open, what needs another one is refused, as on a full disk, and may be asked again.
+//! - After a crash, damage to the last writes cannot be distinguished from a torn write. The log is truncated
+//!   there, and any intact records that follow are lost and counted in the [`OpenReport`]. This can affect
+//!   everything after the last sync that the log records. All other damage is detected: in the newest segment
+//!   when the store is opened, and in other segments when they are read or inspected.
+//! - The entries of one append are packed into records (`pack`), and a damaged record is lost as a whole. Its
+//!   entries are identified if its header is intact or if later entries of the same ledger exist.
+//! - A group's epoch is discarded when its last ledger is deleted.
+//! - As the disk fills, appends are rejected first, then ledger creation, then recoveries and closes. Space
+//!   to delete every ledger is always reserved.
+//! - Only a bounded number of segment files is kept open. At the operating system's open-file limit, a
+//!   request that needs another file is rejected and can be retried.
 
 mod allocator;
 #[cfg(test)]
@@ -91,33 +111,33 @@ pub(crate) use recovery::{is_ignored_file, peek_store_id};
 pub(crate) use salvage::SalvageReader;
 pub(crate) use writer::capacity_error;
 
-/// The file by which a store is locked.
+/// The name of the store's lock file.
 const LOCK_FILE: &str = "LOCK";
 
-/// Keeps ledgers in the files of a directory.
+/// A [`LogStorage`] that stores ledgers in segment files in one directory.
 ///
-/// Changes complete on the store's writer thread, and reads on a pool of up to 8 I/O threads. Dropping the store
-/// finishes what was asked before. See [`FileOptions`] for limits and durability.
+/// Changes complete on the store's writer thread, and reads on a pool of up to 8 I/O threads. Dropping the
+/// store completes all queued requests. See [`FileOptions`] for limits and durability.
+///
+/// # Examples
 ///
 /// ```
 /// use folio_ledger::storage::layer::RealDirectory;
 /// use folio_ledger::storage::{Append, FileOptions, FileStorage, LogStorage, ReadLimits};
 /// use folio_ledger::{ask, wait};
 ///
-/// # let path = std::env::temp_dir().join(format!("folio-doc-{}", std::process::id()));
-/// # std::fs::create_dir_all(&path)?;
+/// let directory = tempfile::tempdir()?;
 /// let options = FileOptions { segment_bytes: 1 << 20, ..FileOptions::default() };
-/// let (store, report) = FileStorage::open(RealDirectory::new(&path), options)?;
+/// let (store, report) = FileStorage::open(RealDirectory::new(directory.path()), options)?;
 /// assert!(report.cut.is_none());
 ///
-/// let (ledger, epoch) = (1, 1); // both are the caller's to choose
+/// // The caller chooses the ledger ID and the epoch.
+/// let (ledger, epoch) = (1, 1);
 /// wait(ask(|done| store.create("orders", ledger, epoch, done)))?;
 /// let append = Append { ledger, epoch, first: 0, entries: vec!["a".into(), "b".into()] };
 /// assert_eq!(wait(ask(|done| store.append(append, done)))?.last, 1);
 /// let limits = ReadLimits { entries: 100, bytes: 1 << 20 };
 /// assert_eq!(wait(ask(|done| store.read(ledger, 0, limits, done)))?, ["a", "b"]);
-/// # drop(store);
-/// # std::fs::remove_dir_all(&path)?;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub struct FileStorage<D: Directory = RealDirectory> {
@@ -127,7 +147,7 @@ pub struct FileStorage<D: Directory = RealDirectory> {
     read_pool: Option<ReadPool<D>>,
 }
 
-/// What callers and the store's thread share.
+/// The state shared by the store handle and its threads.
 struct Shared<D: Directory> {
     files: SegmentFiles<D>,
     options: FileOptions,
@@ -135,12 +155,12 @@ struct Shared<D: Directory> {
     inbox: Inbox<WriteRequest>,
     state: Mutex<VisibleState>,
     read_ahead: ReadAheadCache,
-    /// Held as long as anybody uses the files; only who reads may do without.
+    /// The directory lock, held while any thread uses the files. Only a read-only store can have none.
     _lock: Option<D::Lock>,
 }
 
 impl<D: Directory> Shared<D> {
-    /// Waits for company, if it is to: until a write is as large as it may be.
+    /// Collects more requests until [`FileOptions::linger`] elapses or there are enough for a full write.
     fn linger(&self, requests: &mut Vec<WriteRequest>) {
         let FileOptions { linger, max_write_entries, max_write_bytes, .. } = self.options;
         if linger.is_zero() || requests.is_empty() {
@@ -157,38 +177,46 @@ impl<D: Directory> Shared<D> {
     }
 }
 
-/// What can be seen: only ever what is answered or about to be.
+/// The state that readers see. It reflects only requests that have completed or are about to.
 struct VisibleState {
     table: LedgerTable,
     index: LocationIndex,
-    /// Entries that are answered and not in the index yet, by ledger, in order from this number on: of one write at most.
+    /// Entries that are acknowledged but not yet indexed, from at most one write.
+    ///
+    /// Maps a ledger ID to the ID of the first such entry and the payloads in order.
     unwritten: HashMap<i64, (i64, Vec<Bytes>)>,
     failure: Option<StoreError>,
 }
 
 impl VisibleState {
-    /// Makes visible what is going to be written.
+    /// Makes the staged appends in `effects` readable before they are written.
     fn publish_unwritten(&mut self, effects: &[Effect]) {
         for effect in effects {
-            // Appends that are answered so early are alone.
+            // A batch that is acknowledged before it is written contains only appends.
             let Effect::Append { ledger, first, entries, .. } = effect else { continue };
             let (first, kept) = self.unwritten.entry(*ledger).or_insert((*first, Vec::new()));
             kept.extend_from_slice(entries);
-            let next = *first + i64::try_from(kept.len()).expect("a write has fewer entries");
+            let next = *first + i64::try_from(kept.len()).expect("the entry count of a write fits in i64");
             self.table.set_next_entry(*ledger, next);
         }
     }
 }
 
 impl<D: Directory> FileStorage<D> {
-    /// Opens the store in a directory, or makes one in an empty directory; tells what it found.
+    /// Opens the store in `directory`, or creates one, and returns it with a recovery report.
     ///
-    /// The directory must be there. Metadata may be in it before, as [`METADATA_FILE`](super::METADATA_FILE).
-    /// One that was not shut takes longer: the rest of its newest segment is written, up to [`segment_bytes`](FileOptions::segment_bytes).
+    /// The directory must exist. For a new store it must be empty, apart from an optional
+    /// [`METADATA_FILE`](super::METADATA_FILE).
+    ///
+    /// Opening takes longer after an unclean shutdown, because the rest of the newest segment is zeroed. That
+    /// writes up to [`segment_bytes`](FileOptions::segment_bytes) bytes.
     ///
     /// # Errors
-    /// When it is open elsewhere, is of another format, or is damaged; when the directory holds something else; when the system says so. A damaged store
-    /// can be opened for reading only.
+    ///
+    /// Fails if the options are invalid, if the store is open elsewhere, has an unsupported format or is
+    /// damaged, or if an I/O operation fails. If there is no store yet, fails if the directory contains
+    /// unrelated files or [`read_only`](FileOptions::read_only) is set. A damaged store can still be opened
+    /// read-only.
     pub fn open(directory: D, options: FileOptions) -> Result<(Self, OpenReport), OpenError> {
         let (shared, writer, report) = opening::open(directory, options)?;
         let mut store =
@@ -203,10 +231,13 @@ impl<D: Directory> FileStorage<D> {
         Ok((store, report))
     }
 
-    /// Opens it without a thread: what is asked waits until the [`Stepper`] is told to go on.
+    /// Opens the store without background threads, and also returns the [`Stepper`] that drives it.
+    ///
+    /// Changes stay queued until [`Stepper::step`] is called. Reads run on the calling thread.
     ///
     /// # Errors
-    /// As [`open`](Self::open).
+    ///
+    /// Fails for the same reasons as [`open`](Self::open).
     #[cfg(feature = "test-util")]
     pub fn open_stepped(
         directory: D,
@@ -230,7 +261,7 @@ impl<D: Directory> FileStorage<D> {
     }
 }
 
-/// The store's thread.
+/// Runs the writer thread until the inbox is closed.
 fn run_writer<D: Directory>(mut writer: LogWriter<D>) {
     let shared = Arc::clone(writer.shared());
     let ran = unwind::catch(move || {
@@ -255,7 +286,7 @@ fn run_writer<D: Directory>(mut writer: LogWriter<D>) {
     if let Err(payload) = ran {
         unwind::discard(payload);
     }
-    // However it ended: nobody is left waiting.
+    // Reject the remaining requests, so that no caller waits forever even after a panic.
     shared.inbox.close();
     let mut left = Vec::new();
     shared.inbox.try_recv_all(&mut left);
@@ -268,7 +299,7 @@ impl<D: Directory> Drop for FileStorage<D> {
     fn drop(&mut self) {
         self.shared.inbox.close();
         let Some((thread, id)) = self.writer_thread.take() else { return };
-        // An answer may hold the store and be the last to do so: the thread does not wait for itself.
+        // A completion may hold the last handle to the store, and the writer thread cannot join itself.
         if folio_sync::thread::current().id() != id
             && let Err(payload) = thread.join()
         {
@@ -357,13 +388,13 @@ impl<D: Directory> LogStorage for FileStorage<D> {
     }
 }
 
-/// The thread of a store, stepped by hand.
+/// Drives the writer of a store opened with [`FileStorage::open_stepped`], for deterministic tests.
 #[cfg(feature = "test-util")]
 pub struct Stepper<D: Directory>(Option<LogWriter<D>>);
 
 #[cfg(feature = "test-util")]
 impl<D: Directory> Stepper<D> {
-    /// Does all that was asked.
+    /// Processes and completes all queued requests.
     pub fn step(&mut self) {
         let Some(writer) = &mut self.0 else { return };
         let mut requests = Vec::new();
@@ -377,7 +408,7 @@ impl<D: Directory> Stepper<D> {
         self.0.as_mut().is_some_and(LogWriter::compact_now)
     }
 
-    /// Ends it as a store that is dropped does.
+    /// Processes the queued requests, then shuts the writer down cleanly, as dropping a normal store does.
     pub fn finish(mut self) {
         self.step();
         if let Some(writer) = &mut self.0 {

@@ -1,4 +1,4 @@
-//! Opening a store: locked, with its end on disk, and ready to be written.
+//! Opening a store: locking the directory, recovering the log, and preparing it for writes.
 
 use std::collections::HashMap;
 use std::io;
@@ -25,7 +25,9 @@ pub(super) fn open<D: Directory>(directory: D, options: FileOptions) -> Result<O
     try_open(directory, options).map_err(|error| error.with_path(place))
 }
 
-/// Locks a store's directory. A reader needs no lock if the lock file is missing: a writer would have created it.
+/// Locks a store's directory.
+///
+/// A reader needs no lock if the lock file is missing: a writer would have created it.
 pub(super) fn lock_directory<D: Directory>(directory: &D, hold: Hold) -> Result<Option<D::Lock>, OpenError> {
     match directory.lock(LOCK_FILE, hold) {
         Ok(lock) => Ok(Some(lock)),
@@ -62,7 +64,9 @@ fn try_open<D: Directory>(directory: D, options: FileOptions) -> Result<OpenedSt
         if snapshot::encoded_len(&table) > options.max_snapshot_bytes()
             || deletion_reserve(table.ledgers.len()) > options.max_deletion_reserve()
         {
-            return Err(OpenError::Options("segment_bytes is too small for as many ledgers as there are"));
+            return Err(OpenError::Options(
+                "`segment_bytes` is too small for the existing ledgers; use at least its previous value",
+            ));
         }
         if let Some(active) = &mut active {
             persist_tail(active, &tail, deletion_reserve(table.ledgers.len()))?;
@@ -97,7 +101,7 @@ fn try_open<D: Directory>(directory: D, options: FileOptions) -> Result<OpenedSt
     let writer = active.filter(|_| !shared.options.read_only).map(|active| {
         let mut writer =
             LogWriter::new(Arc::clone(&shared), table, active, SegmentPool::new(spare, next_slot));
-        // A generation that was begun is never begun again, whatever became of it.
+        // Never reuse a generation, even one whose segment failed to activate.
         writer.last_generation = newest.max(writer.last_generation);
         for (generation, segment) in free {
             writer.add_free_segment(generation, segment);
@@ -107,13 +111,16 @@ fn try_open<D: Directory>(directory: D, options: FileOptions) -> Result<OpenedSt
     Ok((shared, writer, report))
 }
 
-/// Puts on disk what was found, and has nothing but zeros behind the end.
+/// Makes the recovered log durable and ensures that only zeros follow its end.
 ///
-/// What nothing shows to be on disk is written again: after a sync that failed the system takes it for written, and a
-/// sync would do nothing. For the same reason the zeros are written whatever is read there. Only behind the mark of a
-/// store that was shut there are none to write: so that mark is replaced before anything comes behind it.
+/// The tail is rewritten rather than just synced: after a failed sync the kernel may treat its pages as
+/// clean, and another sync would skip them. For the same reason, the zeros are written even if the range
+/// already reads as zeros. Zeroing is unnecessary only after a shutdown marker, so that marker is replaced
+/// before anything is appended.
 ///
-/// Damage shows by what was written behind it, which may be that mark, or be cleared here: then another mark comes first, unless it takes room that must be left.
+/// Damage is distinguished from a torn write only by a later record, which may be the shutdown marker or lie
+/// in the range to be zeroed. If the segment has damage, a new sync marker is therefore written first,
+/// provided that it leaves `reserve` bytes free.
 fn persist_tail<F: StoreFile>(
     active: &mut ActiveSegment<F>,
     tail: &UnsyncedTail,
@@ -129,7 +136,7 @@ fn persist_tail<F: StoreFile>(
         Record::sync_marker(active.generation, active.write_offset, MARKER_REOPENED).encode(&mut opened);
         file.write_at(active.write_offset.into(), &opened)?;
         file.sync()?;
-        active.write_offset += u32::try_from(opened.len()).expect("a segment is smaller");
+        active.write_offset += u32::try_from(opened.len()).expect("segment offsets fit in u32");
         write_zeros(file, active.write_offset..active.size)?;
     } else if let Some(at) = tail.shutdown_marker {
         let mut opened = Vec::new();

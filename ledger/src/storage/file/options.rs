@@ -1,4 +1,4 @@
-//! How a store is opened, and what is said of it.
+//! The options, report and errors for opening a store.
 
 use std::time::Duration;
 use std::{fmt, io};
@@ -8,38 +8,65 @@ use crate::storage::error::Damage;
 use crate::storage::inspect::METADATA_FILE;
 use crate::storage::log::{Capabilities, Durability, FenceScope};
 
-/// How a [`FileStorage`](super::FileStorage) is opened.
+/// Options for opening a [`FileStorage`](super::FileStorage).
 #[derive(Clone, Debug)]
 pub struct FileOptions {
-    /// What an append survives when it is answered: [`Synced`](Durability::Synced) by default, [`Written`](Durability::Written) or [`Memory`](Durability::Memory).
+    /// The durability that an append has when it is acknowledged.
     ///
-    /// With `Memory` an append is answered once it can be read, and written right after that. If the process dies, or the write fails, the entries of a ledger are lost from some entry on. After
-    /// a failed write the store has failed, and says so to the next caller that asks for a change. Dropping the store writes everything first, and so does any request but an append.
+    /// Must be [`Synced`](Durability::Synced), [`Written`](Durability::Written) or
+    /// [`Memory`](Durability::Memory). Defaults to `Synced`.
+    ///
+    /// With `Memory`, an append is acknowledged as soon as it is readable, and is written immediately
+    /// afterwards. If the process dies or the write fails, a ledger can lose its most recent entries. A
+    /// failed write also fails the store, and later changes return that error. Dropping the store, or
+    /// requesting any change other than an append, writes the pending entries first.
     pub durability: Durability,
-    /// The size of a segment in bytes; 64 MiB by default, at least 32 KiB, and a multiple of 4 KiB.
+    /// The size of a segment file in bytes.
     ///
-    /// A batch may have a quarter of it, an entry an eighth, the list of all ledgers a quarter; and there may be a ledger for each 300 bytes.
-    /// The size may change from one opening to the next, as long as there are not too many ledgers for it.
+    /// Must be at least 32 KiB and a multiple of 4 KiB. Defaults to 64 MiB.
+    ///
+    /// A batch is limited to a quarter of this size, an entry to an eighth, and the snapshot of the ledger
+    /// table to a quarter. The store holds at most about one ledger per 300 bytes of segment size. A store
+    /// can be reopened with a different size if its ledgers are within the new limits.
     pub segment_bytes: u32,
-    /// How large an entry may be in bytes, if that is less than the segment allows; 5 MiB by default, and not 0.
+    /// The maximum size of an entry in bytes.
+    ///
+    /// Must be greater than 0, and is capped at an eighth of [`segment_bytes`](Self::segment_bytes). Defaults
+    /// to 5 MiB.
     pub max_entry_bytes: usize,
-    /// How many bytes are written at once, unless a single batch has more; 4 MiB by default.
+    /// The maximum number of bytes in one write.
+    ///
+    /// A single append that exceeds the limit is still written whole. Defaults to 4 MiB.
     pub max_write_bytes: usize,
-    /// How many entries are written at once, unless a single batch has more; 65,536 by default.
+    /// The maximum number of entries in one write.
+    ///
+    /// A single append that exceeds the limit is still written whole. Defaults to 65,536.
     pub max_write_entries: usize,
-    /// How many requests may wait, including those in progress; 65,536 by default, and not 0. More are refused as [`Busy`](crate::storage::StoreError::Busy).
+    /// The maximum number of write requests that are queued or in progress.
+    ///
+    /// Further requests fail with [`Busy`](crate::storage::StoreError::Busy). Must be greater than 0.
+    /// Defaults to 65,536.
     pub max_queued: usize,
-    /// How many bytes of entries may wait, including those in progress, with 64 bytes counted for each entry beside its payload; 64 MiB by default.
+    /// The maximum total size in bytes of the entries that are queued or in progress.
+    ///
+    /// Each entry counts as its payload plus 64 bytes. An append that would exceed the limit fails with
+    /// [`Busy`](crate::storage::StoreError::Busy), unless it is the only request. Defaults to 64 MiB.
     pub max_queued_bytes: usize,
-    /// How long a write waits for more appends, at most; 0 by default.
+    /// The maximum time that the writer waits for more appends before it writes.
     ///
-    /// It ends early when there is as much as may be written at once, or may wait. No wait is needed for batching: appends that arrive during a sync go with the next one.
+    /// The wait ends early when a write limit or a queue limit is reached. Batching works without it, because
+    /// appends that arrive during one sync share the next. Defaults to 0.
     pub linger: Duration,
-    /// How many segment files may be open at once; 256 by default, at least 4.
+    /// The maximum number of open segment files.
     ///
-    /// More are open only while more reads than that are in progress, each in a file of its own. The lock file is open besides, and briefly a file that is made or read beside a segment.
+    /// Must be at least 4. Defaults to 256.
+    ///
+    /// The limit is exceeded only while more segments than this are in use at once. It does not count the
+    /// lock file, or index files, which are opened briefly.
     pub max_open_files: usize,
-    /// Changes nothing, not even what a crash left; false by default. A damaged store can be opened only this way.
+    /// Whether to open the store without modifying any file, even to clean up after a crash.
+    ///
+    /// A damaged store can only be opened in this mode. Defaults to `false`.
     pub read_only: bool,
 }
 
@@ -60,24 +87,25 @@ impl Default for FileOptions {
     }
 }
 
-/// One that is written, one that is made, one that is about to be written, one to be read.
+/// One file each for the active segment, its successor, a segment being allocated, and a read.
 const MIN_OPEN_FILES: usize = 4;
-/// The smallest segment.
 const MIN_SEGMENT_BYTES: u32 = 32 * 1024;
 
 impl FileOptions {
     pub(crate) fn validate(&self) -> Result<Capabilities, OpenError> {
         if self.durability > Durability::Synced {
-            return Err(OpenError::Options("durability is at most Synced: files are on one machine"));
+            return Err(OpenError::Options("`durability` must be `Memory`, `Written` or `Synced`"));
         }
         if self.segment_bytes < MIN_SEGMENT_BYTES || !self.segment_bytes.is_multiple_of(4096) {
-            return Err(OpenError::Options("segment_bytes is at least 32 KiB, and a multiple of 4 KiB"));
+            return Err(OpenError::Options(
+                "`segment_bytes` must be at least 32 KiB and a multiple of 4 KiB",
+            ));
         }
         if self.max_queued == 0 || self.max_entry_bytes == 0 {
-            return Err(OpenError::Options("max_queued and max_entry_bytes are not 0"));
+            return Err(OpenError::Options("`max_queued` and `max_entry_bytes` must be greater than 0"));
         }
         if self.max_open_files < MIN_OPEN_FILES {
-            return Err(OpenError::Options("max_open_files is at least 4"));
+            return Err(OpenError::Options("`max_open_files` must be at least 4"));
         }
         let bytes = self.segment_bytes as usize;
         let entry = self.max_entry_bytes.min(bytes / 8);
@@ -90,50 +118,55 @@ impl FileOptions {
         (deletion_reserve(ledgers) + bytes / 32).max(bytes / 16)
     }
 
-    /// Returns the part of the reserve that new ledgers and compaction leave for closes, recoveries and deletions.
+    /// Returns the part of the reserve that new ledgers and compaction leave for closes, recoveries and
+    /// deletions.
     pub(crate) fn min_reserve(&self, ledgers: usize) -> usize {
         deletion_reserve(ledgers) + self.segment_bytes as usize / 64
     }
 
-    /// How much room the deletions of all ledgers may take: with the list of them and a batch they fit into a segment.
+    /// Returns the maximum number of bytes that may be reserved for deletion records.
+    ///
+    /// The limit ensures that the reserve, a snapshot and a batch fit in one segment together.
     pub(crate) fn max_deletion_reserve(&self) -> usize {
         self.segment_bytes as usize / 16 * 3
     }
 
-    /// How large the list of all ledgers may be.
+    /// Returns the maximum size of the ledger table snapshot in bytes.
     pub(crate) fn max_snapshot_bytes(&self) -> usize {
         self.segment_bytes as usize / 4
     }
 }
 
-/// What opening a store found.
+/// The results of the recovery that runs when a store is opened.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct OpenReport {
-    /// Something was being written as the store ended, and was cut off. What was answered as synced is not in it.
+    /// Where the log was truncated, if it ended in an incomplete write.
+    ///
+    /// An interrupted write contains no entries that were acknowledged as synced.
     pub cut: Option<Cut>,
-    /// What is damaged; only ever in a store that is opened for reading only.
+    /// The damage that was found. Always empty unless the store was opened read-only.
     pub damages: Vec<Damage>,
-    /// How many ledgers there are.
+    /// The number of ledgers in the store.
     pub ledgers: usize,
-    /// How many segments hold entries, the newest one among them.
+    /// The number of segments that hold live entries.
     pub segments: usize,
-    /// How many segments were read because their index was not there.
+    /// The number of segments that were scanned: the newest, plus those without a usable index file.
     pub scanned: usize,
 }
 
-/// Where the log was cut off.
+/// The point at which recovery truncated the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Cut {
-    /// The file.
+    /// The name of the segment file.
     pub file: String,
-    /// The log ends here, in bytes from the beginning of the file.
+    /// The byte offset in the file at which the log ends.
     pub offset: u64,
-    /// How many whole records were behind that.
+    /// The number of intact records after `offset` that were discarded.
     ///
-    /// They were written at once with what is missing; or, if appends are not synced before they are answered, they may have been answered: then they are lost. A
-    /// store that is opened for reading only has them still on disk.
+    /// With [`Durability::Synced`] they belong to the incomplete write. With a lower durability they may
+    /// contain acknowledged entries, which are lost. Opening the store read-only leaves the records on disk.
     pub records: u64,
 }
 
@@ -143,65 +176,65 @@ impl Cut {
     }
 }
 
-/// Why a store is not opened.
+/// An error from opening a store.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenError {
-    /// It is open elsewhere: in another process, or in this one by somebody who still has a factory, a ledger or a cursor.
+    /// The store is open in another process, or a factory, ledger or cursor in this process still uses it.
     #[error(
         "{path} is open elsewhere; stop the other process, or drop this process's factory, ledgers and cursors first"
     )]
     Locked {
-        /// The folder, or the file of metadata.
+        /// The path of the directory or the metadata file.
         path: String,
     },
-    /// There is none, and none is to be made.
+    /// The store does not exist, and the operation does not create one.
     #[error("there is no store in {path}")]
     NotFound {
-        /// Where it was looked for.
+        /// The path at which the store was expected.
         path: String,
     },
-    /// The directory holds something else: no store is made there.
+    /// The directory contains unrelated files, so no store was created in it.
     #[error(
         "{path} is not a store: it contains the unrelated file {file}; use an empty directory, and name a metadata file in it {METADATA_FILE}"
     )]
     NotAStore {
-        /// The folder.
+        /// The path of the directory.
         path: String,
-        /// One of its files that no store has.
+        /// The name of one of the unrelated files.
         file: String,
     },
-    /// It is of another format.
+    /// The store has an unsupported format version.
     #[error("{path} has format {found}, but this release supports format {supported}")]
     Format {
-        /// The folder, or the file of metadata.
+        /// The path of the directory or the metadata file.
         path: String,
-        /// The version that is there.
+        /// The format version of the store.
         found: u32,
-        /// The version that is known here.
+        /// The newest format version that this release supports.
         supported: u32,
     },
-    /// It is damaged; it can be opened for reading only.
+    /// The store is damaged. A damaged log can still be opened read-only.
     #[error("the store is damaged; {}", .0.iter().map(Damage::to_string).collect::<Vec<_>>().join("; "))]
     Damaged(Vec<Damage>),
-    /// The options make no sense, in words.
+    /// An option is invalid. The message names the option and its valid range.
     #[error("{0}")]
     Options(&'static str),
-    /// The system says so.
+    /// An I/O operation failed.
     #[error("failed to open {path}: {error}{}", missing_directory_hint(.error))]
     Io {
-        /// The folder, or the file of metadata.
+        /// The path of the directory or the metadata file.
         path: String,
-        /// What it says.
+        /// The underlying error.
         #[source]
         error: io::Error,
     },
-    /// The folder holds a paired log, but its metadata file is missing or empty.
+    /// The directory holds a paired log, but its metadata file is missing or empty.
     #[error(
         "{path} is missing or empty, but the log beside it needs its metadata; restore the file, or run `folio repair`"
     )]
     MetadataMissing {
-        /// The metadata file.
+        /// The path of the metadata file.
         path: String,
     },
 }
@@ -216,7 +249,7 @@ impl OpenError {
         matches!(self, Self::Locked { .. })
     }
 
-    /// The same, of what is here: whoever opens a store says so.
+    /// Returns the error with its `path` field set, if the variant has one.
     pub(crate) fn with_path(mut self, place: impl fmt::Display) -> Self {
         match &mut self {
             Self::Locked { path }
@@ -231,7 +264,7 @@ impl OpenError {
     }
 }
 
-/// Where it is, whoever opens the store says.
+/// Creates an [`OpenError::Io`] with an empty path, which the caller fills in.
 impl From<io::Error> for OpenError {
     fn from(error: io::Error) -> Self {
         Self::Io { path: String::new(), error }

@@ -1,6 +1,7 @@
-//! Several entries in one record, which has one header and one checksum of the payload for all of them.
+//! Packing several entries into one record, so that they share a header and a payload checksum.
 //!
-//! They follow each other, and each has its length before it, in four bytes. Whoever reads one of them reads and checks the record: so it takes only so many.
+//! The payload is a sequence of entries, each prefixed with its 4-byte length. Reading one entry requires
+//! reading and verifying the whole record, so the size of a record is capped.
 
 use bytes::Bytes;
 
@@ -8,12 +9,12 @@ use super::record::{self, Record, RecordKind};
 use crate::storage::log::Append;
 use crate::storage::table::ENTRY_OVERHEAD;
 
-/// Of the length before an entry.
+/// The size of the length prefix of each entry.
 pub(crate) const LENGTH_PREFIX_BYTES: usize = 4;
-/// How many bytes a record has at most, unless its first entry alone has more.
+/// The maximum payload size of a record. A larger entry gets a record of its own.
 const MAX_PACKED_BYTES: usize = 32 * 1024;
 
-/// The entries of a batch, record by record.
+/// Splits the entries of an append into one slice per record.
 fn split_into_records(mut entries: &[Bytes]) -> impl Iterator<Item = &[Bytes]> {
     std::iter::from_fn(move || {
         let mut bytes = 0;
@@ -28,13 +29,13 @@ fn split_into_records(mut entries: &[Bytes]) -> impl Iterator<Item = &[Bytes]> {
     })
 }
 
-// So a batch takes no more than it weighs, however many records it becomes.
+// Ensures that an append's encoded size never exceeds its weight, even with one record per entry.
 const _: () = assert!(record::encoded_len(LENGTH_PREFIX_BYTES) + record::ALIGN - 1 <= ENTRY_OVERHEAD);
 
 /// One record of a batch: its number of entries, its size, and the size of the entries' payloads.
 pub(crate) type RecordSizes = (u16, u32, u32);
 
-/// Adds the records of a batch to what is to be written, and what each became.
+/// Encodes an append as records at the end of `buffer`, and adds the sizes of each to `record_sizes`.
 pub(crate) fn encode(
     append: &Append,
     generation: u64,
@@ -56,10 +57,10 @@ pub(crate) fn encode(
     };
     for part in split_into_records(&append.entries) {
         let (start, mut payload) = (into.len(), 0);
-        record.entry_count = u16::try_from(part.len()).expect("a record has room for fewer entries");
+        record.entry_count = u16::try_from(part.len()).expect("a record's entry count fits in u16");
         record.encode_with(into, |into| {
             for entry in part {
-                let length = u32::try_from(entry.len()).expect("entries are limited far below");
+                let length = u32::try_from(entry.len()).expect("an entry length fits in u32");
                 into.extend_from_slice(&length.to_le_bytes());
                 into.extend_from_slice(entry);
                 payload += length;
@@ -68,13 +69,13 @@ pub(crate) fn encode(
         record.entry += i64::from(record.entry_count);
         packed.push((
             record.entry_count,
-            u32::try_from(into.len() - start).expect("a segment is smaller"),
+            u32::try_from(into.len() - start).expect("segment offsets fit in u32"),
             payload,
         ));
     }
 }
 
-/// The entries of a record.
+/// Returns the entries in a record's payload, stopping at the first truncated one.
 pub(crate) fn decode_entries(mut payload: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
         let (length, rest) = payload.split_first_chunk::<LENGTH_PREFIX_BYTES>()?;

@@ -15,7 +15,7 @@ impl<D: Directory> Shared<D> {
     /// Reads entries on the calling thread.
     pub(super) fn read(&self, ledger: i64, first: i64, limits: ReadLimits) -> Result<Vec<Bytes>, StoreError> {
         if limits.entries == 0 {
-            return Err(StoreError::Invalid("a read of no entries"));
+            return Err(StoreError::Invalid("`ReadLimits::entries` must be greater than 0"));
         }
         let mut into = ReadBatch::new(ledger, first, limits);
         let (mut next, created) = self.read_unwritten_or_locate(&mut into, None)?;
@@ -57,10 +57,10 @@ impl<D: Directory> Shared<D> {
         Ok(())
     }
 
-    /// Returns the scan that starts at the next entry, and where the ledger was created.
+    /// Returns the scan that starts at the batch's next entry, and the ledger's `created_at`.
     ///
-    /// Entries that are still in memory are added to `into` and need no scan. `expected` rejects a later ledger
-    /// with the same number.
+    /// Entries that are still in memory are added to `batch` and need no scan. Fails if `created_at` differs
+    /// from `expected`, which means that the ledger was deleted and its ID reused.
     fn read_unwritten_or_locate(
         &self,
         into: &mut ReadBatch,
@@ -82,7 +82,7 @@ impl<D: Directory> Shared<D> {
             return Ok((None, row.created_at));
         }
         let missing = |file: String, offset: u32| {
-            let what = "the entry is not where it was";
+            let what = "missing entry";
             let (position, offset) = (Some(position), offset.into());
             Err(StoreError::Damaged(Damage { position, key: None, file, offset, what }))
         };
@@ -109,7 +109,7 @@ mod tests {
     use crate::storage::layer::SimDirectory;
     use crate::storage::{Append, Done, Durability, FileOptions, FileStorage, LogStorage};
 
-    /// A ledger's number may be used again between two parts of a read.
+    /// A ledger can be deleted and its ID reused between two scans of one read.
     #[test]
     fn a_read_goes_on_in_no_later_ledger_of_the_same_number() {
         let options = FileOptions { durability: Durability::Memory, ..FileOptions::default() };
@@ -126,7 +126,7 @@ mod tests {
         }
         let (tell, told) = mpsc::channel();
         let theirs = Arc::clone(&store);
-        // Its entries are in memory as this is told.
+        // The new ledger's entries are still unwritten when this callback runs.
         let done = Done::new(move |appended: Result<_, _>| {
             appended.unwrap();
             let limits = ReadLimits { entries: 9, bytes: 9 };

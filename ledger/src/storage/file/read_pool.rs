@@ -69,7 +69,7 @@ impl<D: Directory> ReadPool<D> {
             match Builder::new().name("folio-read".to_owned()).spawn(move || run_reader(&shared, &reads)) {
                 Ok(thread) => queue.threads.push(thread),
                 Err(error) if queue.threads.is_empty() => {
-                    return Err(StoreError::read_failed("starting an I/O thread", &error));
+                    return Err(StoreError::read_failed("could not start an I/O thread", &error));
                 }
                 // The running threads serve the read.
                 Err(_) => {}

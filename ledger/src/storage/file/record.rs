@@ -1,30 +1,31 @@
-//! The record: what a segment is made of.
+//! The on-disk format of the records in a segment.
 //!
-//! | bytes | what |
+//! | Bytes | Field |
 //! |---|---|
-//! | 0..4 | CRC-32C of the header from here on |
+//! | 0..4 | CRC-32C of the rest of the header |
 //! | 4..8 | CRC-32C of the payload |
-//! | 8..16 | generation of the segment |
-//! | 16..24 | ledger |
-//! | 24..32 | the first entry, or what the kind says |
+//! | 8..16 | segment generation |
+//! | 16..24 | ledger ID |
+//! | 24..32 | first entry ID, or a value that depends on the kind |
 //! | 32..40 | epoch |
-//! | 40..44 | up to where the segment was on disk when this was written |
+//! | 40..44 | offset up to which the segment was synced when the record was written |
 //! | 44..46 | kind |
 //! | 46..48 | number of entries |
-//! | 48..52 | length of the payload |
-//! | 52.. | payload, and zeros up to a multiple of 8 |
+//! | 48..52 | payload length |
+//! | 52.. | payload, then zeros that pad the record to a multiple of 8 bytes |
 //!
-//! All numbers are little-endian. A record of another generation is what is left of an earlier use of the segment. The header has a checksum of its own, so that a
-//! damaged payload can be named.
+//! All integers are little-endian. A record with a different generation is left over from an earlier use of
+//! the segment file. The header has its own checksum, so that the entries of a damaged payload can be
+//! identified.
 
 use std::ops::Range;
 
 use super::index::RecordExtent;
 use super::pack;
 
-/// Bytes before the payload.
+/// The size of a record header.
 pub(crate) const HEADER_BYTES: usize = 52;
-/// The fields of a record before the payload, and how many bytes each has.
+/// The name and size in bytes of each header field.
 #[cfg(test)]
 pub(crate) const FIELDS: [(&str, usize); 10] = [
     ("checksum", 4),
@@ -38,36 +39,38 @@ pub(crate) const FIELDS: [(&str, usize); 10] = [
     ("number of entries", 2),
     ("length", 4),
 ];
-/// Records begin at multiples of this.
+/// The alignment of records in a segment, in bytes.
 pub(crate) const ALIGN: usize = 8;
 
-/// What a record says.
+/// The type of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u16)]
 pub(crate) enum RecordKind {
-    /// Entries of a ledger that follow each other.
+    /// Consecutive entries of one ledger.
     Entries = 1,
-    /// A ledger was created, in the group that the payload names.
+    /// A ledger was created. The payload is the name of its group.
     Create = 2,
-    /// A ledger was recovered: it is closed, and its group has this epoch.
+    /// A ledger was recovered, which closes it and fences its group with the record's epoch.
     Recover = 3,
     /// A ledger was closed.
     Close = 4,
     /// A ledger was deleted.
     Delete = 5,
-    /// All ledgers at the beginning of the segment.
+    /// The ledger table as of the start of the segment.
     Snapshot = 6,
-    /// Nothing but that all before it was on disk. Its entry is [`SHUT`] or [`OPENED`].
+    /// Proof that all earlier records were synced.
+    ///
+    /// The entry field is [`MARKER_SHUTDOWN`] or [`MARKER_REOPENED`].
     SyncMarker = 7,
     /// A copy of a record of entries, made by compaction. It replaces the copies in older segments.
     Moved = 8,
-    /// The log was paired with its metadata. The epoch field holds the store id.
+    /// The log was paired with its metadata. The epoch field holds the store ID.
     Pair = 9,
 }
 
-/// Of a mark that was the last one, until the store was opened again.
+/// The entry field of a sync marker that was written when the store was reopened.
 pub(crate) const MARKER_REOPENED: i64 = 0;
-/// Of the mark with which a store ends: nothing was ever written behind it.
+/// The entry field of the sync marker written at a clean shutdown. Nothing has been written after it.
 pub(crate) const MARKER_SHUTDOWN: i64 = 1;
 
 impl RecordKind {
@@ -92,35 +95,34 @@ impl RecordKind {
     }
 }
 
-/// A record as it is read or to be written.
+/// A record's header fields and its borrowed payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Record<'a> {
     pub(crate) kind: RecordKind,
     pub(crate) generation: u64,
     pub(crate) ledger: i64,
     pub(crate) entry: i64,
-    /// How many entries it has.
     pub(crate) entry_count: u16,
     pub(crate) epoch: u64,
     pub(crate) synced_offset: u32,
     pub(crate) payload: &'a [u8],
 }
 
-/// Why there is no record.
+/// An error from decoding a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DecodeError {
-    /// So many bytes are needed to tell.
+    /// The input is too short. Contains the minimum length needed to continue.
     Incomplete(usize),
-    /// It is of another generation.
+    /// The generation field does not match the segment's generation.
     StaleGeneration,
-    /// Its header is damaged.
+    /// The header fails its checksum or has an invalid field.
     CorruptHeader,
-    /// Its payload is damaged: what it was without that, and its size.
+    /// The payload fails its checksum. Contains the record with an empty payload, and its encoded size.
     CorruptPayload(Record<'static>, usize),
 }
 
 impl DecodeError {
-    /// What a record with entries was, without these, and its size, if that is known.
+    /// Returns the header and encoded size of the record if it holds entries and only its payload is damaged.
     pub(crate) fn lost_record(self) -> Option<(Record<'static>, usize)> {
         match self {
             Self::CorruptPayload(record, size) if record.kind.has_entries() => Some((record, size)),
@@ -129,7 +131,7 @@ impl DecodeError {
     }
 }
 
-/// How many bytes the record of a payload takes.
+/// Returns the size of a record with the given payload length, including the header and padding.
 pub(crate) const fn encoded_len(payload: usize) -> usize {
     (HEADER_BYTES + payload).next_multiple_of(ALIGN)
 }
@@ -150,30 +152,32 @@ fn i64_at(bytes: &[u8], at: usize) -> i64 {
     u64_at(bytes, at).cast_signed()
 }
 
-/// Whether a record of this generation may begin here: a cheap look before [`Record::decode`].
+/// Returns `true` if `bytes` could start with a record of `generation`.
+///
+/// Unlike [`Record::decode`], this verifies no checksum.
 pub(crate) fn matches_generation(bytes: &[u8], generation: u64) -> bool {
     bytes.len() >= HEADER_BYTES && u64_at(bytes, 8) == generation
 }
 
 impl<'a> Record<'a> {
-    /// A mark at this place, before which all is on disk.
+    /// Creates a sync marker to be written at `offset`. The segment must be synced up to there.
     pub(crate) const fn sync_marker(generation: u64, at: u32, entry: i64) -> Self {
         let kind = RecordKind::SyncMarker;
         Self { kind, generation, ledger: 0, entry, entry_count: 0, epoch: 0, synced_offset: at, payload: &[] }
     }
 
-    /// Adds the record to what is to be written.
+    /// Appends the encoded record to `buffer`.
     pub(crate) fn encode(&self, into: &mut Vec<u8>) {
         self.encode_with(into, |into| into.extend_from_slice(self.payload));
     }
 
-    /// The same, with what is added by `payload` in the place of the payload.
+    /// Appends the encoded record to `buffer`, with the bytes that `write_payload` appends as its payload.
     pub(crate) fn encode_with(&self, into: &mut Vec<u8>, payload: impl FnOnce(&mut Vec<u8>)) {
         let start = into.len();
         into.extend_from_slice(&[0; HEADER_BYTES]);
         payload(into);
         let payload = &into[start + HEADER_BYTES..];
-        let length = u32::try_from(payload.len()).expect("payloads are limited far below");
+        let length = u32::try_from(payload.len()).expect("a payload length fits in u32");
         let size = encoded_len(payload.len());
         let mut header = [0; HEADER_BYTES];
         header[4..8].copy_from_slice(&crc32c::crc32c(payload).to_le_bytes());
@@ -191,7 +195,7 @@ impl<'a> Record<'a> {
         into.resize(start + size, 0);
     }
 
-    /// The record at the beginning of these bytes, and its size.
+    /// Decodes the record at the start of `bytes`, and returns it with its encoded size.
     pub(crate) fn decode(bytes: &'a [u8], generation: u64) -> Result<(Self, usize), DecodeError> {
         let Some((header, rest)) = bytes.split_first_chunk::<HEADER_BYTES>() else {
             return Err(DecodeError::Incomplete(HEADER_BYTES));
@@ -223,7 +227,7 @@ impl<'a> Record<'a> {
         Ok((Self { payload, ..record }, encoded_len(length)))
     }
 
-    /// The numbers of its entries, if it has any.
+    /// Returns the IDs of the record's entries, or `None` if it has no entries or the IDs are out of range.
     pub(crate) fn entry_ids(&self) -> Option<Range<i64>> {
         let end = self.entry.checked_add(self.entry_count.into())?;
         (self.kind.has_entries() && self.entry >= 0 && self.entry_count > 0).then_some(self.entry..end)
@@ -242,7 +246,9 @@ impl<'a> Record<'a> {
     }
 }
 
-/// For the fuzz targets: what decodes is encoded as it was, under a right checksum, too.
+/// Asserts, for the fuzz targets, that a decoded record encodes to the same bytes.
+///
+/// `data` is a generation followed by a record, which is checked both as given and with corrected checksums.
 #[cfg(feature = "test-util")]
 pub(crate) fn check_record_round_trip(data: &[u8]) {
     let Some((generation, bytes)) = data.split_first_chunk::<8>() else { return };
@@ -261,7 +267,10 @@ pub(crate) fn check_record_round_trip(data: &[u8]) {
     check(&sealed);
 }
 
-/// For the fuzz targets: edits a byte of the last record of this generation that begins up to here, and makes its checksums right.
+/// Overwrites one byte of a record and corrects its checksums, for the fuzz targets.
+///
+/// The target is the last record of `generation` that starts at or before `max_start`. `offset` is relative
+/// to that record.
 #[cfg(feature = "test-util")]
 pub(crate) fn mutate_record(bytes: &mut [u8], at: usize, generation: u64, offset: usize, value: u8) {
     let from = (0..=at / ALIGN).rev().map(|word| word * ALIGN);
@@ -272,7 +281,7 @@ pub(crate) fn mutate_record(bytes: &mut [u8], at: usize, generation: u64, offset
         return;
     };
     let record = &mut bytes[begin..];
-    // Its generation stays: it would not be one of this segment.
+    // Preserve the generation, or the record would be ignored as stale.
     if let Some(byte) = record.get_mut(offset).filter(|_| !(8..16).contains(&offset)) {
         *byte = value;
     }
@@ -349,7 +358,11 @@ mod tests {
         assert!([entries(1, 0), entries(-1, 1), entries(i64::MAX, 1)].iter().all(Option::is_none));
         let mut bytes = Vec::new();
         Record { entry_count: 4, ..record(&[7; 13]) }.encode(&mut bytes);
-        assert_eq!(Record::decode(&bytes, 9), Err(DecodeError::CorruptHeader), "so many have no room");
+        assert_eq!(
+            Record::decode(&bytes, 9),
+            Err(DecodeError::CorruptHeader),
+            "4 entries cannot fit in 13 bytes"
+        );
     }
 
     #[test]
@@ -360,6 +373,6 @@ mod tests {
             let needed = if length < HEADER_BYTES { HEADER_BYTES } else { HEADER_BYTES + 13 };
             assert_eq!(Record::decode(&bytes[..length], 9), Err(DecodeError::Incomplete(needed)));
         }
-        assert_eq!(Record::decode(&[0; 64], 0), Err(DecodeError::CorruptHeader), "zeros are no record");
+        assert_eq!(Record::decode(&[0; 64], 0), Err(DecodeError::CorruptHeader), "zeros must not decode");
     }
 }

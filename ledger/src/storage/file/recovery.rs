@@ -1,4 +1,4 @@
-//! What a store's files have, and where the log ends.
+//! Recovery: rebuilding the ledger table and the index from a store's files, and finding the end of the log.
 
 use std::io;
 
@@ -21,55 +21,57 @@ use crate::storage::error::Damage;
 use crate::storage::layer::{Directory, Mode, StoreFile};
 use crate::storage::table::LedgerTable;
 
-/// A segment that is in use.
+/// A segment with a valid header.
 struct UsedSegment {
     segment: Arc<Segment>,
     generation: u64,
     size: u32,
 }
 
-/// What the directory has.
+/// The classified files of a store's directory.
 struct DirectoryScan {
-    /// The newest first.
+    /// The segments with a valid header, newest first.
     used: Vec<UsedSegment>,
-    /// Slots whose files were never used, and the first one that has no file.
+    /// The slots whose files exist but were never used.
     unused_slots: Vec<u32>,
+    /// The slot after the highest one that has a file.
     next_slot: u32,
-    /// One that is not ours, if there is any.
+    /// The name of a file that does not belong to a store, if there is one.
     foreign_file: Option<String>,
 }
 
-/// What is read from the segments.
+/// The state recovered from a store's segments.
 pub(super) struct RecoveredLog<F> {
     pub(super) table: LedgerTable,
     pub(super) index: LocationIndex,
-    /// Where the log ends, in the newest segment; none in a directory without a log.
+    /// The newest segment, positioned at the end of the log. `None` if no segment has a valid snapshot.
     pub(super) active: Option<ActiveSegment<F>>,
     pub(super) tail: UnsyncedTail,
-    /// Segments without anything that is needed, and their generations.
+    /// The segments that can be reused or removed, with their generations.
     pub(super) free_segments: Vec<(u64, Arc<Segment>)>,
-    /// Slots whose files were never used, and the first one that has no file.
+    /// The slots whose files exist but were never used.
     pub(super) unused_slots: Vec<u32>,
+    /// The slot after the highest one that has a file.
     pub(super) next_slot: u32,
-    /// The newest generation that was ever begun.
+    /// The highest generation in any segment header.
     pub(super) last_generation: u64,
-    /// Damaged records of sealed segments: nothing but entries of ledgers that are there can be missing by them.
+    /// Damaged records in sealed segments. They are reported only if they explain a gap in a live ledger.
     sealed_damage: Vec<Damage>,
     pub(super) report: OpenReport,
 }
 
-/// The end of the log, of which nothing shows that it is on disk.
+/// The last part of the log, which no record proves to have been synced.
 #[derive(Default)]
 pub(super) struct UnsyncedTail {
     pub(super) start_offset: u32,
     pub(super) bytes: Vec<u8>,
-    /// Where the mark is with which the store was shut, if the log ends with one.
+    /// The offset of the shutdown marker, if the log ends with one.
     pub(super) shutdown_marker: Option<u32>,
-    /// Something before the end is damaged, which shows by what is behind it.
+    /// Whether the newest segment has a damaged record that a later record proves to have been synced.
     pub(super) has_damage: bool,
 }
 
-/// Reads what a directory has.
+/// Reads a store's files and returns the recovered state. Damage is listed in its report and is not an error.
 pub(super) fn recover_log<D: Directory>(files: &SegmentFiles<D>) -> Result<RecoveredLog<D::File>, OpenError> {
     let mut report = OpenReport::default();
     let found = scan_directory(files, &mut report.damages)?;
@@ -92,7 +94,7 @@ fn scan_directory<D: Directory>(
         DirectoryScan { used: Vec::new(), unused_slots: Vec::new(), next_slot: 0, foreign_file: None };
     for name in files.directory.list()? {
         let Some(slot) = parse_slot(&name) else {
-            // Metadata may be beside the log.
+            // The metadata store may share the directory.
             if name != LOCK_FILE
                 && !name.starts_with("index-")
                 && !name.starts_with("metadata")
@@ -108,7 +110,7 @@ fn scan_directory<D: Directory>(
         segment.size = file.size()?;
         match segment::read_header(&*file)? {
             SegmentHeader::Used { size: bytes, .. } if segment.size < bytes.into() => {
-                damages.push(segment_damage(&segment, segment.size, "the file is too short"));
+                damages.push(segment_damage(&segment, segment.size, "unexpected end of file"));
             }
             SegmentHeader::Used { generation, size: bytes } => {
                 found.used.push(UsedSegment { segment: Arc::new(segment), generation, size: bytes });
@@ -122,27 +124,29 @@ fn scan_directory<D: Directory>(
                 });
             }
             SegmentHeader::Damaged => {
-                damages.push(segment_damage(&segment, 0, "both copies of the header are damaged"))
+                damages.push(segment_damage(&segment, 0, "corrupt segment header (both copies)"))
             }
         }
     }
     found.used.sort_by_key(|used| std::cmp::Reverse(used.generation));
     for pair in found.used.windows(2) {
         if pair[0].generation == pair[1].generation {
-            damages.push(segment_damage(&pair[1].segment, 0, "another segment has the same generation"));
+            damages.push(segment_damage(&pair[1].segment, 0, "duplicate segment generation"));
         }
     }
     Ok(found)
 }
 
-/// Returns `true` for files that operating systems and tools put into otherwise empty folders.
+/// Returns `true` for files that operating systems and tools put into otherwise empty directories.
 pub(crate) fn is_ignored_file(name: &str) -> bool {
     const IGNORED_NAMES: [&str; 5] =
         ["lost+found", "System Volume Information", "$RECYCLE.BIN", "desktop.ini", "Thumbs.db"];
     name.starts_with('.') || IGNORED_NAMES.contains(&name)
 }
 
-/// Returns the store id of the log in `directory`, or `None` if there is no readable, paired log. Takes no lock.
+/// Returns the store ID of the log in `directory`, or `None` if there is no readable, paired log.
+///
+/// Takes no lock.
 pub(crate) fn peek_store_id(directory: impl Directory) -> Option<u64> {
     let files = SegmentFiles::new(directory, Mode::Read, 1);
     let UsedSegment { segment, generation, size: bytes } =
@@ -180,7 +184,8 @@ impl<F: StoreFile> RecoveredLog<F> {
             report,
         };
         let mut segments = found.used.iter();
-        // The newest segment that has a list of ledgers; what is newer was just being begun.
+        // Replay the newest segment that has a snapshot. Any newer one is damaged or was still being
+        // activated.
         for used in segments.by_ref() {
             if let Some(runs) = log.replay_newest(files, used)? {
                 log.index_segment(files, used, runs)?;
@@ -207,7 +212,10 @@ impl<F: StoreFile> RecoveredLog<F> {
         Ok(log)
     }
 
-    /// Reads the newest segment; none if it has no list of ledgers and never had.
+    /// Replays a segment as the newest, makes it the active segment, and returns its runs.
+    ///
+    /// Returns `None` if it has no valid snapshot. The segment is then reported as damaged if a later record
+    /// proves that the snapshot was synced, and is freed otherwise.
     fn replay_newest<D: Directory<File = F>>(
         &mut self,
         files: &SegmentFiles<D>,
@@ -225,7 +233,7 @@ impl<F: StoreFile> RecoveredLog<F> {
                 self.report.damages.push(segment_damage(
                     segment,
                     DATA_OFFSET.into(),
-                    "the list of ledgers is damaged",
+                    "corrupt ledger table snapshot",
                 ));
             } else {
                 self.free_segments.push((*generation, Arc::clone(segment)));
@@ -253,8 +261,8 @@ impl<F: StoreFile> RecoveredLog<F> {
                 apply_record(table, &mut runs, (*generation, at), end, record);
             },
         );
-        let offset = u32::try_from(end).expect("a segment is smaller");
-        // Even if nothing of it is whole.
+        let offset = u32::try_from(end).expect("segment offsets fit in u32");
+        // Report the truncation even if none of the discarded records is intact.
         if candidate_offsets(&bytes, *generation, end).next().is_some() {
             let records = count_intact_records(&bytes, *generation, end);
             self.report.cut = Some(Cut::new(segment.name.clone(), offset.into(), records));
@@ -279,7 +287,7 @@ impl<F: StoreFile> RecoveredLog<F> {
         Ok(Some(runs))
     }
 
-    /// Reads a sealed segment whose index is not there.
+    /// Scans a sealed segment that has no usable index file, and returns its runs.
     fn scan_sealed<D: Directory<File = F>>(
         &mut self,
         files: &SegmentFiles<D>,
@@ -316,7 +324,7 @@ impl<F: StoreFile> RecoveredLog<F> {
         runs: SegmentIndex,
     ) -> io::Result<()> {
         let UsedSegment { segment, generation, .. } = used;
-        // Entries of a ledger that was deleted are no damage, nor those of an earlier one of the same number.
+        // Ignore damage to the entries of deleted ledgers, including those whose ID was reused.
         self.report.damages.retain(|damage| {
             let Some(at) = damage.position.filter(|_| damage.file == segment.name) else { return true };
             let row = self.table.ledgers.get(&at.ledger);
@@ -332,7 +340,7 @@ impl<F: StoreFile> RecoveredLog<F> {
         Ok(())
     }
 
-    /// Entries that are missing are damage, wherever they were.
+    /// Reports damage for each range of a ledger's entries that is missing from the index.
     fn report_gaps(&mut self) {
         for (&ledger, row) in &self.table.ledgers {
             let mut next = 0;
@@ -359,7 +367,7 @@ impl<F: StoreFile> RecoveredLog<F> {
     }
 }
 
-/// How many records there are from here on, whatever is between them.
+/// Returns the number of intact records at or after `from`, skipping any damage between them.
 fn count_intact_records(bytes: &[u8], generation: u64, mut from: usize) -> u64 {
     let mut count = 0;
     while let Some(at) = find_record(bytes, generation, from, |_| true) {
@@ -369,7 +377,10 @@ fn count_intact_records(bytes: &[u8], generation: u64, mut from: usize) -> u64 {
     count
 }
 
-/// Notes that entries are missing, where damage was met, if it was.
+/// Reports a gap that starts at `position`.
+///
+/// `before` is the file and end offset of the preceding run, and `after` is the file of the following run.
+/// The gap is attributed to an unidentified damaged record in either file, if there is one.
 fn report_missing_entries(
     damages: &mut Vec<Damage>,
     doubts: &mut Vec<Damage>,
@@ -388,7 +399,7 @@ fn report_missing_entries(
         return;
     }
     let (file, offset) = before.clone();
-    let (offset, what) = (offset.into(), "entries are missing");
+    let (offset, what) = (offset.into(), "missing entries");
     damages.push(Damage { position, key: None, file, offset, what });
 }
 
@@ -402,7 +413,9 @@ pub(super) fn detect_missing_successor<D: Directory>(
     is_sealed.then(|| segment_damage(newest, newest.size, "a newer segment is missing: the log ends"))
 }
 
-/// The index that was kept beside a sealed segment, if it is whole and nothing came after it.
+/// Loads a sealed segment's index file, and returns its runs and end offset.
+///
+/// Returns `None` if the file is missing or invalid, or if the segment has a record after that offset.
 fn load_index<D: Directory>(files: &SegmentFiles<D>, used: &UsedSegment) -> Option<(SegmentIndex, u32)> {
     let bytes = files.read_index(used.segment.slot)?;
     let (runs, end) = index::decode(&bytes, used.generation)?;

@@ -11,16 +11,19 @@ pub(super) fn segment_damage(segment: &Segment, offset: u64, what: &'static str)
     Damage { position: None, key: None, file: segment.name.clone(), offset, what }
 }
 
-/// What a segment is of the log.
+/// A segment's position in the log, which determines how an invalid record is interpreted.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum SegmentRole {
-    /// All of it was on disk before the next one began: it ends where no record is any more.
+    /// The segment was fully synced. An invalid record is damage if any intact record follows it.
     Sealed,
-    /// It also ends where something was being written.
+    /// The segment may end in a torn write. An invalid record is damage only if a later record proves that it
+    /// was synced.
     Newest,
 }
 
-/// Visits the records of a segment up to its end, and tells where that is.
+/// Calls `visit` with the start offset, end offset and contents of each record, beginning at `from`.
+///
+/// Adds damaged records to `damages`, and returns the offset at which the segment's records end.
 pub(super) fn walk_records(
     segment: &Segment,
     bytes: &[u8],
@@ -31,7 +34,7 @@ pub(super) fn walk_records(
     mut visit: impl FnMut(u32, u32, &Record<'_>),
 ) -> usize {
     let mut at = from;
-    let offset = |at: usize| u32::try_from(at).expect("a segment is smaller");
+    let offset = |at: usize| u32::try_from(at).expect("segment offsets fit in u32");
     loop {
         let flaw = match Record::decode(&bytes[at..], generation) {
             Ok((record, size)) => {
@@ -45,18 +48,18 @@ pub(super) fn walk_records(
         if find_record(bytes, generation, at, goes_on).is_none() {
             return at;
         }
-        let mut damage = segment_damage(segment, at as u64, "the checksum is wrong");
-        // Its entries have been there, and are not given out.
+        let mut damage = segment_damage(segment, at as u64, "checksum mismatch");
+        // The intact header proves that the entries existed, so visit the record without its payload.
         if let Some((record, size)) = flaw.lost_record() {
             damage.position = Some(Position { ledger: record.ledger, entry: record.entry });
             visit(offset(at), offset(at + size), &record);
         }
         damages.push(damage);
-        at = find_record(bytes, generation, at, |_| true).expect("one was found just now");
+        at = find_record(bytes, generation, at, |_| true).expect("a later record was found above");
     }
 }
 
-/// Applies the record that occupies `at..end` of a segment.
+/// Applies the record that occupies `start..end` of a segment to `table` and `runs`.
 pub(super) fn apply_record(
     table: &mut LedgerTable,
     runs: &mut SegmentIndex,
@@ -67,13 +70,14 @@ pub(super) fn apply_record(
     let &Record { kind, ledger, entry, epoch, payload, .. } = record;
     match kind {
         RecordKind::Entries => {
-            // Nothing is ever appended to a closed one.
+            // A closed ledger cannot have received an append.
             if let Some(row) = table.ledgers.get_mut(&ledger)
                 && !row.closed
                 && let Some(extent) = record.extent(at, end)
             {
                 if extent.entries.start < row.next_entry {
-                    // The deletion of an earlier ledger of this number is damaged, and the creation of this one.
+                    // The entry IDs restarted, so the ledger was deleted and created again, and both of those
+                    // records are damaged.
                     row.created_at = (generation, u64::from(at) - 1);
                     runs.remove_ledger(ledger);
                 }
@@ -87,7 +91,7 @@ pub(super) fn apply_record(
             table.create(&String::from_utf8_lossy(payload), ledger, epoch, (generation, at.into()));
         }
         RecordKind::Recover | RecordKind::Close => {
-            // It names the last entry, which may be missing.
+            // The record holds the ID of the last entry, even if that entry is missing.
             table.set_next_entry(ledger, entry.saturating_add(1).max(0));
             if kind == RecordKind::Close { table.close(ledger) } else { table.recover(ledger, epoch) }
         }

@@ -1,4 +1,4 @@
-//! What is asked of a store's thread, what it changes, and what is answered.
+//! Requests to the writer thread, their effects on the visible state, and their completions.
 
 use bytes::Bytes;
 use folio_sync::unwind::drop_all;
@@ -8,7 +8,7 @@ use crate::storage::done::Done;
 use crate::storage::error::StoreError;
 use crate::storage::log::{Append, Appended, Durability};
 
-/// What is asked.
+/// A request that modifies the store.
 #[derive(Debug)]
 pub(super) enum WriteRequest {
     Append { append: Append, weight: usize, done: Done<Appended> },
@@ -27,7 +27,7 @@ impl WriteRequest {
         }
     }
 
-    /// How many entries are to be appended.
+    /// Returns the number of entries in an append, or 0 for any other request.
     pub(super) fn entry_count(&self) -> usize {
         if let Self::Append { append, .. } = self { append.entries.len() } else { 0 }
     }
@@ -45,9 +45,9 @@ impl WriteRequest {
     }
 }
 
-/// What a request changes as soon as it is written.
+/// A change to apply to the visible state once its records are written.
 pub(super) enum Effect {
-    /// Entries in so many records.
+    /// Entries were appended in `record_count` consecutive records, starting at `offset`.
     Append {
         ledger: i64,
         first: i64,
@@ -96,7 +96,10 @@ pub(super) enum Completion {
 }
 
 impl Completion {
-    /// Tells it; or this error, even to whom was refused: that was judged by what is not so now.
+    /// Completes the request with its staged result, or with `failure` if the batch failed.
+    ///
+    /// `failure` also replaces a validation error, which may have been caused by changes that were rolled
+    /// back.
     pub(super) fn complete(self, durability: Durability, failed: Option<&StoreError>) {
         fn override_with_failure<T>(
             answer: Result<T, StoreError>,

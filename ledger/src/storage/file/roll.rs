@@ -1,4 +1,4 @@
-//! From one segment to the next.
+//! Rolling over: sealing the active segment and activating the next one.
 
 use std::io;
 
@@ -12,21 +12,21 @@ use crate::storage::error::StoreError;
 use crate::storage::layer::{Directory, StoreFile};
 use crate::storage::table::LedgerTable;
 
-/// The segment that is written.
+/// The segment to which records are appended.
 #[derive(Debug)]
 pub(super) struct ActiveSegment<F> {
     pub(super) segment: Arc<Segment>,
-    /// Open as long as it is written.
+    /// Keeps the file open while the segment is active.
     pub(super) file: Arc<F>,
     pub(super) generation: u64,
     pub(super) size: u32,
-    /// Where the next record goes.
+    /// The offset of the next write.
     pub(super) write_offset: u32,
-    /// Up to where it is on disk.
+    /// The offset up to which the file is synced.
     pub(super) synced_offset: u32,
 }
 
-/// Begins a use of a segment: on disk when this returns.
+/// Writes and syncs a segment's header and a snapshot of `table`, and returns the segment ready for appends.
 pub(super) fn activate_segment<F: StoreFile>(
     (segment, file): (Arc<Segment>, Arc<F>),
     generation: u64,
@@ -49,14 +49,14 @@ pub(super) fn activate_segment<F: StoreFile>(
     snapshot.encode(&mut record);
     file.write_at(DATA_OFFSET.into(), &record)?;
     segment::sync(&*file)?;
-    let offset = DATA_OFFSET + u32::try_from(record.len()).expect("a snapshot is limited far below");
+    let offset = DATA_OFFSET + u32::try_from(record.len()).expect("snapshot sizes fit in u32");
     Ok(ActiveSegment { segment, file, generation, size: bytes, write_offset: offset, synced_offset: offset })
 }
 
 impl<D: Directory> LogWriter<D> {
-    /// Begins the next segment; nothing is staged.
+    /// Rolls to a free segment, allocating one if necessary. The write batch must be empty.
     pub(super) fn roll(&mut self) -> Result<(), StoreError> {
-        // What was refused is not there when the segment is read again.
+        // A later scan of the sealed segment must not find a rejected write.
         self.undo_partial_write()?;
         let (segment, file) = self.take_free_segment()?;
         self.roll_to(segment, file)
@@ -65,9 +65,10 @@ impl<D: Directory> LogWriter<D> {
     /// Seals the active segment and continues in `segment`.
     pub(super) fn roll_to(&mut self, segment: Arc<Segment>, file: Arc<D::File>) -> Result<(), StoreError> {
         let bytes = u32::try_from(segment.size).expect("segment sizes are configured as u32");
-        // All of the old one is on disk before anything is in the new one; and so are the deletions by which that one is free.
+        // The old segment must be durable before the new one is written, including any deletions that freed
+        // the new one.
         if let Err(error) = self.active.file.sync() {
-            return Err(self.fail("syncing a segment", &error));
+            return Err(self.fail("could not sync a segment before sealing it", &error));
         }
         self.last_generation = next_generation(self.last_generation);
         match activate_segment((Arc::clone(&segment), file), self.last_generation, bytes, &self.table) {
@@ -85,17 +86,18 @@ impl<D: Directory> LogWriter<D> {
             }
             Err(error) => match capacity_error(&error) {
                 Some(full) => {
-                    // The new one may have begun for all that is known: nothing is written to the old one that it does not have.
+                    // The new snapshot may have reached the disk despite the error. Recovery would then miss
+                    // any further changes in the old segment, so none may be written there.
                     self.must_roll = true;
                     self.add_free_segment(self.last_generation, segment);
                     Err(full)
                 }
-                None => Err(self.fail("beginning a segment", &error)),
+                None => Err(self.fail("could not activate a segment", &error)),
             },
         }
     }
 
-    /// Writes the index of the segment beside it. It may be lost: the segment tells the same.
+    /// Writes the active segment's index file. Errors are ignored, because recovery can scan the segment.
     fn persist_index(&self) {
         let state = self.shared.state.lock();
         let runs: Vec<_> = state.index.segment_runs(self.active.generation).collect();

@@ -31,7 +31,7 @@ pub(crate) struct SalvageReader<D: Directory> {
     index: LocationIndex,
     /// A ledger whose creation record is lost has an empty group name.
     pub(crate) table: LedgerTable,
-    /// Damage after the last intact snapshot that may hide entries of which the table does not know.
+    /// Damage after the last intact snapshot, which may hide entries that are missing from the table.
     pub(crate) unattributed_damage: Vec<Damage>,
     /// The size of the largest segment.
     pub(crate) segment_bytes: u32,
@@ -89,10 +89,14 @@ impl<D: Directory> SalvageReader<D> {
                 self.unattributed_damage.push(segment_damage(
                     &segment,
                     segment.size,
-                    "the file is too short",
+                    "unexpected end of file",
                 ));
             } else if generation.is_none() && head == SegmentHeader::Damaged {
-                self.unattributed_damage.push(segment_damage(&segment, 0, "no record is intact"));
+                self.unattributed_damage.push(segment_damage(
+                    &segment,
+                    0,
+                    "corrupt segment header and no intact records",
+                ));
             }
             segments.extend(generation.map(|generation| (generation, Arc::new(segment))));
         }
@@ -145,7 +149,7 @@ impl<D: Directory> SalvageReader<D> {
             self.unattributed_damage.push(segment_damage(
                 segment,
                 end as u64,
-                "the last write is incomplete or damaged",
+                "incomplete or corrupt final write",
             ));
         }
         Ok(runs)

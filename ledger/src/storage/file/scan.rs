@@ -97,7 +97,7 @@ impl RunScan {
         }
     }
 
-    /// Reads entries until the run ends or `into` is full. `window` is left ready for the next entry.
+    /// Reads entries until the run ends or `batch` is full. `window` is left ready for the next entry.
     pub(super) fn read(
         &self,
         read_at: impl Fn(u64, &mut [u8]) -> io::Result<()>,
@@ -106,7 +106,7 @@ impl RunScan {
     ) -> Result<(), StoreError> {
         let fill = |window: &mut ReadWindow, length: usize| {
             window.offset +=
-                u32::try_from(std::mem::take(&mut window.position)).expect("a segment is smaller");
+                u32::try_from(std::mem::take(&mut window.position)).expect("segment offsets fit in u32");
             let length = length.min(self.end_offset.saturating_sub(window.offset) as usize);
             window.bytes.reserve_exact(length.saturating_sub(window.bytes.len()));
             window.bytes.resize(length, 0);
@@ -142,7 +142,7 @@ impl RunScan {
                         into.next_index_in(record).is_some()
                     });
                     window.position = found.ok_or_else(|| {
-                        let damage = segment_damage(&self.segment, at as u64, "the checksum is wrong");
+                        let damage = segment_damage(&self.segment, at as u64, "checksum mismatch");
                         StoreError::Damaged(Damage { position: Some(into.position()), ..damage })
                     })?;
                 }
@@ -152,7 +152,7 @@ impl RunScan {
     }
 }
 
-/// What is read so far.
+/// The entries that one read has collected so far, and the read's limits.
 pub(super) struct ReadBatch {
     ledger: i64,
     pub(super) next_entry: i64,
@@ -171,7 +171,7 @@ impl ReadBatch {
         Position { ledger: self.ledger, entry: self.next_entry }
     }
 
-    /// How many entries of the record are before the next one, if that is in it.
+    /// Returns the index of the next entry within `record`, or `None` if the record does not contain it.
     fn next_index_in(&self, record: &Record<'_>) -> Option<usize> {
         let numbers = record.entry_ids().filter(|_| record.ledger == self.ledger)?;
         numbers.contains(&self.next_entry).then(|| usize::try_from(self.next_entry - numbers.start).ok())?
@@ -187,7 +187,7 @@ impl ReadBatch {
         }
     }
 
-    /// Takes as many of these, which are the next ones, as may be.
+    /// Adds as many of `entries` as the limits allow. The slice must start at the next entry.
     pub(super) fn extend(&mut self, entries: &[Bytes]) {
         for entry in entries {
             if self.is_full() {
@@ -197,7 +197,7 @@ impl ReadBatch {
         }
     }
 
-    /// Takes the next entry, unless it is too large behind others.
+    /// Adds the next entry unless it would exceed the byte limit. The first entry is always added.
     fn push_if_fits(&mut self, bytes: usize, entry: impl FnOnce() -> Bytes) {
         self.bytes = self.bytes.saturating_add(bytes);
         if self.bytes > self.limits.bytes && !self.entries.is_empty() {

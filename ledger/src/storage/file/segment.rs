@@ -1,8 +1,11 @@
-//! The segment: a file of fixed size, used again and again.
+//! Segments: fixed-size, reusable log files.
 //!
-//! It begins with two copies of its header, each in a block of its own and written one after the other, so that no crash and no single fault loses
-//! both. Each use has a generation of its own; records of another one are not there. It counts in its upper bits, and is drawn by lot below, so that nobody
-//! who only appends can know it: no payload poses as a record.
+//! A segment starts with two copies of its header. They are in separate blocks and are written one after the
+//! other, so that no crash or single fault destroys both.
+//!
+//! A file is identified by its slot, the number in its name. Each use of the file has a new generation, and
+//! records of other generations are ignored. The upper bits of a generation are a counter. The lower bits are
+//! random, so that a client cannot craft a payload that is mistaken for a record.
 
 use std::hash::{BuildHasher, RandomState};
 use std::io;
@@ -13,26 +16,28 @@ use folio_sync::atomic::AtomicBool;
 use super::record::{ALIGN, Record};
 use crate::storage::layer::StoreFile;
 
-/// The version of the format.
+/// The format version written to segment headers.
 pub(crate) const FORMAT_VERSION: u32 = 4;
-/// The oldest readable format. Format 4 only adds record kinds and the store id, so segments need no conversion.
+/// The oldest readable format.
+///
+/// Format 4 only adds record kinds and the store ID, so segments need no conversion.
 const MIN_FORMAT_VERSION: u32 = 3;
-/// Where the first record is.
+/// The offset of a segment's first record.
 pub(crate) const DATA_OFFSET: u32 = 8192;
 pub(crate) const HEADER_OFFSETS: [u64; 2] = [0, 4096];
 const MAGIC: [u8; 8] = *b"FOLIOSEG";
 pub(crate) const HEADER_BYTES: usize = 32;
-/// The fields of a header, and how many bytes each has.
+/// The name and size in bytes of each header field.
 #[cfg(test)]
 pub(crate) const FIELDS: [(&str, usize); 6] =
     [("magic", 8), ("format", 4), ("generation", 8), ("length", 4), ("zeros", 4), ("checksum", 4)];
 
-/// A segment; its file is among the open ones or not.
+/// Identifies a segment file without keeping it open.
 #[derive(Debug)]
 pub(crate) struct Segment {
     pub(crate) slot: u32,
     pub(crate) name: String,
-    /// How long the file is.
+    /// The length of the file in bytes.
     pub(crate) size: u64,
     /// Set before the file is removed, so that a late reader does not leave it in the open-file cache.
     pub(crate) is_removed: AtomicBool,
@@ -44,46 +49,48 @@ impl Segment {
     }
 }
 
-/// What the header of a segment says.
+/// The result of decoding a segment header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SegmentHeader {
-    /// It is in use.
+    /// The header is valid.
     Used {
-        /// Which use it is.
+        /// The generation of the file's latest use.
         generation: u64,
-        /// How long the segment is.
+        /// The size of the segment in bytes.
         size: u32,
     },
-    /// It was never used.
+    /// The segment has never been used.
     Unused,
-    /// It is of another format.
+    /// The header has this unsupported format version.
     UnsupportedVersion(u32),
-    /// Both copies are damaged.
+    /// The header is corrupt.
     Damaged,
 }
 
-/// The name of a segment's file.
+/// Returns the name of the segment file in `slot`.
 pub(crate) fn file_name(slot: u32) -> String {
     format!("segment-{slot:08}")
 }
 
-/// The name of the file with a sealed segment's index.
+/// Returns the name of the index file for the segment in `slot`.
 pub(crate) fn index_name(slot: u32) -> String {
     format!("index-{slot:08}")
 }
 
-/// The slot of a segment's file, or none if it is another file. There is a slot after each.
+/// Returns the slot in a segment's file name, or `None` for any other name.
+///
+/// Rejects `u32::MAX`, so that `slot + 1` cannot overflow.
 pub(crate) fn parse_slot(name: &str) -> Option<u32> {
     let slot = name.strip_prefix("segment-")?.parse().ok()?;
     (slot < u32::MAX && file_name(slot) == name).then_some(slot)
 }
 
-/// Bits of a generation that nobody can know beforehand; the others count.
+/// The number of random low bits in a generation. The remaining bits are a counter.
 const RANDOM_BITS: u32 = 40;
 
-/// The generation after another one.
+/// Returns a generation that follows `last`, with new random bits.
 pub(crate) fn next_generation(last: u64) -> u64 {
-    // The standard library seeds each such state from the system.
+    // `RandomState` is seeded by the operating system.
     let secret = RandomState::new().hash_one(last) >> (64 - RANDOM_BITS);
     ((last >> RANDOM_BITS) + 1) << RANDOM_BITS | secret
 }
@@ -114,12 +121,13 @@ fn decode_header(header: &[u8; HEADER_BYTES]) -> SegmentHeader {
     SegmentHeader::Used { generation, size: four(20) }
 }
 
-/// Begins another use of a segment's file: on disk when this returns, but for the second copy.
+/// Writes both copies of a segment's header. The copy that is written last is left unsynced.
 pub(crate) fn write_header(file: &impl StoreFile, generation: u64, bytes: u32) -> io::Result<()> {
     let header = encode_header(generation, bytes);
     // An interrupted attempt may have left its second copy unsynced, and a power loss must not tear both.
     sync(file)?;
-    // A crash may tear the one that is written first, and may have torn the second one of the last use: the newest goes last.
+    // A crash can tear the copy being written, and an earlier crash may have torn one already. So overwrite
+    // the newest valid copy last.
     let first = match read_header_copies(file)? {
         [SegmentHeader::Used { .. }, SegmentHeader::Unused | SegmentHeader::Damaged] => 1,
         [SegmentHeader::Used { generation: first, .. }, SegmentHeader::Used { generation: second, .. }] => {
@@ -132,7 +140,7 @@ pub(crate) fn write_header(file: &impl StoreFile, generation: u64, bytes: u32) -
     file.write_at(HEADER_OFFSETS[1 - first], &header)
 }
 
-/// What the newest of the two copies says.
+/// Reads a segment's header, and returns the newest valid copy if there is one.
 pub(crate) fn read_header(file: &impl StoreFile) -> io::Result<SegmentHeader> {
     let heads = read_header_copies(file)?;
     Ok(match heads {
@@ -143,20 +151,20 @@ pub(crate) fn read_header(file: &impl StoreFile) -> io::Result<SegmentHeader> {
             heads[usize::from(second > first)]
         }
         [used @ SegmentHeader::Used { .. }, _] | [_, used @ SegmentHeader::Used { .. }] => used,
-        // The first copy of a segment that was never used is written first: it is torn, and nothing was written after it.
+        // In a new file, copy 0 is written first. A crash may have torn it before anything else was written.
         [SegmentHeader::Unused | SegmentHeader::Damaged, SegmentHeader::Unused] => classify_headerless(file)?,
         _ => SegmentHeader::Damaged,
     })
 }
 
-/// What both copies say.
+/// Reads and decodes both copies of a segment's header.
 pub(crate) fn read_header_copies(file: &impl StoreFile) -> io::Result<[SegmentHeader; 2]> {
     let mut heads = [SegmentHeader::Unused; 2];
     for (head, offset) in heads.iter_mut().zip(HEADER_OFFSETS) {
         let mut header = [0; HEADER_BYTES];
         match file.read_at(offset, &mut header) {
             Ok(()) => *head = decode_header(&header),
-            // It was being made.
+            // The file's allocation was interrupted.
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {}
             Err(error) => return Err(error),
         }
@@ -164,7 +172,7 @@ pub(crate) fn read_header_copies(file: &impl StoreFile) -> io::Result<[SegmentHe
     Ok(heads)
 }
 
-/// Whether a segment without a header has nothing else, either.
+/// Classifies a segment without a valid header: `Unused` if its data area starts empty, otherwise `Damaged`.
 fn classify_headerless(file: &impl StoreFile) -> io::Result<SegmentHeader> {
     let mut first = [0; 16];
     match file.read_at(u64::from(DATA_OFFSET), &mut first) {
@@ -175,14 +183,15 @@ fn classify_headerless(file: &impl StoreFile) -> io::Result<SegmentHeader> {
     }
 }
 
-/// All bytes of a segment of this length.
+/// Reads a whole segment of `length` bytes.
 pub(crate) fn read_all(file: &impl StoreFile, length: u32) -> io::Result<Vec<u8>> {
     let mut bytes = vec![0; length as usize];
     file.read_at(0, &mut bytes)?;
     Ok(bytes)
 }
 
-/// Reads from a segment, with zeros in place of the blocks that the disk cannot read and after the file's end.
+/// Reads from a segment, with zeros in place of the blocks that the disk cannot read and after the file's
+/// end.
 pub(crate) fn read_or_zero(file: &impl StoreFile, segment: &Segment, offset: u64, buffer: &mut [u8]) {
     const BLOCK_BYTES: usize = 4096;
     let available = usize::try_from(segment.size.saturating_sub(offset)).unwrap_or(usize::MAX);
@@ -191,8 +200,8 @@ pub(crate) fn read_or_zero(file: &impl StoreFile, segment: &Segment, offset: u64
     if file.read_at(offset, buffer).is_ok() {
         return;
     }
-    let unaligned =
-        usize::try_from(offset.next_multiple_of(BLOCK_BYTES as u64) - offset).expect("less than a block");
+    let unaligned = usize::try_from(offset.next_multiple_of(BLOCK_BYTES as u64) - offset)
+        .expect("an offset within a block fits in usize");
     let (first, rest) = buffer.split_at_mut(unaligned.min(buffer.len()));
     let mut offset = offset;
     for block in std::iter::once(first).chain(rest.chunks_mut(BLOCK_BYTES)) {
@@ -203,12 +212,15 @@ pub(crate) fn read_or_zero(file: &impl StoreFile, segment: &Segment, offset: u64
     }
 }
 
-/// Syncs a segment that begins. If that fails it is final, whatever the reason: so it is not taken for want of room.
+/// Syncs a segment that is being activated.
+///
+/// A failed sync is always fatal, so the error is wrapped to keep it from being treated as a retryable
+/// capacity error.
 pub(crate) fn sync(file: &impl StoreFile) -> io::Result<()> {
     file.sync().map_err(io::Error::other)
 }
 
-/// Writes zeros over a part of a segment, which is not synced.
+/// Overwrites a byte range of a segment with zeros, without syncing.
 pub(crate) fn write_zeros(file: &impl StoreFile, part: Range<u32>) -> io::Result<()> {
     const MAX_WRITE_BYTES: u32 = 1 << 20;
     let zeros = vec![0; part.len().min(MAX_WRITE_BYTES as usize)];
@@ -218,7 +230,8 @@ pub(crate) fn write_zeros(file: &impl StoreFile, part: Range<u32>) -> io::Result
     Ok(())
 }
 
-/// Where the next record of a generation is that was written after all before `offset` was on disk, at `from` or later.
+/// Returns the offset of the first record at or after `from` that proves that the byte at `offset` was
+/// synced.
 pub(crate) fn find_record_synced_past(
     bytes: &[u8],
     generation: u64,
@@ -228,7 +241,7 @@ pub(crate) fn find_record_synced_past(
     find_record(bytes, generation, from, |record| record.synced_offset > offset)
 }
 
-/// Where the next record of a generation is that is wanted, at `from` or later.
+/// Returns the offset of the first intact record at or after `from` that satisfies `predicate`.
 pub(crate) fn find_record(
     bytes: &[u8],
     generation: u64,
@@ -240,7 +253,7 @@ pub(crate) fn find_record(
     candidate_offsets(bytes, generation, from).find(is_wanted)
 }
 
-/// Where records of a generation begin, sound or not, at `from` or later.
+/// Returns the offsets at or after `from` at which a record of `generation` may start, intact or not.
 pub(crate) fn candidate_offsets(bytes: &[u8], generation: u64, from: usize) -> impl Iterator<Item = usize> {
     let from = from.next_multiple_of(ALIGN);
     // A record's second word is its generation.
@@ -259,7 +272,7 @@ mod tests {
 
     const NAME: &str = "segment-00000001";
 
-    /// The file of a segment that was just made.
+    /// Returns a newly allocated segment file.
     fn made(directory: &SimDirectory) -> impl StoreFile {
         let file = directory.open(NAME, Mode::Create).unwrap();
         file.preallocate(16384).unwrap();

@@ -29,13 +29,13 @@ pub(super) struct SegmentPool<D: Directory> {
     next_slot: u32,
     /// `None` in a stepped store, which allocates and removes files inline.
     pub(super) allocator: Option<SegmentAllocator<D>>,
-    /// Whether the active segment's successor was requested from the maker.
+    /// Whether the active segment's successor was requested from the allocator.
     pub(super) is_next_requested: bool,
     /// Whether the last allocation failed and no segment was freed since.
     pub(super) is_exhausted: bool,
-    /// The number of rolls that are not yet in `rolled_at`.
+    /// The number of rolls that are not yet in `roll_times`.
     pub(super) unrecorded_rolls: usize,
-    /// The times of the rolls within [`HISTORY`].
+    /// The times of the rolls within [`ROLL_HISTORY`].
     roll_times: VecDeque<Instant>,
 }
 
@@ -98,7 +98,7 @@ impl<D: Directory> LogWriter<D> {
                 Some((slot, made)) if !made.as_ref().is_err_and(|error| capacity_error(error).is_some()) => {
                     (slot, made)
                 }
-                // Space may have become available since the maker failed.
+                // Allocate inline. If the allocator ran out of space, some may have been freed since.
                 full => {
                     let slot = full.map_or_else(|| self.segment_pool.take_slot(), |(slot, _)| slot);
                     (slot, self.shared.files.allocate(slot, self.shared.options.segment_bytes))
@@ -122,7 +122,7 @@ impl<D: Directory> LogWriter<D> {
     fn on_allocation_failure(&mut self, slot: u32, error: &std::io::Error) -> StoreError {
         self.segment_pool.unallocated_slots.push(slot);
         self.segment_pool.is_exhausted = true;
-        capacity_error(error).unwrap_or_else(|| self.fail("making a segment", error))
+        capacity_error(error).unwrap_or_else(|| self.fail("could not allocate a segment", error))
     }
 
     /// Opens the most recently used free segment and takes it off the free list.
@@ -133,15 +133,17 @@ impl<D: Directory> LogWriter<D> {
             Ok(file) => Ok((segment, file)),
             Err(error) => {
                 self.segment_pool.free.push((generation, segment));
-                Err(capacity_error(&error).unwrap_or_else(|| self.fail("opening a segment", &error)))
+                Err(capacity_error(&error).unwrap_or_else(|| self.fail("could not open a segment", &error)))
             }
         }
     }
 
-    /// Removes the free segments that will not be needed soon. Returns the time until it should be called again.
+    /// Removes the free segments that will not be needed soon.
     ///
-    /// Synced writes are much faster to a reused file than to a new one, so a busy store keeps several. Any other
-    /// store keeps one.
+    /// Returns the time until it should be called again.
+    ///
+    /// Synced writes are much faster to a reused file than to a new one, so a busy store keeps several. Any
+    /// other store keeps one.
     pub(super) fn trim_free_segments(&mut self, now: Instant) -> Option<Duration> {
         let SegmentPool { unrecorded_rolls: new_rolls, roll_times: rolled_at, .. } = &mut self.segment_pool;
         rolled_at.extend(std::iter::repeat_n(now, std::mem::take(new_rolls)));
@@ -152,7 +154,7 @@ impl<D: Directory> LogWriter<D> {
         busy_for.filter(|_| self.segment_pool.free.len() > 1)
     }
 
-    /// Removes the files of all free segments but the `kept` most recently used.
+    /// Removes the files of all free segments except the `retain_count` most recently used.
     pub(super) fn remove_free_segments(&mut self, kept: usize) {
         if self.failure.is_some() {
             return;
@@ -166,8 +168,8 @@ impl<D: Directory> LogWriter<D> {
             surplus.extend(unallocated.drain(..).map(|slot| Arc::new(Segment::new(slot, 0))));
         }
         for (list, kept) in [(free, kept), (obsolete, 0)] {
-            // A segment that failed to start stays until a newer one exists. Otherwise its generation could be
-            // used again, and a power loss could bring the file back as the newest.
+            // A segment that failed to start stays until a newer one exists. Otherwise its generation could
+            // be used again, and a power loss could bring the file back as the newest.
             let older = list.partition_point(|&(generation, _)| generation < self.active.generation);
             surplus
                 .extend(list.drain(..older.min(list.len().saturating_sub(kept))).map(|(_, segment)| segment));

@@ -1,37 +1,42 @@
-//! All ledgers as one record: what each segment begins with. The store id follows them if the log is paired.
+//! The snapshot of the ledger table, which is the first record of each segment.
+//!
+//! The payload holds the groups, then the ledgers, then the store ID if the log is paired.
 
 use super::codec::ByteReader;
 use crate::storage::table::{LedgerGroup, LedgerRow, LedgerTable, MAX_GROUP_BYTES};
 
 const GROUP_HEADER_BYTES: usize = 12;
 const ROW_BYTES: usize = 48;
-/// The fields of the list, how many bytes each has, and which come once a group, before its name, and once a ledger.
+/// The name and size in bytes of each snapshot field.
+///
+/// The four slices are the group count, the header before each group's name, the ledger count, and a ledger
+/// row.
 #[cfg(test)]
 pub(crate) const FIELDS: [&[(&str, usize)]; 4] = [
     &[("groups", 4)],
     &[("epoch of a group", 8), ("length of a name", 4)],
     &[("ledgers", 4)],
     &[
-        ("number", 8),
+        ("ledger ID", 8),
         ("group", 4),
         ("closed", 4),
         ("epoch of a ledger", 8),
         ("next", 8),
-        ("created in", 8),
-        ("created at", 8),
+        ("creation generation", 8),
+        ("creation offset", 8),
     ],
 ];
-/// What one more ledger may take.
+/// The maximum number of bytes that a new ledger adds to the snapshot.
 pub(crate) const MAX_BYTES_PER_LEDGER: usize = GROUP_HEADER_BYTES + MAX_GROUP_BYTES + ROW_BYTES;
 
-/// How many bytes the snapshot of a table takes, without the store id.
+/// Returns the size of the snapshot of `table` in bytes, excluding the store ID.
 pub(crate) fn encoded_len(table: &LedgerTable) -> usize {
     8 + table.groups.len() * GROUP_HEADER_BYTES + table.group_name_bytes + table.ledgers.len() * ROW_BYTES
 }
 
 pub(crate) fn encode(table: &LedgerTable) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(encoded_len(table));
-    let count = |count: usize| u32::try_from(count).expect("a snapshot is limited far below").to_le_bytes();
+    let count = |count: usize| u32::try_from(count).expect("snapshot sizes fit in u32").to_le_bytes();
     bytes.extend(count(table.groups.len()));
     for (name, group) in &table.groups {
         bytes.extend(group.epoch.to_le_bytes());
@@ -41,7 +46,7 @@ pub(crate) fn encode(table: &LedgerTable) -> Vec<u8> {
     let names: Vec<_> = table.groups.keys().collect();
     bytes.extend(count(table.ledgers.len()));
     for (ledger, row) in &table.ledgers {
-        let group = names.binary_search(&&row.group).expect("a ledger's group is there while the ledger is");
+        let group = names.binary_search(&&row.group).expect("every ledger's group is in the table");
         bytes.extend(ledger.to_le_bytes());
         bytes.extend(count(group));
         bytes.extend(u32::from(row.closed).to_le_bytes());
@@ -111,7 +116,7 @@ mod tests {
         for bit in 0..bytes.len() * 8 {
             let mut flipped = bytes.clone();
             flipped[bit / 8] ^= 1 << (bit % 8);
-            // A checksum stands before this: it need only not panic.
+            // The record checksum detects corruption, so decoding only has to avoid panicking.
             let _ = decode(&flipped);
         }
     }

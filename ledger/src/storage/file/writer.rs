@@ -1,4 +1,4 @@
-//! The store's thread: takes requests, writes them as one, answers.
+//! The log writer, which stages requests into a batch, writes the batch, and completes the requests.
 
 use std::io;
 use std::mem::take;
@@ -20,40 +20,40 @@ use crate::storage::layer::{Directory, StoreFile, is_too_many_files};
 use crate::storage::log::{Append, Appended, Durability};
 use crate::storage::table::{CloseCheck, LedgerTable};
 
-/// What only the store's thread knows.
+/// The state owned by the writer thread.
 pub(super) struct LogWriter<D: Directory> {
     pub(super) shared: Arc<Shared<D>>,
-    /// With what is staged.
+    /// The ledger table, including staged changes that readers cannot see yet.
     pub(super) table: LedgerTable,
     pub(super) active: ActiveSegment<D::File>,
     pub(super) segment_pool: SegmentPool<D>,
     pub(super) compaction: CompactionState,
-    /// The newest generation that was ever begun.
+    /// The highest generation assigned to a segment, even if its activation failed.
     pub(super) last_generation: u64,
     pub(super) failure: Option<StoreError>,
-    /// Whether nothing more is written to this segment, though the next one found no room to begin.
+    /// Set when activating the next segment hit a capacity error. Nothing is staged until a roll succeeds.
     pub(super) must_roll: bool,
-    /// How many bytes behind the end are still to be taken back.
+    /// The number of bytes after the write offset that must still be zeroed to undo a failed write.
     rollback_bytes: u32,
     batch: WriteBatch,
 }
 
-/// What is to be written at once.
+/// The records and requests that are staged for the next write.
 #[derive(Default)]
 struct WriteBatch {
     buffer: Vec<u8>,
-    /// Of all batches, in their order.
+    /// The sizes of the records of all staged appends, in order.
     record_sizes: Vec<RecordSizes>,
     effects: Vec<Effect>,
     completions: Vec<Completion>,
     entry_count: usize,
-    /// Whether something in it is to be on disk whatever the store's durability.
+    /// Whether the batch must be synced regardless of the store's durability.
     needs_sync: bool,
-    /// Whether something else than an append is answered with it.
+    /// Whether the batch contains anything other than appends.
     has_non_appends: bool,
 }
 
-/// What is answered when the system had no room, be it on the disk or among the open files: that may change.
+/// Returns the retryable error for a lack of disk space or file descriptors, or `None` for other I/O errors.
 pub(crate) fn capacity_error(error: &io::Error) -> Option<StoreError> {
     match error.kind() {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Some(StoreError::Full),
@@ -88,7 +88,7 @@ impl<D: Directory> LogWriter<D> {
         &self.shared
     }
 
-    /// Does all of this.
+    /// Drains `requests`, commits them, and completes each one.
     pub(super) fn process_requests(&mut self, requests: &mut Vec<WriteRequest>) {
         for request in requests.drain(..) {
             match &self.failure {
@@ -96,11 +96,12 @@ impl<D: Directory> LogWriter<D> {
                 None => self.handle_request(request),
             }
         }
-        // Each was told for itself.
+        // `commit` reports any error to the staged requests.
         let _told = self.commit();
     }
 
-    /// Says in the log that all before it is on disk.
+    /// Syncs the active segment and appends a shutdown marker if it fits. Does nothing if the store has
+    /// failed.
     pub(super) fn shutdown(&mut self) {
         self.remove_free_segments(1);
         if self.failure.is_some() || self.undo_partial_write().is_err() || self.active.file.sync().is_err() {
@@ -111,19 +112,20 @@ impl<D: Directory> LogWriter<D> {
             let ActiveSegment { ref file, generation, write_offset: offset, .. } = self.active;
             let mut buffer = Vec::new();
             Record::sync_marker(generation, offset, MARKER_SHUTDOWN).encode(&mut buffer);
-            // Without it the log says less, but nothing wrong.
+            // The log is valid without the marker, so a failure can be ignored.
             drop(file.write_at(offset.into(), &buffer).and_then(|()| file.sync()));
         }
     }
 
     fn handle_request(&mut self, request: WriteRequest) {
-        // Only appends can be answered before they are written, and only those that do not hang on what may still be refused: they are written alone.
+        // An append can be acknowledged before it is written only if it depends on no request that may still
+        // fail. So appends and other requests go into separate batches.
         let append = matches!(request, WriteRequest::Append { .. });
         if self.acks_before_write()
             && !self.batch.completions.is_empty()
             && append == self.batch.has_non_appends
         {
-            // Each was told for itself.
+            // `commit` reports any error to the staged requests.
             let _told = self.commit();
         }
         match request {
@@ -174,7 +176,7 @@ impl<D: Directory> LogWriter<D> {
                 self.stage_result(paired, |answer| Completion::Paired(done, answer));
             }
         }
-        // Only now: what was staged before may have gone since.
+        // Set this last, because staging the request may have committed the batch and started a new one.
         self.batch.has_non_appends |= !append;
     }
 
@@ -190,7 +192,7 @@ impl<D: Directory> LogWriter<D> {
         self.batch.completions.push(answer(done));
     }
 
-    /// Whether appends are answered before they are written.
+    /// Returns `true` if appends are acknowledged before they are written.
     fn acks_before_write(&self) -> bool {
         self.shared.options.durability == Durability::Memory
     }
@@ -200,10 +202,10 @@ impl<D: Directory> LogWriter<D> {
         let full = self.batch.buffer.len() + weight > options.max_write_bytes
             || self.batch.entry_count + append.entries.len() > options.max_write_entries;
         if full {
-            // Each was told for itself.
+            // `commit` reports any error to the staged requests.
             let _told = self.commit();
         }
-        // Again: what was staged before may have failed.
+        // Validate again after admission, which may commit the batch. A failed commit rolls the table back.
         let next = self.admit_append(&append, weight).and_then(|()| self.table.check_append(&append));
         let staged = match next {
             Ok(next) => Ok((Some(self.stage_entries(append, next)), next - 1)),
@@ -215,7 +217,7 @@ impl<D: Directory> LogWriter<D> {
         self.stage_result(staged, |answer| Completion::Appended(done, answer));
     }
 
-    /// Adds the records of a batch, for which there is room.
+    /// Encodes an admitted append into the batch, and returns its effect.
     fn stage_entries(&mut self, append: Append, next: i64) -> Effect {
         let offset = self.next_offset();
         let ActiveSegment { generation, synced_offset: synced, .. } = self.active;
@@ -229,7 +231,9 @@ impl<D: Directory> LogWriter<D> {
         Effect::Append { ledger, first, offset, record_count: records, entries }
     }
 
-    /// Sees to room for a batch of this weight; what is refused anyhow needs none.
+    /// Ensures that the active segment has space for an append of `weight` bytes.
+    ///
+    /// Validates the append first, so that an invalid one never causes a roll.
     fn admit_append(&mut self, append: &Append, weight: usize) -> Result<(), StoreError> {
         self.table.check_append(append)?;
         match self.ensure_entry_capacity(weight) {
@@ -284,7 +288,7 @@ impl<D: Directory> LogWriter<D> {
         Ok(Effect::Create { group, ledger, epoch, created_at: created })
     }
 
-    /// Adds a record that is no entry; where it is.
+    /// Stages a record that holds no entries, and returns its offset.
     fn stage_control_record(
         &mut self,
         kind: RecordKind,
@@ -293,7 +297,7 @@ impl<D: Directory> LogWriter<D> {
         epoch: u64,
         payload: &[u8],
     ) -> Result<u32, StoreError> {
-        // A full store can delete each ledger, whatever else was asked before.
+        // Always leave enough space to delete every ledger, even on a full disk.
         let ledgers = self.table.ledgers.len();
         let left = match kind {
             RecordKind::Delete => 0,
@@ -313,22 +317,22 @@ impl<D: Directory> LogWriter<D> {
             .encode(&mut self.batch.buffer);
     }
 
-    /// Where the next record goes.
+    /// Returns the segment offset of the next record to be staged.
     fn next_offset(&self) -> u32 {
-        self.active.write_offset + u32::try_from(self.batch.buffer.len()).expect("a segment is smaller")
+        self.active.write_offset + u32::try_from(self.batch.buffer.len()).expect("segment offsets fit in u32")
     }
 
-    /// Whether so many bytes fit into the segment, with others left.
+    /// Returns `true` if `bytes` more bytes fit in the active segment and leave `reserve` bytes free.
     pub(super) fn fits(&self, bytes: usize, left: usize) -> bool {
         self.next_offset() as usize + bytes + left <= self.active.size as usize
     }
 
-    /// Sees to it that so many bytes fit into the segment, with others left; begins the next one if need be.
+    /// Rolls to the next segment, unless the active one can take `bytes` more bytes and keep `reserve` free.
     fn ensure_capacity(&mut self, bytes: usize, left: usize) -> Result<(), StoreError> {
         if !self.must_roll && self.fits(bytes, left) {
             return Ok(());
         }
-        // What was asked was checked against what is staged: if that is refused, so is this.
+        // The current request was validated against the staged changes, so it must fail if they do.
         self.commit()?;
         self.roll()
     }
@@ -340,7 +344,10 @@ impl<D: Directory> LogWriter<D> {
         error
     }
 
-    /// Writes what is staged, makes it visible, answers; whether that went well.
+    /// Writes the staged batch, syncs it if required, makes it visible, and completes its requests.
+    ///
+    /// On failure, rolls the ledger table back, fails the requests that are not yet acknowledged, and returns
+    /// the error.
     pub(super) fn commit(&mut self) -> Result<(), StoreError> {
         let WriteBatch {
             mut buffer,
@@ -352,7 +359,7 @@ impl<D: Directory> LogWriter<D> {
             ..
         } = take(&mut self.batch);
         let durability = self.shared.options.durability;
-        // Only if nothing is known to keep it from being written.
+        // Acknowledge early only if nothing is known to prevent the write.
         let early = self.acks_before_write()
             && !others
             && self.failure.is_none()
@@ -375,7 +382,7 @@ impl<D: Directory> LogWriter<D> {
         complete_all(&mut answers, durability, written.as_ref().err());
         buffer.clear();
         packed.clear();
-        // Payloads may go with it: nobody waits for that.
+        // This may free the payloads, so do it after the completions to avoid delaying them.
         drop_all(effects.drain(..).flat_map(Effect::into_payloads));
         self.batch = WriteBatch {
             buffer,
@@ -388,38 +395,44 @@ impl<D: Directory> LogWriter<D> {
         written
     }
 
-    /// Writes this; a failure is the last for what is answered, or if it is not for want of room.
+    /// Writes `bytes` at the end of the log.
+    ///
+    /// After a capacity error the write is rolled back and can be retried, unless its entries are already
+    /// acknowledged. Any other failure fails the store.
     fn write(&mut self, bytes: &[u8], answered: bool) -> Result<(), StoreError> {
         if bytes.is_empty() {
             return Ok(());
         }
         self.undo_partial_write()?;
-        let length = u32::try_from(bytes.len()).expect("a segment is smaller");
+        let length = u32::try_from(bytes.len()).expect("segment offsets fit in u32");
         if let Err(error) = self.active.file.write_at(self.active.write_offset.into(), bytes) {
             if let Some(full) = capacity_error(&error).filter(|_| !answered) {
                 self.rollback_bytes = length;
-                // As long as it may be there after a crash, nobody is told that it is not.
+                // Until the rollback succeeds the data could survive a crash, so report an unknown outcome
+                // rather than a rejection.
                 self.undo_partial_write().map_err(|_| self.failure.clone().unwrap_or(StoreError::Dropped))?;
                 return Err(full);
             }
-            return Err(self.fail("writing", &error));
+            return Err(self.fail("could not write to a segment", &error));
         }
         self.active.write_offset += length;
         Ok(())
     }
 
-    /// Puts on disk what is written; a sync that fails is the last.
+    /// Syncs the active segment if it has unsynced data. An error fails the store.
     fn sync(&mut self) -> Result<(), StoreError> {
         if self.active.synced_offset < self.active.write_offset {
             if let Err(error) = self.active.file.sync() {
-                return Err(self.fail("syncing", &error));
+                return Err(self.fail("could not sync a segment", &error));
             }
             self.active.synced_offset = self.active.write_offset;
         }
         Ok(())
     }
 
-    /// What was refused must not be there after a crash, not even in part; there may be no room for that, either, until later.
+    /// Zeroes and syncs the range of a rejected write, if any, so that no part of it survives a crash.
+    ///
+    /// The rollback can itself hit a capacity error, in which case the next call retries it.
     pub(super) fn undo_partial_write(&mut self) -> Result<(), StoreError> {
         if self.rollback_bytes == 0 {
             return Ok(());
@@ -430,13 +443,15 @@ impl<D: Directory> LogWriter<D> {
             return Err(full);
         }
         if let Err(error) = cleared.and_then(|()| file.sync()) {
-            return Err(self.fail("taking back what did not fit", &error));
+            return Err(self.fail("could not roll back a partial write", &error));
         }
         self.rollback_bytes = 0;
         Ok(())
     }
 
-    /// Makes what is written visible; of what was so already the file is known now.
+    /// Applies a written batch to the visible state, and frees the sealed segments that it emptied.
+    ///
+    /// Entries that were served from memory are read from the segment afterwards.
     fn apply_effects(&mut self, effects: &[Effect], mut packed: &[RecordSizes]) {
         let shared = Arc::clone(&self.shared);
         let mut state = shared.state.lock();
@@ -480,17 +495,17 @@ impl<D: Directory> LogWriter<D> {
                 self.add_free_segment(generation, segment);
             }
         }
-        // Payloads may go with it.
+        // This may free the payloads, so do it outside the lock.
         drop_all(in_memory.into_values().flat_map(|(_, entries)| entries));
     }
 }
 
-/// How much room it takes to delete so many ledgers.
+/// Returns the number of bytes needed for the deletion records of `ledgers` ledgers.
 pub(super) const fn deletion_reserve(ledgers: usize) -> usize {
     ledgers * record::encoded_len(0)
 }
 
-/// Tells all of these, or this error.
+/// Completes each request with its staged result, or with `failure` if there is one.
 fn complete_all(answers: &mut Vec<Completion>, durability: Durability, failed: Option<&StoreError>) {
     for answer in answers.drain(..) {
         answer.complete(durability, failed);
