@@ -1,9 +1,11 @@
-//! The answer to one call of a store.
+//! The completion callback for storage requests.
 
 use super::error::StoreError;
 use crate::done::Unanswered;
 
-/// What is done with the answer of a store.
+/// A callback that receives the result of a storage request.
+///
+/// If it is dropped without being completed, it receives [`StoreError::Dropped`].
 pub type Done<T> = crate::done::Done<T, StoreError>;
 
 impl Unanswered for StoreError {
@@ -31,7 +33,7 @@ mod tests {
 
     #[test]
     fn a_panic_of_who_is_told_ends_there() {
-        let planted = || std::panic::resume_unwind(Box::new("planted"));
+        let planted = || std::panic::resume_unwind(Box::new("injected panic"));
         Done::<()>::new(move |_| planted()).complete(Ok(()));
         drop(Done::<()>::new(move |_| planted()));
     }

@@ -1,87 +1,96 @@
-//! Why a store did not do what it was asked.
+//! Storage errors.
 
 use std::fmt;
 
 use crate::position::Position;
 
-/// Why a store did not do what it was asked.
+/// An error returned by a log store or a metadata store.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum StoreError {
-    /// There is no ledger of this number.
+    /// No ledger with this ID exists.
     #[error("ledger {0} does not exist")]
     NoSuchLedger(i64),
-    /// There is a ledger of this number already.
+    /// A ledger with this ID already exists.
     #[error("ledger {0} already exists")]
     Exists(i64),
-    /// A newer owner has come, with this epoch: the caller is to stop.
+    /// An owner with a newer epoch has taken over. The caller must stop writing.
     #[error("the ledger is fenced by a newer owner with epoch {epoch}")]
     Fenced {
-        /// The newest owner's.
+        /// The epoch of the newest owner.
         epoch: u64,
     },
-    /// The ledger is closed for good; its last entry is this, -1 if it has none.
+    /// The ledger is permanently closed to appends.
     #[error("the ledger is closed; its last entry is {last}")]
     LedgerClosed {
-        /// The last entry's number.
+        /// The last entry ID, or -1 if the ledger is empty.
         last: i64,
     },
-    /// The first entry of a batch must be the one after the last that was appended: nothing of the batch is kept.
+    /// The batch does not start at the ledger's next entry ID. Nothing was stored.
     #[error("append is out of order: the next entry ID must be {expected}")]
     OutOfOrder {
-        /// The number of the entry that is next.
+        /// The ledger's next entry ID.
         expected: i64,
     },
-    /// There is no such entry, or it is not confirmed yet.
+    /// The entry does not exist or is not confirmed yet.
     #[error("entry {0} does not exist or is not confirmed yet")]
     NoSuchEntry(Position),
-    /// An entry, a batch, a key or a value is larger than the store takes: nothing of it is kept.
+    /// An entry, batch, group name, key or value exceeds the store's size limit. Nothing was stored.
     #[error("{bytes} bytes exceed the store's limit of {most} bytes")]
     TooLarge {
-        /// How large it is, in bytes.
+        /// The actual size, in bytes.
         bytes: usize,
-        /// How large it may be.
+        /// The maximum size, in bytes.
         most: usize,
     },
-    /// There are as many ledgers as may be.
+    /// The store has reached its maximum number of ledgers.
     #[error("the store has reached its maximum number of ledgers")]
     TooManyLedgers,
-    /// The caller asks for what makes no sense, in words.
+    /// The request is invalid for the given reason.
     #[error("{0}")]
     Invalid(&'static str),
-    /// As much is waiting as may: nothing is kept; it may be asked again later.
+    /// The request queue is full. Nothing was stored, and the request can be retried.
     #[error("the store's request queue is full; retry later")]
     Busy,
-    /// There is no room left: nothing is kept. It may be asked again when there is; reads go on.
+    /// The store is out of space. Nothing was stored.
+    ///
+    /// Reads still work, and the request can be retried once space is available.
     #[error("the store is out of space; free disk space or let consumers catch up")]
     Full,
-    /// The system lets no more files be open: nothing is kept, nothing is read. It may be asked again when others are closed.
+    /// The operating system's limit on open files was reached. Nothing was stored or read.
+    ///
+    /// The request can be retried once other files are closed.
     #[error("too many open files; raise the process limit or lower `max_open_files`")]
     TooManyFiles,
-    /// What is stored is damaged, and is not given out.
+    /// The requested data is corrupt or missing.
     #[error("{0}")]
     Damaged(Damage),
-    /// The value of a key has another version: nothing of the changes is made.
+    /// A compare-and-set precondition failed. None of the commit's changes were applied.
     #[error("version conflict on key {key:?}: {}", describe_version(*.found))]
     Conflict {
-        /// The first key whose version is another.
+        /// The first key whose precondition failed.
         key: String,
-        /// Its version; none if it has no value.
+        /// The key's stored version, or `None` if the key does not exist.
         found: Option<u64>,
     },
-    /// A write or a sync failed. What was on its way may be kept or not; nothing more is taken until the store is opened again.
+    /// A write or sync failed, and the store rejects further writes until it is reopened.
+    ///
+    /// Requests that were in flight may or may not have been persisted.
     #[error("the store failed and must be reopened: {0}")]
     Failed(String),
-    /// A read failed, in words; it may be asked again.
+    /// A read failed for the given reason. It can be retried.
     #[error("storage read failed: {0}")]
     ReadFailed(String),
-    /// The store is open for reading only.
+    /// The store was opened read-only.
     #[error("the store is read-only")]
     ReadOnly,
-    /// The store is shut.
+    /// The store is shut down.
     #[error("the store is shut down")]
     Shut,
-    /// The store dropped the call unanswered, or has yet to take back what found no room: what was asked may be done or not.
+    /// The request may or may not have been applied.
+    ///
+    /// Either the store dropped it without completing it, or the store has not yet rolled back a partial
+    /// write to a full disk.
     #[error("the store dropped the request; it may or may not have been applied")]
     Dropped,
 }
@@ -113,15 +122,14 @@ impl StoreError {
     }
 }
 
-/// Stores that wait for files say so.
 #[cfg(not(any(loom, shuttle)))]
 impl StoreError {
-    /// A write or a sync that failed for good.
+    /// Creates a [`Failed`](Self::Failed) error for an unrecoverable write or sync failure.
     pub(crate) fn failed(what: &str, error: &std::io::Error) -> Self {
         Self::Failed(format!("{what}: {error}"))
     }
 
-    /// A read that failed.
+    /// Creates a [`ReadFailed`](Self::ReadFailed) error from an I/O error.
     pub(crate) fn read_failed(what: &str, error: &std::io::Error) -> Self {
         Self::ReadFailed(format!("{what}: {error}"))
     }
@@ -131,19 +139,19 @@ fn describe_version(found: Option<u64>) -> String {
     found.map_or("the key does not exist".to_owned(), |version| format!("the stored version is {version}"))
 }
 
-/// What is damaged, and where.
+/// The description and location of corrupt or missing data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Damage {
-    /// The entry, where it is known which.
+    /// The position of the affected entry, if known.
     pub position: Option<Position>,
-    /// The key of a value of the metadata, where it is known which.
+    /// The affected metadata key, if known.
     pub key: Option<String>,
-    /// The file; empty where a whole file is missing and it is not known which.
+    /// The file name. Empty if a whole file is missing and its name is unknown.
     pub file: String,
-    /// Where in the file.
+    /// The byte offset in the file. It is 0 for metadata, a file header or a whole file.
     pub offset: u64,
-    /// In words.
+    /// A human-readable description of the problem.
     pub what: &'static str,
 }
 

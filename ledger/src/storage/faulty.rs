@@ -1,4 +1,4 @@
-//! A store in memory that is slow and fails, as a seed says.
+//! An in-memory log store with seeded latency and fault injection.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::fmt;
@@ -14,17 +14,17 @@ use super::error::StoreError;
 use super::log::{Append, Appended, Capabilities, LedgerInfo, LogStorage, ReadLimits};
 use super::memory::MemoryStorage;
 
-/// Numbers that look random and are the same for the same seed; after `SplitMix64` by Steele, Lea and Flood.
+/// A deterministic pseudorandom number generator, based on `SplitMix64` by Steele, Lea and Flood.
 #[derive(Clone, Copy, Debug)]
 pub struct Seed(u64);
 
 impl Seed {
-    /// From this number on.
+    /// Creates a generator from `seed`.
     pub const fn new(seed: u64) -> Self {
         Self(seed)
     }
 
-    /// The next number.
+    /// Returns the next pseudorandom number.
     pub const fn draw(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
@@ -32,36 +32,37 @@ impl Seed {
         mixed ^ (mixed >> 31)
     }
 
-    /// A number below this one; 0 if that is 0.
+    /// Returns a pseudorandom number in `0..end`, or 0 if `end` is 0.
     pub const fn below(&mut self, end: u64) -> u64 {
         if end == 0 { 0 } else { self.draw() % end }
     }
 
-    /// Whether it happens this time, which it does so often in a thousand.
+    /// Returns `true` with a probability of `per_mille` / 1000.
     pub const fn happens(&mut self, in_a_thousand: u64) -> bool {
         self.below(1000) < in_a_thousand
     }
 }
 
-/// What goes wrong, and how often in a thousand calls.
+/// The latency and fault rates of a [`FaultyStorage`].
 #[derive(Clone, Debug)]
 pub struct Faults {
-    /// How long an answer takes.
+    /// The range from which the latency of each request is drawn.
     pub latency: Range<Duration>,
-    /// An append fails and nothing of it is kept.
+    /// The number of appends per 1,000 that fail without storing any entry.
     pub failed_appends: u64,
-    /// An append fails and some of its entries are kept.
+    /// The number of appends per 1,000 that fail after storing only a prefix of the batch, possibly empty.
     pub torn_appends: u64,
-    /// An append fails and all of it is kept.
+    /// The number of appends per 1,000 that report failure after storing the whole batch.
     pub lost_answers: u64,
-    /// A read fails.
+    /// The number of reads per 1,000 that fail.
     pub failed_reads: u64,
 }
 
-/// A [`MemoryStorage`] that is slow and fails, as a seed says.
+/// A [`MemoryStorage`] with seeded latency and fault injection.
 ///
-/// Answers come after a time of their own, so that they overtake each other; those of one ledger's appends stay in order. A ledger whose
-/// append has failed fails the ones after it, until it is recovered.
+/// Each request has its own latency, so requests can complete out of order. Appends to one ledger still
+/// complete in order. After an injected append failure, further appends to that ledger fail until it is
+/// recovered.
 pub struct FaultyStorage {
     inner: MemoryStorage,
     timers: Box<dyn Timers>,
@@ -72,12 +73,12 @@ pub struct FaultyStorage {
 struct State {
     seed: Seed,
     failed_ledgers: HashSet<i64>,
-    /// The answers of each ledger's appends, in order.
+    /// The pending append completions of each ledger, in submission order.
     append_completions: HashMap<i64, VecDeque<Job>>,
 }
 
 impl FaultyStorage {
-    /// Empty; answers come from these timers.
+    /// Creates an empty store that schedules its completions on `timers`.
     pub fn new(seed: u64, faults: Faults, timers: impl Timers + 'static) -> Self {
         let state = State {
             seed: Seed::new(seed),
@@ -112,7 +113,7 @@ impl FaultyStorage {
         let failed = |what: &str| Err(StoreError::Failed(what.into()));
         let mut state = self.state.lock();
         if state.failed_ledgers.contains(&append.ledger) {
-            return failed("an append before it failed");
+            return failed("an earlier append to this ledger failed");
         }
         let faults = &self.faults;
         let (none, torn) = (faults.failed_appends, faults.failed_appends + faults.torn_appends);
@@ -130,13 +131,13 @@ impl FaultyStorage {
         };
         let ledger = append.ledger;
         append.entries.truncate(kept);
-        // What is refused is refused without a fault.
+        // If the inner store rejects the append, return its error instead of injecting a fault.
         if kept > 0 {
             self.inner.append_now(&mut append)?;
         }
         state.failed_ledgers.insert(ledger);
         drop(state);
-        failed("a planted fault")
+        failed("injected fault")
     }
 }
 
@@ -167,7 +168,7 @@ impl LogStorage for FaultyStorage {
     fn read(&self, ledger: i64, first: i64, limits: ReadLimits, done: Done<Vec<Bytes>>) {
         let fails = self.state.lock().seed.happens(self.faults.failed_reads);
         let read = if fails {
-            Err(StoreError::ReadFailed("a planted fault".into()))
+            Err(StoreError::ReadFailed("injected fault".into()))
         } else {
             call_inline(|done| self.inner.read(ledger, first, limits, done))
         };
@@ -211,7 +212,7 @@ impl LogStorage for FaultyStorage {
     }
 }
 
-/// The answer of a store that answers before it returns.
+/// Returns the result of a request that completes before `call` returns.
 fn call_inline<T: Send + 'static>(call: impl FnOnce(Done<T>)) -> Result<T, StoreError> {
     let (tell, told) = std::sync::mpsc::channel();
     call(Done::new(move |answer| drop(tell.send(answer))));

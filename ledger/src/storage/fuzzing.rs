@@ -1,4 +1,4 @@
-//! What the fuzz targets run: bytes of any kind as a record, and as edits of a store.
+//! Entry points for the fuzz targets that cover record decoding and recovery.
 
 use super::conformance::ask;
 use super::faulty::Seed;
@@ -7,20 +7,22 @@ use super::inspect::inspect_log;
 use super::layer::{Directory, SimDirectory};
 use super::log::{Append, LogStorage, ReadLimits};
 
-/// Takes bytes for a record; what is one is written again as it was.
+/// Decodes `data` as a log record and, if it is valid, checks that it encodes to the same bytes.
 ///
 /// # Panics
-/// When it is not, or is read wrongly.
+/// Panics if the record does not round-trip or is decoded incorrectly.
 pub fn record(data: &[u8]) {
     check_record_round_trip(data);
 }
 
-/// Edits the files of a sound store, and opens it.
+/// Corrupts the files of a valid store as `data` specifies, then opens and uses the store.
 ///
-/// The bytes are edits of seven: a file, an offset, what to write there, and whether the record that begins before is given a right checksum again.
+/// Every 7 bytes encode one edit: the file, a 3-byte offset, a value, the kind of edit and a parameter for
+/// record edits. An edit overwrites a byte, flips a bit, truncates the file, or changes a record and
+/// recomputes its checksum.
 ///
 /// # Panics
-/// When the store does.
+/// Panics if the store panics.
 pub fn recovery(data: &[u8]) {
     let directory = build_valid_store();
     let mut names = directory.list().unwrap_or_default();
@@ -38,7 +40,7 @@ pub fn recovery(data: &[u8]) {
             1 => bytes[at] ^= 1 << (value % 8),
             2 => bytes.truncate(at),
             _ => {
-                // Near a record, and with its checksum right: what is in it is read.
+                // Change a nearby record and recompute its checksum, so that its contents get parsed.
                 let generation =
                     bytes.get(12..20).and_then(|eight| eight.try_into().ok()).map_or(0, u64::from_le_bytes);
                 mutate_record(&mut bytes, at, generation, usize::from(length) % 64, value);
@@ -49,7 +51,7 @@ pub fn recovery(data: &[u8]) {
     exercise_store(&directory);
 }
 
-/// Opens a store whatever it is, and reads all that it says it has.
+/// Opens a possibly damaged store, reads, appends to and recovers each ledger, then inspects the log.
 fn exercise_store(directory: &SimDirectory) {
     match FileStorage::open_stepped(
         directory.clone(),
@@ -85,15 +87,15 @@ fn exercise_store(directory: &SimDirectory) {
 
 const SEGMENT_BYTES: u32 = 32 * 1024;
 
-/// A store with two ledgers in several segments.
+/// Builds a store with two ledgers that span several segments.
 fn build_valid_store() -> SimDirectory {
     let directory = SimDirectory::new();
     let options = FileOptions { segment_bytes: SEGMENT_BYTES, ..FileOptions::default() };
     let (store, mut stepper, _) =
-        FileStorage::open_stepped(directory.clone(), options).expect("a new directory is not damaged");
+        FileStorage::open_stepped(directory.clone(), options).expect("an empty directory should open");
     let mut step = |answer: super::conformance::Answer<()>| {
         stepper.step();
-        answer.wait().expect("nothing fails");
+        answer.wait().expect("no faults are injected");
     };
     for ledger in 1..3 {
         step(ask(|done| store.create("g", ledger, 1, done)));
@@ -106,7 +108,7 @@ fn build_valid_store() -> SimDirectory {
             let append = Append { ledger, epoch: 1, first: n * 3, entries };
             let asked = ask(|done| store.append(append, done));
             stepper.step();
-            asked.wait().expect("nothing fails");
+            asked.wait().expect("no faults are injected");
         }
     }
     drop(store);
@@ -119,7 +121,7 @@ fn build_valid_store() -> SimDirectory {
 mod tests {
     use super::*;
 
-    /// What the fuzzer does at length, shortly.
+    /// A short, deterministic run of the `record` fuzz target.
     #[test]
     fn any_bytes_are_no_record_or_one() {
         let mut seed = Seed::new(2);
@@ -130,7 +132,7 @@ mod tests {
         }
     }
 
-    /// An entry's number may be any, and nobody counts up to it.
+    /// A corrupt entry ID can be arbitrarily large, so recovery must not iterate up to it.
     #[test]
     fn a_number_far_away_is_no_reason_to_count() {
         recovery(&[0x77, 0xA2, 0x67, 0xA4, 0x01, 0x67, 0x5B]);

@@ -1,15 +1,18 @@
-//! What waits for a store's thread: many put in, one takes all.
+//! A bounded multi-producer, single-consumer request queue for a store's thread.
 //!
 //! # Guarantees
-//! Everything that is put in is taken once, in the order in which the lock was had; whoever finds it full or closed gets it back. Putting in never waits for the
-//! thread's work. The thread sleeps while there is nothing.
+//! Each accepted item is received exactly once, in the order in which producers acquired the lock. A push to
+//! a full or closed queue returns the item. Producers never wait for the consumer to process items. The
+//! consumer parks while the queue is empty.
 //!
 //! # Protocol
-//! One lock guards everything. The taker says under the lock that it sleeps, and parks when it has left it; whoever puts in takes that back under the lock, and
-//! then unparks. A park that returns for another reason looks again.
+//! One mutex guards all state. The consumer registers as the waiter under the lock, and parks after releasing
+//! it. A producer takes the waiter under the lock and then unparks it. The consumer rechecks the queue after
+//! every wakeup, so spurious wakeups are harmless.
 //!
 //! # Limits
-//! A number of items and their weight, those in work included: what was taken counts until the next take.
+//! Both the number of items and their total weight are bounded. Received items are in progress, and count
+//! towards the limits, until the next receive.
 
 use std::time::Duration;
 
@@ -19,7 +22,7 @@ use folio_sync::time::{Clock, SystemClock};
 
 use super::error::StoreError;
 
-/// The most that may wait.
+/// The capacity of an [`Inbox`].
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct InboxLimits {
     pub(crate) max_items: usize,
@@ -35,12 +38,12 @@ pub(crate) struct Inbox<T> {
 #[derive(Debug)]
 struct State<T> {
     items: Vec<T>,
-    /// How many, and how heavy, with those in work.
+    /// `count` and `weight` cover both queued and in-progress items.
     count: usize,
     weight: usize,
     in_progress: (usize, usize),
     waiter: Option<Thread>,
-    /// Whether somebody found it full since the last take.
+    /// Whether a push was rejected as `Busy` since the last receive.
     was_full: bool,
     closed: bool,
 }
@@ -59,7 +62,9 @@ impl<T> Inbox<T> {
         Self { limits: bounds, state: Mutex::new(state) }
     }
 
-    /// Puts in, unless it is closed or full; what is alone is never too heavy.
+    /// Enqueues `item`, or returns it with an error if the inbox is closed or full.
+    ///
+    /// The weight limit does not apply when no other item is queued or in progress.
     pub(crate) fn try_push(&self, item: T, weight: usize) -> Result<(), (T, StoreError)> {
         let mut state = self.state.lock();
         if state.closed {
@@ -83,7 +88,7 @@ impl<T> Inbox<T> {
         put
     }
 
-    /// Nothing is put in any more.
+    /// Rejects further pushes and wakes the consumer. Queued items can still be received.
     pub(crate) fn close(&self) {
         let mut state = self.state.lock();
         state.closed = true;
@@ -94,7 +99,7 @@ impl<T> Inbox<T> {
         }
     }
 
-    /// Takes all there is into an empty vector; what was taken before is done.
+    /// Moves all queued items into `batch`, which must be empty, and releases the previous batch's capacity.
     pub(crate) fn try_recv_all(&self, into: &mut Vec<T>) {
         let mut state = self.state.lock();
         let (count, weight) = state.in_progress;
@@ -105,7 +110,9 @@ impl<T> Inbox<T> {
         std::mem::swap(&mut state.items, into);
     }
 
-    /// Waits for something and takes all there is; whether there may be more. For one thread.
+    /// Blocks until items are queued, then moves them all into `batch`.
+    ///
+    /// Returns `false` if the inbox is closed and empty. Only one thread may receive.
     pub(crate) fn recv_all(&self, into: &mut Vec<T>) -> bool {
         loop {
             self.try_recv_all(into);
@@ -126,7 +133,7 @@ impl<T> Inbox<T> {
         }
     }
 
-    /// Like [`take`](Self::take), but waits at most `timeout` and may take nothing.
+    /// Like [`recv_all`](Self::recv_all), but waits at most `timeout` and may leave `batch` empty.
     pub(crate) fn recv_all_timeout(&self, into: &mut Vec<T>, timeout: Duration) -> bool {
         self.try_recv_all(into);
         self.linger(into, timeout, |taken| !taken.is_empty());
@@ -134,7 +141,10 @@ impl<T> Inbox<T> {
         !(into.is_empty() && state.closed && state.items.is_empty())
     }
 
-    /// Takes what comes within this time, too: until it is enough, or nobody else may come. `is_enough` sees all that was taken, each once.
+    /// Adds items that arrive within `timeout` to `batch`.
+    ///
+    /// Returns early if `is_enough` returns `true` or the inbox is full or closed. Each call of `is_enough`
+    /// gets the items of `batch` that it has not seen yet.
     pub(crate) fn linger(&self, into: &mut Vec<T>, most: Duration, mut is_enough: impl FnMut(&[T]) -> bool) {
         let clock = SystemClock::new();
         let end = clock.now() + most;
@@ -171,15 +181,15 @@ mod tests {
     fn what_is_in_work_counts_until_the_next_take() {
         let inbox = Inbox::new(InboxLimits { max_items: 3, max_weight: 10 });
         inbox.try_push(1, 100).unwrap();
-        assert_eq!(inbox.try_push(2, 1), Err((2, StoreError::Busy)), "too heavy together");
+        assert_eq!(inbox.try_push(2, 1), Err((2, StoreError::Busy)), "the weight limit should apply");
         let mut taken = Vec::new();
         assert!(inbox.recv_all(&mut taken));
-        assert_eq!(inbox.try_push(2, 1), Err((2, StoreError::Busy)), "it is in work");
+        assert_eq!(inbox.try_push(2, 1), Err((2, StoreError::Busy)), "in-progress items should count");
         taken.clear();
         inbox.try_recv_all(&mut taken);
         assert_eq!(taken, []);
         (0..3).for_each(|n| inbox.try_push(n, 1).unwrap());
-        assert_eq!(inbox.try_push(3, 1), Err((3, StoreError::Busy)), "too many");
+        assert_eq!(inbox.try_push(3, 1), Err((3, StoreError::Busy)), "the item limit should apply");
         inbox.close();
         assert_eq!(inbox.try_push(3, 1), Err((3, StoreError::Shut)));
         assert!(inbox.recv_all(&mut taken));
@@ -213,11 +223,11 @@ mod tests {
             inbox.try_recv_all(&mut Vec::new());
             (taken, refused)
         };
-        assert_eq!(taken(&[], 1, false), (vec![1], 0), "it is enough at once");
-        assert_eq!(taken(&[4], 5, false), (vec![1, 4], 0), "it is enough then");
-        assert_eq!(taken(&[2, 2], 100, false), (vec![1, 2, 2], 0), "as many as may be");
-        assert_eq!(taken(&[5, 6], 100, false), (vec![1, 5], 1), "the next one is too heavy");
-        assert_eq!(taken(&[5], 100, true), (vec![1, 5], 0), "nobody comes any more");
+        assert_eq!(taken(&[], 1, false), (vec![1], 0), "the initial batch is enough");
+        assert_eq!(taken(&[4], 5, false), (vec![1, 4], 0), "a later item completes the batch");
+        assert_eq!(taken(&[2, 2], 100, false), (vec![1, 2, 2], 0), "the item limit is reached");
+        assert_eq!(taken(&[5, 6], 100, false), (vec![1, 5], 1), "the weight limit is reached");
+        assert_eq!(taken(&[5], 100, true), (vec![1, 5], 0), "the inbox is closed");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Looking at a store as a whole: what is there, and whether it is sound.
+//! Reports on the contents and integrity of a store.
 
 mod json;
 mod managed;
@@ -12,50 +12,55 @@ use super::layer::Directory;
 use super::log::LedgerInfo;
 use super::redb::MetadataReport;
 
-/// The file with the metadata, in a directory that has both: by another name [`inspect`](crate::inspect()) does not find it, and no log is made beside it.
+/// The required name of the metadata file when it shares a directory with the log.
+///
+/// With any other name, [`inspect`](crate::inspect()) does not find the file, and a log cannot be created in
+/// that directory.
 pub const METADATA_FILE: &str = "metadata.redb";
 
-/// What a store has, and what of it is damaged.
+/// A report of a store's contents and of any damage found.
 ///
-/// Displayed for people; [`to_json`](Self::to_json) is for programs.
+/// `Display` gives human-readable output, and [`to_json`](Self::to_json) gives machine-readable output.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Inspection {
-    /// All ledgers, by number.
+    /// All ledgers, sorted by ID.
     pub ledgers: Vec<LedgerReport>,
-    /// How many segments hold entries, the newest one among them.
+    /// The number of segments that hold entries, including the newest segment.
     pub segments: usize,
-    /// How many records were checked.
+    /// The number of log records that passed their checksum.
     pub records: u64,
-    /// Something was being written as the store ended.
+    /// The incomplete write at the end of the log, if there is one.
     pub cut: Option<Cut>,
-    /// What is damaged, with ledger and entry where that is known; of entries that follow each other and are missing, the first.
+    /// The damage found in the log. A run of missing entries is reported once, at its first entry.
     pub damages: Vec<Damage>,
-    /// What the metadata has, if it is in the same directory.
+    /// The result of checking the metadata, if it is in the same directory.
     pub metadata: Option<MetadataReport>,
-    /// The managed ledgers in the metadata, by name.
+    /// The managed ledgers in the metadata, sorted by name.
     pub managed: Vec<ManagedReport>,
-    /// Keys in the metadata of what belongs to nothing that can be read: cursors without their managed ledger, and pieces without their cursor.
+    /// Orphaned metadata keys, such as a cursor or cursor chunk whose parent is missing or unreadable.
     pub strays: Vec<String>,
-    /// The id that the log shares with its metadata, once the two are paired.
+    /// The ID that the log shares with its metadata, once the two are paired.
     pub store_id: Option<u64>,
-    /// Ledgers that hold entries but are unknown to the metadata. They are kept, and `repair` makes them readable.
+    /// Ledgers that hold entries but are unknown to the metadata.
+    ///
+    /// They are retained, and `repair` makes them readable.
     pub unlisted: Vec<i64>,
     /// Descriptions of the ways in which the log and the metadata disagree.
     pub mismatches: Vec<String>,
 }
 
-/// What a ledger has.
+/// A summary of one ledger in the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LedgerReport {
-    /// Its group.
+    /// The name of the ledger's group.
     pub group: String,
-    /// Its number, its epoch, its last entry, and whether it is closed.
+    /// The ledger's ID, epoch, last entry ID and closed state.
     pub info: LedgerInfo,
-    /// How many entries are sound.
+    /// The number of intact entries.
     pub entries: u64,
-    /// How many bytes of payload these have.
+    /// The total payload size of the intact entries, in bytes.
     pub bytes: u64,
 }
 
@@ -65,7 +70,7 @@ impl Inspection {
         self.all_damages().next().is_none() && self.mismatches.is_empty()
     }
 
-    /// All damages, those of the metadata, too.
+    /// Returns the damage found in both the log and the metadata.
     fn all_damages(&self) -> impl Iterator<Item = &Damage> {
         self.damages.iter().chain(self.metadata.iter().flat_map(|metadata| &metadata.damages))
     }
@@ -117,10 +122,10 @@ impl fmt::Display for Inspection {
     }
 }
 
-/// Looks at all that is in the log of a directory of any kind.
+/// Checks every record of the log in `directory` and returns a report. Does not check the metadata.
 ///
 /// # Errors
-/// When it is open elsewhere, no store, or of another format; when the system says so.
+/// Fails if the directory is not a store, is open elsewhere, has an unsupported format, or cannot be read.
 pub fn inspect_log<D: Directory>(directory: D) -> Result<Inspection, OpenError> {
     let options = FileOptions { read_only: true, ..FileOptions::default() };
     let (store, report) = FileStorage::open(directory, options)?;
@@ -135,7 +140,7 @@ pub fn inspect_log<D: Directory>(directory: D) -> Result<Inspection, OpenError> 
     });
     let (ledgers, count, store_id) = (ledgers.collect(), records.intact_records, records.store_id);
     let mut damages: Vec<_> = records.into_damages().collect();
-    // Most was found by the records, too.
+    // The record scan finds most of the damage that opening reported, so skip duplicates.
     let is_known = |other: &Damage| {
         damages.iter().any(|damage| {
             let is_here = damage.file == other.file && damage.offset == other.offset;

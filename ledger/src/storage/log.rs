@@ -1,4 +1,4 @@
-//! A store of ledgers: the trait and what it takes.
+//! The [`LogStorage`] trait and its request and result types.
 
 use std::fmt;
 
@@ -8,52 +8,71 @@ use folio_sync::Arc;
 use super::done::Done;
 use super::error::StoreError;
 
-/// Keeps the entries of many ledgers.
+/// A storage backend for the entries of many ledgers.
 ///
-/// A ledger belongs to a group, which is written by one owner at a time. Each owner has an epoch, greater than those before; the store refuses
-/// whoever has a smaller one than the newest that it has seen, be it by [`create`](Self::create) or by [`recover`](Self::recover). With the last ledger of a group it may
-/// forget the group's epoch: whoever deletes that one sees to it that no earlier owner makes another. A ledger is written only in the epoch that
-/// created it, and entries are numbered from 0 on without gaps.
+/// Entry IDs within a ledger start at 0 and have no gaps. A ledger ID may be reused only after the deletion
+/// of that ledger has completed.
 ///
-/// Calls do not block for long and answer by their [`Done`], once, on any thread, perhaps before they return. What they refuse without a change says
-/// so; [`StoreError::Failed`] and [`Dropped`](super::StoreError::Dropped) leave open what was done. The appends of one ledger are answered in the order
-/// in which they were asked, but for those that are refused at once, as [`Busy`](super::StoreError::Busy) or for what they are; these and anything else may overtake.
+/// # Fencing
+/// Each ledger belongs to a group, which has one owner at a time. Each new owner has a greater epoch. The
+/// store rejects requests whose epoch is lower than the highest it has seen in [`create`](Self::create) or
+/// [`recover`](Self::recover), within its [`FenceScope`]. A ledger accepts appends only in the epoch that
+/// created it.
 ///
-/// A ledger's number is never used again, except after its deletion was answered.
+/// The store may forget a group's epoch when the group's last ledger is deleted. The caller that deletes it
+/// must ensure that no earlier owner creates another ledger.
+///
+/// # Completion
+/// Methods must not block for long. Each completes its [`Done`] exactly once, on any thread, possibly before
+/// it returns. After [`StoreError::Failed`] or [`StoreError::Dropped`], the request may or may not have been
+/// applied. Other errors reject the request without changing the store.
+///
+/// Appends to one ledger complete in submission order, except those that are rejected immediately because
+/// they are invalid or the store is [`Busy`](StoreError::Busy). Those rejections, and all other requests, may
+/// complete in any order.
 pub trait LogStorage: Send + Sync + 'static {
-    /// What the store can do.
+    /// Returns the store's guarantees and size limits.
     fn capabilities(&self) -> Capabilities;
 
-    /// Makes a ledger in a group. It is there after any crash once this is answered, if the store keeps anything at all.
+    /// Creates an empty ledger in `group`.
+    ///
+    /// In a persistent store, the ledger survives any crash once this has succeeded.
     fn create(&self, group: &str, ledger: i64, epoch: u64, done: Done<()>);
 
-    /// Appends a batch, all of it or nothing of it unless the store fails.
+    /// Appends a batch of entries, atomically unless the store fails.
     ///
-    /// Answered when all of it can be read and has reached the durability that the store is set to. Others may be asked before one is
-    /// answered; after one that is refused those that follow it are refused, too, as they do not follow what is there.
+    /// Completes when the whole batch is readable and has reached the store's configured durability. Several
+    /// appends may be in flight. If one is rejected, those after it are also rejected, because they would
+    /// leave a gap.
     fn append(&self, append: Append, done: Done<Appended>);
 
-    /// Reads confirmed entries that follow each other, at least one, at most what the limits say; the first one whatever its size.
+    /// Reads consecutive confirmed entries, starting at entry ID `first`.
+    ///
+    /// A successful read returns at least one entry, regardless of its size. It otherwise stays within
+    /// `limits`.
     fn read(&self, ledger: i64, first: i64, limits: ReadLimits, done: Done<Vec<Bytes>>);
 
-    /// The number of the last entry that can be read; -1 if there is none.
+    /// Returns the ID of the last readable entry, or -1 if the ledger is empty.
     fn last_confirmed(&self, ledger: i64, done: Done<i64>);
 
-    /// Closes a ledger after what was appended before; tells the number of the last entry. It may be closed again.
+    /// Closes a ledger after all previously submitted appends, and returns its last entry ID.
+    ///
+    /// Closing a ledger that is already closed succeeds.
     fn close(&self, ledger: i64, epoch: u64, done: Done<i64>);
 
-    /// Fences a ledger's earlier owners, and closes it; tells the number of the last entry.
+    /// Fences the ledger's earlier owners, closes it, and returns its last entry ID.
     ///
-    /// Every append that was or will be answered well is before that. One that was answered otherwise may be there, if the store failed, or one that never was.
+    /// The recovered ledger contains every append that has succeeded or will succeed. It may also contain
+    /// appends that never completed, or that returned an error because the store failed.
     fn recover(&self, ledger: i64, epoch: u64, done: Done<i64>);
 
-    /// Deletes a ledger, open or closed.
+    /// Deletes a ledger, whether it is open or closed.
     fn delete(&self, ledger: i64, epoch: u64, done: Done<()>);
 
-    /// The ledgers of a group, by number.
+    /// Returns the ledgers of `group`, sorted by ledger ID.
     fn list(&self, group: &str, done: Done<Vec<LedgerInfo>>);
 
-    /// Returns the total payload size of a ledger's confirmed entries, or `None` if the store does not know it.
+    /// Returns the total payload size of a ledger's confirmed entries, or `None` if it is unknown.
     ///
     /// Recovery uses this to restore the size of a ledger that was open at a crash. The default returns
     /// `None`, and the size is then estimated from the ledger's first entries.
@@ -61,15 +80,15 @@ pub trait LogStorage: Send + Sync + 'static {
         done.complete(Ok(None));
     }
 
-    /// Returns the store id and all groups, or `None` if the store does not support pairing (the default).
+    /// Returns the store ID and all groups, or `None` if the store does not support pairing (the default).
     ///
-    /// A factory uses this to detect missing, older or foreign metadata before it opens any managed ledger.
-    /// A store that returns `Some` must also implement [`pair`](Self::pair).
+    /// A factory uses this to detect missing, older or foreign metadata before it opens any managed ledger. A
+    /// store that returns `Some` must also implement [`pair`](Self::pair).
     fn summary(&self, done: Done<Option<LogSummary>>) {
         done.complete(Ok(None));
     }
 
-    /// Durably sets the store id unless one is already set, and returns the id that the store now has.
+    /// Durably sets the store ID unless one is already set, and returns the ID in effect.
     fn pair(&self, _store_id: u64, done: Done<u64>) {
         done.complete(Err(StoreError::Invalid("the log store does not support pairing")));
     }
@@ -129,7 +148,7 @@ impl<S: LogStorage + ?Sized> LogStorage for Arc<S> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LogSummary {
-    /// The id that the log shares with its metadata, or `None` before it is [paired](LogStorage::pair).
+    /// The ID that the log shares with its metadata, or `None` before it is [paired](LogStorage::pair).
     pub store_id: Option<u64>,
     /// The names of all groups that have a ledger.
     pub groups: Vec<String>,
@@ -142,39 +161,39 @@ impl LogSummary {
     }
 }
 
-/// A batch to append.
+/// A request to append a batch of entries to a ledger.
 #[derive(Clone, Debug)]
 pub struct Append {
-    /// The ledger's number.
+    /// The ledger ID.
     pub ledger: i64,
-    /// The owner's, in which the ledger was created.
+    /// The owner's epoch. Must equal the epoch in which the ledger was created.
     pub epoch: u64,
-    /// The number of the first entry.
+    /// The ID of the batch's first entry. Must be the ledger's next entry ID.
     pub first: i64,
-    /// The payloads, at least one.
+    /// The entry payloads. Must not be empty.
     pub entries: Vec<Bytes>,
 }
 
-/// A batch was appended.
+/// The result of a successful append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Appended {
-    /// The number of the batch's last entry.
+    /// The ID of the batch's last entry.
     pub last: i64,
-    /// What the batch survives.
+    /// The durability that the batch has reached.
     pub durability: Durability,
 }
 
-/// What an entry survives; each level more than the one before.
+/// The failures that an entry survives, ordered from the weakest guarantee to the strongest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum Durability {
-    /// Nothing: it is in memory.
+    /// The entry is only in memory and is lost when the process exits.
     Memory,
-    /// The end of the process: it is written, and the system will put it to disk some time.
+    /// The entry is written to the operating system but may not be synced. It survives a process crash.
     Written,
-    /// The loss of power: it is on disk.
+    /// The entry is synced to disk. It survives a power loss.
     Synced,
-    /// The loss of a disk: it is on several machines.
+    /// The entry is stored on several machines. It survives the loss of a disk.
     Replicated,
 }
 
@@ -189,31 +208,31 @@ impl fmt::Display for Durability {
     }
 }
 
-/// What a newer epoch fences.
+/// The set of ledgers that a newer epoch fences.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FenceScope {
-    /// The one ledger that is recovered.
+    /// Only the recovered ledger is fenced.
     Ledger,
-    /// All ledgers of its group.
+    /// All ledgers in the group are fenced.
     Group,
 }
 
-/// What a store can do.
+/// The guarantees and size limits of a [`LogStorage`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Capabilities {
-    /// What an appended entry survives.
+    /// The durability of an entry when its append completes.
     pub durability: Durability,
-    /// What a newer epoch fences.
+    /// The set of ledgers that a newer epoch fences.
     pub fences: FenceScope,
-    /// How large an entry may be.
+    /// The maximum payload size of an entry, in bytes.
     pub max_entry_bytes: usize,
-    /// How much a batch may have, with 64 bytes counted for each entry beside its payload.
+    /// The maximum size of a batch, in bytes. Each entry counts as its payload plus 64 bytes.
     pub max_batch_bytes: usize,
 }
 
 impl Capabilities {
-    /// Of a store that keeps so much; for implementations of [`LogStorage`].
+    /// Creates a set of capabilities, for implementations of [`LogStorage`].
     pub const fn new(
         durability: Durability,
         fences: FenceScope,
@@ -224,31 +243,31 @@ impl Capabilities {
     }
 }
 
-/// How much one read may give.
+/// Limits on the size of a single read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadLimits {
-    /// At most so many entries; at least 1.
+    /// The maximum number of entries. Must be greater than 0.
     pub entries: usize,
-    /// At most so many bytes of payload, unless the first entry alone has more.
+    /// The maximum total payload size, in bytes. The first entry is returned even if it exceeds this limit.
     pub bytes: usize,
 }
 
-/// A ledger of a group.
+/// The state of a ledger, as returned by [`LogStorage::list`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LedgerInfo {
-    /// The ledger's number.
+    /// The ledger ID.
     pub ledger: i64,
-    /// In which it was created.
+    /// The epoch in which the ledger was created.
     pub epoch: u64,
-    /// The number of the last confirmed entry; -1 if there is none.
+    /// The ID of the last confirmed entry, or -1 if the ledger is empty.
     pub last: i64,
-    /// Whether nothing more comes.
+    /// Whether the ledger is closed to further appends.
     pub closed: bool,
 }
 
 impl LedgerInfo {
-    /// Of a ledger; for implementations of [`LogStorage`].
+    /// Creates a ledger description, for implementations of [`LogStorage`].
     pub const fn new(ledger: i64, epoch: u64, last: i64, closed: bool) -> Self {
         Self { ledger, epoch, last, closed }
     }

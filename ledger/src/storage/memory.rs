@@ -1,4 +1,4 @@
-//! Stores in memory.
+//! In-memory log and metadata stores.
 
 use std::collections::{BTreeMap, HashMap};
 use std::mem::take;
@@ -16,14 +16,14 @@ use super::metadata::{Change, MetadataStore, Versioned, validate_changes};
 use super::table::{CloseCheck, ENTRY_OVERHEAD, LedgerTable};
 use crate::position::Position;
 
-/// The largest entry, and the largest batch.
 const MAX_ENTRY_BYTES: usize = 5 << 20;
 const MAX_BATCH_BYTES: usize = 16 << 20;
 
-/// Keeps ledgers in memory; every call is answered before it returns.
+/// An in-memory [`LogStorage`] that completes every request before the call returns.
 ///
 /// # Memory
-/// The payloads, shared with whoever appended them, and 32 bytes each; up to a limit if there is one.
+/// Payloads are shared with the caller, not copied, and each entry takes another 32 bytes. Use
+/// [`with_max_bytes`](Self::with_max_bytes) to limit the total.
 #[derive(Debug)]
 pub struct MemoryStorage {
     max_bytes: usize,
@@ -37,14 +37,16 @@ struct LogState {
     used_bytes: usize,
 }
 
-/// The entries of a ledger, in the vectors that they came in, each with the index of its first one: nothing moves as there are more.
+/// The entries of one ledger, as batches paired with the index of their first entry.
+///
+/// Keeping the appended vectors avoids moving all entries as the ledger grows.
 #[derive(Debug, Default)]
 struct LedgerEntries {
     batches: Vec<(usize, Vec<Bytes>)>,
     len: usize,
 }
 
-/// Up to so many entries that came one after the other share a vector.
+/// Consecutive small batches are merged into one vector of up to this many entries.
 const MAX_COALESCED_ENTRIES: usize = 64;
 
 impl LedgerEntries {
@@ -57,7 +59,7 @@ impl LedgerEntries {
         }
     }
 
-    /// Those from this one on.
+    /// Returns an iterator over the entries starting at index `start`.
     fn iter_from(&self, at: usize) -> impl Iterator<Item = &Bytes> {
         let part = self.batches.partition_point(|(first, _)| *first <= at).saturating_sub(1);
         let (here, behind) = self.batches.get(part..).and_then(<[_]>::split_first).unzip();
@@ -67,17 +69,19 @@ impl LedgerEntries {
 }
 
 impl MemoryStorage {
-    /// Empty, without a limit.
+    /// Creates an empty store with no size limit.
     pub fn new() -> Self {
         Self::with_max_bytes(usize::MAX)
     }
 
-    /// Empty; keeps at most so many bytes, with 64 counted for each entry beside its payload.
+    /// Creates an empty store that holds at most `max_bytes` bytes.
+    ///
+    /// Each entry counts as its payload plus 64 bytes. Appends over the limit fail with [`StoreError::Full`].
     pub fn with_max_bytes(max_bytes: usize) -> Self {
         Self { max_bytes, state: Mutex::default() }
     }
 
-    /// Takes the entries if it keeps them.
+    /// Appends synchronously. Moves the entries out of `append` only on success.
     pub(crate) fn append_now(&self, append: &mut Append) -> Result<Appended, StoreError> {
         let bytes = LedgerTable::check_size(append, &self.capabilities())?;
         let mut ledgers = self.state.lock();
@@ -100,7 +104,7 @@ impl MemoryStorage {
 
     fn read_now(&self, ledger: i64, first: i64, limits: ReadLimits) -> Result<Vec<Bytes>, StoreError> {
         if limits.entries == 0 {
-            return Err(StoreError::Invalid("a read of no entries"));
+            return Err(StoreError::Invalid("`ReadLimits::entries` must be greater than 0"));
         }
         let ledgers = self.state.lock();
         ledgers.table.row(ledger)?;
@@ -142,7 +146,7 @@ impl MemoryStorage {
         let entries = ledgers.entries.remove(&ledger).unwrap_or_default();
         ledgers.used_bytes -= entries.iter_from(0).map(|entry| entry.len() + ENTRY_OVERHEAD).sum::<usize>();
         drop(ledgers);
-        // Many payloads may go with them: nobody waits for that.
+        // Dropping many payloads can be slow, so do it outside the lock.
         drop_all(entries.batches.into_iter().flat_map(|(_, part)| part));
         Ok(())
     }
@@ -165,7 +169,7 @@ impl LogStorage for MemoryStorage {
 
     fn append(&self, mut append: Append, done: Done<Appended>) {
         done.complete(self.append_now(&mut append));
-        // Those that were refused.
+        // Entries remain here only if the append was rejected.
         drop_all(append.entries);
     }
 
@@ -204,7 +208,7 @@ impl LogStorage for MemoryStorage {
     }
 }
 
-/// Keeps small values in memory; every call is answered before it returns.
+/// An in-memory [`MetadataStore`] that completes every request before the call returns.
 #[derive(Debug, Default)]
 pub struct MemoryMetadata {
     state: Mutex<MetadataState>,
@@ -212,18 +216,20 @@ pub struct MemoryMetadata {
 
 #[derive(Debug, Default)]
 struct MetadataState {
-    /// The last version given out.
+    /// The most recently assigned version, across all keys.
     last_version: u64,
     values: BTreeMap<String, Versioned>,
 }
 
 impl MemoryMetadata {
-    /// Empty.
+    /// Creates an empty store.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Makes the changes, and leaves the values there that go.
+    /// Applies `changes` and returns the new versions.
+    ///
+    /// The replaced values are moved into `changes`, so the caller can drop them outside the lock.
     fn commit_now(&self, changes: &mut [Change]) -> Result<Vec<Option<u64>>, StoreError> {
         validate_changes(changes)?;
         let mut values = self.state.lock();

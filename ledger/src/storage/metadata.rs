@@ -1,4 +1,4 @@
-//! A store of small values: the trait and what it takes.
+//! The [`MetadataStore`] trait and its request and result types.
 
 use bytes::Bytes;
 use folio_sync::Arc;
@@ -6,42 +6,45 @@ use folio_sync::Arc;
 use super::done::Done;
 use super::error::StoreError;
 
-/// How long a key may be.
+/// The maximum length of a metadata key, in bytes.
 pub const MAX_KEY_BYTES: usize = 512;
-/// How large a value may be.
+/// The maximum size of a metadata value, in bytes.
 pub const MAX_VALUE_BYTES: usize = 64 * 1024;
 
-/// Keeps small values under keys, each with a version.
+/// A versioned key-value store for ledger lists and cursor state.
 ///
-/// Ledger lists and cursor states live here. A version is a number that no other value of the key ever had, not even before it was deleted. Calls answer by
-/// their [`Done`], once, on any thread, perhaps before they return.
+/// A key's versions increase and are never reused, even if the key is deleted and created again. Each method
+/// completes its [`Done`] exactly once, on any thread, possibly before it returns.
 ///
 /// ```
 /// use folio_ledger::storage::{Change, Expected, MemoryMetadata, MetadataStore, StoreError};
 /// use folio_ledger::{ask, wait};
 ///
 /// let store = MemoryMetadata::new();
-/// let set = |value: &'static str, expected| vec![Change { key: "leader".into(), expected, value: Some(value.into()) }];
+/// let set = |value: &'static str, expected| {
+///     vec![Change { key: "leader".into(), expected, value: Some(value.into()) }]
+/// };
 ///
 /// wait(ask(|done| store.commit(set("a", Expected::Absent), done)))?;
-/// let found = wait(ask(|done| store.get("leader", done)))?.expect("it was set");
+/// let found = wait(ask(|done| store.get("leader", done)))?.expect("the key should exist");
 /// wait(ask(|done| store.commit(set("b", Expected::Version(found.version)), done)))?;
 ///
-/// // Whoever still has the old version is refused, and nothing is changed.
-/// let late = wait(ask(|done| store.commit(set("c", Expected::Version(found.version)), done)));
-/// assert!(matches!(late, Err(StoreError::Conflict { .. })));
+/// // A commit with a stale version is rejected and changes nothing.
+/// let stale = wait(ask(|done| store.commit(set("c", Expected::Version(found.version)), done)));
+/// assert!(matches!(stale, Err(StoreError::Conflict { .. })));
 /// # Ok::<(), StoreError>(())
 /// ```
 pub trait MetadataStore: Send + Sync + 'static {
-    /// The value of a key, if it has one.
+    /// Returns the value and version of `key`, or `None` if the key does not exist.
     fn get(&self, key: &str, done: Done<Option<Versioned>>);
 
-    /// The keys that begin so, in order, with their versions, all as they are at one moment.
+    /// Returns the keys that start with `prefix` and their versions, in key order, from a single snapshot.
     fn list(&self, prefix: &str, done: Done<Vec<(String, u64)>>);
 
-    /// Makes all changes or none; answers, when they are durable, the new version of each value in order, none for one that is deleted.
+    /// Applies `changes` atomically and completes once they are durable.
     ///
-    /// A key may be in it once. A key that is to be deleted and has no value is left so.
+    /// Returns the new version for each change in order, or `None` for a deletion. Each key may appear only
+    /// once. Deleting a key that does not exist has no effect.
     fn commit(&self, changes: Vec<Change>, done: Done<Vec<Option<u64>>>);
 }
 
@@ -62,25 +65,25 @@ impl<S: MetadataStore + ?Sized> MetadataStore for Arc<S> {
 /// A value and its version.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Versioned {
-    /// The version.
+    /// The version to pass as [`Expected::Version`] in a conditional update.
     pub version: u64,
-    /// The value.
+    /// The stored bytes.
     pub value: Bytes,
 }
 
-/// What a key must have for a change to be made.
+/// The precondition of a [`Change`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expected {
-    /// Whatever it has.
+    /// The change is unconditional.
     Any,
-    /// No value.
+    /// The key must not exist.
     Absent,
-    /// A value of this version.
+    /// The key must exist with this version.
     Version(u64),
 }
 
 impl Expected {
-    /// Whether a key that has this is as expected.
+    /// Returns `true` if the stored version `found` meets the precondition. `None` means the key is absent.
     pub fn allows(self, found: Option<u64>) -> bool {
         match self {
             Self::Any => true,
@@ -90,27 +93,27 @@ impl Expected {
     }
 }
 
-/// One change of a commit.
+/// A conditional write or deletion of one key in a commit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// The key, not empty.
+    /// The key. Must be 1 to [`MAX_KEY_BYTES`] bytes long.
     pub key: String,
-    /// What it must have.
+    /// The precondition. If it is not met, the whole commit fails with [`StoreError::Conflict`].
     pub expected: Expected,
-    /// Its new value; none deletes it.
+    /// The new value, of at most [`MAX_VALUE_BYTES`] bytes, or `None` to delete the key.
     pub value: Option<Bytes>,
 }
 
-/// Whether a commit can be tried at all.
+/// Checks that keys are unique and non-empty, and that keys and values are within the size limits.
 pub(crate) fn validate_changes(changes: &[Change]) -> Result<(), StoreError> {
     let mut keys: Vec<_> = changes.iter().map(|change| change.key.as_str()).collect();
     keys.sort_unstable();
     if keys.windows(2).any(|pair| pair[0] == pair[1]) {
-        return Err(StoreError::Invalid("a key is changed twice at once"));
+        return Err(StoreError::Invalid("a commit must not change the same key twice"));
     }
     for change in changes {
         if change.key.is_empty() {
-            return Err(StoreError::Invalid("a key is empty"));
+            return Err(StoreError::Invalid("a metadata key must not be empty"));
         }
         let value = change.value.as_ref().map_or(0, Bytes::len);
         for (bytes, most) in [(change.key.len(), MAX_KEY_BYTES), (value, MAX_VALUE_BYTES)] {

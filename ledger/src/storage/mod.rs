@@ -1,8 +1,10 @@
-//! Where ledgers and their metadata are kept: the traits, memory, files.
+//! Storage traits for ledgers and their metadata, with in-memory and file backends.
 //!
-//! A [`LogStorage`] keeps the entries of many ledgers, a [`MetadataStore`] small values under keys, by compare-and-set. Both answer by a [`Done`] that is
-//! given with each call, on whatever thread they like. An implementation of one's own proves itself by the suites of `conformance`, which are
-//! there with the feature `test-util`.
+//! A [`LogStorage`] stores the entries of many ledgers. A [`MetadataStore`] is a key-value store with
+//! compare-and-set. Each request takes a [`Done`] callback, which the store may complete on any thread.
+//!
+//! To test a custom backend, run the suites in the `conformance` module, which requires the `test-util`
+//! feature.
 
 #[cfg(all(feature = "test-util", not(any(loom, shuttle))))]
 pub mod conformance;

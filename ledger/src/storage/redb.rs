@@ -1,18 +1,25 @@
-//! Small values in a file, by redb.
+//! A metadata store backed by a redb file.
 //!
 //! # Guarantees
-//! A commit that was answered is there after a loss of power. Each value carries its key's and version's checksum, so that whatever the file has
-//! become, a wrong value is not given out. A panic inside redb, which a damaged file may cause, becomes an error; an abort would not. Opening fails if
-//! a key is damaged. [`list`](MetadataStore::list) names damaged values as others, so that who reads them is
-//! told, and a change that expects [`Any`](super::Expected::Any) value replaces one. How often each of these came is in `docs/redb-damage.md`.
+//! A successful commit survives a power loss. Each value is stored with a checksum of its key, version and
+//! contents, so corruption produces an error instead of a wrong value. A damaged file can make redb panic.
+//! Panics are converted to errors, but an abort cannot be caught.
+//!
+//! Opening fails if a key is damaged. [`list`](MetadataStore::list) includes keys whose values are damaged,
+//! so the caller gets an error when it reads them. A change with [`Expected::Any`] replaces a damaged value.
+//! See `docs/storage.md` for how damage is detected.
 //!
 //! # Protocol
-//! Commits wait in an inbox. One thread takes all that wait, makes them one after the other in one transaction, those whose versions are not as expected left out,
-//! and answers when it is on disk. Reads take a snapshot, on the thread that asks.
+//! Commits are queued for one writer thread. It applies all queued commits in order in one transaction, skips
+//! those whose preconditions fail, and completes them once the transaction is on disk. Reads use a snapshot
+//! on the calling thread.
 //!
 //! # Limits
-//! A full disk refuses commits, nothing else; they go on when there is room. Any other write that fails is final: nothing more is taken until the store is opened
-//! again. After each failure redb neither writes nor reads until its file is opened again, which is done here: reads wait for as long as it repairs the file.
+//! On a full disk, commits fail until space is available, and reads still work. After any other write
+//! failure, all commits fail until the store is reopened.
+//!
+//! After an I/O error, redb rejects both reads and writes until its file is reopened. The store does that
+//! automatically, and reads block while redb repairs the file.
 
 mod error;
 mod format;
@@ -52,17 +59,20 @@ use super::metadata::{Change, Expected, MetadataStore, Versioned, validate_chang
 
 pub(crate) use format::value_damage;
 
-/// What is said of a file with nothing in it.
-const EMPTY_FILE_MESSAGE: &str = "the first start was interrupted, or the file was emptied: there is no data";
+/// The damage description for an empty or uninitialized file.
+const EMPTY_FILE_MESSAGE: &str =
+    "the first start was interrupted or the file was truncated: there is no data";
 
-/// How a [`RedbMetadata`] is opened.
+/// Options for opening a [`RedbMetadata`].
 #[derive(Clone, Debug)]
 pub struct RedbOptions {
-    /// How many commits may wait, including those in progress; 16,384 by default, and not 0.
+    /// The maximum number of queued and in-progress commits. Must be greater than 0. Defaults to 16,384.
     pub max_queued: usize,
-    /// How many bytes of keys and values may wait; 64 MiB by default.
+    /// The maximum size of the keys and values in queued and in-progress commits, in bytes.
+    ///
+    /// A larger commit is accepted if it is the only one. Defaults to 64 MiB.
     pub max_queued_bytes: usize,
-    /// How many bytes redb may cache in memory; 64 MiB by default.
+    /// The size of redb's page cache, in bytes. Defaults to 64 MiB.
     pub cache_bytes: usize,
 }
 
@@ -72,9 +82,10 @@ impl Default for RedbOptions {
     }
 }
 
-/// Keeps small values in a file.
+/// A [`MetadataStore`] backed by a redb file.
 ///
-/// Commits are answered on the store's thread, several at once where they wait; reads on the thread that asks. Dropping it finishes what was asked before.
+/// Commits are batched and complete on the store's writer thread. Reads complete on the calling thread.
+/// Dropping the store finishes the queued commits.
 pub struct RedbMetadata {
     shared: Arc<Shared>,
     writer_thread: Option<(JoinHandle<()>, ThreadId)>,
@@ -88,14 +99,14 @@ struct Shared {
     failure: Mutex<Option<StoreError>>,
 }
 
-/// The database; none after a failure, until it is needed again.
+/// Holds the open database. It is empty after a failure, until the next request reopens the file.
 struct DatabaseSlot {
     database: Option<Arc<GuardedDatabase>>,
-    /// How many have failed before.
+    /// The number of database handles that were closed after a failure.
     generation: u64,
 }
 
-/// Opens the database; tells whether it had to be repaired.
+/// Opens the database and also returns whether it needed recovery.
 type Opener = Box<dyn Fn() -> Result<(GuardedDatabase, bool), OpenError> + Send + Sync>;
 
 #[derive(Debug)]
@@ -111,38 +122,40 @@ impl CommitRequest {
     }
 }
 
-/// The values of the `STORE` table during a transaction.
+/// The values of [`STORE_TABLE`] during a transaction, and whether the transaction has added a key.
 struct TransactionState {
     last_version: u64,
     digest_sum: u64,
     has_new_key: bool,
 }
 
-/// What one commit came to.
+/// The result of one commit: the new version for each change, or `None` for a deletion.
 type CommitResult = Result<Vec<Option<u64>>, StoreError>;
 
-/// What a check of the whole file found.
+/// The result of checking a whole metadata file.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct MetadataReport {
-    /// How many values there are.
+    /// The number of values, including damaged ones.
     pub values: u64,
-    /// How many bytes they have.
+    /// The total stored size of the values in bytes, including their versions and checksums.
     pub bytes: u64,
-    /// What is damaged.
+    /// The damage found in the file.
     pub damages: Vec<Damage>,
     /// Whether no key is lost, so that `damages` names every lost value.
     pub(crate) are_keys_intact: bool,
 }
 
 impl RedbMetadata {
-    /// Opens the file, or makes it. All keys are checked, and after a crash the whole file.
+    /// Opens the metadata file at `path`, creating it if necessary.
     ///
-    /// Its folder must be there. In that of a [`FileStorage`](super::FileStorage) it is to be called [`METADATA_FILE`].
+    /// Opening verifies all keys and, after a crash, the whole file. The parent directory must exist. In the
+    /// directory of a [`FileStorage`](super::FileStorage), the file must be named [`METADATA_FILE`].
     ///
     /// # Errors
-    /// When it is open elsewhere, of another format, or damaged; when the system says so. With
-    /// [`OpenError::MetadataMissing`] if `METADATA_FILE` is missing or empty in the folder of a paired log.
+    /// Fails if the options are invalid, if an I/O error occurs, or if the file is open elsewhere, has an
+    /// unsupported format or is damaged. Returns [`OpenError::MetadataMissing`] if `METADATA_FILE` is missing
+    /// or empty in the directory of a paired log.
     pub fn open(path: impl Into<PathBuf>, options: &RedbOptions) -> Result<Self, OpenError> {
         let path = path.into();
         let (file, cache_bytes, place) = (base_name(&path), options.cache_bytes, path.display().to_string());
@@ -173,10 +186,10 @@ impl RedbMetadata {
         open: Opener,
     ) -> Result<Self, OpenError> {
         if options.max_queued == 0 {
-            return Err(OpenError::Options("max_queued is not 0"));
+            return Err(OpenError::Options("`max_queued` must be greater than 0"));
         }
         let (mut database, repaired) = open()?;
-        // The file may be new: redb syncs what is in it, but not its name.
+        // The file may be new, and redb syncs its contents but not its directory entry.
         folder.sync()?;
         check_format_version(&mut database, &file)?;
         if repaired || !are_keys_intact(&database) {
@@ -203,21 +216,21 @@ impl RedbMetadata {
         Ok(Self { shared, writer_thread: Some((thread, id)) })
     }
 
-    /// Checks a file as a whole: redb's own structure, and every value. Writes nothing.
+    /// Checks redb's structure and every value without modifying the file, and returns a report.
     ///
-    /// A file with nothing in it is reported as damaged: an interrupted first start cannot be distinguished
-    /// from a file that was emptied.
+    /// An empty file is reported as damaged, because an interrupted first start cannot be distinguished from
+    /// a truncated file.
     ///
     /// # Memory
-    /// What redb would write to repair a file that was not shut is kept in memory.
+    /// If the file was not closed cleanly, the pages that redb writes during recovery are buffered in memory.
     ///
     /// # Errors
-    /// When it is open elsewhere, of another format, or cannot be opened at all.
+    /// Fails if the file is open elsewhere, has an unsupported format, or cannot be opened.
     pub fn check(path: impl Into<PathBuf>) -> Result<MetadataReport, OpenError> {
         Self::check_and_visit(path, |_, _| ())
     }
 
-    /// The same; `see` has each value, in the order of their keys, or none if it is damaged.
+    /// Like [`check`](Self::check), but also passes each value to `visit` in key order (`None` if damaged).
     pub(crate) fn check_and_visit(
         path: impl Into<PathBuf>,
         see: impl FnMut(&str, Option<Bytes>),
@@ -231,7 +244,7 @@ impl RedbMetadata {
         let is_empty = AtomicBool::new(false);
         let opened = open_database_with(&base_name(&path), RedbOptions::default().cache_bytes, |builder| {
             let overlay = OverlayBackend::open(&path)?;
-            // Relaxed: told and read on this thread.
+            // Relaxed: the flag is written and read on this thread.
             is_empty.store(overlay.is_empty(), Ordering::Relaxed);
             builder.create_with_backend(overlay)
         });
@@ -252,7 +265,7 @@ fn base_name(path: &Path) -> String {
 
 fn open_database(path: &Path, cache_bytes: usize) -> Result<(GuardedDatabase, bool), OpenError> {
     reject_non_regular_file(path)?;
-    // What else is wrong with the file redb says.
+    // Ignore errors here: opening the database reports any problem with the file.
     drop(uninitialized::truncate_if_uninitialized(path));
     let crashed = needs_recovery(path).unwrap_or(false);
     let opened = open_database_with(&base_name(path), cache_bytes, |builder| {
@@ -261,14 +274,16 @@ fn open_database(path: &Path, cache_bytes: usize) -> Result<(GuardedDatabase, bo
     opened.map(|(database, repaired)| (database, repaired || crashed))
 }
 
-/// Reads the "recovery required" flag of redb's header. With a recorded allocator state, redb does not report it.
+/// Reads the "recovery required" flag from redb's header.
+///
+/// redb does not report a recovery if the file has a recorded allocator state.
 fn needs_recovery(path: &Path) -> std::io::Result<bool> {
     let mut flags = [0];
     read_exact_at(&File::open(path)?, &mut flags, 9)?;
     Ok(flags[0] & 2 != 0)
 }
 
-/// Opens the database by this; whether it had to be repaired.
+/// Opens the database with `create` and also returns whether redb repaired it.
 fn open_database_with(
     file: &str,
     cache_bytes: usize,
@@ -279,7 +294,7 @@ fn open_database_with(
     let opened = catch_redb_panic(|| {
         let mut builder = Builder::new();
         builder.set_cache_size(cache_bytes);
-        // Relaxed: told and read on this thread.
+        // Relaxed: the flag is written and read on this thread.
         builder.set_repair_callback(move |_| tells.store(true, Ordering::Relaxed));
         let opened = retry_while_locked(
             || create(&builder),
@@ -316,20 +331,20 @@ impl Shared {
         }
     }
 
-    /// The database, opened again if need be, and its number.
+    /// Returns the database and its generation, reopening the file if necessary.
     fn get_or_reopen(&self) -> Result<(Arc<GuardedDatabase>, u64), StoreError> {
         let mut opened = self.database.lock();
         let number = opened.generation;
         if let Some(database) = &opened.database {
             return Ok((Arc::clone(database), number));
         }
-        // Whoever has the one before lets go of it without the lock.
+        // Opening may wait for the previous handle to close. Its users do not need this mutex to drop it.
         let (database, _) = (self.opener)()
             .map_err(|error| StoreError::ReadFailed(format!("{}: {error}", self.file_name)))?;
         Ok((Arc::clone(opened.database.insert(Arc::new(database))), number))
     }
 
-    /// Closes the database of this number, which has failed, as soon as nobody uses it.
+    /// Discards the failed database if `generation` is still current. It closes when its last user drops it.
     fn close_failed(&self, number: u64) {
         let mut opened = self.database.lock();
         if opened.generation != number {
@@ -341,7 +356,7 @@ impl Shared {
         drop(failed);
     }
 
-    /// The last version that was given out.
+    /// Reads the most recently assigned version from the file.
     fn last_version(&self) -> Result<u64, StoreError> {
         let (database, _) = self.get_or_reopen()?;
         let found = catch_redb_panic(move || {
@@ -351,10 +366,10 @@ impl Shared {
         found.map_err(|problem| problem.into_read_error(&self.file_name))
     }
 
-    /// Makes all commits in one transaction; what each is answered.
+    /// Applies all commits in one transaction and returns the result of each.
     fn commit_batch(&self, commits: &[CommitRequest]) -> Result<Vec<CommitResult>, StoreError> {
         let (database, number) = self.get_or_reopen()?;
-        // The last version, before and after.
+        // The last assigned version before and after the transaction.
         let mut versions = (0, 0);
         let mut has_new_key = false;
         let made = catch_redb_panic(|| {
@@ -382,10 +397,11 @@ impl Shared {
         }
         made.map_err(|problem| {
             self.close_failed(number);
-            // A disk may say only in the end that it is full: what is there after all has failed to be synced.
+            // A full disk may be reported only by the final sync. The transaction can then be visible without
+            // being durable, which must be reported as `Failed` instead of `Full`.
             let is_there = || {
                 let (before, after) = versions;
-                // Reads that are under way may keep the file open for a while.
+                // Retry, because in-flight reads may keep the old handle open for a while.
                 let last = (0..10).find_map(|_| self.last_version().ok());
                 last.is_none_or(|last| before < after && last == after)
             };
@@ -396,9 +412,10 @@ impl Shared {
         })
     }
 
-    /// Makes redb's previous commit equal to its current one.
+    /// Commits an empty transaction, so that redb's previous and current commits hold the same data.
     ///
-    /// A single header bit without a checksum selects between the two. If it flips, a new cursor must not vanish.
+    /// A single header bit without a checksum selects between the two. If it flips, a new cursor must not
+    /// vanish.
     fn commit_empty(&self) {
         let Ok((database, number)) = self.get_or_reopen() else { return };
         if catch_redb_panic(move || Ok(begin_write(&database)?.commit()?)).is_err() {
@@ -417,7 +434,7 @@ impl Shared {
                 None => None,
                 Some(stored) => match decode_value(&change.key, stored.value()) {
                     Some(value) => Some(value.version),
-                    // Whatever it was, it goes.
+                    // An unconditional change may replace or delete a damaged value.
                     None if change.expected == Expected::Any => None,
                     None => return Ok(Err(RedbError::ChecksumMismatch.into_read_error(&self.file_name))),
                 },
@@ -428,7 +445,7 @@ impl Shared {
         }
         let mut versions = Vec::with_capacity(changes.len());
         for Change { key, value, .. } in changes {
-            // Also for what is deleted: so each change can be seen by it.
+            // Deletions also advance the version, so `commit_batch` can detect whether they were applied.
             *version += 1;
             if let Some(value) = value {
                 if values.insert(key.as_str(), &encode_value(key, *version, value)[..])?.is_none() {
@@ -456,7 +473,7 @@ impl Shared {
                 read(&database.begin_read()?.open_table(VALUES_TABLE)?)
             });
             match done {
-                // What has failed was another call, each time.
+                // Retry only when the handle was invalidated by another request's failure.
                 Err(problem) if problem.needs_reopen() => self.close_failed(number),
                 done => return done.map_err(|problem| problem.into_read_error(&self.file_name)),
             }
@@ -506,7 +523,8 @@ impl Drop for RedbMetadata {
     fn drop(&mut self) {
         self.shared.inbox.close();
         let Some((thread, id)) = self.writer_thread.take() else { return };
-        // An answer may hold the store and be the last to do so: the thread does not wait for itself.
+        // A callback may drop the last reference to the store on the writer thread, which must not join
+        // itself.
         if thread::current().id() != id
             && let Err(payload) = thread.join()
         {

@@ -1,25 +1,25 @@
-//! Which ledgers there are, and who may do what with them.
+//! The table of ledgers and group epochs against which the log stores validate requests.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use super::error::StoreError;
 use super::log::{Append, Capabilities, LedgerInfo};
 
-/// How long a group's name may be.
+/// The maximum length of a group name, in bytes.
 pub(crate) const MAX_GROUP_BYTES: usize = 512;
-/// What an entry counts for beside its payload.
+/// The bytes that each entry counts towards size limits in addition to its payload.
 pub(crate) const ENTRY_OVERHEAD: usize = 64;
 
-/// A ledger.
+/// The state of one ledger.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct LedgerRow {
     pub(crate) group: String,
-    /// In which it was created.
+    /// The epoch in which the ledger was created.
     pub(crate) epoch: u64,
-    /// The number of the next entry.
+    /// The ID of the next entry to append.
     pub(crate) next_entry: i64,
     pub(crate) closed: bool,
-    /// Where it begins: the store's generation, and an offset there.
+    /// The segment generation and offset at which the ledger was created.
     pub(crate) created_at: (u64, u64),
 }
 
@@ -31,15 +31,15 @@ impl LedgerRow {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LedgerGroup {
-    /// The newest owner's.
+    /// The epoch of the newest owner.
     pub(crate) epoch: u64,
-    /// Its ledgers, in order; it goes with the last one.
+    /// The ledger IDs in ascending order. The group is removed with its last ledger.
     pub(crate) ledgers: VecDeque<i64>,
 }
 
 impl LedgerGroup {
     pub(crate) fn add(&mut self, ledger: i64) {
-        // Most have no other.
+        // Most groups have only one ledger.
         if self.ledgers.is_empty() {
             self.ledgers.reserve_exact(1);
         }
@@ -48,22 +48,22 @@ impl LedgerGroup {
     }
 }
 
-/// What a ledger's close, recovery or deletion comes to.
+/// The outcome of validating a close or recover request. Both variants hold the last entry ID.
 pub(crate) enum CloseCheck {
-    /// It is to be done; the last entry is this.
+    /// The request changes the table and must be applied.
     Required(i64),
-    /// It is done already; the last entry is this.
+    /// The request would change nothing.
     AlreadyApplied(i64),
 }
 
-/// All ledgers.
+/// All ledgers and groups of a store.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LedgerTable {
     pub(crate) ledgers: BTreeMap<i64, LedgerRow>,
     pub(crate) groups: BTreeMap<String, LedgerGroup>,
-    /// How long the names of all groups are.
+    /// The total length of all group names, in bytes.
     pub(crate) group_name_bytes: usize,
-    /// The id shared with the metadata, once the log is paired.
+    /// The ID shared with the metadata, once the log is paired.
     pub(crate) store_id: Option<u64>,
 }
 
@@ -76,7 +76,7 @@ impl LedgerTable {
         self.groups.get(group).map_or(0, |group| group.epoch)
     }
 
-    /// The ledger, unless its owner of this epoch has been replaced.
+    /// Returns the ledger's row, or `Fenced` if its group has an epoch newer than `epoch`.
     fn unfenced_row(&self, ledger: i64, epoch: u64) -> Result<&LedgerRow, StoreError> {
         let row = self.row(ledger)?;
         match self.group_epoch(&row.group) {
@@ -87,7 +87,7 @@ impl LedgerTable {
 
     pub(crate) fn check_create(&self, group: &str, ledger: i64, epoch: u64) -> Result<(), StoreError> {
         if ledger < 0 {
-            return Err(StoreError::Invalid("a ledger's number is negative"));
+            return Err(StoreError::Invalid("a ledger ID must not be negative"));
         }
         if group.len() > MAX_GROUP_BYTES {
             return Err(StoreError::TooLarge { bytes: group.len(), most: MAX_GROUP_BYTES });
@@ -101,10 +101,12 @@ impl LedgerTable {
         }
     }
 
-    /// What does not depend on the ledger's state: asked before a batch is queued. Its size, too.
+    /// Checks a batch against the size limits and returns its size, including per-entry overhead.
+    ///
+    /// This needs no ledger state, so it can run before the batch is queued.
     pub(crate) fn check_size(append: &Append, capabilities: &Capabilities) -> Result<usize, StoreError> {
         if append.entries.is_empty() {
-            return Err(StoreError::Invalid("a batch has no entries"));
+            return Err(StoreError::Invalid("a batch must contain at least one entry"));
         }
         let mut bytes = 0_usize;
         for entry in &append.entries {
@@ -119,14 +121,14 @@ impl LedgerTable {
         Ok(bytes)
     }
 
-    /// Whether a batch follows; the number of the entry after it.
+    /// Checks that the ledger can accept the batch, and returns the next entry ID after it.
     pub(crate) fn check_append(&self, append: &Append) -> Result<i64, StoreError> {
         let row = self.unfenced_row(append.ledger, append.epoch)?;
         if row.closed {
             return Err(StoreError::LedgerClosed { last: row.last_entry() });
         }
         if append.epoch != row.epoch {
-            return Err(StoreError::Invalid("the ledger was created in another epoch"));
+            return Err(StoreError::Invalid("an append must use the epoch in which the ledger was created"));
         }
         if append.first != row.next_entry {
             return Err(StoreError::OutOfOrder { expected: row.next_entry });
@@ -134,7 +136,7 @@ impl LedgerTable {
         i64::try_from(append.entries.len())
             .ok()
             .and_then(|count| row.next_entry.checked_add(count))
-            .ok_or(StoreError::Invalid("a ledger has too many entries"))
+            .ok_or(StoreError::Invalid("the append would overflow the ledger's entry IDs"))
     }
 
     pub(crate) fn check_close(&self, ledger: i64, epoch: u64) -> Result<CloseCheck, StoreError> {
@@ -143,7 +145,9 @@ impl LedgerTable {
             return Ok(CloseCheck::AlreadyApplied(row.last_entry()));
         }
         if epoch != row.epoch {
-            return Err(StoreError::Invalid("a ledger of an earlier epoch is recovered, not closed"));
+            return Err(StoreError::Invalid(
+                "cannot close a ledger from an earlier epoch; recover it instead",
+            ));
         }
         Ok(CloseCheck::Required(row.last_entry()))
     }

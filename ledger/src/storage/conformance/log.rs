@@ -1,4 +1,4 @@
-//! The suite of stores of ledgers.
+//! The conformance suite for [`LogStorage`].
 
 use bytes::Bytes;
 use folio_sync::{Arc, Mutex, thread};
@@ -8,13 +8,15 @@ use super::super::log::{Append, Appended, FenceScope, LedgerInfo, LogStorage, Re
 use super::{Answer, ask, get, refused};
 use crate::position::Position;
 
-/// Everything that there is.
+/// Read limits that allow any number and size of entries.
 const ALL: ReadLimits = ReadLimits { entries: usize::MAX, bytes: usize::MAX };
 
-/// Shows that a store of ledgers does what [`LogStorage`] says; `make` makes an empty one, which takes batches of 8 KiB.
+/// Tests that an implementation meets the [`LogStorage`] contract.
+///
+/// Each call of `make` must return an empty store that accepts batches of 8 KiB.
 ///
 /// # Panics
-/// When it does not.
+/// Panics if the store violates the contract.
 pub fn log_store<S: LogStorage>(make: &dyn Fn() -> S) {
     entries_are_read_as_they_were_appended(&make());
     reads_keep_to_their_limits(&make());
@@ -41,7 +43,7 @@ fn optional_methods_are_correct_if_supported(store: &impl LogStorage) {
     }
     if let Some(summary) = get(|done| store.summary(done)) {
         assert_eq!((summary.store_id, summary.groups), (None, vec!["a group".to_owned()]));
-        assert_eq!([7, 8].map(|id| get(|done| store.pair(id, done))), [7, 7], "the first id stays");
+        assert_eq!([7, 8].map(|id| get(|done| store.pair(id, done))), [7, 7], "the store ID must not change");
         assert_eq!(get(|done| store.summary(done)).and_then(|summary| summary.store_id), Some(7));
     }
 }
@@ -68,13 +70,13 @@ fn append(store: &impl LogStorage, ledger: i64, first: i64, count: i64) {
     assert_eq!(appended.durability, store.capabilities().durability);
 }
 
-/// Reads all there is from an entry on, in as many reads as the store likes.
+/// Returns all confirmed entries starting at `first`, using as many reads as necessary.
 fn read_from(store: &impl LogStorage, ledger: i64, first: i64) -> Vec<Bytes> {
     let last = get(|done| store.last_confirmed(ledger, done));
     let (mut next, mut all) = (first, Vec::new());
     while next <= last {
         let some = get(|done| store.read(ledger, next, ALL, done));
-        assert!(!some.is_empty(), "a read makes progress");
+        assert!(!some.is_empty(), "a read must return at least one entry");
         next += count(&some);
         all.extend(some);
     }
@@ -89,7 +91,7 @@ fn holds(store: &impl LogStorage, ledger: i64, count: i64) {
 }
 
 fn count(entries: &[Bytes]) -> i64 {
-    i64::try_from(entries.len()).expect("entries are few")
+    i64::try_from(entries.len()).expect("the entry count fits in i64")
 }
 
 fn entries_are_read_as_they_were_appended(store: &impl LogStorage) {
@@ -103,7 +105,7 @@ fn entries_are_read_as_they_were_appended(store: &impl LogStorage) {
     }
     for first in [0, 1, 2, 3, 35, next - 1] {
         let expected: Vec<_> = (first..next).map(|entry| payload(5, entry)).collect();
-        assert_eq!(read_from(store, 5, first), expected, "from {first} on");
+        assert_eq!(read_from(store, 5, first), expected, "reading from entry {first}");
     }
     let empty = Append { entries: vec![Bytes::new(), Bytes::new()], ..batch(5, 1, next, 0) };
     get(|done| store.append(empty, done));
@@ -119,7 +121,7 @@ fn reads_keep_to_their_limits(store: &impl LogStorage) {
         let some = read(10, entries, usize::MAX);
         assert!(!some.is_empty() && some.len() <= entries);
     }
-    assert_eq!(read(7, 10, 0), [payload(5, 7)], "the first one whatever its size");
+    assert_eq!(read(7, 10, 0), [payload(5, 7)], "the first entry must be returned regardless of its size");
     let two = payload(5, 7).len() + payload(5, 8).len();
     let some = read(7, 10, two);
     assert!(!some.is_empty() && some.len() <= 2);
@@ -152,13 +154,13 @@ fn appends_are_answered_in_order(store: &impl LogStorage) {
     }
     append(store, 5, 147, 3);
     let told = std::mem::take(&mut *told.lock());
-    assert_eq!(told.len(), 49, "the last one is answered last");
+    assert_eq!(told.len(), 49, "earlier appends must complete before the last one");
     for ((round, answer), expected) in told.into_iter().zip(0..) {
-        assert_eq!(round, expected, "in the order of the appends");
+        assert_eq!(round, expected, "appends must complete in submission order");
         assert_eq!(answer.map(|appended: Appended| appended.last), Ok(round * 3 + 2));
     }
     holds(store, 5, 150);
-    // What follows a refused one does not follow what is there.
+    // An append after a rejected one would leave a gap, so it is also rejected.
     let asked: Vec<_> =
         [151, 152].map(|first| ask(|done| store.append(batch(5, 1, first, 1), done))).into_iter().collect();
     for answer in asked {
@@ -194,7 +196,7 @@ fn a_closed_ledger_takes_nothing_more(store: &impl LogStorage) {
     append(store, 5, 0, 4);
     assert_eq!(get(|done| store.close(5, 1, done)), 3);
     assert_eq!(get(|done| store.close(6, 1, done)), -1);
-    assert_eq!(get(|done| store.close(5, 1, done)), 3, "it may be closed again");
+    assert_eq!(get(|done| store.close(5, 1, done)), 3, "close must be idempotent");
     let closed = StoreError::LedgerClosed { last: 3 };
     assert_eq!(refused(|done| store.append(batch(5, 1, 4, 1), done)), closed);
     holds(store, 5, 4);
@@ -210,11 +212,11 @@ fn a_newer_owner_fences_the_older(store: &impl LogStorage) {
     assert_eq!(refused(|done| store.close(5, 1, done)), fenced);
     assert_eq!(refused(|done| store.delete(5, 6, done)), fenced);
     assert_eq!(refused(|done| store.recover(5, 6, done)), fenced);
-    assert_eq!(get(|done| store.recover(5, 7, done)), 3, "by the same owner again");
+    assert_eq!(get(|done| store.recover(5, 7, done)), 3, "recovery must be idempotent");
     let closed = StoreError::LedgerClosed { last: 3 };
     assert_eq!(refused(|done| store.append(batch(5, 7, 4, 1), done)), closed);
     holds(store, 5, 4);
-    assert_eq!(get(|done| store.recover(5, 8, done)), 3, "by the next one");
+    assert_eq!(get(|done| store.recover(5, 8, done)), 3, "a newer owner must recover the same entries");
     get(|done| store.create("a group", 6, 8, done));
     get(|done| store.append(batch(6, 8, 0, 2), done));
     assert!(matches!(refused(|done| store.append(batch(6, 9, 2, 1), done)), StoreError::Invalid(_)));
@@ -237,7 +239,7 @@ fn a_fence_reaches_as_far_as_is_said(store: &impl LogStorage) {
             let fenced = StoreError::Fenced { epoch: 3 };
             assert_eq!(refused(|done| store.recover(6, 2, done)), fenced);
             assert_eq!(get(|done| store.recover(6, 3, done)), -1);
-            // As long as the group has a ledger.
+            // The fence must last as long as the group has a ledger.
             (5..7).for_each(|ledger| get(|done| store.delete(ledger, 3, done)));
             assert_eq!(refused(|done| store.create("a group", 9, 2, done)), fenced);
         }
@@ -255,13 +257,13 @@ fn appends_against_a_fence(store: &Arc<impl LogStorage>) {
     });
     let last = get(|done| store.recover(5, 2, done));
     let again = get(|done| store.recover(5, 2, done));
-    assert_eq!(again, last, "what was recovered stays so");
+    assert_eq!(again, last, "the last entry must not change after recovery");
     let mut well = true;
-    for (n, answer) in (0_i64..).zip(owner.join().expect("the owner does not panic")) {
+    for (n, answer) in (0_i64..).zip(owner.join().expect("the appending thread panicked")) {
         match answer {
             Ok(appended) => {
-                assert!(well, "nothing is appended after what was refused");
-                assert!(appended.last <= last, "what was answered well is recovered");
+                assert!(well, "an append succeeded after an earlier one was fenced");
+                assert!(appended.last <= last, "recovery must include every successful append");
                 assert_eq!(appended.last, n * 2 + 2);
             }
             Err(StoreError::Fenced { epoch: 2 }) => well = false,
@@ -303,7 +305,7 @@ fn what_is_too_large_is_refused(store: &impl LogStorage) {
     make_ledger(store, 5);
     let capabilities = store.capabilities();
     let most = capabilities.max_entry_bytes;
-    // Nobody makes payloads of such a size to see that they are refused.
+    // Skip the test if it would need very large payloads.
     if most <= 64 << 20 {
         let large = |bytes| Append { entries: vec![vec![7; bytes].into()], ..batch(5, 1, 0, 0) };
         let error = refused(|done| store.append(large(most + 1), done));
@@ -368,7 +370,7 @@ fn ledgers_do_not_disturb_each_other(store: &Arc<impl LogStorage>) {
         }
     }
     for thread in threads {
-        thread.join().expect("no append is refused");
+        thread.join().expect("all appends should succeed");
     }
     (0..12).for_each(|ledger| holds(&**store, ledger, 150));
 }

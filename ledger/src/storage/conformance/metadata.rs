@@ -1,4 +1,4 @@
-//! The suite of stores of small values.
+//! The conformance suite for [`MetadataStore`].
 
 use bytes::Bytes;
 use folio_sync::{Arc, thread};
@@ -7,10 +7,12 @@ use super::super::error::StoreError;
 use super::super::metadata::{Change, Expected, MAX_KEY_BYTES, MAX_VALUE_BYTES, MetadataStore, Versioned};
 use super::{ask, get, refused};
 
-/// Shows that a store of small values does what [`MetadataStore`] says; `make` makes an empty one.
+/// Tests that an implementation meets the [`MetadataStore`] contract.
+///
+/// Each call of `make` must return an empty store.
 ///
 /// # Panics
-/// When it does not.
+/// Panics if the store violates the contract.
 pub fn metadata_store<S: MetadataStore>(make: &dyn Fn() -> S) {
     values_have_versions(&make());
     a_version_never_comes_again(&make());
@@ -28,12 +30,12 @@ fn delete(key: &str, expected: Expected) -> Change {
     Change { key: key.into(), expected, value: None }
 }
 
-/// Makes a change that sets a value; its version.
+/// Commits a single write and returns the new version.
 #[track_caller]
 fn set(store: &impl MetadataStore, change: Change) -> u64 {
     let versions = get(|done| store.commit(vec![change], done));
     assert_eq!(versions.len(), 1);
-    versions[0].expect("a value has a version")
+    versions[0].expect("a write must return a version")
 }
 
 fn values_have_versions(store: &impl MetadataStore) {
@@ -60,7 +62,7 @@ fn a_version_never_comes_again(store: &impl MetadataStore) {
     let mut last = 0;
     for _ in 0..5 {
         let version = set(store, put("a", Expected::Absent, "x"));
-        assert!(version > last, "not even after it was deleted");
+        assert!(version > last, "versions must increase even after the key is deleted");
         last = version;
         assert_eq!(get(|done| store.commit(vec![delete("a", Expected::Version(last))], done)), [None]);
         assert_eq!(get(|done| store.commit(vec![delete("a", Expected::Any)], done)), [None]);
@@ -113,7 +115,7 @@ fn what_is_too_large_is_refused(store: &impl MetadataStore) {
     let error = refused(|done| store.commit(vec![value(MAX_VALUE_BYTES + 1)], done));
     assert_eq!(error, StoreError::TooLarge { bytes: MAX_VALUE_BYTES + 1, most: MAX_VALUE_BYTES });
     set(store, value(MAX_VALUE_BYTES));
-    let got = get(|done| store.get("a", done)).expect("it was set");
+    let got = get(|done| store.get("a", done)).expect("the key should exist");
     assert_eq!(got.value, vec![7; MAX_VALUE_BYTES]);
     let error =
         refused(|done| store.commit(vec![put(&"k".repeat(MAX_KEY_BYTES + 1), Expected::Any, "")], done));
@@ -130,17 +132,17 @@ fn counting_by_compare_and_set(store: &Arc<impl MetadataStore>) {
         })
         .collect();
     for thread in threads {
-        thread.join().expect("a thread counts");
+        thread.join().expect("an incrementing thread panicked");
     }
-    let got = get(|done| store.get("count", done)).expect("it was set");
+    let got = get(|done| store.get("count", done)).expect("the key should exist");
     assert_eq!(got.value, "60");
 }
 
 fn count_one(store: &impl MetadataStore) {
     loop {
-        let got = get(|done| store.get("count", done)).expect("it was set");
+        let got = get(|done| store.get("count", done)).expect("the key should exist");
         let count: u32 =
-            std::str::from_utf8(&got.value).ok().and_then(|text| text.parse().ok()).expect("a number");
+            std::str::from_utf8(&got.value).ok().and_then(|text| text.parse().ok()).expect("invalid counter");
         let change = put("count", Expected::Version(got.version), &(count + 1).to_string());
         match ask(|done| store.commit(vec![change], done)).wait() {
             Ok(_) => return,

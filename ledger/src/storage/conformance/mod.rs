@@ -1,4 +1,4 @@
-//! What every store does: suites that an implementation runs in its tests.
+//! Conformance test suites for storage backends.
 //!
 //! ```
 //! use folio_ledger::storage::{MemoryMetadata, MemoryStorage, conformance};
@@ -23,10 +23,10 @@ pub use metadata::metadata_store;
 use super::done::Done;
 use super::error::StoreError;
 
-/// How long an answer may take.
+/// The maximum time to wait for a request to complete.
 const COMPLETION_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// An answer that may not be there yet.
+/// A handle to the result of a storage request that may still be in flight.
 #[derive(Debug)]
 pub struct Answer<T>(Arc<Mutex<ResultSlot<T>>>);
 
@@ -37,36 +37,36 @@ struct ResultSlot<T> {
 }
 
 impl<T> Answer<T> {
-    /// Waits for it.
+    /// Blocks until the request completes and returns its result.
     ///
     /// # Errors
-    /// What the store answered.
+    /// Returns the store's error if the request failed.
     ///
     /// # Panics
-    /// When there is none for a minute, or a second one.
+    /// Panics if the request does not complete within a minute, or has completed more than once.
     pub fn wait(self) -> Result<T, StoreError> {
         let clock = SystemClock::new();
         let end = clock.now() + COMPLETION_TIMEOUT;
         loop {
             let mut slot = self.0.lock();
             if let Some(answer) = slot.results.pop() {
-                assert!(slot.results.is_empty(), "a store answers once");
+                assert!(slot.results.is_empty(), "the request completed more than once");
                 return answer;
             }
             slot.waiter = Some(thread::current());
             drop(slot);
-            assert!(clock.now() < end, "a store answers within a minute");
+            assert!(clock.now() < end, "the request did not complete within a minute");
             thread::park_timeout(COMPLETION_TIMEOUT);
         }
     }
 
-    /// The answer if it is there.
+    /// Takes the result without blocking, or returns `None` if none is available.
     pub fn now(&self) -> Option<Result<T, StoreError>> {
         self.0.lock().results.pop()
     }
 }
 
-/// Asks a store something.
+/// Starts a request by passing a completion callback to `call`, and returns a handle to the result.
 pub fn ask<T: Send + 'static>(call: impl FnOnce(Done<T>)) -> Answer<T> {
     let slot = Arc::new(Mutex::new(ResultSlot { results: Vec::new(), waiter: None }));
     let theirs = Arc::clone(&slot);
@@ -82,20 +82,20 @@ pub fn ask<T: Send + 'static>(call: impl FnOnce(Done<T>)) -> Answer<T> {
     Answer(slot)
 }
 
-/// Asks and waits; what is refused fails the test.
+/// Runs a request and returns its value. Panics if the request fails.
 #[track_caller]
 fn get<T: Send + fmt::Debug + 'static>(call: impl FnOnce(Done<T>)) -> T {
     match ask(call).wait() {
         Ok(value) => value,
-        Err(error) => panic!("refused: {error}"),
+        Err(error) => panic!("the request failed: {error}"),
     }
 }
 
-/// Asks and waits for why it is refused.
+/// Runs a request and returns its error. Panics if the request succeeds.
 #[track_caller]
 fn refused<T: Send + fmt::Debug + 'static>(call: impl FnOnce(Done<T>)) -> StoreError {
     match ask(call).wait() {
-        Ok(value) => panic!("not refused: {value:?}"),
+        Ok(value) => panic!("expected an error, but the request returned {value:?}"),
         Err(error) => error,
     }
 }

@@ -1,50 +1,51 @@
-//! What the metadata has of managed ledgers and their cursors, for people and for programs.
+//! Inspection reports for managed ledgers and their cursors.
 
 use std::fmt;
 
 use crate::position::Position;
 
-/// What the metadata has of a managed ledger.
+/// A summary of a managed ledger's stored metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ManagedReport {
-    /// Its name.
+    /// The name of the managed ledger.
     pub name: String,
-    /// Its number, which no other ever has.
+    /// The ID of the managed ledger, which is never reused.
     pub number: u64,
-    /// Its owner's epoch.
+    /// The epoch of the most recent owner.
     pub epoch: u64,
-    /// How many ledgers it has.
+    /// The number of ledgers.
     pub ledgers: usize,
-    /// How many properties it has.
+    /// The number of properties.
     pub properties: usize,
-    /// Its last entry, if it is terminated.
+    /// The position of the last entry, if the managed ledger is terminated.
     pub terminated: Option<Position>,
-    /// Whether it is being deleted.
+    /// Whether the managed ledger is being deleted.
     pub is_deleted: bool,
     /// Whether trimming waits until rescued entries are consumed or released.
     pub holds_rescued: bool,
-    /// Its durable cursors, by name.
+    /// The durable cursors, sorted by name.
     pub cursors: Vec<CursorReport>,
 }
 
-/// What the metadata has of a durable cursor.
+/// A summary of a durable cursor's stored state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CursorReport {
-    /// Its name.
+    /// The name of the cursor.
     pub name: String,
-    /// The first entry that it has not deleted.
+    /// The position of the first unacknowledged entry. Pulsar's mark-delete position is the entry before it.
     pub mark_deleted: Position,
-    /// How many entries behind that one it has deleted; none if that cannot be read.
+    /// The number of individually acknowledged entries after `mark_deleted`, or `None` if they are
+    /// unreadable.
     pub deleted_behind: Option<u64>,
-    /// How many properties it has, without those of its mark.
+    /// The number of cursor properties, excluding those attached to the mark-delete position.
     pub properties: usize,
-    /// The epoch of the owner that has written it.
+    /// The epoch of the owner that persisted this state.
     pub epoch: u64,
 }
 
-/// In a line, and one for each cursor.
+/// Writes one line for the managed ledger and one for each cursor.
 impl fmt::Display for ManagedReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { name, number, epoch, ledgers, properties, .. } = self;

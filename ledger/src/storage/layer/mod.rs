@@ -1,4 +1,4 @@
-//! The files of a store: what it needs of a directory, and the real one.
+//! The file system abstraction used by the file store, and its operating system implementation.
 
 pub(super) mod platform;
 #[cfg(feature = "test-util")]
@@ -14,8 +14,10 @@ use folio_sync::thread;
 #[cfg(feature = "test-util")]
 pub use sim::{Crash, Op, SimDirectory};
 
-/// Tries for a lock, for half a second while somebody holds it: a program that any thread starts has all locks of this process until it runs, and a store that was
-/// dropped may have its lock for a moment.
+/// Retries `attempt` for about half a second while it finds a lock held, and returns the last result.
+///
+/// A lock can be held briefly without a real conflict: a child process spawned by any thread inherits this
+/// process's file locks until it calls `exec`, and a dropped store may not have released its lock yet.
 pub(crate) fn retry_while_locked<T>(mut attempt: impl FnMut() -> T, is_held: impl Fn(&T) -> bool) -> T {
     const MAX_ATTEMPTS: u32 = 100;
     const RETRY_INTERVAL: Duration = Duration::from_millis(5);
@@ -29,130 +31,138 @@ pub(crate) fn retry_while_locked<T>(mut attempt: impl FnMut() -> T, is_held: imp
     attempt()
 }
 
-/// Whether a file is not opened because too many are open.
+/// Returns `true` if `error` means that the limit on open files was reached.
 pub(crate) fn is_too_many_files(error: &io::Error) -> bool {
     error.raw_os_error().is_some_and(|code| platform::TOO_MANY_FILES.contains(&code))
 }
 
-/// Refuses what is there and is no file: whoever opens a pipe may wait for ever, and a folder can be locked.
+/// Fails if `path` exists but is not a regular file.
+///
+/// Opening a FIFO can block forever, and locking a directory would succeed.
 pub(crate) fn reject_non_regular_file(path: &Path) -> io::Result<()> {
     match std::fs::metadata(path) {
         Ok(found) if !found.is_file() => {
             let name = path.file_name().unwrap_or_default().display();
-            Err(io::Error::other(format!("{name} is no regular file")))
+            Err(io::Error::other(format!("{name} is not a regular file")))
         }
-        // What else is wrong is told by opening it.
+        // Opening the file reports any other problem.
         _ => Ok(()),
     }
 }
 
-/// A directory without directories in it.
+/// A flat directory that holds a store's files.
 pub trait Directory: Send + Sync + 'static {
-    /// A file of it.
+    /// A handle to an open file in the directory.
     type File: StoreFile;
-    /// Keeps others out while it lives.
+    /// A guard that holds the directory lock until it is dropped.
     type Lock: Send + Sync + 'static;
 
-    /// Opens a file.
+    /// Opens the file `name` in the given mode.
     ///
     /// # Errors
-    /// When it is not there, or the system says so.
+    /// Fails if the file does not exist and `mode` is not [`Mode::Create`], or if an I/O error occurs.
     fn open(&self, name: &str, mode: Mode) -> io::Result<Self::File>;
 
-    /// The names of all files.
+    /// Returns the names of all files in the directory.
     ///
     /// # Errors
-    /// The system's.
+    /// Returns the underlying I/O error.
     fn list(&self) -> io::Result<Vec<String>>;
 
-    /// Removes a file; it may be back after a crash until the directory is synced.
+    /// Removes a file. Until the directory is synced, the file may reappear after a crash.
     ///
     /// # Errors
-    /// The system's.
+    /// Returns the underlying I/O error.
     fn remove(&self, name: &str) -> io::Result<()>;
 
-    /// Returns when the names of all files are on disk.
+    /// Blocks until all file creations and removals are durable.
     ///
     /// # Errors
-    /// The system's.
+    /// Returns the underlying I/O error.
     fn sync(&self) -> io::Result<()>;
 
-    /// Locks the directory by a file that is made if need be: for oneself, or with others who share it. A lock that is held may be waited for a moment.
+    /// Locks the directory through the lock file `name` and returns a guard.
+    ///
+    /// An exclusive lock creates the file if necessary. The call may wait briefly for a conflicting lock to
+    /// be released.
     ///
     /// # Errors
-    /// `WouldBlock` when it is locked otherwise.
+    /// Returns `WouldBlock` if a conflicting lock is held, or the underlying I/O error.
     fn lock(&self, name: &str, how: Hold) -> io::Result<Self::Lock>;
 
-    /// What errors call it.
+    /// Returns the directory's name for use in error messages.
     fn place(&self) -> String {
         "the directory".to_owned()
     }
 }
 
-/// A file of a store.
+/// An open file that supports positional reads and writes.
 pub trait StoreFile: Send + Sync + 'static {
-    /// Writes all of this at an offset.
+    /// Writes all of `bytes` at `offset`.
     ///
     /// # Errors
-    /// The system's; some of it may be written then.
+    /// Returns the underlying I/O error. Some of the bytes may have been written.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
 
-    /// Fills the buffer from an offset on.
+    /// Reads exactly enough bytes at `offset` to fill `buffer`.
     ///
     /// # Errors
-    /// `UnexpectedEof` when the file ends before; otherwise the system's.
+    /// Returns `UnexpectedEof` if the file is too short, or the underlying I/O error.
     fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<()>;
 
-    /// Returns when what was written to it is on disk, with its length.
+    /// Blocks until the file's contents and length are durable.
     ///
     /// # Errors
-    /// The system's; it is not known then what is on disk, and asking again tells nothing.
+    /// Returns the underlying I/O error. The contents on disk are then unknown, even if a later sync
+    /// succeeds.
     fn sync(&self) -> io::Result<()>;
 
-    /// Makes the file this long, full of zeros, with room on the disk for all of it.
+    /// Extends an empty file to `bytes` bytes of zeros and allocates disk space for all of them.
     ///
     /// # Errors
-    /// The system's, `StorageFull` among them.
+    /// Returns the underlying I/O error, such as `StorageFull`.
     fn preallocate(&self, bytes: u64) -> io::Result<()>;
 
-    /// How long it is.
+    /// Returns the length of the file in bytes.
     ///
     /// # Errors
-    /// The system's.
+    /// Returns the underlying I/O error.
     fn size(&self) -> io::Result<u64>;
 }
 
-/// What a file is opened for.
+/// The access mode for [`Directory::open`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
-    /// To be read.
+    /// Opens an existing file for reading.
     Read,
-    /// To be read and written.
+    /// Opens an existing file for reading and writing.
     Write,
-    /// To be read and written; it is made empty, whether it was there or not.
+    /// Creates or truncates a file, and opens it for reading and writing.
     Create,
 }
 
-/// With whom a directory is held.
+/// The lock mode for [`Directory::lock`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Hold {
-    /// With nobody.
+    /// An exclusive lock.
     Alone,
-    /// With others who only read. Makes no file.
+    /// A lock shared with other readers. It does not create the lock file.
     Shared,
 }
 
-/// A directory of the system.
+/// A [`Directory`] on the operating system's file system.
 #[derive(Clone, Debug)]
 pub struct RealDirectory(PathBuf);
 
 impl RealDirectory {
-    /// The directory of this path, which must be there; its own name is on disk when whoever made it has synced the directory above.
+    /// Creates a handle to the existing directory at `path`.
+    ///
+    /// If the directory is new, the caller must sync its parent to make it durable.
     pub fn new(path: impl Into<PathBuf>) -> Self {
         Self(path.into())
     }
 
-    /// Its path.
+    /// Returns the directory's path.
     pub fn path(&self) -> &Path {
         &self.0
     }
@@ -178,7 +188,7 @@ impl Directory for RealDirectory {
     fn list(&self) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
         for entry in std::fs::read_dir(&self.0)? {
-            // What is not text is not of ours.
+            // Skip names that are not valid UTF-8, which the store never creates.
             names.extend(entry?.file_name().into_string());
         }
         Ok(names)
@@ -218,11 +228,11 @@ impl Directory for RealDirectory {
     }
 }
 
-/// A file of the system.
+/// An open file in a [`RealDirectory`].
 #[derive(Debug)]
 pub struct RealFile(File);
 
-/// How many zeros are written at once.
+/// The size of each write when filling a file with zeros.
 const ZERO_FILL_BYTES: usize = 1 << 20;
 
 impl StoreFile for RealFile {
@@ -239,6 +249,9 @@ impl StoreFile for RealFile {
     }
 
     fn preallocate(&self, bytes: u64) -> io::Result<()> {
+        // Reserve the space instead of writing zeros where possible. This is equally safe, because unwritten
+        // space reads as zeros. It makes the median commit slower, but avoids the long stalls that
+        // zero-filling the next segment can cause in concurrent commits.
         #[cfg(target_os = "linux")]
         if platform::allocate(&self.0, bytes)? {
             return Ok(());
@@ -250,7 +263,7 @@ impl StoreFile for RealFile {
                 usize::try_from(bytes - offset).map_or(ZERO_FILL_BYTES, |rest| rest.min(ZERO_FILL_BYTES));
             platform::write_all_at(&self.0, &zeros[..some], offset)?;
             offset += some as u64;
-            // In parts, so that the syncs of others need not wait for all of it.
+            // Sync periodically, so that syncs of other files do not wait for the whole fill to be flushed.
             if offset.is_multiple_of(8 * ZERO_FILL_BYTES as u64) {
                 self.0.sync_data()?;
             }
@@ -263,9 +276,9 @@ impl StoreFile for RealFile {
     }
 }
 
-/// The held lock of a [`RealDirectory`].
+/// A guard that holds the lock of a [`RealDirectory`] until it is dropped.
 #[derive(Debug)]
 pub struct RealLock {
-    /// Its descriptor holds the lock.
+    /// Closing this file releases the lock.
     _file: File,
 }

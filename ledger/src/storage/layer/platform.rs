@@ -31,7 +31,9 @@ pub(crate) fn write_all_at(file: &File, bytes: &[u8], offset: u64) -> io::Result
     })
 }
 
-/// Repeats a partial read or write until `length` bytes are done. Fails with `stalled` if one transfers none.
+/// Repeats a partial read or write until `length` bytes are transferred.
+///
+/// Fails with `stalled` if a call makes no progress.
 #[cfg(windows)]
 fn transfer_all(
     length: usize,

@@ -1,4 +1,4 @@
-//! A directory that loses at a crash what was not synced.
+//! A simulated directory for crash and I/O fault tests.
 
 mod inode;
 
@@ -24,64 +24,65 @@ pub enum Op {
     Sync,
     /// Syncing the directory.
     SyncDirectory,
-    /// Opening or making a file.
+    /// Opening or creating a file.
     Open,
-    /// Filling a file with zeros.
+    /// Preallocating a file.
     Preallocate,
     /// Removing a file.
     Remove,
 }
 
-/// A directory in memory with a disk below it, on which only what is synced is sure to be.
+/// An in-memory [`Directory`] in which only synced data is guaranteed to survive a crash.
 ///
-/// At a [`crash`](Self::crash) each sector that was written since the last sync has what some of these writes left there, in part now and then; a file that was
-/// made or removed since the directory was synced is there or not. After a sync that failed what was written before is never synced. Clones are the same
-/// directory.
+/// In a [`crash`](Self::crash), each sector keeps a random prefix of its unsynced writes, and the first lost
+/// write may be torn. Each file creation or removal since the last directory sync may be undone. Writes that
+/// were pending during a failed sync never become durable.
+///
+/// Clones refer to the same directory.
 #[derive(Clone)]
 pub struct SimDirectory(Arc<Mutex<SimState>>);
 
 #[derive(Default)]
 struct SimState {
     inodes: Vec<Inode>,
-    /// The names as programs see them, and as they are on disk.
+    /// The inode index of each visible file name. `synced_names` holds the durable mapping.
     names: BTreeMap<String, usize>,
     synced_names: BTreeMap<String, usize>,
-    /// Handles of an earlier one are dead.
+    /// Incremented by each crash or kill, which invalidates existing handles.
     boot_id: u64,
     has_exclusive_lock: bool,
     shared_locks: usize,
     capacity: Option<u64>,
-    /// How many files are open, were at most, and may be.
     open_files: usize,
     peak_open_files: usize,
     max_open_files: Option<usize>,
-    /// The power goes off after so many more operations.
+    /// The number of operations left before the simulated power loss.
     ops_until_power_loss: Option<u64>,
     scheduled_faults: Vec<(Op, u64, ErrorKind)>,
     op_counters: [u64; 7],
     bytes_read: u64,
 }
 
-/// What a crash did.
+/// A summary of the data lost in a simulated crash.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Crash {
-    /// Sectors that lost a write.
+    /// The number of sectors that lost a write.
     pub lost: usize,
-    /// Sectors of which only the beginning was written.
+    /// The number of sectors in which a write was only partly applied.
     pub torn: usize,
-    /// Files that are not there any more, or again.
+    /// The number of file creations and removals that were undone.
     pub names: usize,
 }
 
 impl SimState {
-    /// Counts an operation and lets it fail if it is to.
+    /// Counts an operation. Fails if the handle is stale, the power is off or a scheduled fault is due.
     fn begin_op(&mut self, op: Op, boot: u64) -> io::Result<()> {
         if boot != self.boot_id {
-            return Err(io::Error::other("the process of this handle is dead"));
+            return Err(io::Error::other("the file handle was invalidated by a simulated crash"));
         }
         match &mut self.ops_until_power_loss {
-            Some(0) => return Err(io::Error::other("the power is off")),
+            Some(0) => return Err(io::Error::other("simulated power loss")),
             Some(left) => *left -= 1,
             None => {}
         }
@@ -115,49 +116,58 @@ impl SimState {
 }
 
 impl SimDirectory {
-    /// Empty.
+    /// Creates an empty directory.
     pub fn new() -> Self {
         Self(Arc::new(Mutex::new(SimState::default())))
     }
 
-    /// Lets an operation of a kind fail: the next one, or the one after so many others. A write that fails has written a part.
+    /// Schedules one `op` to fail with `kind`, skipping the next `after` operations of that type.
+    ///
+    /// A failed write may be partly applied.
     pub fn fail(&self, op: Op, after: u64, kind: ErrorKind) {
         self.0.lock().scheduled_faults.push((op, after, kind));
     }
 
-    /// All files together may have so many bytes, or any number.
+    /// Limits the total size of all files, in bytes. `None` removes the limit.
     pub fn set_room(&self, room: Option<u64>) {
         self.0.lock().capacity = room;
     }
 
-    /// So many files may be open, or any number; others are refused as a system does whose process has as many as it may.
+    /// Limits the number of open files. `None` removes the limit.
+    ///
+    /// At the limit, opening fails with the operating system's "too many open files" error.
     pub fn set_open_files(&self, most: Option<usize>) {
         self.0.lock().max_open_files = most;
     }
 
-    /// How many files are open.
+    /// Returns the number of open files.
     pub fn open_files(&self) -> usize {
         self.0.lock().open_files
     }
 
-    /// How many files were open at once, at most, since this was asked before.
+    /// Returns the peak number of open files since the previous call.
     pub fn most_open_files(&self) -> usize {
         let mut sim = self.0.lock();
         let open = sim.open_files;
         std::mem::replace(&mut sim.peak_open_files, open)
     }
 
-    /// How many bytes all files have.
+    /// Returns the total size of all files, in bytes.
     pub fn used(&self) -> u64 {
         self.0.lock().used_bytes()
     }
 
-    /// The power goes off after so many operations more: all others fail until the crash.
+    /// Schedules a power loss after `operations` more operations.
+    ///
+    /// Later operations fail until [`crash`](Self::crash) or [`kill`](Self::kill) is called.
     pub fn power_off_after(&self, operations: u64) {
         self.0.lock().ops_until_power_loss = Some(operations);
     }
 
-    /// Loses what is not synced, as the seed says; handles and locks are gone, and the power is on.
+    /// Simulates a power loss and reboot, and returns a summary of the data lost.
+    ///
+    /// `seed` decides which unsynced changes survive. All handles, locks and scheduled faults are
+    /// invalidated.
     pub fn crash(&self, seed: &mut Seed) -> Crash {
         let mut sim = self.0.lock();
         let mut crash = Crash::default();
@@ -185,7 +195,9 @@ impl SimDirectory {
         crash
     }
 
-    /// The process dies: handles and locks are gone, all else stays as programs see it.
+    /// Simulates killing the process.
+    ///
+    /// All handles, locks and scheduled faults are invalidated. Unsynced changes remain visible.
     pub fn kill(&self) {
         Self::reset_process_state(&mut self.0.lock());
     }
@@ -199,23 +211,23 @@ impl SimDirectory {
         sim.scheduled_faults.clear();
     }
 
-    /// How many operations of a kind there were.
+    /// Returns the number of `op` operations so far.
     pub fn count(&self, op: Op) -> u64 {
         self.0.lock().op_counters[op as usize]
     }
 
-    /// How many bytes were read.
+    /// Returns the total number of bytes read.
     pub fn bytes_read(&self) -> u64 {
         self.0.lock().bytes_read
     }
 
-    /// What a file has; empty if it is not there.
+    /// Returns the contents of a file, or an empty vector if it does not exist.
     pub fn bytes(&self, name: &str) -> Vec<u8> {
         let sim = self.0.lock();
         sim.names.get(name).map(|&file| sim.inodes[file].cached.clone()).unwrap_or_default()
     }
 
-    /// Makes a file have this, on disk.
+    /// Durably creates or replaces a file with the given contents.
     pub fn put(&self, name: &str, bytes: Vec<u8>) {
         let mut sim = self.0.lock();
         let file = sim.inodes.len();
@@ -306,7 +318,7 @@ impl Directory for SimDirectory {
     }
 }
 
-/// A file of a [`SimDirectory`].
+/// An open file in a [`SimDirectory`].
 pub struct SimFile {
     directory: SimDirectory,
     inode: usize,
@@ -327,7 +339,7 @@ impl StoreFile for SimFile {
         let dead = sim.ops_until_power_loss == Some(0) && step.is_err();
         let some = match &step {
             Ok(()) => bytes,
-            // What is under way as something fails may get there.
+            // A failed write may be partly applied.
             Err(_) if grows == 0 && self.boot_id == sim.boot_id && !dead => &bytes[..bytes.len() / 2],
             Err(_) => &[],
         };
@@ -358,7 +370,7 @@ impl StoreFile for SimFile {
         let file = &mut sim.inodes[self.inode];
         match &step {
             Ok(()) => file.sync(),
-            // The system takes what it could not write for written.
+            // Model a kernel that marks dirty pages as clean after a failed sync.
             Err(_) if self.boot_id == boot && !off => file.unsynced_writes.clear(),
             Err(_) => {}
         }
@@ -396,7 +408,7 @@ impl Drop for SimFile {
     }
 }
 
-/// The held lock of a [`SimDirectory`].
+/// A guard that holds the lock of a [`SimDirectory`] until it is dropped.
 #[derive(Debug)]
 pub struct SimLock {
     directory: SimDirectory,

@@ -1,4 +1,4 @@
-//! What may become of a call of redb.
+//! Converts redb's errors and panics to storage errors.
 
 use std::ops::{Deref, DerefMut};
 
@@ -8,11 +8,11 @@ use super::format::{FORMAT_VERSION, file_damage};
 use crate::storage::error::StoreError;
 use crate::storage::file::{OpenError, capacity_error};
 
-/// What redb said, or a panic of it.
+/// An error or panic from redb, or a failed check of the data that it returned.
 pub(super) enum RedbError {
     Library(Box<redb::Error>),
     Panicked,
-    /// A value whose checksum is wrong.
+    /// A stored value does not match its checksum.
     ChecksumMismatch,
     UnsupportedFormat(u64),
 }
@@ -26,15 +26,17 @@ impl<E: Into<redb::Error>> From<E> for RedbError {
 impl RedbError {
     pub(super) fn summary(&self) -> &'static str {
         match self {
-            Self::Library(error) if matches!(**error, redb::Error::Corrupted(_)) => "redb found it corrupted",
-            Self::Library(_) => "redb cannot read it",
+            Self::Library(error) if matches!(**error, redb::Error::Corrupted(_)) => {
+                "redb detected corruption"
+            }
+            Self::Library(_) => "unreadable redb data",
             Self::Panicked => "redb panicked",
-            Self::ChecksumMismatch => "the checksum of a value is wrong",
-            Self::UnsupportedFormat(_) => "it is of another format",
+            Self::ChecksumMismatch => "checksum mismatch",
+            Self::UnsupportedFormat(_) => "unsupported format version",
         }
     }
 
-    /// What is said of a write that failed.
+    /// Returns the message for [`StoreError::Failed`] after a failed write.
     pub(super) fn write_failure_message(&self, file: &str) -> String {
         match self {
             Self::Library(error) => format!("{file}: {error}"),
@@ -42,12 +44,12 @@ impl RedbError {
         }
     }
 
-    /// Whether an earlier failure is the reason: redb neither writes nor reads after one, until the file is opened again.
+    /// Returns `true` if redb rejected the call because of an earlier failure, so the file must be reopened.
     pub(super) fn needs_reopen(&self) -> bool {
         matches!(self, Self::Library(error) if matches!(**error, redb::Error::PreviousIo | redb::Error::DatabaseClosed))
     }
 
-    /// What is answered when the system had no room.
+    /// Returns the matching store error if the system ran out of a resource such as disk space.
     pub(super) fn to_capacity_error(&self) -> Option<StoreError> {
         match self {
             Self::Library(error) => match &**error {
@@ -72,12 +74,12 @@ impl RedbError {
                         std::io::ErrorKind::InvalidData | std::io::ErrorKind::UnexpectedEof
                     ) =>
                 {
-                    OpenError::Damaged(vec![file_damage(file, "redb cannot read it")])
+                    OpenError::Damaged(vec![file_damage(file, "unreadable redb data")])
                 }
                 redb::Error::Io(error) => OpenError::Io { path: file.to_owned(), error },
                 // Folio never wrote an older redb format, so the version field is damaged.
                 redb::Error::Corrupted(_) | redb::Error::UpgradeRequired(_) => {
-                    OpenError::Damaged(vec![file_damage(file, "redb found it corrupted")])
+                    OpenError::Damaged(vec![file_damage(file, "redb detected corruption")])
                 }
                 other => OpenError::Io { path: file.to_owned(), error: std::io::Error::other(other) },
             },
@@ -95,7 +97,7 @@ impl RedbError {
     }
 }
 
-/// Runs what calls redb; a panic ends here.
+/// Runs `call` and converts a panic to [`RedbError::Panicked`].
 pub(super) fn catch_redb_panic<R>(call: impl FnOnce() -> Result<R, RedbError>) -> Result<R, RedbError> {
     unwind::catch(call).unwrap_or_else(|payload| {
         unwind::discard(payload);

@@ -11,14 +11,14 @@ use crate::storage::metadata::Versioned;
 
 pub(super) const VALUES_TABLE: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("values");
 pub(super) const STORE_TABLE: TableDefinition<'_, &str, u64> = TableDefinition::new("store");
-/// The last version that was given out.
+/// The key of the most recently assigned version.
 pub(super) const LAST_VERSION_KEY: &str = "version";
-/// The wrapping sum of the [`key_digest`] of all keys. Format 1 does not have it.
+/// The key of the wrapping sum of every [`key_digest`]. Format 1 does not have it.
 pub(super) const DIGEST_SUM_KEY: &str = "keys";
 const FORMAT_KEY: &str = "format";
-/// The version of the format of what we keep in redb.
+/// The version of Folio's metadata format, which is independent of redb's file format.
 pub(super) const FORMAT_VERSION: u32 = 2;
-/// Before the value: its version, and the checksum.
+/// The size of the header before each value: an 8-byte version and a 4-byte checksum.
 const VALUE_HEADER_BYTES: usize = 12;
 
 /// Fails if the format version is unknown or damaged. Other damage is left to the later checks.
@@ -31,7 +31,7 @@ pub(super) fn check_format_version(database: &mut Database, file: &str) -> Resul
         Ok(Some(found)) if !(1..=u64::from(FORMAT_VERSION)).contains(&found) => {
             match catch_redb_panic(|| Ok(database.check_integrity()?)) {
                 Ok(true) => Err(RedbError::UnsupportedFormat(found).into_open_error(file)),
-                _ => Err(OpenError::Damaged(vec![file_damage(file, "the format version is damaged")])),
+                _ => Err(OpenError::Damaged(vec![file_damage(file, "damaged format version")])),
             }
         }
         _ => Ok(()),
@@ -40,8 +40,8 @@ pub(super) fn check_format_version(database: &mut Database, file: &str) -> Resul
 
 /// Begins a transaction that commits in two phases and records redb's allocator state.
 ///
-/// After a one-phase commit and a crash, redb treats damage as an interrupted write and silently returns to the
-/// previous commit. The allocator state lets `repair` open a damaged file and read its intact values.
+/// After a one-phase commit and a crash, redb treats damage as an interrupted write and silently returns to
+/// the previous commit. The allocator state lets `repair` open a damaged file and read its intact values.
 pub(super) fn begin_write(database: &Database) -> Result<WriteTransaction, RedbError> {
     let mut write = database.begin_write()?;
     write.set_two_phase_commit(true);
@@ -49,7 +49,7 @@ pub(super) fn begin_write(database: &Database) -> Result<WriteTransaction, RedbE
     Ok(write)
 }
 
-/// Returns a key's contribution to [`KEYS`]: its checksum, and a count in the upper half.
+/// Returns a key's contribution to [`DIGEST_SUM_KEY`]: its checksum, and a count in the upper half.
 pub(super) fn key_digest(key: &str) -> u64 {
     1 << 32 | u64::from(crc32c::crc32c(key.as_bytes()))
 }
@@ -88,7 +88,7 @@ pub(super) fn create_or_upgrade_tables(database: &Database) -> Result<(), RedbEr
     Ok(())
 }
 
-/// Passes each key and its stored bytes to `see`.
+/// Passes each key and its stored bytes to `visit`.
 ///
 /// The scan stops at a damaged page, so it is then repeated backwards to reach the values after that page.
 fn scan_values(database: &Database, mut see: impl FnMut(&str, &[u8])) -> Result<(), RedbError> {
@@ -123,7 +123,7 @@ fn scan_values(database: &Database, mut see: impl FnMut(&str, &[u8])) -> Result<
     forwards
 }
 
-/// Checks every value and redb's own structure. Passes each value to `see`, or `None` for a damaged one.
+/// Checks every value and redb's own structure. Passes each value to `visit`, or `None` for a damaged one.
 pub(super) fn inspect(
     database: &mut Database,
     file: &str,
@@ -137,14 +137,14 @@ pub(super) fn inspect(
         report.bytes += stored.len() as u64;
         let decoded = decode_value(key, stored).map(|value| value.value);
         if decoded.is_none() {
-            report.damages.push(value_damage(file, key.to_owned(), "the checksum is wrong"));
+            report.damages.push(value_damage(file, key.to_owned(), "checksum mismatch"));
         }
         see(key, decoded);
     });
     let sound = catch_redb_panic(|| Ok(database.check_integrity()?));
     match sound {
         Ok(true) => {}
-        Ok(false) => report.damages.push(file_damage(file, "redb found its structure damaged")),
+        Ok(false) => report.damages.push(file_damage(file, "redb integrity check failed")),
         Err(problem) => report.damages.push(file_damage(file, problem.summary())),
     }
     if let Err(problem) = read {
@@ -157,7 +157,7 @@ pub(super) fn file_damage(file: &str, what: &'static str) -> Damage {
     Damage { position: None, key: None, file: file.to_owned(), offset: 0, what }
 }
 
-/// What is wrong with the value of a key.
+/// Creates a [`Damage`] for the value of `key`.
 pub(crate) fn value_damage(file: &str, key: String, what: &'static str) -> Damage {
     Damage { key: Some(key), ..file_damage(file, what) }
 }

@@ -1,4 +1,4 @@
-//! A file that is looked at and not changed.
+//! A copy-on-write redb backend for inspecting a file without modifying it.
 
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
@@ -14,11 +14,11 @@ use super::uninitialized::is_uninitialized;
 
 const PAGE_BYTES: usize = 4096;
 
-/// A file, and in memory what redb writes to it.
+/// A backend that reads from a file and buffers all writes in memory.
 #[derive(Debug)]
 pub(super) struct OverlayBackend {
     file: FileBackend,
-    /// Whether it may only be read, and so only be locked with others who read.
+    /// Whether the file is open read-only, in which case only shared locks can be taken.
     is_read_only: bool,
     state: Mutex<OverlayState>,
 }
@@ -26,16 +26,16 @@ pub(super) struct OverlayBackend {
 #[derive(Debug)]
 struct OverlayState {
     len: u64,
-    /// Up to where the file is read.
+    /// The length of the file prefix that is still visible. Unwritten bytes after it read as zeros.
     base_len: u64,
-    /// By number; whole.
+    /// Full copies of the modified pages, keyed by page index.
     dirty_pages: BTreeMap<u64, Box<[u8; PAGE_BYTES]>>,
 }
 
 impl OverlayBackend {
-    /// Of a file that is there.
+    /// Opens an overlay on an existing file.
     pub(super) fn open(path: &Path) -> Result<Self, DatabaseError> {
-        // To be locked as others lock it, it must be open for writing.
+        // Taking an exclusive lock requires write access.
         let opened = match OpenOptions::new().read(true).write(true).open(path) {
             Err(error)
                 if matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem) =>
@@ -55,12 +55,12 @@ impl OverlayBackend {
         Ok(Self { file: FileBackend::new(file)?, is_read_only, state: written })
     }
 
-    /// Whether there is nothing in it, or no more than what a making leaves that was cut off.
+    /// Returns `true` if the file is empty or its creation was interrupted.
     pub(super) fn is_empty(&self) -> bool {
         self.state.lock().len == 0
     }
 
-    /// A page as it is in the file, with zeros behind its end.
+    /// Reads a page from the underlying file, with zeros from `base_len` onwards.
     fn read_base_page(&self, number: u64, of_file: u64) -> io::Result<Box<[u8; PAGE_BYTES]>> {
         let mut page = Box::new([0; PAGE_BYTES]);
         let begin = number * PAGE_BYTES as u64;
@@ -73,12 +73,14 @@ impl OverlayBackend {
     }
 }
 
-/// The parts of a range that are each in one page: its number, where it begins there, and where in the range.
+/// Splits a byte range at page boundaries.
+///
+/// Yields the page index, the offset within that page, and the matching range of the caller's buffer.
 fn split_by_page(offset: u64, len: usize) -> impl Iterator<Item = (u64, usize, std::ops::Range<usize>)> {
     let mut done = 0;
     std::iter::from_fn(move || {
         let at = offset + done as u64;
-        let begin = usize::try_from(at % PAGE_BYTES as u64).expect("a page is smaller");
+        let begin = usize::try_from(at % PAGE_BYTES as u64).expect("a page offset fits in usize");
         let part = done..len.min(done + PAGE_BYTES - begin);
         done = part.end;
         (!part.is_empty()).then_some((at / PAGE_BYTES as u64, begin, part))
@@ -109,13 +111,13 @@ impl StorageBackend for OverlayBackend {
     fn set_len(&self, len: u64) -> io::Result<()> {
         let mut written = self.state.lock();
         if len < written.len {
-            // What is cut off is zeros if it grows again.
+            // Truncated bytes must read as zeros if the file grows again.
             let last = len / PAGE_BYTES as u64;
             let mut page = match written.dirty_pages.remove(&last) {
                 Some(page) => page,
                 None => self.read_base_page(last, written.base_len)?,
             };
-            page[usize::try_from(len % PAGE_BYTES as u64).expect("a page is smaller")..].fill(0);
+            page[usize::try_from(len % PAGE_BYTES as u64).expect("a page offset fits in usize")..].fill(0);
             written.dirty_pages.split_off(&last);
             written.dirty_pages.insert(last, page);
             written.base_len = written.base_len.min(len);

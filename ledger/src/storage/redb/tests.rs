@@ -1,4 +1,4 @@
-//! What becomes of commits and reads when the disk is full, or fails.
+//! Tests of the metadata store on a full, failing or read-only disk.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
 use std::fs::{File, OpenOptions};
@@ -13,7 +13,7 @@ use super::*;
 use crate::storage::conformance::ask;
 use crate::storage::layer::{Op, SimDirectory};
 
-/// A disk with so much room, which it may tell only when it syncs.
+/// A simulated disk with limited capacity. It can also report that it is full on sync.
 #[derive(Clone, Debug)]
 struct Disk {
     room: Arc<AtomicU64>,
@@ -86,13 +86,13 @@ fn open(path: &Path, disk: &Disk) -> RedbMetadata {
     RedbMetadata::start("small".into(), &SimDirectory::new(), &options, Box::new(open)).unwrap()
 }
 
-/// A file that is new has its name on disk before anything in it is answered.
+/// The directory entry of a new file is synced before any commit can complete.
 #[test]
 fn the_name_of_the_file_is_synced_before_it_is_used() {
     let (path, folder) = (path("name"), SimDirectory::new());
     let (theirs, file) = (folder.clone(), path.clone());
     let open = move || {
-        assert_eq!(theirs.count(Op::SyncDirectory), 0, "it is there first");
+        assert_eq!(theirs.count(Op::SyncDirectory), 0, "the file must be created before the sync");
         open_database(&file, 0)
     };
     let start =
@@ -116,7 +116,7 @@ fn put(store: &RedbMetadata, n: u64) -> Result<u64, StoreError> {
     ask(|done| store.commit(vec![change], done)).wait().map(|versions| versions[0].unwrap())
 }
 
-/// All that is there, each read.
+/// Reads and checks every value, and returns the number of values.
 fn count(store: &RedbMetadata) -> u64 {
     let keys = ask(|done| store.list("", done)).wait().unwrap();
     for (key, version) in &keys {
@@ -145,7 +145,7 @@ fn a_full_disk_refuses_commits_until_there_is_room() {
         })
     };
     let (mut next, mut last) = (0, 0);
-    // How much there is after each time that it is full: first no more than before.
+    // Each round fills the disk and then sets this capacity. The first round adds no space.
     for room in [2 << 20, 8 << 20, u64::MAX] {
         let before = next;
         let refused = loop {
@@ -158,13 +158,13 @@ fn a_full_disk_refuses_commits_until_there_is_room() {
             }
         };
         assert_eq!(refused, StoreError::Full);
-        assert!(next > before || room == 8 << 20, "with more room it went on");
-        assert_eq!(count(&store), next, "what was refused is not there, and all else is read");
+        assert!(next > before || room == 8 << 20, "commits should resume once there is space");
+        assert_eq!(count(&store), next, "exactly the successful commits should be readable");
         disk.room.store(room, Ordering::Relaxed);
     }
     assert!(put(&store, next).unwrap() > last);
     is_done.store(true, Ordering::Relaxed);
-    reader.join().expect("reads never fail");
+    reader.join().expect("reads should succeed on a full disk");
     drop(store);
     assert_eq!(RedbMetadata::check(&path).unwrap().values, next + 1);
     std::fs::remove_file(&path).unwrap();
@@ -187,7 +187,7 @@ fn a_failed_sync_is_final_for_commits_and_reads_go_on() {
     std::fs::remove_file(&path).unwrap();
 }
 
-/// A copy that belongs to somebody else, or is on a disk that takes no writes.
+/// Covers a file without write permission or on a read-only file system.
 #[test]
 fn a_file_that_may_only_be_read_is_looked_at_while_nobody_writes_it() {
     let path = path("read-only");
@@ -214,7 +214,7 @@ fn a_file_that_may_only_be_read_is_looked_at_while_nobody_writes_it() {
     std::fs::remove_file(path).unwrap();
 }
 
-/// redb writes the first bytes of a file last, and knows no file without them.
+/// redb writes its magic number last and refuses to open a file without it.
 #[test]
 fn a_file_whose_making_was_cut_off_is_made_anew() {
     let path = path("unmade");
@@ -233,7 +233,7 @@ fn a_file_whose_making_was_cut_off_is_made_anew() {
     let change = Change { key: "k".into(), expected: Expected::Absent, value: Some("v".into()) };
     ask(|done| store.commit(vec![change], done)).wait().unwrap();
     drop(store);
-    // One that has something is damaged without them, and left as it is.
+    // A file that holds data but has no magic number is reported as damaged and left unchanged.
     crate::storage::layer::platform::write_all_at(&open_file(), &[0; 16], 0).unwrap();
     let damaged = std::fs::read(&path).unwrap();
     let refused = RedbMetadata::open(&path, &RedbOptions::default()).unwrap_err();

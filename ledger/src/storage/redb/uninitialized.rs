@@ -1,7 +1,7 @@
-//! A file that redb was making when the process or the power went, or the disk was full.
+//! Detects a redb file whose creation was interrupted by a crash or a full disk.
 //!
-//! redb writes the first bytes of a file last, and without them takes it for none of its own, for ever. Nothing can
-//! have been kept in such a file: behind its header there are only zeros.
+//! redb writes its magic number last and refuses to open a file without it. Such a file is safe to recreate
+//! if it has only zeros after the header, because it then holds no data.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -9,14 +9,14 @@ use std::path::Path;
 
 use crate::storage::layer::platform::read_exact_at;
 
-/// What redb writes last.
+/// The length of the magic number at the start of the file.
 const MAGIC_BYTES: usize = 9;
-/// What it writes before that.
+/// The size of the header page, which redb writes before the magic number.
 const HEADER_BYTES: usize = 4096;
-/// No file is made larger than this.
+/// An upper bound on the size of a newly created file.
 const MAX_INITIAL_BYTES: u64 = 16 << 20;
 
-/// Whether the making of a file was cut off.
+/// Returns `true` if the creation of `file` was interrupted.
 pub(super) fn is_uninitialized(file: &File) -> io::Result<bool> {
     let len = file.metadata()?.len();
     let mut first = [0; MAGIC_BYTES];
@@ -32,10 +32,10 @@ pub(super) fn is_uninitialized(file: &File) -> io::Result<bool> {
     Ok(rest.iter().all(|&byte| byte == 0))
 }
 
-/// Makes a file empty whose making was cut off, so that redb makes it anew.
+/// Truncates the file if its creation was interrupted, so that redb initializes it again.
 pub(super) fn truncate_if_uninitialized(path: &Path) -> io::Result<()> {
     let file = OpenOptions::new().read(true).write(true).open(path)?;
-    // Whoever is making it has it locked.
+    // A process that is still creating the file holds its lock.
     if file.try_lock().is_ok() && is_uninitialized(&file)? {
         file.set_len(0)?;
     }

@@ -1,19 +1,19 @@
-//! A file as programs see it, and as it is on disk.
+//! The cached and durable contents of a simulated file.
 
 use std::collections::BTreeMap;
 
 use super::Crash;
 use crate::storage::faulty::Seed;
 
-/// What a disk writes whole or not, mostly.
+/// The unit that the simulated disk writes atomically, except for occasional torn writes.
 const SECTOR_BYTES: usize = 512;
 
 #[derive(Default)]
 pub(super) struct Inode {
-    /// As programs see it, and as it is on disk.
+    /// The contents that reads return, including unsynced writes.
     pub(super) cached: Vec<u8>,
     pub(super) durable: Vec<u8>,
-    /// What was written since the last sync.
+    /// The offset and data of each write since the last sync.
     pub(super) unsynced_writes: Vec<(usize, Vec<u8>)>,
 }
 
@@ -44,7 +44,7 @@ impl Inode {
                 at = end;
             }
         }
-        // Now and then a disk has written nothing yet, or all of it.
+        // Scenario 0 loses all unsynced writes, 1 keeps them all, and the others decide per sector.
         let mood = seed.below(5);
         for writes in sectors.into_values() {
             let kept = match mood {
