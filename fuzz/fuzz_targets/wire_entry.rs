@@ -1,4 +1,4 @@
-//! Any bytes as an entry, as metadata and as a batch, beside prost.
+//! Parses arbitrary bytes as an entry, as metadata and as a batch, using prost as a reference.
 #![no_main]
 
 #[path = "../../wire/tests/support/mod.rs"]

@@ -1,6 +1,6 @@
-//! Models of the Folio crates that use their public interfaces only: see `tests/`.
+//! Loom and shuttle models of the Folio crates' public APIs. The models are in `tests/`.
 
-/// The README's code, so that it goes on compiling.
+/// Runs the examples in the root README as doctests.
 #[cfg(doctest)]
 #[doc = include_str!("../../README.md")]
 struct Readme;
