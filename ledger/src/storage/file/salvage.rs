@@ -149,7 +149,7 @@ impl<D: Directory> SalvageReader<D> {
             self.unattributed_damage.push(segment_damage(
                 segment,
                 end as u64,
-                "incomplete or corrupt final write",
+                "truncation or corruption of the last write",
             ));
         }
         Ok(runs)
