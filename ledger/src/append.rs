@@ -1,4 +1,4 @@
-//! Entries on their way to the ledger's worker, and who hears of them.
+//! Append requests and the sinks that receive their results.
 
 use std::vec::Drain;
 
@@ -11,17 +11,30 @@ use folio_sync::{Arc, RejectReason, Rejected};
 use crate::error::AppendError;
 use crate::position::Position;
 
-/// Hears what becomes of entries, by the token that each was appended with.
+/// Receives the result of each append, together with the token that was passed to it.
 ///
-/// Called once for each: on the ledger's worker for an entry that was appended or that storage failed; on the caller's thread, or whoever shuts the
-/// worker, for one that never came so far; and for one that storage answers after the worker is shut, on whatever thread that happens. It must not block, and should leave everything that takes time to another thread. A panic ends there.
+/// Each append is reported once. The calling thread depends on how far the entry got:
+///
+/// - If it was stored, or the store failed it: the ledger's worker.
+/// - If it was rejected before reaching the store: the appending thread, the worker, or the thread that shuts
+///   down the worker.
+/// - If the store responded after the worker shut down: any thread.
+///
+/// A sink must not block, and should hand slow work to another thread. Its panics are caught and discarded.
 pub trait AppendSink<T>: Send + Sync + 'static {
-    /// The entry's position, or why it has none; `at` is when storage had answered for its batch, or when it was refused.
+    /// Handles the result of one append: the entry's position or an error.
+    ///
+    /// `at` is the time when the entry's batch completed or the entry was rejected.
     fn appended(&self, token: T, result: Result<Position, AppendError>, at: Instant);
 
-    /// Entries that were appended together, in their order: told one by one unless this does otherwise, such as to count them at once.
+    /// Handles a batch of successful appends, in append order.
     ///
-    /// Tokens that are left are dropped; after a panic it is called again with those that are. If it had taken none, the first of them is [told](Self::appended) alone.
+    /// The default implementation calls [`appended`](Self::appended) for each entry. Override it to do work
+    /// once per batch, such as updating a counter.
+    ///
+    /// Tokens that remain in `entries` on return are dropped. If this method panics, it is called again with
+    /// the remaining entries. If it consumed none before panicking, the first is passed to `appended`
+    /// instead.
     fn all_appended(&self, entries: &mut Appended<'_, T>, at: Instant) {
         for (token, position) in entries {
             self.appended(token, Ok(position), at);
@@ -29,7 +42,7 @@ pub trait AppendSink<T>: Send + Sync + 'static {
     }
 }
 
-/// Entries that were appended together, in their order: the token of each, and its position.
+/// An iterator over the tokens and positions of an appended batch, in append order.
 #[derive(Debug)]
 pub struct Appended<'a, T> {
     tokens: Drain<'a, T>,
@@ -37,7 +50,7 @@ pub struct Appended<'a, T> {
 }
 
 impl<T> Appended<'_, T> {
-    /// The token of the next one.
+    /// Returns the next token without consuming it, or `None` if the iterator is exhausted.
     #[inline]
     pub fn peek(&self) -> Option<&T> {
         self.tokens.as_slice().first()
@@ -62,9 +75,10 @@ impl<T> Iterator for Appended<'_, T> {
 
 impl<T> ExactSizeIterator for Appended<'_, T> {}
 
-/// A sink for tokens that are functions: each is called with its result.
+/// A sink that treats each token as a callback and calls it with the append's result.
 ///
-/// All appends of a ledger pass functions of one type: to append in several places box them, or use [`Promises`](crate::Promises).
+/// All tokens of a managed ledger have the same type. To append from several call sites, box the closures or
+/// use [`Promises`](crate::Promises).
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Callbacks;
 
@@ -74,13 +88,13 @@ impl<F: FnOnce(Result<Position, AppendError>, Instant) + Send + 'static> AppendS
     }
 }
 
-/// An entry on its way to the worker.
+/// An append that is submitted to the ledger's worker.
 pub(crate) struct AppendRequest<T> {
     pub(crate) payload: Bytes,
     pub(crate) token: T,
 }
 
-/// Tells of entries that were appended together, from this position on.
+/// Reports a successful batch to `sink`. `next` is the position of the batch's first entry.
 pub(crate) fn notify_appended<T: 'static>(
     sink: &dyn AppendSink<T>,
     tokens: Drain<'_, T>,
@@ -91,20 +105,20 @@ pub(crate) fn notify_appended<T: 'static>(
     while let left @ 1.. = entries.len() {
         if let Err(payload) = unwind::catch(|| sink.all_appended(&mut entries, at)) {
             unwind::discard(payload);
-            // It would panic for ever.
+            // If the sink consumed nothing, report one entry separately so that this loop terminates.
             if entries.len() == left
                 && let Some((token, position)) = entries.next()
             {
                 contained(|| sink.appended(token, Ok(position), at));
             }
         } else {
-            // What it has left is dropped one by one, each of which may panic.
+            // Drop the unconsumed tokens one at a time, because each drop may panic.
             drop_all(&mut entries);
         }
     }
 }
 
-/// Tells of entries that never came to storage.
+/// Reports appends that are rejected before they reach the store.
 pub(crate) struct AppendRejecter<T> {
     pub(crate) sink: Arc<dyn AppendSink<T>>,
     pub(crate) clock: Arc<dyn Clock>,
@@ -117,9 +131,10 @@ impl<T> Clone for AppendRejecter<T> {
     }
 }
 
-/// Whether an entry was refused, so that none behind it is appended; none if that does not matter.
+/// Records that an append failed, so that later appends fail too. Holds `None` without `stop_after_failure`.
 ///
-/// It is raised before anybody hears of the refusal, and before the queue is anybody else's: whatever is queued behind what was refused finds it raised.
+/// The flag is set before the failure is reported and before another thread takes over the queue, so every
+/// append queued after the failed one observes it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct StopFlag(Option<Arc<AtomicBool>>);
 
@@ -130,19 +145,19 @@ impl StopFlag {
 
     pub(crate) fn set(&self, stopped: bool) {
         if let Some(stop) = &self.0 {
-            // Relaxed: what is queued later is so by operations that order this before it.
+            // Relaxed: the queue operations order this store before any append that is queued later.
             stop.store(stopped, Ordering::Relaxed);
         }
     }
 
     pub(crate) fn is_set(&self) -> bool {
-        // Relaxed: as above.
+        // Relaxed: see `set`.
         self.0.as_ref().is_some_and(|stop| stop.load(Ordering::Relaxed))
     }
 }
 
 impl<T: 'static> AppendRejecter<T> {
-    /// One that the executor did not take.
+    /// Fails an append that the executor rejected.
     pub(crate) fn on_rejected(&self, rejected: Rejected<AppendRequest<T>>) {
         let AppendRequest { payload, token } = rejected.value;
         contained(|| drop(payload));
@@ -157,7 +172,7 @@ impl<T: 'static> AppendRejecter<T> {
         self.reject_all([token], &error);
     }
 
-    /// One that is larger than storage takes.
+    /// Fails an append that exceeds the store's maximum entry size.
     pub(crate) fn reject_too_large(&self, add: AppendRequest<T>, most: usize) {
         let AppendRequest { payload, token } = add;
         let bytes = payload.len();

@@ -25,9 +25,9 @@ pub(crate) struct StoredCursor {
 pub(crate) struct Catalog {
     pub(crate) report: MetadataReport,
     pub(crate) pairing: Option<Pairing>,
-    /// By name. A record with a damaged page lists only its newest ledgers.
+    /// The records by managed ledger name. A record with a damaged page lists only its newest ledgers.
     pub(crate) records: BTreeMap<String, LedgerRecord>,
-    /// By the id of their managed ledger.
+    /// The cursors by managed ledger ID.
     pub(crate) cursors: BTreeMap<u64, Vec<StoredCursor>>,
     /// The keys of cursor pieces that no cursor refers to.
     pub(crate) orphan_keys: Vec<String>,
@@ -79,8 +79,8 @@ impl Catalog {
     fn add_record(&mut self, key: String, value: &[u8], pages: &BTreeMap<String, Bytes>) {
         let mut record = match LedgerRecord::decode(value) {
             Ok(record) => record,
-            Err(DecodeError::Version(_)) => return self.report_damage(key, "it is of another format"),
-            Err(DecodeError::Damaged) => return self.report_damage(key, "it is no managed ledger"),
+            Err(DecodeError::Version(_)) => return self.report_damage(key, "unsupported format version"),
+            Err(DecodeError::Damaged) => return self.report_damage(key, "invalid managed ledger record"),
         };
         let values = record.ledgers.page_keys(record.id).map_while(|key| pages.get(&key).cloned());
         if record.ledgers.load_pages(values).is_none() {
@@ -99,17 +99,19 @@ impl Catalog {
         let Some(head) = head else { return };
         let Some((head, inside)) = CursorHead::decode(&head) else {
             let is_newer = head.first().is_some_and(|&version| version > VERSION);
-            return self
-                .report_damage(key(0), if is_newer { "it is of another format" } else { "it is no cursor" });
+            return self.report_damage(
+                key(0),
+                if is_newer { "unsupported format version" } else { "invalid cursor record" },
+            );
         };
         self.orphan_keys.extend(pieces.split_off(&head.pieces.saturating_add(1)).into_keys().map(key));
         if let Some(missing) = (1..=head.pieces).find(|piece| !pieces.contains_key(piece)) {
-            self.report_damage(key(missing), "it is missing");
+            self.report_damage(key(missing), "missing cursor piece");
         }
         let intact: Vec<_> = pieces.values().filter_map(Option::as_deref).collect();
         let mut acks = (intact.len() == head.pieces).then(|| [inside, &intact.concat()].concat());
         if acks.take_if(|acks| count_acks(acks).is_none()).is_some() {
-            self.report_damage(key(0), "what it has deleted cannot be read");
+            self.report_damage(key(0), "invalid cursor acknowledgements");
         }
         self.cursors.entry(id).or_default().push(StoredCursor { name, head, acks });
     }

@@ -1,38 +1,41 @@
-//! The answer to one call.
+//! Completion callbacks for asynchronous operations.
 
 use std::fmt;
 
 use folio_sync::unwind;
 
-/// An error that says that a call was dropped unanswered.
+/// An error type that can report that an operation was dropped before it completed.
 pub trait Unanswered {
-    /// It was.
+    /// Returns the error to report when a [`Done`] or [`Promise`](crate::Promise) is dropped uncompleted.
     fn unanswered() -> Self;
 }
 
-/// A callback that hears the result of one asynchronous call: called once, on any thread. `storage::Done` is this one with a store's error.
+/// A callback that receives the result of an asynchronous operation.
 ///
-/// Whoever drops it unanswered has answered [`Unanswered::unanswered`]. A panic of what it calls ends there.
+/// The callback is called once, on any thread. Dropping a `Done` without completing it calls the callback
+/// with [`Unanswered::unanswered`]. A panic in the callback is caught and discarded.
+///
+/// [`storage::Done`](crate::storage::Done) is this type with `StoreError` as its error.
 ///
 /// ```
 /// use folio_ledger::storage::{Done, StoreError};
 ///
-/// let (tell, told) = std::sync::mpsc::channel();
-/// let done = Done::new(move |answer: Result<i64, StoreError>| tell.send(answer).unwrap());
+/// let (sender, receiver) = std::sync::mpsc::channel();
+/// let done = Done::new(move |result: Result<i64, StoreError>| sender.send(result).unwrap());
 /// done.complete(Ok(7));
-/// assert_eq!(told.recv(), Ok(Ok(7)));
+/// assert_eq!(receiver.recv(), Ok(Ok(7)));
 /// ```
 pub struct Done<T, E: Unanswered>(Option<Callback<T, E>>);
 
 type Callback<T, E> = Box<dyn FnOnce(Result<T, E>) + Send>;
 
 impl<T, E: Unanswered> Done<T, E> {
-    /// Calls this with the answer. It must not block.
+    /// Creates a `Done` that passes the result to `callback`, which must not block.
     pub fn new(call: impl FnOnce(Result<T, E>) + Send + 'static) -> Self {
         Self(Some(Box::new(call)))
     }
 
-    /// Answers.
+    /// Calls the callback with `result` on the current thread.
     pub fn complete(mut self, answer: Result<T, E>) {
         self.invoke(answer);
     }

@@ -1,11 +1,11 @@
-//! Numbers and texts in what the metadata store keeps.
+//! The encoding of integers and strings in metadata values.
 //!
-//! Numbers are as in LEB128, seven bits a byte, the least first; a text is the number of its bytes, and these. What is read is taken off the front; none is what is cut off or
-//! cannot be.
+//! Integers are unsigned LEB128 varints. A string is its length in bytes, followed by its UTF-8 bytes. The
+//! `read_*` functions advance the input slice, and return `None` if the input is truncated or invalid.
 
 use std::collections::BTreeMap;
 
-/// Names and their values.
+/// Application-defined key-value pairs that are stored with a managed ledger or a cursor.
 pub type Properties = BTreeMap<String, String>;
 
 pub(crate) fn put_varint(out: &mut Vec<u8>, mut number: u64) {
@@ -33,7 +33,7 @@ pub(crate) fn read_varint(from: &mut &[u8]) -> Option<u64> {
     None
 }
 
-/// A number that is not negative.
+/// Reads a varint as a non-negative `i64`. Returns `None` if it is malformed or out of range.
 pub(crate) fn read_varint_i64(from: &mut &[u8]) -> Option<i64> {
     read_varint(from)?.try_into().ok()
 }

@@ -1,4 +1,4 @@
-//! What can go wrong with a managed ledger.
+//! Error types of managed ledger operations.
 
 use std::time::Duration;
 
@@ -10,38 +10,44 @@ use crate::done::Unanswered;
 use crate::position::Position;
 use crate::storage::StoreError;
 
-/// How long the name of a managed ledger may be.
+/// The maximum length of a managed ledger's name, in bytes.
 pub const MAX_NAME_BYTES: usize = 500;
 
-/// Why an entry was not appended.
+/// An error returned when appending an entry fails.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum AppendError {
-    /// The ledger is closed, or its worker is.
+    /// The managed ledger is closed, or its worker has shut down.
     #[error("the managed ledger is closed, or its worker has shut down")]
     Closed,
-    /// The ledger's worker did not take it, since too much is queued, or was unwilling.
+    /// The ledger's worker rejected the entry, for example because its queue is full.
     #[error("the ledger's worker rejected the entry: {0}")]
     Rejected(#[source] RejectReason),
-    /// It is larger than storage takes.
+    /// The entry exceeds the store's maximum entry size.
     #[error("the entry has {bytes} bytes, which exceeds the limit of {most} bytes")]
     TooLarge {
-        /// How many bytes it has.
+        /// The size of the entry, in bytes.
         bytes: usize,
-        /// How many it may have.
+        /// The maximum entry size, in bytes.
         most: usize,
     },
-    /// The ledger has an end, and this would be behind it.
+    /// The managed ledger is terminated and accepts no more entries.
     #[error("the managed ledger is terminated and accepts no more entries")]
     Terminated,
-    /// Another owner has the ledger, or it is deleted: the caller is to stop.
+    /// Another owner opened the managed ledger, or it was deleted. Stop using this handle.
     #[error("the managed ledger is fenced: another owner opened it, or it was deleted")]
     Fenced,
-    /// One before it was refused, and the ledger [stops](crate::LedgerOptions::stop_after_failure) then until its owner says that it is [`ready`](crate::ManagedLedger::ready).
+    /// An earlier append failed, and [`stop_after_failure`](crate::LedgerOptions::stop_after_failure) is set.
+    ///
+    /// Appends fail until [`resume_appends`](crate::ManagedLedger::resume_appends) is called.
     #[error("appends are stopped because an earlier append failed; call `resume_appends`")]
     Stopped,
-    /// The store did not keep it. After [`Full`](StoreError::Full), [`Busy`](StoreError::Busy) or [`TooManyFiles`](StoreError::TooManyFiles) later ones may be appended; after anything else no ledger
-    /// could be made that takes it, and none takes more until its owner says that it is [`ready`](crate::ManagedLedger::ready).
+    /// The store failed to write the entry.
+    ///
+    /// After [`Full`](StoreError::Full), [`Busy`](StoreError::Busy) or
+    /// [`TooManyFiles`](StoreError::TooManyFiles), later appends may succeed. Any other error means that no
+    /// writable ledger could be created, and appends fail until
+    /// [`resume_appends`](crate::ManagedLedger::resume_appends) is called.
     #[error("failed to store the entry: {0}")]
     Storage(#[source] StoreError),
 }
@@ -67,33 +73,39 @@ impl Unanswered for AppendError {
     }
 }
 
-/// Why a read has no entries.
+/// An error returned when reading entries fails.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReadError {
-    /// The store could not read. The cursor has not moved.
+    /// The store failed to read the entries. The cursor has not moved.
     #[error("failed to read entries: {0}")]
     Storage(#[source] StoreError),
-    /// Too many bytes are in flight, of all ledgers that share the cache: being read, or of entries that somebody keeps. The cursor has not moved: drop entries, or
-    /// [detach](crate::Entry::detach) them, and read again.
+    /// The limit on bytes in flight was reached. The cursor has not moved.
+    ///
+    /// The limit applies to all managed ledgers that share the cache. It counts pending storage reads and the
+    /// entries that they returned. Drop or [detach](crate::Entry::detach) entries, then retry.
     #[error("failed to read entries: {0} (entries stay in flight until they are dropped or detached)")]
     Busy(#[source] PermitError),
-    /// The result could not be handed over. The cursor has moved on: seek back to read the entries again.
+    /// The executor rejected the read's completion.
+    ///
+    /// The cursor has advanced, so seek back to read the entries again.
     #[error("the executor rejected the read's completion: {0}")]
     Rejected(#[source] RejectReason),
-    /// The ledger is closed. The cursor has not moved.
+    /// The managed ledger or the cursor is closed. The cursor has not moved.
     #[error("failed to read entries: the managed ledger is closed")]
     Closed,
-    /// Another owner has the ledger, or it is deleted. The cursor has not moved.
+    /// Another owner opened the managed ledger, or it was deleted. The cursor has not moved.
     #[error("the managed ledger is fenced: another owner opened it, or it was deleted")]
     Fenced,
-    /// It took longer than the ledger's options say. The cursor has not moved: what comes after all is dropped.
+    /// The read exceeded [`read_timeout`](crate::LedgerOptions::read_timeout).
+    ///
+    /// The cursor has not moved, and a late result is discarded.
     #[error("the read did not complete within `read_timeout`")]
     TimedOut,
-    /// Another read waits already, and goes on to.
+    /// The cursor already has a waiting read, which keeps waiting.
     #[error("the cursor already has a waiting read; await or cancel it first")]
     AlreadyWaiting,
-    /// All has been read, and nothing comes any more.
+    /// The cursor has read all entries, and no more will be appended.
     #[error("no more entries: the cursor has reached the end of the ledger or of the read's bounds")]
     NoMoreEntries,
 }
@@ -137,23 +149,25 @@ impl Unanswered for ReadError {
     }
 }
 
-/// Why a managed ledger did not do what it was asked.
+/// An error returned by an operation on an open managed ledger, such as closing or terminating it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum LedgerError {
-    /// It is closed.
+    /// The managed ledger is closed.
     #[error("the managed ledger is closed")]
     Closed,
-    /// Another owner has it, or it is deleted.
+    /// Another owner opened the managed ledger, or it was deleted.
     #[error("the managed ledger is fenced: another owner opened it, or it was deleted")]
     Fenced,
-    /// It is terminated.
+    /// The managed ledger is terminated.
     #[error("the managed ledger is terminated")]
     Terminated,
-    /// A store did not do its part. It may be asked again, unless the store says that it never will.
+    /// The log or metadata store failed. The operation can be retried unless the error is permanent.
     #[error("storage error: {0}")]
     Storage(#[source] StoreError),
-    /// The worker is shut, or a timer could not be set: what was asked may be done or not.
+    /// The request was dropped because the worker has shut down or a timer could not be set.
+    ///
+    /// It may or may not have been applied.
     #[error("the ledger's worker or timers have shut down; the request may or may not have been applied")]
     Unanswered,
 }
@@ -174,46 +188,48 @@ impl Unanswered for LedgerError {
     }
 }
 
-/// Why a managed ledger was not opened.
+/// An error returned when opening a managed ledger fails.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum LedgerOpenError {
-    /// A name has 1 to [`MAX_NAME_BYTES`] bytes.
+    /// The name is empty or longer than [`MAX_NAME_BYTES`].
     #[error("the name must be 1 to {MAX_NAME_BYTES} bytes long, got {bytes}")]
     Name {
-        /// How many this one has.
+        /// The length of the name, in bytes.
         bytes: usize,
     },
-    /// One of the options cannot be.
+    /// The options are invalid.
     #[error("invalid ledger options: {0}")]
     Config(#[source] ConfigError),
-    /// There is none of this name, and none is to be made.
+    /// No managed ledger has this name, and [`create`](crate::LedgerOptions::create) is `false`.
     #[error("no managed ledger has this name, and the `create` option is false")]
     NotFound,
-    /// The factory has it open already, is opening it, or is still closing it: wait for the `done` of its close.
+    /// The managed ledger is open, opening or still closing in this factory.
+    ///
+    /// Wait for its close to complete before reopening it.
     #[error("the managed ledger is already open in this factory; close it and wait for completion")]
     AlreadyOpen,
-    /// The factory is shut.
+    /// The factory is shut down.
     #[error("the ledger factory is shut down")]
     Shut,
-    /// What is kept of it cannot be read.
+    /// The managed ledger's metadata cannot be decoded.
     #[error("the managed ledger's metadata is damaged; run `folio inspect` and `folio repair`")]
     Damaged,
-    /// What is kept of it is of a newer format.
+    /// The managed ledger's metadata has a newer format than this release supports.
     #[error("the managed ledger has format {found}, but this release supports up to {known}; upgrade Folio")]
     Version {
-        /// The version that was found.
+        /// The format version of the stored metadata.
         found: u8,
-        /// The newest that is known here.
+        /// The newest format version that this release supports.
         known: u8,
     },
-    /// Another owner is opening it at the same time.
+    /// Another owner is opening the managed ledger at the same time.
     #[error("another owner is opening the managed ledger at the same time; retry later")]
     Contended,
-    /// A store did not do its part. All that was acknowledged is there; it may be opened again.
+    /// The log or metadata store failed. No confirmed entry was lost, and the open can be retried.
     #[error("storage error: {0}")]
     Storage(#[source] StoreError),
-    /// The worker is shut.
+    /// The request was dropped because the ledger's worker has shut down.
     #[error("the ledger's worker has shut down")]
     Unanswered,
     /// The log and the metadata do not belong together. No entry was deleted.
@@ -252,14 +268,14 @@ pub enum Mismatch {
     /// The metadata belongs to another log.
     #[error("the metadata belongs to another store")]
     ForeignMetadata,
-    /// The log has a ledger with entries that the metadata does not know.
+    /// The log has a non-empty ledger that the metadata does not list.
     #[error(
         "the metadata is older than the log: it does not list ledger {ledger} of {name:?}, which holds entries"
     )]
     OlderMetadata {
         /// The name of the managed ledger.
         name: String,
-        /// The first such ledger.
+        /// The ID of the first unlisted ledger.
         ledger: i64,
     },
 }
@@ -279,28 +295,28 @@ impl Unanswered for LedgerOpenError {
     }
 }
 
-/// The most that can be queued.
+/// The largest valid value of `LedgerOptions::max_queued`.
 pub(crate) const MAX_QUEUED_LIMIT: usize = (1 << 28) - 1;
 
-/// Which of a ledger's settings cannot be.
+/// An error returned when [`LedgerOptions`](crate::LedgerOptions) are invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConfigError {
-    /// A bound on queued appends of 0, or above the most that there can be.
+    /// `max_queued` is 0 or greater than 268,435,455. Contains the configured value.
     #[error("`max_queued` must be between 1 and {MAX_QUEUED_LIMIT}, got {0}")]
     MaxQueued(usize),
-    /// A ledger that is full without an entry.
+    /// `max_entries_per_ledger` or `max_bytes_per_ledger` is 0.
     #[error("`max_entries_per_ledger` and `max_bytes_per_ledger` must be greater than 0")]
     NoRoom,
-    /// A ledger that is too old before it is old enough, or at once.
+    /// `max_roll_age` is 0 or less than `min_roll_age`.
     #[error("`max_roll_age` must be greater than 0 and at least `min_roll_age` ({min:?}), got {max:?}")]
     RollAges {
-        /// Before which it is not closed.
+        /// The configured `min_roll_age`.
         min: Duration,
-        /// At which it is.
+        /// The configured `max_roll_age`.
         max: Duration,
     },
-    /// A time-out of nothing.
+    /// `metadata_timeout`, `append_timeout` or `read_timeout` is 0.
     #[error(
         "`metadata_timeout`, `append_timeout` and `read_timeout` must be greater than 0; use `None` to disable the last two"
     )]

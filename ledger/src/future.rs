@@ -1,4 +1,4 @@
-//! Answers as futures, for any executor, and for threads that have none.
+//! Executor-independent futures for the results of asynchronous operations.
 
 use std::fmt;
 use std::future::Future;
@@ -20,25 +20,28 @@ enum State<T, E> {
     Taken,
 }
 
-/// Tells its [`Answer`] one result: by default what becomes of an entry that is appended.
+/// The sending half of a one-shot channel, which completes an [`Answer`].
 ///
-/// A token for appends, of the sink [`Promises`], or of one with tokens of its own that are made [`From`] it. Dropped untold it tells
-/// [`Unanswered::unanswered`]: of an append, that the worker did not take the entry.
+/// With the default type parameters, a promise is an append token. Use it with the [`Promises`] sink, or with
+/// a custom sink whose token implements `From<Promise>`.
+///
+/// Dropping an uncompleted promise completes it with [`Unanswered::unanswered`], which for an append is
+/// [`AppendError::Rejected`].
 pub struct Promise<T = Position, E: Unanswered = AppendError>(Arc<Mutex<State<T, E>>>);
 
 impl<T, E: Unanswered> Promise<T, E> {
-    /// One, and the answer that it tells.
+    /// Returns a new promise and the future that it completes.
     pub fn new() -> (Self, Answer<T, E>) {
         let state = Arc::new(Mutex::new(State::Waiting(None)));
         (Self(Arc::clone(&state)), Answer(state))
     }
 
-    /// Tells it; wakes who waits.
+    /// Completes the future with `result` and wakes the task that awaits it.
     pub fn complete(self, result: Result<T, E>) {
         self.set_result(result);
     }
 
-    /// Tells it, unless it was told before.
+    /// Stores `result` and wakes the task. Does nothing if the promise is already completed.
     fn set_result(&self, told: Result<T, E>) {
         let mut state = self.0.lock();
         let State::Waiting(waker) = &mut *state else { return };
@@ -63,7 +66,7 @@ impl<T, E: Unanswered> fmt::Debug for Promise<T, E> {
     }
 }
 
-/// A sink for tokens that are promises, for a ledger whose appends are all futures.
+/// A sink that completes [`Promise`] tokens, for a managed ledger whose appends all return futures.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Promises;
 
@@ -73,23 +76,24 @@ impl AppendSink<Promise> for Promises {
     }
 }
 
-/// Gives the position of an appended entry, or why it has none. It is woken on the ledger's worker.
+/// A future that resolves to the position of an appended entry. It is woken from the ledger's worker.
 pub type AppendFuture = Answer<Position, AppendError>;
 
-/// Gives the result of what was asked for, to any executor; [`wait`](crate::wait()) is for threads that have none.
+/// A future that resolves to the result of an operation that has already started.
 ///
-/// Dropping it changes nothing: what was asked for is done.
+/// It works with any executor. Without one, use [`wait`](crate::wait()). Dropping the future does not cancel
+/// the operation.
 ///
 /// # Panics
-/// When it is polled again after it was ready.
-#[must_use = "it is asked for, but nobody hears what became of it"]
+/// Panics if polled after it has completed.
+#[must_use = "the operation has started, but its result is lost unless this future is awaited"]
 pub struct Answer<T, E>(Arc<Mutex<State<T, E>>>);
 
 impl<T, E> Future for Answer<T, E> {
     type Output = Result<T, E>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        // What a waker does as it is cloned or dropped is its maker's: not under the lock.
+        // Cloning or dropping a waker runs arbitrary code, so do both outside the lock.
         let mut waker = None;
         loop {
             let mut state = self.0.lock();
@@ -113,7 +117,7 @@ impl<T, E> Future for Answer<T, E> {
                     drop(state);
                     return Poll::Ready(told);
                 }
-                State::Taken => panic!("an answer is polled again after it was ready"),
+                State::Taken => panic!("`Answer` polled after completion"),
             }
         }
     }
@@ -125,7 +129,7 @@ impl<T, E> fmt::Debug for Answer<T, E> {
     }
 }
 
-/// Makes a future of a call that answers by a [callback](crate::Done).
+/// Starts an operation that takes a [`Done`] callback, and returns a future of its result.
 ///
 /// ```
 /// use folio_ledger::storage::{MemoryMetadata, MetadataStore};

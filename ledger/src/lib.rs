@@ -1,16 +1,20 @@
-//! Managed ledgers: endless logs over pluggable storage, and cursors that read them through a cache.
+//! Managed ledgers: append-only logs over pluggable storage, with cursors that read through a cache.
 //!
-//! Many threads append to a [`ManagedLedger`]; a [`ManagedCursor`] reads it, waits at its tail, and deletes what is done with. An entry is kept until every cursor with a name has deleted
-//! it, and that survives restarts.
+//! Any number of threads can append to a [`ManagedLedger`]. A [`ManagedCursor`] reads its entries, waits for
+//! new ones and acknowledges them. An entry is retained, across restarts, until every durable cursor has
+//! acknowledged it. The cursor methods use "delete" to mean "acknowledge".
 //!
 //! ```
 //! use bytes::Bytes;
 //! use folio_executor::OrderedExecutor;
 //! use folio_ledger::storage::{MemoryMetadata, MemoryStorage};
-//! use folio_ledger::{CacheOptions, CursorOptions, FactoryParts, LedgerFactory, LedgerOptions, Promises, ask, wait};
+//! use folio_ledger::{
+//!     CacheOptions, CursorOptions, FactoryParts, LedgerFactory, LedgerOptions, Promises, ask, wait,
+//! };
 //!
 //! let pool = OrderedExecutor::builder().threads(2).build()?;
-//! let parts = FactoryParts::ordered(&pool, MemoryStorage::new(), MemoryMetadata::new(), CacheOptions::default())?;
+//! let (log, metadata) = (MemoryStorage::new(), MemoryMetadata::new());
+//! let parts = FactoryParts::ordered(&pool, log, metadata, CacheOptions::default())?;
 //! let factory = LedgerFactory::new(LedgerOptions::default(), parts)?;
 //! let ledger = wait(ask(|done| factory.open("orders", Promises, done)))?;
 //! let cursor = wait(ask(|done| ledger.open_cursor("billing", CursorOptions::default(), || (), done)))?;
@@ -23,31 +27,39 @@
 //! drop((entries, cursor, ledger));
 //! wait(ask(|done| factory.shutdown(done)))?;
 //! drop(factory);
-//! let _left = pool.join();
+//! let _unfinished = pool.join();
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! # Where to find what
+//! # API overview
 //!
-//! | step | types |
-//! |---|---|
-//! | choose a store | [`storage`]: [`MemoryStorage`](storage::MemoryStorage) and [`MemoryMetadata`](storage::MemoryMetadata), or [`FileStorage`](storage::FileStorage) and [`RedbMetadata`](storage::RedbMetadata) |
-//! | open ledgers | [`FactoryParts::ordered`], [`LedgerFactory`], [`LedgerOptions`] |
-//! | append | [`ManagedLedger::append_future`] with the sink [`Promises`]; [`ManagedLedger::append`] with [`Callbacks`], or an [`AppendSink`] of your own |
-//! | read | [`ManagedLedger::open_cursor`] for a cursor that survives restarts, [`ManagedLedger::cursor`] for one that does not; [`ManagedCursor::read_or_wait`], [`ReadBounds`], [`Entry`] |
-//! | delete | [`ManagedCursor::mark_delete`], [`ManagedCursor::delete`], [`ManagedCursor::flush`] |
-//! | go to another place | [`ManagedCursor::seek`], [`reset`](ManagedCursor::reset), [`find`](ManagedCursor::find), [`scan`](ManagedCursor::scan) |
-//! | check or repair a closed store | [`inspect()`], [`repair()`] |
+//! - **Choose a store** from [`storage`]: [`MemoryStorage`](storage::MemoryStorage) and
+//!   [`MemoryMetadata`](storage::MemoryMetadata), or [`FileStorage`](storage::FileStorage) and
+//!   [`RedbMetadata`](storage::RedbMetadata).
+//! - **Open a managed ledger** with a [`LedgerFactory`], built from [`FactoryParts::ordered`] and
+//!   [`LedgerOptions`].
+//! - **Append** with [`ManagedLedger::append_future`] and the [`Promises`] sink, or with
+//!   [`ManagedLedger::append`] and either [`Callbacks`] or your own [`AppendSink`].
+//! - **Open a cursor** with [`ManagedLedger::open_cursor`] (durable) or [`ManagedLedger::cursor`]
+//!   (non-durable).
+//! - **Read** with [`ManagedCursor::read_or_wait`]. See also [`ReadBounds`] and [`Entry`].
+//! - **Acknowledge** with [`ManagedCursor::mark_delete`] (cumulative) or [`ManagedCursor::delete`]
+//!   (individual), and persist the acknowledgements with [`ManagedCursor::flush`].
+//! - **Seek and search** with [`ManagedCursor::seek`], [`reset`](ManagedCursor::reset),
+//!   [`find`](ManagedCursor::find) and [`scan`](ManagedCursor::scan).
+//! - **Check or repair a closed store** with [`inspect()`] and [`repair()`].
 //!
 //! # Callbacks, futures and threads
 //!
-//! Whatever takes time answers through a [`Done`], a callback that is called once, on any thread. [`ask`] makes a future of it, for any executor, and [`wait()`] waits for a future on a
-//! thread that has no executor. Do not wait inside a callback: it would wait for itself.
+//! Asynchronous operations report their result through a [`Done`], a callback that is called once, on any
+//! thread. [`ask`] turns such an operation into a future that works with any executor, and [`wait()`] blocks
+//! the current thread on a future. Do not block inside a callback, because that can deadlock.
 //!
-//! # What is kept
+//! # Retention
 //!
-//! With the default options, entries are deleted that no named or open cursor needs. Open a cursor before the first append, or set
-//! [`retention_time`](LedgerOptions::retention_time) and [`retention_bytes`](LedgerOptions::retention_bytes) to `None`.
+//! With the default options, entries that no durable or open cursor needs are trimmed. To retain them, open a
+//! cursor before the first append, or set both [`retention_time`](LedgerOptions::retention_time) and
+//! [`retention_bytes`](LedgerOptions::retention_bytes) to `None`.
 #![forbid(unsafe_code)]
 
 mod append;
@@ -103,7 +115,7 @@ pub use wait::wait;
 #[doc(no_inline)]
 pub use self::PersistStatus as Kept;
 
-/// The example of the README, which is run with those here.
+/// Runs the README's examples as doctests.
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]
 struct Readme;

@@ -1,14 +1,15 @@
-//! Where an entry is.
+//! Entries and their positions.
 
 use std::fmt;
 
 use bytes::Bytes;
 use folio_cache::{InFlight, ReadEntry};
 
-/// Where an entry is: its ledger, and its number there, from 0 on. Ordered by both.
+/// The location of an entry: a ledger ID and an entry ID, compared in that order.
 ///
-/// Entries of a ledger have no gaps. The numbers of a managed ledger's ledgers ascend with gaps, since all managed ledgers of a store share them, and each process takes a thousand at a time:
-/// after a restart `0:4` may be followed by `1000:0`.
+/// Entry IDs start at 0 in each ledger and have no gaps. Ledger IDs increase with gaps, because all managed
+/// ledgers of a store share one sequence and each process reserves 1,000 IDs at a time. For example, `0:4`
+/// may be followed by `1000:0` after a restart.
 ///
 /// ```
 /// use folio_ledger::Position;
@@ -19,19 +20,19 @@ use folio_cache::{InFlight, ReadEntry};
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Position {
-    /// The ledger's number.
+    /// The ledger ID.
     pub ledger: i64,
-    /// The entry's number; -1 for what is before the first one of the ledger.
+    /// The entry ID, or -1 for the position before the ledger's first entry.
     pub entry: i64,
 }
 
 impl Position {
-    /// Before all entries.
+    /// The position before all entries.
     pub const EARLIEST: Self = Self { ledger: -1, entry: -1 };
-    /// After all entries.
+    /// The position after all entries.
     pub const LATEST: Self = Self { ledger: i64::MAX, entry: i64::MAX };
 
-    /// The position after this one in the same ledger.
+    /// Returns the next position in the same ledger.
     #[must_use]
     pub const fn next(self) -> Self {
         Self { ledger: self.ledger, entry: self.entry.saturating_add(1) }
@@ -44,32 +45,35 @@ impl fmt::Display for Position {
     }
 }
 
-/// An entry as readers get it.
+/// An entry returned by a read.
 ///
-/// The bytes of one read are counted as in flight until the last of its entries is dropped. There is one budget for that, 64 MiB by default, for all ledgers of a
-/// [`CacheManager`](crate::CacheManager): when it is used up, reads of all of them wait, 60 seconds by default, and then [fail](crate::ReadError::Busy). What is kept for long is to be
-/// [detached](Self::detach); its memory is the keeper's business then.
+/// The bytes of a read that needs storage count as in flight until the last of its entries is dropped. All
+/// managed ledgers of a [`CacheManager`](crate::CacheManager) share one limit on these bytes, 64 MiB by
+/// default. At the limit, their storage reads wait, for up to 60 seconds by default, and then fail with
+/// [`ReadError::Busy`](crate::ReadError::Busy). [Detach](Self::detach) entries that you hold for a long time.
 #[derive(Clone, Debug)]
 pub struct Entry {
-    /// Where it is.
+    /// The position of the entry.
     pub position: Position,
-    /// What was appended, shared and not copied.
+    /// The appended bytes, which are shared rather than copied.
     pub payload: Bytes,
     _in_flight: InFlight,
 }
 
 impl Entry {
-    /// An entry that is not counted as in flight; for tests, and for consumers of one's own.
+    /// Creates an entry that does not count as in flight, for example to test a consumer.
     pub fn new(position: Position, payload: Bytes) -> Self {
         Self { position, payload, _in_flight: InFlight::default() }
     }
 
-    /// The same entry, to be kept: it does not count as in flight any more. The payload is not copied.
+    /// Returns the same entry, no longer counted as in flight.
+    ///
+    /// The payload is not copied. The caller is responsible for limiting the memory of detached entries.
     ///
     /// ```
     /// # use folio_ledger::{Entry, Position};
     /// # let entries = vec![Entry::new(Position { ledger: 0, entry: 0 }, "a".into())];
-    /// let kept: Vec<Entry> = entries.into_iter().map(Entry::detach).collect();
+    /// let detached: Vec<Entry> = entries.into_iter().map(Entry::detach).collect();
     /// ```
     #[must_use]
     pub fn detach(self) -> Self {

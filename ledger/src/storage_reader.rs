@@ -1,4 +1,4 @@
-//! Reads for the cache.
+//! Adapts a [`LogStorage`] to the entry cache's read interface.
 
 use bytes::Bytes;
 use folio_cache::pending::{ReadDone, ReadStorage, StorageFailure, Stored};
@@ -6,10 +6,12 @@ use folio_sync::Arc;
 
 use crate::storage::{Done, LogStorage, ReadLimits, StoreError};
 
-/// How many bytes of payload one read of a store brings at most, unless its first entry alone has more. The caller knows only the average entry size.
+/// The maximum payload bytes of one storage read, unless its first entry alone is larger.
+///
+/// The caller cannot enforce this limit, because it knows only the average entry size.
 const MAX_READ_BYTES: usize = 5 << 20;
 
-/// Reads what the cache does not have.
+/// Serves cache misses from the log store.
 pub(crate) struct StorageReader(pub(crate) Arc<dyn LogStorage>);
 
 impl ReadStorage<Bytes> for StorageReader {
@@ -17,7 +19,7 @@ impl ReadStorage<Bytes> for StorageReader {
         let answered = Done::new(move |answer: Result<Vec<Bytes>, StoreError>| {
             done.answer(answer.map(Stored::new).map_err(StorageFailure::failed));
         });
-        // What is left out is asked for by the next read.
+        // Entries beyond the byte limit are fetched by the next read.
         let limits =
             ReadLimits { entries: usize::try_from(count).unwrap_or(usize::MAX), bytes: MAX_READ_BYTES };
         self.0.read(ledger, first, limits, answered);

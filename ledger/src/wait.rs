@@ -1,4 +1,4 @@
-//! Waiting for futures on a thread.
+//! Blocking on a future without an executor.
 
 use std::future::Future;
 use std::pin::pin;
@@ -7,7 +7,7 @@ use std::task::{Context, Poll, Wake, Waker};
 
 use folio_sync::thread;
 
-/// Wakes a thread. A waker is made of the standard library's `Arc`.
+/// A waker that unparks a thread. [`Wake`] requires `std::sync::Arc` rather than `folio_sync::Arc`.
 struct Unpark(thread::Thread);
 
 impl Wake for Unpark {
@@ -16,9 +16,10 @@ impl Wake for Unpark {
     }
 }
 
-/// Waits on this thread until a future is ready.
+/// Blocks the current thread until `future` completes, and returns its output.
 ///
-/// Not where a ledger or a broker calls somebody, such as in a sink, a listener or a [`Done`](crate::Done): that would wait for itself.
+/// Do not call this from a ledger or broker callback, such as a sink, a listener or a [`Done`](crate::Done).
+/// The future may need the blocked thread to make progress, which would deadlock.
 pub fn wait<F: Future>(future: F) -> F::Output {
     let waker = Waker::from(Arc::new(Unpark(thread::current())));
     let (mut future, mut context) = (pin!(future), Context::from_waker(&waker));

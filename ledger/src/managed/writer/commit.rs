@@ -1,9 +1,12 @@
-//! Changes of what the metadata store keeps: one at a time, each against the version that the one before has left.
+//! Commits updates to a managed ledger's record, one at a time, by compare-and-set on its version.
 //!
-//! Nothing here changes before a change is written. When it is not known whether it was, since the answer failed or did not come, or another version
-//! was found, the value is read: one of another epoch is another owner's, and this one is fenced for good; one of this epoch was written here, and its
-//! number tells whether it is the change in question. If it is not, that one may still come, until a later change is written: only then does a ledger go that it
-//! would have listed.
+//! The in-memory record changes only after a commit succeeds. If the outcome is unknown, because of a store
+//! failure, a timeout or a version conflict, the writer rereads the record:
+//!
+//! - A different epoch means that another owner wrote it. This writer is fenced permanently.
+//! - The same epoch and the commit's revision mean that the commit succeeded.
+//! - Otherwise the commit may still be applied, until a later commit changes the version. A new ledger that
+//!   it would have listed is deleted only after that.
 
 use std::collections::VecDeque;
 
@@ -21,44 +24,44 @@ use crate::managed::record_key;
 use crate::managed::state::LedgerState;
 use crate::storage::{self, Expected, StoreError, Versioned};
 
-/// A change that is being written.
+/// A metadata operation that is being committed.
 struct InFlightCommit {
     request_id: u64,
     op: MetadataOp,
-    /// What it makes of the value.
+    /// The record with the operation applied.
     record: LedgerRecord,
     /// The changes to the pages of the ledger list.
     pages: Vec<storage::Change>,
-    /// How often it was tried.
+    /// The number of writes attempted so far.
     attempts: u32,
-    /// Why it is not known whether it is written.
+    /// The error that left the outcome of the last attempt unknown.
     ambiguous_error: Option<StoreError>,
-    /// The version of what is written beside, if it is known.
+    /// The version of the cursor head written in the same commit, if known.
     cursor_version: Option<u64>,
 }
 
-/// How often one change is tried when what is found is not what had been written last.
+/// The maximum number of attempts for a commit that hits version conflicts.
 const MAX_ATTEMPTS: u32 = 5;
 
-/// Why a change is not written, and whether it never will be.
+/// The error of a failed commit. Unless `is_definite` is set, the store may still apply the commit.
 pub(super) struct CommitFailure {
     error: StoreError,
     pub(super) is_definite: bool,
 }
 
-/// What is written, and what is to be.
+/// The committed record and the operations that are waiting to update it.
 pub(super) struct MetadataWriter {
-    /// What the store has, as far as is known.
+    /// The last record that is known to be committed.
     pub(super) record: LedgerRecord,
-    /// None while it is not known.
+    /// The version of the stored record, or `None` if it must be reread.
     version: Option<u64>,
-    /// The number of the last change that was tried.
+    /// The revision of the most recently attempted commit.
     pub(super) attempted_revision: u64,
-    /// When the change that is being written says that it is.
+    /// The timestamp of the current commit, in milliseconds since the Unix epoch.
     pub(super) written_at: u64,
     in_flight: Option<Box<InFlightCommit>>,
     pub(super) queued_ops: VecDeque<MetadataOp>,
-    /// New ledgers that a change lists which may still come.
+    /// New ledgers listed by commits of unknown outcome. They are deleted after the next successful commit.
     in_doubt_ledgers: Vec<i64>,
     timer: Option<TimerId>,
 }
@@ -78,19 +81,19 @@ impl MetadataWriter {
         }
     }
 
-    /// The version of what is written, if it is known.
+    /// Returns the version of the stored record, if known.
     pub(super) fn version(&self) -> Option<u64> {
         self.version
     }
 
-    /// Whether something is being changed, or is going to be.
+    /// Returns `true` if an operation is in flight or queued.
     pub(super) fn is_busy(&self) -> bool {
         self.in_flight.is_some() || !self.queued_ops.is_empty()
     }
 }
 
 impl<T: Send + 'static> LedgerWriter<T> {
-    /// Changes what is written, after the changes before.
+    /// Queues `op` to be committed after all earlier operations.
     pub(super) fn enqueue_metadata_op(&mut self, turn: &Turn<Self>, change: MetadataOp) {
         self.metadata_writer.queued_ops.push_back(change);
         self.start_next_commit(turn);
@@ -99,7 +102,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
     fn start_next_commit(&mut self, turn: &Turn<Self>) {
         while self.metadata_writer.in_flight.is_none() {
             let Some(change) = self.metadata_writer.queued_ops.pop_front() else {
-                // Changes are rare.
+                // Operations are rare, so free the queue's memory.
                 return self.metadata_writer.queued_ops.shrink_to_fit();
             };
             self.metadata_writer.written_at = self.wall_millis();
@@ -148,7 +151,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
             );
         });
         if let Err(error) = checked {
-            // In a step of its own: the next change may be too large, too.
+            // Fail in a separate step to avoid recursion, because the next operation may be too large too.
             return done.complete(Err(error));
         }
         self.set_commit_timer(turn, asked, Self::on_record_written);
@@ -163,12 +166,12 @@ impl<T: Send + 'static> LedgerWriter<T> {
     ) {
         let most = self.options.metadata_timeout;
         self.metadata_writer.timer = self.set_timer(turn, most, move |owner, turn| {
-            let error = StoreError::Failed(format!("the metadata store did not answer within {most:?}"));
+            let error = StoreError::Failed(format!("a metadata request timed out after {most:?}"));
             late(owner, turn, asked, Err(error));
         });
     }
 
-    /// Whether this is what is waited for; if so it is not any more.
+    /// Returns `true` and cancels the timeout if `request_id` is the commit's pending request.
     fn accept_commit_response(&mut self, asked: u64) -> bool {
         let is_awaited =
             self.metadata_writer.in_flight.as_ref().is_some_and(|writing| writing.request_id == asked);
@@ -196,12 +199,12 @@ impl<T: Send + 'static> LedgerWriter<T> {
             Err(error @ (StoreError::Conflict { .. } | StoreError::Failed(_) | StoreError::Dropped)) => {
                 self.reread_record(turn, Some(error));
             }
-            // Nothing of it was written.
+            // The remaining errors guarantee that nothing was written.
             Err(error) => self.finish_commit(turn, Err(CommitFailure { error, is_definite: true })),
         }
     }
 
-    /// Finds out what is written.
+    /// Reads the stored record to learn its version and whether the in-flight commit was applied.
     fn reread_record(&mut self, turn: &Turn<Self>, unsure: Option<StoreError>) {
         let asked = self.next_request_id();
         self.metadata_writer.version = None;
@@ -228,11 +231,11 @@ impl<T: Send + 'static> LedgerWriter<T> {
             Err(error) => return self.finish_commit(turn, Err(CommitFailure { error, is_definite: false })),
         };
         if found.is_none() && self.state == LedgerState::FencedForDeletion {
-            // All of it is gone already.
+            // The managed ledger is already deleted.
             self.metadata_writer.in_flight = None;
             return self.finish_delete(Ok(()));
         }
-        // What is not there, or cannot be read here, is somebody else's.
+        // A missing or undecodable record means that another owner has changed it.
         let kept = found.and_then(|found| Some((found.version, LedgerRecord::decode(&found.value).ok()?)));
         let Some((version, kept)) = kept.filter(|(_, kept)| kept.epoch == self.metadata_writer.record.epoch)
         else {
@@ -248,7 +251,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
                 self.write_record(turn, version);
             }
             unsure => {
-                // What has not come to an answer may come yet.
+                // A write without a definite response may still be applied.
                 let is_certain = matches!(unsure, None | Some(StoreError::Conflict { .. }));
                 let error = unsure.unwrap_or(StoreError::Dropped);
                 self.finish_commit(turn, Err(CommitFailure { error, is_definite: is_certain }));
@@ -256,14 +259,14 @@ impl<T: Send + 'static> LedgerWriter<T> {
         }
     }
 
-    /// A change is written, or is not: what is to follow follows.
+    /// Applies the result of the in-flight commit, completes its operation and starts the next one.
     fn finish_commit(&mut self, turn: &Turn<Self>, result: Result<(), CommitFailure>) {
         let Some(writing) = self.metadata_writer.in_flight.take() else { return };
         let InFlightCommit { op: change, record, cursor_version: beside, .. } = *writing;
         let result = match result {
             Ok(()) => {
                 self.metadata_writer.record = record;
-                // Whatever was on its way expects an older version.
+                // Earlier commits of unknown outcome expect an older version, so they can no longer succeed.
                 for ledger in std::mem::take(&mut self.metadata_writer.in_doubt_ledgers) {
                     delete_ledger(&self.core, self.metadata_writer.record.epoch, ledger);
                 }
@@ -319,12 +322,12 @@ impl<T: Send + 'static> LedgerWriter<T> {
         self.start_next_commit(turn);
     }
 
-    /// Writes nothing more; who asked for it is told why.
+    /// Abandons the in-flight and queued operations, and fails their callbacks with `error`.
     pub(super) fn abort_metadata_ops(&mut self, why: &LedgerError) {
         self.cancel_commit_timer();
         let writing = self.metadata_writer.in_flight.take().map(|writing| writing.op);
         if let Some(MetadataOp::Roll { ledger, .. }) = writing {
-            // The list may have it yet.
+            // The commit may still add this ledger to the list, so it must not be deleted.
             self.metadata_writer.in_doubt_ledgers.push(ledger);
         }
         let queued = std::mem::take(&mut self.metadata_writer.queued_ops);

@@ -1,6 +1,8 @@
-//! What each cursor has deleted is written, one write at a time, which has all that came until then.
+//! Persists the acknowledgements of durable cursors.
 //!
-//! It is written against the version of the cursor's head, which the next owner changes before it begins; so a write of the owner before is refused.
+//! Each cursor has at most one write in flight, which contains a snapshot of its state. The write is a
+//! compare-and-set on the version of the cursor's head. A new owner changes that version while opening, so
+//! the store rejects writes from the previous owner.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,37 +20,39 @@ use crate::cursor::{
 use crate::error::LedgerError;
 use crate::storage::{self, Expected, StoreError, Versioned};
 
-/// How long after a write that failed the next one comes, unless somebody wants it sooner.
+/// The minimum delay before a failed write is retried, unless an urgent write is requested.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// How often one change is tried when another version is found than was expected.
+/// The maximum number of attempts for a write that hits version conflicts.
 const MAX_ATTEMPTS: u32 = 5;
 
-/// A cursor that is being written.
+/// An in-flight write of a cursor snapshot.
 struct CursorWrite {
     ack_state: Arc<AckState>,
     snapshot: CursorSnapshot,
     attempts: u32,
-    /// Why it is not known whether it is written.
+    /// The error that left the outcome of the last attempt unknown.
     ambiguous_error: Option<StoreError>,
     timer: Option<TimerId>,
 }
 
 impl CursorWrite {
-    /// Whether its cursor is still there: what is found of one that is deleted is nothing, or another's.
+    /// Returns `true` if the cursor has not been deleted or closed.
+    ///
+    /// Responses for a deleted cursor must be ignored, because its key is absent or belongs to a new cursor.
     fn is_cursor_live(&self) -> bool {
         self.ack_state.lock().persist.as_ref().is_some_and(|keeping| keeping.close_reason.is_none())
     }
 }
 
-/// Cursors that are being written, by the number that the store was asked with.
+/// The in-flight cursor writes by request ID, and the state of throttling and the final flush.
 #[derive(Default)]
 pub(super) struct CursorWrites {
     in_flight: BTreeMap<u64, CursorWrite>,
-    /// The timers of cursors that rest, one each: they keep this ledger, and the stores.
+    /// One timer per throttled cursor, by `throttle_id`. Each keeps the managed ledger and its stores alive.
     throttle_timers: BTreeMap<u64, TimerId>,
-    /// Why one of the writes since the ledger is to be closed failed.
+    /// The error of the last failed write. A close reports it if it occurred during the final flush.
     failure: Option<Box<StoreError>>,
-    /// All has been written since then.
+    /// Whether the final flush has started since the last `close` call.
     is_final_flush_started: bool,
 }
 
@@ -57,20 +61,22 @@ impl CursorWrites {
         !self.in_flight.is_empty()
     }
 
-    /// Somebody wants the ledger closed, as the first one or not: what was deleted until now is written before.
+    /// Requests that all acknowledgements so far be persisted before the managed ledger closes.
+    ///
+    /// The first `close` call sets `is_first`, which discards any earlier write error.
     pub(super) fn request_final_flush(&mut self, is_first: bool) {
         self.is_final_flush_started = false;
         self.failure.take_if(|_| is_first);
     }
 
-    /// Why one of the last writes failed, if one did.
+    /// Removes and returns the error of the last failed write, if any.
     pub(super) fn take_failure(&mut self) -> Option<StoreError> {
         self.failure.take().map(|failure| *failure)
     }
 }
 
 impl<T: Send + 'static> LedgerWriter<T> {
-    /// What is to be written of a cursor.
+    /// Starts a write and returns the cursor's encoded snapshot, or `None` if the cursor cannot be persisted.
     pub(super) fn begin_cursor_write(&self, marks: &AckState) -> Option<CursorSnapshot> {
         let draft = marks.lock().begin_persist(self.metadata_writer.record.epoch)?;
         let first = draft.first_unacked();
@@ -78,9 +84,9 @@ impl<T: Send + 'static> LedgerWriter<T> {
         Some(draft.encode(first, self.options.max_cursor_bytes))
     }
 
-    /// Writes what a cursor has deleted, if that waits for it; once the ledger is to be closed, with all others.
+    /// Starts a cursor's queued write, if it has one. During a close, leaves the write to the final flush.
     pub(crate) fn persist_cursor(&mut self, turn: &Turn<Self>, marks: Arc<AckState>) {
-        // Cursors that go on deleting would hold the close up.
+        // Otherwise a stream of acks could delay the close.
         if self.accepts_changes() {
             self.persist_cursor_now(turn, marks);
         }
@@ -93,7 +99,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
             }
             _ => return,
         };
-        // Somebody may have wanted it written before its rest was over.
+        // An urgent write can start before the throttle timer fires.
         let mut rest = self.cursor_writes.throttle_timers.remove(&rest);
         self.cancel_timer(&mut rest);
         let Some(image) = self.begin_cursor_write(&marks) else { return };
@@ -110,12 +116,14 @@ impl<T: Send + 'static> LedgerWriter<T> {
         }
     }
 
-    /// Writes all that has changed, once before the ledger is closed; whether there is something. What changes meanwhile comes too late.
+    /// Starts writing all dirty cursors before a close. Later acknowledgements are not included.
+    ///
+    /// Returns `true` if this call started the flush and writes are in flight.
     pub(super) fn start_final_flush(&mut self, turn: &Turn<Self>) -> bool {
         if std::mem::replace(&mut self.cursor_writes.is_final_flush_started, true) {
             return false;
         }
-        // What failed before is made up for now.
+        // This flush supersedes any write that failed earlier.
         self.cursor_writes.failure = None;
         let durable: Vec<_> = self.core.cursors.lock().durable.values().map(Arc::clone).collect();
         for marks in durable {
@@ -130,9 +138,9 @@ impl<T: Send + 'static> LedgerWriter<T> {
         self.cursor_writes.is_busy()
     }
 
-    /// Writes cursors at once that are only for that behind the first ledger: it goes then.
+    /// Writes, without throttling, each cursor that blocks a trim only because its acks are not persisted.
     pub(super) fn persist_cursors_blocking_trim(&mut self, turn: &Turn<Self>) {
-        // Relaxed: this is who writes it.
+        // Relaxed: only the writer changes `trim_at`.
         let trim_at = self.core.trim_at.load(Ordering::Relaxed);
         let mut holding = Vec::new();
         for marks in self
@@ -157,7 +165,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
         let asked = self.next_request_id();
         let mut changes =
             save.snapshot.build_changes(self.metadata_writer.record.id, Expected::Version(version));
-        // It changes nothing: there is none, or the next owner is taking over.
+        // This change is only a condition: it fails the commit if a new owner has created the fence key.
         changes.push(storage::Change { key: self.fence_key(), expected: Expected::Absent, value: None });
         let pieces = save.snapshot.head.pieces;
         if let Some(keeping) = save.ack_state.lock().persist.as_deref_mut() {
@@ -183,13 +191,13 @@ impl<T: Send + 'static> LedgerWriter<T> {
     ) {
         let most = self.options.metadata_timeout;
         save.timer = self.set_timer(turn, most, move |owner, turn| {
-            let error = StoreError::Failed(format!("the metadata store did not answer within {most:?}"));
+            let error = StoreError::Failed(format!("a metadata request timed out after {most:?}"));
             late(owner, turn, asked, Err(error));
         });
         self.cursor_writes.in_flight.insert(asked, save);
     }
 
-    /// The write that an answer is for, if that is waited for.
+    /// Removes and returns the write for `request_id` and cancels its timeout. Returns `None` if it is stale.
     fn take_cursor_write(&mut self, asked: u64) -> Option<CursorWrite> {
         let mut save = self.cursor_writes.in_flight.remove(&asked)?;
         self.cancel_timer(&mut save.timer);
@@ -208,17 +216,17 @@ impl<T: Send + 'static> LedgerWriter<T> {
                 save.ambiguous_error = Some(error);
                 self.reread_cursor(turn, save);
             }
-            // Nothing of it was written.
+            // The remaining errors guarantee that nothing was written.
             Err(error) => self.finish_cursor_write(turn, save, Err(error)),
         }
     }
 
-    /// Where the next owner forbids this one to write cursors.
+    /// Returns the key that a new owner creates to fence this owner's cursor writes.
     fn fence_key(&self) -> String {
         cursor_fence_key(self.metadata_writer.record.id, self.metadata_writer.record.epoch)
     }
 
-    /// Finds out what is written.
+    /// Reads the stored cursor head to learn its version and whether `write` was applied.
     fn reread_cursor(&mut self, turn: &Turn<Self>, save: CursorWrite) {
         let asked = self.next_request_id();
         let key = cursor_key(self.metadata_writer.record.id, &save.snapshot.name, 0);
@@ -242,7 +250,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
             Err(error) => return self.finish_cursor_write(turn, save, Err(error)),
         };
         let Some(Versioned { version, value }) = found else {
-            // Only another owner takes away what is there.
+            // Only another owner can have deleted the head of a live cursor.
             return self.fence();
         };
         let kept = CursorHead::decode(&value).map(|(head, _)| (head.epoch, head.revision));
@@ -254,12 +262,12 @@ impl<T: Send + 'static> LedgerWriter<T> {
             (_, None | Some(StoreError::Conflict { .. })) if save.attempts < MAX_ATTEMPTS => {
                 self.write_cursor(turn, save, version);
             }
-            // It may still come: what is written next finds out.
+            // The write may still be applied. The next write rereads the head first.
             (_, unsure) => self.finish_cursor_write(turn, save, Err(unsure.unwrap_or(StoreError::Dropped))),
         }
     }
 
-    /// A cursor is written, or is not: those that wait are told, and what has changed meanwhile is next.
+    /// Applies the result of a cursor write, completes its callbacks and schedules the next write.
     fn finish_cursor_write(&mut self, turn: &Turn<Self>, save: CursorWrite, result: Result<u64, StoreError>) {
         let CursorWrite { ack_state: marks, snapshot: image, .. } = save;
         let number = self.next_request_id();
@@ -270,16 +278,16 @@ impl<T: Send + 'static> LedgerWriter<T> {
             return;
         }
         let told = std::mem::take(&mut keeping.in_flight_waiters);
-        // One that came while this was written is of the next.
+        // A reset that was requested during this write belongs to the next one.
         let reset = keeping.pending_reset.take_if(|_| image.is_reset);
         keeping.version = result.as_ref().ok().copied();
-        // Relaxed: this is who writes it.
+        // Relaxed: only the writer changes `trim_at`.
         let trim_at = self.core.trim_at.load(Ordering::Relaxed);
         let mut lets_go = false;
         if result.is_ok() {
             keeping.pieces = image.head.pieces;
             keeping.set_unpersisted_acks(image.unpersisted_acks, &self.core.counters.left_out_entries);
-            // What a reset that came meanwhile goes back to is still needed.
+            // Keep the target of a pending reset pinned.
             let first = keeping
                 .pending_reset
                 .as_ref()
@@ -292,7 +300,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
             Ok(_) => self.options.cursor_interval,
             Err(_) => self.options.cursor_interval.max(RETRY_DELAY),
         };
-        // A reset that was told to have failed may still come: what is so instead is written at once.
+        // A failed reset may still be applied by the store, so overwrite it with the current state at once.
         let is_undone = reset.is_some() && result.is_err();
         self.cursor_writes.is_final_flush_started &= !is_undone;
         let holds = result.is_ok() && marks.blocks_trim_until_persisted(trim_at);
@@ -311,7 +319,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
             let segment = self.core.span_at(reset.target);
             let place = segment.position(reset.target);
             marks.reset_to(&mut deleted, reset.target, segment);
-            // Whoever reads by it now, be it another one than who asked for that.
+            // Move the current reader, which may not be the handle that requested the reset.
             moved = cursors.reader_of(&marks).map(|reader| (reader, reset.target, place));
         }
         drop((deleted, cursors));
@@ -343,12 +351,12 @@ impl<T: Send + 'static> LedgerWriter<T> {
                     owner.on_throttle_expired(turn, rested);
                 }
             });
-            // Without a timer it rests until somebody wants it written.
+            // If the timer cannot be set, the cursor stays throttled until an urgent write is requested.
             self.cursor_writes.throttle_timers.extend(alarm.map(|alarm| (number, alarm)));
         }
     }
 
-    /// A cursor has rested: what has changed meanwhile is written.
+    /// Ends a cursor's throttling, and writes the cursor if it changed in the meantime.
     fn on_throttle_expired(&mut self, turn: &Turn<Self>, marks: Arc<AckState>) {
         let mut deleted = marks.lock();
         let Some(keeping) =
@@ -361,7 +369,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
         self.persist_cursor(turn, marks);
     }
 
-    /// Writes no cursor any more: those that wait are told why.
+    /// Stops all cursor writes permanently, and fails their callbacks with `error`.
     pub(super) fn abort_cursor_writes(&mut self, why: &LedgerError) {
         for (_, mut save) in std::mem::take(&mut self.cursor_writes.in_flight) {
             self.cancel_timer(&mut save.timer);

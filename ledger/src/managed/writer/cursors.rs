@@ -1,6 +1,6 @@
-//! Durable cursors are opened, made and deleted.
+//! Opening, creating and deleting durable cursors.
 //!
-//! A new cursor, and the end of one, are changes of the managed ledger's own record: no owner that was fenced makes any.
+//! Creating or deleting a cursor also writes the managed ledger's record, so a fenced owner can do neither.
 
 use folio_sync::Arc;
 use folio_sync::unwind::contained;
@@ -16,15 +16,15 @@ use crate::error::LedgerError;
 use crate::managed::cursors::OpenCursorRequest;
 use crate::storage::{self, Expected, StoreError};
 
-/// A change of which durable cursors there are.
+/// A metadata operation that creates or deletes a durable cursor.
 pub(super) enum CursorOp {
-    /// With what was there of it before, if that is damaged.
+    /// Creates a cursor. The second field is the state of the damaged cursor that it replaces, if any.
     Create(Arc<AckState>, Option<Arc<AckState>>, OpenCursorRequest),
     Delete(Arc<AckState>),
 }
 
 impl CursorOp {
-    /// It is not made any more.
+    /// Abandons the operation and fails its callbacks with `error`.
     pub(super) fn fail(self, why: &LedgerError) {
         match self {
             Self::Create(.., opening) => opening.done.complete(Err(why.clone().into())),
@@ -43,7 +43,7 @@ impl CursorOp {
 }
 
 impl<T: Send + 'static> LedgerWriter<T> {
-    /// Opens a durable cursor, or makes it.
+    /// Opens a durable cursor, creating or repairing it if the request's options allow that.
     pub(crate) fn open_cursor(&mut self, turn: &Turn<Self>, opening: OpenCursorRequest) {
         if !self.state.is_readable() {
             return opening.done.complete(Err(self.rejection_error().into()));
@@ -82,7 +82,8 @@ impl<T: Send + 'static> LedgerWriter<T> {
                 opening.done.complete(Err(error));
             }
             None => {
-                // One that is damaged begins where its marks are, another one where it is told. From now on nothing is trimmed that it needs.
+                // A repaired cursor starts at its first unacknowledged entry, and a new one at the requested
+                // position. Registering it before the commit protects its entries from trimming.
                 let segments = self.core.spans.lock();
                 let first = known.as_ref().map_or_else(
                     || segments.offset_at_or_after(opening.options.first),
@@ -99,7 +100,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
                         &*known.lock()
                 {
                     (keeping.pieces, keeping.revision) = (before.pieces, before.revision);
-                    // Its head could be read.
+                    // The damaged cursor's head was readable, so preserve its properties.
                     if before.revision > 0 {
                         properties = (Arc::clone(own), Arc::clone(mark_properties));
                     }
@@ -131,7 +132,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
         let mut deleted = marks.lock();
         let Some(keeping) = deleted.persist.as_deref_mut() else { return };
         keeping.delete_waiters.push(done);
-        // Whoever asks for it again meanwhile is told with the first one.
+        // Concurrent deletions share the first one's commit.
         let begins = keeping.delete_waiters.len() == 1;
         let ended = keeping.close(CursorError::Deleted);
         drop(deleted);
@@ -146,7 +147,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
         }
     }
 
-    /// What a change does to the cursor's own values.
+    /// Returns the changes to the cursor's own metadata keys that must be committed with `op`.
     pub(super) fn prepare_cursor_changes(&self, change: &CursorOp) -> Vec<storage::Change> {
         let id = self.metadata_writer.record.id;
         match change {
@@ -162,7 +163,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
         }
     }
 
-    /// A cursor is made, or is gone; or is not.
+    /// Applies the result of committing a cursor's creation or deletion, and completes its callbacks.
     pub(super) fn finish_cursor_op(
         &mut self,
         turn: &Turn<Self>,
@@ -185,12 +186,13 @@ impl<T: Send + 'static> LedgerWriter<T> {
                     Ok(()) => {
                         Ok(ManagedCursor::attach(&self.core, &mut cursors, marks, self.confirmed, more))
                     }
-                    // It is being deleted already.
+                    // A deletion is already queued and will unregister the cursor.
                     Err(CursorError::Deleted) => Err(CursorError::Deleted),
                     Err(error) => {
                         let ended =
                             marks.lock().persist.as_ref().and_then(|keeping| keeping.close_reason.clone());
-                        // One that was damaged, and is being deleted meanwhile, goes with this.
+                        // Undo the registration, unless a queued deletion must still remove the damaged
+                        // cursor that this one was to replace.
                         if before.is_none() || ended != Some(CursorError::Deleted) {
                             cursors.durable.remove(&name);
                             cursors.durable.extend(before.map(|before| (name, before)));
@@ -207,11 +209,11 @@ impl<T: Send + 'static> LedgerWriter<T> {
                 let Some(keeping) = deleted.persist.as_deref_mut() else { return };
                 if result.is_ok() {
                     keeping.set_unpersisted_acks(0, &self.core.counters.left_out_entries);
-                    // There may be another one of its name, if this one was never made.
+                    // If this cursor's creation failed, another cursor may have taken its name.
                     if cursors.durable.get(&keeping.name).is_some_and(|there| Arc::ptr_eq(there, &marks)) {
                         cursors.durable.remove(&keeping.name);
                     }
-                    // Who still has it needs nothing.
+                    // A handle that is still open must not block trimming.
                     cursors.open.retain(|cursor| !Arc::ptr_eq(&cursor.ack_state, &marks));
                 }
                 let deleting = std::mem::take(&mut keeping.delete_waiters);
@@ -225,7 +227,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
     }
 }
 
-/// A value that is to go.
+/// Returns a change that deletes `key` unconditionally.
 pub(super) fn key_deletion(key: String) -> storage::Change {
     storage::Change { key, expected: Expected::Any, value: None }
 }

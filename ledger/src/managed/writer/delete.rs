@@ -1,4 +1,4 @@
-//! Ledgers are deleted in the store, and tried again for some time if it fails.
+//! Deletes ledgers from the log store, retrying failures with exponential backoff.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,31 +11,33 @@ use crate::managed::core::{LedgerCore, WriterRequest};
 use crate::managed::state::LedgerState;
 use crate::storage::{Done, StoreError};
 
-/// How often a deletion is tried, while the managed ledger is open. What is left then is deleted when it is opened again.
+/// The maximum number of attempts to delete a ledger. The next open deletes any ledgers that remain.
 const MAX_ATTEMPTS: u32 = 10;
-/// How long after the first try the next one comes; each time it is twice as long.
+/// The delay before the first retry. It doubles with each further retry.
 const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
 
-/// How long all those waits are.
+/// The sum of all retry delays of one deletion.
 pub(super) const TOTAL_BACKOFF: Duration = Duration::from_secs((1 << (MAX_ATTEMPTS - 1)) - 1);
 
-/// Trimming pauses while this many ledgers await deletion, so that their numbers fit in the record.
+/// Trimming pauses while this many ledgers await deletion, so that their IDs fit in the record.
 pub(super) const MAX_GARBAGE: usize = 128;
 
-/// The timers of deletions that are tried again: each keeps the managed ledger, and the stores.
+/// Tracks the outcomes and retry timers of ledger deletions.
+///
+/// Each timer keeps the managed ledger and its stores alive, so a close must cancel them.
 #[derive(Default)]
 pub(crate) struct DeletionTracker(Mutex<Option<Box<DeletionState>>>);
 
 #[derive(Default)]
 struct DeletionState {
     timers: BTreeMap<u64, TimerId>,
-    /// The number of the last one.
+    /// The most recently allocated key of `timers`.
     last_retry_id: u64,
-    /// Nothing is tried again.
+    /// Whether retries are disabled because the managed ledger is closed.
     is_closed: bool,
     /// Ledgers that were deleted since the last [`collect_garbage`].
     deleted: Vec<i64>,
-    /// Ledgers whose deletion failed [`MOST_TRIES`] times.
+    /// Ledgers whose deletion failed permanently or [`MAX_ATTEMPTS`] times.
     abandoned: Vec<i64>,
     /// Whether trimming waits for a deletion.
     is_trim_paused: bool,
@@ -47,7 +49,7 @@ impl DeletionTracker {
         update(self.0.lock().get_or_insert_default())
     }
 
-    /// Calls this after some time, unless that is over before.
+    /// Calls `retry` after `delay`, unless the tracker is closed first.
     fn schedule_retry(core: &Arc<LedgerCore>, wait: Duration, again: impl FnOnce() + Send + 'static) {
         let number = core.deletions.with(|waiting| {
             waiting.last_retry_id += 1;
@@ -58,7 +60,7 @@ impl DeletionTracker {
             let _fired = of.deletions.with(|waiting| waiting.timers.remove(&number));
             again();
         });
-        // Without a timer it is left; a job that is not taken tells nobody, and is dropped with who waits.
+        // If the timer cannot be set, the job is dropped without calling the deletion's callback.
         let Ok(timer) = core.timers.once(wait, job) else { return };
         if core
             .deletions
@@ -69,7 +71,7 @@ impl DeletionTracker {
         }
     }
 
-    /// Tries nothing again: what is left is deleted by who opens it next.
+    /// Cancels all retries and disables new ones. The next open deletes any ledgers that remain.
     pub(super) fn close(&self, timers: &dyn Timers) {
         let left = self.with(|waiting| {
             waiting.is_closed = true;
@@ -81,7 +83,7 @@ impl DeletionTracker {
     }
 }
 
-/// Deletes a ledger that the list does not have.
+/// Deletes a ledger that is not in the ledger list, and records the outcome for [`collect_garbage`].
 pub(crate) fn delete_ledger(core: &Arc<LedgerCore>, epoch: u64, ledger: i64) {
     let owner = Arc::clone(core);
     delete_with_retry(core, epoch, ledger, 1, move |deleted| {
@@ -115,7 +117,7 @@ pub(super) fn collect_garbage(core: &Arc<LedgerCore>, garbage: &mut BTreeSet<i64
     }
 }
 
-/// Deletes a ledger; `then` hears once whether it is gone.
+/// Deletes a ledger and calls `on_complete` with the final result, unless a retry is cancelled.
 pub(super) fn delete_ledger_then(
     core: &Arc<LedgerCore>,
     epoch: u64,
@@ -140,7 +142,7 @@ fn delete_with_retry(
         }
         Err(error) => {
             again.counters.failed_deletions.add(1);
-            // Another owner, or a store that is shut, is not going to let it be deleted.
+            // Retrying cannot succeed if this owner is fenced, or the store is shut down or read-only.
             let is_final =
                 matches!(error, StoreError::Fenced { .. } | StoreError::Shut | StoreError::ReadOnly);
             let is_closed = again.state() == LedgerState::Closed;

@@ -1,4 +1,6 @@
-//! A managed ledger is deleted: its record says so first, then its ledgers go, and what is kept of it last.
+//! Deleting a whole managed ledger.
+//!
+//! The writer first marks the record as deleted, then deletes the ledgers, and finally removes the metadata.
 
 use bytes::Bytes;
 use folio_sync::unwind::contained;
@@ -18,7 +20,7 @@ use crate::managed::stores::DELETE_BATCH;
 use crate::storage::{self, Expected, StoreError};
 
 impl<T: Send + 'static> LedgerWriter<T> {
-    /// Deletes all of it; `done` hears when it is gone.
+    /// Deletes the managed ledger with all its ledgers and cursors, then completes `done`.
     pub(crate) fn delete(&mut self, turn: &Turn<Self>, done: Done<(), LedgerError>) {
         if self.lifecycle.is_close_requested() {
             return done.complete(Err(self.rejection_error()));
@@ -36,7 +38,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
         }
     }
 
-    /// That it is deleted is written, or is not; if so its ledgers go, and what is written last.
+    /// Starts deleting the ledgers if the record was marked as deleted. Otherwise fails the deletion.
     pub(super) fn on_marked_deleted(&mut self, turn: &Turn<Self>, result: Result<(), StoreError>) {
         if let Err(error) = result {
             return self.finish_delete(Err(error));
@@ -56,7 +58,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
         let most = self.options.metadata_timeout.saturating_add(TOTAL_BACKOFF);
         let asked = self.begin_request(turn, most, move |owner, _| {
             owner.finish_delete(Err(StoreError::Failed(format!(
-                "the ledgers were not deleted within {most:?}"
+                "deleting the ledgers timed out after {most:?}"
             ))));
         });
         let left = Arc::new(Mutex::new((batch.len(), Ok(()))));
@@ -91,7 +93,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
         let most = self.options.metadata_timeout;
         let asked = self.begin_request(turn, most, move |owner, _| {
             owner.finish_delete(Err(StoreError::Failed(format!(
-                "the cursors were not listed within {most:?}"
+                "listing the cursors timed out after {most:?}"
             ))));
         });
         let done = self.store_callback(turn, move |owner, turn, kept: Result<Vec<_>, _>| match kept {
@@ -99,14 +101,14 @@ impl<T: Send + 'static> LedgerWriter<T> {
             Ok(kept) => owner.delete_metadata(turn, kept),
             Err(error) => owner.finish_delete(Err(error)),
         });
-        // There may be some that were told not to be made.
+        // List the stored cursors, because a creation that was reported as failed may have been applied.
         let cursors = cursor_key_prefix(self.metadata_writer.record.id);
         contained(|| self.core.metadata.list(&cursors, done));
     }
 
-    /// Deletes what is written of it, with what is kept of its cursors.
+    /// Deletes the record, the pages of the ledger list and the given cursor keys in one commit.
     fn delete_metadata(&mut self, turn: &Turn<Self>, cursors: Vec<(String, u64)>) {
-        // What another owner has made since stays.
+        // The version check protects a record that another owner has written in the meantime.
         let expected = self.metadata_writer.version().map_or(Expected::Absent, Expected::Version);
         let mut changes =
             vec![storage::Change { key: record_key(&self.core.name), expected, value: None::<Bytes> }];
@@ -115,13 +117,13 @@ impl<T: Send + 'static> LedgerWriter<T> {
         let most = self.options.metadata_timeout;
         let asked = self.begin_request(turn, most, move |owner, _| {
             owner.finish_delete(Err(StoreError::Failed(format!(
-                "what was kept was not deleted within {most:?}"
+                "deleting the metadata timed out after {most:?}"
             ))));
         });
         let done = self.store_callback(turn, move |owner, turn, gone: Result<Vec<_>, _>| match gone {
             _ if !owner.is_current_request(asked) => {}
             Ok(_) => owner.finish_delete(Ok(())),
-            // Perhaps it is gone.
+            // The commit may have been applied despite the error.
             Err(error) => owner.verify_deleted(turn, error),
         });
         contained(|| self.core.metadata.commit(changes, done));
@@ -140,7 +142,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
         contained(|| self.core.metadata.get(&record_key(&self.core.name), done));
     }
 
-    /// All is gone, or is not.
+    /// Completes all pending `delete` calls with `result`.
     pub(super) fn finish_delete(&mut self, result: Result<(), StoreError>) {
         self.clear_request();
         let result = result.map_err(LedgerError::Storage);

@@ -1,4 +1,4 @@
-//! The ends of a managed ledger: terminated, closed, fenced; [deleted](super::delete_all).
+//! Terminating, closing and fencing a managed ledger. For deletion, see [`delete_all`](super::delete_all).
 
 use folio_sync::timers::TimerId;
 use folio_sync::unwind::contained;
@@ -13,42 +13,42 @@ use crate::managed::state::{LedgerState, StateEvent};
 use crate::position::Position;
 use crate::storage::StoreError;
 
-/// How far an end is, and who waits for it.
+/// The progress of termination, close and deletion, and the callbacks that wait for them.
 pub(super) struct Lifecycle {
-    /// Where it ends, if that is written.
+    /// The position of the last entry, once termination is committed.
     terminated: Option<Position>,
     terminate_phase: TerminatePhase,
-    /// Who waits to hear where it ends.
+    /// The callbacks of pending `terminate` calls.
     terminate_waiters: Vec<Done<Position, LedgerError>>,
-    /// Who waits to hear that it is gone.
+    /// The callbacks of pending `delete` calls.
     pub(super) delete_waiters: Vec<Done<(), LedgerError>>,
-    /// Who waits to hear that it is closed.
+    /// The callbacks of pending `close` calls.
     close_waiters: Vec<Done<(), LedgerError>>,
     close_phase: ClosePhase,
-    /// Fires when what holds a close up has had its time.
+    /// Advances `close_phase` after `metadata_timeout`.
     close_timer: Option<TimerId>,
     is_closed: bool,
 }
 
-/// How much a close still waits for.
+/// The phase of a close, which determines the pending work that it still waits for.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum ClosePhase {
-    /// Nobody wants it closed.
+    /// No close has been requested.
     NotRequested,
-    /// For what was asked before; what is asked now is refused.
+    /// The close waits for all earlier operations. New operations are rejected.
     Draining,
-    /// For cursors that are being written.
+    /// Draining timed out. The close waits only for cursor writes.
     CursorWritesOnly,
-    /// For nothing.
+    /// Cursor writes timed out too. The close proceeds without waiting.
     Forced,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum TerminatePhase {
     Idle,
-    /// What was sent is being settled.
+    /// Termination waits for the in-flight batches to complete.
     Draining,
-    /// The store closes the ledger, or the list is written.
+    /// The current ledger is being closed in the store, or the record is being committed.
     Committing,
 }
 
@@ -66,29 +66,29 @@ impl Lifecycle {
         }
     }
 
-    /// Whether it is to be closed.
+    /// Returns `true` if a close has been requested.
     pub(super) fn is_close_requested(&self) -> bool {
         self.close_phase > ClosePhase::NotRequested
     }
 
-    /// Whether nothing but what was sent holds it up.
+    /// Returns `true` if termination is waiting only for the in-flight batches.
     pub(super) fn is_terminate_pending(&self) -> bool {
         self.terminate_phase == TerminatePhase::Draining
     }
 
-    /// Whether appends that are not settled have had their time.
+    /// Returns `true` if a close has timed out waiting for pending appends and metadata operations.
     pub(super) fn is_drain_timed_out(&self) -> bool {
         self.close_phase >= ClosePhase::CursorWritesOnly
     }
 }
 
 impl<T: Send + 'static> LedgerWriter<T> {
-    /// Whether what somebody asks for now is done.
+    /// Returns `true` if the managed ledger accepts new metadata operations and cursor writes.
     pub(crate) fn accepts_changes(&self) -> bool {
         self.state.is_readable() && !self.lifecycle.is_close_requested()
     }
 
-    /// Why nothing is changed any more.
+    /// Returns the error for an operation that is rejected in the current state.
     pub(crate) fn rejection_error(&self) -> LedgerError {
         match self.state {
             state if state.is_readable() && self.lifecycle.is_close_requested() => LedgerError::Closed,
@@ -98,7 +98,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
         }
     }
 
-    /// Appends nothing more, for good; `done` hears the position of the last entry.
+    /// Stops appends permanently, and completes `done` with the position of the last entry.
     pub(crate) fn terminate(&mut self, done: Done<Position, LedgerError>) {
         if let (LedgerState::Terminated, Some(end)) = (self.state, self.lifecycle.terminated) {
             return done.complete(Ok(end));
@@ -107,7 +107,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
             return done.complete(Err(self.rejection_error()));
         }
         if self.transition(StateEvent::Terminate) {
-            // A ledger that is being made comes too late. What was sent has its time.
+            // Abandon any ledger that is being created. In-flight batches may still complete.
             self.cancel_roll();
         }
         self.lifecycle.terminate_waiters.push(done);
@@ -116,7 +116,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
         }
     }
 
-    /// Closes the last ledger; then the end is written.
+    /// Closes the current ledger in the store, then commits the termination.
     pub(super) fn close_ledger_for_terminate(&mut self, turn: &Turn<Self>) {
         self.lifecycle.terminate_phase = TerminatePhase::Committing;
         let asked = self.begin_request(turn, self.options.metadata_timeout, Self::commit_terminate);
@@ -129,7 +129,9 @@ impl<T: Send + 'static> LedgerWriter<T> {
         contained(|| self.core.log.close(ledger, epoch, done));
     }
 
-    /// The last ledger is closed, or cannot be: the list will say what it has.
+    /// Queues the commit that terminates the managed ledger.
+    ///
+    /// This also runs if closing the ledger failed, because the ledger list determines the ledger's length.
     fn commit_terminate(&mut self, turn: &Turn<Self>) {
         self.clear_request();
         if self.state == LedgerState::Terminated {
@@ -137,7 +139,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
         }
     }
 
-    /// The end is written, or is not.
+    /// Applies the result of the termination commit and completes the pending `terminate` calls.
     pub(super) fn finish_terminate(&mut self, result: Result<(), StoreError>) {
         self.lifecycle.terminate_phase = TerminatePhase::Idle;
         let result = match result {
@@ -160,24 +162,24 @@ impl<T: Send + 'static> LedgerWriter<T> {
         }
     }
 
-    /// Another owner has come: nothing is changed here any more.
+    /// Stops all writes and fails pending operations, because another owner has opened the managed ledger.
     pub(super) fn fence(&mut self) {
         if self.transition(StateEvent::Fence) {
             self.abort_all(&LedgerError::Fenced);
         } else if self.state == LedgerState::FencedForDeletion {
-            // What was to be deleted is another's.
+            // The managed ledger belongs to the new owner, so abandon the deletion.
             self.abort_metadata_ops(&LedgerError::Fenced);
             for done in self.lifecycle.delete_waiters.drain(..) {
                 done.complete(Err(LedgerError::Fenced));
             }
         } else if self.state == LedgerState::Closed && !self.lifecycle.is_closed {
-            // Its last ledger is the other's to recover.
+            // The new owner recovers the last ledger.
             self.abort_metadata_ops(&LedgerError::Fenced);
             self.finish_close(Err(LedgerError::Fenced));
         }
     }
 
-    /// It is to be closed: from now on nothing else is begun, and what was begun has its time.
+    /// Starts a close: rejects new operations and gives pending ones `metadata_timeout` to finish.
     pub(crate) fn begin_close(&mut self, turn: &Turn<Self>) {
         if !self.lifecycle.is_close_requested() && self.state != LedgerState::Closed {
             self.enter_close_phase(turn, ClosePhase::Draining);
@@ -198,7 +200,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
         });
     }
 
-    /// Closes it, after all that was appended before and what else it was asked for.
+    /// Closes the managed ledger once earlier appends and operations have finished, then completes `done`.
     pub(crate) fn close(&mut self, done: Done<(), LedgerError>) {
         if self.lifecycle.is_closed {
             return done.complete(Ok(()));
@@ -207,7 +209,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
         self.lifecycle.close_waiters.push(done);
     }
 
-    /// Whether it is to be closed, and nothing that it was asked for is on its way.
+    /// Returns `true` if a `close` call is pending and its current phase has nothing left to wait for.
     pub(super) fn is_ready_to_close(&self) -> bool {
         let ending = &self.lifecycle;
         let is_asked = !ending.close_waiters.is_empty() && self.state != LedgerState::Closed;
@@ -222,7 +224,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
         is_asked && !is_held_up
     }
 
-    /// Closes it now.
+    /// Aborts all pending work, enters the `Closed` state and closes the current ledger if necessary.
     pub(super) fn close_now(&mut self, turn: &Turn<Self>) {
         let was = self.state;
         let mut alarm = self.lifecycle.close_timer.take();
@@ -230,16 +232,17 @@ impl<T: Send + 'static> LedgerWriter<T> {
         self.transition(StateEvent::Close);
         self.core.deletions.close(&*self.core.timers);
         self.abort_all(&LedgerError::Closed);
-        // An end that is not written is none: whoever opens it next goes on, behind what was acknowledged.
+        // An uncommitted termination has no effect: the next owner appends after the last confirmed entry.
         let goes_on = was.is_live() || was == LedgerState::Terminated && self.lifecycle.terminated.is_none();
         if !goes_on {
             return self.finish_close(Ok(()));
         }
         let (ledger, epoch) = (self.rollover.span.ledger, self.metadata_writer.record.epoch);
-        // It is closed, whatever the store says, or does not say: its ledger is recovered when it is opened again.
+        // The managed ledger closes even if the store fails or times out. The next open then recovers the
+        // last ledger.
         let most = self.options.metadata_timeout;
         let asked = self.begin_request(turn, most, move |owner, _| {
-            let error = StoreError::Failed(format!("the ledger was not closed within {most:?}"));
+            let error = StoreError::Failed(format!("closing the ledger timed out after {most:?}"));
             owner.finish_close(Err(LedgerError::Storage(error)));
         });
         let done = self.store_callback(turn, move |owner, turn, closed: Result<i64, _>| {
@@ -250,11 +253,13 @@ impl<T: Send + 'static> LedgerWriter<T> {
         contained(|| self.core.log.close(ledger, epoch, done));
     }
 
-    /// The list says what the last ledger has: that is not forgotten, and whatever else the store kept is never seen.
+    /// Commits the last ledger's confirmed length after the store has closed it, or else finishes the close.
+    ///
+    /// The commit preserves the confirmed entries and hides any later ones that the store persisted.
     fn on_last_ledger_closed(&mut self, turn: &Turn<Self>, closed: Result<i64, StoreError>) {
         self.clear_request();
         match closed {
-            // One that never had an entry is found to be empty.
+            // An empty ledger needs no commit, because recovery finds it empty.
             Ok(last) if last < 0 => self.finish_close(Ok(())),
             Ok(_) => self.enqueue_metadata_op(turn, MetadataOp::Close),
             Err(error) => self.finish_close(Err(LedgerError::Storage(error))),
@@ -271,21 +276,21 @@ impl<T: Send + 'static> LedgerWriter<T> {
         }
     }
 
-    /// What waits for something is told that it does not come.
+    /// Cancels timers, fails all pending operations with `error` and wakes waiting cursors.
     pub(super) fn abort_all(&mut self, why: &LedgerError) {
         self.cancel_timers();
         self.abort_cursor_writes(why);
         self.abort_pending_ops(why);
-        // It keeps this.
+        // The handler holds the writer, so dropping it breaks a reference cycle.
         let asks = self.core.request_handler.lock().take();
         drop(asks);
         self.core.close_tails();
     }
 
-    /// Whoever waits for an append, or a change, is told that it does not come.
+    /// Fails pending metadata operations, terminations and deletions, and abandons in-flight batches.
     fn abort_pending_ops(&mut self, why: &LedgerError) {
         self.abort_metadata_ops(why);
-        // What was sent is failed with what gathers: nobody here can say what became of it.
+        // The outcome of in-flight batches is unknown. Requeue them so that they fail with the unsent ones.
         self.queue.lock().requeue_in_flight();
         for done in self.lifecycle.terminate_waiters.drain(..) {
             done.complete(Err(why.clone()));

@@ -1,4 +1,4 @@
-//! What can be changed of a managed ledger, and what each change makes of its record.
+//! The metadata operations of a managed ledger, and how each one changes its record.
 
 use folio_turn::Turn;
 
@@ -12,30 +12,30 @@ use crate::managed::list::ListedLedger;
 use crate::managed::record::LedgerRecord;
 use crate::storage;
 
-/// What is to be changed.
+/// An update to a managed ledger's record.
 pub(super) enum MetadataOp {
-    /// There is a new ledger.
+    /// Adds a newly created ledger to the ledger list.
     Roll {
         request_id: u64,
         ledger: i64,
     },
-    /// The first ledgers go.
+    /// Removes the oldest ledgers from the ledger list.
     Trim,
     Properties(Properties, Done<(), LedgerError>),
-    /// Rescued entries become subject to trimming.
+    /// Makes rescued entries subject to trimming.
     ReleaseRescued(Done<(), LedgerError>),
-    /// There is another durable cursor, or one less.
+    /// Creates or deletes a durable cursor.
     Cursor(CursorOp),
-    /// There is an end.
+    /// Records that the managed ledger is terminated, and its last position.
     Terminate,
-    /// The last ledger is closed, until this is opened again.
+    /// Records the final size of the current ledger when the managed ledger closes.
     Close,
-    /// All of it goes.
+    /// Marks the managed ledger as deleted.
     Delete,
 }
 
 impl<T: Send + 'static> LedgerWriter<T> {
-    /// Changes the properties.
+    /// Replaces the managed ledger's properties, and completes `done` with the result of the commit.
     pub(crate) fn set_properties(
         &mut self,
         turn: &Turn<Self>,
@@ -49,7 +49,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
         }
     }
 
-    /// Returns the record after a change and the page changes to commit with it, or `None` if nothing changes.
+    /// Returns the record after `op` and the page changes to commit with it, or `None` if nothing changes.
     pub(super) fn prepare_record(
         &mut self,
         turn: &Turn<Self>,

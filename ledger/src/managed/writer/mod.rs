@@ -1,8 +1,10 @@
-//! The owner of a managed ledger: it alone changes what state that is in, step by step, one at a time.
+//! The writer, which performs all state transitions of a managed ledger, one step at a time.
 //!
-//! All that happens comes to it through the line: appends, answers of the stores, timers, requests. So nothing here is locked, and nothing that one step
-//! leaves half done is seen by another. What is asked of a store carries a number, and its answer is taken only while it is the one that is waited for: what
-//! comes too late changes nothing but to be cleaned up.
+//! Appends, store responses, timers and requests all arrive through the [`WriteQueue`]. Steps never overlap,
+//! so the writer's own fields need no locks and no step observes a partial update.
+//!
+//! Each store request carries an ID, and its response is accepted only while that request is pending. A stale
+//! response causes nothing but cleanup.
 
 mod commit;
 mod cursor_writes;
@@ -48,7 +50,7 @@ use crate::storage::{self, StoreError};
 
 pub(crate) use self::delete::{DeletionTracker, delete_ledger};
 
-/// The state of the turn.
+/// The state machine of a managed ledger, driven by a [`Turn`].
 pub(crate) struct LedgerWriter<T: Send + 'static> {
     pub(crate) core: Arc<LedgerCore>,
     sink: Arc<dyn AppendSink<T>>,
@@ -57,17 +59,19 @@ pub(crate) struct LedgerWriter<T: Send + 'static> {
     factory: LedgerFactory,
     options: Arc<LedgerOptions>,
     state: LedgerState,
-    /// None before something was cached.
+    /// Inserts entries into the cache. `None` until the first batch is cached.
     inserter: Option<EntryInserter<Bytes>>,
-    /// The offset of the first entry that is not sent.
+    /// The offset of the next entry to send to the store.
     send_offset: i64,
-    /// How many bytes of payload were sent to the ledger that is open.
+    /// The payload bytes sent to the current ledger.
     sent_bytes: u64,
-    /// The offset of the first entry that is not confirmed.
+    /// The offset of the first unconfirmed entry.
     confirmed: i64,
-    /// Storage had no room; what was sent behind that is not kept either.
+    /// Whether sending is paused until the in-flight batches drain.
+    ///
+    /// Set when the store rejects a batch for lack of capacity, because the batches sent after it fail too.
     is_draining_rejected: bool,
-    /// Cursors to tell; empty between steps.
+    /// A reusable buffer of the cursors to wake. Empty between steps.
     cursors_to_notify: Vec<Arc<CursorCore>>,
     rollover: Rollover,
     /// Allocated on first use, to keep idle managed ledgers small.
@@ -77,19 +81,19 @@ pub(crate) struct LedgerWriter<T: Send + 'static> {
     unlisted: Box<[i64]>,
     cursor_writes: CursorWrites,
     lifecycle: Lifecycle,
-    /// Fires when an append has had its time.
+    /// Fires when the oldest in-flight batch reaches `append_timeout`.
     append_timer: Option<TimerId>,
-    /// Fires when a ledger has been kept long enough.
+    /// Fires when the oldest ledger's retention time expires, or when a failed trim is due for a retry.
     retention_timer: Option<TimerId>,
     is_trim_queued: bool,
-    /// From where cursors began before the last trim.
+    /// The value of `trim_offset` before the latest trim, restored if that trim definitely fails.
     previous_trim_offset: i64,
-    /// The last number that something was asked with.
+    /// The most recently allocated request ID.
     last_request_id: u64,
 }
 
 impl<T: Send + 'static> LedgerWriter<T> {
-    /// Of a ledger that is open; what its record says is written, in this version.
+    /// Creates the writer of a newly opened managed ledger, whose `record` is stored at `version`.
     pub(crate) fn new(
         core: Arc<LedgerCore>,
         (sink, stop): (Arc<dyn AppendSink<T>>, StopFlag),
@@ -128,22 +132,22 @@ impl<T: Send + 'static> LedgerWriter<T> {
         }
     }
 
-    /// Changes the state, if this does.
+    /// Applies `event` to the state. Returns `false` if the current state has no transition for it.
     fn transition(&mut self, cause: StateEvent) -> bool {
         let Some(to) = self.state.next_state(cause) else { return false };
         self.state = to;
-        // Relaxed: see where it is read.
+        // Relaxed: see `LedgerCore::state`.
         self.core.state.store(to as u8, Ordering::Relaxed);
         true
     }
 
-    /// A number that nothing was asked with before.
+    /// Returns a request ID that this writer has not used before.
     fn next_request_id(&mut self) -> u64 {
         self.last_request_id += 1;
         self.last_request_id
     }
 
-    /// What a store answers comes here, whatever it is.
+    /// Returns a store callback that runs `handler` with the result in a later step of the writer.
     fn store_callback<A: Send + 'static>(
         &self,
         turn: &Turn<Self>,
@@ -155,7 +159,9 @@ impl<T: Send + 'static> LedgerWriter<T> {
         })
     }
 
-    /// Has something done after some time; without a timer it is not.
+    /// Schedules `handler` to run on the writer after `delay`.
+    ///
+    /// Returns `None` if the timer cannot be set, in which case `handler` never runs.
     fn set_timer(
         &self,
         turn: &Turn<Self>,
@@ -179,12 +185,12 @@ impl<T: Send + 'static> LedgerWriter<T> {
         now
     }
 
-    /// The time of day, in milliseconds since 1970; at least 1.
+    /// Returns the wall-clock time in milliseconds since the Unix epoch, which is at least 1.
     fn wall_millis(&self) -> u64 {
         wall_millis(&*self.core.clock)
     }
 
-    /// Begins: sets the timers of the ledger that was opened.
+    /// Runs the first step after opening: sets the age timer or signals termination, then requests a trim.
     pub(crate) fn start(&mut self, turn: &Turn<Self>) {
         match self.state {
             LedgerState::Opened => self.set_age_timer(turn),
@@ -195,11 +201,11 @@ impl<T: Send + 'static> LedgerWriter<T> {
     }
 }
 
-/// What to do next.
+/// The work that a step performs after it releases the queue lock.
 enum Action<T: Send + 'static> {
     Complete(QueueItem<T>),
     Send(OutgoingBatch),
-    /// Nothing of the line; so many batches are on their way, and entries gather.
+    /// No queue item can be completed or sent.
     Idle {
         in_flight_batches: usize,
         unsent_entries: usize,
@@ -209,7 +215,7 @@ enum Action<T: Send + 'static> {
 impl<T: Send + 'static> Work for LedgerWriter<T> {
     fn step(&mut self, turn: &Turn<Self>, _demand: Demand) -> Next {
         let fits = self.remaining_capacity();
-        // It is not known when an append is sent unless somebody asks how long it takes.
+        // The send time is needed only for `append_timeout`, so avoid reading the clock otherwise.
         let asks = fits.is_some() && self.options.append_timeout.is_some();
         let now = if asks { self.now() } else { Instant::ORIGIN };
         let mut line = self.queue.lock();
@@ -218,14 +224,14 @@ impl<T: Send + 'static> Work for LedgerWriter<T> {
             contained(|| event(self, turn));
             return Next::Again;
         }
-        // What is answered comes first: after a failure nothing more is sent.
+        // Handle completed batches first, so that nothing more is sent after a failure.
         let taken = line.pop_ready(self.rejects_appends());
         if self.is_draining_rejected && taken.is_none() && line.in_flight_batches == 0 {
-            // Nothing is behind what was refused any more: what comes has its place.
+            // The rejected batches have drained, so the next batch reuses their offsets.
             self.is_draining_rejected = false;
             self.send_offset = self.confirmed;
             self.sent_bytes = self.rollover.span.bytes();
-            // There is room for that again, in a ledger that was full.
+            // Recompute the capacity, because the ledger may no longer be full.
             return Next::Again;
         }
         let next = match (taken, fits) {
@@ -258,7 +264,7 @@ impl<T: Send + 'static> Work for LedgerWriter<T> {
     }
 
     fn panicked(&mut self, _turn: &Turn<Self>, panicked: Panicked<'_>) -> Recovery {
-        // User code never panics here: what had been asked is asked again.
+        // Panics in user code are caught before they get here. Retry the interrupted demand.
         Recovery::Contain(panicked.demand)
     }
 
@@ -268,19 +274,19 @@ impl<T: Send + 'static> Work for LedgerWriter<T> {
 }
 
 impl<T: Send + 'static> LedgerWriter<T> {
-    /// Whether what was not sent is not going to be.
+    /// Returns `true` if unsent batches must be failed instead of sent.
     fn rejects_appends(&self) -> bool {
         !self.state.accepts_appends() || self.stop.is_set() || self.lifecycle.is_drain_timed_out()
     }
 
-    /// How much more goes into the ledger that is open; none if it is full, or there is none.
+    /// Returns the remaining capacity of the current ledger, or `None` if it is full or not writable.
     fn remaining_capacity(&self) -> Option<LedgerCapacity> {
         if self.state != LedgerState::Opened || self.rejects_appends() || self.is_full() {
             return None;
         }
         let (most, bytes) = (self.options.max_entries_per_ledger, self.options.max_bytes_per_ledger);
         let entries = self.entries_sent();
-        // One that is not closed though it has as much as it may goes on to grow.
+        // A ledger may grow past its limits until it reaches `min_roll_age`.
         let is_limited = self.options.min_roll_age.is_zero() && entries < most && self.sent_bytes < bytes;
         Some(if is_limited {
             LedgerCapacity { entries: most - entries, bytes: bytes - self.sent_bytes }
@@ -289,12 +295,13 @@ impl<T: Send + 'static> LedgerWriter<T> {
         })
     }
 
-    /// How many entries were sent to the ledger that is open.
+    /// Returns the number of entries sent to the current ledger.
     fn entries_sent(&self) -> u64 {
         (self.send_offset - self.rollover.span.base).cast_unsigned()
     }
 
-    /// Whether the ledger that is open has as much as it may, and is old enough.
+    /// Returns `true` if the current ledger has reached a size limit and `min_roll_age`, or if it alone
+    /// exceeds `retention_bytes`.
     fn is_full(&self) -> bool {
         (self.entries_sent() >= self.options.max_entries_per_ledger
             || self.sent_bytes >= self.options.max_bytes_per_ledger)
@@ -303,10 +310,12 @@ impl<T: Send + 'static> LedgerWriter<T> {
             || self.exceeds_retention()
     }
 
-    /// Does what waits for the line to be so, if anything does.
+    /// Advances a pending close, rollover or termination when the queue has no work.
+    ///
+    /// Returns [`Next::Idle`] if none of them can make progress.
     fn advance_state(&mut self, turn: &Turn<Self>, sent: usize, gathering: usize) -> Next {
         if self.is_ready_to_close() {
-            // What was deleted until now is kept.
+            // Persist the cursors' acknowledgements before closing.
             if !self.start_final_flush(turn) {
                 self.close_now(turn);
             }

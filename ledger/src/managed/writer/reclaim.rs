@@ -61,7 +61,9 @@ impl<T: Send + 'static> LedgerWriter<T> {
             && self.options.retention_time != Some(Duration::ZERO)
     }
 
-    /// Starts the roll if the slowest cursor is far enough. Nothing counts as consumed before the first cursor.
+    /// Starts the rollover if the slowest cursor has reached `roll_at`.
+    ///
+    /// Entries do not count as consumed until a cursor has existed.
     pub(super) fn roll_if_consumed(&mut self, slowest: Option<i64>) {
         if slowest.is_some() {
             self.reclaim.get_or_insert_default().had_cursor = true;

@@ -1,8 +1,10 @@
-//! From one ledger to the next.
+//! Rollover from the current ledger to a new one.
 //!
-//! The ledger that is open is closed in the store, another one is made, and the list says so; only then does anything here change, and appends go on. If a
-//! write had failed, what of the old ledger is confirmed is all that the list says it has: whatever else the store kept is never seen, and is sent
-//! again.
+//! The writer closes the current ledger in the store, creates a new one and commits the ledger list. Only
+//! then does it switch to the new ledger and resume sending.
+//!
+//! After a failed write, the list records only the confirmed entries of the old ledger. Any later entries
+//! that the store persisted there are never read, and are resent to the new ledger.
 
 use std::time::Duration;
 
@@ -19,19 +21,20 @@ use crate::managed::span::LedgerSpan;
 use crate::managed::state::{LedgerState, StateEvent};
 use crate::storage::StoreError;
 
-/// In how many ledgers one after another writes may fail, without one that does not, before the owner of it all is asked.
+/// The number of consecutive failed writes, each to a different ledger, after which appends fail until
+/// `resume_appends` is called.
 const MAX_FAILED_WRITES: u32 = 3;
 
-/// The ledger that is open, and how far the way to the next one is.
+/// The current ledger and the progress of its rollover.
 pub(super) struct Rollover {
-    /// The last one of the list.
+    /// The current ledger, which is the last in the ledger list.
     pub(super) span: Arc<LedgerSpan>,
     pub(super) created_at: Instant,
-    /// Why the last write, or the last roll, failed.
+    /// The error of the last failed write or rollover.
     pub(super) last_error: Option<Box<StoreError>>,
-    /// Ledgers in which a write failed since one was confirmed.
+    /// The number of failed writes since a batch was last confirmed.
     pub(super) failed_writes: u32,
-    /// The number of what is waited for, from closing a ledger until the next is open.
+    /// The ID of the pending store request of a rollover, termination, close or deletion.
     pending_request: Option<u64>,
     request_timer: Option<TimerId>,
     age_timer: Option<TimerId>,
@@ -50,14 +53,16 @@ impl Rollover {
         }
     }
 
-    /// Whether a store has been asked for something that has not come.
+    /// Returns `true` if a store request is awaiting its response.
     pub(super) fn has_pending_request(&self) -> bool {
         self.pending_request.is_some()
     }
 }
 
 impl<T: Send + 'static> LedgerWriter<T> {
-    /// Waits for something new; what was waited for before comes too late.
+    /// Registers a new pending request and returns its ID. Any previous request becomes stale.
+    ///
+    /// Calls `on_timeout` if the request is still pending after `timeout`.
     pub(super) fn begin_request(
         &mut self,
         turn: &Turn<Self>,
@@ -76,19 +81,19 @@ impl<T: Send + 'static> LedgerWriter<T> {
         asked
     }
 
-    /// Whether this is what is waited for.
+    /// Returns `true` if `request_id` identifies the pending request.
     pub(super) fn is_current_request(&self, asked: u64) -> bool {
         self.rollover.pending_request == Some(asked)
     }
 
-    /// Waits for nothing any more.
+    /// Clears the pending request and cancels its timeout.
     pub(super) fn clear_request(&mut self) {
         self.rollover.pending_request = None;
         let mut alarm = self.rollover.request_timer.take();
         self.cancel_timer(&mut alarm);
     }
 
-    /// Has the store close the ledger that is open; nothing is on its way to it.
+    /// Closes the current ledger in the store. No batch may be in flight.
     pub(super) fn close_ledger(&mut self, turn: &Turn<Self>) {
         let mut alarm = self.rollover.age_timer.take();
         self.cancel_timer(&mut alarm);
@@ -100,7 +105,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
             }
             match closed {
                 Err(StoreError::Fenced { .. }) => owner.fence(),
-                // One that cannot be closed is left: the list will say what it has.
+                // Continue even if the close failed, because the ledger list determines the ledger's length.
                 _ => owner.on_ledger_closed(turn),
             }
         });
@@ -120,14 +125,14 @@ impl<T: Send + 'static> LedgerWriter<T> {
         self.create_ledger(turn);
     }
 
-    /// Has the store make the next ledger.
+    /// Reserves an ID for the next ledger and creates it in the store.
     pub(super) fn create_ledger(&mut self, turn: &Turn<Self>) {
         if !self.transition(StateEvent::Create) {
             return;
         }
         let most = self.options.metadata_timeout.saturating_mul(2);
         let asked = self.begin_request(turn, most, move |owner, _| {
-            owner.on_create_failed(StoreError::Failed(format!("no ledger was made within {most:?}")));
+            owner.on_create_failed(StoreError::Failed(format!("creating a ledger timed out after {most:?}")));
         });
         let done =
             self.store_callback(turn, move |owner, turn, ledger| owner.on_id_reserved(turn, asked, ledger));
@@ -163,7 +168,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
             Err(StoreError::Fenced { .. }) if !is_late => self.fence(),
             Err(error) => {
                 if matches!(error, StoreError::Failed(_) | StoreError::Dropped) {
-                    // It may be there.
+                    // The ledger may have been created despite the error.
                     delete_ledger(&self.core, self.metadata_writer.record.epoch, ledger);
                 }
                 if !is_late {
@@ -173,7 +178,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
         }
     }
 
-    /// The list has the new ledger.
+    /// Makes `ledger` the current ledger, after the commit that listed it has succeeded.
     pub(super) fn on_roll_committed(&mut self, turn: &Turn<Self>, asked: u64, ledger: i64) {
         let (closed_at, segment) =
             (self.metadata_writer.written_at, Arc::new(LedgerSpan::open(ledger, self.confirmed)));
@@ -197,7 +202,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
         self.request_trim(turn);
     }
 
-    /// The list does not have the new ledger.
+    /// Fails the rollover after its commit has failed, unless the request is stale.
     pub(super) fn on_roll_failed(&mut self, asked: u64, error: StoreError) {
         if self.rollover.pending_request == Some(asked) {
             self.on_create_failed(error);
@@ -211,9 +216,11 @@ impl<T: Send + 'static> LedgerWriter<T> {
             self.on_store_full();
         }
         self.rollover.last_error = Some(Box::new(match error {
-            // Of an entry these say that later ones may be appended, which is not so here, and that it is nowhere, which nobody knows; or that it is too large.
+            // Wrap errors that would mislead as append errors. `TooLarge` would blame the entry. The others
+            // would imply that later appends may succeed, which is false here, and that the entry was not
+            // stored, which is unknown.
             StoreError::Full | StoreError::Busy | StoreError::TooManyFiles | StoreError::TooLarge { .. } => {
-                StoreError::Failed(format!("no ledger was made: {error}"))
+                StoreError::Failed(format!("could not create a ledger: {error}"))
             }
             error => error,
         }));
@@ -221,7 +228,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
         self.transition(StateEvent::CreateFailed { has_pending_appends: waited_for });
     }
 
-    /// The owner has done what is to be done after a failure: appends may be tried again.
+    /// Accepts appends again after a failure, and returns the resulting state.
     pub(crate) fn resume_appends(&mut self) -> LedgerState {
         self.stop.set(false);
         if self.transition(StateEvent::Resume) {
@@ -230,7 +237,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
         self.state
     }
 
-    /// Closes the ledger when it is old.
+    /// Sets the timer that rolls the current ledger over after `max_roll_age`, plus jitter.
     pub(super) fn set_age_timer(&mut self, turn: &Turn<Self>) {
         let ledger = self.rollover.span.ledger;
         let most = jittered(self.options.max_roll_age, ledger);
@@ -240,14 +247,14 @@ impl<T: Send + 'static> LedgerWriter<T> {
             }
             owner.rollover.age_timer = None;
             if owner.send_offset == owner.rollover.span.base {
-                // An empty one is as good as a new one.
+                // An empty ledger needs no rollover.
                 return owner.set_age_timer(turn);
             }
             owner.transition(StateEvent::Roll);
         });
     }
 
-    /// Goes on with no roll.
+    /// Abandons any rollover in progress and cancels the timers that would start one.
     pub(super) fn cancel_roll(&mut self) {
         self.cancel_reclaim();
         self.clear_request();
@@ -255,7 +262,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
         self.cancel_timer(&mut alarm);
     }
 
-    /// Stops all timers.
+    /// Cancels the rollover, append and retention timers.
     pub(super) fn cancel_timers(&mut self) {
         self.cancel_roll();
         for mut alarm in [self.append_timer.take(), self.retention_timer.take()] {
@@ -264,7 +271,9 @@ impl<T: Send + 'static> LedgerWriter<T> {
     }
 }
 
-/// Up to 5 % longer, by the ledger's number: those that were made together are not closed together.
+/// Returns `age` plus up to 5%, derived from the ledger ID.
+///
+/// The jitter keeps ledgers that were created together from rolling over together.
 fn jittered(age: Duration, ledger: i64) -> Duration {
     // Fibonacci hashing: Knuth, The Art of Computer Programming, 6.4.
     let spread = ledger.cast_unsigned().wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 56;

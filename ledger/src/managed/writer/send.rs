@@ -1,4 +1,4 @@
-//! Batches: sent, confirmed and told in order.
+//! Sends batches to the store, then confirms them and reports their results in order.
 
 use std::time::Duration;
 
@@ -15,16 +15,16 @@ use crate::managed::state::{LedgerState, StateEvent};
 use crate::managed::write_queue::{Batch, OutgoingBatch, wake_writer};
 use crate::storage::{Append, Done, StoreError};
 
-/// What becomes of a batch.
+/// How to handle a batch after the store has responded.
 enum BatchOutcome {
     Confirm,
     Fail(AppendError),
-    /// The ledger took it badly: another one is to have it, and what is behind it.
+    /// The write failed. This batch and all later ones are resent to a new ledger.
     Resend(StoreError),
 }
 
 impl<T: Send + 'static> LedgerWriter<T> {
-    /// Gives the store the next batch.
+    /// Sends a batch to the current ledger in the store.
     pub(super) fn send_batch(&mut self, turn: &Turn<Self>, sending: OutgoingBatch) {
         let OutgoingBatch { sequence: number, generation, payloads, bytes } = sending;
         let segment = &self.rollover.span;
@@ -44,11 +44,11 @@ impl<T: Send + 'static> LedgerWriter<T> {
             line.lock().record_result(number, generation, answer.map(|_| ()));
             wake_writer(&turn, &*worker);
         });
-        // A panic drops the completion, which is an answer.
+        // If the store panics, `done` is dropped, which completes it with an error.
         step!("ledger.append", contained(|| self.core.log.append(append, done)));
     }
 
-    /// Puts a batch into the cache, if somebody will read it.
+    /// Inserts a batch into the cache if a cursor is expected to read it.
     fn cache_batch(&mut self, batch: &mut Batch<T>, now: Instant) {
         let active = &self.core.active_cursors;
         if !active.worth_caching(now) {
@@ -58,12 +58,12 @@ impl<T: Send + 'static> LedgerWriter<T> {
         let (ledger, expected) = (first.ledger, active.len());
         let entries = (first.entry..).zip(batch.payloads.drain(..));
         let entries = entries.map(|(entry, payload)| ((ledger, entry), payload, expected));
-        // What was not taken over is read from storage.
+        // Entries that the cache rejects are read from storage.
         let inserter = self.inserter.get_or_insert_with(|| self.core.entry_cache().inserter());
         inserter.insert_batch(entries, now);
     }
 
-    /// What becomes of a batch that was answered so.
+    /// Updates the writer for the store's response to a batch, and returns how to handle the batch.
     fn handle_append_result(&mut self, answer: Result<(), StoreError>) -> BatchOutcome {
         let is_refused = self.is_draining_rejected;
         match answer {
@@ -83,19 +83,22 @@ impl<T: Send + 'static> LedgerWriter<T> {
                 BatchOutcome::Fail(AppendError::Fenced)
             }
             _ if !self.state.accepts_appends() => {
-                // No other ledger comes to take it. What was sent behind it is not in the place that it would be told, whatever the store answers: that fails, too.
+                // No new ledger will take this batch. Later batches would be reported with wrong positions,
+                // so requeue them to fail too, whatever the store returns for them.
                 self.queue.lock().requeue_in_flight();
                 BatchOutcome::Fail(self.append_error())
             }
             Ok(()) => {
-                let why = "it kept what was behind an entry that it had refused";
+                let why = "a batch was stored although the preceding batch was rejected";
                 BatchOutcome::Resend(StoreError::Failed(why.to_owned()))
             }
             Err(error) => BatchOutcome::Resend(error),
         }
     }
 
-    /// Confirms a batch and tells everybody.
+    /// Confirms, fails or requeues a batch according to the store's `result`.
+    ///
+    /// A confirmed batch is cached and made readable, then the sink and the waiting cursors are notified.
     pub(super) fn complete_batch(&mut self, mut batch: Batch<T>, answer: Result<(), StoreError>) {
         match self.handle_append_result(answer) {
             BatchOutcome::Confirm => {}
@@ -112,10 +115,10 @@ impl<T: Send + 'static> LedgerWriter<T> {
         self.confirmed += len_to_i64(len);
         self.rollover.span.add_bytes(bytes);
         self.rollover.failed_writes = 0;
-        // Before anybody is told: who is can read the entries by any cursor.
+        // Confirm before notifying, so that a callback can read the entries through any cursor.
         self.core.confirm(self.confirmed, &mut self.cursors_to_notify);
         self.core.counters.record_append(len as u64, bytes);
-        // What was not cached.
+        // Drop the payloads that were not cached.
         drop_all(batch.payloads.drain(..));
         notify_appended(&*self.sink, batch.tokens.drain(..), first, now);
         self.queue.lock().release_batch(len, batch);
@@ -139,7 +142,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
         self.queue.lock().release_batch(len, batch);
     }
 
-    /// Why nothing is appended now.
+    /// Returns the error that appends fail with in the current state.
     fn append_error(&self) -> AppendError {
         match self.state {
             LedgerState::Terminated => AppendError::Terminated,
@@ -153,7 +156,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
         }
     }
 
-    /// What is sent and not settled goes to the next ledger.
+    /// Requeues all in-flight batches and starts a rollover, so that they are resent to a new ledger.
     fn on_write_failed(&mut self, error: StoreError) {
         self.core.counters.failed_batches.add(1);
         self.rollover.last_error = Some(Box::new(error));
@@ -161,34 +164,32 @@ impl<T: Send + 'static> LedgerWriter<T> {
         self.queue.lock().requeue_in_flight();
         self.send_offset = self.confirmed;
         self.is_draining_rejected = false;
-        // A roll that is on its way already has what comes again, too.
+        // If a rollover is already in progress, its new ledger receives the requeued batches.
         self.transition(StateEvent::Roll);
     }
 
-    /// Looks when the first append that is on its way has had its time.
+    /// Sets a timer for when the oldest in-flight batch reaches `append_timeout`.
     fn set_append_timer(&mut self, turn: &Turn<Self>) {
         let Some(most) = self.options.append_timeout else { return };
         let since = self.queue.lock().oldest_sent_at();
         let waited = since.map_or(Duration::ZERO, |since| self.now().since(since));
         self.append_timer = self.set_timer(turn, most.saturating_sub(waited), move |owner, turn| {
             owner.append_timer = None;
-            // With the next one that is sent it is set again.
+            // If nothing is in flight, the next send sets the timer again.
             let Some(since) = owner.queue.lock().oldest_sent_at() else { return };
             if owner.now().since(since) < most {
                 owner.set_append_timer(turn);
             } else if owner.state.accepts_appends() {
-                owner.on_write_failed(StoreError::Failed(format!(
-                    "an append was not answered within {most:?}"
-                )));
+                owner.on_write_failed(StoreError::Failed(format!("an append timed out after {most:?}")));
             } else {
-                // No other ledger comes: those that gather are failed.
+                // No new ledger will be created, so the requeued batches fail.
                 owner.queue.lock().requeue_in_flight();
             }
         });
     }
 }
 
-/// How many, as entries are numbered.
+/// Converts a batch length to the type of entry offsets.
 fn len_to_i64(len: usize) -> i64 {
-    i64::try_from(len).expect("a batch has few entries")
+    i64::try_from(len).expect("batch length should fit in i64")
 }

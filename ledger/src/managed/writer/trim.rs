@@ -1,4 +1,4 @@
-//! Trimming: ledgers that no cursor needs, and that are not to be kept, go from the front.
+//! Trimming, which deletes the oldest ledgers once neither a cursor nor the retention policy needs them.
 
 use std::time::Duration;
 
@@ -12,26 +12,28 @@ use super::metadata_op::MetadataOp;
 use crate::done::Done;
 use crate::managed::span::LedgerSpans;
 
-/// How long after a trim that failed it is tried again.
+/// The delay before a failed trim is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 
 impl<T: Send + 'static> LedgerWriter<T> {
-    /// Looks whether something can go, after the changes that are on their way.
+    /// Queues a trim after the pending metadata operations, unless one is already queued.
     pub(crate) fn request_trim(&mut self, turn: &Turn<Self>) {
-        // Cursors that go on deleting do not hold up a close: the next owner looks again.
+        // Skip trims during a close, so that a stream of acks cannot delay it. The next open trims again.
         if self.accepts_changes() && !self.is_trim_queued {
             self.is_trim_queued = true;
             self.enqueue_metadata_op(turn, MetadataOp::Trim);
         }
     }
 
-    /// How many ledgers go now, if any: from then on no cursor begins in them.
+    /// Returns the number of ledgers to trim, or `None` if there are none.
+    ///
+    /// Advances `trim_offset`, so that no cursor can start in those ledgers.
     pub(super) fn begin_trim(&mut self, turn: &Turn<Self>) -> Option<usize> {
         self.is_trim_queued = false;
         let mut alarm = self.retention_timer.take();
         self.cancel_timer(&mut alarm);
         let now = self.wall_millis();
-        // Before it is looked how far cursors are.
+        // Publish `trim_at` before reading the cursor positions, so that no concurrent ack is missed.
         self.update_gauges_and_trim_at();
         if self.metadata_writer.record.rescued.is_some() {
             self.persist_cursors_blocking_trim(turn);
@@ -43,13 +45,13 @@ impl<T: Send + 'static> LedgerWriter<T> {
         let mut cursors = self.core.cursors.lock();
         let slowest = cursors.min_first_needed();
         let segments = self.core.spans.lock();
-        // Without a cursor all that is confirmed may go. A cursor may begin beyond it.
+        // Without cursors, all confirmed entries can be trimmed. A cursor may start after `confirmed`.
         let needed = slowest.unwrap_or(i64::MAX).min(self.confirmed);
         let plan = self.find_trimmable(&segments, needed, now);
         if plan.count > 0 {
             self.previous_trim_offset = cursors.trim_offset;
             let end = segments.iter().nth(plan.count - 1).map_or(0, |segment| segment.end());
-            // A list that has left out more may still be written.
+            // Never move back: an earlier commit of unknown outcome may still trim more ledgers.
             cursors.trim_offset = cursors.trim_offset.max(end);
         }
         drop((segments, cursors));
@@ -61,13 +63,13 @@ impl<T: Send + 'static> LedgerWriter<T> {
         (plan.count > 0).then_some(plan.count)
     }
 
-    /// Which ledgers go: the first ones, up to the first that is needed or kept.
+    /// Returns a plan to trim all ledgers before the first one that is needed by a cursor or retained.
     fn find_trimmable(&self, segments: &LedgerSpans, needed: i64, now: u64) -> TrimPlan {
         let mut left = segments.bytes();
         let limit = MAX_GARBAGE.saturating_sub(self.metadata_writer.record.garbage.len());
         let mut instead = None;
         let mut plan = TrimPlan { count: 0, retained_for: None };
-        // The last one is where entries go, or where the end is.
+        // Never trim the last ledger, which receives appends or holds the termination position.
         for segment in segments.iter().take(segments.len() - 1).take(limit) {
             if segment.end() > needed {
                 break;
@@ -78,14 +80,14 @@ impl<T: Send + 'static> LedgerWriter<T> {
                     instead = None;
                     at
                 }
-                // The clock was ahead then.
+                // The close time is in the future, so the clock was ahead when it was recorded.
                 _ => *instead.get_or_insert_with(|| next_valid_close_time(segments, segment.ledger, now)),
             };
             let age = Duration::from_millis(now.saturating_sub(closed_at));
             let is_too_much = self.options.retention_bytes.is_some_and(|most| left >= most);
             let kept_for = self.options.retention_time.map(|most| most.saturating_sub(age));
             if !is_too_much && kept_for.is_none_or(|left| !left.is_zero()) {
-                // One that is kept ends it, though a later one might go: there are no holes.
+                // Stop even if a later ledger has expired, because the log must have no gaps.
                 plan.retained_for = kept_for;
                 break;
             }
@@ -94,15 +96,15 @@ impl<T: Send + 'static> LedgerWriter<T> {
         plan
     }
 
-    /// The list is without the ledgers that were to go, or is not.
+    /// Deletes the trimmed ledgers if the commit succeeded, or schedules a retry if it failed.
     pub(super) fn finish_trim(&mut self, turn: &Turn<Self>, result: Result<(), CommitFailure>) {
         if let Err(not) = result {
             self.core.counters.failed_trims.add(1);
             if not.is_definite {
-                // Memory is as the list is. A cursor that has begun behind them meanwhile stays there.
+                // Roll back to match the stored list. Cursors created in the meantime keep their positions.
                 self.core.cursors.lock().trim_offset = self.previous_trim_offset;
             }
-            // Otherwise a list without them may come yet: no cursor begins in them until they are tried again.
+            // After an unknown outcome the commit may still be applied, so `trim_offset` stays advanced.
             return self.schedule_trim_retry(turn);
         }
         let first =
@@ -116,11 +118,11 @@ impl<T: Send + 'static> LedgerWriter<T> {
             if let Some(entries) = self.core.entry_cache.get() {
                 let _removed = entries.invalidate_all(segment.ledger);
             }
-            // Only now: who read the list before may still have read them.
+            // Delete only after the commit, because a reader of the previous list may need the ledger.
             delete_ledger(&self.core, self.metadata_writer.record.epoch, segment.ledger);
         }
         self.update_gauges_and_trim_at();
-        // What was let go meanwhile.
+        // More ledgers may have become trimmable during the commit.
         self.request_trim(turn);
     }
 
@@ -137,7 +139,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
         });
     }
 
-    /// Notes what there is, and where a cursor lets the next ledger go.
+    /// Updates the size gauges and `trim_at`, the offset at which an acknowledging cursor requests a trim.
     pub(crate) fn update_gauges_and_trim_at(&self) {
         let segments = self.core.spans.lock();
         let counts = &self.core.counters;
@@ -155,12 +157,13 @@ impl<T: Send + 'static> LedgerWriter<T> {
         };
         let first_end = rescued_end.or(first_end).unwrap_or(i64::MAX);
         drop(segments);
-        // AcqRel: whoever came that far and has not seen this is seen by who looks at the cursors now; pairs with the same of a cursor's deletion.
+        // AcqRel: pairs with the read-modify-write after a cursor's ack. Either the cursor sees this offset,
+        // or the writer's next scan of the cursors sees the ack.
         self.core.trim_at.swap(first_end, Ordering::AcqRel);
     }
 }
 
-/// When the first ledger behind this one was closed whose time has come; now if there is none.
+/// Returns the first close time after `ledger` that is not in the future, or `now` if there is none.
 fn next_valid_close_time(segments: &LedgerSpans, ledger: i64, now: u64) -> u64 {
     let behind = segments.iter().skip_while(|segment| segment.ledger <= ledger);
     behind.map(|segment| segment.closed_at()).find(|at| (1..=now).contains(at)).unwrap_or(now)
@@ -168,6 +171,6 @@ fn next_valid_close_time(segments: &LedgerSpans, ledger: i64, now: u64) -> u64 {
 
 struct TrimPlan {
     count: usize,
-    /// How long the next one is kept, if time is what keeps it.
+    /// The remaining retention time of the first retained ledger, if a time limit applies to it.
     retained_for: Option<Duration>,
 }
