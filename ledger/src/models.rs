@@ -1,4 +1,4 @@
-//! Models of the ledger: cursors that open while it appends, trims and ends.
+//! Loom models of a managed ledger: races between cursors, appends, rollover, trimming and `finish`.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the model")]
 
 use std::time::Duration;
@@ -26,14 +26,14 @@ mod cursors;
 
 type Ledger = ManagedLedger<Tracked<()>>;
 
-/// Answers appends.
+/// Controls when the stub store completes appends.
 trait Answers: Send + Sync + 'static {
     fn append(&self, done: Done<Appended>);
 }
 
-/// A store that knows only which ledgers it may have deleted.
+/// A stub log store that tracks only which ledgers have been deleted.
 struct Numbers<A> {
-    /// Those before this one.
+    /// Ledgers with a lower ID count as deleted.
     deleted: AtomicI64,
     answers: A,
 }
@@ -42,7 +42,7 @@ fn numbers<A>(answers: A) -> Numbers<A> {
     Numbers { deleted: AtomicI64::new(0), answers }
 }
 
-/// What a store says that was appended.
+/// The stub store's result for every append.
 const KEPT: Appended = Appended { last: 0, durability: Durability::Memory };
 
 impl<A: Answers> LogStorage for Numbers<A> {
@@ -59,7 +59,7 @@ impl<A: Answers> LogStorage for Numbers<A> {
     }
 
     fn read(&self, ledger: i64, first: i64, limits: ReadLimits, done: Done<Vec<Bytes>>) {
-        // Relaxed: what it says is to be ordered by the ledger.
+        // Relaxed: the managed ledger under test must provide the ordering.
         let is_there = ledger >= self.deleted.load(Ordering::Relaxed);
         let missing = StoreError::NoSuchEntry(Position { ledger, entry: first });
         done.complete(if is_there { Ok(vec![Bytes::new(); limits.entries]) } else { Err(missing) });
@@ -78,7 +78,7 @@ impl<A: Answers> LogStorage for Numbers<A> {
     }
 
     fn delete(&self, ledger: i64, _epoch: u64, done: Done<()>) {
-        // Relaxed: as above.
+        // Relaxed: see `read`.
         self.deleted.fetch_max(ledger + 1, Ordering::Relaxed);
         done.complete(Ok(()));
     }
@@ -88,7 +88,7 @@ impl<A: Answers> LogStorage for Numbers<A> {
     }
 }
 
-/// Keeps what it is given.
+/// Completes every append immediately and successfully.
 struct AtOnce;
 
 impl Answers for AtOnce {
@@ -97,7 +97,7 @@ impl Answers for AtOnce {
     }
 }
 
-/// A publisher that hears nothing.
+/// A sink that only asserts that each append succeeded.
 struct Deaf;
 
 impl AppendSink<Tracked<()>> for Deaf {
@@ -107,14 +107,14 @@ impl AppendSink<Tracked<()>> for Deaf {
     }
 }
 
-/// Caches nothing.
+/// Returns a cache manager with caching disabled.
 fn uncached() -> CacheManager<Bytes> {
     let (clock, mut options) = (ManualClock::new(), CacheOptions::default());
     options.budget = 0;
     CacheManager::new(options, ManualExecutor::new(), ManualTimers::new(&clock), clock).unwrap()
 }
 
-/// A ledger without a cache, whose worker is whoever has its appender, or runs the executor.
+/// Opens an uncached managed ledger. Any thread that runs the appender or the executor acts as its worker.
 fn open(
     log: impl LogStorage,
     sink: impl AppendSink<Tracked<()>>,
@@ -152,12 +152,12 @@ fn open_over(
     (ledger, appender, worker)
 }
 
-/// One whose store keeps what it is given.
+/// Opens a managed ledger whose appends succeed immediately.
 fn ledger() -> (Ledger, Appender<Tracked<()>>, ManualExecutor) {
     open(numbers(AtOnce), Deaf, 50_000)
 }
 
-/// Lets all go that a ledger has left to do.
+/// Drops the ledger and runs its remaining jobs.
 fn close(ledger: Ledger, worker: &ManualExecutor) {
     drop(ledger);
     worker.run_all();
@@ -168,18 +168,18 @@ fn append(appender: &mut Appender<Tracked<()>>) {
     appender.batch_ended();
 }
 
-/// A cursor at the tail, and how often it was told.
+/// Returns a cursor at the tail and a counter of the calls to its listener.
 fn at_tail(ledger: &Ledger) -> (ManagedCursor, Arc<AtomicU64>) {
     let told = Arc::new(AtomicU64::new(0));
     let tells = Arc::clone(&told);
     let cursor = ledger.cursor(Position::LATEST, move || {
-        // Relaxed: read when all threads are joined.
+        // Relaxed: read only after all threads are joined.
         tells.fetch_add(1, Ordering::Relaxed);
     });
     (cursor, told)
 }
 
-/// I38: a cursor that opens at the tail while an entry is appended begins after it, or reads it, or waits and is told of it.
+/// I38: a cursor opened at the tail during an append starts after the entry, sees it, or is notified of it.
 #[test]
 fn open_racing_append() {
     model("open racing append", || {
@@ -200,11 +200,12 @@ fn open_racing_append() {
     });
 }
 
-/// I51: a cursor that opens while another one goes, and the ledger that this kept with it, reads from where it begins.
+/// I51: a cursor can read from its start position even if it opens while dropping another one triggers a
+/// trim.
 #[test]
 fn open_racing_trim() {
     model("open racing trim", || {
-        // Each ledger has one entry: the first is closed, the second empty.
+        // With one entry per ledger, the append leaves the first ledger closed and the second empty.
         let (ledger, mut appender, worker) = open(numbers(AtOnce), Deaf, 1);
         let slow = ledger.cursor(Position::EARLIEST, || ());
         append(&mut appender);
@@ -219,18 +220,18 @@ fn open_racing_trim() {
         let read = Arc::new(AtomicI64::new(-1));
         let count = Arc::clone(&read);
         cursor.read(10, Vec::new(), move |result| {
-            // Relaxed: told inside the call.
+            // Relaxed: the callback runs inline.
             count.store(i64::try_from(result.unwrap().len()).unwrap(), Ordering::Relaxed);
         });
         assert_eq!(read.load(Ordering::Relaxed), 1 - begins.ledger);
         goes.join().unwrap();
         let late = ledger.cursor(Position::EARLIEST, || ()).position();
-        assert_eq!(late, begins, "what it reads is kept, and nothing else");
+        assert_eq!(late, begins, "exactly the ledgers that the cursor needs must be retained");
         close(ledger, &worker);
     });
 }
 
-/// Answers when it is told to.
+/// Holds append completions until the test releases them.
 #[derive(Clone, Default)]
 struct Late(Arc<Mutex<Vec<Done<Appended>>>>);
 
@@ -249,7 +250,7 @@ impl Late {
     }
 }
 
-/// Notes the entries that it is told of, in order.
+/// A sink that records entry IDs in completion order.
 struct Notes(Arc<Mutex<Vec<i64>>>);
 
 impl AppendSink<Tracked<()>> for Notes {
@@ -259,7 +260,8 @@ impl AppendSink<Tracked<()>> for Notes {
     }
 }
 
-/// 1.12, I40: an answer of storage that comes while the worker hands in more, or lets go of the line, is told once, in order.
+/// 1.12, I40: appends complete once and in order when a storage completion races with the worker submitting
+/// another batch or releasing the write queue.
 #[test]
 fn answer_racing_append() {
     model("answer racing append", || {
@@ -269,7 +271,7 @@ fn answer_racing_append() {
         let appends = thread::spawn(move || append(&mut appender));
         late.answer();
         appends.join().unwrap();
-        // The second one is sent by the worker, if the first one's answer came before it was handed in.
+        // The worker sends the second append if the first completed before it was submitted.
         worker.run_all();
         late.answer();
         worker.run_all();
@@ -279,10 +281,10 @@ fn answer_racing_append() {
     });
 }
 
-/// 1.12: a cursor that opens while the ledger ends sees the end, or waits and is told of it.
+/// 1.12: a cursor opened during `finish` either sees `Closed`, or waits and is notified.
 #[test]
 fn open_racing_end() {
-    Model::new("open racing end").few_executions("one lock decides, and then one word").check(|| {
+    Model::new("open racing end").few_executions("races on one lock, then one atomic").check(|| {
         let (ledger, appender, worker) = ledger();
         drop(appender);
         let ledger = Arc::new(ledger);
@@ -294,7 +296,7 @@ fn open_racing_end() {
         match wait {
             Wait::Closed => assert_eq!(told.load(Ordering::Relaxed), 0),
             Wait::Waiting => assert_eq!(told.load(Ordering::Relaxed), 1),
-            Wait::More => panic!("there is nothing"),
+            Wait::More => panic!("no entry was appended"),
         }
         assert_eq!(cursor.wait(), Wait::Closed);
         drop((cursor, ledger));
@@ -302,7 +304,7 @@ fn open_racing_end() {
     });
 }
 
-/// I25: a reader that has a ledger at hand as it is closed goes on with the next one, wherever the roll is.
+/// I25: a reader whose current ledger is closed continues in the next one, at any stage of the rollover.
 #[test]
 fn read_racing_roll() {
     model("read racing roll", || {

@@ -1,4 +1,4 @@
-//! The word by which a cursor waits for the tail.
+//! The atomic state through which a cursor waits for new entries.
 
 use folio_sync::atomic::{AtomicU64, Ordering};
 use folio_sync::step;
@@ -6,55 +6,65 @@ use folio_sync::step;
 #[cfg(all(test, loom))]
 mod models;
 
-/// The cursor's reader wants to be told when there is more.
+/// The waiter flag: the reader must be notified of the next entry or of the close.
 const WAITING: u64 = 1;
-/// There will be no more.
+/// Set when no more entries will arrive.
 const CLOSED: u64 = 2;
-/// Where the count of confirmed entries begins.
+/// The bit position of the confirmed entry count.
 const SHIFT: u32 = 2;
 
-/// How far a ledger is confirmed, as one cursor knows it; whether its reader waits; whether the ledger is closed.
+/// One cursor's view of the tail: the confirmed entry count, a waiter flag and a closed flag in one atomic.
 ///
-/// The ledger's worker raises the count, and takes the wish to be told with the same operation; the reader leaves the wish only while the count
-/// is the one that it has seen. So either the reader sees the entry, or whoever confirms it sees the reader.
+/// The ledger's worker raises the count and takes the waiter flag in a single operation. The reader sets the
+/// flag only if the count has not changed. No wake-up is lost: either the reader sees the entry, or the
+/// worker sees the flag.
 #[derive(Debug)]
 pub(crate) struct Tail(AtomicU64);
 
-/// What waiting came to.
+/// The result of [`ManagedCursor::wait`](crate::ManagedCursor::wait).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[must_use = "who does not wait is not told"]
+#[must_use = "the listener is called only after `Wait::Waiting`"]
 pub enum Wait {
-    /// There is an entry to read now, or there was one as the ledger was closed: read it, and ask again. The listener is not told of it.
+    /// An entry is available, or was when the ledger closed.
+    ///
+    /// Read it, then call `wait` again. The listener is not called for this entry.
     More,
-    /// All that is confirmed has been read. The listener will be told, once, of the next entry or of the end; then ask again.
+    /// All confirmed entries have been read.
+    ///
+    /// The listener will be called once, when an entry becomes available or no more can arrive. Call `wait`
+    /// again after that.
     Waiting,
-    /// All has been read, and nothing comes any more, since the ledger is closed, finished, terminated, deleted, or another owner's.
+    /// All entries have been read, and no more will arrive.
+    ///
+    /// The managed ledger is closed, finished, terminated, deleted or fenced, or the cursor was deleted.
     Closed,
 }
 
 impl Tail {
-    /// So many entries are confirmed.
+    /// Creates an open tail with `confirmed` entries and no waiter.
     pub(crate) fn new(confirmed: i64) -> Self {
         Self(AtomicU64::new(pack(confirmed)))
     }
 
-    /// How many entries are confirmed.
+    /// Returns the number of confirmed entries.
     pub(crate) fn confirmed(&self) -> i64 {
-        // Acquire: the entries are in the cache and in storage; pairs with the Release of `confirm`.
+        // Acquire: pairs with the Release in `confirm`, making the cached and stored entries visible.
         unpack(self.0.load(Ordering::Acquire))
     }
 
-    /// Raises the count; whether the reader is to be told. The worker's alone.
+    /// Raises the confirmed count. Returns `true` if the caller must notify the reader.
+    ///
+    /// Only the ledger's worker may call this.
     pub(crate) fn confirm(&self, confirmed: i64) -> bool {
-        // Relaxed: a first guess; the count is this caller's alone.
+        // Relaxed: the exchange validates this value, and no other thread changes the count.
         let mut word = self.0.load(Ordering::Relaxed);
         loop {
-            // A cursor that has just been opened knows it already.
+            // A newly opened cursor may already have this count.
             if unpack(word) >= confirmed {
                 return false;
             }
             let next = pack(confirmed) | (word & CLOSED);
-            // AcqRel: publishes the entries; and what the reader did before it waited is visible to whom it is told by.
+            // AcqRel: publishes the entries, and acquires the writes that the reader made before it waited.
             match step!(
                 "tail.confirm",
                 self.0.compare_exchange_weak(word, next, Ordering::AcqRel, Ordering::Relaxed)
@@ -65,29 +75,32 @@ impl Tail {
         }
     }
 
-    /// Says that there will be no more; whether the reader is to be told.
+    /// Closes the tail. Returns `true` if the caller must notify the reader.
     pub(crate) fn close(&self) -> bool {
-        // AcqRel: as in `confirm`.
+        // AcqRel: see `confirm`.
         let word = step!("tail.close", self.0.fetch_or(CLOSED, Ordering::AcqRel));
-        // Relaxed: the wish is taken by whoever clears it.
+        // Relaxed: atomicity alone ensures that only one thread takes the flag.
         word & WAITING != 0 && self.0.fetch_and(!WAITING, Ordering::Relaxed) & WAITING != 0
     }
 
-    /// Whether the reader wants to be told; if not, it sees what was done here when it waits next.
+    /// Returns `true` if the waiter flag is set.
+    ///
+    /// If it is not, the reader sees the caller's earlier writes when it next sets the flag.
     pub(crate) fn has_waiter(&self) -> bool {
-        // AcqRel: a write, so that whoever waits next comes after it; pairs with the AcqRel of `wait`.
+        // AcqRel: a read-modify-write, so that a later exchange in `wait` synchronises with it.
         step!("tail.is_waited_for", self.0.fetch_or(0, Ordering::AcqRel)) & WAITING != 0
     }
 
-    /// Takes the wish to be told; whether there was one.
+    /// Clears the waiter flag. Returns `true` if it was set.
     pub(crate) fn take_waiter(&self) -> bool {
-        // AcqRel: as in `confirm`.
+        // AcqRel: see `confirm`.
         step!("tail.take_wish", self.0.fetch_and(!WAITING, Ordering::AcqRel)) & WAITING != 0
     }
 
-    /// Leaves the wish to be told when more than `read` entries are confirmed.
+    /// Sets the waiter flag and returns `Waiting`, unless the entry at `offset` is confirmed (`More`) or the
+    /// tail is closed (`Closed`).
     pub(crate) fn wait(&self, read: i64) -> Wait {
-        // Acquire: as in `confirmed`.
+        // Acquire: see `confirmed`.
         let mut word = self.0.load(Ordering::Acquire);
         loop {
             if unpack(word) > read {
@@ -96,7 +109,7 @@ impl Tail {
             if word & CLOSED != 0 {
                 return Wait::Closed;
             }
-            // Release: what the reader did comes before it is told; pairs with the Acquire of `confirm`.
+            // AcqRel: releases the reader's earlier writes to `confirm`, and acquires from `has_waiter`.
             match step!(
                 "tail.wait",
                 self.0.compare_exchange_weak(word, word | WAITING, Ordering::AcqRel, Ordering::Acquire)
@@ -113,7 +126,7 @@ fn pack(confirmed: i64) -> u64 {
     (confirmed as u64) << SHIFT
 }
 
-#[expect(clippy::cast_possible_wrap, reason = "its upper bits were shifted in as zeros")]
+#[expect(clippy::cast_possible_wrap, reason = "the shift clears the sign bit")]
 fn unpack(word: u64) -> i64 {
     (word >> SHIFT) as i64
 }

@@ -1,22 +1,25 @@
-//! What a cursor has deleted, and how far that is kept.
+//! A cursor's acknowledgements and the state machine that persists them.
 //!
-//! A durable cursor outlives who reads by it: its marks are there as long as the managed ledger is open, and in the metadata store.
+//! A durable cursor outlives its handles. Its [`AckState`] stays in memory while the managed ledger is open,
+//! and is persisted in the metadata store.
 //!
 //! # Protocol
-//! What is deleted changes memory at once. That it is kept is the business of the managed ledger's owner, who writes all of it at once:
+//! An acknowledgement takes effect in memory immediately. The ledger writer persists it later, writing the
+//! cursor's whole state each time. The phases are:
 //!
-//! | phase | what leads on | by whom |
-//! |---|---|---|
-//! | `Idle`: all is written | something changes: `Queued` | whoever changes it |
-//! | `Queued`: the owner is asked to write | what there is then is being written: `Writing` | the owner |
-//! | `Writing` | it is written, or is not: `Resting`; `Queued` again if there is no rest, and something has changed | the owner |
-//! | `Resting`: nothing is written for a while | the time is over: `Queued` if something has changed, else `Idle`. Somebody wants it written now: `Queued` | the owner; whoever asks |
+//! - `Idle`: everything is persisted. A thread that changes the state sets `Queued`.
+//! - `Queued`: a write has been requested. The writer takes a snapshot and sets `Writing`.
+//! - `Writing`: a write is in flight. When it succeeds or fails, the writer sets `Queued` if there are
+//!   changes that must not wait, and otherwise `Throttled` (or `Idle`, if no delay applies).
+//! - `Throttled`: writes are paused. When the timer fires, the writer sets `Queued` if the state is dirty,
+//!   and otherwise `Idle`. An urgent request, such as a flush, sets `Queued` immediately.
 //!
-//! Who waits to hear that something is kept is told with the first write that has it. A reset is a write of another state, which memory takes over once it is
-//! written: until then nothing can be deleted.
+//! A waiter is completed by the first write that includes its changes. A reset writes the new state first and
+//! applies it in memory once that succeeds. Acknowledgements are rejected in between.
 //!
 //! # Limits
-//! What is deleted behind the mark is copied under the lock to be written: with millions of holes that takes a millisecond or some, in which nobody deletes.
+//! A snapshot clones the individual acknowledgements under the lock. With millions of gaps, that blocks
+//! acknowledgements for up to a few milliseconds.
 
 use folio_sync::atomic::{AtomicI64, Ordering};
 use folio_sync::{Arc, Counter, Mutex, MutexGuard};
@@ -28,74 +31,82 @@ use crate::done::Done;
 use crate::encoding::Properties;
 use crate::managed::LedgerSpan;
 
-/// How many deleted entries it takes to drop them from the cache again.
+/// How far the first unacknowledged entry advances between cache evictions.
 const EVICT_INTERVAL_ENTRIES: i64 = 1024;
 
-/// How far what was deleted is kept.
+/// Whether a cursor's acknowledgements have been persisted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PersistStatus {
-    /// In memory, and with the next write, which is soon.
+    /// Some changes are only in memory. A durable cursor persists them with its next write.
     InMemory,
-    /// In the metadata store, but for what there is no [room](crate::LedgerOptions::max_cursor_bytes) for: these entries come again after a restart. The mark, and its
-    /// properties, are kept.
+    /// The cursor is persisted, except for acknowledgements that exceed the size limit.
+    ///
+    /// The limit is [`max_cursor_bytes`](crate::LedgerOptions::max_cursor_bytes). The affected entries are
+    /// redelivered after a restart. The first unacknowledged position and the properties are always
+    /// persisted.
     Partly {
-        /// How many deleted entries that are, the farthest from the mark.
+        /// The number of entries whose acknowledgements were not persisted. The highest positions are omitted
+        /// first.
         left_out: u64,
     },
-    /// In the metadata store.
+    /// All acknowledgements are persisted in the metadata store.
     Persisted,
 }
 
-/// What a cursor has deleted.
+/// A cursor's acknowledgements and properties, with bounds that can be read without locking.
 pub(crate) struct AckState {
-    /// The offset of the first entry that is not deleted.
+    /// The offset of the first unacknowledged entry.
     first_unacked: AtomicI64,
-    /// None from here on is deleted.
+    /// No entry at or after this offset is acknowledged.
     acked_end: AtomicI64,
-    /// From here on a cursor with a name needs entries, whatever it has deleted since: what is written of it begins here, or a reset that is on its way goes back to here.
+    /// The offset from which a durable cursor prevents trimming, regardless of its in-memory
+    /// acknowledgements.
+    ///
+    /// This is the persisted first unacknowledged entry, or the target of a pending reset if that is lower.
+    /// It is `i64::MAX` for a non-durable cursor.
     pinned_from: AtomicI64,
     inner: Mutex<AckStateInner>,
 }
 
 pub(crate) struct AckStateInner {
     pub(crate) acks: Acks,
-    /// Drops them from the cache again when the mark comes to here.
+    /// The value of `first_unacked` that triggers the next cache eviction.
     evict_at: i64,
-    /// The ledger of the last entry that was deleted.
+    /// The ledger of the most recent individual acknowledgement, cached to avoid a lookup.
     pub(super) span: Arc<LedgerSpan>,
     pub(crate) properties: Arc<Properties>,
-    /// Of the mark.
+    /// The properties set by `mark_delete_with`.
     pub(crate) mark_properties: Arc<Properties>,
-    /// Of a durable cursor.
+    /// `None` for a non-durable cursor.
     pub(crate) persist: Option<Box<PersistState>>,
 }
 
-/// How what is deleted is kept.
+/// The persistence state of a durable cursor.
 pub(crate) struct PersistState {
     pub(crate) name: String,
     pub(crate) phase: PersistPhase,
-    /// Something has changed that is not being written.
+    /// Whether there are changes that are neither persisted nor part of the in-flight write.
     pub(crate) is_dirty: bool,
-    /// Who waits for what is not being written.
+    /// Callbacks to complete when the next write finishes.
     pub(crate) next_write_waiters: Vec<Done<PersistStatus, CursorError>>,
-    /// Who waits for what is.
+    /// Callbacks to complete when the in-flight write finishes.
     pub(crate) in_flight_waiters: Vec<Done<PersistStatus, CursorError>>,
     pub(crate) pending_reset: Option<PendingReset>,
-    /// Why nothing changes any more.
+    /// If set, all further changes are rejected with this error.
     pub(crate) close_reason: Option<CursorError>,
-    /// Who waits for it to be gone.
+    /// Callbacks to complete when the cursor itself has been deleted.
     pub(crate) delete_waiters: Vec<Done<(), CursorError>>,
-    /// Whether somebody reads by it.
+    /// Whether a handle to the cursor is open.
     pub(crate) is_open: bool,
-    /// The version of the head, if it is known.
+    /// The metadata store's version of the head value, if known.
     pub(crate) version: Option<u64>,
-    /// The number of the last change that was tried.
+    /// The revision of the last attempted write.
     pub(crate) revision: u64,
-    /// Up to which number there may be pieces.
+    /// The highest piece number that may exist in the metadata store.
     pub(crate) pieces: usize,
-    /// Deleted entries that the last write had no room for.
+    /// The number of acknowledgements that did not fit into the last write.
     pub(crate) unpersisted_acks: u64,
-    /// The number of the timer of its rest.
+    /// The ID of the throttle timer, or 0 if there is none.
     pub(crate) throttle_id: u64,
 }
 
@@ -107,7 +118,7 @@ pub(crate) enum PersistPhase {
     Throttled,
 }
 
-/// Going to another place, whatever was deleted.
+/// A reset that takes effect once it has been persisted.
 pub(crate) struct PendingReset {
     pub(crate) target: i64,
     pub(crate) done: Done<(), CursorError>,
@@ -133,12 +144,14 @@ impl PersistState {
         }
     }
 
-    /// The keys of all values that it may have.
+    /// Returns every metadata key that the cursor may occupy. `id` identifies the managed ledger.
     pub(crate) fn keys(&self, id: u64) -> impl Iterator<Item = String> {
         (0..=self.pieces).map(move |piece| cursor_key(id, &self.name, piece))
     }
 
-    /// Nothing changes any more, for the first such reason; those that are to be told.
+    /// Rejects further changes and returns the waiters that the caller must notify.
+    ///
+    /// If the cursor is already closed, its original reason is retained.
     pub(crate) fn close(&mut self, why: CursorError) -> AbortedWaiters {
         let why = self.close_reason.get_or_insert(why).clone();
         let mut waiting = std::mem::take(&mut self.in_flight_waiters);
@@ -146,22 +159,25 @@ impl PersistState {
         AbortedWaiters { waiters: waiting, reset: self.pending_reset.take(), reason: why }
     }
 
-    /// Notes how many deleted entries a write had no room for, here and in the ledger's `count`, and logs when there begin to be some.
+    /// Records how many acknowledgements did not fit into a write, and adjusts the ledger-wide `gauge`.
+    ///
+    /// Logs a warning when the number rises from 0.
     pub(crate) fn set_unpersisted_acks(&mut self, left_out: u64, count: &Counter) {
         #[cfg(not(any(loom, shuttle)))]
         if left_out > 0 && self.unpersisted_acks == 0 {
             tracing::warn!(
                 cursor = self.name,
                 left_out,
-                "a cursor has deleted more than is kept of it: the farthest of these entries come again after a restart"
+                "cursor state exceeds `max_cursor_bytes`; some acknowledged entries will be redelivered \
+                 after a restart"
             );
         }
-        // It wraps, and so goes down, too.
+        // The addition wraps, so it can also decrease the gauge.
         count.add(left_out.wrapping_sub(self.unpersisted_acks));
         self.unpersisted_acks = left_out;
     }
 
-    /// How far what was written last is kept.
+    /// Returns the status of the last successful write.
     pub(crate) fn last_write_status(&self) -> PersistStatus {
         match self.unpersisted_acks {
             0 => PersistStatus::Persisted,
@@ -169,7 +185,7 @@ impl PersistState {
         }
     }
 
-    /// Whether something can be deleted now.
+    /// Returns an error if the cursor is closed or is being reset.
     pub(super) fn check_writable(&self) -> Result<(), CursorError> {
         match &self.close_reason {
             Some(why) => Err(why.clone()),
@@ -178,7 +194,10 @@ impl PersistState {
         }
     }
 
-    /// Who asks how far all is kept that has changed: told now, or by the owner, who may have to be asked for it. What is `urgent` waits for no rest.
+    /// Requests the persistence status of all changes so far, and returns an immediate or deferred reply.
+    ///
+    /// An `urgent` request bypasses throttling. Any other request reports `InMemory` instead of waiting for a
+    /// throttled write.
     pub(super) fn request_status(
         &mut self,
         urgent: bool,
@@ -199,13 +218,15 @@ impl PersistState {
         Reply::Deferred { wake_writer: self.queue_write(urgent) }
     }
 
-    /// Notes that something has changed; whether the owner is to be asked to write it.
+    /// Records an unpersisted change. Returns `true` if the caller must wake the writer.
     pub(super) fn mark_dirty(&mut self) -> bool {
         self.is_dirty = true;
         self.queue_write(false)
     }
 
-    /// Has it written; whether the owner is to be asked for that. One that rests is disturbed only if it is `urgent`.
+    /// Queues a write if the cursor is idle, or if it is throttled and the write is `urgent`.
+    ///
+    /// Returns `true` if the caller must wake the writer.
     pub(crate) fn queue_write(&mut self, urgent: bool) -> bool {
         let is_asked = self.phase == PersistPhase::Idle || urgent && self.phase == PersistPhase::Throttled;
         if is_asked {
@@ -215,14 +236,14 @@ impl PersistState {
     }
 }
 
-/// Whether who asks is told now, or when something is written; then the owner may have to be asked for that.
+/// The reply to a request: either ready to deliver, or deferred until a write finishes.
 #[must_use]
 pub(super) enum Reply<T> {
     Ready(Done<T, CursorError>, Result<T, CursorError>),
     Deferred { wake_writer: bool },
 }
 
-/// Who is told that nothing changes any more.
+/// The callbacks that were pending when a cursor was closed.
 #[must_use]
 pub(crate) struct AbortedWaiters {
     waiters: Vec<Done<PersistStatus, CursorError>>,
@@ -231,7 +252,7 @@ pub(crate) struct AbortedWaiters {
 }
 
 impl AbortedWaiters {
-    /// Tells them; not under a lock.
+    /// Fails every callback with the close reason. Must be called with no lock held.
     pub(crate) fn notify(self) {
         for done in self.waiters {
             done.complete(Err(self.reason.clone()));
@@ -242,19 +263,21 @@ impl AbortedWaiters {
     }
 }
 
-/// What a change asks for, once the lock is free.
+/// Work that the caller of [`AckState::update`] performs after the lock is released.
 #[derive(Clone, Copy, Default)]
 pub(super) struct AckEffects {
-    /// The owner is to write it.
+    /// Whether to ask the writer to persist the cursor.
     pub(super) persist: bool,
-    /// What no cursor needs any more is to leave the cache.
+    /// Whether to evict cached entries that no cursor needs.
     pub(super) evict: bool,
-    /// Where the mark was, and where it is.
+    /// The first unacknowledged offset before and after the update.
     pub(super) mark_move: (i64, i64),
 }
 
 impl AckStateInner {
-    /// How many of so many confirmed entries are left; the count is looked at under the lock, so that it has all that are deleted.
+    /// Returns the number of unacknowledged entries before offset `confirmed`.
+    ///
+    /// The caller must load `confirmed` under the lock, so that it covers every acknowledged entry.
     pub(crate) fn backlog(&self, confirmed: i64) -> u64 {
         u64::try_from(confirmed - self.acks.first_unacked())
             .unwrap_or(0)
@@ -280,47 +303,52 @@ impl AckState {
         }
     }
 
-    /// The offset of the first entry that is not deleted.
+    /// Returns the offset of the first unacknowledged entry.
     #[inline]
     pub(crate) fn first_unacked(&self) -> i64 {
-        // Relaxed: a number; what is trimmed by it was deleted before, whoever did that.
+        // Relaxed: the offset publishes no other data. Entries trimmed on the basis of it are already
+        // acknowledged, whichever thread stored it.
         self.first_unacked.load(Ordering::Relaxed)
     }
 
-    /// The offset from which on no entry is deleted.
+    /// Returns an offset at and after which no entry is acknowledged.
     #[inline]
     pub(crate) fn acked_end(&self) -> i64 {
-        // Relaxed: a number.
+        // Relaxed: the offset publishes no other data.
         self.acked_end.load(Ordering::Relaxed)
     }
 
-    /// The offset of the first entry that is needed: by whoever reads now, or by whoever finds after a crash what is written.
+    /// Returns the offset of the first entry that the cursor needs, either now or after crash recovery.
     pub(crate) fn first_needed(&self) -> i64 {
-        // Relaxed: written and read under the lock of all cursors.
+        // Relaxed: `pinned_from` is written and read under the cursor registry lock.
         self.first_unacked().min(self.pinned_from.load(Ordering::Relaxed))
     }
 
-    /// Whether entries before this one are needed only until it is written that they are deleted.
+    /// Returns `true` if all entries before `end` are acknowledged, but some are pinned until the next write.
     pub(crate) fn blocks_trim_until_persisted(&self, end: i64) -> bool {
-        // Relaxed: as above.
+        // Relaxed: see `first_needed`.
         self.pinned_from.load(Ordering::Relaxed) < end && end <= self.first_unacked()
     }
 
-    /// Holds what a reset goes back to, until something is written; under the lock of all cursors.
+    /// Prevents trimming from a reset's target onwards, until a write replaces the pin.
+    ///
+    /// The caller must hold the cursor registry lock.
     pub(crate) fn pin_from(&self, from: i64) {
-        // Relaxed: as where it is read.
+        // Relaxed: see `first_needed`.
         self.pinned_from.fetch_min(from, Ordering::Relaxed);
     }
 
-    /// What is written begins here now: none before it is held any more; under the lock of all cursors. From where on entries were needed before.
+    /// Moves the pin to `from` after a successful write, and returns the previous `first_needed` offset.
+    ///
+    /// The caller must hold the cursor registry lock.
     pub(crate) fn replace_pin(&self, from: i64) -> i64 {
         let before = self.first_needed();
-        // Relaxed: as where it is read.
+        // Relaxed: see `first_needed`.
         self.pinned_from.store(from, Ordering::Relaxed);
         before
     }
 
-    /// How many deleted entries the last write had no room for.
+    /// Returns the number of acknowledgements that did not fit into the last write.
     pub(crate) fn unpersisted_acks(&self) -> u64 {
         self.lock().persist.as_ref().map_or(0, |keeping| keeping.unpersisted_acks)
     }
@@ -329,7 +357,9 @@ impl AckState {
         self.inner.lock()
     }
 
-    /// Deletes something, if that can be now: how many entries, and what is to be done then.
+    /// Runs `change` under the lock, and returns its count together with the follow-up work.
+    ///
+    /// A count of 0 means that nothing changed. Fails if a durable cursor is closed or is being reset.
     pub(super) fn update(
         &self,
         change: impl FnOnce(&mut AckStateInner) -> Result<u64, CursorError>,
@@ -343,10 +373,10 @@ impl AckState {
         Ok((count, wanted))
     }
 
-    /// Publishes what was changed under the lock.
+    /// Copies the new bounds to the atomics, marks the cursor dirty and returns the follow-up work.
     fn publish_update(&self, deleted: &mut AckStateInner) -> AckEffects {
         let (before, left) = (self.first_unacked(), deleted.acks.first_unacked());
-        // Relaxed: numbers; under the lock, so that they never go back.
+        // Relaxed: the offsets publish no other data. Storing them under the lock keeps them monotonic.
         self.first_unacked.store(left, Ordering::Relaxed);
         self.acked_end.store(deleted.acks.acked_end(), Ordering::Relaxed);
         let uncache = left >= deleted.evict_at;
@@ -357,12 +387,12 @@ impl AckState {
         AckEffects { persist: save, evict: uncache, mark_move: (before, left) }
     }
 
-    /// Begins anew at another place.
+    /// Replaces the acknowledgements, so that exactly the entries before `first` are acknowledged.
     pub(crate) fn reset_to(&self, deleted: &mut AckStateInner, first: i64, segment: Arc<LedgerSpan>) {
         deleted.acks = Acks::new(first);
         deleted.span = segment;
         deleted.evict_at = first.saturating_add(EVICT_INTERVAL_ENTRIES);
-        // Relaxed: as in `settle`; only here it may go back.
+        // Relaxed: see `publish_update`. Only a reset can decrease these offsets.
         self.first_unacked.store(first, Ordering::Relaxed);
         self.acked_end.store(first, Ordering::Relaxed);
     }

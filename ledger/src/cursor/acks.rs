@@ -1,8 +1,9 @@
-//! Which entries a cursor has deleted.
+//! The set of entries that a cursor has acknowledged.
 //!
-//! All before the mark are. Those behind it are in *chunks*, one for each ledger that has some, or more for a ledger of more than 2³² entries: each a set
-//! in which few entries far apart cost as little as many that follow each other. Of an entry that carries a batch of messages, a part may be
-//! deleted: then the messages that are left are kept, a bit each.
+//! All entries before `first_unacked` are acknowledged. Individual acknowledgements after it are stored in
+//! *chunks*, each covering up to 2³² entries of one ledger. A chunk is compact for both sparse and
+//! consecutive entries. A partially acknowledged batch entry has an *ack set*, with one bit set for each
+//! unacknowledged message.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -12,45 +13,46 @@ use super::entry_set::EntrySet;
 use crate::managed::LedgerSpan;
 use crate::position::Position;
 
-/// Deleted entries: all below the mark, and single ones above it.
+/// Acknowledged entries: all those before `first_unacked`, and individual ones after it.
 ///
 /// # Memory
-/// Two bytes for a deleted entry above the mark, or a bit for each entry between, whichever is less; and up to 8 KiB for each ledger.
+/// Individual acknowledgements take two bytes each, or one bit per entry in the range that they span,
+/// whichever is less. Each ledger adds up to 8 KiB.
 #[derive(Clone, Debug)]
 pub(crate) struct Acks {
-    /// The offset of the first entry that is not deleted.
+    /// The offset of the first unacknowledged entry.
     first_unacked: i64,
-    /// How many entries behind that one are deleted.
+    /// The number of acknowledged entries after `first_unacked`.
     individual_count: u64,
-    /// None from here on is deleted.
+    /// An exclusive upper bound on the individually acknowledged offsets.
     acked_end: i64,
-    /// Those, in order.
+    /// The individual acknowledgements, in offset order.
     chunks: VecDeque<AckChunk>,
-    /// By offset, entries of which some messages are deleted.
+    /// The partially acknowledged batch entries, by offset.
     batch_acks: BTreeMap<i64, BatchAck>,
 }
 
-/// An entry of which some messages are deleted.
+/// A partially acknowledged batch entry.
 #[derive(Clone, Debug)]
 pub(crate) struct BatchAck {
     pub(crate) position: Position,
-    /// A bit for each message that is left.
+    /// One bit per message. A set bit means unacknowledged.
     pub(crate) ack_set: Box<[u64]>,
 }
 
-/// The deleted entries of one ledger.
+/// The individual acknowledgements in a range of up to 2³² entries of one ledger.
 #[derive(Clone, Debug)]
 pub(crate) struct AckChunk {
     pub(crate) ledger: i64,
-    /// Which 2³² entries of it, from 0 on.
+    /// The upper 32 bits of the entry IDs in this chunk.
     pub(crate) high_bits: u32,
-    /// The offset of the first entry that may be in it.
+    /// The offset of the first entry that the chunk covers.
     pub(crate) base: i64,
     pub(crate) acked: EntrySet,
 }
 
 impl Acks {
-    /// All entries before this one are deleted.
+    /// Creates a set in which exactly the entries before `first` are acknowledged.
     pub(crate) fn new(first: i64) -> Self {
         Self {
             first_unacked: first,
@@ -61,22 +63,22 @@ impl Acks {
         }
     }
 
-    /// The offset of the first entry that is not deleted.
+    /// Returns the offset of the first unacknowledged entry.
     pub(crate) fn first_unacked(&self) -> i64 {
         self.first_unacked
     }
 
-    /// How many entries behind that one are deleted.
+    /// Returns the number of acknowledged entries after the first unacknowledged one.
     pub(crate) fn individual_count(&self) -> u64 {
         self.individual_count
     }
 
-    /// The offset from which on no entry is deleted.
+    /// Returns an offset at and after which no entry is acknowledged.
     pub(crate) fn acked_end(&self) -> i64 {
         self.acked_end.max(self.first_unacked)
     }
 
-    /// Deletes an entry of this ledger; whether it was not before.
+    /// Acknowledges an entry of `span`. Returns `false` if it was already acknowledged.
     pub(crate) fn ack(&mut self, offset: i64, segment: &LedgerSpan) -> bool {
         if offset < self.first_unacked {
             return false;
@@ -99,7 +101,7 @@ impl Acks {
         fresh
     }
 
-    /// Deletes so many entries of this ledger from one on; how many were not before.
+    /// Acknowledges `count` entries of `span` from offset `first`. Returns the number newly acknowledged.
     pub(crate) fn ack_range(&mut self, first: i64, count: usize, segment: &LedgerSpan) -> u64 {
         let end = first.saturating_add(i64::try_from(count).unwrap_or(i64::MAX));
         if first <= self.first_unacked {
@@ -108,7 +110,7 @@ impl Acks {
         (first..end).map(|offset| u64::from(self.ack(offset, segment))).sum()
     }
 
-    /// Deletes all entries before this one; how many were not before.
+    /// Acknowledges all entries before `end`. Returns the number newly acknowledged.
     pub(crate) fn ack_before(&mut self, end: i64) -> u64 {
         let Ok(count @ 1..) = u64::try_from(end - self.first_unacked) else { return 0 };
         let mut before = 0;
@@ -131,7 +133,9 @@ impl Acks {
         count - before
     }
 
-    /// Deletes messages of an entry, a bit each for those that are `left`; whether there are none, so that the entry is deleted.
+    /// Acknowledges the messages of a batch entry whose bits are clear in `ack_set`.
+    ///
+    /// Returns `true` if this call made the entry fully acknowledged.
     pub(crate) fn ack_batch_indexes(&mut self, offset: i64, left: &[u64], segment: &LedgerSpan) -> bool {
         if self.is_acked(offset) {
             return false;
@@ -149,22 +153,22 @@ impl Acks {
         false
     }
 
-    /// The messages that are left of an entry, a bit each, if some of it are deleted.
+    /// Returns the ack set of an entry, or `None` if the entry is not partially acknowledged.
     pub(crate) fn ack_set(&self, offset: i64) -> Option<&[u64]> {
         self.batch_acks.get(&offset).map(|part| &*part.ack_set)
     }
 
-    /// Whether an entry is deleted.
+    /// Returns `true` if the entry is fully acknowledged.
     pub(crate) fn is_acked(&self, offset: i64) -> bool {
         offset < self.first_unacked || self.acked_run_end(offset) > offset
     }
 
-    /// The first entry from this one on that is not deleted.
+    /// Returns the offset of the first unacknowledged entry at or after `offset`.
     pub(crate) fn next_unacked(&self, offset: i64) -> i64 {
         self.acked_run_end(offset.max(self.first_unacked))
     }
 
-    /// The entry behind so many from this one on that are not deleted.
+    /// Returns the offset reached by skipping `count` unacknowledged entries, starting at `offset`.
     pub(crate) fn offset_after_unacked(&self, offset: i64, count: u64) -> i64 {
         let (mut offset, mut count) =
             (offset.max(self.first_unacked), i64::try_from(count).unwrap_or(i64::MAX));
@@ -183,7 +187,7 @@ impl Acks {
         offset.saturating_add(count)
     }
 
-    /// Which of so many entries from this one on are not deleted.
+    /// Returns a flag for each of the `count` entries from `first`, which is `true` if it is unacknowledged.
     pub(crate) fn unacked_mask(&self, first: i64, count: usize) -> Vec<bool> {
         let mut left = vec![true; count];
         let at = |offset: i64| usize::try_from(offset - first).unwrap_or(0).min(count);
@@ -202,7 +206,8 @@ impl Acks {
         left
     }
 
-    /// Behind the deleted entries that begin with this one.
+    /// Returns the exclusive end of the individually acknowledged run at `offset`, or `offset` if there is
+    /// none.
     fn acked_run_end(&self, mut offset: i64) -> i64 {
         let behind = self.chunks.partition_point(|chunk| chunk.base <= offset);
         for chunk in self.chunks.range(behind.saturating_sub(1)..) {
@@ -215,7 +220,8 @@ impl Acks {
         offset
     }
 
-    /// Moves the mark behind what is deleted from there on.
+    /// Advances `first_unacked` past consecutive individual acknowledgements and removes them from the
+    /// chunks.
     fn advance_first_unacked(&mut self) {
         while self.individual_count > 0 {
             let Some(chunk) = self.chunks.front_mut() else { return };
@@ -236,10 +242,10 @@ impl Acks {
         }
     }
 
-    /// The chunk with these entries of a ledger that begins at `base`.
+    /// Returns the chunk for `high_bits` of the ledger that starts at offset `base`, creating it if needed.
     fn get_or_insert_chunk(&mut self, ledger: i64, high: u32, base: i64) -> &mut AckChunk {
         let base = base + (i64::from(high) << 32);
-        // Most entries go to the last ledger that has some.
+        // Most acknowledgements fall into the last chunk.
         let at = match self.chunks.back() {
             Some(last) if last.base == base => self.chunks.len() - 1,
             _ => self.chunks.partition_point(|chunk| chunk.base < base),
@@ -250,13 +256,15 @@ impl Acks {
         &mut self.chunks[at]
     }
 
-    /// What is deleted behind the mark, in order.
+    /// Returns the chunks in offset order.
     #[cfg(all(test, not(any(loom, shuttle, tsan))))]
     fn chunks(&self) -> impl ExactSizeIterator<Item = &AckChunk> {
         self.chunks.iter()
     }
 
-    /// What is deleted behind the mark, in order: each chunk with the entries of which a part is, up to the next chunk.
+    /// Returns the chunks in offset order, each with the batch acknowledgements up to the next chunk.
+    ///
+    /// If there are no chunks, yields an empty one with all batch acknowledgements.
     pub(crate) fn into_chunks(self) -> impl Iterator<Item = (AckChunk, BTreeMap<i64, BatchAck>)> {
         let Self { first_unacked: first_left, mut chunks, batch_acks: mut parts, .. } = self;
         if chunks.is_empty() {
@@ -274,12 +282,12 @@ impl Acks {
         })
     }
 
-    /// The entries of which a part is deleted, in order.
+    /// Returns the partially acknowledged entries in offset order.
     pub(crate) fn batch_acks(&self) -> impl ExactSizeIterator<Item = &BatchAck> {
         self.batch_acks.values()
     }
 
-    /// Deletes what was deleted of a ledger when it was kept, as far as that has it: it has entries up to `end`.
+    /// Merges a persisted chunk, ignoring entries that are outside `span` or at or after offset `end`.
     pub(crate) fn restore(&mut self, segment: &LedgerSpan, end: i64, high: u32, mut deleted: RoaringBitmap) {
         let base = segment.base + (i64::from(high) << 32);
         let end = end.min(segment.end());
@@ -308,16 +316,17 @@ impl Acks {
     }
 }
 
-/// Which 2³² entries of a ledger, and which of these.
+/// Splits an entry ID into its upper and lower 32 bits.
 #[expect(
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,
-    reason = "both halves are wanted, of a number that is not negative"
+    reason = "splits a non-negative value into its two halves"
 )]
 fn split_entry_id(entry: i64) -> (u32, u32) {
     ((entry >> 32) as u32, entry as u32)
 }
 
-// ThreadSanitizer has nothing to see in one thread, and does not see into the lock of what `proptest` shares between tests.
+// Skipped under ThreadSanitizer: the tests are single-threaded, and it cannot see the lock on the state that
+// `proptest` shares between tests.
 #[cfg(all(test, not(any(loom, shuttle, tsan))))]
 mod tests;

@@ -1,4 +1,4 @@
-//! What a reader is done with: entries are deleted, and that is kept.
+//! Cursor methods that acknowledge entries, set properties, reset the cursor and persist it.
 
 use folio_sync::Arc;
 use folio_sync::atomic::Ordering;
@@ -12,7 +12,7 @@ use crate::encoding::Properties;
 use crate::managed::{LedgerCore, WriterRequest};
 use crate::position::Position;
 
-/// Tells how far all is kept, now or when it is written.
+/// Completes `done` with the persistence status, either immediately or after a write.
 fn report_persist_status(
     ledger: &LedgerCore,
     marks: &Arc<AckState>,
@@ -30,7 +30,7 @@ fn report_persist_status(
 }
 
 impl<T> Reply<T> {
-    /// Tells, or asks the owner; not under a lock.
+    /// Delivers a ready reply, or wakes the writer if needed. Must be called with no lock held.
     fn dispatch(self, ledger: &LedgerCore, marks: &Arc<AckState>) {
         match self {
             Self::Ready(done, answer) => done.complete(answer),
@@ -42,7 +42,7 @@ impl<T> Reply<T> {
     }
 }
 
-/// Deletes all before a position, and none from there on.
+/// Resets a cursor, so that exactly the entries before `position` are acknowledged.
 pub(super) fn reset(
     ledger: &LedgerCore,
     core: &Arc<CursorCore>,
@@ -50,7 +50,7 @@ pub(super) fn reset(
     done: Done<(), CursorError>,
 ) {
     let marks = &core.ack_state;
-    // What it goes back to is not trimmed from now on.
+    // The registry lock prevents the target from being trimmed before the cursor retains it.
     let cursors = ledger.cursors.lock();
     let segments = ledger.spans.lock();
     let to = segments.offset_at_or_after(position).min(core.tail.confirmed()).max(cursors.trim_offset);
@@ -80,7 +80,9 @@ pub(super) fn reset(
 }
 
 impl AckStateInner {
-    /// The offset of an entry before `end`; none if its ledger is gone. Its ledger is the one that is noted.
+    /// Returns the offset of `position` and caches its ledger in `self.span`.
+    ///
+    /// Returns `None` if the ledger has been removed. Fails if there is no such entry before offset `end`.
     fn resolve_offset(
         &mut self,
         position: Position,
@@ -102,20 +104,30 @@ impl AckStateInner {
 }
 
 impl ManagedCursor {
-    /// The mark: the position of the first entry that is not deleted. All before it are.
+    /// Returns the position of the first unacknowledged entry.
+    ///
+    /// All earlier entries are acknowledged. This is one entry after Pulsar's mark-delete position.
     pub fn first_unacked(&self) -> Position {
         self.ledger.position_of(self.core.ack_state.first_unacked())
     }
 
-    /// Deletes entries for this cursor, in any order; how many were not before. Others still read them. The mark follows.
+    /// Acknowledges individual entries for this cursor, and returns the number newly acknowledged.
     ///
-    /// Now and then what no cursor needs any more is dropped from the cache here. What was in a ledger that is gone counts as deleted before.
+    /// Other cursors can still read the entries. `positions` may be in any order, and
+    /// [`first_unacked`](Self::first_unacked) advances as gaps are filled. Entries of a trimmed or lost
+    /// ledger count as already acknowledged. Some calls also evict cached entries that no cursor needs.
     ///
     /// # Errors
-    /// [`NoSuchEntry`](CursorError::NoSuchEntry) when one of them is not confirmed: then none is deleted. And while nothing can be deleted.
+    /// Returns [`NoSuchEntry`](CursorError::NoSuchEntry) if any position is not a confirmed entry.
+    ///
+    /// A durable cursor rejects changes with [`Resetting`](CursorError::Resetting) during a reset, with
+    /// [`Deleted`](CursorError::Deleted) after it has been deleted, and with [`Ledger`](CursorError::Ledger)
+    /// after its managed ledger has been closed or fenced.
+    ///
+    /// On error, no entry is acknowledged.
     pub fn delete(&self, positions: impl AsRef<[Position]>) -> Result<u64, CursorError> {
         let (positions, end) = (positions.as_ref(), self.core.tail.confirmed());
-        // Whoever reads alone deletes entries that follow each other.
+        // A single consumer usually acknowledges consecutive entries, so process them as runs.
         let runs = || positions.chunk_by(|one, next| *next == one.next());
         self.update_acks(|deleted| {
             if let [position] = positions {
@@ -135,11 +147,17 @@ impl ManagedCursor {
         })
     }
 
-    /// Deletes messages of an entry that carries a batch: `left` has a bit for each message that is not deleted yet, from the lowest bit of the first word on. What was
-    /// deleted stays so. Whether none is left, and with that the entry deleted.
+    /// Acknowledges individual messages of a batch entry for this cursor.
+    ///
+    /// `ack_set` has one bit per message, starting at the lowest bit of the first word. A set bit means
+    /// unacknowledged, and missing words count as 0. Messages that were acknowledged earlier stay
+    /// acknowledged.
+    ///
+    /// Returns `true` if this call acknowledged the last remaining message, and therefore the entry. Returns
+    /// `false` if messages remain or the entry was already acknowledged.
     ///
     /// # Errors
-    /// As [`delete`](Self::delete).
+    /// Returns the same errors as [`delete`](Self::delete).
     pub fn delete_batch_indexes(&self, position: Position, left: &[u64]) -> Result<bool, CursorError> {
         let end = self.core.tail.confirmed();
         let mut is_deleted = false;
@@ -152,24 +170,35 @@ impl ManagedCursor {
         Ok(is_deleted)
     }
 
-    /// The messages that are left of an entry, as [`delete_part`](Self::delete_part) takes them; none if it was never deleted in part, or is deleted.
+    /// Returns the unacknowledged messages of a partially acknowledged batch entry, as set bits.
+    ///
+    /// The format is that of [`delete_batch_indexes`](Self::delete_batch_indexes). Returns `None` if the
+    /// entry has no batch index acknowledgements or is fully acknowledged.
     pub fn ack_set(&self, position: Position) -> Option<Vec<u64>> {
         let offset = self.ledger.spans.lock().exact_offset(position)?;
         self.core.ack_state.lock().acks.ack_set(offset).map(<[u64]>::to_vec)
     }
 
-    /// Deletes all entries before this position; how many were not before.
+    /// Cumulatively acknowledges all entries before `position`, and returns the number newly acknowledged.
+    ///
+    /// Unlike Pulsar's `markDelete`, this does not acknowledge the entry at `position` itself.
     ///
     /// # Errors
-    /// [`NoSuchEntry`](CursorError::NoSuchEntry) when entries before it are not confirmed. And while nothing can be deleted.
+    /// Returns [`NoSuchEntry`](CursorError::NoSuchEntry) if an entry before `position` is not confirmed yet.
+    /// Also fails if the cursor rejects changes, as described for [`delete`](Self::delete).
     pub fn mark_delete(&self, position: Position) -> Result<u64, CursorError> {
         self.mark_delete_inner(position, None)
     }
 
-    /// The same, with properties that go with the mark from then on, in memory and wherever it is kept.
+    /// Acknowledges entries like [`mark_delete`](Self::mark_delete), and replaces the [mark
+    /// properties](Self::mark_properties).
+    ///
+    /// The properties are updated and persisted atomically with the position. They are ignored if `position`
+    /// is before [`first_unacked`](Self::first_unacked). Returns the number of newly acknowledged entries.
     ///
     /// # Errors
-    /// As [`mark_delete`](Self::mark_delete); [`TooLarge`](CursorError::TooLarge) when there are too many properties.
+    /// Returns [`TooLarge`](CursorError::TooLarge) if the properties exceed the size limit, and otherwise the
+    /// same errors as [`mark_delete`](Self::mark_delete).
     pub fn mark_delete_with(&self, position: Position, properties: Properties) -> Result<u64, CursorError> {
         check_properties(&properties)?;
         self.mark_delete_inner(position, Some(properties))
@@ -197,7 +226,7 @@ impl ManagedCursor {
             let is_new = properties.is_some() && end >= deleted.acks.first_unacked();
             count = deleted.acks.ack_before(end);
             if let (Some(properties), true) = (&mut properties, is_new) {
-                // What was there is dropped when the lock is free.
+                // Swap, so that the old properties are dropped after the lock is released.
                 std::mem::swap(properties, &mut deleted.mark_properties);
             }
             Ok(count.max(is_new.into()))
@@ -205,13 +234,14 @@ impl ManagedCursor {
         Ok(count)
     }
 
-    /// Deletes the first entries that are not deleted, at most so many; how many they were.
+    /// Acknowledges up to `count` of the oldest unacknowledged entries, and returns the number acknowledged.
     ///
-    /// They are counted from the [mark](Self::mark_deleted) on, wherever the cursor reads: after a [`seek`](Self::seek) they may be entries that it has not read. [`reset`](Self::reset)
-    /// goes to a place with the mark.
+    /// Counting starts at [`first_unacked`](Self::first_unacked), regardless of the read position, so it
+    /// includes unread entries that a [`seek`](Self::seek) passed over. Use [`reset`](Self::reset) to move
+    /// both positions together.
     ///
     /// # Errors
-    /// While nothing can be deleted.
+    /// Fails if the cursor rejects changes, as described for [`delete`](Self::delete).
     pub fn skip(&self, count: u64) -> Result<u64, CursorError> {
         let confirmed = self.core.tail.confirmed();
         self.update_acks(|deleted| {
@@ -220,15 +250,18 @@ impl ManagedCursor {
         })
     }
 
-    /// Deletes all that is confirmed; how many entries that were.
+    /// Acknowledges all confirmed entries, and returns the number newly acknowledged.
     ///
     /// # Errors
-    /// While nothing can be deleted.
+    /// Fails if the cursor rejects changes, as described for [`delete`](Self::delete).
     pub fn clear_backlog(&self) -> Result<u64, CursorError> {
         self.ack_before(self.core.tail.confirmed(), None)
     }
 
-    /// Whether an entry is deleted; one that is not there is not, unless its ledger is gone.
+    /// Returns `true` if this cursor has acknowledged the entry, or if the entry's ledger was trimmed or
+    /// lost.
+    ///
+    /// Returns `false` for any other position that has no entry.
     pub fn is_deleted(&self, position: Position) -> bool {
         let segments = self.ledger.spans.lock();
         let has_gone = segments.is_removed(position.ledger);
@@ -237,48 +270,57 @@ impl ManagedCursor {
         has_gone || found.is_some_and(|offset| self.core.ack_state.lock().acks.is_acked(offset))
     }
 
-    /// Its properties.
+    /// Returns the cursor's properties.
     pub fn properties(&self) -> Arc<Properties> {
         Arc::clone(&self.core.ack_state.lock().properties)
     }
 
-    /// The properties that came with the mark.
+    /// Returns the properties last stored by [`mark_delete_with`](Self::mark_delete_with).
     pub fn mark_properties(&self) -> Arc<Properties> {
         Arc::clone(&self.core.ack_state.lock().mark_properties)
     }
 
-    /// Changes its properties for these, all of them; they are kept as what is deleted is.
+    /// Replaces all of the cursor's properties, which are persisted together with its acknowledgements.
     ///
     /// # Errors
-    /// [`TooLarge`](CursorError::TooLarge) when there are too many. And while nothing can be changed.
+    /// Returns [`TooLarge`](CursorError::TooLarge) if the properties exceed the size limit. Also fails if the
+    /// cursor rejects changes, as described for [`delete`](Self::delete).
     pub fn set_properties(&self, properties: Properties) -> Result<(), CursorError> {
         check_properties(&properties)?;
         let mut properties = Arc::new(properties);
         self.update_acks(|deleted| {
-            // What was there is dropped when the lock is free.
+            // Swap, so that the old properties are dropped after the lock is released.
             std::mem::swap(&mut properties, &mut deleted.properties);
             Ok(1)
         })?;
         Ok(())
     }
 
-    /// Tells how far all that was deleted before is kept: at once if that is in memory, until the next write that its ledger's options allow, or is written already; else when
-    /// it is written.
+    /// Reports whether all earlier acknowledgements are persisted, without forcing a write.
     ///
-    /// `done` is called here, or on the ledger's worker; it must not block. One that has no name keeps nothing.
+    /// `done` completes immediately if they are already written. It also completes immediately, with
+    /// [`InMemory`](PersistStatus::InMemory), if the cursor is non-durable or
+    /// [`cursor_interval`](crate::LedgerOptions::cursor_interval) delays the write. Otherwise it completes
+    /// when the write finishes.
+    ///
+    /// `done` runs on the calling thread or on the ledger's worker, and must not block.
     pub fn persist_status(&self, done: Done<PersistStatus, CursorError>) {
         report_persist_status(&self.ledger, &self.core.ack_state, false, done);
     }
 
-    /// Has all written that was deleted before and is not yet, whatever the options allow; `done` hears when that is so. Otherwise as [`kept`](Self::kept).
+    /// Persists all earlier acknowledgements, and completes `done` with the result.
+    ///
+    /// This is like [`persist_status`](Self::persist_status), but forces a write of any pending changes
+    /// regardless of [`cursor_interval`](crate::LedgerOptions::cursor_interval).
     pub fn flush(&self, done: Done<PersistStatus, CursorError>) {
         report_persist_status(&self.ledger, &self.core.ack_state, true, done);
     }
 
-    /// Writes what is to be kept, and lets others open it; `done` hears when it is written, or why it is not.
+    /// Flushes and closes the cursor, so that it can be opened again. `done` receives the result of the
+    /// flush.
     pub fn close(self, done: Done<PersistStatus, CursorError>) {
         let (ledger, marks) = (Arc::clone(&self.ledger), Arc::clone(&self.core.ack_state));
-        // It is open until that is done.
+        // The cursor stays open until the flush completes.
         let done = Done::new(move |kept| {
             drop(self);
             done.complete(kept);
@@ -286,15 +328,20 @@ impl ManagedCursor {
         report_persist_status(&ledger, &marks, true, done);
     }
 
-    /// Goes to another position, forward or back: all entries before it are deleted, none from there on, whatever was before. `done` hears when that is so and kept; if it
-    /// cannot be kept nothing has changed; but what a store was slow to write may be found by whoever opens it after a crash in the next moment.
+    /// Moves the cursor forward or back, so that exactly the entries before `position` are acknowledged.
     ///
-    /// It begins with the first entry from there on that is still there. Until it is done nothing can be deleted. A read that is on its way has what it has, and leaves the place as it is.
+    /// Reading resumes at the first retained entry at or after `position`. An in-flight read may still return
+    /// entries from the old position, but does not advance the new one.
+    ///
+    /// `done` completes when the reset has taken effect. A durable cursor persists it first, and meanwhile
+    /// rejects changes with [`Resetting`](CursorError::Resetting). If the write fails, the cursor is
+    /// unchanged. However, a slow store may still apply that write, so the reset can be visible after a crash
+    /// that immediately follows the failure.
     pub fn reset(&self, position: Position, done: Done<(), CursorError>) {
         reset(&self.ledger, &self.core, position, done);
     }
 
-    /// Has the owner write it.
+    /// Asks the ledger writer to persist the cursor.
     fn request_persist(&self) {
         self.ledger.send_request(WriterRequest::PersistCursor(Arc::clone(&self.core.ack_state)));
     }
@@ -311,7 +358,8 @@ impl ManagedCursor {
         if uncache {
             self.ledger.evict_acked();
         }
-        // AcqRel: either the owner sees how far this is, or this sees what the owner waits for.
+        // AcqRel read-modify-write: either the writer sees the new `first_unacked`, or this thread sees the
+        // writer's new `trim_at`.
         let trim_at = self.ledger.trim_at.fetch_add(0, Ordering::AcqRel);
         if before < trim_at && trim_at <= left {
             self.ledger.send_request(WriterRequest::Trim);
@@ -319,7 +367,7 @@ impl ManagedCursor {
         Ok(count)
     }
 
-    /// Nobody reads by it any more: what is to be kept is written, and others may open it.
+    /// Allows a durable cursor to be opened again, and requests a write of any unpersisted changes.
     pub(super) fn release_durable(&self) {
         let mut deleted = self.core.ack_state.lock();
         let saves = deleted.persist.as_deref_mut().is_some_and(|keeping| {

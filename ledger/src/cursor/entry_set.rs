@@ -1,26 +1,28 @@
-//! A set of entries that grows mostly near its last one.
+//! A set of entry IDs, optimised for insertions near its maximum.
 
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 
 use roaring::RoaringBitmap;
 
-/// How many words of bits there are at most.
+/// The maximum size of the window, in 64-bit words.
 const MAX_WINDOW_WORDS: u32 = 1024;
 
-/// Entries of a ledger: the last ones are a bit each, so that one more costs next to nothing wherever it is among them; those before are in a
-/// [roaring bitmap](https://roaringbitmap.org).
+/// A set of entry IDs within one ledger.
+///
+/// The highest IDs are in a plain bitset, the *window*, where insertion is cheap in any order. Lower IDs are
+/// in a [roaring bitmap](https://roaringbitmap.org).
 ///
 /// # Memory
-/// Up to 8 KiB beside the bitmap.
+/// The window takes up to 8 KiB in addition to the bitmap.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct EntrySet {
-    /// All that are before the first word.
+    /// The entries before the window.
     bitmap: RoaringBitmap,
-    /// Which word of the set is the first one of `late`.
+    /// The start of the window, as an entry ID divided by 64.
     first_word: u32,
     window: VecDeque<u64>,
-    /// How many are in these.
+    /// The number of bits set in `window`.
     window_count: u64,
 }
 
@@ -33,7 +35,9 @@ impl EntrySet {
         self.window_count == 0 && self.bitmap.is_empty()
     }
 
-    /// Adds an entry; whether it was not there. None is expected before `least`.
+    /// Adds an entry. Returns `false` if it was already present.
+    ///
+    /// `min_hint` is the lowest entry that is expected later, and is used to place a new window.
     #[inline]
     pub(crate) fn insert(&mut self, entry: u32, least: u32) -> bool {
         let word = entry / u64::BITS;
@@ -45,7 +49,7 @@ impl EntrySet {
             return self.bitmap.insert(entry);
         };
         if at >= MAX_WINDOW_WORDS {
-            // Half of them, so that this is seldom.
+            // Free half of the window, so that spills are rare.
             self.spill_to_bitmap((at - MAX_WINDOW_WORDS / 2).min(self.window_words()));
             if self.window.is_empty() {
                 self.first_word = word;
@@ -63,18 +67,18 @@ impl EntrySet {
         is_new
     }
 
-    /// How many words there are.
+    /// Returns the length of the window in words.
     fn window_words(&self) -> u32 {
         u32::try_from(self.window.len()).unwrap_or(MAX_WINDOW_WORDS)
     }
 
-    /// The first entry that may be among the last ones.
+    /// Returns the first entry ID that the window covers.
     fn window_start(&self) -> u32 {
-        // Behind the last entry that can be there is none.
+        // Saturates once the word that contains `u32::MAX` has been spilled.
         self.first_word.saturating_mul(u64::BITS)
     }
 
-    /// Puts the first words to the others.
+    /// Moves the first `words` words of the window into the bitmap.
     fn spill_to_bitmap(&mut self, words: u32) {
         let bytes: Vec<u8> = self.window.drain(..words as usize).flat_map(u64::to_le_bytes).collect();
         if !bytes.is_empty() {
@@ -85,13 +89,13 @@ impl EntrySet {
         }
     }
 
-    /// All of them as a bitmap, which may be changed.
+    /// Moves the whole window into the bitmap and returns the bitmap, which the caller may modify.
     pub(crate) fn flush_to_bitmap(&mut self) -> &mut RoaringBitmap {
         self.spill_to_bitmap(self.window_words());
         &mut self.bitmap
     }
 
-    /// Takes out those before this one; how many there were.
+    /// Removes all entries before `end`, and returns the number removed.
     pub(crate) fn remove_before(&mut self, end: u32) -> u64 {
         let early = if self.bitmap.is_empty() { 0 } else { self.bitmap.remove_range(..end) };
         let (word, before) = (end / u64::BITS, self.window_count);
@@ -111,7 +115,7 @@ impl EntrySet {
         early + before - self.window_count
     }
 
-    /// The first entries from this one on that follow each other.
+    /// Returns the first run of consecutive entries at or after `from`.
     #[inline]
     pub(crate) fn next_run(&self, from: u32) -> Option<RangeInclusive<u32>> {
         let first_late = self.window_start();
@@ -126,23 +130,23 @@ impl EntrySet {
         self.next_window_run(from.max(first_late))
     }
 
-    /// The same, and all others behind them.
+    /// Returns all runs of consecutive entries at or after `from`, in order.
     pub(crate) fn runs(&self, from: u32) -> impl Iterator<Item = RangeInclusive<u32>> {
         let next = |run: &RangeInclusive<u32>| self.next_run(run.end().checked_add(1)?);
         std::iter::successors(self.next_run(from), next)
     }
 
-    /// The same of the last ones.
+    /// Returns the first run of consecutive entries in the window at or after `from`.
     fn next_window_run(&self, from: u32) -> Option<RangeInclusive<u32>> {
         let first = self.find_bit(from, |word| word)?;
-        // Up to the last bit if all are set.
+        // If no clear bit follows, the run extends to the end of the window.
         let last = self.find_bit(first, |word| !word).map(|end| end - 1);
         Some(
             first..=last.unwrap_or((self.first_word + self.window_words() - 1) * u64::BITS + (u64::BITS - 1)),
         )
     }
 
-    /// The first entry from this one on whose bit this shows.
+    /// Returns the first ID in the window at or after `from` whose bit is set after applying `transform`.
     #[inline]
     fn find_bit(&self, from: u32, shown: impl Fn(u64) -> u64) -> Option<u32> {
         let (mut word, mut mask) = (from / u64::BITS, !0 << (from % u64::BITS));
@@ -157,7 +161,8 @@ impl EntrySet {
     }
 }
 
-// ThreadSanitizer has nothing to see in one thread, and does not see into the lock of what `proptest` shares between tests.
+// Skipped under ThreadSanitizer: the tests are single-threaded, and it cannot see the lock on the state that
+// `proptest` shares between tests.
 #[cfg(all(test, not(any(loom, shuttle, tsan))))]
 mod tests {
     use std::collections::BTreeSet;
@@ -187,9 +192,12 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
-        /// I56, I61: a set that keeps its last entries apart is a set.
+        /// I56, I61: an `EntrySet` behaves like a `BTreeSet`, both inside and outside its window.
         #[test]
-        fn entries_near_and_far_are_those_of_a_plain_set(steps in steps(), begin in prop_oneof![Just(0), any::<u32>()]) {
+        fn entries_near_and_far_are_those_of_a_plain_set(
+            steps in steps(),
+            begin in prop_oneof![Just(0), any::<u32>()],
+        ) {
             let (mut entries, mut plain) = (EntrySet::default(), BTreeSet::new());
             let (mut next, mut least) = (begin, 0);
             for step in steps {
@@ -214,7 +222,10 @@ mod tests {
             }
             let runs: Vec<_> = entries.runs(0).collect();
             prop_assert!(runs.iter().cloned().flatten().eq(plain.iter().copied()));
-            prop_assert!(runs.windows(2).all(|next| next[0].end() + 1 < *next[1].start()), "a run that goes on");
+            prop_assert!(
+                runs.windows(2).all(|next| next[0].end() + 1 < *next[1].start()),
+                "adjacent runs must be merged"
+            );
         }
     }
 }

@@ -1,62 +1,68 @@
-//! What can go wrong with a cursor.
+//! Cursor errors.
 
 use super::{MAX_CURSOR_NAME_BYTES, MAX_PROPERTIES_BYTES};
 use crate::done::Unanswered;
 use crate::error::{LedgerError, ReadError};
 use crate::position::Position;
 
-/// Why a cursor did not do what it was asked: nothing of it was done.
+/// An error from a cursor operation. The operation was not applied.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum CursorError {
-    /// A name has 1 to [`MAX_CURSOR_NAME_BYTES`] bytes.
+    /// The cursor name is empty or longer than [`MAX_CURSOR_NAME_BYTES`].
     #[error("the cursor name must be 1 to {MAX_CURSOR_NAME_BYTES} bytes long, got {bytes}")]
     Name {
-        /// How many this one has.
+        /// The length of the name, in bytes.
         bytes: usize,
     },
-    /// There is none of this name, and none is to be made.
+    /// No cursor has this name, and creating one was not requested.
     #[error("no cursor has this name")]
     NotFound,
-    /// Somebody reads by it already, or it is being made.
+    /// The cursor is already open or is being created.
     #[error("the cursor is already open; drop its other handle first")]
     AlreadyOpen,
-    /// What is kept of it cannot be read. All before `safe` was deleted, and perhaps more: opened with [`repair`](crate::CursorOptions::repair) it begins there. Until then, or until it
-    /// is deleted, all from there on is kept.
+    /// The cursor's stored state cannot be decoded.
+    ///
+    /// All entries before `safe` were acknowledged, and later ones may have been. Opening the cursor with
+    /// [`repair`](crate::CursorOptions::repair) resumes from `safe`. All entries from there on are retained
+    /// until the cursor is repaired or deleted.
     #[error(
         "the cursor's stored state is damaged; open it with the `repair` option to resume from {safe} without missing entries"
     )]
     Damaged {
-        /// From where on nothing is missed.
+        /// A position from which the cursor can resume without skipping an unacknowledged entry.
         safe: Position,
     },
-    /// What is kept of it is of a newer format. It cannot be opened here, but deleted; until then all that it may need is kept.
+    /// The cursor was stored in a newer format.
+    ///
+    /// This release can delete the cursor but cannot open it. Until it is deleted, all entries that it may
+    /// need are retained.
     #[error("the cursor has format {found}, but this release supports up to {known}; upgrade Folio")]
     Version {
-        /// The version that was found.
+        /// The stored format version.
         found: u8,
-        /// The newest that is known here.
+        /// The newest format version that this release supports.
         known: u8,
     },
-    /// Nothing is confirmed at this position yet, or the ledger never had it.
+    /// The entry at this position does not exist or is not confirmed yet.
     #[error("entry {0} does not exist or is not confirmed yet")]
     NoSuchEntry(Position),
-    /// Properties have at most [`MAX_PROPERTIES_BYTES`], names and values together.
+    /// The properties exceed [`MAX_PROPERTIES_BYTES`].
     #[error("cursor properties must be at most {MAX_PROPERTIES_BYTES} bytes, got {bytes}")]
     TooLarge {
-        /// How many bytes these have.
+        /// The size of the properties, in bytes.
         bytes: usize,
     },
-    /// It is being reset. Ask again after that.
+    /// A reset of the cursor is in progress. Retry when it completes.
     #[error("the cursor is being reset; retry when the reset completes")]
     Resetting,
-    /// It is deleted.
+    /// The cursor was deleted.
     #[error("the cursor was deleted")]
     Deleted,
-    /// Entries that it takes could not be read.
+    /// An entry that the operation needed could not be read.
     #[error("cursor operation failed: {0}")]
     Read(#[source] ReadError),
-    /// The ledger did not do its part.
+    /// The managed ledger failed or rejected the operation.
     #[error("cursor operation failed: {0}")]
     Ledger(#[from] LedgerError),
 }

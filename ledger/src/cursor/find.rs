@@ -1,4 +1,4 @@
-//! Finding an entry by what it says, such as when it was written.
+//! Binary search for an entry by its contents, such as a timestamp.
 
 use std::ops::Range;
 
@@ -15,19 +15,24 @@ use crate::managed::LedgerCore;
 use crate::position::{Entry, Position};
 use crate::storage::StoreError;
 
-/// A search that halves what is left with each entry that it reads.
+/// An in-progress binary search, which reads one entry per step.
 struct BinarySearch<S, D> {
     ledger: Arc<LedgerCore>,
-    /// The first entry that is behind, if there is one, is here or at the end.
+    /// The offsets still to search. The result is in this range or equal to its end.
     range: Range<i64>,
     predicate: S,
     done: D,
 }
 
 impl ManagedCursor {
-    /// Finds the first entry of which `is_behind` says yes; it must say so of all that come later, too. A panic of it counts as no. The position after the last one if there is none.
+    /// Finds the first retained entry that matches `predicate`, by binary search.
     ///
-    /// It reads one entry after the other, as many as it takes to halve their number down to one. Entries of a ledger that is lost are passed over. Both are called where reads complete; they must not block.
+    /// `done` receives the entry's position, or the position after the last entry if none matches.
+    /// `predicate` must be monotonic: if it matches an entry, it must match all later ones. A panic in it
+    /// counts as `false`. The search reads O(log n) entries, one at a time, and skips lost ledgers.
+    ///
+    /// Both callbacks run on the thread chosen by the [completion policy](crate::LedgerOptions::completion),
+    /// or on the calling thread if nothing is read. They must not block.
     pub fn find(
         &self,
         is_behind: impl FnMut(&Entry) -> bool + Send + 'static,
@@ -38,9 +43,9 @@ impl ManagedCursor {
         BinarySearch { ledger, range: left, predicate: is_behind, done }.step();
     }
 
-    /// [Resets](Self::reset) it to the first entry of which `is_behind` says yes, as [`find`](Self::find) finds it.
+    /// [Resets](Self::reset) the cursor to the position that [`find`](Self::find) reports for `predicate`.
     ///
-    /// To go back in time, let it compare the time that the entries carry.
+    /// To seek by time, use a predicate that compares a timestamp in the entry's payload.
     pub fn reset_to_first(
         &self,
         is_behind: impl FnMut(&Entry) -> bool + Send + 'static,
@@ -71,7 +76,7 @@ where
         self.probe(start.midpoint(end));
     }
 
-    /// Reads one of the entries that are left.
+    /// Reads the entry at `offset` in order to test it.
     fn probe(self, offset: i64) {
         let segment = self.ledger.span_at(offset);
         if offset < segment.base {
@@ -86,22 +91,22 @@ where
         });
     }
 
-    /// What is before this entry is gone, or says nothing.
+    /// Continues the search from `offset`, skipping earlier entries that are trimmed or lost.
     fn resume_from(mut self, offset: i64) {
         self.range.start = offset.min(self.range.end);
         self.step();
     }
 
-    /// An entry could not be read.
+    /// Handles a failed probe: skips a trimmed or lost ledger, and fails the search on any other error.
     fn on_read_error(self, offset: i64, error: ReadError) {
         let segment = self.ledger.span_at(offset);
         if offset < segment.base {
-            // It was trimmed meanwhile.
+            // The entry was trimmed during the search.
             self.resume_from(segment.base);
         } else if !matches!(error, ReadError::Storage(StoreError::NoSuchLedger(_))) {
             self.complete(Err(error));
         } else if self.range.start < segment.base {
-            // The entry before a ledger that is lost says on which side of it to go on.
+            // The entry just before a lost ledger determines on which side of it to continue.
             self.probe(segment.base - 1);
         } else {
             self.resume_from(segment.end());
@@ -114,7 +119,7 @@ where
             Err(error) => return self.on_read_error(offset, error),
         };
         let is_behind = &mut self.predicate;
-        // Without an entry, or an answer, what is looked for is not before it.
+        // A missing entry or a panic in the predicate counts as no match.
         let mut behind = false;
         if let Some(entry) = &entry
             && let Err(payload) = unwind::catch(|| behind = is_behind(entry))

@@ -1,4 +1,6 @@
-//! Cursors: where one reader of a ledger is, and what it has done with.
+//! Cursors: the read position and the acknowledgements of one reader of a managed ledger.
+//!
+//! Internally, an entry is identified by its *offset*, which counts entries across ledgers.
 
 mod ack_state;
 mod acks;
@@ -42,76 +44,77 @@ pub use self::record::{MAX_CURSOR_NAME_BYTES, MAX_PROPERTIES_BYTES};
 pub use self::replay::Replayed;
 pub use self::scan::{ScanError, ScanOptions, ScanOutcome};
 
-/// Hears that entries came.
+/// Callback that wakes a waiting reader when entries become available or the tail is closed.
 pub(crate) type Listener = dyn Fn() + Send + Sync;
 
-/// What the ledger knows of who reads by a cursor. Entries are numbered by their offsets.
+/// The state of an open cursor, shared by its handle, its in-flight reads and the managed ledger.
 pub(crate) struct CursorCore {
     pub(crate) tail: Tail,
     listener: Arc<Listener>,
-    /// The offset of the next entry to read; written by one read at a time, and by whoever moves it, under the reader's lock.
+    /// The offset of the next entry to read. Reads and seeks write it under the `reader` lock.
     read_offset: AtomicI64,
     pub(crate) ack_state: Arc<AckState>,
     reader: Mutex<ReaderState>,
-    /// Locked for a look only.
+    /// The pending `read_or_wait` call, if any. The lock is held only briefly.
     wait_slot: Mutex<WaitSlot>,
 }
 
-/// What a reader has from one read to the next.
+/// State that is carried from one read to the next.
 struct ReaderState {
-    /// How many readers still come to an entry, this one among them.
+    /// The cursor's registration with the cache, which counts the cursors that have yet to read each entry.
     active: ActiveCursor,
-    /// Room for the next read.
+    /// An empty buffer that the next read reuses.
     spare_buffer: Vec<ReadEntry<Bytes>>,
-    /// The ledger that was read last.
+    /// The most recently read ledger.
     span: Arc<LedgerSpan>,
-    /// How often the place was changed otherwise than by reading: a read that began before that leaves it.
+    /// Incremented by every seek. A read from an earlier generation does not advance the read position.
     seek_generation: u32,
-    /// It is deleted: nothing is read by it any more.
+    /// Set when the cursor is dropped or deleted. Later reads fail.
     is_closed: bool,
 }
 
 impl CursorCore {
-    /// The offset of the next entry to read, which is not before the first that is not deleted.
+    /// Returns the offset of the next entry to read, which is never before the first unacknowledged entry.
     #[inline]
     fn read_offset(&self) -> i64 {
-        // Relaxed: a number.
+        // Relaxed: the offset publishes no other data.
         self.read_offset.load(Ordering::Relaxed).max(self.ack_state.first_unacked())
     }
 
-    /// The offset of the next entry that is not deleted.
+    /// Returns the offset of the first unacknowledged entry at or after the read position.
     #[inline]
     fn next_unacked(&self) -> i64 {
         let next = self.read_offset();
         if self.ack_state.acked_end() <= next { next } else { self.ack_state.lock().acks.next_unacked(next) }
     }
 
-    /// How many confirmed entries are not read yet.
+    /// Returns the number of confirmed entries at or after the read position.
     pub(crate) fn unread(&self) -> u64 {
         u64::try_from(self.tail.confirmed() - self.read_offset()).unwrap_or(0)
     }
 
-    /// Whether there is more to read; if not, the reader is told when there is.
+    /// Checks for entries to read, and sets the waiter flag if there are none and the tail is open.
     fn wait(&self) -> Wait {
         loop {
             let wait = self.tail.wait(self.next_unacked());
-            // Whoever moves it meanwhile sees the wish, or has moved it before that was left, which is seen here.
+            // A concurrent seek either sees the waiter flag, or moved the read position before the flag was
+            // set, in which case `has_more` sees the new position.
             if wait != Wait::Waiting || !self.has_more() || !self.tail.take_waiter() {
                 return wait;
             }
         }
     }
 
-    /// Whether there is something to read now.
+    /// Returns `true` if a confirmed, unacknowledged entry is available to read.
     fn has_more(&self) -> bool {
         self.next_unacked() < self.tail.confirmed()
     }
 
-    /// Reads on from another place; a reader that waits is told if there is more to read there.
+    /// Moves the read position, and notifies a waiting reader if that makes entries available.
     pub(crate) fn seek_to(core: &Arc<Self>, ledger: &LedgerCore, next: i64, position: Position) {
         let mut reader = core.reader.lock();
         reader.seek_generation = reader.seek_generation.wrapping_add(1);
-        // Relaxed: a number; the look at the wish publishes it.
+        // Relaxed: `has_waiter` below publishes the store.
         core.read_offset.store(next, Ordering::Relaxed);
         reader.active.advance_to((position.ledger, position.entry));
         drop(reader);
@@ -122,32 +125,45 @@ impl CursorCore {
                     Self::notify_reader(&told);
                 }
             };
-            // Without a worker nobody is told of anything.
+            // If the worker rejects the job, no notification can be delivered.
             let _taken = ledger.worker.submit(Job::new(tell));
         }
     }
 
-    /// Nothing is read by it any more; whether its reader is to be told.
+    /// Closes the cursor for reading. Returns `true` if the caller must notify a waiting reader.
     pub(crate) fn close(&self) -> bool {
         self.reader.lock().is_closed = true;
         self.tail.close()
     }
 }
 
-/// A place in a ledger, and the entries before and after it that are done with.
+/// A read position in a managed ledger, together with the set of acknowledged entries.
 ///
-/// [`ManagedLedger::cursor`](crate::ManagedLedger::cursor) makes one that lives as long as this; [`open_cursor`](crate::ManagedLedger::open_cursor) one with a name that outlives the
-/// process: what it has deleted is kept, and is not read again. Positions are half open: what is *before* one is deleted or read, it itself is not.
+/// [`ManagedLedger::cursor`](crate::ManagedLedger::cursor) creates a non-durable cursor, which lasts as long
+/// as this handle. [`open_cursor`](crate::ManagedLedger::open_cursor) opens a named, durable cursor, whose
+/// acknowledgements are persisted and survive a restart.
 ///
-/// One read at a time is the caller's duty: the place moves as a read has its entries, before it completes. Deleting is for any thread, and changes memory at once;
-/// [`kept`](Self::kept) and [`flush`](Self::flush) tell when that would outlive a crash. After one, entries may come again that were deleted and not kept; none is missed.
+/// The caller must issue only one read at a time. The read position advances once a read has fetched its
+/// entries, before its callback runs.
+///
+/// # Acknowledgements
+/// As in Pulsar's managed ledger, to *delete* an entry means to acknowledge it for this cursor. Other cursors
+/// can still read it. Unlike in Pulsar, cursor positions are exclusive:
+/// [`first_unacked`](Self::first_unacked) is one entry after Pulsar's mark-delete position.
+///
+/// Any thread may acknowledge entries, and the in-memory state changes immediately.
+/// [`persist_status`](Self::persist_status) and [`flush`](Self::flush) report when the change is durable.
+/// After a crash, entries whose acknowledgements were not persisted are redelivered. No unacknowledged entry
+/// is skipped.
 ///
 /// # Memory
-/// Two bytes for a deleted entry behind the first that is not, or a bit for each entry between them, whichever is less; up to twice as much while it grows.
+/// Acknowledgements after the first unacknowledged entry take two bytes each, or one bit per entry in the
+/// range that they span, whichever is less. A growing set can take up to twice that.
 ///
 /// # Following the tail
-/// Read while there is [more](Wait::More), go away while [waiting](Wait::Waiting), begin again when the listener is called, until the ledger is
-/// [closed](Wait::Closed). Here a thread of its own does so, which the listener wakes; [`read_or_wait`](Self::read_or_wait) does it with one call.
+/// Call [`wait`](Self::wait) in a loop: read on [`Wait::More`], pause until the listener is called on
+/// [`Wait::Waiting`], and stop on [`Wait::Closed`]. The example does this on a dedicated thread.
+/// [`read_or_wait`](Self::read_or_wait) combines waiting and reading in one call.
 ///
 /// ```
 /// use std::sync::mpsc;
@@ -156,7 +172,8 @@ impl CursorCore {
 /// use folio_executor::OrderedExecutor;
 /// use folio_ledger::storage::{MemoryMetadata, MemoryStorage};
 /// use folio_ledger::{
-///     CacheOptions, Callbacks, FactoryParts, LedgerFactory, LedgerOptions, ManagedCursor, Position, Wait, ask, wait,
+///     CacheOptions, Callbacks, FactoryParts, LedgerFactory, LedgerOptions, ManagedCursor, Position, Wait,
+///     ask, wait,
 /// };
 ///
 /// fn follow(cursor: &ManagedCursor, woken: &mpsc::Receiver<()>) -> Vec<Bytes> {
@@ -165,12 +182,12 @@ impl CursorCore {
 ///         match cursor.wait() {
 ///             Wait::More => {
 ///                 let read = ask(|done| cursor.read(100, buffer, |read| done.complete(read)));
-///                 buffer = wait(read).expect("memory does not fail");
+///                 buffer = wait(read).expect("in-memory reads succeed");
 ///                 all.extend(buffer.drain(..).map(|entry| entry.payload));
-///                 // What is read and done with need not be kept.
-///                 cursor.mark_delete(cursor.position()).expect("it has been read");
+///                 // Acknowledge the entries so that they can be trimmed.
+///                 cursor.mark_delete(cursor.position()).expect("the entries are confirmed");
 ///             }
-///             Wait::Waiting => woken.recv().expect("the listener has the other end"),
+///             Wait::Waiting => woken.recv().expect("the listener holds the sender"),
 ///             _ => return all,
 ///         }
 ///     }
@@ -188,7 +205,7 @@ impl CursorCore {
 ///     ledger.append(Bytes::from(n.to_string()), |result, _| assert!(result.is_ok()));
 /// }
 /// ledger.finish();
-/// let all = reader.join().expect("it does not panic");
+/// let all = reader.join().expect("the reader does not panic");
 /// assert!(all.into_iter().eq((0..1_000).map(|n| Bytes::from(n.to_string()))));
 /// # drop((ledger, factory));
 /// # Ok::<(), Box<dyn std::error::Error>>(())
@@ -199,7 +216,9 @@ pub struct ManagedCursor {
 }
 
 impl ManagedCursor {
-    /// Reads from the first entry on that these marks have not deleted; the ledger's cursors are locked, and so many entries confirmed.
+    /// Creates and registers a cursor that starts reading at the first unacknowledged entry of `ack_state`.
+    ///
+    /// The caller holds the registry lock. `confirmed` is the current number of confirmed entries.
     pub(crate) fn attach(
         ledger: &Arc<LedgerCore>,
         cursors: &mut CursorRegistry,
@@ -229,11 +248,17 @@ impl ManagedCursor {
         Self { ledger: Arc::clone(ledger), core }
     }
 
-    /// Looks at entries without reading them: each that is not deleted, in order, until `see` says no.
+    /// Passes each unacknowledged entry to `visitor`, in order, until it returns `false`.
     ///
-    /// It begins where the options say, and comes to the last entry that is confirmed when it gets there. The place of the cursor stays, and what is looked at does not count as
-    /// read: a cursor that is there for scans alone keeps its entries until it is dropped. `done` hears how it ended. Both are called where reads complete; they must not block. A scan of cached entries goes on in the call that brings them, nested
-    /// as deeply as other completions may be.
+    /// The scan starts at [`ScanOptions::first`] and runs until it catches up with the last confirmed entry
+    /// or reaches a limit in `options`. `done` receives the outcome.
+    ///
+    /// Scanning does not move the read position or mark entries as read, so a cursor that is used only for
+    /// scans retains its entries until it is dropped.
+    ///
+    /// Both callbacks run on the thread chosen by the [completion policy](crate::LedgerOptions::completion)
+    /// and must not block. A scan of cached entries continues inline, up to the nesting limit for
+    /// completions.
     pub fn scan(
         &self,
         options: ScanOptions,
@@ -243,22 +268,28 @@ impl ManagedCursor {
         scan::start_scan(&self.ledger, &self.core, options, see, done);
     }
 
-    /// Whether there is more to read; if not, the listener is called once when there is.
+    /// Checks whether there are entries to read, without blocking.
+    ///
+    /// If this returns [`Wait::Waiting`], the listener is called once, when an entry becomes available or no
+    /// more can arrive.
     pub fn wait(&self) -> Wait {
         self.core.wait()
     }
 
-    /// The state of its ledger at this moment: whoever finds [nothing more](Wait::Closed) learns from it why.
+    /// Returns the current state of the managed ledger, for example to find the cause of [`Wait::Closed`].
     pub fn ledger_state(&self) -> LedgerState {
         self.ledger.state()
     }
 
-    /// The position of the next entry to read, which is not before the first that is not deleted.
+    /// Returns the position of the next entry to read, which is never before the first unacknowledged entry.
     pub fn position(&self) -> Position {
         self.ledger.position_of(self.core.read_offset())
     }
 
-    /// Reads from this position on, or from the first entry that is not deleted if that is later. A read that is on its way has what it has, and leaves the place as it is.
+    /// Moves the read position to `position`, or to the first unacknowledged entry if that is later.
+    ///
+    /// Acknowledgements are unchanged. An in-flight read may still return entries from the old position, but
+    /// does not advance the new one.
     pub fn seek(&self, position: Position) {
         let segments = self.ledger.spans.lock();
         let next = segments.offset_at_or_after(position).min(self.core.tail.confirmed());
@@ -267,22 +298,24 @@ impl ManagedCursor {
         CursorCore::seek_to(&self.core, &self.ledger, next, position);
     }
 
-    /// Reads from the first entry on that is not deleted.
+    /// Moves the read position back to the first unacknowledged entry.
     pub fn rewind(&self) {
         self.seek(Position::EARLIEST);
     }
 
-    /// How many confirmed entries are not read yet, deleted ones among them.
+    /// Returns the number of confirmed entries not yet read, including individually acknowledged ones.
     pub fn unread(&self) -> u64 {
         self.core.unread()
     }
 
-    /// How many deleted entries the last write had no room for: after a restart they come again.
+    /// Returns the number of acknowledgements that did not fit into the last write of the cursor.
+    ///
+    /// Those entries are redelivered after a restart. See [`PersistStatus::Partly`].
     pub fn unpersisted_acks(&self) -> u64 {
         self.core.ack_state.unpersisted_acks()
     }
 
-    /// How many confirmed entries are not deleted: exactly, under a short lock.
+    /// Returns the exact number of confirmed entries that are unacknowledged. Briefly takes a lock.
     pub fn backlog(&self) -> u64 {
         self.core.ack_state.lock().backlog(self.core.tail.confirmed())
     }
@@ -290,7 +323,7 @@ impl ManagedCursor {
 
 impl Drop for ManagedCursor {
     fn drop(&mut self) {
-        // First: a read that finds nothing left does not wait any more.
+        // Close first, so that an in-flight read that finds no entries cannot start waiting again.
         let _told_below = self.core.close();
         self.fail_waiting_read();
         self.release_durable();

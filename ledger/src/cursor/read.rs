@@ -1,4 +1,4 @@
-//! Reads: from the cache or the store, ledger after ledger, told once.
+//! Sequential cursor reads from the cache or from storage, across ledger boundaries.
 
 use std::time::Duration;
 
@@ -14,7 +14,9 @@ use crate::error::ReadError;
 use crate::managed::{LedgerCore, LedgerSpan};
 use crate::position::{Entry, Position};
 
-/// How much one read brings, and how far it goes. A number is so many entries.
+/// Limits on a single read.
+///
+/// A `usize` converts into bounds that limit only the number of entries.
 ///
 /// ```
 /// use folio_ledger::ReadBounds;
@@ -24,11 +26,11 @@ use crate::position::{Entry, Position};
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadBounds {
-    /// At most so many entries.
+    /// The maximum number of entries to return.
     pub max_entries: usize,
-    /// At most so many bytes of payload, unless the first entry alone has more.
+    /// The maximum total payload size in bytes. The first entry is returned even if it is larger.
     pub max_bytes: u64,
-    /// The last position that may be read.
+    /// The last position that may be read, inclusive.
     pub max_position: Position,
 }
 
@@ -39,7 +41,7 @@ impl From<usize> for ReadBounds {
     }
 }
 
-/// What bounds a read beside the number of its entries, if anything does.
+/// The `max_bytes` and `max_position` of a read, or `None` if both are unlimited.
 pub(super) type ExtraBounds = Option<Box<(u64, Position)>>;
 
 impl ReadBounds {
@@ -53,15 +55,20 @@ impl ReadBounds {
 }
 
 impl ManagedCursor {
-    /// Reads the next entries that are not deleted into `buffer`, whose room is used; there may be fewer than the bounds allow, but none only at the tail, at the bound, or
-    /// when the cursor has been moved meanwhile.
+    /// Reads the next unacknowledged entries and advances the read position.
     ///
-    /// `done` is called once: with the buffer, on this thread or another one, as the ledger's policy is, perhaps before this returns; or with what went
-    /// wrong. Its panic ends there. What is not in the cache is read from storage. A read that comes to the end of a ledger goes on with the next on the
-    /// ledger's worker, unless it has a time-out.
+    /// `buffer` is cleared and reused for the result. The read may return fewer entries than `bounds` allows,
+    /// but returns none only at the tail, at a bound, or after a concurrent seek or reset. Entries that are
+    /// not cached are read from storage. At the end of a ledger, the read continues into the next one on the
+    /// worker, unless [`read_timeout`](crate::LedgerOptions::read_timeout) is set.
     ///
-    /// Entries count as in flight until they are dropped: a read waits while too many bytes are, and [fails](ReadError::Busy) if it waits too long. Whoever keeps entries and reads on
-    /// [detaches](Entry::detach) them.
+    /// `done` is called once, with the entries or an error. It runs on the thread chosen by the [completion
+    /// policy](crate::LedgerOptions::completion), possibly before this method returns. A panic in `done` is
+    /// caught.
+    ///
+    /// Entries read from storage count as in flight until they are dropped. A read waits while too many bytes
+    /// are in flight, and fails with [`Busy`](ReadError::Busy) if it waits too long. [Detach](Entry::detach)
+    /// any entries that you hold across reads.
     pub fn read(
         &self,
         bounds: impl Into<ReadBounds>,
@@ -74,7 +81,7 @@ impl ManagedCursor {
     }
 }
 
-/// Begins a read of at most so many entries.
+/// Starts a read of up to `max_entries` entries, applying the ledger's read timeout if it has one.
 #[inline]
 pub(super) fn start_read(
     ledger: &Arc<LedgerCore>,
@@ -104,15 +111,15 @@ pub(super) fn start_read(
     }
 }
 
-/// Who hears of a read.
+/// The completion callback of a read, with or without a timeout.
 pub(super) trait ReadCompletion: Send + 'static {
-    /// Whether a read that comes to the end of a ledger goes on.
+    /// Whether the read continues into the next ledger when it reaches the end of one.
     const CROSSES_LEDGERS: bool;
 
-    /// Makes sure that nobody else makes the call; false if it has been made.
+    /// Reserves the callback for this read. Returns `false` if the read has already timed out.
     fn claim(&mut self) -> bool;
 
-    /// The call, unless it has been made.
+    /// Returns the callback, or `None` if the read has already timed out.
     fn take(self) -> Option<impl FnOnce(Result<Vec<Entry>, ReadError>) + Send + 'static>;
 }
 
@@ -133,7 +140,7 @@ impl<F: FnOnce(Result<Vec<Entry>, ReadError>) + Send + 'static> ReadCompletion f
 
 type ReadCallback = Box<dyn FnOnce(Result<Vec<Entry>, ReadError>) + Send>;
 
-/// Hears of it within some time: the timer or the read, whichever takes the call.
+/// A callback that is run by either the read or its timeout, whichever claims it first.
 pub(super) struct TimedCallback {
     ledger: Arc<LedgerCore>,
     pending: Arc<Mutex<Option<ReadCallback>>>,
@@ -180,13 +187,13 @@ impl ReadCompletion for TimedCallback {
     }
 }
 
-/// The ledger that a read is of, as it was when that began.
+/// The ID and offset range of a ledger at the time that a read of it started.
 #[derive(Clone, Copy)]
 struct SpanSnapshot {
     ledger: i64,
     base: i64,
     end: i64,
-    /// How often the reader had been moved.
+    /// The cursor's seek generation when the read started.
     seek_generation: u32,
 }
 
@@ -197,13 +204,13 @@ impl SpanSnapshot {
     }
 }
 
-/// A read on its way.
+/// An in-flight read.
 struct ReadOp<A> {
     ledger: Arc<LedgerCore>,
     core: Arc<CursorCore>,
-    /// How often the reader had been moved when it began.
+    /// The cursor's seek generation when the read started. Set by the first `read_next`.
     seek_generation: Option<u32>,
-    /// How many entries more.
+    /// The number of entries that may still be read.
     remaining: i64,
     limits: ExtraBounds,
     buffer: Vec<Entry>,
@@ -211,7 +218,7 @@ struct ReadOp<A> {
 }
 
 impl<A: ReadCompletion> ReadOp<A> {
-    /// Reads of one ledger.
+    /// Requests the next entries from the cache, within a single ledger.
     #[inline]
     fn read_next(mut self) {
         if let Err(error) = self.ledger.check_readable() {
@@ -240,7 +247,7 @@ impl<A: ReadCompletion> ReadOp<A> {
         } else {
             self.remaining
         };
-        // What was deleted meanwhile may be gone.
+        // The entry at `first` may have been acknowledged and trimmed concurrently.
         let first = first.max(place.base);
         let spare = std::mem::take(&mut reader.spare_buffer);
         drop(reader);
@@ -257,13 +264,14 @@ impl<A: ReadCompletion> ReadOp<A> {
         if self.buffer.is_empty() {
             ledger.entry_cache().read(request, spare, move |result| self.on_read(first, result, place));
         } else {
-            // What it has holds a permit that no wait brings back: it ends with that instead.
+            // The buffered entries hold a permit that cannot be released while this read waits. If no permit
+            // is available, complete with those entries instead.
             let came = move |result| self.on_read(first, result, place);
             ledger.entry_cache().read_without_waiting(request, spare, came);
         }
     }
 
-    /// What was read comes.
+    /// Handles the result of a cache read from offset `first`, then completes or continues the read.
     #[inline]
     fn on_read(
         mut self,
@@ -273,7 +281,8 @@ impl<A: ReadCompletion> ReadOp<A> {
     ) {
         let mut read = match result {
             Ok(read) => read,
-            // What was deleted meanwhile may have gone: it reads on behind that, unless the cursor has gone itself.
+            // The entries may have been acknowledged and trimmed concurrently, so retry after them. If the
+            // cursor was closed, `read_next` reports that.
             Err(_) if self.core.next_unacked() > first || self.core.reader.lock().is_closed => {
                 return self.read_next();
             }
@@ -309,28 +318,31 @@ impl<A: ReadCompletion> ReadOp<A> {
         }
     }
 
-    /// Goes behind what was read, unless the reader was moved meanwhile.
+    /// Advances the read position to `next` unless a seek intervened, and saves the buffer for reuse.
     #[inline]
     fn advance_cursor(&self, next: i64, read: Vec<ReadEntry<Bytes>>, place: SpanSnapshot) {
         let mut reader = self.core.reader.lock();
         if reader.seek_generation == place.seek_generation {
-            // Relaxed: whoever reads next comes after this one.
+            // Relaxed: the next read happens after this one.
             self.core.read_offset.store(next, Ordering::Relaxed);
             reader.active.advance_to((place.ledger, next - place.base));
         }
         reader.spare_buffer = read;
     }
 
-    /// Reads on behind entries that were deleted since they were asked for. The place stays: nobody reads what is deleted, and who asked may have given up.
+    /// Discards entries that were all acknowledged while the read was in flight, and reads again.
+    ///
+    /// The read position is not advanced: reads skip acknowledged entries anyway, and this read may have
+    /// timed out.
     #[cold]
     fn skip_acked(self, read: Vec<ReadEntry<Bytes>>) {
         self.ledger.entry_cache().mark_read(&read);
-        // Its permit first: the next read may wait for one.
+        // Release the entries' permit first, because the next read may wait for one.
         drop_all(read);
         self.read_next();
     }
 
-    /// Takes what is not deleted.
+    /// Moves the unacknowledged entries into the result buffer and drops the rest.
     #[cold]
     fn collect_unacked(&mut self, first: i64, read: &mut Vec<ReadEntry<Bytes>>) {
         let is_left = self.core.ack_state.lock().acks.unacked_mask(first, read.len());
@@ -343,7 +355,7 @@ impl<A: ReadCompletion> ReadOp<A> {
         }
     }
 
-    /// How many entries there may be for the bytes that are left, by what those of this ledger have on average.
+    /// Estimates how many entries fit into the remaining bytes, from the average entry size of `span`.
     #[cold]
     fn estimate_max_entries(&self, segment: &LedgerSpan, confirmed: i64) -> i64 {
         let entries = u64::try_from(confirmed.min(segment.end()) - segment.base).unwrap_or(0);
@@ -360,7 +372,7 @@ impl<A: ReadCompletion> ReadOp<A> {
         most.saturating_sub(self.buffer.iter().map(|entry| entry.payload.len() as u64).sum())
     }
 
-    /// Leaves out what is beyond the bytes that there may be, but for the first entry of all.
+    /// Drops the entries that exceed `max_bytes`, except for the first entry of the whole read.
     #[cold]
     fn truncate_to_max_bytes(&self, read: &mut Vec<ReadEntry<Bytes>>) {
         let mut left = self.remaining_bytes();
@@ -374,7 +386,7 @@ impl<A: ReadCompletion> ReadOp<A> {
         drop_all(read.drain(fits.min(read.len())..));
     }
 
-    /// Goes on with the ledger behind, if something of it is confirmed.
+    /// Continues into the next ledger on the worker, or completes the read if no confirmed entries remain.
     #[cold]
     fn schedule_next_ledger(self) {
         if self.core.read_offset() >= self.core.tail.confirmed() {
@@ -382,11 +394,11 @@ impl<A: ReadCompletion> ReadOp<A> {
         }
         let worker = Arc::clone(&self.ledger.worker);
         let leg = ReadContinuation(Some(self));
-        // One that is not taken is dropped, and ends with what there is.
+        // A rejected job is dropped, which completes the read with the entries so far.
         let _taken = worker.submit(Job::new(move || leg.run()));
     }
 
-    /// Tells what there is.
+    /// Completes the read with the entries so far.
     #[cold]
     fn complete(self) {
         let Self { ledger, buffer, callback: asker, .. } = self;
@@ -395,7 +407,7 @@ impl<A: ReadCompletion> ReadOp<A> {
         }
     }
 
-    /// Tells what went wrong, unless something has been read before.
+    /// Fails the read with `error`, or completes it successfully if it already has entries.
     #[cold]
     fn fail(self, error: ReadError) {
         if !self.buffer.is_empty() {
@@ -409,7 +421,7 @@ impl<A: ReadCompletion> ReadOp<A> {
     }
 }
 
-/// A read that goes on with the next ledger, or ends with what it has if it is dropped.
+/// A read that is scheduled to continue in the next ledger. If dropped, it completes with the entries so far.
 struct ReadContinuation<A: ReadCompletion>(Option<ReadOp<A>>);
 
 impl<A: ReadCompletion> ReadContinuation<A> {

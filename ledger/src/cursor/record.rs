@@ -1,33 +1,41 @@
-//! What the metadata store keeps of a cursor.
+//! The format of a durable cursor in the metadata store.
 //!
-//! | value | key |
+//! # Keys
+//! `id` identifies the managed ledger. Numbers in keys are fixed-width hexadecimal.
+//!
+//! | Key | Value |
 //! |---|---|
-//! | the *head* | `cursors/`, the number of the managed ledger, `/0000/`, the cursor's name |
-//! | *pieces* of what does not fit into it | the same with their numbers from 1 on |
-//! | a *fence*, which says nothing | `cursors/`, the number of the managed ledger, `/fence/`, the epoch of an owner that writes no cursor any more |
+//! | `cursors/{id}/0000/{name}` | The *head* |
+//! | `cursors/{id}/{piece}/{name}` | A *piece*: overflow from the head, numbered from 1 |
+//! | `cursors/{id}/fence/{epoch}` | A *fence*, whose presence stops that epoch's owner from writing cursors |
 //!
-//! Head and pieces are written at once, or none, and only while there is no fence of their owner. The next one puts that there when it is disturbed, and takes it away when all heads are its own. The head:
+//! The head and its pieces are written atomically, on condition that the owner's epoch has no fence. A new
+//! owner writes a fence if its takeover of the cursors meets a conflict, and removes it once it has rewritten
+//! all heads.
 //!
-//! | bytes | what |
+//! # Head
+//! | Encoding | Field |
 //! |---|---|
-//! | 1 | the format's version |
-//! | number | the owner's epoch |
-//! | number | how many changes were written before this one |
-//! | 2 numbers | the position of the first entry that is not deleted |
-//! | properties | the cursor's, then those of its mark |
-//! | number | how many pieces there are |
-//! | the rest | the begin of what is deleted behind the mark; the pieces go on with it |
+//! | 1 byte | Format version |
+//! | varint | Epoch of the owner |
+//! | varint | Revision, incremented for each write |
+//! | 2 varints | Ledger ID and entry ID of the first unacknowledged entry |
+//! | properties | Cursor properties |
+//! | properties | Mark properties |
+//! | varint | Number of pieces |
+//! | remaining bytes | Individual acknowledgements, continued in the pieces |
 //!
-//! What is deleted behind the mark:
+//! # Individual acknowledgements
+//! This section may be empty if there are none. Otherwise it contains:
 //!
-//! | bytes | what |
-//! |---|---|
-//! | number | how many bitmaps there are |
-//! | 3 numbers, bytes each | the ledger, which 2³² entries of it, how many bytes; a roaring bitmap in its [portable format](https://github.com/RoaringBitmap/RoaringFormatSpec) |
-//! | number | how many entries are deleted in part |
-//! | 3 numbers, 8 bytes a word each | the ledger, the entry, how many words; a bit for each message that is left |
+//! 1. The number of bitmaps, as a varint.
+//! 2. For each bitmap, three varints (ledger ID, upper 32 bits of the entry IDs, length in bytes), then a
+//!    roaring bitmap in its [portable format](https://github.com/RoaringBitmap/RoaringFormatSpec).
+//! 3. The number of partially acknowledged entries, as a varint.
+//! 4. For each such entry, three varints (ledger ID, entry ID, number of words), then its ack set as
+//!    little-endian 64-bit words. A set bit is an unacknowledged message.
 //!
-//! Numbers, texts and properties are as in the record of a managed ledger.
+//! See [`crate::encoding`] for varints, strings and properties.
 
 use bytes::Bytes;
 use roaring::RoaringBitmap;
@@ -41,63 +49,66 @@ use crate::managed::LedgerSpans;
 use crate::position::Position;
 use crate::storage::{Change, Expected, MAX_KEY_BYTES, MAX_VALUE_BYTES};
 
-/// The version that is written.
+/// The format version that this release writes.
 pub(crate) const VERSION: u8 = 1;
 
-/// How long the name of a cursor may be.
+/// The maximum length of a cursor name, in bytes.
 pub const MAX_CURSOR_NAME_BYTES: usize = 400;
 
-/// How many bytes the names and values of a cursor's properties may have, and as many those of its mark.
+/// The maximum total size of a cursor's properties, in bytes.
+///
+/// Each property counts as the length of its name and value plus 6 bytes. The limit applies separately to the
+/// cursor properties and the mark properties.
 pub const MAX_PROPERTIES_BYTES: usize = 24 * 1024;
 
-/// Whether so many properties can be kept, with as many again and all that is beside them in the head.
+/// Checks `properties` against the size limit, which ensures that both property maps fit into the head.
 pub(crate) fn check_properties(properties: &Properties) -> Result<(), CursorError> {
-    // The numbers before each text count, too.
+    // Allow 3 bytes for each of the two length prefixes.
     let bytes = properties.iter().map(|(name, value)| name.len() + value.len() + 6).sum();
     if bytes > MAX_PROPERTIES_BYTES { Err(CursorError::TooLarge { bytes }) } else { Ok(()) }
 }
 
-/// What is before the name in a key.
+/// The length of the part of a key that precedes the cursor name.
 const KEY_PREFIX_LEN: usize = "cursors/0123456789abcdef/0000/".len();
 const _: () = assert!(KEY_PREFIX_LEN + MAX_CURSOR_NAME_BYTES <= MAX_KEY_BYTES);
 
-/// The most pieces that there are numbers for.
+/// The highest piece number that a key can represent.
 const MAX_PIECES: usize = 0xffff;
 
-/// No ledger has so many times 2³² entries.
+/// An exclusive bound on the upper 32 bits of a stored entry ID. No real ledger reaches it.
 const HIGH_BITS_LIMIT: u32 = 1 << 20;
 
-/// How much the numbers beside a bitmap, or beside the messages of an entry, may take.
+/// An upper bound on the size of the varints that precede a bitmap or an ack set.
 const MAX_HEADER_BYTES: usize = 32;
 
-/// What the keys of all cursors of a managed ledger begin with.
+/// Returns the prefix of all cursor keys of managed ledger `id`.
 pub(crate) fn cursor_key_prefix(id: u64) -> String {
     format!("cursors/{id:016x}/")
 }
 
-/// The key of a piece, the head being number 0.
+/// Returns the key of a piece. Piece 0 is the head.
 pub(crate) fn cursor_key(id: u64, name: &str, piece: usize) -> String {
     format!("cursors/{id:016x}/{piece:04x}/{name}")
 }
 
-/// The key whose value keeps the owner of an epoch from writing cursors.
+/// Returns the key whose presence stops the owner of `epoch` from writing cursors.
 pub(crate) fn cursor_fence_key(id: u64, epoch: u64) -> String {
     format!("{}fence/{epoch:016x}", cursor_key_prefix(id))
 }
 
-/// The number of the managed ledger, the number of the piece, and the name that a key is of.
+/// Parses the key of a head or piece into the managed ledger ID, the piece number and the cursor name.
 pub(crate) fn parse_cursor_key(key: &str) -> Option<(u64, usize, &str)> {
     let (before, name) = key.split_at_checked(KEY_PREFIX_LEN)?;
     let (id, piece) = before.strip_prefix("cursors/")?.strip_suffix('/')?.split_once('/')?;
     Some((u64::from_str_radix(id, 16).ok()?, usize::from_str_radix(piece, 16).ok()?, name))
 }
 
-/// The first value of a cursor.
+/// The fields of a stored cursor that precede its individual acknowledgements.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct CursorHead {
     pub(crate) epoch: u64,
     pub(crate) revision: u64,
-    /// The ledger, and the entry, of the first entry that is not deleted.
+    /// The ledger ID and entry ID of the first unacknowledged entry.
     pub(crate) first_unacked: (i64, i64),
     pub(crate) properties: Properties,
     pub(crate) mark_properties: Properties,
@@ -117,7 +128,9 @@ impl CursorHead {
         out
     }
 
-    /// The head, and the begin of what is deleted behind the mark.
+    /// Decodes a head, and returns it with the start of the encoded acknowledgements.
+    ///
+    /// Returns `None` if the value is malformed or has another format version.
     pub(crate) fn decode(value: &[u8]) -> Option<(Self, &[u8])> {
         let (&VERSION, mut rest) = value.split_first()? else { return None };
         let from = &mut rest;
@@ -132,9 +145,10 @@ impl CursorHead {
         Some((head, rest))
     }
 
-    /// The values of a cursor, of which `deleted` is what is deleted behind its mark; those of the pieces up to number `before` that are not needed any more go.
+    /// Returns the metadata changes that store this head and `encoded_acks`, and updates `self.pieces`.
     ///
-    /// The head stands first. It may be too large, if the properties are.
+    /// The head comes first. It can exceed the value size limit if the properties are too large. Obsolete
+    /// pieces up to number `previous_pieces` are deleted.
     pub(crate) fn build_changes(
         &mut self,
         (id, name): (u64, &str),
@@ -142,7 +156,7 @@ impl CursorHead {
         deleted: &Bytes,
         before: usize,
     ) -> Vec<Change> {
-        // As large as it can be, whatever the number of pieces is.
+        // Measure the head with the longest possible piece count.
         self.pieces = MAX_PIECES;
         let room = MAX_VALUE_BYTES.saturating_sub(self.encode().len());
         let inside = room.min(deleted.len());
@@ -159,7 +173,9 @@ impl CursorHead {
     }
 }
 
-/// What is deleted behind a mark, in at most so many bytes; and how many entries that are deleted, or a part of them, did not fit in: those that are farthest from the mark.
+/// Encodes the individual and batch acknowledgements, omitting the highest positions to fit `max_bytes`.
+///
+/// Returns the encoding and the number of entries omitted.
 pub(crate) fn encode_acks(acks: Acks, most: usize) -> (Bytes, u64) {
     if acks.individual_count() == 0 && acks.batch_acks().len() == 0 {
         return (Bytes::new(), 0);
@@ -172,19 +188,19 @@ pub(crate) fn encode_acks(acks: Acks, most: usize) -> (Bytes, u64) {
         let base = chunk.base;
         let deleted = chunk.acked.flush_to_bitmap();
         deleted.optimize();
-        // Where each of them ends in `parts`.
+        // `ends` records where each batch acknowledgement ends in `batch_section`.
         let begin = parts.len();
         let mut ends = Vec::with_capacity(partly.len());
         for (offset, BatchAck { position, ack_set: left }) in partly {
             put_batch_ack(&mut parts, position, &left);
             ends.push((offset, parts.len()));
         }
-        // What is behind the first that was left out is left out, too.
+        // Once one acknowledgement is omitted, all later ones are omitted too.
         let room = if left_out > 0 { 0 } else { most.saturating_sub(out.len() + begin + MAX_HEADER_BYTES) };
         while !(deleted.is_empty() && ends.is_empty())
             && deleted.serialized_size() + parts.len() - begin > room
         {
-            // From the middle of those on that there are more of.
+            // Cut at the median of the individual or the batch acknowledgements, whichever are more numerous.
             let half = u32::try_from(deleted.len() / 2).ok().filter(|_| deleted.len() >= ends.len() as u64);
             let end = match half.and_then(|half| deleted.select(half)) {
                 Some(entry) => base + i64::from(entry),
@@ -232,7 +248,7 @@ fn join_sections(sections: [(u64, Vec<u8>); 2]) -> Bytes {
     all.into()
 }
 
-/// Re-encodes valid acknowledgements with the entry numbers that `renumber` returns. `None` drops an entry.
+/// Re-encodes valid acknowledgements with the entry IDs that `renumber` returns. `None` drops an entry.
 #[cfg(not(any(loom, shuttle)))]
 pub(crate) fn renumber_acks(kept: &[u8], renumber: impl Fn(Position) -> Option<i64>) -> Bytes {
     let mut ledgers = std::collections::BTreeMap::<i64, roaring::RoaringTreemap>::new();
@@ -259,19 +275,21 @@ pub(crate) fn renumber_acks(kept: &[u8], renumber: impl Fn(Position) -> Option<i
     join_sections([bitmaps, parts])
 }
 
-/// What is deleted behind a mark, as it is kept.
+/// One decoded item of a cursor's individual acknowledgements.
 enum StoredAck {
-    /// Entries of this ledger, of which 2³² entries of it.
+    /// A ledger ID, the upper 32 bits of the acknowledged entry IDs, and the set of their lower 32 bits.
     Entries(i64, u32, RoaringBitmap),
-    /// A part of an entry: a bit for each message that is left.
+    /// A partially acknowledged entry and its ack set.
     BatchIndexes(Position, Vec<u64>),
 }
 
-/// Deletes behind the mark what was kept as deleted, of the entries that there are, up to `end`; false if it cannot be read.
+/// Applies encoded acknowledgements to `acks`, for the entries that exist before offset `end`.
+///
+/// Returns `false` if the encoding is malformed.
 pub(crate) fn restore_acks(acks: &mut Acks, segments: &LedgerSpans, end: i64, kept: &[u8]) -> bool {
     let restored = decode_acks(kept, |deleted| match deleted {
         StoredAck::Entries(ledger, high, deleted) => {
-            // What was deleted of a ledger that is gone is before the mark.
+            // A trimmed ledger precedes the first unacknowledged entry, so its bitmap is not needed.
             if let Some(segment) = segments.by_ledger_id(ledger) {
                 acks.restore(segment, end, high, deleted);
             }
@@ -285,7 +303,7 @@ pub(crate) fn restore_acks(acks: &mut Acks, segments: &LedgerSpans, end: i64, ke
     restored.is_some()
 }
 
-/// How many entries were kept as deleted behind the mark; none if that cannot be read.
+/// Returns the number of fully acknowledged entries in `encoded`, or `None` if it is malformed.
 #[cfg(not(any(loom, shuttle)))]
 pub(crate) fn count_acks(kept: &[u8]) -> Option<u64> {
     let mut count = 0;
@@ -317,8 +335,9 @@ fn decode_acks(mut kept: &[u8], mut see: impl FnMut(StoredAck)) -> Option<()> {
         let bytes = usize::try_from(read_varint(from)?).ok()?.checked_mul(8)?;
         let (words, rest) = from.split_at_checked(bytes)?;
         *from = rest;
-        let words =
-            words.chunks_exact(8).map(|word| u64::from_le_bytes(word.try_into().expect("it has 8 bytes")));
+        let words = words
+            .chunks_exact(8)
+            .map(|word| u64::from_le_bytes(word.try_into().expect("chunks are 8 bytes")));
         see(StoredAck::BatchIndexes(position, words.collect()));
     }
     kept.is_empty().then_some(())

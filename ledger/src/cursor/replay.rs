@@ -1,4 +1,4 @@
-//! Reading entries again that were read before.
+//! Reads of entries by position, for redelivery.
 
 use folio_cache::{ReadEntry, ReadRequest};
 use folio_sync::{Arc, Mutex};
@@ -9,28 +9,28 @@ use crate::managed::LedgerCore;
 use crate::position::{Entry, Position};
 use crate::storage::StoreError;
 
-/// What came of positions that were read again.
+/// The result of [`ManagedCursor::replay`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Replayed {
-    /// The entries, in order.
+    /// The entries that were read, in position order.
     pub entries: Vec<Entry>,
-    /// The positions of those that are deleted, in order.
+    /// The positions that were skipped because they are acknowledged or their ledger was removed, in order.
     pub deleted: Vec<Position>,
 }
 
 type ReplayCallback = Box<dyn FnOnce(Result<Replayed, ReadError>) + Send>;
 
-/// Several reads whose results are told as one.
+/// Combines the results of a replay's range reads into one completion.
 struct ReplayOp {
-    /// Reads that have not ended.
+    /// The number of range reads in flight.
     pending_reads: usize,
-    /// What each of them has brought.
+    /// The entries read for each range.
     results: Vec<Vec<Entry>>,
     error: Option<ReadError>,
     completion: Option<(Vec<Position>, ReplayCallback)>,
 }
 
-/// Entries that follow each other in one ledger.
+/// Consecutive entries of one ledger.
 struct EntryRange {
     ledger: i64,
     first: i64,
@@ -39,7 +39,7 @@ struct EntryRange {
 }
 
 impl EntryRange {
-    /// Reads them all, however many come at once.
+    /// Appends the whole range to `entries`, continuing after short reads, and passes the result to `done`.
     fn read(
         self,
         core: &Arc<LedgerCore>,
@@ -48,7 +48,7 @@ impl EntryRange {
     ) {
         let Self { ledger, first, count, last_confirmed } = self;
         let request = ReadRequest { ledger, first, count, last_confirmed: (ledger, last_confirmed) };
-        // What it has holds a permit that no wait brings back.
+        // Entries already read hold a permit that cannot be released while this read waits for another.
         let waits = before.is_empty();
         let again = Arc::clone(core);
         let came = move |read: Result<Vec<ReadEntry<_>>, _>| {
@@ -66,7 +66,7 @@ impl EntryRange {
             } else {
                 let rest = Self { ledger, first, count: left, last_confirmed };
                 let core = Arc::clone(&again);
-                // As deeply nested as completions may be, however little comes at once.
+                // Continue through the completer, which bounds the recursion depth of many short reads.
                 again.complete_read(Ok(before), move |before| match before {
                     Ok(before) => rest.read(&core, before, done),
                     Err(error) => done(Err(error)),
@@ -82,10 +82,13 @@ impl EntryRange {
 }
 
 impl ManagedCursor {
-    /// Reads the entries at these positions, in whatever order they are; the place of the cursor stays.
+    /// Reads the entries at `positions` without moving the read position.
     ///
-    /// Those that are deleted, or whose ledger is gone, are told as such and not read. `done` is called once, where reads complete: with all of them, or with what went wrong. It must not
-    /// block.
+    /// The positions may be in any order, and duplicates are ignored. Those that are acknowledged, or whose
+    /// ledger was trimmed or lost, are reported in [`Replayed::deleted`] instead of being read.
+    ///
+    /// `done` is called once, with the complete result or an error. It runs on the thread chosen by the
+    /// [completion policy](crate::LedgerOptions::completion) and must not block.
     pub fn replay(
         &self,
         positions: impl Into<Vec<Position>>,
@@ -114,7 +117,8 @@ impl ManagedCursor {
             let (all, core) = (Arc::clone(&all), Arc::clone(&self.ledger));
             let (ledger, entries) = (run.ledger, run.first..run.first + i64::from(run.count));
             run.read(&self.ledger, Vec::new(), move |read| {
-                // Only what was deleted goes.
+                // Only acknowledged entries are trimmed, so report a removed ledger's entries as
+                // acknowledged.
                 let has_gone = read.is_err() && core.spans.lock().is_removed(ledger);
                 let gone = entries.filter(|_| has_gone).map(|entry| Position { ledger, entry }).collect();
                 let read = if has_gone { Ok(Vec::new()) } else { read };
@@ -123,7 +127,7 @@ impl ManagedCursor {
         }
     }
 
-    /// What is to be read, and what is deleted.
+    /// Splits sorted positions into the ranges to read and the positions that are already acknowledged.
     fn plan_replay(&self, positions: Vec<Position>) -> Result<(Vec<EntryRange>, Vec<Position>), ReadError> {
         self.ledger.check_readable()?;
         if self.core.reader.lock().is_closed {
@@ -159,7 +163,9 @@ impl ManagedCursor {
     }
 }
 
-/// One of the reads has ended, of entries that are gone by now if there are such; the last one tells.
+/// Records the result of one range read, and completes the replay if no others are in flight.
+///
+/// `removed` holds the range's positions if its ledger was removed during the read.
 fn on_range_read(
     core: &LedgerCore,
     all: &Mutex<ReplayOp>,

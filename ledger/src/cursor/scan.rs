@@ -1,4 +1,4 @@
-//! Looking at entries without reading them.
+//! Scans, which visit a cursor's unacknowledged entries without moving its read position.
 
 use std::fmt;
 use std::time::Duration;
@@ -13,16 +13,18 @@ use crate::error::ReadError;
 use crate::managed::LedgerCore;
 use crate::position::{Entry, Position};
 
-/// Where a scan begins, and how far it goes.
+/// The start position and limits of a [scan](crate::ManagedCursor::scan).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ScanOptions {
-    /// Where it begins; the first entry that is not deleted if that is later, and by default.
+    /// The position to start at. Defaults to [`Position::EARLIEST`].
+    ///
+    /// The scan starts at the first unacknowledged entry if that is later.
     pub first: Position,
-    /// How many entries are looked for at a time; 100 by default, and 1 if it is 0.
+    /// The maximum number of entries per read, where 0 is treated as 1. Defaults to 100.
     pub batch: usize,
-    /// How many entries are looked at, deleted ones included; by default all.
+    /// The maximum number of entries to scan, including acknowledged ones. Defaults to `u64::MAX`.
     pub max_entries: u64,
-    /// How long it goes on; by default as long as it takes.
+    /// The time limit of the scan, checked before each read. Defaults to `None`, which means no limit.
     pub time: Option<Duration>,
 }
 
@@ -36,27 +38,27 @@ impl Default for ScanOptions {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ScanOutcome {
-    /// It has seen all entries.
+    /// The scan reached the last confirmed entry.
     Completed,
-    /// It has seen as many as it was to, or had its time.
+    /// The scan reached its entry limit or its time limit.
     Aborted,
-    /// It was told to stop.
+    /// The visitor returned `false`.
     Stopped,
 }
 
-/// Why a scan did not go on.
+/// An error that ended a scan.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub struct ScanError {
-    /// The last entry that it has seen.
+    /// The position of the last entry passed to the visitor, if any.
     pub last: Option<Position>,
-    /// Why; none if what looks at the entries panicked.
+    /// The read error, or `None` if the visitor panicked.
     #[source]
     pub error: Option<ReadError>,
 }
 
 impl ScanError {
-    /// After this entry, for this reason.
+    /// Creates an error from the last visited position and the cause.
     pub const fn new(last: Option<Position>, error: Option<ReadError>) -> Self {
         Self { last, error }
     }
@@ -93,7 +95,7 @@ struct Scan<S, D> {
     done: D,
 }
 
-/// Begins one.
+/// Starts a scan of the cursor's unacknowledged entries.
 pub(super) fn start_scan<S, D>(
     ledger: &Arc<LedgerCore>,
     core: &Arc<CursorCore>,
@@ -116,7 +118,7 @@ pub(super) fn start_scan<S, D>(
         visitor: see,
         done,
     };
-    // Its ledgers may be gone.
+    // The ledgers of a closed cursor may have been trimmed.
     if core.reader.lock().is_closed { scan.fail(Some(ReadError::Closed)) } else { scan.read_next() }
 }
 
@@ -126,7 +128,7 @@ where
     D: FnOnce(Result<ScanOutcome, ScanError>) + Send + 'static,
 {
     fn read_next(mut self) {
-        // What was deleted meanwhile may be gone.
+        // Entries acknowledged during the scan may have been trimmed.
         self.next_offset = self.next_offset.max(self.core.ack_state.first_unacked());
         if let Err(error) = self.ledger.check_readable() {
             return self.fail(Some(error));
@@ -161,10 +163,10 @@ where
 
     fn on_read(mut self, read: Result<Vec<Entry>, ReadError>) {
         let entries = match read {
-            // There was something to read: without any the scan would not get on.
+            // Entries were expected. Stop here, because retrying an empty read would make no progress.
             Ok(entries) if entries.is_empty() => return self.complete(ScanOutcome::Completed),
             Ok(entries) => entries,
-            // What was deleted meanwhile may have gone: it goes on behind that.
+            // The entries may have been acknowledged and trimmed concurrently, so continue after them.
             Err(_) if self.core.ack_state.first_unacked() > self.next_offset => return self.read_next(),
             Err(error) => return self.fail(Some(error)),
         };
@@ -188,7 +190,7 @@ where
             unwind::discard(payload);
             return self.fail(None);
         }
-        // Of the entries nothing is kept while others are read.
+        // All entries of this batch have been dropped, so none is held during the next read.
         self.read_next();
     }
 

@@ -1,4 +1,4 @@
-//! A durable cursor as it is written.
+//! Snapshots of a durable cursor, for writing to the metadata store.
 
 use bytes::Bytes;
 
@@ -8,32 +8,34 @@ use super::record::{CursorHead, encode_acks};
 use crate::position::Position;
 use crate::storage::{Change, Expected};
 
-/// What a durable cursor has, taken under its lock; it is encoded without.
+/// A copy of a durable cursor's state, taken under its lock so that it can be encoded outside the lock.
 pub(crate) struct UnencodedSnapshot {
     name: String,
     head: CursorHead,
     acks: Acks,
-    /// Up to which number there may be pieces.
+    /// The highest piece number that may exist in the metadata store.
     previous_pieces: usize,
     is_reset: bool,
 }
 
-/// What is written of a durable cursor.
+/// A durable cursor's state, encoded and ready to write.
 pub(crate) struct CursorSnapshot {
     pub(crate) name: String,
-    /// The offset of the first entry that is not deleted.
+    /// The offset of the first unacknowledged entry.
     pub(crate) first_unacked: i64,
     pub(crate) head: CursorHead,
     encoded_acks: Bytes,
     previous_pieces: usize,
-    /// Deleted entries that there was no room for.
+    /// The number of acknowledgements omitted because of the size limit.
     pub(crate) unpersisted_acks: u64,
-    /// It is what the cursor is reset to.
+    /// Whether the snapshot holds the target state of a pending reset.
     pub(crate) is_reset: bool,
 }
 
 impl AckStateInner {
-    /// What is to be written now, by the owner of this epoch: what comes later is another change. None if it has no name.
+    /// Enters the `Writing` phase and returns the state to write under `epoch`.
+    ///
+    /// Later changes belong to the next write. Returns `None` for a non-durable cursor.
     pub(crate) fn begin_persist(&mut self, epoch: u64) -> Option<UnencodedSnapshot> {
         let keeping = self.persist.as_deref_mut()?;
         keeping.phase = PersistPhase::Writing;
@@ -55,15 +57,17 @@ impl AckStateInner {
 }
 
 impl UnencodedSnapshot {
-    /// The offset of the first entry that is not deleted.
+    /// Returns the offset of the first unacknowledged entry.
     pub(crate) fn first_unacked(&self) -> i64 {
         self.acks.first_unacked()
     }
 
-    /// The same with the position of the first entry that is not deleted, and at most so many bytes of what is deleted behind it.
+    /// Encodes the snapshot, limiting the individual acknowledgements to `max_bytes`.
+    ///
+    /// `position` is the position of the first unacknowledged entry.
     pub(crate) fn encode(self, first_left: Position, most: usize) -> CursorSnapshot {
         let Self { name, mut head, acks, previous_pieces: before, is_reset } = self;
-        // A ledger may have gone since it was taken.
+        // The entry ID is negative if the entry's ledger was removed after the snapshot was taken.
         head.first_unacked = (first_left.ledger, first_left.entry.max(0));
         let first_left = acks.first_unacked();
         let (deleted, left_out) = encode_acks(acks, most);
@@ -80,7 +84,7 @@ impl UnencodedSnapshot {
 }
 
 impl CursorSnapshot {
-    /// The changes that write it, the head's first.
+    /// Returns the metadata changes that store the snapshot, starting with the head.
     pub(crate) fn build_changes(&mut self, id: u64, expected: Expected) -> Vec<Change> {
         self.head.build_changes((id, &self.name), expected, &self.encoded_acks, self.previous_pieces)
     }

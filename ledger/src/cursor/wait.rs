@@ -1,4 +1,4 @@
-//! Reads that wait for the tail.
+//! Reads that wait at the tail for new entries.
 
 use folio_sync::Arc;
 use folio_sync::unwind::{self, contained};
@@ -12,27 +12,30 @@ use crate::tail::Wait;
 
 type ReadCallback = Box<dyn FnOnce(Result<Vec<Entry>, ReadError>) + Send>;
 
-/// The read that waits, if one does.
+/// Holds a cursor's waiting read, if it has one.
 #[derive(Default)]
 pub(super) struct WaitSlot {
     read: Option<WaitingRead>,
-    /// How often none waited that was to be called off.
+    /// The wrapping count of `cancel_read` calls that found no waiting read.
     missed_cancels: u32,
 }
 
-/// A read that waits until there is something to read.
+/// A pending `read_or_wait` call.
 struct WaitingRead {
     ledger: Arc<LedgerCore>,
     max_entries: i64,
     limits: ExtraBounds,
     buffer: Vec<Entry>,
-    /// What `uncancelled` was when it ceased to wait. Whoever wanted to call it off since then was told that it is answered: it waits no more.
+    /// The value of `missed_cancels` when the read started or last left the slot.
+    ///
+    /// If the count has changed since, `cancel_read` has reported that this read will complete, so it must
+    /// not wait again.
     missed_cancels_seen: Option<u32>,
     done: ReadCallback,
 }
 
 impl WaitSlot {
-    /// The read that waits, which does not any more.
+    /// Removes and returns the waiting read.
     fn take(&mut self) -> Option<WaitingRead> {
         let mut read = self.read.take()?;
         read.missed_cancels_seen = Some(self.missed_cancels);
@@ -41,9 +44,9 @@ impl WaitSlot {
 }
 
 impl WaitingRead {
-    /// Reads, if there is something, or waits for it.
+    /// Starts the read if entries are available, and otherwise parks it or completes it if it cannot wait.
     fn read_or_wait(mut self, core: &Arc<CursorCore>) {
-        // The lock orders this before the call that ends the wait.
+        // The lock ensures that the read is in the slot before `notify_reader` looks for it.
         let mut waiting = core.wait_slot.lock();
         if waiting.read.is_some() {
             drop(waiting);
@@ -53,7 +56,7 @@ impl WaitingRead {
         match core.wait() {
             Wait::Waiting if since != waiting.missed_cancels || self.reached_max_position(core) => {
                 drop(waiting);
-                // If somebody has taken it he tells the listener.
+                // If another thread has already taken the waiter flag, it calls the listener.
                 let _nobody_waits = core.tail.take_waiter();
                 let nothing = std::mem::take(&mut self.buffer);
                 self.complete(Ok(nothing));
@@ -73,10 +76,10 @@ impl WaitingRead {
         }
     }
 
-    /// Whether all that it may have is read: what comes is behind that.
+    /// Returns `true` if the cursor has passed `max_position`, so that no new entry can satisfy the read.
     fn reached_max_position(&self, core: &CursorCore) -> bool {
         let Some((_, last)) = self.limits.as_deref() else { return false };
-        // A ledger that is not there yet may still have it.
+        // `max_position` may be in a ledger that does not exist yet.
         let is_known = last.ledger <= self.ledger.spans.lock().last().ledger;
         is_known && self.ledger.offset_after(*last) <= core.next_unacked()
     }
@@ -87,7 +90,8 @@ impl WaitingRead {
         let moves = core.reader.lock().seek_generation;
         let bounds = limits.clone();
         super::read::start_read(&ledger, core, left, limits, buffer, move |read| match read {
-            // It was deleted as it came, and there is nothing left to read; who has moved the cursor meanwhile hears of that instead.
+            // The new entries were acknowledged concurrently, so wait again. After a seek, return the empty
+            // result instead.
             Ok(buffer)
                 if buffer.is_empty() && !again.has_more() && again.reader.lock().seek_generation == moves =>
             {
@@ -112,7 +116,7 @@ impl WaitingRead {
 }
 
 impl CursorCore {
-    /// Tells who waits that there is more, or an end.
+    /// Resumes the waiting read, or calls the listener if there is none.
     pub(crate) fn notify_reader(core: &Arc<Self>) {
         let waiting = core.wait_slot.lock().take();
         match waiting {
@@ -123,10 +127,17 @@ impl CursorCore {
 }
 
 impl ManagedCursor {
-    /// Reads as [`read`](Self::read) does, but waits until there is something to read.
+    /// Reads like [`read`](Self::read), but defers the read until an entry is available.
     ///
-    /// It does not wait for what it may not have: with a [`max_position`](ReadBounds::max_position) that has been read it brings nothing at once. While it waits `done` is called instead of the listener. It hears [`NoMoreEntries`](ReadError::NoMoreEntries) at the end of a ledger that has one,
-    /// [`AlreadyWaiting`](ReadError::AlreadyWaiting) when another read waits, which goes on to, and [`Closed`](ReadError::Closed) when the cursor is dropped meanwhile.
+    /// While the read is waiting, new entries complete `done` instead of calling the listener. If the cursor
+    /// has already passed [`max_position`](ReadBounds::max_position), the read returns no entries without
+    /// waiting.
+    ///
+    /// In addition to the errors of `read`, `done` can receive:
+    ///
+    /// - [`NoMoreEntries`](ReadError::NoMoreEntries) at the end of a terminated or finished managed ledger.
+    /// - [`AlreadyWaiting`](ReadError::AlreadyWaiting) if another read is waiting. That read is unaffected.
+    /// - [`Closed`](ReadError::Closed) if the cursor is dropped while the read is waiting.
     pub fn read_or_wait(
         &self,
         bounds: impl Into<ReadBounds>,
@@ -140,10 +151,12 @@ impl ManagedCursor {
             .read_or_wait(&self.core);
     }
 
-    /// Calls off the read that waits: it is dropped, and not told. Whether there was one; if not, it is told, or has been: with its entries, or with none if they were deleted
-    /// meanwhile.
+    /// Cancels a waiting [`read_or_wait`](Self::read_or_wait), and drops its callback without calling it.
     ///
-    /// The listener may be called for what it waited for.
+    /// Returns `false` if no read was waiting. A read that is already in flight then completes as usual, with
+    /// no entries if they were all acknowledged in the meantime.
+    ///
+    /// After a cancellation, the listener may be called for the entries that the read was waiting for.
     pub fn cancel_read(&self) -> bool {
         let mut waiting = self.core.wait_slot.lock();
         let read = waiting.take();
@@ -156,7 +169,7 @@ impl ManagedCursor {
         is_cancelled
     }
 
-    /// The cursor goes: a read that waits hears that.
+    /// Fails the waiting read, if any, with [`ReadError::Closed`].
     pub(super) fn fail_waiting_read(&self) {
         let waiting = self.core.wait_slot.lock().take();
         if let Some(waiting) = waiting {

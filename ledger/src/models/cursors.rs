@@ -1,4 +1,4 @@
-//! Models of cursors: reads that wait, and what is kept, while others append, delete and go.
+//! Loom models of cursors: waiting reads and persistence racing with appends, acknowledgements and drops.
 
 use folio_sync::atomic::AtomicU32;
 
@@ -9,13 +9,13 @@ use crate::managed::CursorOptions;
 use crate::storage::{MetadataStore, Versioned};
 use crate::{ReadError, done};
 
-/// How often something was told: so, and otherwise.
+/// Counts successful and unsuccessful completions.
 #[derive(Clone, Default)]
 struct Told(Arc<(AtomicU32, AtomicU32)>);
 
 impl Told {
     fn note(&self, so: bool) {
-        // Relaxed: read when all threads are joined.
+        // Relaxed: read only after all threads are joined.
         if so { &self.0.0 } else { &self.0.1 }.fetch_add(1, Ordering::Relaxed);
     }
 
@@ -24,7 +24,7 @@ impl Told {
     }
 }
 
-/// Reads one entry when there is one; notes whether it came.
+/// Starts a waiting read and returns its completion counts. Receiving exactly one entry counts as success.
 fn read_or_wait(cursor: &ManagedCursor) -> Told {
     let told = Told::default();
     let tells = told.clone();
@@ -34,10 +34,10 @@ fn read_or_wait(cursor: &ManagedCursor) -> Told {
     told
 }
 
-/// I38: a read that begins to wait as the entry comes has it, once.
+/// I38: a read that starts waiting while an entry is appended receives it exactly once.
 #[test]
 fn wait_racing_arrival() {
-    Model::new("wait racing arrival").few_executions("one lock decides, and one word under it").check(|| {
+    Model::new("wait racing arrival").few_executions("races on one lock and one atomic").check(|| {
         let (ledger, mut appender, worker) = ledger();
         let (cursor, _) = at_tail(&ledger);
         let appends = thread::spawn(move || append(&mut appender));
@@ -49,7 +49,7 @@ fn wait_racing_arrival() {
     });
 }
 
-/// I38: a cursor that is moved back as its reader begins to wait has more, or tells it so, once.
+/// I38: if a backward reset races with `wait`, the reader either sees `More` or is notified exactly once.
 #[test]
 fn move_racing_wait() {
     model("move racing wait", || {
@@ -69,25 +69,23 @@ fn move_racing_wait() {
     });
 }
 
-/// I24, bug 28: a read that is called off as the entry comes has it, or was called off.
+/// I24, bug 28: if a cancellation races with an append, the read is either cancelled or receives the entry.
 #[test]
 fn cancel_racing_arrival() {
-    Model::new("cancel racing arrival").few_executions("one lock decides, and one word under it").check(
-        || {
-            let (ledger, mut appender, worker) = ledger();
-            let (cursor, _) = at_tail(&ledger);
-            let told = read_or_wait(&cursor);
-            let appends = thread::spawn(move || append(&mut appender));
-            let is_cancelled = cursor.cancel_read();
-            appends.join().unwrap();
-            assert_eq!(told.counts(), (u32::from(!is_cancelled), 0));
-            drop(cursor);
-            close(ledger, &worker);
-        },
-    );
+    Model::new("cancel racing arrival").few_executions("races on one lock and one atomic").check(|| {
+        let (ledger, mut appender, worker) = ledger();
+        let (cursor, _) = at_tail(&ledger);
+        let told = read_or_wait(&cursor);
+        let appends = thread::spawn(move || append(&mut appender));
+        let is_cancelled = cursor.cancel_read();
+        appends.join().unwrap();
+        assert_eq!(told.counts(), (u32::from(!is_cancelled), 0));
+        drop(cursor);
+        close(ledger, &worker);
+    });
 }
 
-/// I24, trap e: a read that waits as the cursor goes and an entry comes is told once of one of them.
+/// I24, trap e: a waiting read completes exactly once when dropping the cursor races with an append.
 #[test]
 fn drop_racing_arrival() {
     model("drop racing arrival", || {
@@ -103,7 +101,7 @@ fn drop_racing_arrival() {
     });
 }
 
-/// A ledger with two entries, and a durable cursor that has deleted none; the metadata, where it is kept.
+/// Returns a ledger with two unacknowledged entries, its durable cursor, its worker and the metadata store.
 fn durable() -> (Ledger, ManagedCursor, ManualExecutor, Arc<MemoryMetadata>) {
     let metadata = Arc::new(MemoryMetadata::new());
     let (ledger, mut appender, worker) = open_over(numbers(AtOnce), Arc::clone(&metadata), Deaf, 50_000);
@@ -119,18 +117,19 @@ fn durable() -> (Ledger, ManagedCursor, ManualExecutor, Arc<MemoryMetadata>) {
     (ledger, cursor, worker, metadata)
 }
 
-/// What is kept of the cursor.
+/// Returns the cursor's persisted head.
 fn kept(metadata: &MemoryMetadata) -> CursorHead {
     let kept = Arc::new(Mutex::new(None));
     let put = Arc::clone(&kept);
     let done = Done::new(move |found: Result<Option<Versioned>, _>| *put.lock() = found.unwrap());
-    // The first ledger of all has the first epoch.
+    // The ID of the first managed ledger is the first epoch, 1.
     metadata.get(&cursor_key(1, "c", 0), done);
     let value = kept.lock().take().unwrap().value;
     CursorHead::decode(&value).unwrap().0
 }
 
-/// I57, I62, bug 53: a reset that meets a deletion is told when it is so, in memory and where it is kept; the deletion is before it, after it, or refused.
+/// I57, I62, bug 53: a reset that races with an acknowledgement takes effect in memory and in the store. The
+/// acknowledgement is applied before it, applied after it, or rejected.
 #[test]
 fn reset_racing_delete() {
     model("reset racing delete", || {
@@ -141,7 +140,7 @@ fn reset_racing_delete() {
         let runs = worker.clone();
         let other = thread::spawn(move || {
             let count = deletes.delete([position]);
-            // A write may be under way as the reset comes.
+            // This allows a write to be in flight when the reset starts.
             runs.run_all();
             count
         });
@@ -161,7 +160,7 @@ fn reset_racing_delete() {
     });
 }
 
-/// I58, bug 54: properties that change while something is deleted are kept with it, whichever comes first.
+/// I58, bug 54: a property update and a concurrent acknowledgement are both persisted, in either order.
 #[test]
 fn properties_racing_delete() {
     model("properties racing delete", || {

@@ -67,7 +67,7 @@ impl<'a> Destination<'a> {
         wait(ask(|done| self.metadata.commit(changes, done))).map(drop)
     }
 
-    /// Copies a managed ledger's entries and returns its metadata. `number` is an unused ledger number.
+    /// Copies a managed ledger's entries and returns its metadata. `unused_id` is a fresh ledger ID.
     fn copy_managed(
         &mut self,
         name: &str,
@@ -156,7 +156,8 @@ fn renumber_cursor(cursor: &mut StoredCursor, id: u64, plan: &ManagedPlan) -> Ve
     cursor.head.build_changes((id, &cursor.name), Expected::Absent, &acks, 0)
 }
 
-/// Exempts all entries from trimming. Cursors that still have to read the rescued ones become their consumers.
+/// Exempts all entries from trimming. Cursors that still have to read the rescued ones become their
+/// consumers.
 fn hold_rescued(record: &mut LedgerRecord, from: i64, last: ListedLedger, cursors: Vec<StoredCursor>) {
     let earlier =
         record.rescued.replace(Box::new(Rescued { last_ledger: last.ledger, consumers: Vec::new() }));

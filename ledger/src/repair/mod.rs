@@ -24,12 +24,12 @@ type Source = SalvageReader<RealDirectory>;
 /// lost, the entries are held until a durable cursor has consumed them or they are
 /// [released](crate::ManagedLedger::release_rescued).
 ///
-/// The source must not be open, and is not changed. `into` is created if needed. This function blocks, and calls
-/// `progress` with the percentage done.
+/// The source must not be open, and is not changed. `into` is created if needed. This function blocks, and
+/// calls `progress` with the percentage done.
 ///
 /// # Errors
-/// Fails if the source is not a store or is open, if `into` is not empty or is inside the source, or if the copy
-/// cannot be written. Damage is not an error: the report lists it.
+/// Fails if the source is not a store or is open, if `into` is not empty or is inside the source, or if the
+/// copy cannot be written. Damage is not an error: the report lists it.
 pub fn repair(
     source: impl AsRef<Path>,
     into: impl AsRef<Path>,

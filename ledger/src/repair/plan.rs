@@ -18,14 +18,14 @@ pub(super) struct Plan {
     pub(super) managed: BTreeMap<String, ManagedPlan>,
     /// Metadata values that are copied unchanged.
     pub(super) other_values: BTreeMap<String, Bytes>,
-    /// Greater than every ledger number and epoch in the source.
+    /// Greater than every ledger ID and epoch in the source.
     pub(super) next_ledger_id: i64,
 }
 
 /// One managed ledger, with positions as they are in the source.
 #[derive(Default)]
 pub(super) struct ManagedPlan {
-    /// Its id is 0 if the record is lost.
+    /// The source's record. Its `id` is 0 if the record is lost.
     pub(super) record: LedgerRecord,
     pub(super) ledgers: BTreeMap<i64, LedgerPlan>,
     pub(super) cursors: Vec<StoredCursor>,
@@ -44,12 +44,12 @@ pub(super) struct LedgerPlan {
     /// The number of entries, including lost ones.
     pub(super) entries: i64,
     pub(super) lost: Vec<Range<i64>>,
-    /// 0 if it was open or unlisted.
+    /// The time at which the ledger was closed, or 0 if it was open or unlisted.
     pub(super) closed_at: u64,
 }
 
 impl LedgerPlan {
-    /// Returns the number of intact entries before `entry`, which is that entry's number in the copy.
+    /// Returns the number of intact entries before `entry`, which is that entry's ID in the copy.
     pub(super) fn intact_before(&self, entry: i64) -> i64 {
         let entry = entry.min(self.entries);
         entry - self.lost.iter().map(|lost| entry.clamp(lost.start, lost.end) - lost.start).sum::<i64>()
@@ -100,7 +100,10 @@ impl Plan {
                         .push(format!("ledger {ledger} of {name:?}, which was open; its size is unknown"));
                 }
                 if stored > Some(entries) && pairing.is_none() {
-                    report.other_losses.push(format!("entries from {ledger}:{entries} on of {name:?}: the unpaired metadata says they were never acknowledged"));
+                    report.other_losses.push(format!(
+                        "entries from {ledger}:{entries} on of {name:?}: the unpaired metadata says they \
+                         were never acknowledged"
+                    ));
                 }
                 managed.ledgers.insert(ledger, LedgerPlan { entries, lost, closed_at });
             }

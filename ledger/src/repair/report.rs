@@ -13,9 +13,10 @@ use crate::storage::{OpenError, StoreError};
 pub struct RepairReport {
     /// The number of entries copied.
     pub entries: u64,
-    /// Their total payload size.
+    /// The total payload size of the copied entries, in bytes.
     pub bytes: u64,
-    /// The lost entries: the name of the managed ledger, and a range of positions in one ledger of the source.
+    /// The lost entries: the name of the managed ledger, and a range of positions in one ledger of the
+    /// source.
     ///
     /// The later entries of that ledger are renumbered to close the gap, and cursors are adjusted to match.
     pub lost_entries: Vec<(String, RangeInclusive<Position>)>,
@@ -49,7 +50,8 @@ impl fmt::Display for RepairReport {
         for name in &self.rescued {
             writeln!(
                 f,
-                "rescued: {name:?} keeps all its entries until they are consumed, or released with `folio release`"
+                "rescued: {name:?} keeps all its entries until they are consumed, or released with \
+                 `folio release`"
             )?;
         }
         write!(f, "copied {} entries ({} bytes); ", self.entries, self.bytes)?;
@@ -74,7 +76,8 @@ pub enum RepairError {
     /// The destination is inside the source.
     #[error("{0} is inside the store to repair; choose a folder outside it")]
     InsideSource(PathBuf),
-    /// Copying failed. The incomplete destination is refused by a factory, and must be removed before a retry.
+    /// Copying failed. The incomplete destination is refused by a factory, and must be removed before a
+    /// retry.
     #[error("copying failed: {0}; remove the incomplete copy before retrying")]
     Copy(#[from] StoreError),
 }

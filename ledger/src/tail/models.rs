@@ -1,4 +1,4 @@
-//! Models of the tail's word: confirming and closing against waiting.
+//! Loom models of `Tail`: `confirm` and `close` racing with `wait`.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the model")]
 
 use folio_sync::atomic::{AtomicU64, Ordering};
@@ -7,12 +7,12 @@ use folio_sync::{Arc, thread};
 
 use super::{Tail, Wait};
 
-/// A ledger's worker and one reader; what they tell each other besides is in words that order nothing.
+/// State shared by a worker and a reader. All other accesses are relaxed, so only `tail` synchronises them.
 struct Scene {
     tail: Tail,
-    /// What the worker stored; one more than the entry's number.
+    /// The entries written by the worker. Each holds its entry ID plus 1 once it is stored.
     stored: [AtomicU64; 2],
-    /// What the reader did before it waited.
+    /// Set to 1 by the reader before it waits.
     prepared: AtomicU64,
 }
 
@@ -25,9 +25,9 @@ impl Scene {
         })
     }
 
-    /// Stores an entry and confirms it; how often the reader was told.
+    /// Stores and confirms an entry. Returns the number of notifications, 0 or 1.
     fn append(&self, entry: usize) -> u64 {
-        // Relaxed: the confirmation publishes it.
+        // Relaxed: `confirm` publishes the store.
         self.stored[entry].store(entry as u64 + 1, Ordering::Relaxed);
         let tells = self.tail.confirm(i64::try_from(entry).unwrap() + 1);
         if tells {
@@ -36,7 +36,7 @@ impl Scene {
         tells.into()
     }
 
-    /// Closes; how often the reader was told.
+    /// Closes the tail. Returns the number of notifications, 0 or 1.
     fn close(&self) -> u64 {
         let tells = self.tail.close();
         if tells {
@@ -46,13 +46,13 @@ impl Scene {
     }
 
     fn is_prepared(&self) {
-        // Relaxed: the reader's wish published it.
-        assert_eq!(self.prepared.load(Ordering::Relaxed), 1, "who is told has prepared for it");
+        // Relaxed: the reader published its store by setting the waiter flag.
+        assert_eq!(self.prepared.load(Ordering::Relaxed), 1, "the notifier must see the reader's writes");
     }
 
-    /// Reads what there is, until it waits or nothing comes any more; how many entries, and which it was.
+    /// Reads all available entries. Returns their number and the final result of `wait`.
     fn read(&self) -> (usize, Wait) {
-        // Relaxed: the wish publishes it.
+        // Relaxed: setting the waiter flag publishes the store.
         self.prepared.store(1, Ordering::Relaxed);
         let mut read = 0;
         loop {
@@ -60,11 +60,11 @@ impl Scene {
             if wait != Wait::More {
                 return (read, wait);
             }
-            // Relaxed: that there is more publishes it.
+            // Relaxed: `wait` acquired the entry when it returned `More`.
             assert_eq!(
                 self.stored[read].load(Ordering::Relaxed),
                 read as u64 + 1,
-                "what is confirmed is stored"
+                "a confirmed entry must be visible"
             );
             read += 1;
         }
@@ -77,17 +77,17 @@ fn confirms_against_a_reader(scene: &Arc<Scene>) {
     let told = scene.append(0) + scene.append(1);
     let (read, wait) = reader.join().unwrap();
     assert_eq!(wait, Wait::Waiting);
-    assert_eq!(told, u64::from(read < 2), "told once if there is more, and not at all otherwise");
+    assert_eq!(told, u64::from(read < 2), "expected one notification if entries remain, else none");
     assert_eq!(scene.tail.confirmed(), 2);
 }
 
-/// I38: a reader that waits with less than all has been told, once.
+/// I38: a reader that starts waiting before the last entry is confirmed is notified exactly once.
 #[test]
 fn confirm_racing_wait() {
     model("confirm racing wait", || confirms_against_a_reader(&Scene::new()));
 }
 
-/// I38: the same where exchanges fail for no reason.
+/// I38: a waiting reader is notified exactly once even if compare-exchange fails spuriously.
 #[test]
 fn confirm_racing_wait_with_spurious_failures() {
     model("confirm racing wait, spurious failures", || {
@@ -96,24 +96,25 @@ fn confirm_racing_wait_with_spurious_failures() {
     });
 }
 
-/// A reader that knows the count from elsewhere sees what was stored.
+/// A reader that calls `confirmed` instead of `wait` also sees the stored entries.
 #[test]
 fn confirmed_entries_are_stored() {
-    Model::new("confirmed entries").few_executions("one word, written twice and read once").check(|| {
+    Model::new("confirmed entries").few_executions("one atomic, written twice and read once").check(|| {
         let scene = Scene::new();
         let reads = Arc::clone(&scene);
         let reader = thread::spawn(move || {
             for entry in 0..usize::try_from(reads.tail.confirmed()).unwrap() {
-                // Relaxed: the count publishes it.
+                // Relaxed: `confirmed` acquired the entry.
                 assert_eq!(reads.stored[entry].load(Ordering::Relaxed), entry as u64 + 1);
             }
         });
-        assert_eq!(scene.append(0) + scene.append(1), 0, "nobody waits");
+        assert_eq!(scene.append(0) + scene.append(1), 0, "no reader is waiting");
         reader.join().unwrap();
     });
 }
 
-/// 1.12: two that close and one reader: who waited is told once, by the last entry or by one of the closers; who comes later sees the end.
+/// 1.12: with two concurrent closes, a waiting reader is notified exactly once, by the last entry or by one
+/// of the closes. A later `wait` returns `Closed`.
 #[test]
 fn closes_racing_wait() {
     model("closes racing wait", || {
@@ -126,11 +127,11 @@ fn closes_racing_wait() {
         told += closer.join().unwrap();
         let (read, wait) = reader.join().unwrap();
         match wait {
-            Wait::Waiting => assert_eq!(told, 1, "it waited with {read}"),
-            Wait::Closed => assert_eq!((told, read), (0, 1), "the end comes after the last entry"),
-            Wait::More => unreachable!("it read on"),
+            Wait::Waiting => assert_eq!(told, 1, "the reader waited after {read} entries"),
+            Wait::Closed => assert_eq!((told, read), (0, 1), "`Closed` must follow the last entry"),
+            Wait::More => unreachable!("`read` never returns `More`"),
         }
         assert_eq!(scene.tail.wait(1), Wait::Closed);
-        assert_eq!(scene.close(), 0, "nobody is told again");
+        assert_eq!(scene.close(), 0, "a repeated close must not notify");
     });
 }

@@ -1,4 +1,4 @@
-//! What is deleted, against a plain set.
+//! Tests of `Acks` against a reference model.
 
 use std::collections::BTreeSet;
 
@@ -6,13 +6,13 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// Ledgers of 100 entries each, the last one open.
+/// Returns the span that contains `offset`, out of nine closed ledgers of 100 entries and an open one.
 fn segment(offset: i64) -> LedgerSpan {
     let at = offset / 100;
     if at < 9 { LedgerSpan::closed(3 + 2 * at, at * 100, 100, 0, 1) } else { LedgerSpan::open(21, 900) }
 }
 
-/// The same by a set of all that is deleted.
+/// The reference model: a set of all acknowledged offsets.
 #[derive(Default)]
 struct Plain {
     deleted: BTreeSet<i64>,
@@ -20,7 +20,7 @@ struct Plain {
 
 impl Plain {
     fn first_left(&self) -> i64 {
-        (0..i64::MAX).find(|offset| !self.deleted.contains(offset)).expect("it has an end")
+        (0..i64::MAX).find(|offset| !self.deleted.contains(offset)).expect("the set is finite")
     }
 }
 
@@ -46,7 +46,8 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// 4.9, I53, I56, I61: whatever is deleted, in whatever order, is what a plain set has; the mark and the count follow.
+    /// 4.9, I53, I56, I61: after any sequence of acknowledgements, the set, its first unacknowledged entry
+    /// and its count match the model.
     #[test]
     fn deleted_entries_are_those_of_a_plain_set(steps in steps()) {
         let (mut acks, mut plain) = (Acks::new(0), Plain::default());
@@ -59,7 +60,7 @@ proptest! {
                 Step::Run(first, count) => {
                     let mut first_of = first;
                     while first_of < first + count {
-                        // As far as its ledger goes.
+                        // Split the run at ledger boundaries.
                         let end = segment(first_of).end().min(first + count);
                         let fresh = (first_of..end).filter(|&offset| plain.deleted.insert(offset)).count();
                         let run = usize::try_from(end - first_of).unwrap();
@@ -82,11 +83,11 @@ proptest! {
             }
             let first_left = plain.first_left();
             prop_assert_eq!(acks.first_unacked(), first_left);
-            prop_assert!(before <= first_left, "the mark went back");
+            prop_assert!(before <= first_left, "`first_unacked` decreased");
             prop_assert_eq!(acks.individual_count(), plain.deleted.range(first_left..).count() as u64);
             let end = plain.deleted.last().map_or(0, |last| last + 1);
-            prop_assert!(acks.acked_end() >= end, "{} is behind {}", end, acks.acked_end());
-            prop_assert!(acks.chunks().all(|chunk| !chunk.acked.is_empty()), "nothing is kept of a ledger without deleted entries");
+            prop_assert!(acks.acked_end() >= end, "{} exceeds `acked_end` {}", end, acks.acked_end());
+            prop_assert!(acks.chunks().all(|chunk| !chunk.acked.is_empty()), "empty chunks must be removed");
             prop_assert!(acks.batch_acks().all(|part| *part.ack_set != [0]));
         }
         let left: Vec<_> = (0..1_500).filter(|offset| !plain.deleted.contains(offset)).collect();
@@ -99,14 +100,22 @@ proptest! {
             for count in [0, 1, 7] {
                 let last = (next + count).checked_sub(1).filter(|_| count > 0).map(|last| left[last]);
                 let after = acks.offset_after_unacked(offset, count as u64);
-                // Deleted entries behind the last one may be passed, too.
+                // The result may also skip acknowledged entries after the last counted one.
                 let least = last.map_or(offset.max(acks.first_unacked()), |last| last + 1);
-                prop_assert!(least <= after && after <= left[next + count], "{} after {}: {}", count, offset, after);
+                prop_assert!(
+                    least <= after && after <= left[next + count],
+                    "{} after {}: {}", count, offset, after
+                );
             }
         }
         let mut again = Acks::new(acks.first_unacked());
         for chunk in acks.chunks() {
-            again.restore(&segment(chunk.base), 1_150, chunk.high_bits, chunk.acked.clone().flush_to_bitmap().clone());
+            again.restore(
+                &segment(chunk.base),
+                1_150,
+                chunk.high_bits,
+                chunk.acked.clone().flush_to_bitmap().clone(),
+            );
         }
         for offset in 0..1_400 {
             let is_kept = offset < acks.first_unacked() || offset < 1_150;

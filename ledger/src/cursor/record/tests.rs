@@ -1,11 +1,11 @@
-//! What is kept of a cursor, and what becomes of it when it is damaged.
+//! Tests of the stored cursor format, including corrupt input.
 
 use folio_sync::Arc;
 
 use super::*;
 use crate::managed::LedgerSpan;
 
-/// Ledgers 3 and 5 of 100,000 entries each, and 9, which is open.
+/// Returns closed ledgers 3 and 5, with 100,000 entries each, and open ledger 9.
 fn segments() -> LedgerSpans {
     let closed = |ledger, base| LedgerSpan::closed(ledger, base, 100_000, 1, 1);
     LedgerSpans::new([closed(3, 0), closed(5, 100_000), LedgerSpan::open(9, 200_000)].map(Arc::new))
@@ -33,11 +33,11 @@ fn head() -> CursorHead {
     }
 }
 
-/// What is read of these changes: the head, and what is deleted behind the mark.
+/// Returns the decoded head and the reassembled acknowledgement bytes that `changes` store.
 fn read(changes: &[Change]) -> (CursorHead, Vec<u8>) {
-    let value = |change: &Change| change.value.clone().expect("it is written");
+    let value = |change: &Change| change.value.clone().expect("the change has a value");
     let first = value(&changes[0]);
-    let (head, inside) = CursorHead::decode(&first).expect("it is whole");
+    let (head, inside) = CursorHead::decode(&first).expect("the head is valid");
     let pieces = changes[1..=head.pieces].iter().flat_map(value);
     (head.clone(), inside.iter().copied().chain(pieces).collect())
 }
@@ -84,7 +84,7 @@ fn keys_are_read_as_they_are_written() {
     assert_eq!(parse_cursor_key("ledgers/a"), None);
 }
 
-/// bug 57: what does not fit into one value goes on in others, which go when they are not needed any more.
+/// bug 57: state that exceeds one value overflows into pieces, and obsolete pieces are deleted.
 #[test]
 fn large_states_have_pieces() {
     let every_second = acks(0, (1..299_999).step_by(2).filter(|n| n % 1_000 != 1));
@@ -102,7 +102,7 @@ fn large_states_have_pieces() {
     assert_eq!(keys, (0..10).map(|piece| Some((7, piece, "c"))).collect::<Vec<_>>());
 }
 
-/// bug 56, X13: what there is no room for is counted, and it is what lies farthest behind the mark.
+/// bug 56, X13: acknowledgements that exceed the size limit are omitted and counted.
 #[test]
 fn what_there_is_no_room_for_is_counted() {
     let all = acks(0, (1..250_000).step_by(2));
@@ -114,19 +114,19 @@ fn what_there_is_no_room_for_is_counted() {
         assert_eq!(restored.individual_count() + left_out, all.individual_count());
         assert!(
             (0..250_000).all(|offset| all.is_acked(offset) || !restored.is_acked(offset)),
-            "never more than was"
+            "an unacknowledged entry was restored as acknowledged"
         );
     }
 }
 
-/// Whatever the bytes are, they are read, or refused.
+/// Decoding a truncated or bit-flipped value never panics.
 #[test]
 fn what_is_damaged_is_no_panic() {
     let mut some = acks(0, (1..400).filter(|n| n % 7 != 0));
     some.ack_batch_indexes(0, &[6], segments().span_at(0));
     let (deleted, _) = encode_acks(some, usize::MAX);
     let changes = head().build_changes((7, "c"), Expected::Any, &deleted, 0);
-    let value = changes[0].value.clone().expect("it is written").to_vec();
+    let value = changes[0].value.clone().expect("the change has a value").to_vec();
     let restores = |value: &[u8]| {
         let Some((_, deleted)) = CursorHead::decode(value) else { return false };
         restore_acks(&mut Acks::new(0), &segments(), END, deleted)
