@@ -1,4 +1,4 @@
-//! What the owner, the cursors and the handles of a managed ledger share.
+//! State shared by a managed ledger's writer, cursors and handles.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,13 +23,13 @@ use crate::position::Position;
 use crate::storage::{LogStorage, MetadataStore};
 use crate::storage_reader::StorageReader;
 
-/// What anybody may ask of the owner.
+/// A request that any thread can send to the writer.
 pub(crate) enum WriterRequest {
-    /// To look whether something can be trimmed.
+    /// Checks whether any ledgers can be trimmed.
     Trim,
-    /// To roll the current ledger once it is consumed, because the store is full.
+    /// Rolls the current ledger once it is consumed, because the store is full.
     Reclaim,
-    /// To write what a durable cursor has changed.
+    /// Persists a durable cursor's changes.
     PersistCursor(Arc<AckState>),
 }
 
@@ -40,57 +40,59 @@ pub(crate) struct LedgerCore {
     pub(crate) epoch: u64,
     pub(crate) log: Arc<dyn LogStorage>,
     pub(crate) metadata: Arc<dyn MetadataStore>,
-    /// It lives as long as the ledger does.
+    /// The shared cache manager, kept alive for the lifetime of the managed ledger.
     pub(crate) cache_manager: CacheManager<Bytes>,
-    /// None before something is to be cached, or read.
+    /// Created when an entry is first cached or read.
     pub(crate) entry_cache: OnceLock<EntryCache<Bytes>>,
-    /// Where the cursors are.
+    /// The cursors' read positions, as tracked by the cache.
     pub(crate) active_cursors: ActiveCursors,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) timers: Arc<dyn Timers>,
     pub(crate) worker: Arc<dyn SerialExecutor>,
     pub(crate) completer: InlineCompleter,
     pub(crate) read_timeout: Option<Duration>,
-    /// How long a durable cursor rests between two writes.
+    /// The throttle interval between two writes of a durable cursor.
     pub(crate) cursor_interval: Duration,
-    /// How many entries are confirmed: the offset of the first that is not. The owner's to write.
+    /// The offset of the first unconfirmed entry. Only the writer updates it.
     pub(crate) confirmed: AtomicI64,
-    /// The offset at which a cursor that comes to it lets a ledger go. The owner's to write.
+    /// The offset that cursors must acknowledge up to before the next ledger can be trimmed. Only the writer
+    /// updates it.
     pub(crate) trim_at: AtomicI64,
-    /// The owner's to write.
+    /// The current [`LedgerState`]. Only the writer updates it.
     pub(crate) state: AtomicU8,
     pub(crate) counters: Counters,
-    /// The owner's to write. Locked for a look only, and after `cursors` where both are.
+    /// Only the writer updates the spans. The lock is held briefly. Lock order: `cursors`, then `spans`.
     pub(crate) spans: Mutex<LedgerSpans>,
     pub(crate) properties: Mutex<Arc<Properties>>,
-    /// Locked for a look only.
+    /// The lock is held briefly.
     pub(crate) cursors: Mutex<CursorRegistry>,
-    /// Gone when nothing is asked any more: it keeps the owner, which keeps this.
+    /// Forwards requests to the writer. Cleared when the writer stops accepting them, which breaks the
+    /// reference cycle between the writer and this struct.
     pub(crate) request_handler: Mutex<Option<Arc<RequestHandler>>>,
-    /// Deletions that the store has failed.
+    /// Tracks ledger deletions and retries those that failed.
     pub(crate) deletions: DeletionTracker,
 }
 
-/// Who reads a ledger, and what is there to read.
+/// A managed ledger's cursors, and the lowest offset at which a new one may start.
 #[derive(Default)]
 pub(crate) struct CursorRegistry {
-    /// Those that somebody reads by: they are told of confirmed entries.
+    /// The open cursors, which are notified of confirmed entries.
     pub(crate) open: Vec<Arc<CursorCore>>,
-    /// Those that have a name, by it, whether somebody reads by them or not.
+    /// All durable cursors by name, whether open or not.
     pub(crate) durable: BTreeMap<String, Arc<AckState>>,
-    /// What comes before this entry may be gone. The owner's to write.
+    /// Entries before this offset may have been trimmed. Only the writer updates it.
     pub(crate) trim_offset: i64,
-    /// Nothing comes any more.
+    /// Whether the log has ended, so that no more entries will be confirmed.
     is_tail_closed: bool,
 }
 
 impl CursorRegistry {
-    /// Of a ledger that is opened, with these that have names.
+    /// Creates a registry with the durable cursors that were loaded on open.
     pub(crate) fn new(durable: BTreeMap<String, Arc<AckState>>) -> Self {
         Self { durable, ..Self::default() }
     }
 
-    /// Takes a new one in.
+    /// Registers a newly opened cursor.
     pub(crate) fn add(&mut self, cursor: &Arc<CursorCore>) {
         if self.is_tail_closed {
             let _nobody_waits_yet = cursor.tail.close();
@@ -98,19 +100,20 @@ impl CursorRegistry {
         self.open.push(Arc::clone(cursor));
     }
 
-    /// Who reads by these marks, if somebody does.
+    /// Returns the open cursor that uses `ack_state`, if any.
     pub(crate) fn reader_of(&self, marks: &Arc<AckState>) -> Option<Arc<CursorCore>> {
-        // The last one: another may be leaving.
+        // Take the newest match, because an older cursor may still be closing.
         self.open.iter().rfind(|cursor| Arc::ptr_eq(&cursor.ack_state, marks)).cloned()
     }
 
-    /// The offset of the first entry that one of them has not deleted.
+    /// Returns the lowest unacknowledged offset of any cursor, or `None` if there are no cursors.
     fn min_first_unacked(&self) -> Option<i64> {
         let open = self.open.iter().map(|cursor| cursor.ack_state.first_unacked());
         open.chain(self.durable.values().map(|marks| marks.first_unacked())).min()
     }
 
-    /// The offset of the first entry that one of them needs.
+    /// Returns the lowest offset that any cursor needs, either now or after a crash, or `None` if there are
+    /// no cursors.
     pub(crate) fn min_first_needed(&self) -> Option<i64> {
         let open = self.open.iter().map(|cursor| cursor.ack_state.first_needed());
         open.chain(self.durable.values().map(|marks| marks.first_needed())).min()
@@ -119,11 +122,12 @@ impl CursorRegistry {
 
 impl LedgerCore {
     pub(crate) fn state(&self) -> LedgerState {
-        // Relaxed: it decides nothing but whether to try; what is tried is decided by the owner, or by the store.
+        // Relaxed: the state only decides whether to attempt an operation. The writer or the store decides
+        // the outcome.
         LedgerState::from_u8(self.state.load(Ordering::Relaxed))
     }
 
-    /// Whether it can be read, and if not, why.
+    /// Returns an error if the managed ledger is closed or fenced.
     #[inline]
     pub(crate) fn check_readable(&self) -> Result<(), ReadError> {
         // Relaxed: as in `state`.
@@ -133,12 +137,12 @@ impl LedgerCore {
         Err(if self.state() == LedgerState::Closed { ReadError::Closed } else { ReadError::Fenced })
     }
 
-    /// The cache of its entries.
+    /// Returns the entry cache, creating it on first use.
     #[inline]
     pub(crate) fn entry_cache(&self) -> &EntryCache<Bytes> {
         self.entry_cache.get_or_init(|| {
             let mut options = EntryCacheOptions::default();
-            // What readers have of the cache is bounded by what they ask for.
+            // Cache hits need no permits, because the size of each read already bounds them.
             options.permits = PermitsFor::StorageReads;
             EntryCache::new(
                 &self.cache_manager,
@@ -149,21 +153,24 @@ impl LedgerCore {
         })
     }
 
-    /// How many entries are confirmed.
+    /// Returns the offset of the first unconfirmed entry.
     pub(crate) fn confirmed(&self) -> i64 {
-        // Acquire: the entries can be read; pairs with the Release of the owner.
+        // Acquire: makes the confirmed entries visible. Pairs with the Release in `confirm`.
         self.confirmed.load(Ordering::Acquire)
     }
 
-    /// Raises the count of confirmed entries, the cursors' too; those that wait come into `waiting`.
+    /// Advances the confirmed offset of the managed ledger and its open cursors.
+    ///
+    /// Adds the cursors that were waiting for entries to `waiting`, for the caller to notify.
     pub(crate) fn confirm(&self, confirmed: i64, waiting: &mut Vec<Arc<CursorCore>>) {
-        // Release: the entries are in storage and in the cache; pairs with the Acquire of whoever reads up to here.
+        // Release: publishes the entries written to storage and the cache. Pairs with the Acquire in
+        // `confirmed`.
         step!("ledger.confirm", self.confirmed.store(confirmed, Ordering::Release));
         let cursors = self.cursors.lock();
         waiting.extend(cursors.open.iter().filter(|cursor| cursor.tail.confirm(confirmed)).map(Arc::clone));
     }
 
-    /// The position of the last confirmed entry; before the first entry of the first ledger if there is none.
+    /// Returns the position of the last confirmed entry, or entry -1 of the first ledger if there is none.
     pub(crate) fn last_confirmed(&self) -> Position {
         let segments = self.spans.lock();
         let (last, first) = (self.confirmed() - 1, segments.first());
@@ -174,39 +181,39 @@ impl LedgerCore {
         }
     }
 
-    /// The ledger that an offset is in.
+    /// Returns the span that contains `offset`, or the nearest span if `offset` is out of range.
     pub(crate) fn span_at(&self, offset: i64) -> Arc<LedgerSpan> {
         Arc::clone(self.spans.lock().span_at(offset))
     }
 
-    /// The position of an entry, or of the first one that there is or will be if it has gone.
+    /// Returns the position of `offset`, or the start of the first ledger if `offset` was trimmed.
     pub(crate) fn position_of(&self, offset: i64) -> Position {
         let segment = self.span_at(offset);
         segment.position(offset.max(segment.base))
     }
 
-    /// How far the slowest cursor is behind.
+    /// Returns the number of confirmed entries that the slowest open cursor has not read.
     pub(crate) fn unread(&self) -> u64 {
         self.cursors.lock().open.iter().map(|cursor| cursor.unread()).max().unwrap_or(0)
     }
 
-    /// Lets the cursors know that nothing comes any more, and tells those that wait.
+    /// Marks the end of the log for all cursors, and notifies those that are waiting.
     pub(crate) fn close_tails(&self) {
         let mut cursors = self.cursors.lock();
         cursors.is_tail_closed = true;
         let waiting: Vec<_> =
             cursors.open.iter().filter(|cursor| cursor.tail.close()).map(Arc::clone).collect();
-        // A listener may open and close cursors: it is not called under the lock.
+        // Release the lock first, because a listener may open or close cursors.
         drop(cursors);
         for_each_contained(waiting, |cursor| CursorCore::notify_reader(&cursor));
     }
 
-    /// Drops from the cache what no cursor needs any more.
+    /// Evicts the cached entries before the slowest cursor's first unacknowledged entry.
     pub(crate) fn evict_acked(&self) {
         let Some(entries) = self.entry_cache.get() else { return };
         let slowest = self.cursors.lock().min_first_unacked();
         let Some(slowest) = slowest else { return };
-        // A cursor may begin beyond it.
+        // A cursor may start after the confirmed offset.
         let end = slowest.min(self.confirmed());
         let segments = self.spans.lock();
         let (first, before) = (segments.first().ledger, segments.span_at(end).position(end));
@@ -214,7 +221,7 @@ impl LedgerCore {
         let _removed = entries.range_cache().remove_range((first, 0)..(before.ledger, before.entry));
     }
 
-    /// Asks the owner, unless nothing is asked of it any more.
+    /// Sends `request` to the writer. Does nothing if the writer no longer accepts requests.
     pub(crate) fn send_request(&self, ask: WriterRequest) {
         let asks = self.request_handler.lock().clone();
         if let Some(asks) = asks {
@@ -222,7 +229,7 @@ impl LedgerCore {
         }
     }
 
-    /// The offset behind an entry, or of the first entry behind it that there is or will be.
+    /// Returns the offset of the first existing or future entry after `position`.
     pub(crate) fn offset_after(&self, position: Position) -> i64 {
         let segments = self.spans.lock();
         segments
@@ -230,16 +237,18 @@ impl LedgerCore {
             .map_or_else(|| segments.offset_at_or_after(position), |offset| offset + 1)
     }
 
-    /// Forgets a cursor: it is told nothing, and nothing is kept for it.
+    /// Removes `cursor` from the open cursors, and requests a trim if it may have been blocking one.
     pub(crate) fn unregister_cursor(&self, cursor: &Arc<CursorCore>) {
         self.cursors.lock().open.retain(|other| !Arc::ptr_eq(other, cursor));
-        // Relaxed: a number that is looked at again by the owner.
+        // Relaxed: only a hint. The writer checks again before it trims.
         if cursor.ack_state.first_unacked() < self.trim_at.load(Ordering::Relaxed) {
             self.send_request(WriterRequest::Trim);
         }
     }
 
-    /// Hands the result of a read to who asked for it.
+    /// Passes a read's result to `done` according to the completion policy.
+    ///
+    /// If the executor rejects the completion, `done` receives [`ReadError::Rejected`] instead.
     pub(crate) fn complete_read<R: Send + 'static>(
         &self,
         result: Result<R, ReadError>,

@@ -1,4 +1,4 @@
-//! What a managed ledger counts.
+//! Managed ledger statistics.
 
 use folio_sync::Counter;
 
@@ -6,17 +6,19 @@ use super::state::LedgerState;
 
 macro_rules! counts {
     ($($(#[$doc:meta])* $name:ident: Counter),* $(,)?) => {
-        /// Counted by the owner, and by readers; read by anybody.
+        /// The live counters, which the writer and readers update and any thread may read.
         #[derive(Debug, Default)]
         pub(crate) struct Counters {
             $(pub(crate) $name: Counter,)*
         }
 
-        /// What a managed ledger has done since it was opened, and what it has. Read without a lock: the numbers need not be of one moment.
+        /// A managed ledger's current size, and its activity since it was opened.
+        ///
+        /// The values are read without a lock, so they are not an atomic snapshot.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         #[non_exhaustive]
         pub struct LedgerStatistics {
-            /// Its state.
+            /// The state of the managed ledger.
             pub state: LedgerState,
             $($(#[$doc])* pub $name: u64,)*
         }
@@ -30,29 +32,29 @@ macro_rules! counts {
 }
 
 counts! {
-    /// Entries that were appended.
+    /// The number of entries appended.
     appended_entries: Counter,
-    /// Bytes of payload that were appended.
+    /// The number of payload bytes appended.
     appended_bytes: Counter,
-    /// Appends that failed.
+    /// The number of appends that failed after reaching the write queue.
     failed_appends: Counter,
-    /// Batches that the store failed.
+    /// The number of batch writes that failed or timed out, and were queued again for the next ledger.
     failed_batches: Counter,
-    /// Ledgers that were made, the first one too.
+    /// The number of ledgers created, including the one created on open.
     created_ledgers: Counter,
-    /// Times that no ledger could be made.
+    /// The number of failed attempts to create a ledger.
     failed_creations: Counter,
-    /// Ledgers that were trimmed.
+    /// The number of ledgers trimmed.
     trimmed_ledgers: Counter,
-    /// Times that nothing was trimmed, since the change of the list failed.
+    /// The number of trims that failed because the ledger list could not be updated.
     failed_trims: Counter,
-    /// Ledgers that were deleted in the store.
+    /// The number of ledgers deleted from the log store.
     deleted_ledgers: Counter,
-    /// Deletions that the store failed; they are tried again.
+    /// The number of failed attempts to delete a ledger. Failed deletions are retried.
     failed_deletions: Counter,
-    /// Ledgers that there are.
+    /// The current number of ledgers.
     ledgers: Counter,
-    /// Entries that there are.
+    /// The current number of stored entries.
     entries: Counter,
     /// The total payload size of the stored entries.
     bytes: Counter,
@@ -60,20 +62,22 @@ counts! {
     rescued_entries: Counter,
     /// Ledgers with entries that an earlier release left unlisted. They are kept, but cannot be read.
     unlisted_ledgers: Counter,
-    /// Times that what a durable cursor has deleted was written.
+    /// The number of times that a durable cursor was persisted.
     cursor_writes: Counter,
-    /// Times that it was not; it is tried again.
+    /// The number of failed attempts to persist a durable cursor. Failed writes are retried.
     failed_cursor_writes: Counter,
-    /// Deleted entries that are not kept, since there is no room for all that its durable cursors have deleted: after a restart they come again.
+    /// The number of acknowledgements that are not persisted because a durable cursor exceeds
+    /// [`max_cursor_bytes`](crate::LedgerOptions::max_cursor_bytes). Their entries are redelivered after a
+    /// restart.
     left_out_entries: Counter,
-    /// Entries that were read.
+    /// The number of entries read.
     read_entries: Counter,
-    /// Reads that failed.
+    /// The number of reads that failed.
     failed_reads: Counter,
 }
 
 impl Counters {
-    /// Entries were appended.
+    /// Counts `entries` appended entries with a total payload size of `bytes`.
     pub(crate) fn record_append(&self, entries: u64, bytes: u64) {
         self.appended_entries.add(entries);
         self.appended_bytes.add(bytes);

@@ -1,4 +1,4 @@
-//! The durable cursors of a managed ledger, for whoever has that.
+//! The API for opening, deleting and listing durable cursors.
 
 use folio_sync::{Arc, arc_dyn};
 
@@ -8,16 +8,20 @@ use crate::done::Done;
 use crate::encoding::Properties;
 use crate::position::Position;
 
-/// How a durable cursor is opened.
+/// Options for opening a durable cursor.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CursorOptions {
-    /// Where it begins if it is new: with the first entry from there on that is still there; the first of all by default, and [`Position::LATEST`] for what is appended from now on.
+    /// The initial position of a new cursor. Defaults to [`Position::EARLIEST`].
+    ///
+    /// The cursor starts at the first retained entry at or after this position. Use [`Position::LATEST`] to
+    /// read only entries that are appended later.
     pub first: Position,
-    /// What properties it has if it is new.
+    /// The initial properties of a new cursor. Defaults to no properties.
     pub properties: Properties,
-    /// Whether it is made if there is none; true by default.
+    /// Whether to create the cursor if it does not exist. Defaults to `true`.
     pub create: bool,
-    /// Whether one that is damaged begins anew from where on nothing is missed; false by default: then it is [told](CursorError::Damaged).
+    /// Whether to reset a damaged cursor to a position that skips no unacknowledged entry. Defaults to
+    /// `false`, in which case opening it fails with [`CursorError::Damaged`].
     pub repair: bool,
 }
 
@@ -27,25 +31,28 @@ impl Default for CursorOptions {
     }
 }
 
-/// A durable cursor, as seen from outside.
+/// A summary of a durable cursor, returned by [`ManagedLedger::cursors`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CursorInfo {
-    /// Its name.
+    /// The cursor's name.
     pub name: String,
-    /// The first entry that it has not deleted.
+    /// The position of the first unacknowledged entry. Pulsar's mark-delete position is the entry before this
+    /// one.
     pub mark_deleted: Position,
-    /// How many confirmed entries it has not deleted.
+    /// The number of confirmed entries that are not acknowledged.
     pub backlog: u64,
-    /// Whether somebody reads by it.
+    /// Whether the cursor is open.
     pub is_open: bool,
-    /// How many deleted entries the last write had no room for: after a restart they come again.
+    /// The number of acknowledgements that the last write did not persist because of
+    /// [`max_cursor_bytes`](crate::LedgerOptions::max_cursor_bytes). Their entries are redelivered after a
+    /// restart.
     pub left_out: u64,
-    /// Why it cannot be used, if so.
+    /// The error that makes the cursor unusable, if any.
     pub error: Option<CursorError>,
 }
 
-/// Who asked for a durable cursor.
+/// A pending call to [`ManagedLedger::open_cursor`].
 pub(crate) struct OpenCursorRequest {
     pub(crate) name: String,
     pub(crate) options: CursorOptions,
@@ -54,16 +61,19 @@ pub(crate) struct OpenCursorRequest {
 }
 
 impl<T: Send + 'static> ManagedLedger<T> {
-    /// Opens the durable cursor of this name, or makes it; `done` has it. It begins with the first entry that it has not deleted.
+    /// Opens or creates the durable cursor `name`, and passes it to `done`.
     ///
-    /// It outlives whoever has it, and the process: what it has not deleted is kept until the cursor [is deleted](Self::delete_cursor), whether somebody reads by it or not. One at a
-    /// time may have it. `more` is called as that of [`cursor`](Self::cursor) is.
+    /// Reading starts at the first unacknowledged entry. A durable cursor outlives its handle and the
+    /// process. Whether it is open or not, its unacknowledged entries are retained until the cursor [is
+    /// deleted](Self::delete_cursor). Opening a cursor that is already open fails with
+    /// [`CursorError::AlreadyOpen`]. See [`cursor`](Self::cursor) for how `listener` is called.
     ///
     /// ```
     /// # use bytes::Bytes;
     /// # use folio_executor::OrderedExecutor;
     /// # use folio_ledger::storage::{MemoryMetadata, MemoryStorage};
-    /// # use folio_ledger::{CacheOptions, CursorOptions, FactoryParts, LedgerFactory, LedgerOptions, Promises, ask, wait};
+    /// # use folio_ledger::{CacheOptions, CursorOptions, FactoryParts, LedgerFactory, LedgerOptions};
+    /// # use folio_ledger::{Promises, ask, wait};
     /// # let pool = OrderedExecutor::builder().threads(1).build()?;
     /// # let (log, metadata) = (MemoryStorage::new(), MemoryMetadata::new());
     /// # let parts = FactoryParts::ordered(&pool, log, metadata, CacheOptions::default())?;
@@ -72,7 +82,7 @@ impl<T: Send + 'static> ManagedLedger<T> {
     /// let cursor = wait(ask(|done| ledger.open_cursor("billing", CursorOptions::default(), || (), done)))?;
     /// wait(ledger.append_future(Bytes::from_static(b"entry")))?;
     /// assert_eq!(cursor.skip(1)?, 1);
-    /// wait(ask(|done| cursor.flush(done)))?; // from now on it is not read again
+    /// wait(ask(|done| cursor.flush(done)))?; // The entry will not be redelivered after a restart.
     /// # drop((cursor, ledger, factory));
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
@@ -100,7 +110,10 @@ impl<T: Send + 'static> ManagedLedger<T> {
         });
     }
 
-    /// Deletes a durable cursor; `done` hears when it is gone. What only it needed may go then. Who reads by it finds nothing more.
+    /// Deletes the durable cursor `name`, and completes `done` once the deletion is persisted.
+    ///
+    /// Entries that only this cursor needed can then be trimmed. An open handle to the cursor reads no more
+    /// entries.
     pub fn delete_cursor(&self, name: &str, done: Done<(), CursorError>) {
         let name = name.to_owned();
         self.post(move |owner, turn| {
@@ -112,7 +125,7 @@ impl<T: Send + 'static> ManagedLedger<T> {
         });
     }
 
-    /// The durable cursors that there are, by name.
+    /// Returns a summary of each durable cursor, sorted by name.
     pub fn cursors(&self) -> Vec<CursorInfo> {
         let core = self.core();
         let durable: Vec<_> = {

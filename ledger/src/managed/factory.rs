@@ -1,4 +1,4 @@
-//! Managed ledgers over one log store, one metadata store, one cache and one set of workers.
+//! Opens and tracks managed ledgers that share stores, a cache and workers.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -28,28 +28,30 @@ use folio_cache::{CacheOptions, CacheOptionsError};
 #[cfg(not(any(loom, shuttle)))]
 use folio_sync::{time::SystemClock, timers::ThreadTimers};
 
-/// Where the appends of managed ledgers run: a serial executor for each, by its name; many may share one.
+/// Maps each managed ledger's name to its worker, the serial executor that runs its appends.
+///
+/// Several managed ledgers may share a worker.
 #[derive(Clone)]
 pub struct Workers(Arc<WorkerSelector>);
 
 type WorkerSelector = dyn Fn(&str) -> Arc<dyn SerialExecutor> + Send + Sync;
 
 impl Workers {
-    /// All on this one.
+    /// Returns a mapping that runs all managed ledgers on `worker`.
     pub fn one(worker: impl SerialExecutor + 'static) -> Self {
         let worker = arc_dyn!(worker => dyn SerialExecutor);
         Self::by(move |_| Arc::clone(&worker))
     }
 
-    /// Each on the worker of this pool that its name falls to.
+    /// Returns a mapping that picks one of the workers of `pool` by hashing the managed ledger's name.
     ///
-    /// The pool is the caller's to join, after the ledgers are closed.
+    /// The caller must join the pool after closing the managed ledgers.
     pub fn ordered(pool: &OrderedExecutor) -> Self {
         let workers = pool.workers().to_vec();
         Self::by(move |name| arc_dyn!(OrderedExecutor::choose(&workers, name).clone() => dyn SerialExecutor))
     }
 
-    /// Each on the one that this finds.
+    /// Returns a mapping that calls `select` with the managed ledger's name.
     pub fn by(find: impl Fn(&str) -> Arc<dyn SerialExecutor> + Send + Sync + 'static) -> Self {
         Self(arc_dyn!(find => WorkerSelector))
     }
@@ -61,23 +63,26 @@ impl fmt::Debug for Workers {
     }
 }
 
-/// What managed ledgers share.
+/// The resources shared by all managed ledgers of a [`LedgerFactory`].
 #[derive(Clone)]
 pub struct FactoryParts {
-    /// Keeps the entries.
+    /// The store for entries.
     pub log: Arc<dyn LogStorage>,
-    /// Keeps what ledgers there are.
+    /// The store for ledger lists and durable cursors.
     pub metadata: Arc<dyn MetadataStore>,
-    /// Caches the entries of all of them within its budgets; times are by its clock.
+    /// The cache, whose memory limits apply to all managed ledgers together. It also provides their clock.
     pub cache: CacheManager<Bytes>,
-    /// Run the time-outs.
+    /// The timers that run timeouts and other delayed work.
     pub timers: Arc<dyn Timers>,
-    /// Run the appends.
+    /// The workers that run appends.
     pub workers: Workers,
 }
 
 impl FactoryParts {
-    /// These. The stores go with the last factory, ledger and cursor; give an `Arc` to keep a handle.
+    /// Creates the parts from existing resources.
+    ///
+    /// The stores are dropped with the last factory, managed ledger or cursor that uses them. Pass a store in
+    /// an `Arc` to keep your own handle to it.
     pub fn new(
         log: impl LogStorage,
         metadata: impl MetadataStore,
@@ -94,12 +99,13 @@ impl FactoryParts {
         }
     }
 
-    /// All on the workers of this pool, over these stores, with a cache, timers and a clock of their own.
+    /// Creates parts that use the workers of `pool` and the given stores, with a new cache, new timers and
+    /// the system clock.
     ///
-    /// The pool is the caller's to keep until the factory is shut, and then to join.
+    /// The caller must keep the pool until the factory has shut down, and then join it.
     ///
     /// # Errors
-    /// [`CacheOptionsError`] when one of the cache's options cannot be.
+    /// Returns [`CacheOptionsError`] if a cache option is invalid.
     #[cfg(not(any(loom, shuttle)))]
     pub fn ordered(
         pool: &OrderedExecutor,
@@ -122,7 +128,7 @@ impl fmt::Debug for FactoryParts {
 /// Closes one managed ledger.
 pub(super) type CloseFn = dyn Fn(Done<(), LedgerError>) + Send + Sync;
 
-/// What the factory knows of a name.
+/// The state of a registered managed ledger name.
 enum LedgerSlot {
     Opening,
     Open(Arc<CloseFn>, Arc<LedgerCore>),
@@ -132,9 +138,9 @@ enum LedgerSlot {
 struct LedgerRegistry {
     slots: HashMap<Box<str>, LedgerSlot>,
     is_shut_down: bool,
-    /// Who waits until all are closed.
+    /// The callbacks to complete once shutdown has closed all managed ledgers.
     shutdown_waiters: Vec<Done<(), LedgerError>>,
-    /// Why one of them was not closed well.
+    /// The last error from closing a managed ledger during shutdown.
     close_error: Option<LedgerError>,
     /// When all open ledgers were last asked to reclaim space.
     reclaimed_at: Option<Instant>,
@@ -164,13 +170,14 @@ struct Shared {
 
 /// Opens managed ledgers over one log store, one metadata store, one cache and one set of workers.
 ///
-/// It is cheap to clone. Ledgers that it has opened outlive it.
+/// The factory is cheap to clone. Dropping it does not close the managed ledgers that it opened.
 ///
 /// ```
 /// use bytes::Bytes;
 /// use folio_executor::OrderedExecutor;
 /// use folio_ledger::storage::{MemoryMetadata, MemoryStorage};
-/// use folio_ledger::{CacheOptions, FactoryParts, LedgerFactory, LedgerOptions, Position, Promises, ask, wait};
+/// use folio_ledger::{CacheOptions, FactoryParts, LedgerFactory, LedgerOptions, Position};
+/// use folio_ledger::{Promises, ask, wait};
 ///
 /// let pool = OrderedExecutor::builder().threads(2).build()?;
 /// let (log, metadata) = (MemoryStorage::new(), MemoryMetadata::new());
@@ -183,7 +190,7 @@ struct Shared {
 /// let entries = wait(ask(|done| cursor.read(100, Vec::new(), |read| done.complete(read))))?;
 /// assert_eq!(entries[0].payload, "entry");
 ///
-/// // The end: what is left of the ledgers goes before the threads that they run on.
+/// // Drop the handles and shut down the factory before joining the workers.
 /// drop((entries, cursor, ledger));
 /// wait(ask(|done| factory.shutdown(done)))?;
 /// drop(factory);
@@ -194,10 +201,10 @@ struct Shared {
 pub struct LedgerFactory(Arc<Shared>);
 
 impl LedgerFactory {
-    /// Over these; ledgers are opened with these options unless others are given.
+    /// Creates a factory that opens managed ledgers with `defaults` unless other options are given.
     ///
     /// # Errors
-    /// [`ConfigError`] when one of the options cannot be.
+    /// Returns [`ConfigError`] if an option is invalid.
     pub fn new(defaults: LedgerOptions, parts: FactoryParts) -> Result<Self, ConfigError> {
         defaults.validate()?;
         let ids = LedgerIdAllocator::new(Arc::clone(&parts.metadata), Arc::clone(&parts.timers));
@@ -205,30 +212,33 @@ impl LedgerFactory {
         Ok(Self(Arc::new(Shared { parts, ids, pairing: PairingCheck::default(), defaults, registry: names })))
     }
 
-    /// Opens ledgers with these options from now on; those that are open keep theirs.
+    /// Replaces the default options. Managed ledgers that are already open are not affected.
     ///
     /// # Errors
-    /// [`ConfigError`] when one of the options cannot be: the ones before stay.
+    /// Returns [`ConfigError`] if an option is invalid. The defaults are then unchanged.
     pub fn set_defaults(&self, defaults: LedgerOptions) -> Result<(), ConfigError> {
         defaults.validate()?;
         *self.0.defaults.lock() = Arc::new(defaults);
         Ok(())
     }
 
-    /// The options that ledgers are opened with unless others are given.
+    /// Returns the default options, which [`open`](Self::open) uses.
     pub fn defaults(&self) -> LedgerOptions {
         (**self.0.defaults.lock()).clone()
     }
 
-    /// Opens a managed ledger with the options of the factory; `sink` hears what becomes of its appends, `done` has it, or hears why there is none.
+    /// Opens the managed ledger `name` with the default options, and passes it or the error to `done`.
     ///
-    /// Whoever had it open before, in whatever process, is fenced by that.
+    /// `sink` receives the result of each append. Opening fences the previous owner, even one in another
+    /// process.
     ///
-    /// The first opening checks that the log and the metadata belong together, and pairs them if they are new.
-    /// If they do not, every opening fails with [`LedgerOpenError::Mismatch`].
+    /// The first open checks that the log and the metadata belong together, and pairs them if they are new.
+    /// If they do not match, every open fails with [`LedgerOpenError::Mismatch`].
     ///
-    /// What is there goes now if no [cursor with a name](ManagedLedger::open_cursor) needs it and it is not to be [retained](LedgerOptions::retention_time). By default nothing is: to find
-    /// entries again make such a cursor before the first of them, or set `retention_time` and `retention_bytes` to none.
+    /// Opening trims the existing ledgers unless a [durable cursor](ManagedLedger::open_cursor) needs them or
+    /// they are [retained](LedgerOptions::retention_time), and by default nothing is retained. To read
+    /// entries after reopening, create a durable cursor before appending them, or set both `retention_time`
+    /// and `retention_bytes` to `None`.
     pub fn open<T: Send + 'static>(
         &self,
         name: &str,
@@ -239,7 +249,9 @@ impl LedgerFactory {
         self.open_with(name, options, sink, done);
     }
 
-    /// Opens a managed ledger with options of its own, which it may share with others; otherwise as [`open`](Self::open).
+    /// Opens a managed ledger like [`open`](Self::open), but with `options` instead of the defaults.
+    ///
+    /// Pass an `Arc` to share the options between managed ledgers.
     pub fn open_with<T: Send + 'static>(
         &self,
         name: &str,
@@ -287,7 +299,8 @@ impl LedgerFactory {
         &self.0.ids
     }
 
-    /// Asks `requester`, which found the store full, to reclaim space. Asks the others at most once a second.
+    /// Asks `requester`, which found the store full, to reclaim space. Asks the other managed ledgers too, at
+    /// most once a second.
     pub(super) fn reclaim_space(&self, requester: &LedgerCore, now: Instant) {
         let mut names = self.0.registry.lock();
         if names.reclaimed_at.is_some_and(|at| now.since(at) < Duration::from_secs(1)) {
@@ -302,16 +315,20 @@ impl LedgerFactory {
         }
     }
 
-    /// How many managed ledgers are open, or being opened.
+    /// Returns the number of managed ledgers that are open or being opened.
     pub fn open_ledgers(&self) -> usize {
         self.0.registry.lock().slots.len()
     }
 
-    /// Opens no more, and closes all that are open, each after what was appended before; `done` hears when that is so, with the last error if there was
-    /// one.
+    /// Rejects further opens and closes all managed ledgers, each after its pending appends.
     ///
-    /// That includes those that are being opened, or closed; each has [its time](ManagedLedger::close). The workers are joined next. A store's own thread may let go of the last handle a
-    /// moment after that, which whoever opens the same folder waits for. A ledger or a cursor that is kept keeps the stores.
+    /// `done` completes once all are closed, with the last close error if there was one. This includes
+    /// managed ledgers that are still opening or closing. Each close has a [timeout](ManagedLedger::close).
+    /// Join the workers afterwards.
+    ///
+    /// Any remaining managed ledger or cursor handle keeps the stores alive. A store's own thread may also
+    /// drop the last reference shortly after the workers are joined, in which case reopening the same
+    /// directory waits for it.
     pub fn shutdown(&self, done: Done<(), LedgerError>) {
         let mut names = self.0.registry.lock();
         names.is_shut_down = true;
@@ -324,12 +341,12 @@ impl LedgerFactory {
         self.complete_shutdown_if_empty();
     }
 
-    /// Closes one, since the factory is shut; what comes of it is noted as its name is left.
+    /// Starts closing one managed ledger. [`Registration::release_with_result`] records the result.
     fn close_for_shutdown(closer: &Arc<CloseFn>) {
         contained(|| closer(Done::new(|_| ())));
     }
 
-    /// Tells those who wait for the end that it is there, if it is.
+    /// Completes the shutdown waiters if shutdown has begun and no managed ledger remains.
     fn complete_shutdown_if_empty(&self) {
         let mut names = self.0.registry.lock();
         if !names.is_shut_down || !names.slots.is_empty() {
@@ -350,7 +367,7 @@ impl fmt::Debug for LedgerFactory {
     }
 }
 
-/// A name that nobody else opens meanwhile, until this is dropped.
+/// Reserves a managed ledger's name in the factory until it is released or dropped.
 pub(super) struct Registration {
     factory: LedgerFactory,
     name: Box<str>,
@@ -362,7 +379,8 @@ impl Registration {
         self.factory.clone()
     }
 
-    /// It is open, and closed by this; at once if the factory has been shut.
+    /// Marks the managed ledger as open and stores `closer` for shutdown. Calls `closer` immediately if
+    /// shutdown has already begun.
     pub(super) fn mark_open(&self, closer: &Arc<CloseFn>, core: &Arc<LedgerCore>) {
         let mut names = self.factory.0.registry.lock();
         names.slots.insert(self.name.clone(), LedgerSlot::Open(Arc::clone(closer), Arc::clone(core)));
@@ -373,12 +391,12 @@ impl Registration {
         }
     }
 
-    /// Lets others open it.
+    /// Releases the name so that it can be opened again.
     pub(super) fn release(&self) {
         self.release_with_result(&Ok(()));
     }
 
-    /// Lets others open it, now that it was closed so: who waits for the end of all hears of a failure.
+    /// Releases the name after a close. During shutdown, records a close error for the shutdown waiters.
     pub(super) fn release_with_result(&self, closed: &Result<(), LedgerError>) {
         if !std::mem::replace(&mut *self.is_released.lock(), true) {
             let mut names = self.factory.0.registry.lock();
@@ -387,7 +405,7 @@ impl Registration {
             }
             let known = names.slots.remove(&self.name);
             drop(names);
-            // Not under the lock: a closer may be the last that has a ledger.
+            // Drop the slot outside the lock, because it may hold the last reference to the managed ledger.
             drop(known);
             self.factory.complete_shutdown_if_empty();
         }

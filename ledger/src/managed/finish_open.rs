@@ -1,4 +1,4 @@
-//! A managed ledger that is open, put together from what its [opening](super::open) has found and written.
+//! The last step of [opening](super::open): builds the managed ledger from the recovered state.
 
 use folio_cache::ActiveCursors;
 use folio_completer::InlineCompleter;
@@ -21,7 +21,7 @@ use super::writer::{DeletionTracker, LedgerWriter, delete_ledger};
 use crate::append::{AppendRejecter, StopFlag};
 
 impl<T: Send + 'static> OpenOp<T> {
-    /// The ledgers of the list. Their offsets begin with the first entry that there is.
+    /// Returns a span for each listed ledger. The first stored entry has offset 0.
     pub(super) fn build_spans(&self) -> LedgerSpans {
         let mut base = 0;
         let segments = self.record.ledgers.iter().map(|listed| {
@@ -35,9 +35,9 @@ impl<T: Send + 'static> OpenOp<T> {
         LedgerSpans::new(segments)
     }
 
-    /// All is written.
+    /// Builds the managed ledger and passes it to the caller, once all metadata is persisted.
     pub(super) fn finish(self: BoxedOpenOp<T>, segments: LedgerSpans, durable: DurableCursors) {
-        // One that has had its time leaves what it has made to the next.
+        // If this open timed out, the next one takes over whatever it created.
         let Some((registered, done)) = self.completion.take() else { return };
         let Self {
             context: around,
@@ -80,7 +80,8 @@ impl<T: Send + 'static> OpenOp<T> {
         }
         let is_to_trim = Arc::new(AtomicBool::new(false));
         let asks = move |ask| match ask {
-            // However many ask, the owner looks once. AcqRel: what they let go is seen by who takes the wish.
+            // Coalesce trim requests. AcqRel: the writer sees every requester's acknowledgements when it
+            // clears the flag.
             WriterRequest::Trim if is_to_trim.swap(true, Ordering::AcqRel) => {}
             WriterRequest::Trim => {
                 let is_to_trim = Arc::clone(&is_to_trim);
@@ -99,7 +100,7 @@ impl<T: Send + 'static> OpenOp<T> {
     }
 }
 
-/// What the parts of an opened ledger share.
+/// Returns the shared state of a newly opened managed ledger.
 fn build_core(
     around: LedgerContext,
     name: String,
@@ -145,7 +146,7 @@ fn build_core(
         deletions: DeletionTracker::default(),
     };
     if cfg!(any(loom, shuttle)) {
-        // A checker does not see that one waits for another to make it.
+        // Create the cache eagerly, because model checkers cannot see a thread that blocks on a `OnceLock`.
         core.entry_cache();
     }
     core

@@ -1,4 +1,4 @@
-//! The numbers of ledgers: each is given once, whoever writes to the same stores.
+//! Allocates ledger IDs that are unique across all factories that use the same stores.
 
 use std::time::Duration;
 
@@ -9,20 +9,22 @@ use folio_sync::{Arc, Job, Mutex};
 
 use crate::storage::{Change, Done, Expected, MetadataStore, StoreError, Versioned};
 
-/// Under which the first number is kept that nobody has.
+/// The metadata key of the first unreserved ledger ID.
 pub(crate) const NEXT_LEDGER_KEY: &str = "next-ledger";
-/// What is said of a value there that cannot be read.
-const INVALID_NEXT_ID: &str = "the number of the next ledger is none";
-/// No ledger has a greater number: what says so is damaged. Were one given behind it, soon there would be none left for anybody.
+/// The error message for a malformed value under [`NEXT_LEDGER_KEY`].
+const INVALID_NEXT_ID: &str = "the `next-ledger` value in the metadata store is not a valid ledger ID";
+/// The greatest valid ledger ID. A greater one indicates damaged metadata, and allocating after it could
+/// exhaust the IDs for all managed ledgers.
 const MAX_LEDGER_ID: i64 = i64::MAX / 2;
-/// How many numbers are taken at a time; what is left of them when the process ends is nobody's.
+/// The number of IDs reserved at a time. IDs that are unused when the process exits are never allocated.
 const BLOCK_SIZE: i64 = 1_000;
-/// How often they are tried for, when others take some, too.
+/// The maximum number of attempts to reserve a block when other factories compete for it.
 const MAX_ATTEMPTS: u32 = 16;
 
-/// Numbers for new ledgers, of a metadata store.
+/// Allocates ledger IDs from blocks that it reserves in the metadata store.
 ///
-/// One question fills a block for all that wait. Whoever has waited for long with the same one asks another, once, so that an answer that is lost fails nobody.
+/// One refill request serves all waiters. If a waiter times out while that request is still pending, it sends
+/// one more, so a single lost response does not fail any waiter.
 #[derive(Clone)]
 pub(crate) struct LedgerIdAllocator {
     metadata: Arc<dyn MetadataStore>,
@@ -32,24 +34,24 @@ pub(crate) struct LedgerIdAllocator {
 
 #[derive(Default)]
 struct IdBlock {
-    /// The next number, and the one after the last.
+    /// The half-open range of available IDs.
     range: (i64, i64),
-    /// No block starts below this number.
+    /// No block starts below this ID.
     floor: i64,
-    /// Whether a block is being asked for.
+    /// Whether a refill request is in flight.
     is_refilling: bool,
-    /// The number of the last question.
+    /// The ID of the latest refill request.
     request_id: u64,
-    /// Who waits for a number, greater than this one, and for how long.
+    /// The pending reservations: exclusive lower bound, retry timeout and callback.
     waiters: Vec<(i64, Duration, Done<i64>)>,
 }
 
-/// The timer of one who waits.
+/// The state of a waiter's retry timer.
 enum RetryTimer {
-    /// It is not set yet.
+    /// The timer has not been scheduled yet.
     Unset,
     Armed(TimerId),
-    /// It is not needed any more.
+    /// The waiter has completed and no longer needs the timer.
     Cancelled,
 }
 
@@ -63,7 +65,7 @@ impl IdBlock {
         Some(number)
     }
 
-    /// The number of a new question.
+    /// Marks a refill as in flight and returns its request ID.
     fn begin_refill(&mut self) -> u64 {
         self.is_refilling = true;
         self.request_id += 1;
@@ -76,16 +78,19 @@ impl LedgerIdAllocator {
         Self { metadata, timers, block: Arc::new(Mutex::new(IdBlock::default())) }
     }
 
-    /// Skips the numbers below `floor`. Must be called before the first [`reserve`](Self::reserve).
+    /// Skips the IDs below `floor`. Must be called before the first [`reserve`](Self::reserve).
     pub(crate) fn start_at(&self, floor: i64) {
         self.block.lock().floor = floor.min(MAX_LEDGER_ID);
     }
 
-    /// A number that no ledger has, greater than this one. If the store takes longer than `most` it is asked once more.
+    /// Reserves an unused ledger ID greater than `above`, and passes it to `done`.
+    ///
+    /// If the store does not respond within `timeout`, the request is retried once.
     pub(crate) fn reserve(&self, above: i64, most: Duration, done: Done<i64>) {
         if above > MAX_LEDGER_ID {
-            return done
-                .complete(Err(StoreError::Invalid("there is no number for a ledger behind the last one")));
+            return done.complete(Err(StoreError::Invalid(
+                "the last ledger ID or epoch is too large; the metadata may be damaged",
+            )));
         }
         let mut block = self.block.lock();
         if let Some(number) = block.take(above) {
@@ -120,7 +125,9 @@ impl LedgerIdAllocator {
         }
     }
 
-    /// Asks another question if this is still the last one. Should its answer come after all, it is another block.
+    /// Starts another refill if `request_id` is still the pending request.
+    ///
+    /// A late response to the earlier request is safe, because each request reserves a different block.
     fn retry_refill(&self, question: u64) {
         let mut block = self.block.lock();
         if block.is_refilling && block.request_id == question {
@@ -158,7 +165,7 @@ impl LedgerIdAllocator {
         let value = Some(Bytes::copy_from_slice(&end.to_le_bytes()));
         let written = Done::new(move |written: Result<Vec<_>, StoreError>| match written {
             Ok(_) => ids.finish_refill(question, &Ok((first, end))),
-            // Another factory was faster.
+            // Another request reserved this block first.
             Err(StoreError::Conflict { .. }) if tries < MAX_ATTEMPTS => ids.refill(question, tries + 1),
             Err(error) => ids.finish_refill(question, &Err(error)),
         });
@@ -166,11 +173,13 @@ impl LedgerIdAllocator {
         contained(|| self.metadata.commit(vec![change], written));
     }
 
-    /// There is another block, or none: those that wait are told. Whoever finds nothing left asks again.
+    /// Installs the new block and serves the waiters, or fails them with the error.
+    ///
+    /// A waiter that the block cannot serve starts another refill.
     fn finish_refill(&self, question: u64, result: &Result<(i64, i64), StoreError>) {
         let mut block = self.block.lock();
         if result.is_err() && question != block.request_id {
-            // Another one has been asked since.
+            // A newer request has superseded this one.
             return;
         }
         block.is_refilling = false;

@@ -23,23 +23,35 @@ use crate::future::{AppendFuture, Promise};
 use crate::position::Position;
 use crate::storage::Durability;
 
-/// An endless log, confirmed in order, that cursors read: ledgers of a store, one after another.
+/// An unbounded log, stored as a sequence of ledgers and read through cursors.
 ///
-/// Appends of any threads go to one serial worker, many with one submission. There a batch goes to the store; then its entries are put into the cache,
-/// confirmed, and told to those who appended them and to the cursors that wait, in this order. A ledger that is full, or old, is closed, and
-/// the next one made; one that fails is left for the next, and what it had not confirmed is sent again. Ledgers that no cursor needs go from the front.
+/// Any thread can append. Appends are handed in batches to one serial worker, which writes them to the store.
+/// Once a batch is stored, the worker caches its entries, confirms them, notifies the sink and wakes the
+/// waiting cursors, in that order.
 ///
-/// It is opened by a [`LedgerFactory`](super::LedgerFactory), and closed when it is dropped; its name can be opened again when it is closed.
+/// When the current ledger reaches its size or age limit, it is closed and a new one is created. A failed
+/// write also causes a rollover, and the unconfirmed entries are resent to the new ledger. The oldest ledgers
+/// are trimmed once no cursor needs them.
+///
+/// Open a managed ledger with a [`LedgerFactory`](super::LedgerFactory). Dropping the handle closes it, and
+/// its name can be opened again once the close completes.
 ///
 /// # Guarantees
-/// If one [`append`](Self::append) returned before another began, its entry comes first. Each append is told what became of it exactly once. An
-/// entry that was told to be appended can be read, in its place, also by whoever opens the ledger next, as far as the store's
-/// [durability](Self::durability) goes, and as long as it is to be kept: one that no cursor needs goes with its ledger, at the latest as the managed ledger is opened again, unless
-/// [`retention_time`](crate::LedgerOptions::retention_time) and [`retention_bytes`](crate::LedgerOptions::retention_bytes) keep it; by default they keep nothing. One that was told to have failed, for what other reason than that the store has no room, may still be found there by whoever opens it after a crash, or after a close that failed.
+/// - Entries are confirmed in order. If one [`append`](Self::append) returns before another begins, its entry
+///   comes first.
+/// - The sink receives exactly one result for each append.
+/// - A confirmed entry is readable at its reported position until it is trimmed. This also holds for the next
+///   owner, subject to the store's [durability](Self::durability).
+/// - An entry that no cursor needs is trimmed with its ledger, at the latest on the next open, unless
+///   [`retention_time`](crate::LedgerOptions::retention_time) and
+///   [`retention_bytes`](crate::LedgerOptions::retention_bytes) retain it. By default they retain nothing.
+/// - An entry whose append failed may still appear in the log after a crash or a failed close, unless the
+///   store rejected it for lack of capacity.
 ///
 /// # Progress
-/// Appending is lock-free up to the worker. Reads of cached entries complete on the thread that asks, if the options say so; looking into the cache is lock-free, and
-/// noting the place takes one short lock that the ledger's cursors share.
+/// Handing an append to the worker is lock-free. Reads of cached entries complete on the calling thread if
+/// the [`completion`](crate::LedgerOptions::completion) policy allows it. The cache lookup is lock-free, and
+/// recording the read position briefly takes one lock that the managed ledger's cursors share.
 pub struct ManagedLedger<T: Send + 'static> {
     submitter: Arc<AppendSubmitter<T>>,
     core: Arc<LedgerCore>,
@@ -55,7 +67,7 @@ impl<T: Send + 'static> ManagedLedger<T> {
         ledger
     }
 
-    /// Has the owner do something.
+    /// Schedules `event` to run on the writer.
     pub(super) fn post(
         &self,
         event: impl FnOnce(&mut LedgerWriter<T>, &Turn<LedgerWriter<T>>) + Send + 'static,
@@ -67,7 +79,7 @@ impl<T: Send + 'static> ManagedLedger<T> {
         &self.core
     }
 
-    /// Appends an entry; the sink is told what became of it, with this token.
+    /// Appends an entry. The sink receives the result together with `token`.
     #[inline]
     pub fn append(&self, payload: Bytes, token: T) {
         let (add, most) = (AppendRequest { payload, token }, self.submitter.writer.limits.max_entry_bytes);
@@ -77,9 +89,11 @@ impl<T: Send + 'static> ManagedLedger<T> {
         self.submitter.submit(add);
     }
 
-    /// Appends entries in this order, each with its token: cheaper than one by one.
+    /// Appends `entries` in order, each with its token.
     ///
-    /// Many of them are queued with one step. The iterator runs first: if it panics, those that it has given are appended.
+    /// This is cheaper than repeated calls to [`append`](Self::append), because the entries are collected
+    /// first and then queued together. If the iterator panics, the entries that it has yielded are still
+    /// appended.
     #[inline]
     pub fn append_all(&self, entries: impl IntoIterator<Item = (Bytes, T)>) {
         let (entries, most) = (entries.into_iter(), self.submitter.writer.limits.max_entry_bytes);
@@ -89,7 +103,7 @@ impl<T: Send + 'static> ManagedLedger<T> {
         for (payload, token) in entries {
             let add = AppendRequest { payload, token };
             if add.payload.len() > most {
-                // What comes before it is not behind one that is refused.
+                // Submit the earlier entries before rejecting this one, as separate appends would.
                 self.submitter.submit_all(&mut together.entries);
                 self.submitter.rejecter.reject_too_large(add, most);
             } else {
@@ -98,10 +112,12 @@ impl<T: Send + 'static> ManagedLedger<T> {
         }
     }
 
-    /// Appends an entry, whether the future is polled or dropped; it gives what became of it, to any executor.
+    /// Appends an entry and returns a future that resolves to the result.
     ///
-    /// With the sink [`Promises`](crate::Promises), or a sink of one's own whose token is made from a [`Promise`]; not with
-    /// [`Callbacks`](crate::Callbacks).
+    /// The append proceeds even if the future is dropped or never polled. The future works with any executor.
+    ///
+    /// This requires the [`Promises`](crate::Promises) sink, or a custom sink whose token can be created from
+    /// a [`Promise`]. It is not available with [`Callbacks`](crate::Callbacks).
     pub fn append_future(&self, payload: Bytes) -> AppendFuture
     where
         T: From<Promise>,
@@ -111,24 +127,28 @@ impl<T: Send + 'static> ManagedLedger<T> {
         future
     }
 
-    /// Calls `done` when everything that was appended before is confirmed, or failed, and its sinks were told.
+    /// Calls `done` once all earlier appends are confirmed or have failed, and the sink has their results.
     ///
-    /// Here and now if that is so already, otherwise on the ledger's worker or whoever shuts it. It must not block; its panic ends there.
+    /// If no append is pending, `done` runs immediately on the calling thread. Otherwise it runs on the
+    /// worker, or on the thread that shuts the worker down. `done` must not block. If it panics, the panic is
+    /// caught.
     pub fn flush(&self, done: impl FnOnce() + Send + 'static) {
         self.submitter.flush(done);
     }
 
-    /// Opens a cursor that reads from this position on; `more` is called when entries come that it [waits](ManagedCursor::wait) for.
+    /// Returns a non-durable cursor that starts at the first retained entry at or after `first`.
     ///
-    /// It begins with the first entry from there on that is still there, [`Position::EARLIEST`] for the first of all; [`Position::LATEST`], or any other
-    /// that is beyond the last one, for what is appended from now on.
+    /// Use [`Position::EARLIEST`] to read all retained entries. Use [`Position::LATEST`], or any position
+    /// after the last entry, to read only entries that are appended later. Entries from the start position
+    /// onwards are retained until the cursor acknowledges them or is dropped.
     ///
-    /// `more` runs on the ledger's worker: it schedules something and returns. Entries from there on are kept until the cursor has deleted them,
-    /// or is dropped.
+    /// `listener` is called when entries arrive while the cursor is [waiting](ManagedCursor::wait). It runs
+    /// on the managed ledger's worker, so it should only schedule work and return.
     pub fn cursor(&self, first: Position, more: impl Fn() + Send + Sync + 'static) -> ManagedCursor {
         let more = arc_dyn!(more => Listener);
         let mut cursors = self.core.cursors.lock();
-        // The worker raises this and then looks at the cursors: it comes before, or meets this one.
+        // The writer advances `confirmed` before it locks `cursors`, so either this thread sees the new
+        // offset or the writer sees the new cursor.
         let segments = self.core.spans.lock();
         let confirmed = self.core.confirmed();
         let first = segments.offset_at_or_after(first).min(confirmed).max(cursors.trim_offset);
@@ -138,19 +158,23 @@ impl<T: Send + 'static> ManagedLedger<T> {
         ManagedCursor::attach(&self.core, &mut cursors, marks, confirmed, more)
     }
 
-    /// Takes no more appends; those that were taken are appended. Cursors read to the end, and are told that there is one.
+    /// Stops accepting appends. Appends that were already accepted are still written.
     ///
-    /// It stays open: [`close`](Self::close) it, too.
+    /// Cursors can read the remaining entries and are then notified that the log has ended. The managed
+    /// ledger stays open until you [`close`](Self::close) it.
     pub fn finish(&self) {
         let core = Arc::clone(&self.core);
         self.submitter.close(move || core.close_tails());
     }
 
-    /// Closes it, after what was appended before and what else it was asked for; `done` hears when that is so. It cannot be read any more.
+    /// Closes the managed ledger after its pending appends and requests, then completes `done`.
     ///
-    /// What is asked for later is refused. What the stores have not done within the options' [`metadata_timeout`](super::LedgerOptions::metadata_timeout) is told to have
-    /// failed, and waited for no longer. It is closed whatever the store says of that: `done` hears an error then, and the last ledger is recovered when it is opened
-    /// again. Dropping it closes it, too.
+    /// Later requests are rejected, and reads fail once it is closed. Pending operations that the stores do
+    /// not finish within [`metadata_timeout`](super::LedgerOptions::metadata_timeout) are abandoned and
+    /// reported as failed.
+    ///
+    /// The managed ledger is closed even if a store fails. In that case `done` receives the error, and the
+    /// next open recovers the last ledger. Dropping the handle also closes it.
     pub fn close(&self, done: Done<(), LedgerError>) {
         self.close_handle().close(done);
     }
@@ -164,16 +188,18 @@ impl<T: Send + 'static> ManagedLedger<T> {
         }
     }
 
-    /// Ends it for good; `done` hears the position of the last entry. It can be read.
+    /// Ends the log permanently, and passes the position of its last entry to `done`.
     ///
-    /// What has been given to the store is settled first, what waits is failed: [`flush`](Self::flush) first to have all of it. Cursors read to the end, and are told
-    /// that there is one. Done again it tells the same end.
+    /// Appends that are in flight to the store complete first, but queued appends fail. Wait for a
+    /// [`flush`](Self::flush) beforehand to include them. Cursors can read the remaining entries and are then
+    /// notified that the log has ended. Terminating again reports the same position.
     pub fn terminate(&self, done: Done<Position, LedgerError>) {
         self.post(|owner, _| owner.terminate(done));
     }
 
-    /// Deletes it with all its ledgers; `done` hears when they are gone. What waits is failed, and nothing can be read any more. The name
-    /// is free then.
+    /// Deletes the managed ledger and all its ledgers, then completes `done`.
+    ///
+    /// Pending operations and later reads fail. The name can be reused once the deletion succeeds.
     pub fn delete(&self, done: Done<(), LedgerError>) {
         let registered = Arc::clone(&self.registration);
         let done = Done::new(move |deleted: Result<(), _>| {
@@ -185,17 +211,19 @@ impl<T: Send + 'static> ManagedLedger<T> {
         self.post(|owner, turn| owner.delete(turn, done));
     }
 
-    /// Changes the properties for these, all of them; `done` hears when that is written.
+    /// Replaces all properties, and completes `done` once they are persisted.
     pub fn set_properties(&self, properties: Properties, done: Done<(), LedgerError>) {
         self.post(|owner, turn| owner.set_properties(turn, properties, done));
     }
 
-    /// The properties as they were written last.
+    /// Returns the most recently persisted properties.
     pub fn properties(&self) -> Arc<Properties> {
         Arc::clone(&self.core.properties.lock())
     }
 
-    /// Lets go what no cursor needs and is not to be kept, as it is done whenever something becomes so.
+    /// Requests a trim of the ledgers that no cursor needs and that are not retained.
+    ///
+    /// Trimming also runs automatically whenever a ledger becomes eligible.
     pub fn trim(&self) {
         self.core.send_request(WriterRequest::Trim);
     }
@@ -208,57 +236,61 @@ impl<T: Send + 'static> ManagedLedger<T> {
         self.post(|owner, turn| owner.release_rescued(turn, done));
     }
 
-    /// Returns this owner's epoch. No other opening of any managed ledger on these stores has the same one.
+    /// Returns this owner's epoch, which is unique across all opens of all managed ledgers on these stores.
     pub fn epoch(&self) -> u64 {
         self.core.epoch
     }
 
-    /// Says that all is done that was to be after a failure, so that appends may be tried again; `done` hears the state.
+    /// Allows appends again after a failure, and passes the resulting state to `done`.
     ///
-    /// When no ledger could be made, all appends fail from then on until this: whoever must keep an order sees to it first that
-    /// nothing comes behind those that failed.
+    /// In [`LedgerState::WriteFailed`], or after a failed append with
+    /// [`stop_after_failure`](crate::LedgerOptions::stop_after_failure) set, all appends fail until this is
+    /// called. A caller that depends on ordering should first make sure that no append submitted after a
+    /// failed one is still pending.
     pub fn resume_appends(&self, done: Done<LedgerState, LedgerError>) {
         self.post(|owner, _| done.complete(Ok(owner.resume_appends())));
     }
 
-    /// Its name.
+    /// Returns the managed ledger's name.
     pub fn name(&self) -> &str {
         &self.core.name
     }
 
-    /// Its state at this moment.
+    /// Returns the current state.
     pub fn state(&self) -> LedgerState {
         self.core.state()
     }
 
-    /// What it has done and has, read without a lock.
+    /// Returns the current statistics without taking a lock.
     pub fn statistics(&self) -> LedgerStatistics {
         self.core.counters.read(self.core.state())
     }
 
-    /// What an entry survives that was told to be appended.
+    /// Returns the store's durability guarantee for confirmed entries.
     pub fn durability(&self) -> Durability {
         self.core.log.capabilities().durability
     }
 
-    /// How many bytes an entry may have.
+    /// Returns the maximum payload size of an entry, in bytes.
     pub fn max_entry_bytes(&self) -> usize {
         self.submitter.writer.limits.max_entry_bytes
     }
 
-    /// The position of the last confirmed entry; -1 in the first ledger if there is none.
+    /// Returns the position of the last confirmed entry, or entry -1 of the first ledger if there is none.
     pub fn last_confirmed(&self) -> Position {
         self.core.last_confirmed()
     }
 
-    /// How many entries are there from one position up to, and without, another.
+    /// Returns the number of stored entries from `first` (inclusive) to `end` (exclusive).
     pub fn entries_between(&self, first: Position, end: Position) -> u64 {
         let (first, _) = self.locate(first);
         let (end, _) = self.locate(end);
         u64::try_from(end - first).unwrap_or(0)
     }
 
-    /// How many bytes of payload there are from this position on: those of its own ledger by the average of that.
+    /// Returns the estimated payload size, in bytes, of the entries at or after `position`.
+    ///
+    /// The part of the ledger that contains `position` is estimated from that ledger's average entry size.
     pub fn bytes_from(&self, position: Position) -> u64 {
         let segments = self.core.spans.lock();
         let confirmed = self.core.confirmed();
@@ -273,13 +305,15 @@ impl<T: Send + 'static> ManagedLedger<T> {
         bytes.sum()
     }
 
-    /// The position of an entry, or of the next one that there is or will be.
+    /// Returns the position of the first confirmed entry at or after `position`, or the position just after
+    /// the last entry if there is none.
     pub fn valid_from(&self, position: Position) -> Position {
         let (offset, segment) = self.locate(position);
         segment.position(offset)
     }
 
-    /// The position of the entry before this one; -1 in the first ledger if there is none.
+    /// Returns the position of the last entry before `position`, or entry -1 of the first ledger if there is
+    /// none.
     pub fn before(&self, position: Position) -> Position {
         let (offset, _) = self.locate(position);
         let segments = self.core.spans.lock();
@@ -290,51 +324,54 @@ impl<T: Send + 'static> ManagedLedger<T> {
         segments.span_at(offset - 1).position(offset - 1)
     }
 
-    /// Whether there is an entry at this position.
+    /// Returns `true` if there is a confirmed, untrimmed entry at `position`.
     pub fn contains(&self, position: Position) -> bool {
         let segments = self.core.spans.lock();
         segments.exact_offset(position).is_some_and(|offset| offset < self.core.confirmed())
     }
 
-    /// The offset of an entry, or of the next one that there is or will be, and the ledger that it is in.
+    /// Returns the offset and span of the first entry at or after `position`, capped at the confirmed offset.
     fn locate(&self, position: Position) -> (i64, Arc<LedgerSpan>) {
         let segments = self.core.spans.lock();
-        // Under the lock: the ledgers that there are, are confirmed up to the last.
+        // Read `confirmed` under the lock, so that it covers every span before the last.
         let offset = segments.offset_at_or_after(position).min(self.core.confirmed());
         (offset, Arc::clone(segments.span_at(offset)))
     }
 
-    /// How many confirmed entries the slowest cursor has not read yet; 0 without cursors. It looks at each cursor, under a short lock.
+    /// Returns the number of confirmed entries that the slowest open cursor has not read, or 0 if no cursor
+    /// is open.
+    ///
+    /// This scans all open cursors under a briefly held lock.
     pub fn unread(&self) -> u64 {
         self.core.unread()
     }
 
-    /// A worker beside the ledger's own.
+    /// Returns an extra appender, with which a loom model can submit batches outside the worker.
     #[cfg(all(test, loom))]
     pub(crate) fn appender(&self) -> super::Appender<T> {
         super::Appender::new(self.submitter.writer.clone(), self.submitter.rejecter.clone())
     }
 
-    /// How many appends are on their way: queued for the worker, or given to the store and not settled.
+    /// Returns the number of pending appends, whether queued or in flight to the store.
     pub fn queued(&self) -> usize {
         self.submitter.queued()
     }
 
-    /// The cache in front of the store.
+    /// Returns the entry cache in front of the store.
     pub fn cache(&self) -> &EntryCache<Bytes> {
         self.core.entry_cache()
     }
 
-    /// Who hears what becomes of appends.
+    /// Returns the sink that receives append results.
     pub fn sink(&self) -> &Arc<dyn AppendSink<T>> {
         &self.submitter.rejecter.sink
     }
 }
 
-/// For how many entries there is room before it is known how many there are.
+/// The maximum number of entries that `append_all` preallocates from an iterator's size hint.
 const MAX_PREALLOCATED_ENTRIES: usize = 1_024;
 
-/// Entries that are gathered to be appended together, when this is dropped.
+/// Collects entries and submits them together when dropped, even during a panic.
 struct SubmitOnDrop<'a, T: Send + 'static> {
     submitter: &'a AppendSubmitter<T>,
     entries: Vec<AppendRequest<T>>,
@@ -346,7 +383,7 @@ impl<T: Send + 'static> Drop for SubmitOnDrop<'_, T> {
     }
 }
 
-/// What it takes to close one.
+/// The references needed to close a managed ledger.
 struct CloseHandle<T: Send + 'static> {
     submitter: Arc<AppendSubmitter<T>>,
     core: Arc<LedgerCore>,
@@ -358,11 +395,11 @@ impl<T: Send + 'static> CloseHandle<T> {
         let (desk, core) = (self.submitter.writer.clone(), Arc::clone(&self.core));
         let registered = Arc::clone(&self.registration);
         let done = Done::new(move |closed| {
-            // It may be opened again by who hears of it.
+            // Release the name first, so that the callback can reopen it.
             registered.release_with_result(&closed);
             done.complete(closed);
         });
-        // It comes before what is in the line, which may be what holds it up.
+        // Start the close timeout ahead of the queued appends, which may be stalled.
         desk.post(&*core.worker, LedgerWriter::begin_close);
         self.submitter.close(move || {
             desk.post(&*core.worker, |owner, _| owner.close(done));

@@ -1,10 +1,10 @@
-//! The list of a managed ledger's ledgers, split into pages so that a change writes little however long it is.
+//! The ledger list of a managed ledger, split into pages so that updates stay small as the list grows.
 //!
 //! The newest ledgers are stored in the record. Older ones move to immutable pages under
 //! `ledger-pages/<id>/<page>`, in the same commit as the record that first refers to them.
 //!
-//! A trimmed page is deleted by a later commit than the trim. If the outcome of the trim is unknown, the writer
-//! goes on from its previous record, which still needs the page.
+//! A trimmed page is deleted by a later commit than the trim. If the outcome of the trim is unknown, the
+//! writer continues from its previous record, which still needs the page.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -26,7 +26,7 @@ pub(crate) struct ListedLedger {
     pub(crate) ledger: i64,
     pub(crate) entries: i64,
     pub(crate) bytes: u64,
-    /// In milliseconds since 1970; 0 while it is open.
+    /// The close time in milliseconds since the Unix epoch, or 0 while the ledger is open.
     pub(crate) closed_at: u64,
 }
 
@@ -35,12 +35,12 @@ pub(crate) struct ListedLedger {
 pub(crate) struct LedgerList {
     /// The ledgers that are stored in the record. An open or empty ledger is always the last of these.
     pub(crate) tail: Vec<ListedLedger>,
-    /// The contents of `numbers`, once they are loaded.
+    /// The pages in `page_range`, once they are loaded.
     pages: Option<Arc<VecDeque<Arc<Vec<ListedLedger>>>>>,
     page_range: Range<u64>,
     /// How many ledgers of the first page are trimmed.
     trimmed: usize,
-    /// Pages from this one to the start of `numbers` are trimmed but not yet deleted.
+    /// Pages from this one to the start of `page_range` are trimmed but not yet deleted.
     first_stored_page: u64,
 }
 
@@ -121,7 +121,7 @@ impl LedgerList {
         (first..self.page_range.start).map(|page| page_change(id, page, None)).collect()
     }
 
-    /// Returns the deletions of all pages, including the one that a commit of unknown outcome may have added.
+    /// Returns the deletions of all pages, including one that a commit of unknown outcome may have added.
     pub(crate) fn delete_all_pages(&self, id: u64) -> impl Iterator<Item = Change> {
         (self.first_stored_page..=self.page_range.end).map(move |page| page_change(id, page, None))
     }

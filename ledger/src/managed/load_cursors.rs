@@ -1,7 +1,11 @@
-//! Durable cursors of a managed ledger that is being opened: what is kept of them is read, and written again by this owner.
+//! Loads the durable cursors during open, and rewrites them under the new owner's epoch.
 //!
-//! What is taken over is all of one moment: when an owner before writes a cursor meanwhile, it is fenced, and they are read again. That changes the version of each, so that nothing more is written by an owner before, and leaves no cursor at a position that is only known here: one in a ledger that is gone, or behind the last
-//! entry that was recovered, begins with the next entry that there is.
+//! The cursors must be read as a consistent snapshot. If a previous owner writes one in the meantime, that
+//! owner is fenced and all cursors are read again.
+//!
+//! Rewriting changes each cursor's version, so later writes by a previous owner fail. It also persists
+//! positions that were adjusted during loading: a cursor in a removed ledger, or after the last recovered
+//! entry, moves to the next available entry.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,48 +23,49 @@ use crate::error::LedgerOpenError;
 use crate::position::Position;
 use crate::storage::{Change, Done, Expected, MetadataStore, StoreError, Versioned};
 
-/// How many values are written at once at most, or those of one cursor.
+/// The number of changes at which a commit is split. One cursor's changes always stay in one commit.
 const MAX_CHANGES_PER_COMMIT: usize = 1_000;
-/// How often they are read at most, when other owners change them meanwhile.
+/// The maximum number of attempts to read the cursors while other owners modify them.
 const MAX_ATTEMPTS: u32 = 5;
 
 /// The durable cursors of a managed ledger, by name.
 pub(super) type DurableCursors = BTreeMap<String, Arc<AckState>>;
 
-/// What was found under a key that had this version when it was listed.
+/// A key, its version when it was listed, and the result of reading it.
 type FetchedValue = ((String, u64), Result<Option<Versioned>, StoreError>);
 
-/// The values of one cursor, by number.
+/// The stored values of one cursor, by piece index. Piece 0 is the head.
 type CursorPieces = BTreeMap<usize, Result<Versioned, StoreError>>;
 
-/// What one cursor is written as.
+/// The pending rewrite of one cursor.
 struct Rewrite {
     ack_state: Arc<AckState>,
     changes: Vec<Change>,
-    /// Deleted entries that there is no room for.
+    /// The number of acknowledgements omitted because of `max_cursor_bytes`.
     unpersisted_acks: u64,
 }
 
-/// All that there are, while they are taken over.
+/// The state of one attempt to take over all durable cursors.
 struct CursorTakeover {
     spans: LedgerSpans,
     attempts: u32,
-    /// The epochs of those who have written heads last: they may still write.
+    /// The epochs of the previous owners that last wrote the cursor heads. They may still be writing.
     previous_epochs: BTreeSet<u64>,
     durable: DurableCursors,
     rewrites: Vec<Rewrite>,
-    /// Keys that nothing needs when all heads are written.
+    /// The keys to delete in the commit that writes the last heads.
     obsolete_keys: Vec<String>,
 }
 
 impl<T: Send + 'static> OpenOp<T> {
-    /// Reads what is kept of the cursors, and writes it again; then all is there.
+    /// Loads and rewrites the durable cursors, then finishes the open.
     pub(super) fn load_cursors(self: BoxedOpenOp<T>) {
         let segments = self.build_spans();
         self.fetch_cursors(segments, 1);
     }
 
-    /// Takes away what is kept of the cursors of a managed ledger that was deleted, while that is still known of it.
+    /// Removes the cursors of a deleted managed ledger while its record still holds the old ID, then
+    /// recreates the managed ledger.
     pub(super) fn delete_stale_cursors(self: BoxedOpenOp<T>, expected: Expected) {
         let keys = cursor_key_prefix(self.record.id);
         self.then(
@@ -96,7 +101,7 @@ impl<T: Send + 'static> OpenOp<T> {
         );
     }
 
-    /// Takes what was found for its own, and writes it.
+    /// Restores the cursors from the fetched values and starts rewriting them under this owner's epoch.
     fn take_over_cursors(self: BoxedOpenOp<T>, segments: LedgerSpans, tries: u32, found: Vec<FetchedValue>) {
         let (id, epoch) = (self.record.id, self.record.epoch);
         let mut by_name: BTreeMap<String, CursorPieces> = BTreeMap::new();
@@ -108,7 +113,7 @@ impl<T: Send + 'static> OpenOp<T> {
             rewrites: Vec::new(),
             obsolete_keys: Vec::new(),
         };
-        // What was listed was there at one moment; what is read later may be of another one.
+        // The listing is a snapshot, but the values may have changed before they were read.
         let mut is_of_one_moment = true;
         for ((key, listed), value) in found {
             let value = match value {
@@ -124,7 +129,7 @@ impl<T: Send + 'static> OpenOp<T> {
                 Some((_, piece, name)) => {
                     drop(by_name.entry(name.to_owned()).or_default().insert(piece, value));
                 }
-                // A newer owner takes them over.
+                // A newer owner has fenced this one and is taking over the cursors.
                 None if key == cursor_fence_key(id, epoch) => return self.fail(LedgerOpenError::Contended),
                 None => taking.obsolete_keys.push(key),
             }
@@ -147,7 +152,7 @@ impl<T: Send + 'static> OpenOp<T> {
             let version = head.as_ref().map_or(0, |head| head.version);
             let marks = Arc::new(restore_ack_state(&name, &values, &taking.spans));
             taking.durable.insert(name, Arc::clone(&marks));
-            // One that is damaged stays as it is.
+            // A damaged cursor is not rewritten.
             let draft = match marks.lock() {
                 deleted if deleted.persist.as_ref().is_none_or(|keeping| keeping.close_reason.is_some()) => {
                     None
@@ -169,7 +174,7 @@ impl<T: Send + 'static> OpenOp<T> {
         self.rewrite_cursors(taking);
     }
 
-    /// Writes the next of them, until none is left.
+    /// Commits the pending rewrites in batches, then finishes the open.
     fn rewrite_cursors(self: BoxedOpenOp<T>, mut taking: CursorTakeover) {
         let (mut heads, mut changes) = (Vec::new(), Vec::new());
         while let Some(rewrite) = taking.rewrites.pop() {
@@ -181,7 +186,8 @@ impl<T: Send + 'static> OpenOp<T> {
             changes.extend(rewrite.changes);
         }
         if taking.rewrites.is_empty() {
-            // With the last heads: until then owners before are kept from writing them.
+            // The obsolete keys include the fences, which must block previous owners until the last heads are
+            // written.
             let gone = |key| Change { key, expected: Expected::Any, value: None };
             changes.extend(taking.obsolete_keys.drain(..).map(gone));
         }
@@ -196,20 +202,22 @@ impl<T: Send + 'static> OpenOp<T> {
                         if let Some(keeping) = marks.lock().persist.as_deref_mut() {
                             keeping.version = versions.get(at).copied().flatten();
                             keeping.phase = PersistPhase::Idle;
-                            // Counted when there is who counts.
+                            // The managed ledger's counters do not exist yet. `finish` adds the total.
                             keeping.set_unpersisted_acks(left_out, &Counter::default());
                         }
                     }
                     opening.rewrite_cursors(taking);
                 }
-                // The owner before has written one since it was read.
+                // A previous owner wrote a cursor after it was read.
                 Err(StoreError::Conflict { .. }) => opening.fence_previous_owners(taking),
                 Err(error) => opening.fail(LedgerOpenError::from(error)),
             },
         );
     }
 
-    /// Keeps the owners before from writing cursors, as they do, and reads them again.
+    /// Writes fence keys that stop the previous owners' cursor writes, then reads the cursors again.
+    ///
+    /// Fails the open with `Contended` after [`MAX_ATTEMPTS`] attempts.
     fn fence_previous_owners(self: BoxedOpenOp<T>, taking: CursorTakeover) {
         let CursorTakeover { spans: segments, attempts: tries, previous_epochs: before, .. } = taking;
         if tries >= MAX_ATTEMPTS {
@@ -232,7 +240,10 @@ impl<T: Send + 'static> OpenOp<T> {
     }
 }
 
-/// What is kept of a cursor, as far as the entries are there; one whose values cannot be read keeps all from where on nothing is missed.
+/// Returns a cursor's persisted ack state, limited to the entries that still exist.
+///
+/// A cursor that cannot be decoded is marked as unusable. It retains all entries from the position in its
+/// head, or from the start of the log if the head is unreadable too.
 fn restore_ack_state(name: &str, values: &CursorPieces, segments: &LedgerSpans) -> AckState {
     let mut keeping = PersistState::new(name.to_owned());
     keeping.pieces = values.keys().last().copied().unwrap_or(0);
@@ -271,7 +282,9 @@ fn restore_ack_state(name: &str, values: &CursorPieces, segments: &LedgerSpans) 
     marks
 }
 
-/// What is deleted behind the mark, with all pieces; none if one is missing.
+/// Returns the encoded individual acknowledgements: the bytes stored in the head, followed by each piece.
+///
+/// Returns `None` if a piece is missing or unreadable.
 fn join_pieces(values: &CursorPieces, pieces: usize, inside: &[u8]) -> Option<Vec<u8>> {
     let mut whole = inside.to_vec();
     for piece in 1..=pieces {
@@ -280,7 +293,7 @@ fn join_pieces(values: &CursorPieces, pieces: usize, inside: &[u8]) -> Option<Ve
     Some(whole)
 }
 
-/// Answers the values of all keys, in whatever order.
+/// Reads all `keys` concurrently and passes the results to `done`, in no particular order.
 fn get_all(metadata: &Arc<dyn MetadataStore>, keys: Vec<(String, u64)>, done: Done<Vec<FetchedValue>>) {
     let all = Arc::new(Mutex::new((keys.len(), Vec::with_capacity(keys.len()), Some(done))));
     for (key, version) in keys {
@@ -306,7 +319,8 @@ mod tests {
     use crate::managed::span::LedgerSpan;
     use crate::storage::MemoryMetadata;
 
-    /// I59: a cursor that was behind what is there now, since the store has lost the last entries of its ledger, begins with the next one, and has deleted nothing of that.
+    /// I59: if the store lost the end of a ledger, a cursor past the new end moves to the next ledger, and
+    /// its acknowledgements do not apply to that ledger's entries.
     #[test]
     fn a_mark_behind_the_end_is_at_the_next_ledger() {
         let before = LedgerSpans::new([Arc::new(LedgerSpan::closed(3, 0, 100, 1, 1))]);
@@ -315,7 +329,7 @@ mod tests {
             acks.ack(offset, before.first());
         }
         let marks = AckState::new(acks, Arc::clone(before.first()), Some(PersistState::new("c".to_owned())));
-        let draft = marks.lock().begin_persist(1).expect("it has a name");
+        let draft = marks.lock().begin_persist(1).expect("the cursor is durable");
         let mut image = draft.encode(Position { ledger: 3, entry: 50 }, usize::MAX);
         let metadata: Arc<dyn MetadataStore> =
             folio_sync::arc_dyn!(MemoryMetadata::new() => dyn MetadataStore);
@@ -323,7 +337,7 @@ mod tests {
         let value = Arc::new(Mutex::new(None));
         let put = Arc::clone(&value);
         metadata.get(&cursor_key(7, "c", 0), Done::new(move |found| *put.lock() = found.ok().flatten()));
-        let value = value.lock().take().expect("it is written");
+        let value = value.lock().take().expect("the cursor head was committed");
         let values = CursorPieces::from([(0, Ok(value))]);
         for (entries, first, ahead) in
             [(100, 50, 3), (61, 50, 2), (55, 50, 1), (51, 50, 0), (50, 50, 0), (20, 20, 0)]

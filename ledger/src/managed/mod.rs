@@ -1,4 +1,4 @@
-//! Managed ledgers: an endless log made of ledgers.
+//! Managed ledgers: unbounded logs stored as sequences of ledgers.
 
 mod core;
 mod counters;
@@ -46,17 +46,17 @@ use std::time::UNIX_EPOCH;
 use folio_sync::time::Clock;
 use folio_sync::unwind::contained;
 
-/// Under which the metadata store has what it keeps of a managed ledger.
+/// Returns the metadata key of the named managed ledger's record.
 pub(crate) fn record_key(name: &str) -> String {
     format!("ledgers/{name}")
 }
 
-/// The name of the managed ledger that has this key.
+/// Returns the managed ledger name in `key`, or `None` if `key` is not a record key.
 pub(crate) fn parse_record_key(key: &str) -> Option<&str> {
     key.strip_prefix("ledgers/")
 }
 
-/// The time of day, in milliseconds since 1970; at least 1.
+/// Returns the wall-clock time in milliseconds since the Unix epoch, clamped to at least 1.
 pub(crate) fn wall_millis(clock: &dyn Clock) -> u64 {
     let mut wall = UNIX_EPOCH;
     contained(|| wall = clock.wall());

@@ -1,16 +1,18 @@
-//! Opening a managed ledger: the owner before is fenced, its last ledger recovered, and another one made.
+//! Opens a managed ledger: fences the previous owner, recovers its last ledger and creates a new one.
 //!
-//! | step | what is left if it fails |
-//! |---|---|
-//! | once per factory, the stores are [checked and paired](super::pairing) | a pairing that the next opening resumes |
-//! | what is kept is read, and written again with a greater epoch | all as it was, or an epoch that nobody has |
-//! | the last ledger is recovered with that epoch: nothing more comes to it | as above |
-//! | the group's ledgers are listed: an unlisted one is deleted only if it is empty or recorded as garbage | as above |
-//! | another ledger is made, if the store has room for it | one that the list does not have |
-//! | the list is written with both | as above |
-//! | what is kept of the cursors is read, and [written again](super::load_cursors) | as above, or all is done |
+//! 1. Once per factory, [check and pair](super::pairing) the stores. The next open resumes an interrupted
+//!    pairing.
+//! 2. Read the record and rewrite it with a greater epoch.
+//! 3. Recover the last ledger with that epoch, which fences further appends to it.
+//! 4. List the group's ledgers in the log. One that is missing from the ledger list is deleted only if it is
+//!    empty or recorded as garbage.
+//! 5. Create a new ledger, if the store has capacity.
+//! 6. Write the ledger list with the recovered ledger and the new one.
+//! 7. Read the durable cursors and [rewrite them](super::load_cursors).
 //!
-//! So whatever fails, opening it again begins with a higher epoch, and finds all that was acknowledged.
+//! A failure from step 2 onwards may leave an epoch without an owner, and a failure in step 5 or 6 may also
+//! leave an unlisted ledger. After any failure, the next open uses a greater epoch and finds every confirmed
+//! entry.
 
 use std::time::Duration;
 
@@ -33,7 +35,7 @@ use crate::done::Done;
 use crate::error::LedgerOpenError;
 use crate::storage::{self, Change, Expected, LedgerInfo, LogStorage, MetadataStore, StoreError};
 
-/// What a managed ledger works with.
+/// The stores and services that a managed ledger uses.
 #[derive(Clone)]
 pub(super) struct LedgerContext {
     pub(super) log: Arc<dyn LogStorage>,
@@ -44,7 +46,7 @@ pub(super) struct LedgerContext {
     pub(super) worker: Arc<dyn SerialExecutor>,
 }
 
-/// A managed ledger that is being opened.
+/// The state of an open in progress.
 pub(super) struct OpenOp<T: Send + 'static> {
     pub(super) context: LedgerContext,
     pub(super) name: String,
@@ -53,23 +55,25 @@ pub(super) struct OpenOp<T: Send + 'static> {
     pub(super) completion: OpenCompletion<T>,
     pub(super) record: LedgerRecord,
     pub(super) version: u64,
-    /// Unlisted ledgers that are deleted.
+    /// Unlisted ledgers to delete.
     pub(super) ledgers_to_delete: Vec<i64>,
-    /// Unlisted ledgers that are kept.
+    /// Unlisted ledgers to retain.
     pub(super) unlisted: Vec<i64>,
     /// Deletes the pages of a deleted predecessor, with the first write of the new record.
     page_deletions: Vec<Change>,
-    /// A ledger that is left out as it is empty: what is written may still have it.
+    /// An empty ledger that was removed from the list. The persisted record may still list it.
     discarded_empty_ledger: Option<i64>,
-    /// The ledger that was made.
+    /// The ledger that this open created.
     pub(super) created_ledger: Option<i64>,
-    /// The number that the epoch was made of, for the next ledger.
+    /// The ID from which the epoch was derived. The new ledger uses it if possible.
     reserved_ledger_id: i64,
 }
 
 pub(super) type BoxedOpenOp<T> = Box<OpenOp<T>>;
 
-/// Who asked, until he is told: by the opening, or when that has had its time. The name is free before that.
+/// The name reservation and callback of a pending open, held until it completes or times out.
+///
+/// On failure, the name is released before the callback runs.
 pub(super) type OpenRequest<T> = (factory::Registration, Done<ManagedLedger<T>, LedgerOpenError>);
 
 pub(super) struct OpenCompletion<T: Send + 'static> {
@@ -83,18 +87,18 @@ impl<T: Send + 'static> OpenCompletion<T> {
         let timers = &around.timers;
         let asked = Arc::new(Mutex::new(Some(asked)));
         let late = Arc::clone(&asked);
-        let error = StoreError::Failed(format!("the ledger was not opened within {most:?}"));
+        let error = StoreError::Failed(format!("the managed ledger was not opened within {most:?}"));
         let late = move || fail_request(&late, LedgerOpenError::Storage(error));
         let alarm = timers.once(most, Job::new(late)).ok();
         Self { request: asked, timers: Arc::clone(timers), timer: alarm }
     }
 
-    /// Whether he has not been told.
+    /// Returns `true` if the open has neither completed nor timed out.
     fn is_pending(&self) -> bool {
         self.request.lock().is_some()
     }
 
-    /// Who asked, unless he has been told.
+    /// Takes the request, or returns `None` if it was already completed.
     pub(super) fn take(&self) -> Option<OpenRequest<T>> {
         self.request.lock().take()
     }
@@ -103,7 +107,7 @@ impl<T: Send + 'static> OpenCompletion<T> {
 fn fail_request<T: Send + 'static>(asked: &Mutex<Option<OpenRequest<T>>>, error: LedgerOpenError) {
     let asked = asked.lock().take();
     if let Some((registered, done)) = asked {
-        // It can be opened again by who hears of it.
+        // Release the name first, so that the callback can retry the open.
         drop(registered);
         done.complete(Err(error));
     }
@@ -114,7 +118,7 @@ impl<T: Send + 'static> Drop for OpenCompletion<T> {
         if let Some(alarm) = self.timer.take() {
             let _unrun = self.timers.cancel(alarm);
         }
-        // Nothing goes on: the worker did not take a step, or a store dropped a call.
+        // If the request is still pending, the worker rejected a step or a store dropped a callback.
         fail_request(&self.request, LedgerOpenError::Unanswered);
     }
 }
@@ -147,7 +151,7 @@ impl<T: Send + 'static> OpenOp<T> {
         })
     }
 
-    /// Goes on with an answer, on the ledger's worker.
+    /// Starts a store call, then runs `next` with its result on the ledger's worker.
     pub(super) fn then_result<A: Send + 'static>(
         self: BoxedOpenOp<T>,
         ask: impl FnOnce(&LedgerContext, storage::Done<A>),
@@ -156,9 +160,9 @@ impl<T: Send + 'static> OpenOp<T> {
         let around = self.context.clone();
         let worker = Arc::clone(&around.worker);
         let done = storage::Done::new(move |answer| {
-            // One that is not taken is dropped, and with it the call of who waits, which is an answer.
+            // A rejected job is dropped along with `self`, which fails the open.
             let _taken = worker.submit(Job::new(move || {
-                // One that has had its time goes no further: it would fence who has opened it since.
+                // An open that timed out must stop, or it could fence a newer owner.
                 if self.completion.is_pending() {
                     next(self, answer);
                 }
@@ -167,7 +171,7 @@ impl<T: Send + 'static> OpenOp<T> {
         contained(|| ask(&around, done));
     }
 
-    /// Goes on with an answer that is none of an error.
+    /// Starts a store call, then runs `next` with its value on the ledger's worker. An error fails the open.
     pub(super) fn then<A: Send + 'static>(
         self: BoxedOpenOp<T>,
         ask: impl FnOnce(&LedgerContext, storage::Done<A>),
@@ -180,7 +184,7 @@ impl<T: Send + 'static> OpenOp<T> {
     }
 
     pub(super) fn fail(self: BoxedOpenOp<T>, error: LedgerOpenError) {
-        // However often it fails, ledgers do not pile up.
+        // Clean up so that repeated failures do not accumulate ledgers.
         for &ledger in
             self.ledgers_to_delete.iter().filter(|ledger| Some(**ledger) != self.discarded_empty_ledger)
         {
@@ -190,7 +194,7 @@ impl<T: Send + 'static> OpenOp<T> {
         fail_request(&self.completion.request, error);
     }
 
-    /// Runs several store calls, then goes on with their result on the ledger's worker.
+    /// Runs several store calls, then runs `next` with their result on the ledger's worker.
     fn then_async<A: Send + 'static, F: Future<Output = Result<A, LedgerOpenError>> + Send + 'static>(
         self: BoxedOpenOp<T>,
         calls: impl FnOnce(Stores) -> F,
@@ -243,7 +247,7 @@ impl<T: Send + 'static> OpenOp<T> {
         self.acquire_epoch(above, expected);
     }
 
-    /// It was not deleted to the end: that is done now, and there is a new one.
+    /// Replaces the record of a partly deleted managed ledger with a new one, and deletes its pages.
     pub(super) fn recreate(mut self: BoxedOpenOp<T>, expected: Expected) {
         let LedgerRecord { id, epoch, revision: change, unlisted_below, .. } = self.record;
         self.page_deletions = self.record.ledgers.delete_all_pages(id).collect();
@@ -251,10 +255,12 @@ impl<T: Send + 'static> OpenOp<T> {
         self.acquire_epoch(epoch, expected);
     }
 
-    /// Writes the record with an epoch that is greater than this one, and that no owner ever had: it is made of a number that is given once. Were it counted in the
-    /// record, epochs would begin again when all is deleted, and an owner of before would take what another one has written since for its own.
+    /// Writes the record with an epoch that is greater than `above` and has never been used.
+    ///
+    /// The epoch is derived from a unique ledger ID. A counter in the record would restart when the managed
+    /// ledger is deleted, and a previous owner could then mistake a new owner's writes for its own.
     fn acquire_epoch(mut self: BoxedOpenOp<T>, above: u64, expected: Expected) {
-        // Nothing may be deleted in an epoch that is not written.
+        // Nothing may be deleted under an epoch that is not persisted yet.
         self.ledgers_to_delete.clear();
         let last = self.record.ledgers.last().map_or(-1, |listed| listed.ledger);
         let above = i64::try_from(above).map_or(i64::MAX, |above| above - 1).max(last);
@@ -272,7 +278,7 @@ impl<T: Send + 'static> OpenOp<T> {
         );
     }
 
-    /// Writes the record.
+    /// Commits the record and its page changes, then runs `next`.
     fn write_record(mut self: BoxedOpenOp<T>, expected: Expected, next: fn(BoxedOpenOp<T>)) {
         self.record.revision += 1;
         let pages = self.record.seal_pages();
@@ -304,7 +310,10 @@ impl<T: Send + 'static> OpenOp<T> {
         );
     }
 
-    /// Nobody with a smaller epoch changes the list any more: now nobody is to append either.
+    /// Recovers the last ledger if it is still open.
+    ///
+    /// The new record already stops previous owners from changing the list. Recovery also fences their
+    /// appends.
     fn recover_last_ledger(self: BoxedOpenOp<T>) {
         let open = self.record.ledgers.last().filter(|listed| listed.closed_at == 0);
         let Some(&ListedLedger { ledger, .. }) = open else { return self.find_unlisted() };
@@ -333,10 +342,11 @@ impl<T: Send + 'static> OpenOp<T> {
         self.find_unlisted();
     }
 
-    /// The store did not do what only the newest owner may ask for.
+    /// Retries with a greater epoch if the log store fenced this one. Any other error fails the open.
     ///
-    /// It may know a greater epoch though this is the newest one: after all was deleted a new owner need not have the greatest number of all, and a ledger that was
-    /// left over keeps the old epochs. Then this goes on with a greater one still; whoever really is newer has written the record since.
+    /// The store can hold a greater epoch even if this is the newest owner. After a deletion, a new owner's
+    /// epoch may be lower than its predecessor's, which a leftover ledger preserves. If there really is a
+    /// newer owner, it has changed the record, and the retry fails the version check.
     fn retry_if_fenced(self: BoxedOpenOp<T>, error: StoreError) {
         match error {
             StoreError::Fenced { epoch: newest } if newest > self.record.epoch => {
@@ -362,8 +372,8 @@ impl<T: Send + 'static> OpenOp<T> {
                 if unlisted.len() == garbage.len() {
                     return opening.classify_unlisted(&unlisted);
                 }
-                // If the record has changed, the others may belong to a later owner, even one with a smaller
-                // epoch: the managed ledger can have been deleted and created again.
+                // If the record has changed, the other ledgers may belong to a later owner, even one with a
+                // smaller epoch: the managed ledger may have been deleted and recreated.
                 let (name, version) = (opening.name.clone(), opening.version);
                 opening.then_async(
                     |stores| async move { stores.check_version(&name, version).await },
@@ -373,7 +383,7 @@ impl<T: Send + 'static> OpenOp<T> {
         );
     }
 
-    /// Decides which unlisted ledgers are deleted: only recorded garbage, and empty ledgers of fenced owners.
+    /// Selects the unlisted ledgers to delete: only recorded garbage, and empty ledgers of fenced owners.
     fn classify_unlisted(mut self: BoxedOpenOp<T>, unlisted: &[LedgerInfo]) {
         let is_garbage = |info: &&LedgerInfo| info.last < 0 || self.record.garbage.contains(&info.ledger);
         let (garbage, kept): (Vec<LedgerInfo>, _) = unlisted.iter().partition(is_garbage);
@@ -415,7 +425,7 @@ impl<T: Send + 'static> OpenOp<T> {
                         let empty = opening.record.ledgers.tail.pop_if(|last| last.entries == 0);
                         opening.discarded_empty_ledger = empty.map(|listed| listed.ledger);
                         opening.ledgers_to_delete.extend(opening.discarded_empty_ledger);
-                        // Most have no other for long.
+                        // Avoid spare capacity, because most managed ledgers rarely roll over.
                         opening.record.ledgers.tail.reserve_exact(1);
                         opening.record.ledgers.tail.push(ListedLedger {
                             ledger,
@@ -424,7 +434,8 @@ impl<T: Send + 'static> OpenOp<T> {
                             closed_at: 0,
                         });
                     }
-                    // It can still be consumed and deleted, which frees space. The first append creates a ledger.
+                    // Open anyway, so that consuming or deleting the managed ledger can free space. The first
+                    // append creates a ledger.
                     Err(StoreError::Full | StoreError::TooManyLedgers)
                         if opening.record.ledgers.last().is_some() => {}
                     Err(error) => return opening.retry_if_fenced(error),

@@ -9,54 +9,92 @@ use folio_sync::{Arc, Executor};
 use super::submit::Handover;
 use crate::error::{ConfigError, MAX_QUEUED_LIMIT};
 
-/// Settings of a managed ledger; what it was opened with never changes. What is cached, and for how long, is the
-/// [`CacheManager`](folio_cache::CacheManager)'s business.
+/// Settings of a managed ledger, fixed when it is opened.
+///
+/// Caching is configured separately, on the [`CacheManager`](folio_cache::CacheManager).
 #[derive(Clone)]
 pub struct LedgerOptions {
-    /// On which thread reads complete; [`Policy::Affine`], the ledger's worker, by default.
+    /// Selects the thread on which reads complete. Defaults to [`Policy::Affine`], the ledger's worker.
     pub completion: Policy,
-    /// Where inline completions go that are nested too deeply. Without one, rayon's global pool, if it has more than one thread, otherwise the
-    /// ledger's worker.
-    pub overflow: Option<Arc<dyn Executor>>,
-    /// How appends go to the worker; at most 1,024 and 5 MiB with one submission by default.
-    pub handover: Handover,
-    /// How many appends may be queued for the worker, and as many more wait for a ledger, before they are rejected; 1,000,000 by default, at most 268,435,455, and not 0.
-    pub max_queued: usize,
-    /// A ledger with so many entries is full; 50,000 by default, and not 0. It is closed only when it is `min_roll_age` old, too: set that to zero for ledgers of just
-    /// this size.
-    pub max_entries_per_ledger: u64,
-    /// A ledger with so many bytes of payload is full; 2 GiB by default, and not 0. The last entry may go beyond it.
-    pub max_bytes_per_ledger: u64,
-    /// A full ledger is not closed before it is so old; 10 minutes by default, 0 for at once. Meanwhile it goes on to grow.
+    /// The executor for inline completions that are nested too deeply.
     ///
-    /// Two cases close a ledger sooner: it is consumed and the store is full, or it alone exceeds both 16 MiB and
-    /// a `retention_bytes` greater than 0. A consumed ledger of 16 MiB that is not retained counts as full.
+    /// Defaults to `None`, which uses rayon's global pool if it has more than one thread, and the ledger's
+    /// worker otherwise.
+    pub overflow: Option<Arc<dyn Executor>>,
+    /// How appends are handed to the worker. Defaults to batches limited to 1,024 entries and 5 MiB.
+    pub handover: Handover,
+    /// The maximum number of appends queued for the worker. Further appends are rejected.
+    ///
+    /// The same limit applies separately to appends that are waiting to be sent to the store. Must be between
+    /// 1 and 268,435,455. Defaults to 1,000,000.
+    pub max_queued: usize,
+    /// The number of entries at which a ledger is full. Must be greater than 0. Defaults to 50,000.
+    ///
+    /// A full ledger rolls over only after `min_roll_age`. Set that to 0 to make this a hard limit.
+    pub max_entries_per_ledger: u64,
+    /// The payload size, in bytes, at which a ledger is full. Must be greater than 0. Defaults to 2 GiB.
+    ///
+    /// The last entry may take the ledger over this size.
+    pub max_bytes_per_ledger: u64,
+    /// The minimum age at which a full ledger rolls over. Defaults to 10 minutes.
+    ///
+    /// Until then the ledger keeps growing. With 0, it rolls over as soon as it is full. A consumed ledger of
+    /// at least 16 MiB that is not retained counts as full.
+    ///
+    /// A ledger rolls over sooner in two cases:
+    /// - It is consumed, the store is full, and retention is limited.
+    /// - It alone reaches both 16 MiB and `retention_bytes`, and neither retention limit is 0.
     pub min_roll_age: Duration,
-    /// A ledger that has entries is closed when it is so old, or up to 5 % older, so that not all are at once; the age of one that is empty then counts anew. 4 hours by default. Not less than `min_roll_age`, and not 0.
+    /// The age at which a non-empty ledger rolls over, even if it is not full.
+    ///
+    /// Up to 5% of jitter is added so that ledgers do not all roll over together. If the ledger is still
+    /// empty, the timer restarts. Must be greater than 0 and at least `min_roll_age`. Defaults to 4 hours.
     pub max_roll_age: Duration,
-    /// How long a ledger is kept that no cursor needs, from when it was closed; 0 by default, and none for ever. It holds only as far as
-    /// `retention_bytes` does: to keep by time alone set that one to none.
+    /// How long to retain a ledger that no cursor needs, measured from when it was closed.
+    ///
+    /// `None` means no time limit. `retention_bytes` also applies, so set that to `None` to retain by time
+    /// alone. Defaults to 0.
     pub retention_time: Option<Duration>,
-    /// How many bytes of payload are kept, whether a cursor needs them or not; 0 by default, and none for all. What is beyond either of the two limits goes: to
-    /// keep by bytes alone set `retention_time` to none. Only whole ledgers are deleted, so up to one ledger more is kept.
+    /// The number of most recent payload bytes to retain, whether or not a cursor needs them.
+    ///
+    /// `None` means no size limit. A ledger that no cursor needs is trimmed once it exceeds either retention
+    /// limit, so set `retention_time` to `None` to retain by size alone. Only whole ledgers are trimmed, so
+    /// up to one extra ledger is retained. Defaults to 0.
     pub retention_bytes: Option<u64>,
-    /// How long the metadata store may take for a change, and the store for the close of a ledger; twice as long a new ledger may take, and four times as long an
-    /// opening. So long a close waits for what is held up. 60 seconds by default, and not 0.
+    /// The timeout for a metadata update, and for closing a ledger in the log store.
+    ///
+    /// Creating a ledger may take twice as long, and opening the managed ledger four times as long. A close
+    /// waits this long for pending operations, and as long again for cursor writes. Must be greater than 0.
+    /// Defaults to 60 seconds.
     pub metadata_timeout: Duration,
-    /// How long the store may take for an append, before it counts as failed; none, the default, for as long as it likes. Not 0.
+    /// The time after which an in-flight write to the store counts as failed.
+    ///
+    /// Must be greater than 0. Defaults to `None`, which disables the timeout.
     pub append_timeout: Option<Duration>,
-    /// How long a read may take; none, the default, for as long as it likes. Not 0. With it a read ends at the end of its ledger.
+    /// The timeout for a read. When it is set, a read does not continue past the end of a ledger.
+    ///
+    /// Must be greater than 0. Defaults to `None`, which disables the timeout.
     pub read_timeout: Option<Duration>,
-    /// How long a durable cursor rests after it was written, so that what is deleted meanwhile is written at once; 1 second by default, and 0 for not at all. Nothing that is
-    /// deleted waits longer than that for its write. No ledger goes before what lets it go is written: a cursor rests no longer once one waits for that alone.
+    /// The delay after each write of a durable cursor, during which acknowledgements are collected for the
+    /// next write.
+    ///
+    /// No acknowledgement is throttled for longer than this. A ledger is trimmed only once its
+    /// acknowledgements are persisted, so the delay ends early if nothing else blocks a trim. Use 0 to
+    /// disable throttling. Defaults to 1 second.
     pub cursor_interval: Duration,
-    /// How many bytes there may be of what a durable cursor has deleted behind the first entry that is not; 16 MiB by default, at most some 4 GiB. Deleted entries beyond
-    /// that, the farthest ones, are counted and come again after a restart.
+    /// The maximum encoded size, in bytes, of a durable cursor's acknowledgements after its first
+    /// unacknowledged entry.
+    ///
+    /// If they do not fit, those with the highest positions are not persisted. Their entries are counted in
+    /// [`left_out_entries`](crate::LedgerStatistics::left_out_entries) and redelivered after a restart. The
+    /// limit is capped at about 4 GiB. Defaults to 16 MiB.
     pub max_cursor_bytes: usize,
-    /// Whether nothing is appended behind an entry that was refused, for whatever reason, until the owner says that it is [`ready`](crate::ManagedLedger::ready); false by
-    /// default. Who gives several entries one after the other, and needs each or none of those behind it, needs this.
+    /// Whether any failed or rejected append makes later appends fail until
+    /// [`resume_appends`](crate::ManagedLedger::resume_appends) is called.
+    ///
+    /// Enable this if you pipeline appends and cannot accept a gap in the sequence. Defaults to `false`.
     pub stop_after_failure: bool,
-    /// Whether the managed ledger is made if there is none; true by default.
+    /// Whether to create the managed ledger if it does not exist. Defaults to `true`.
     pub create: bool,
 }
 
@@ -108,10 +146,10 @@ impl fmt::Debug for LedgerOptions {
 }
 
 impl LedgerOptions {
-    /// Whether they can be.
+    /// Checks that the options are valid.
     ///
     /// # Errors
-    /// [`ConfigError`] with the first that cannot.
+    /// Returns a [`ConfigError`] for the first invalid option.
     pub fn validate(&self) -> Result<(), ConfigError> {
         if self.max_queued == 0 || self.max_queued > MAX_QUEUED_LIMIT {
             return Err(ConfigError::MaxQueued(self.max_queued));
@@ -135,7 +173,7 @@ impl LedgerOptions {
 mod tests {
     use super::*;
 
-    /// 1.18: what a ledger is opened with unless it is told otherwise, and that it can be.
+    /// 1.18: the default options are valid and have the documented values.
     #[test]
     fn defaults_are_those_of_a_broker_but_for_the_completion() {
         let options = LedgerOptions::default();
@@ -151,17 +189,20 @@ mod tests {
         assert_eq!((options.append_timeout, options.read_timeout), (None, None));
         assert_eq!((options.cursor_interval, options.max_cursor_bytes), (Duration::from_secs(1), 16 << 20));
     }
-    /// Whoever reads why an option cannot be, learns which, and what it was compared with.
+
+    /// A validation error names the option and the value that it was compared with.
     #[test]
     fn refused_options_are_named() {
-        let text = |options: LedgerOptions| options.validate().expect_err("it is refused").to_string();
+        let text =
+            |options: LedgerOptions| options.validate().expect_err("the options are invalid").to_string();
         let young = LedgerOptions { max_roll_age: Duration::from_secs(60), ..LedgerOptions::default() };
         assert_eq!(
             text(young),
-            "max_roll_age is 60s: it is not 0, and not less than min_roll_age, which is 600s"
+            "`max_roll_age` must be greater than 0 and at least `min_roll_age` (600s), got 60s"
         );
         assert!(
-            text(LedgerOptions { max_queued: 0, ..LedgerOptions::default() }).starts_with("max_queued is 0")
+            text(LedgerOptions { max_queued: 0, ..LedgerOptions::default() })
+                .starts_with("`max_queued` must be between 1 and 268435455, got 0")
         );
         let full = LedgerOptions { max_entries_per_ledger: 0, ..LedgerOptions::default() };
         assert!(text(full).contains("max_entries_per_ledger"));

@@ -23,14 +23,14 @@ use crate::storage::{Change, Expected, LedgerInfo, StoreError};
 
 pub(crate) const PAIRING_KEY: &str = "folio-store-id";
 
-/// How often a failed check is repeated. Another factory may be pairing the same stores.
+/// The maximum number of retries of a failed check. Another factory may be pairing the same stores.
 const RETRIES: u32 = 3;
 
 /// The value under [`PAIRING_KEY`].
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Pairing {
     pub(crate) store_id: u64,
-    /// Ledgers below this number predate the pairing, and may hold entries without being listed.
+    /// Ledgers below this ID predate the pairing, and may hold entries without being listed.
     pub(crate) unlisted_below: i64,
     /// Whether the log is known to have the store id.
     pub(crate) is_complete: bool,
@@ -70,7 +70,7 @@ impl Pairing {
     }
 }
 
-/// One factory's check. Concurrent openings share it, and only success is remembered.
+/// A factory's pairing check. Concurrent opens share it, and only success is cached.
 #[derive(Clone, Default)]
 pub(super) struct PairingCheck(Arc<Mutex<State>>);
 
@@ -170,7 +170,9 @@ async fn check_and_pair(stores: &Stores, ids: &LedgerIdAllocator) -> Result<i64,
     Ok(pairing.unlisted_below)
 }
 
-/// Reads a record; an absent one is empty. Returns `None` for an unreadable one, which fails only its own opening.
+/// Returns the named record, or an empty one if it does not exist.
+///
+/// Returns `None` if the record is unreadable, so that only its own managed ledger fails to open.
 async fn readable_record(stores: &Stores, name: &str) -> Result<Option<LedgerRecord>, LedgerOpenError> {
     match stores.load_record(name).await {
         Ok(found) => Ok(Some(found.map(|(record, _)| record).unwrap_or_default())),
@@ -183,7 +185,7 @@ async fn readable_record(stores: &Stores, name: &str) -> Result<Option<LedgerRec
     }
 }
 
-/// Checks that the metadata knows each of a group's ledgers that holds entries. Returns all its ledgers.
+/// Checks that the metadata references every non-empty ledger of a group. Returns all the group's ledgers.
 async fn check_group(
     stores: &Stores,
     name: &str,
@@ -195,7 +197,7 @@ async fn check_group(
         if last < 0 || record.references(ledger) {
             continue;
         }
-        // A record knows a ledger from before its first entry until after its deletion, which another
+        // A record references a ledger from before its first entry until after its deletion, which another
         // factory may just have finished.
         match ask(|done| stores.log.last_confirmed(ledger, done)).await {
             Err(StoreError::NoSuchLedger(_)) => {}
@@ -220,7 +222,8 @@ pub(super) fn accept_unlisted(name: &str, ledger: i64, unlisted_below: i64) -> R
     Ok(())
 }
 
-/// Without store ids, checks that the metadata has been used and agrees with the log on each ledger's group.
+/// Checks stores that have no store id yet: the metadata must have been used if the log has ledgers, and both
+/// must agree on each ledger's group.
 async fn check_unpaired(stores: &Stores, groups: &HashMap<i64, &str>) -> Result<(), LedgerOpenError> {
     if !groups.is_empty() && ask(|done| stores.metadata.get(NEXT_LEDGER_KEY, done)).await?.is_none() {
         return Err(Mismatch::MissingMetadata.into());

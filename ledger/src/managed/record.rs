@@ -1,21 +1,23 @@
-//! What the metadata store keeps of a managed ledger.
+//! The record of a managed ledger in the metadata store.
 //!
-//! | bytes | what |
+//! | Encoding | Field |
 //! |---|---|
-//! | 1 | the format's version |
-//! | number | the owner's epoch |
-//! | number | the epoch of the first owner: the number of this managed ledger, which no other ever has |
-//! | number | how many changes were written before this one |
-//! | 1 | 1 if it is being deleted |
-//! | 1, 2 numbers | 1 if it is terminated; then the ledger and the entry of its end, plus one |
-//! | number, texts | how many properties; the name and the value of each |
-//! | number, 4 numbers each | how many ledgers; the number's distance from the one before, entries, bytes, and when it was closed |
-//! | 4 numbers | the first stored [page](super::list), the range of pages in use, and how many ledgers of the first are trimmed |
-//! | number, numbers | how many garbage ledgers; each one's distance from the one before |
-//! | number | `unlisted_below` |
-//! | 1, 2 numbers, texts | 1 if rescued entries are held; then their last ledger, how many consumers, and their names |
+//! | byte | Format version |
+//! | varint | Owner's epoch |
+//! | varint | Unique ID of the managed ledger: its first owner's epoch |
+//! | varint | Revision, which increases with each write |
+//! | byte | 1 if the managed ledger is being deleted |
+//! | byte, 2 varints | 1 if terminated; if so, the last position's ledger ID and entry ID, each plus 1 |
+//! | varint, strings | Property count, then each name and value |
+//! | varint, 4 varints each | Ledger count, then each ledger's ID delta, entries, bytes and close time |
+//! | 3 varints | First stored [page](super::list), then the start and end of the pages in use |
+//! | varint | Number of trimmed ledgers in the first page in use |
+//! | varint, varints | Garbage ledger count, then each ID delta |
+//! | varint | `unlisted_below` |
+//! | byte, 2 varints, strings | 1 if rescued entries are held; if so, last ledger, consumer count and names |
 //!
-//! Version 1 ends after the ledgers. The ledger that is open has no entries, no bytes and no time here.
+//! An ID delta is the difference from the previous ID, or from 0 for the first. An open ledger is stored with
+//! 0 for its entries, bytes and close time. Version 1 ends after the ledgers.
 
 use std::collections::BTreeSet;
 
@@ -30,7 +32,7 @@ use crate::encoding::{
 use crate::position::Position;
 use crate::storage::{Change, Expected, MAX_VALUE_BYTES, StoreError};
 
-/// The version that is written.
+/// The format version that this release writes.
 pub(crate) const VERSION: u8 = 2;
 
 /// The maximum encoded size of the properties. The rest of a value is reserved for the other fields.
@@ -39,17 +41,17 @@ const MAX_PROPERTY_BYTES: usize = MAX_VALUE_BYTES - 1_024;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LedgerRecord {
     pub(crate) epoch: u64,
-    /// The epoch of its first owner, which no other managed ledger ever has, not even one of the same name.
+    /// The first owner's epoch. It is unique, even among managed ledgers that reuse a name.
     pub(crate) id: u64,
     pub(crate) revision: u64,
     pub(crate) is_deleted: bool,
     pub(crate) terminated: Option<Position>,
     pub(crate) properties: Properties,
     pub(crate) ledgers: LedgerList,
-    /// Ledgers that were removed from the list and may still be in the log. Apart from `is_deleted`, this is the
-    /// only evidence on which a ledger with entries is deleted.
+    /// Ledgers that were removed from the list and may still be in the log. Unless `is_deleted` is set, a
+    /// ledger with entries is deleted only if it is recorded here.
     pub(crate) garbage: BTreeSet<i64>,
-    /// Unlisted ledgers below this number may have been left by a release that did not record `garbage`.
+    /// Unlisted ledgers below this ID may have been left by a release that did not record `garbage`.
     pub(crate) unlisted_below: i64,
     pub(crate) rescued: Option<Box<Rescued>>,
 }
@@ -62,7 +64,7 @@ pub(crate) struct Rescued {
     pub(crate) consumers: Vec<String>,
 }
 
-/// Why a value is none.
+/// The reason why a stored value could not be decoded as a record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum DecodeError {
     Version(u8),
@@ -75,7 +77,7 @@ impl LedgerRecord {
         self.garbage.contains(&ledger) || self.ledgers.find(ledger).is_some()
     }
 
-    /// Moves the last ledger to the garbage if it has no acknowledged entries.
+    /// Moves the last ledger to the garbage if it has no confirmed entries.
     pub(crate) fn discard_empty_last(&mut self) {
         self.garbage.extend(self.ledgers.tail.pop_if(|last| last.entries == 0).map(|empty| empty.ledger));
     }
@@ -97,7 +99,8 @@ impl LedgerRecord {
         if encoded.len() > most { Err(StoreError::TooLarge { bytes: encoded.len(), most }) } else { Ok(()) }
     }
 
-    /// Moves older ledgers to pages so that the record fits in a value. Returns the writes to commit with it.
+    /// Moves older ledgers to pages so that the record fits in a value. Returns the page writes to commit
+    /// with the record.
     pub(crate) fn seal_pages(&mut self) -> Vec<Change> {
         let has_text = !self.properties.is_empty() || self.rescued.is_some();
         let is_large = has_text && self.encode().len() > MAX_PROPERTY_BYTES;
@@ -234,7 +237,7 @@ mod tests {
         assert_eq!(LedgerRecord::decode(&newer).map(drop), Err(DecodeError::Version(VERSION + 1)));
     }
 
-    /// Whatever the bytes are, they are a record or refused.
+    /// Decoding corrupt bytes returns a record or an error, and never panics.
     #[test]
     fn no_flipped_bit_is_a_panic() {
         let value = full().encode();

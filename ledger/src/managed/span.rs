@@ -1,9 +1,12 @@
-//! The ledgers that a managed ledger is made of.
+//! Maps between entry positions and offsets in a managed ledger.
 //!
 //! # Offsets
-//! Each entry has an *offset*: how many entries come before it since the managed ledger was opened, with what was there then. A ledger has the offsets
-//! from its `base` to its `end`; they follow each other without a gap, whatever the numbers of the ledgers are. Cursors, the mark that is confirmed, and trimming count
-//! in offsets, so that how far one is behind another is a difference, and the next entry is the next number. Positions are for those outside.
+//! An entry's *offset* is its index counted from the first entry that was stored when the managed ledger was
+//! opened. Each ledger covers the offsets `base..end`. These spans are contiguous even if the ledger IDs are
+//! not.
+//!
+//! Cursors, confirmation and trimming use offsets, so a distance is a subtraction and the next entry is
+//! `offset + 1`. The public API uses positions.
 
 use std::collections::VecDeque;
 
@@ -12,25 +15,26 @@ use folio_sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use crate::position::Position;
 
-/// The end of a ledger that is not closed.
+/// The end offset of a ledger that is still open.
 const OPEN: i64 = i64::MAX;
 
-/// One ledger.
+/// The offset range, size and close time of one ledger.
 #[derive(Debug)]
 pub(crate) struct LedgerSpan {
     pub(crate) ledger: i64,
-    /// The offset of its first entry.
+    /// The offset of the ledger's first entry.
     pub(crate) base: i64,
-    /// The offset after its last entry; written once, by the owner, before an entry of the next ledger is confirmed.
+    /// The offset after the ledger's last entry. The writer sets it before it confirms any entry of the next
+    /// ledger.
     end: AtomicI64,
-    /// Of payload; the owner's.
+    /// The total payload size. Only the writer updates it.
     bytes: AtomicU64,
-    /// When it was closed, in milliseconds since 1970; 0 before.
+    /// The close time in milliseconds since the Unix epoch, or 0 while the ledger is open.
     closed_at: AtomicU64,
 }
 
 impl LedgerSpan {
-    /// A ledger that entries are appended to.
+    /// Creates the span of an open ledger.
     pub(crate) fn open(ledger: i64, base: i64) -> Self {
         Self {
             ledger,
@@ -41,7 +45,7 @@ impl LedgerSpan {
         }
     }
 
-    /// A ledger that nothing more comes to.
+    /// Creates the span of a closed ledger.
     pub(crate) fn closed(ledger: i64, base: i64, entries: i64, bytes: u64, closed_at: u64) -> Self {
         let segment = Self::open(ledger, base);
         segment.bytes.store(bytes, Ordering::Relaxed);
@@ -51,45 +55,46 @@ impl LedgerSpan {
 
     pub(crate) fn close(&self, end: i64, closed_at: u64) {
         self.closed_at.store(closed_at, Ordering::Relaxed);
-        // Relaxed: whoever knows of an entry beyond it by an Acquire of the count sees it, since that was confirmed later.
+        // Relaxed: later entries are confirmed after this store, so a thread that learns of one through an
+        // Acquire load of the confirmed offset also sees `end`.
         self.end.store(end, Ordering::Relaxed);
     }
 
-    /// The offset after its last entry; `i64::MAX` while it is open.
+    /// Returns the offset after the ledger's last entry, or `i64::MAX` while it is open.
     #[inline]
     pub(crate) fn end(&self) -> i64 {
-        // Relaxed: as where it is written.
+        // Relaxed: see `close`.
         self.end.load(Ordering::Relaxed)
     }
 
     pub(crate) fn bytes(&self) -> u64 {
-        // Relaxed: a number.
+        // Relaxed: the size publishes no other data.
         self.bytes.load(Ordering::Relaxed)
     }
 
     pub(crate) fn add_bytes(&self, bytes: u64) {
-        // Relaxed: a number; the owner's alone.
+        // Relaxed: the size publishes no other data, and only the writer updates it.
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
     pub(crate) fn closed_at(&self) -> u64 {
-        // Relaxed: a number.
+        // Relaxed: the timestamp publishes no other data.
         self.closed_at.load(Ordering::Relaxed)
     }
 
-    /// Whether this offset is in it, as far as is known.
+    /// Returns `true` if `offset` is in this span. An open span contains every offset from `base` onwards.
     #[inline]
     pub(crate) fn contains(&self, offset: i64) -> bool {
         self.base <= offset && offset < self.end()
     }
 
-    /// The position of an offset from its base on.
+    /// Returns the position of `offset`, which must be at least `base`.
     pub(crate) fn position(&self, offset: i64) -> Position {
         Position { ledger: self.ledger, entry: offset - self.base }
     }
 }
 
-/// All of them, in order; there is always one.
+/// The spans of a managed ledger, oldest first. Never empty.
 #[derive(Debug)]
 pub(crate) struct LedgerSpans {
     all: VecDeque<Arc<LedgerSpan>>,
@@ -117,14 +122,14 @@ impl LedgerSpans {
     }
 
     pub(crate) fn first(&self) -> &Arc<LedgerSpan> {
-        self.all.front().expect("a managed ledger has a ledger")
+        self.all.front().expect("a managed ledger always has at least one ledger")
     }
 
     pub(crate) fn last(&self) -> &Arc<LedgerSpan> {
-        self.all.back().expect("a managed ledger has a ledger")
+        self.all.back().expect("a managed ledger always has at least one ledger")
     }
 
-    /// Puts a new one behind the last, which goes if it has no entries.
+    /// Appends `span`. If the previous last span is empty, removes and returns it.
     pub(crate) fn push(&mut self, segment: Arc<LedgerSpan>) -> Option<Arc<LedgerSpan>> {
         let is_empty = self.all.back().is_some_and(|last| last.end() == last.base);
         self.bytes_before_last = self.bytes();
@@ -133,7 +138,7 @@ impl LedgerSpans {
         gone
     }
 
-    /// Takes the last one away if it has no entries and is not the only one.
+    /// Removes and returns the last span if it is closed, empty and not the only one.
     pub(crate) fn pop_empty_last(&mut self) -> Option<Arc<LedgerSpan>> {
         let is_empty = self.len() > 1 && self.last().end() == self.last().base;
         let gone = is_empty.then(|| self.all.pop_back())?;
@@ -141,20 +146,20 @@ impl LedgerSpans {
         gone
     }
 
-    /// Takes the first ones away, but never the last.
+    /// Removes and returns up to `count` of the oldest spans, but never the last span.
     pub(crate) fn remove_oldest(&mut self, count: usize) -> Vec<Arc<LedgerSpan>> {
         let count = count.min(self.all.len() - 1);
         self.bytes_before_last -= self.all.range(..count).map(|segment| segment.bytes()).sum::<u64>();
         self.all.drain(..count).collect()
     }
 
-    /// The ledger that an offset is in, the first or the last one for what is before or behind all.
+    /// Returns the span that contains `offset`, or the nearest span if `offset` is out of range.
     pub(crate) fn span_at(&self, offset: i64) -> &Arc<LedgerSpan> {
         let behind = self.all.partition_point(|segment| segment.base <= offset);
         self.all.get(behind.saturating_sub(1)).unwrap_or_else(|| self.last())
     }
 
-    /// The offset of a position, or of the first entry behind it that there is or will be.
+    /// Returns the offset of the first existing or future entry at or after `position`.
     pub(crate) fn offset_at_or_after(&self, position: Position) -> i64 {
         let at = self.all.partition_point(|segment| segment.ledger < position.ledger);
         match self.all.get(at) {
@@ -166,18 +171,18 @@ impl LedgerSpans {
         }
     }
 
-    /// The ledger of this number.
+    /// Returns the span with the given ledger ID, if any.
     pub(crate) fn by_ledger_id(&self, ledger: i64) -> Option<&Arc<LedgerSpan>> {
         let at = self.all.binary_search_by_key(&ledger, |segment| segment.ledger).ok()?;
         self.all.get(at)
     }
 
-    /// Whether a ledger is not there though a later one is: it was trimmed, or is lost.
+    /// Returns `true` if `ledger` is absent but a later ledger exists, meaning that it was trimmed or lost.
     pub(crate) fn is_removed(&self, ledger: i64) -> bool {
         ledger < self.last().ledger && self.by_ledger_id(ledger).is_none()
     }
 
-    /// The offset of an entry, if there is or will be one there.
+    /// Returns the offset of `position`, or `None` if no span contains it. The entry need not exist yet.
     pub(crate) fn exact_offset(&self, position: Position) -> Option<i64> {
         let segment = self.by_ledger_id(position.ledger)?;
         let offset = segment.base.checked_add(position.entry)?;
@@ -193,7 +198,7 @@ mod tests {
         Position { ledger, entry }
     }
 
-    /// Ledgers 3 with three entries, 5 with two, 9 open.
+    /// Returns the spans of ledger 3 (three entries), ledger 5 (two entries) and ledger 9 (open).
     fn three() -> LedgerSpans {
         let closed = [LedgerSpan::closed(3, 0, 3, 30, 1), LedgerSpan::closed(5, 3, 2, 20, 2)];
         let all = closed.into_iter().chain([LedgerSpan::open(9, 5)]);
@@ -213,7 +218,8 @@ mod tests {
         }
     }
 
-    /// What is not there is the next that is: before the first, past the end of a ledger, in a ledger that is gone.
+    /// A position before the first entry, past the end of a ledger or in a removed ledger maps to the next
+    /// entry.
     #[test]
     fn a_position_that_is_not_there_is_the_next_one() {
         let segments = three();

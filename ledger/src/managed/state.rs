@@ -1,63 +1,68 @@
-//! What state a managed ledger is in, and what leads from one to another.
+//! The state machine of a managed ledger.
 
 use std::fmt;
 
 /// The state of a managed ledger.
 ///
-/// | from | by | to |
+/// | From | Event | To |
 /// |---|---|---|
-/// | `Opened` | it is full or old, or a write failed | `ClosingLedger` |
-/// | `ClosingLedger` | all that was sent is settled, and the store has closed the ledger or cannot | `ClosedLedger` |
-/// | `ClosedLedger` | the next ledger is asked for | `CreatingLedger` |
-/// | `CreatingLedger` | it is made and in the list | `Opened` |
-/// | `CreatingLedger` | it could not be | `WriteFailed` if appends wait, else `ClosedLedger` |
-/// | `ClosedLedger` | writes fail in one ledger after another | `WriteFailed` |
-/// | `WriteFailed` | its owner says that it is ready | `ClosedLedger` |
-/// | any of these | it is terminated | `Terminated` |
-/// | any of these, `Terminated` | another owner has come | `Fenced` |
-/// | any of these, `Terminated` | it is deleted | `FencedForDeletion` |
-/// | any | it is closed | `Closed` |
+/// | `Opened` | The ledger reaches its size or age limit, or a write fails | `ClosingLedger` |
+/// | `ClosingLedger` | In-flight writes finish, then closing the ledger succeeds or fails | `ClosedLedger` |
+/// | `ClosedLedger` | The next ledger is requested | `CreatingLedger` |
+/// | `CreatingLedger` | The ledger is created and added to the ledger list | `Opened` |
+/// | `CreatingLedger` | Creation fails with appends pending | `WriteFailed` |
+/// | `CreatingLedger` | Creation fails with no appends pending | `ClosedLedger` |
+/// | `ClosedLedger` | Writes have failed in several consecutive ledgers | `WriteFailed` |
+/// | `WriteFailed` | `resume_appends` is called | `ClosedLedger` |
+/// | Any of the above | The managed ledger is terminated | `Terminated` |
+/// | Any of the above, or `Terminated` | Another owner takes over | `Fenced` |
+/// | Any of the above, or `Terminated` | The managed ledger is deleted | `FencedForDeletion` |
+/// | Any | The managed ledger is closed | `Closed` |
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 #[repr(u8)]
 pub enum LedgerState {
-    /// Entries are appended.
+    /// The current ledger is open and accepts entries.
     Opened,
-    /// The last ledger takes no more; what was sent is being settled, then it is closed.
+    /// The current ledger accepts no more entries, and is closed once its in-flight writes finish.
     ClosingLedger,
-    /// No ledger is open. The next is made at once; or when something is appended, after a failure, and if the store had no room for another one as it was opened.
+    /// No ledger is open.
+    ///
+    /// The next ledger is normally created immediately. After a failure, or if the store had no capacity for
+    /// it during open, the next append creates it.
     ClosedLedger,
-    /// The next ledger is being made. Appends wait for it.
+    /// The next ledger is being created. Appends wait for it.
     CreatingLedger,
-    /// Writes failed, and no other ledger could be had. Appends fail until the owner says that it is ready.
+    /// Writes failed repeatedly, or the next ledger could not be created. Appends fail until
+    /// [`resume_appends`](crate::ManagedLedger::resume_appends) is called.
     WriteFailed,
-    /// It has an end. It can be read.
+    /// The managed ledger is terminated. It is readable but accepts no more entries.
     Terminated,
-    /// It is closed, and can be opened again.
+    /// The managed ledger is closed and can be reopened.
     Closed,
-    /// Another owner has it.
+    /// Another owner has opened the managed ledger.
     Fenced,
-    /// It is being deleted, or is.
+    /// The managed ledger is being deleted or has been deleted.
     FencedForDeletion,
 }
 
-/// What happens to a managed ledger.
+/// An event that may change the [`LedgerState`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum StateEvent {
-    /// The open ledger is not to take more.
+    /// The current ledger must roll over.
     Roll,
-    /// It takes no more, and what was sent to it is settled.
+    /// The current ledger accepts no more entries and has no writes in flight.
     LedgerClosed,
-    /// Another one is asked for.
+    /// The next ledger is requested.
     Create,
     Created,
-    /// There is none; whether appends wait for it.
+    /// The next ledger could not be created.
     CreateFailed {
         has_pending_appends: bool,
     },
-    /// Writes failed in one ledger after another.
+    /// Writes failed in several consecutive ledgers.
     RetriesExhausted,
-    /// Its owner has done what is to be done after a failure.
+    /// The application called `resume_appends`.
     Resume,
     Terminate,
     Fence,
@@ -78,7 +83,9 @@ impl LedgerState {
         Self::FencedForDeletion,
     ];
 
-    /// The state that this leads to, if it does anything: all transitions are here.
+    /// Returns the state after `event`, or `None` if the event has no effect in this state.
+    ///
+    /// This function defines all transitions.
     pub(crate) fn next_state(self, cause: StateEvent) -> Option<Self> {
         let to = match (self, cause) {
             (Self::Opened, StateEvent::Roll) => Self::ClosingLedger,
@@ -103,20 +110,20 @@ impl LedgerState {
         Some(to)
     }
 
-    /// Whether entries are appended, or may be again.
+    /// Returns `true` if appends are accepted or can be resumed.
     pub(crate) fn is_live(self) -> bool {
         self.accepts_appends() || self == Self::WriteFailed
     }
 
-    /// Whether an entry that is given now may be appended.
+    /// Returns `true` if new appends are accepted.
     pub(crate) fn accepts_appends(self) -> bool {
         matches!(self, Self::Opened | Self::ClosingLedger | Self::ClosedLedger | Self::CreatingLedger)
     }
 
-    /// Up to this number it can be read.
+    /// The greatest discriminant of a state that allows reads.
     pub(crate) const LAST_READABLE: u8 = Self::Terminated as u8;
 
-    /// Whether it can be read.
+    /// Returns `true` if this state allows reads.
     pub(crate) fn is_readable(self) -> bool {
         self as u8 <= Self::LAST_READABLE
     }
@@ -169,7 +176,8 @@ mod tests {
         }
     }
 
-    /// I46, bug 35, bug 44: nothing leads out of `Terminated` to where entries are appended, and a ledger that is being made is not closed by a roll.
+    /// I46, bug 35, bug 44: no event makes a terminated managed ledger writable again, and a roll does not
+    /// close a ledger that is being created.
     #[test]
     fn what_ends_a_ledger_is_absorbing() {
         for cause in CAUSES {
@@ -187,11 +195,11 @@ mod tests {
         assert_eq!(
             LedgerState::ClosingLedger.next_state(StateEvent::Roll),
             None,
-            "several failures are one roll"
+            "repeated failures cause only one rollover"
         );
     }
 
-    /// I44: only its owner leads a ledger out of the state after a failure.
+    /// I44: only `Resume` makes a managed ledger in `WriteFailed` writable again.
     #[test]
     fn a_failure_is_left_by_the_owner_alone() {
         for cause in CAUSES {

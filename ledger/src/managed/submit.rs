@@ -1,4 +1,4 @@
-//! How appends come to the ledger's worker.
+//! Hands appends from the calling threads to the ledger's worker.
 
 use folio_executor::{BatchingExecutor, Builder, Handler};
 use folio_sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -9,33 +9,36 @@ use super::write_queue::{Batch, WriterHandle};
 use crate::append::{AppendRejecter, AppendRequest};
 use crate::error::AppendError;
 
-/// How appends go to the ledger's worker.
+/// How appends are handed to the ledger's worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Handover {
-    /// Many with one submission.
+    /// Submits many appends in one job.
     Batched {
-        /// At most so many; with 0 or 1 it is [`Single`](Self::Single).
+        /// The maximum number of appends in a batch. 0 or 1 is equivalent to [`Single`](Self::Single).
         items: usize,
-        /// Not more once they have so many bytes of payload; 0 for any number of bytes.
+        /// The payload size, in bytes, at which a batch ends. 0 means no limit.
         bytes: u64,
     },
-    /// Each as a job of its own. It is there to be compared with: whatever else the worker has to do waits behind all of them. A worker that is full refuses
-    /// them, flushes and the close, too, which then do not wait.
+    /// Submits each append as a separate job. Intended as a baseline for benchmarks.
+    ///
+    /// The worker's other jobs wait for all appends queued before them. If the worker's queue is full,
+    /// appends are rejected, and a flush or close proceeds without waiting for the queued jobs.
     Single,
 }
 
 impl Default for Handover {
-    /// 1,024 and 5 MiB.
+    /// Returns [`Batched`](Self::Batched) with limits of 1,024 appends and 5 MiB.
     fn default() -> Self {
         Self::Batched { items: 1_024, bytes: 5 << 20 }
     }
 }
 
-/// Appends are queued in small blocks, since each ledger that was written to keeps one.
+/// The append executor. Its queue uses small blocks, because every managed ledger that has been written to
+/// keeps one allocated.
 type Executor<T> = BatchingExecutor<AppendRequest<T>, 32>;
 
-/// Takes appends to the worker.
+/// Submits appends to the worker.
 pub(crate) struct AppendSubmitter<T: Send + 'static> {
     pub(crate) writer: WriterHandle<T>,
     pub(crate) rejecter: AppendRejecter<T>,
@@ -45,7 +48,7 @@ pub(crate) struct AppendSubmitter<T: Send + 'static> {
 }
 
 enum SubmitMode<T: Send + 'static> {
-    /// There is no executor before the first append.
+    /// The executor is created on first use.
     Batched {
         items: usize,
         bytes: u64,
@@ -55,7 +58,7 @@ enum SubmitMode<T: Send + 'static> {
 }
 
 impl<T: Send + 'static> AppendSubmitter<T> {
-    /// The options of the ledger allow that so many are queued.
+    /// Creates a submitter. `max_queued` must come from validated options.
     pub(crate) fn new(
         handover: Handover,
         max_queued: usize,
@@ -96,7 +99,7 @@ impl<T: Send + 'static> AppendSubmitter<T> {
         }
     }
 
-    /// Takes entries in their order; none is left.
+    /// Submits `requests` in order and leaves the vector empty.
     pub(crate) fn submit_all(&self, adds: &mut Vec<AppendRequest<T>>) {
         if adds.is_empty() {
             return;
@@ -114,18 +117,19 @@ impl<T: Send + 'static> AppendSubmitter<T> {
         }
     }
 
-    /// How many appends are on their way: queued for the worker, or given to the store and not settled.
+    /// Returns the number of pending appends, whether queued or in flight to the store.
     pub(crate) fn queued(&self) -> usize {
-        // In this order: what leaves the first is in the second before that.
+        // Read the executor's count first, so that no append is missed: each one enters the write queue
+        // before it leaves that count.
         let queued = match &self.mode {
             SubmitMode::Batched { executor, .. } => executor.get().map_or(0, BatchingExecutor::queued),
-            // Relaxed: a number.
+            // Relaxed: the count publishes no other data.
             SubmitMode::Single(door) => door.queued.load(Ordering::Relaxed),
         };
         queued + self.writer.pending_entries()
     }
 
-    /// Takes no more; then calls `then`, after what was taken.
+    /// Stops accepting appends, and calls `done` once the accepted ones have completed.
     pub(crate) fn close(&self, then: impl FnOnce() + Send + 'static) {
         match &self.mode {
             SubmitMode::Batched { items, bytes, executor } => {
@@ -135,7 +139,7 @@ impl<T: Send + 'static> AppendSubmitter<T> {
             SubmitMode::Single(door) => {
                 let (desk, worker, door) = (self.writer.clone(), Arc::clone(&self.worker), Arc::clone(door));
                 self.run_after_queued(move || {
-                    // Relaxed: the worker's alone, unless that is shut.
+                    // Relaxed: only the worker accesses the flag, unless it rejects this job.
                     door.is_closed.store(true, Ordering::Relaxed);
                     desk.flush(&*worker, then);
                 });
@@ -143,7 +147,7 @@ impl<T: Send + 'static> AppendSubmitter<T> {
         }
     }
 
-    /// Calls `done` when everything before has been settled.
+    /// Calls `done` once all earlier appends have completed.
     pub(crate) fn flush(&self, done: impl FnOnce() + Send + 'static) {
         let (desk, worker) = (self.writer.clone(), Arc::clone(&self.worker));
         let call = move || desk.flush(&*worker, done);
@@ -156,9 +160,9 @@ impl<T: Send + 'static> AppendSubmitter<T> {
         }
     }
 
-    /// An append that is a job of its own.
+    /// Submits one append as a separate job.
     fn submit_single(&self, door: &Arc<SingleModeState>, add: AppendRequest<T>) {
-        // Relaxed: a number.
+        // Relaxed: the count publishes no other data.
         let queued = door.queued.fetch_add(1, Ordering::Relaxed);
         let (door, desk, refuse) = (Arc::clone(door), self.writer.clone(), self.rejecter.clone());
         let mut one = SingleAppendJob {
@@ -172,27 +176,27 @@ impl<T: Send + 'static> AppendSubmitter<T> {
             return;
         }
         let job = Job::new(move || one.run(&desk));
-        // A job that is not taken is dropped, and refuses the append.
+        // If the worker rejects the job, dropping it rejects the append.
         let _taken = self.worker.submit(job);
     }
 
-    /// Does this after the jobs that were taken: on the worker, or here if that takes nothing.
+    /// Runs `callback` on the worker after the queued jobs, or on this thread if the worker rejects it.
     fn run_after_queued(&self, call: impl FnOnce() + Send + 'static) {
         let call = CallOnDrop(Some(call));
         let _taken = self.worker.submit(Job::new(move || drop(call)));
     }
 }
 
-/// What the jobs of single appends share.
+/// The state shared by the jobs in [`Handover::Single`] mode.
 #[derive(Default)]
 struct SingleModeState {
-    /// Jobs that the worker has not run.
+    /// The number of append jobs that have not finished.
     queued: AtomicUsize,
-    /// Nothing more is taken.
+    /// Whether further appends are rejected.
     is_closed: AtomicBool,
 }
 
-/// Is called when it is dropped, whether its job ran or not.
+/// Calls a closure when dropped, so that it runs even if its job does not.
 struct CallOnDrop<F: FnOnce()>(Option<F>);
 
 impl<F: FnOnce()> Drop for CallOnDrop<F> {
@@ -203,7 +207,7 @@ impl<F: FnOnce()> Drop for CallOnDrop<F> {
     }
 }
 
-/// One append; refused if it is dropped before it ran.
+/// The job for one append. Rejects the append if it is dropped without running.
 struct SingleAppendJob<T: Send + 'static> {
     request: Option<AppendRequest<T>>,
     state: Arc<SingleModeState>,
@@ -213,7 +217,7 @@ struct SingleAppendJob<T: Send + 'static> {
 
 impl<T: Send + 'static> SingleAppendJob<T> {
     fn run(mut self, desk: &WriterHandle<T>) {
-        // Relaxed: as where it is written.
+        // Relaxed: see `AppendSubmitter::close`.
         if self.state.is_closed.load(Ordering::Relaxed) {
             self.reason = RejectReason::Closed;
         } else if let Some(add) = self.request.take() {
@@ -231,7 +235,7 @@ impl<T: Send + 'static> SingleAppendJob<T> {
 
 impl<T: Send + 'static> Drop for SingleAppendJob<T> {
     fn drop(&mut self) {
-        // Relaxed: a number.
+        // Relaxed: the count publishes no other data.
         self.state.queued.fetch_sub(1, Ordering::Relaxed);
         if let Some(AppendRequest { payload, token }) = self.request.take() {
             contained(|| drop(payload));
@@ -240,7 +244,7 @@ impl<T: Send + 'static> Drop for SingleAppendJob<T> {
     }
 }
 
-/// Gathers batches for storage, on the ledger's worker.
+/// Collects appends into batches for the write queue. Runs on the ledger's worker.
 pub(crate) struct Appender<T: Send + 'static> {
     writer: WriterHandle<T>,
     rejecter: AppendRejecter<T>,

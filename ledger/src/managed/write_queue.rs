@@ -1,19 +1,21 @@
-//! What stands in line for the owner of a managed ledger.
+//! The queue of work for a managed ledger's writer.
 //!
 //! # Protocol
-//! Batches, and calls that come after what was before them, stand in a line; answers and requests in a box beside it. Whoever puts something in records that with
-//! the *turn* and leaves the work to its owner: the ledger's worker, or whoever finds that the worker takes nothing any more.
+//! Batches and flush callbacks share one FIFO queue. Requests and the results of other store calls go into a
+//! separate event queue. A thread that adds work records demand on the writer's [`Turn`]. The turn runs on
+//! the ledger's worker or, if the worker rejects it, on the thread that saw the rejection.
 //!
-//! | a batch is | next | by whom |
-//! |---|---|---|
-//! | gathering | sent | the owner, when the ledger is open, and fewer than [`MOST_SENT`] are sent and not settled; until then the next batch joins it |
-//! | gathering | failed | the owner, when it stands first and the ledger takes no appends |
-//! | sent | answered | the store, on any thread, in any order |
-//! | sent, answered | gathering | the owner, when a write to this ledger failed: it is sent again, to the next ledger |
-//! | answered | confirmed and told | the owner, when it stands first |
+//! A batch has these transitions:
 //!
-//! An answer carries the *generation* in which its batch was sent. Each time that batches are sent again that is another one, so that an answer which is late is
-//! nobody's.
+//! - Unsent to in flight: the writer sends it when a ledger is open and fewer than [`MAX_IN_FLIGHT_BATCHES`]
+//!   sent batches remain in the queue. Until then, later batches may merge into it.
+//! - Unsent to failed: the writer fails it when it is at the front and appends are being rejected.
+//! - In flight to completed: the store reports a result, on any thread and in any order.
+//! - In flight or completed to unsent: after a failed write, the writer requeues it for the next ledger.
+//! - Completed to confirmed: when it is at the front, the writer confirms it and notifies the sink.
+//!
+//! Each result carries the *generation* in which its batch was sent. Requeuing starts a new generation, so
+//! stale results are ignored.
 
 use std::collections::VecDeque;
 
@@ -26,29 +28,30 @@ use folio_turn::{Demand, Ownership, Turn};
 use super::writer::LedgerWriter;
 use crate::storage::{Capabilities, ENTRY_OVERHEAD, StoreError};
 
-/// Something was put into the line, or was answered.
+/// Signals that work was queued or that a write completed.
 const POLL_QUEUE: Demand = Demand::soft(0);
 
-/// How many batches the store is given before the first of them is settled: enough that it always has one to work on.
+/// The maximum number of batches in flight, chosen so that the store always has one to work on.
 const MAX_IN_FLIGHT_BATCHES: usize = 4;
 
-/// How many entries a batch has at most, and how many bytes, as the store counts them, unless its first entry alone has more.
+/// The maximum entries and bytes in a batch, including per-entry overhead. A batch of one entry may exceed
+/// the byte limit.
 const MAX_BATCH_SIZE: (usize, usize) = (4_096, 1 << 20);
 
 type FlushCallback = Box<dyn FnOnce() + Send>;
 
-/// What came of something that was asked, or what is asked: done by the owner.
+/// A closure that the writer runs to handle a request, a timer or a store result.
 pub(crate) type WriterEvent<T> = Box<dyn FnOnce(&mut LedgerWriter<T>, &Turn<LedgerWriter<T>>) + Send>;
 
-/// Entries for storage, and whom to tell of them, in the same order.
+/// Payloads to store and their sink tokens, in matching order.
 pub(crate) struct Batch<T> {
     pub(crate) payloads: Vec<Bytes>,
     pub(crate) tokens: Vec<T>,
-    /// As the store counts them.
+    /// The total size, including [`ENTRY_OVERHEAD`] for each entry.
     bytes: usize,
 }
 
-/// How much a batch may have for this store.
+/// The batch and entry size limits for a store.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct BatchLimits {
     max_batch_bytes: usize,
@@ -76,12 +79,12 @@ impl<T> Batch<T> {
         self.tokens.len()
     }
 
-    /// How many bytes of payload it has.
+    /// Returns the total payload size, without per-entry overhead.
     pub(crate) fn payload_bytes(&self) -> u64 {
         (self.bytes - self.len() * ENTRY_OVERHEAD) as u64
     }
 
-    /// Whether one more fits in, of so many bytes.
+    /// Returns `true` if the batch can take another entry of `payload_len` bytes.
     pub(crate) fn can_fit_entry(&self, payload: usize, room: BatchLimits) -> bool {
         self.can_fit(1, payload.saturating_add(ENTRY_OVERHEAD), room)
     }
@@ -98,21 +101,23 @@ impl<T> Batch<T> {
         self.tokens.push(token);
     }
 
-    /// Whom to tell; the payloads are dropped.
+    /// Drops the payloads and returns the tokens.
     pub(crate) fn into_tokens(self) -> Vec<T> {
         let Self { payloads, tokens, .. } = self;
         drop_all(payloads);
         tokens
     }
 
-    /// Takes another one up, whose room is left.
+    /// Moves all entries of `other` into this batch. `other` keeps its allocations.
     fn append(&mut self, other: &mut Self) {
         self.bytes = self.bytes.saturating_add(std::mem::take(&mut other.bytes));
         self.payloads.append(&mut other.payloads);
         self.tokens.append(&mut other.tokens);
     }
 
-    /// Takes off what does not fit into so many entries, and into so many bytes but for the last entry.
+    /// Splits off and returns the entries that exceed `capacity`, or returns `None` if all fit.
+    ///
+    /// The entry that reaches the byte limit stays in this batch.
     fn split_off(&mut self, fits: LedgerCapacity) -> Option<Self> {
         let most = usize::try_from(fits.entries).unwrap_or(usize::MAX).max(1);
         if self.len() <= most && self.payload_bytes() <= fits.bytes {
@@ -134,9 +139,10 @@ impl<T> Batch<T> {
     }
 }
 
-/// Clones payloads, four of them before the first is moved to its place.
+/// Returns a clone of `payloads`, cloning four at a time before moving them into the vector.
 ///
-/// A clone is written in parts and moved as a whole, for which a processor waits if it is to do that at once.
+/// A clone is written field by field but moved as a whole, so moving it immediately causes a store-forwarding
+/// stall.
 fn clone_all(payloads: &[Bytes]) -> Vec<Bytes> {
     let mut all = Vec::with_capacity(payloads.len());
     let (fours, rest) = payloads.as_chunks::<4>();
@@ -151,7 +157,7 @@ fn clone_all(payloads: &[Bytes]) -> Vec<Bytes> {
     all
 }
 
-/// How much goes into a ledger.
+/// The remaining capacity of the current ledger.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LedgerCapacity {
     pub(crate) entries: u64,
@@ -170,19 +176,19 @@ pub(crate) enum QueueItem<T> {
     Flush(FlushCallback),
 }
 
-/// What stands in line.
+/// The writer's pending batches, flushes and events.
 pub(crate) struct WriteQueue<T: Send + 'static> {
     items: VecDeque<QueueItem<T>>,
-    /// The number of the item that stands first.
+    /// The sequence number of the front item.
     front_sequence: u64,
-    /// Batches that were sent and are not settled.
+    /// The number of sent batches still in the queue, including completed ones.
     pub(crate) in_flight_batches: usize,
     pub(crate) unsent_entries: usize,
-    /// Entries of batches that are not settled.
+    /// The number of entries whose results have not been reported to the sink.
     pending_entries: usize,
-    /// See the protocol.
+    /// Incremented whenever batches are requeued, to identify stale results.
     generation: u64,
-    /// Empty batches, for their room: as many as are gathered and sent at a time.
+    /// Empty batches whose allocations are reused: enough for those in flight and one being filled.
     spare_batches: Vec<Batch<T>>,
     pub(crate) events: VecDeque<WriterEvent<T>>,
 }
@@ -196,7 +202,7 @@ pub(crate) struct OutgoingBatch {
 }
 
 impl<T: Send + 'static> WriteQueue<T> {
-    /// Empty.
+    /// Creates an empty queue.
     pub(crate) fn new() -> Self {
         Self {
             items: VecDeque::new(),
@@ -211,7 +217,8 @@ impl<T: Send + 'static> WriteQueue<T> {
         }
     }
 
-    /// Puts a batch in; one that is still gathering takes it up.
+    /// Queues the entries of `batch`, merging them into the last item if that is an unsent batch with enough
+    /// space.
     fn enqueue(&mut self, batch: &mut Batch<T>, room: BatchLimits) {
         self.unsent_entries += batch.len();
         self.pending_entries += batch.len();
@@ -224,7 +231,7 @@ impl<T: Send + 'static> WriteQueue<T> {
             _ => {
                 let spare = self.spare_batches.pop().unwrap_or_default();
                 if self.items.capacity() == 0 {
-                    // Most ledgers have no more at a time, and are idle.
+                    // Most managed ledgers are nearly idle and queue at most one item at a time.
                     self.items.reserve_exact(1);
                 }
                 self.items.push_back(QueueItem::Batch(std::mem::replace(batch, spare), BatchState::Unsent));
@@ -232,18 +239,18 @@ impl<T: Send + 'static> WriteQueue<T> {
         }
     }
 
-    /// Notes that a batch of so many entries, which is empty now, is settled, and keeps its room.
+    /// Removes a finished batch's `entries` from the pending count, and recycles the emptied batch.
     pub(crate) fn release_batch(&mut self, entries: usize, mut empty: Batch<T>) {
         self.pending_entries -= entries;
         empty.bytes = 0;
         if self.spare_batches.len() <= MAX_IN_FLIGHT_BATCHES {
-            // As above.
+            // Avoid spare capacity, as in `enqueue`.
             self.spare_batches.reserve_exact(1);
             self.spare_batches.push(empty);
         }
     }
 
-    /// Notes the answer to a batch, unless it has been sent again since.
+    /// Records the store's result for a batch, unless the batch was requeued after it was sent.
     pub(crate) fn record_result(&mut self, number: u64, generation: u64, answer: Result<(), StoreError>) {
         let at = number.checked_sub(self.front_sequence).and_then(|at| usize::try_from(at).ok());
         if generation == self.generation
@@ -254,7 +261,10 @@ impl<T: Send + 'static> WriteQueue<T> {
         }
     }
 
-    /// The batch to send next, as much of it as fits; its payloads stay, to be cached.
+    /// Marks the first unsent batch as in flight and returns it, splitting it to fit `capacity`.
+    ///
+    /// The queue keeps the payloads for caching or resending. Returns `None` if there is no unsent batch or
+    /// too many are in flight.
     pub(crate) fn begin_send(&mut self, fits: LedgerCapacity, now: Instant) -> Option<OutgoingBatch> {
         if self.in_flight_batches >= MAX_IN_FLIGHT_BATCHES || self.unsent_entries == 0 {
             return None;
@@ -273,20 +283,20 @@ impl<T: Send + 'static> WriteQueue<T> {
             bytes: batch.payload_bytes(),
         };
         if let Some(rest) = rest {
-            // Nothing behind it has been sent: no number changes that somebody has.
+            // No later batch has been sent, so this does not shift a sequence number that is in use.
             self.items.insert(at + 1, QueueItem::Batch(rest, BatchState::Unsent));
         }
         Some(sending)
     }
 
-    /// Puts back what was taken: it is to be sent again.
+    /// Puts a popped batch back at the front as in flight, so that `requeue_in_flight` includes it.
     pub(crate) fn push_front(&mut self, batch: Batch<T>) {
         self.front_sequence -= 1;
         self.in_flight_batches += 1;
         self.items.push_front(QueueItem::Batch(batch, BatchState::InFlight(Instant::ORIGIN)));
     }
 
-    /// Has what was sent and is not settled sent again; answers that come to it are nobody's.
+    /// Marks all sent batches in the queue as unsent. Results of their earlier writes are ignored.
     pub(crate) fn requeue_in_flight(&mut self) {
         self.generation += 1;
         self.in_flight_batches = 0;
@@ -300,7 +310,7 @@ impl<T: Send + 'static> WriteQueue<T> {
         }
     }
 
-    /// When the first batch was sent of those that wait for their answers.
+    /// Returns the send time of the oldest batch that has no result yet, if any.
     pub(crate) fn oldest_sent_at(&self) -> Option<Instant> {
         self.items.iter().find_map(|item| match item {
             QueueItem::Batch(_, BatchState::InFlight(at)) => Some(*at),
@@ -308,12 +318,15 @@ impl<T: Send + 'static> WriteQueue<T> {
         })
     }
 
-    /// What stands first, if it is to be taken; one that gathers if `fails`.
+    /// Removes and returns the front item if it is a completed batch or a flush.
+    ///
+    /// An unsent batch is also returned if `fail_unsent` is set.
     pub(crate) fn pop_ready(&mut self, fails: bool) -> Option<QueueItem<T>> {
         match self.items.front()? {
             QueueItem::Batch(batch, BatchState::Unsent) if fails => self.unsent_entries -= batch.len(),
             QueueItem::Batch(_, BatchState::InFlight(_) | BatchState::Unsent) => return None,
-            // Until now it counts: what is answered out of order would pile up behind one that is not.
+            // A batch counts as in flight until it is popped. Otherwise batches that complete out of order
+            // could accumulate without limit.
             QueueItem::Batch(_, BatchState::Completed(_)) => self.in_flight_batches -= 1,
             QueueItem::Flush(_) => {}
         }
@@ -322,11 +335,11 @@ impl<T: Send + 'static> WriteQueue<T> {
     }
 }
 
-/// The line, for whoever puts something in. Its lock is held for a look only.
+/// A handle for submitting work to the writer. It holds the queue's lock only briefly.
 pub(crate) struct WriterHandle<T: Send + 'static> {
     queue: Arc<Mutex<WriteQueue<T>>>,
     turn: Turn<LedgerWriter<T>>,
-    /// How many entries may gather.
+    /// The maximum number of entries that may wait to be sent.
     max_unsent_entries: usize,
     pub(crate) limits: BatchLimits,
 }
@@ -349,7 +362,7 @@ impl<T: Send + 'static> WriterHandle<T> {
         worker: impl SerialExecutor + 'static,
         most_gathering: usize,
     ) -> Self {
-        /// How many steps the worker takes before it lets others in.
+        /// The number of steps that the writer runs before it yields the worker to other jobs.
         const BUDGET: u32 = 64;
         let (line, room) =
             (Arc::clone(&owner.queue), BatchLimits::for_storage(&owner.core.log.capabilities()));
@@ -361,10 +374,10 @@ impl<T: Send + 'static> WriterHandle<T> {
         }
     }
 
-    /// Puts a batch in; what is left in its place is empty, and has the room of one before.
+    /// Queues the entries of `batch` and runs the writer. Leaves `batch` empty and ready for reuse.
     ///
     /// # Errors
-    /// The batch, when too much has gathered already.
+    /// Returns the batch if too many entries are already waiting to be sent.
     pub(crate) fn submit_batch(&self, batch: &mut Batch<T>) -> Result<(), Batch<T>> {
         let mut line = self.queue.lock();
         if line.unsent_entries.saturating_add(batch.len()) > self.max_unsent_entries.max(batch.len()) {
@@ -376,9 +389,10 @@ impl<T: Send + 'static> WriterHandle<T> {
         Ok(())
     }
 
-    /// Calls this after all that is in the line: here if that is nothing, otherwise on the worker.
+    /// Runs `callback` after all queued items: immediately if there are none, otherwise on the worker.
     ///
-    /// Whoever calls this is on any thread, and is not to settle the appends of others.
+    /// The caller may be on any thread and should not complete other callers' appends, so the writer is
+    /// scheduled instead of run inline.
     pub(crate) fn flush(&self, worker: &dyn SerialExecutor, call: impl FnOnce() + Send + 'static) {
         let mut line = self.queue.lock();
         if line.items.is_empty() && line.pending_entries == 0 {
@@ -390,12 +404,12 @@ impl<T: Send + 'static> WriterHandle<T> {
         wake_writer(&self.turn, worker);
     }
 
-    /// How many entries were handed in and are not settled.
+    /// Returns the number of submitted entries whose results have not been reported to the sink.
     pub(crate) fn pending_entries(&self) -> usize {
         self.queue.lock().pending_entries
     }
 
-    /// Has the owner do something.
+    /// Schedules `event` to run on the writer.
     pub(crate) fn post(
         &self,
         worker: &dyn SerialExecutor,
@@ -404,7 +418,7 @@ impl<T: Send + 'static> WriterHandle<T> {
         post(&self.queue, &self.turn, worker, Box::new(event));
     }
 
-    /// Has the line looked at: here, which is on the worker, unless somebody does.
+    /// Runs the writer on this thread, unless it is already running. Must be called on the worker.
     fn run_inline(&self) {
         if self.turn.record(POLL_QUEUE).must_run()
             && let Err(stranded) = self.turn.join()
@@ -414,7 +428,7 @@ impl<T: Send + 'static> WriterHandle<T> {
     }
 }
 
-/// Has the owner do something, on the worker.
+/// Queues `event` and schedules the writer on `worker`.
 pub(crate) fn post<T: Send + 'static>(
     line: &Mutex<WriteQueue<T>>,
     turn: &Turn<LedgerWriter<T>>,
@@ -425,7 +439,7 @@ pub(crate) fn post<T: Send + 'static>(
     wake_writer(turn, worker);
 }
 
-/// Has the line looked at, on the worker.
+/// Schedules the writer on `worker` to process the queue.
 pub(crate) fn wake_writer<T: Send + 'static>(turn: &Turn<LedgerWriter<T>>, worker: &dyn SerialExecutor) {
     if turn.record(POLL_QUEUE).must_run()
         && let Err(stranded) = turn.schedule(worker)
@@ -434,7 +448,7 @@ pub(crate) fn wake_writer<T: Send + 'static>(turn: &Turn<LedgerWriter<T>>, worke
     }
 }
 
-/// Takes the steps here, since the worker takes nothing.
+/// Runs the writer on this thread after the worker has rejected it.
 pub(crate) fn run_stranded<T: Send + 'static>(mut ownership: Ownership<LedgerWriter<T>>) {
     while let Err(stranded) = ownership.run() {
         ownership = stranded.ownership;
