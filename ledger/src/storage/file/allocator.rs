@@ -41,20 +41,20 @@ struct Handoff<F> {
 impl<D: Directory> SegmentAllocator<D> {
     pub(super) fn start(shared: Arc<Shared<D>>) -> io::Result<Self> {
         let tasks = Arc::new(Inbox::new(InboxLimits { max_items: usize::MAX, max_weight: 0 }));
-        let made = Arc::new(Mutex::new(Handoff { result: None, waiter: None }));
-        let (asks, desk) = (Arc::clone(&tasks), Arc::clone(&made));
+        let handoff = Arc::new(Mutex::new(Handoff { result: None, waiter: None }));
+        let (inbox, sink) = (Arc::clone(&tasks), Arc::clone(&handoff));
         let thread = Builder::new().name("folio-segments".to_owned()).spawn(move || {
-            let mut asked = Vec::new();
-            while asks.recv_all(&mut asked) {
-                for task in asked.drain(..) {
+            let mut batch = Vec::new();
+            while inbox.recv_all(&mut batch) {
+                for task in batch.drain(..) {
                     match task {
-                        Task::Allocate(slot) => complete_allocation(&desk, allocate_segment(&shared, slot)),
+                        Task::Allocate(slot) => complete_allocation(&sink, allocate_segment(&shared, slot)),
                         Task::Remove(segment) => contained(|| shared.files.remove(&segment)),
                     }
                 }
             }
         })?;
-        Ok(Self { tasks, handoff: made, thread: Some(thread), pending_slot: None })
+        Ok(Self { tasks, handoff, thread: Some(thread), pending_slot: None })
     }
 
     /// Returns `true` if an allocation was requested and has not been taken yet.
@@ -80,30 +80,30 @@ impl<D: Directory> SegmentAllocator<D> {
     pub(super) fn wait_and_take(&mut self) -> Option<(u32, AllocationResult<D::File>)> {
         let slot = self.pending_slot.take()?;
         loop {
-            let mut desk = self.handoff.lock();
-            if let Some(made) = desk.result.take() {
-                return Some((slot, made));
+            let mut handoff = self.handoff.lock();
+            if let Some(result) = handoff.result.take() {
+                return Some((slot, result));
             }
-            desk.waiter = Some(thread::current());
-            drop(desk);
+            handoff.waiter = Some(thread::current());
+            drop(handoff);
             thread::park();
         }
     }
 }
 
 fn allocate_segment<D: Directory>(shared: &Shared<D>, slot: u32) -> AllocationResult<D::File> {
-    let made = unwind::catch(|| shared.files.allocate(slot, shared.options.segment_bytes));
-    made.unwrap_or_else(|payload| {
+    let result = unwind::catch(|| shared.files.allocate(slot, shared.options.segment_bytes));
+    result.unwrap_or_else(|payload| {
         unwind::discard(payload);
         Err(io::Error::other("the allocation panicked"))
     })
 }
 
-fn complete_allocation<F>(desk: &Mutex<Handoff<F>>, made: AllocationResult<F>) {
-    let mut desk = desk.lock();
-    desk.result = Some(made);
-    let waiter = desk.waiter.take();
-    drop(desk);
+fn complete_allocation<F>(handoff: &Mutex<Handoff<F>>, result: AllocationResult<F>) {
+    let mut handoff = handoff.lock();
+    handoff.result = Some(result);
+    let waiter = handoff.waiter.take();
+    drop(handoff);
     if let Some(waiter) = waiter {
         waiter.unpark();
     }

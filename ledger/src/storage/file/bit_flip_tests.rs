@@ -164,11 +164,11 @@ fn u32_at(bytes: &[u8], at: usize) -> usize {
     u32::from_le_bytes(bytes[at..at + 4].try_into().unwrap()) as usize
 }
 
-fn header(file: &str, copy: u64, of: &'static str, newest: bool) -> Vec<Place> {
-    let begin = usize::try_from(copy).unwrap();
-    let mut cutter = Cutter::new(of, file, begin, &HEADER, newest);
+fn header(file: &str, offset: u64, structure: &'static str, newest: bool) -> Vec<Place> {
+    let start = usize::try_from(offset).unwrap();
+    let mut cutter = Cutter::new(structure, file, start, &HEADER, newest);
     cutter.fields(&segment::FIELDS);
-    assert_eq!(cutter.at, begin + segment::HEADER_BYTES, "the fields must cover the segment header");
+    assert_eq!(cutter.at, start + segment::HEADER_BYTES, "the fields must cover the segment header");
     cutter.field("padding after the header", 8);
     cutter.places
 }
@@ -180,7 +180,7 @@ fn record(
     (record, size): (&Record<'_>, usize),
     newest: bool,
 ) -> Vec<Place> {
-    let (of, rows): (_, &[Row]) = match record.kind {
+    let (structure, rows): (_, &[Row]) = match record.kind {
         RecordKind::Entries | RecordKind::Moved => ("entries", &ENTRIES),
         RecordKind::Create => ("creation", &CONTROL),
         RecordKind::Recover => ("recovery", &CONTROL),
@@ -190,7 +190,7 @@ fn record(
         RecordKind::Pair => ("pairing", &CONTROL),
         RecordKind::SyncMarker => ("sync marker", &CONTROL),
     };
-    let mut cutter = Cutter::new(of, file, at, rows, newest);
+    let mut cutter = Cutter::new(structure, file, at, rows, newest);
     cutter.fields(&record::FIELDS);
     assert_eq!(cutter.at, at + record::HEADER_BYTES, "the fields must cover the record header");
     match record.kind {
@@ -333,39 +333,40 @@ type Truth = Vec<(LedgerInfo, Vec<Bytes>)>;
 
 /// Returns a store's ledgers, its readable entries, and the number of entries reported as damaged.
 fn contents(store: &FileStorage<SimDirectory>) -> (Vec<LedgerInfo>, BTreeMap<(i64, i64), Bytes>, usize) {
-    let (mut list, mut all, mut bad) = (Vec::new(), BTreeMap::new(), 0);
+    let (mut ledgers, mut entries, mut damaged_count) = (Vec::new(), BTreeMap::new(), 0);
     for group in GROUPS {
-        list.extend(ask(|done| store.list(group, done)).wait().unwrap());
+        ledgers.extend(ask(|done| store.list(group, done)).wait().unwrap());
     }
-    for info in &list {
+    for info in &ledgers {
         let mut next = 0;
         while next <= info.last && next < 1000 {
             match ask(|done| store.read(info.ledger, next, ALL, done)).wait() {
-                Ok(some) => {
-                    for one in some {
-                        all.insert((info.ledger, next), one);
+                Ok(batch) => {
+                    for entry in batch {
+                        entries.insert((info.ledger, next), entry);
                         next += 1;
                     }
                 }
                 Err(StoreError::Damaged(_)) => {
-                    bad += 1;
+                    damaged_count += 1;
                     next += 1;
                 }
                 Err(other) => panic!("{other}"),
             }
         }
     }
-    (list, all, bad)
+    (ledgers, entries, damaged_count)
 }
 
 fn truth(directory: &SimDirectory) -> Truth {
     let (store, _, report) = FileStorage::open_stepped(copy(directory), options()).unwrap();
     assert!(report.damages.is_empty() && report.cut.is_none());
-    let (list, all, bad) = contents(&store);
-    assert_eq!(bad, 0);
-    assert!(all.iter().all(|(&(ledger, entry), got)| *got == payload(ledger, entry)));
-    let of = |ledger| all.range((ledger, 0)..(ledger + 1, 0)).map(|(_, entry)| entry.clone()).collect();
-    list.into_iter().map(|info| (info, of(info.ledger))).collect()
+    let (ledgers, entries, damaged_count) = contents(&store);
+    assert_eq!(damaged_count, 0);
+    assert!(entries.iter().all(|(&(ledger, entry), actual)| *actual == payload(ledger, entry)));
+    let entries_of =
+        |ledger| entries.range((ledger, 0)..(ledger + 1, 0)).map(|(_, entry)| entry.clone()).collect();
+    ledgers.into_iter().map(|info| (info, entries_of(info.ledger))).collect()
 }
 
 fn copy(directory: &SimDirectory) -> SimDirectory {
@@ -377,27 +378,34 @@ fn copy(directory: &SimDirectory) -> SimDirectory {
 }
 
 /// Flips one bit of a field in a copy of the store, and returns the outcome.
-fn fate(whole: &SimDirectory, truth: &Truth, place: &Place, bit: usize) -> Fate {
-    let directory = copy(whole);
+fn fate(original: &SimDirectory, truth: &Truth, place: &Place, bit: usize) -> Fate {
+    let directory = copy(original);
     let mut bytes = directory.bytes(&place.file);
     bytes[place.bytes.start + bit / 8] ^= 1 << (bit % 8);
     directory.put(&place.file, bytes);
     let inspection = inspect_log(copy(&directory)).unwrap();
     let opened = FileStorage::open_stepped(copy(&directory), options());
-    let right = |all: &BTreeMap<(i64, i64), Bytes>| {
-        for (&(ledger, entry), got) in all {
-            assert_eq!(*got, payload(ledger, entry), "{place:?}, bit {bit}: wrong data of {ledger}:{entry}");
+    let assert_payloads = |readable: &BTreeMap<(i64, i64), Bytes>| {
+        for (&(ledger, entry), actual) in readable {
+            assert_eq!(
+                *actual,
+                payload(ledger, entry),
+                "{place:?}, bit {bit}: wrong data of {ledger}:{entry}"
+            );
         }
     };
     match opened {
         Ok((store, _, report)) => {
             assert!(report.damages.is_empty());
-            let (list, all, bad) = contents(&store);
-            right(&all);
-            assert!(list.iter().eq(truth.iter().map(|(info, _)| info)), "{place:?}, bit {bit}: {list:?}");
+            let (ledgers, readable, damaged_count) = contents(&store);
+            assert_payloads(&readable);
+            assert!(
+                ledgers.iter().eq(truth.iter().map(|(info, _)| info)),
+                "{place:?}, bit {bit}: {ledgers:?}"
+            );
             let count: usize = truth.iter().map(|(_, entries)| entries.len()).sum();
-            assert_eq!(all.len() + bad, count, "{place:?}, bit {bit}");
-            match (bad, inspection.is_sound()) {
+            assert_eq!(readable.len() + damaged_count, count, "{place:?}, bit {bit}");
+            match (damaged_count, inspection.is_sound()) {
                 (0, true) => Harmless,
                 (0, false) => Inspected,
                 (BATCH, false) => AtRead,
@@ -411,15 +419,16 @@ fn fate(whole: &SimDirectory, truth: &Truth, place: &Place, bit: usize) -> Fate 
             );
             assert!(!inspection.is_sound(), "{place:?}, bit {bit}");
             if place.of == "entries" && ["length of an entry", "payload"].contains(&place.field) {
-                let is_named = |damages: &[Damage]| damages.iter().all(|damage| damage.position.is_some());
+                let all_have_position =
+                    |damages: &[Damage]| damages.iter().all(|damage| damage.position.is_some());
                 assert!(
-                    is_named(&damages) && is_named(&inspection.damages),
+                    all_have_position(&damages) && all_have_position(&inspection.damages),
                     "{place:?}, bit {bit}: {inspection}"
                 );
             }
             let read_only = FileOptions { read_only: true, ..options() };
             let (store, _, _) = FileStorage::open_stepped(directory, read_only).unwrap();
-            right(&contents(&store).1);
+            assert_payloads(&contents(&store).1);
             AtOpen
         }
         Err(other) => panic!("{place:?}, bit {bit}: {other}"),
@@ -443,33 +452,34 @@ fn chosen(all: Vec<Place>) -> Vec<Place> {
 /// Covers each field of each format, both in the newest segment and in a sealed one.
 #[test]
 fn a_flipped_bit_of_any_field_is_told_or_harmless() {
-    let whole = store();
-    let truth = Arc::new(truth(&whole));
-    let all = places(&whole);
+    let original = store();
+    let truth = Arc::new(truth(&original));
+    let all = places(&original);
     // The store must contain every listed field, and each of these record kinds in more than one segment.
-    let there: BTreeSet<_> = all.iter().map(|place| place.field).collect();
+    let present: BTreeSet<_> = all.iter().map(|place| place.field).collect();
     for row in ENTRIES.iter().chain(&CONTROL).chain(&LIST).chain(&HEADER).chain(&INDEX) {
-        assert!(there.contains(row.0), "no field {}", row.0);
+        assert!(present.contains(row.0), "no field {}", row.0);
     }
-    for of in ["entries", "creation", "recovery", "close", "deletion", "snapshot"] {
-        let files: BTreeSet<_> = all.iter().filter(|place| place.of == of).map(|place| &place.file).collect();
-        assert!(files.len() > 1, "{of} in {files:?}");
+    for structure in ["entries", "creation", "recovery", "close", "deletion", "snapshot"] {
+        let files: BTreeSet<_> =
+            all.iter().filter(|place| place.of == structure).map(|place| &place.file).collect();
+        assert!(files.len() > 1, "{structure} in {files:?}");
     }
     let places = Arc::new(chosen(all));
     // A stride of 7 still flips a bit in each byte. ThreadSanitizer is too slow for that.
-    let every = if cfg!(tsan) { 61 } else { folio_test_support::quick_or_long(7, 1) };
+    let stride = if cfg!(tsan) { 61 } else { folio_test_support::quick_or_long(7, 1) };
     let threads: Vec<_> = (0..2)
         .map(|half| {
-            let (whole, truth, places) = (whole.clone(), Arc::clone(&truth), Arc::clone(&places));
+            let (original, truth, places) = (original.clone(), Arc::clone(&truth), Arc::clone(&places));
             thread::spawn(move || {
                 let mut counts = BTreeMap::<_, [usize; 2]>::new();
                 for (n, place) in places.iter().enumerate().filter(|(n, _)| n % 2 == half) {
                     // In a long field, flip only the first 16 and the last 8 bytes.
                     let bits = place.bytes.len() * 8;
                     for bit in
-                        (0..bits).filter(|bit| (*bit < 128 || bits - bit <= 64) && (bit + n) % every == 0)
+                        (0..bits).filter(|bit| (*bit < 128 || bits - bit <= 64) && (bit + n) % stride == 0)
                     {
-                        let fate = fate(&whole, &truth, place, bit);
+                        let fate = fate(&original, &truth, place, bit);
                         assert_eq!(fate, place.fate, "{place:?}, bit {bit}");
                         counts.entry(fate).or_default()[half] += 1;
                     }

@@ -5,9 +5,9 @@ pub(crate) struct ByteReader<'a>(pub(crate) &'a [u8]);
 
 impl<'a> ByteReader<'a> {
     pub(crate) fn bytes(&mut self, count: usize) -> Option<&'a [u8]> {
-        let (some, rest) = self.0.split_at_checked(count)?;
+        let (head, rest) = self.0.split_at_checked(count)?;
         self.0 = rest;
-        Some(some)
+        Some(head)
     }
 
     fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
@@ -29,8 +29,8 @@ impl<'a> ByteReader<'a> {
     /// Reads the number of items that follow, each of which takes at least `min_item_bytes` bytes.
     ///
     /// Returns `None` if the remaining input cannot hold that many.
-    pub(crate) fn bounded_count(&mut self, each: usize) -> Option<usize> {
+    pub(crate) fn bounded_count(&mut self, min_item_bytes: usize) -> Option<usize> {
         let count = usize::try_from(self.u32()?).ok()?;
-        (count.checked_mul(each)? <= self.0.len()).then_some(count)
+        (count.checked_mul(min_item_bytes)? <= self.0.len()).then_some(count)
     }
 }

@@ -84,23 +84,25 @@ impl<D: Directory> LogWriter<D> {
         self.usable_bytes(segment_bytes) / 20 * 11
     }
 
-    /// Runs a step if one is due, after a batch of `appended` bytes. Returns the time until the next, if any.
-    pub(super) fn compact_if_due(&mut self, now: Instant, appended: usize) -> Option<Duration> {
+    /// Runs a step if one is due, after a batch of `appended_bytes`. Returns the time until the next, if any.
+    pub(super) fn compact_if_due(&mut self, now: Instant, appended_bytes: usize) -> Option<Duration> {
         if self.failure.is_some() {
             return None;
         }
         self.refresh_compaction_queue(now);
-        let CompactionState { queue, retry_at, read_retry_at: unreadable, .. } = &self.compaction;
+        let CompactionState { queue, retry_at, read_retry_at, .. } = &self.compaction;
         let is_urgent = self.segment_pool.is_exhausted || queue.len() > MAX_DELAYED_SEGMENTS;
         let due = |&(generation, delayed): &(u64, Instant)| {
-            let own = unreadable.get(&generation).copied().unwrap_or(if is_urgent { now } else { delayed });
-            (generation, own.max(now).max(*retry_at))
+            let earliest =
+                read_retry_at.get(&generation).copied().unwrap_or(if is_urgent { now } else { delayed });
+            (generation, earliest.max(now).max(*retry_at))
         };
         let (generation, due) = queue.iter().rev().map(due).min_by_key(|&(_, due)| due)?;
         if due > now {
             return Some(due.since(now));
         }
-        match self.compact_step(generation, appended.saturating_mul(2).clamp(MIN_STEP_BYTES, MAX_STEP_BYTES))
+        match self
+            .compact_step(generation, appended_bytes.saturating_mul(2).clamp(MIN_STEP_BYTES, MAX_STEP_BYTES))
         {
             Ok(_) => {}
             Err(error @ StoreError::ReadFailed(_)) => {

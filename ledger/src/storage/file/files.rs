@@ -51,10 +51,10 @@ struct CachedFile<F> {
 impl<F> FileCache<F> {
     /// Returns the cached file for `slot`, if any, and marks it as most recently used.
     fn get_and_touch(&mut self, slot: u32) -> Option<Arc<F>> {
-        let open = self.open.get_mut(&slot)?;
+        let cached = self.open.get_mut(&slot)?;
         self.access_counter += 1;
-        open.last_access = self.access_counter;
-        Some(Arc::clone(&open.file))
+        cached.last_access = self.access_counter;
+        Some(Arc::clone(&cached.file))
     }
 
     /// Caches the file for a slot that is not cached yet.
@@ -65,16 +65,16 @@ impl<F> FileCache<F> {
 
     /// Removes and returns the least recently used idle file, or returns `None` if no file is idle.
     fn evict_idle(&mut self) -> Option<Arc<F>> {
-        let idle = self.open.iter().filter(|(_, open)| Arc::strong_count(&open.file) == 1);
-        let slot = idle.min_by_key(|(_, open)| open.last_access).map(|(&slot, _)| slot)?;
-        self.open.remove(&slot).map(|open| open.file)
+        let idle = self.open.iter().filter(|(_, cached)| Arc::strong_count(&cached.file) == 1);
+        let slot = idle.min_by_key(|(_, cached)| cached.last_access).map(|(&slot, _)| slot)?;
+        self.open.remove(&slot).map(|cached| cached.file)
     }
 }
 
 impl<D: Directory> SegmentFiles<D> {
-    pub(super) fn new(directory: D, mode: Mode, most: usize) -> Self {
-        let pool = FileCache { open: HashMap::new(), pending_opens: 0, access_counter: 0 };
-        Self { directory, mode, max_open: most, cache: Mutex::new(pool) }
+    pub(super) fn new(directory: D, mode: Mode, max_open: usize) -> Self {
+        let cache = FileCache { open: HashMap::new(), pending_opens: 0, access_counter: 0 };
+        Self { directory, mode, max_open, cache: Mutex::new(cache) }
     }
 
     /// Returns the file of an existing segment, opening it if it is not cached.
@@ -84,17 +84,17 @@ impl<D: Directory> SegmentFiles<D> {
             return Ok(file);
         }
         let opened = self.open_uncached(&segment.name, self.mode);
-        let mut pool = self.cache.lock();
-        pool.pending_opens -= 1;
+        let mut cache = self.cache.lock();
+        cache.pending_opens -= 1;
         let file = Arc::new(opened?);
         // If another thread opened the file concurrently, use its handle and close this one.
-        if let Some(theirs) = pool.get_and_touch(slot) {
-            drop(pool);
-            return Ok(theirs);
+        if let Some(cached) = cache.get_and_touch(slot) {
+            drop(cache);
+            return Ok(cached);
         }
         // Relaxed: `remove` sets the flag before it takes the cache lock.
         if !segment.is_removed.load(Ordering::Relaxed) {
-            pool.insert(slot, &file);
+            cache.insert(slot, &file);
         }
         Ok(file)
     }
@@ -135,14 +135,14 @@ impl<D: Directory> SegmentFiles<D> {
         // A cached handle would refer to the file that is being replaced.
         self.evict(slot);
         self.get_or_reserve(None);
-        let made = self.open_uncached(&name, Mode::Create);
-        let mut pool = self.cache.lock();
-        pool.pending_opens -= 1;
-        let file = Arc::new(made?);
-        pool.insert(slot, &file);
-        drop(pool);
-        let made = file.preallocate(u64::from(bytes)).and_then(|()| file.sync());
-        made.and_then(|()| self.retry_with_eviction(|| self.directory.sync())).inspect_err(|_| {
+        let result = self.open_uncached(&name, Mode::Create);
+        let mut cache = self.cache.lock();
+        cache.pending_opens -= 1;
+        let file = Arc::new(result?);
+        cache.insert(slot, &file);
+        drop(cache);
+        let result = file.preallocate(u64::from(bytes)).and_then(|()| file.sync());
+        result.and_then(|()| self.retry_with_eviction(|| self.directory.sync())).inspect_err(|_| {
             self.evict(slot);
             // If the removal fails, the next allocation of this slot replaces the file.
             drop(self.directory.remove(&name));
@@ -169,23 +169,23 @@ impl<D: Directory> SegmentFiles<D> {
     /// After `None`, the caller must decrement `pending_opens`.
     fn get_or_reserve(&self, slot: Option<u32>) -> Option<Arc<D::File>> {
         loop {
-            let mut pool = self.cache.lock();
-            if let Some(file) = slot.and_then(|slot| pool.get_and_touch(slot)) {
+            let mut cache = self.cache.lock();
+            if let Some(file) = slot.and_then(|slot| cache.get_and_touch(slot)) {
                 return Some(file);
             }
-            let full = pool.open.len() + pool.pending_opens >= self.max_open;
-            let Some(idle) = full.then(|| pool.evict_idle()).flatten() else {
-                pool.pending_opens += 1;
+            let is_full = cache.open.len() + cache.pending_opens >= self.max_open;
+            let Some(idle) = is_full.then(|| cache.evict_idle()).flatten() else {
+                cache.pending_opens += 1;
                 return None;
             };
-            drop(pool);
+            drop(cache);
             drop(idle);
         }
     }
 
     fn evict(&self, slot: u32) {
-        let gone = self.cache.lock().open.remove(&slot);
-        drop(gone);
+        let evicted = self.cache.lock().open.remove(&slot);
+        drop(evicted);
     }
 
     /// Opens any file in the directory without caching it or counting it towards the limit.
@@ -196,16 +196,16 @@ impl<D: Directory> SegmentFiles<D> {
     /// Runs an operation that needs a file descriptor, and returns its result.
     ///
     /// While it fails on the open-file limit, closes an idle file and retries, until no idle file is left.
-    fn retry_with_eviction<T>(&self, call: impl Fn() -> io::Result<T>) -> io::Result<T> {
+    fn retry_with_eviction<T>(&self, operation: impl Fn() -> io::Result<T>) -> io::Result<T> {
         loop {
-            match call() {
+            match operation() {
                 Err(error) if is_too_many_files(&error) => {
                     let idle = self.cache.lock().evict_idle();
                     if idle.is_none() {
                         return Err(error);
                     }
                 }
-                done => return done,
+                result => return result,
             }
         }
     }

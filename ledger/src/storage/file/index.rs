@@ -57,15 +57,19 @@ pub(crate) struct EntryRun {
 
 impl EntryRun {
     pub(crate) fn new(record: &RecordExtent) -> Self {
-        let &RecordExtent { entries: Range { start: first, end: next }, offset, end, payload_bytes: payload } =
-            record;
+        let &RecordExtent {
+            entries: Range { start: first_entry, end: next_entry },
+            offset,
+            end: end_offset,
+            payload_bytes,
+        } = record;
         Self {
-            first_entry: first,
-            next_entry: next,
-            end_offset: end,
-            record_bytes: end - offset,
-            payload_bytes: payload,
-            seek_points: vec![(first, offset)],
+            first_entry,
+            next_entry,
+            end_offset,
+            record_bytes: end_offset - offset,
+            payload_bytes,
+            seek_points: vec![(first_entry, offset)],
         }
     }
 
@@ -97,33 +101,35 @@ impl EntryRun {
 
     /// Returns the part of the run that holds `entries`. Its sizes are reset to 0 unless it is the whole run.
     pub(crate) fn slice(&self, entries: Range<i64>) -> Self {
-        let Range { start: first, end: next } = entries;
-        if (first, next) == (self.first_entry, self.next_entry) {
+        let Range { start: first_entry, end: next_entry } = entries;
+        if (first_entry, next_entry) == (self.first_entry, self.next_entry) {
             return self.clone();
         }
-        let mut points = vec![(first, self.seek_offset(first))];
-        points.extend(self.seek_points.iter().filter(|(entry, _)| (first + 1..next).contains(entry)));
+        let mut seek_points = vec![(first_entry, self.seek_offset(first_entry))];
+        seek_points.extend(
+            self.seek_points.iter().filter(|(entry, _)| (first_entry + 1..next_entry).contains(entry)),
+        );
         Self {
-            first_entry: first,
-            next_entry: next,
+            first_entry,
+            next_entry,
             end_offset: self.end_offset,
             record_bytes: 0,
             payload_bytes: 0,
-            seek_points: points,
+            seek_points,
         }
     }
 
     /// Returns the offset from which to scan for an entry of the run.
     pub(crate) fn seek_offset(&self, entry: i64) -> u32 {
-        let after = self.seek_points.partition_point(|&(of, _)| of <= entry);
+        let after = self.seek_points.partition_point(|&(point_entry, _)| point_entry <= entry);
         self.seek_points[after.saturating_sub(1)].1
     }
 
     /// Returns the seek points after `entry`, among the `count` entries that start there.
     pub(crate) fn seek_points_after(&self, entry: i64, count: usize) -> Vec<(i64, u32)> {
         let end = entry.saturating_add(i64::try_from(count).unwrap_or(i64::MAX));
-        let from = self.seek_points.partition_point(|&(of, _)| of <= entry);
-        self.seek_points[from..].iter().copied().take_while(|&(of, _)| of < end).collect()
+        let from = self.seek_points.partition_point(|&(point_entry, _)| point_entry <= entry);
+        self.seek_points[from..].iter().copied().take_while(|&(point_entry, _)| point_entry < end).collect()
     }
 
     /// Returns `true` if the ledger's record at `offset`, which starts with `entry`, belongs to this run.
@@ -206,32 +212,39 @@ pub(crate) fn decode(bytes: &[u8], generation: u64) -> Option<(SegmentIndex, u32
     if magic != MAGIC && magic != MAGIC_V3 || reader.u64()? != generation {
         return None;
     }
-    let all_end = reader.u32()?;
+    let segment_end = reader.u32()?;
     let mut runs = SegmentIndex::default();
     for _ in 0..reader.bounded_count(MIN_RUN_BYTES)? {
         let ledger = reader.i64()?;
-        let (first, next, end) = (reader.i64()?, reader.i64()?, reader.u32()?);
-        let (bytes, payload) = if magic == MAGIC { (reader.u32()?, reader.u32()?) } else { (0, 0) };
-        let mut points = Vec::new();
+        let (first_entry, next_entry, end_offset) = (reader.i64()?, reader.i64()?, reader.u32()?);
+        let (record_bytes, payload_bytes) =
+            if magic == MAGIC { (reader.u32()?, reader.u32()?) } else { (0, 0) };
+        let mut seek_points = Vec::new();
         for _ in 0..reader.bounded_count(8)? {
-            points.push((first.checked_add(reader.u32()?.into())?, reader.u32()?));
+            seek_points.push((first_entry.checked_add(reader.u32()?.into())?, reader.u32()?));
         }
-        let rising = points.windows(2).all(|pair| pair[0] < pair[1] && pair[0].1 < pair[1].1);
-        let begins = points.first().is_some_and(|point| point.0 == first);
-        let ends = points.last().is_some_and(|point| point.1 < end);
-        if !(rising && begins && ends && end <= all_end && first >= 0 && first < next) {
+        let is_ascending = seek_points.windows(2).all(|pair| pair[0] < pair[1] && pair[0].1 < pair[1].1);
+        let has_valid_start = seek_points.first().is_some_and(|point| point.0 == first_entry);
+        let has_valid_end = seek_points.last().is_some_and(|point| point.1 < end_offset);
+        if !(is_ascending
+            && has_valid_start
+            && has_valid_end
+            && end_offset <= segment_end
+            && first_entry >= 0
+            && first_entry < next_entry)
+        {
             return None;
         }
         runs.0.entry(ledger).or_default().push(EntryRun {
-            first_entry: first,
-            next_entry: next,
-            end_offset: end,
-            record_bytes: bytes,
-            payload_bytes: payload,
-            seek_points: points,
+            first_entry,
+            next_entry,
+            end_offset,
+            record_bytes,
+            payload_bytes,
+            seek_points,
         });
     }
-    reader.0.is_empty().then_some((runs, all_end))
+    reader.0.is_empty().then_some((runs, segment_end))
 }
 
 #[cfg(test)]
@@ -263,11 +276,11 @@ mod tests {
             let found = run.seek_offset(entry);
             assert!(found <= offset && offset - found < POINT_INTERVAL_BYTES + 600, "{entry}");
         }
-        let points = run.seek_points_after(10, usize::MAX);
-        assert_eq!(points.len(), run.seek_points.len() - 1);
-        assert!(points.iter().all(|&(entry, offset)| run.seek_offset(entry) == offset && entry > 10));
-        assert_eq!(run.seek_points_after(points[0].0 - 1, 2), points[..1]);
-        assert_eq!(run.seek_points_after(points[0].0 - 1, 1), []);
+        let seek_points = run.seek_points_after(10, usize::MAX);
+        assert_eq!(seek_points.len(), run.seek_points.len() - 1);
+        assert!(seek_points.iter().all(|&(entry, offset)| run.seek_offset(entry) == offset && entry > 10));
+        assert_eq!(run.seek_points_after(seek_points[0].0 - 1, 2), seek_points[..1]);
+        assert_eq!(run.seek_points_after(seek_points[0].0 - 1, 1), []);
         assert!(run.seek_points.len() < 20, "the index must be sparse");
     }
 

@@ -73,10 +73,10 @@ impl LogScan {
                 let position = Some(Position { ledger: info.ledger, entry: next });
                 // An unidentified bad record between the two spans explains the gap.
                 let between = previous..(generation, offsets.0);
-                let bad = self.damages.iter_mut().find(|(generation, damage)| {
+                let cause = self.damages.iter_mut().find(|(generation, damage)| {
                     damage.position.is_none() && between.contains(&(*generation, damage.offset))
                 });
-                match bad {
+                match cause {
                     Some((_, damage)) => damage.position = position,
                     None => {
                         self.add_damage(generation, &file, offsets.0, position, "missing entries");
@@ -88,14 +88,15 @@ impl LogScan {
     }
 
     fn add_entries(&mut self, generation: u64, file: &str, offset: u64, record: &Record<'_>) {
-        let (Some(tally), Some(entries)) = (self.ledgers.get_mut(&record.ledger), record.entry_ids()) else {
+        let (Some(ledger_scan), Some(entries)) = (self.ledgers.get_mut(&record.ledger), record.entry_ids())
+        else {
             return;
         };
-        match tally.spans.last_mut() {
+        match ledger_scan.spans.last_mut() {
             Some(span) if span.generation == generation && span.entries.end == entries.start => {
                 (span.entries.end, span.offsets.1) = (entries.end, offset);
             }
-            _ => tally.spans.push(EntrySpan {
+            _ => ledger_scan.spans.push(EntrySpan {
                 entries,
                 file: file.to_owned(),
                 generation,
@@ -103,8 +104,8 @@ impl LogScan {
             }),
         }
         for entry in pack::decode_entries(record.payload) {
-            tally.entries += 1;
-            tally.bytes += entry.len() as u64;
+            ledger_scan.entries += 1;
+            ledger_scan.bytes += entry.len() as u64;
         }
     }
 }
@@ -114,14 +115,14 @@ impl<D: Directory> FileStorage<D> {
     ///
     /// Holds the state lock, so the store must be idle.
     pub(crate) fn check_records(&self) -> io::Result<LogScan> {
-        let mut records = LogScan::default();
+        let mut scan = LogScan::default();
         let state = self.shared.state.lock();
-        records.store_id = state.table.store_id;
-        for (&ledger, LedgerRow { group, epoch, next_entry: next, closed, .. }) in &state.table.ledgers {
-            let info = LedgerInfo::new(ledger, *epoch, next - 1, *closed);
+        scan.store_id = state.table.store_id;
+        for (&ledger, LedgerRow { group, epoch, next_entry, closed, .. }) in &state.table.ledgers {
+            let info = LedgerInfo::new(ledger, *epoch, next_entry - 1, *closed);
             let group = group.clone();
-            let tally = LedgerScan { group, info, entries: 0, bytes: 0, spans: Vec::new() };
-            records.ledgers.insert(ledger, tally);
+            let ledger_scan = LedgerScan { group, info, entries: 0, bytes: 0, spans: Vec::new() };
+            scan.ledgers.insert(ledger, ledger_scan);
         }
         let newest = state.index.segments.last_key_value().map_or(0, |(&generation, _)| generation);
         for (&generation, SegmentUsage { segment, .. }) in &state.index.segments {
@@ -137,37 +138,39 @@ impl<D: Directory> FileStorage<D> {
             // A crash can tear one header copy of the newest segment. Opening the store rewrites it.
             if generation != newest && segment::read_header_copies(&*file)?.contains(&SegmentHeader::Damaged)
             {
-                records.add_damage(generation, &segment.name, 0, None, "corrupt segment header (one copy)");
+                scan.add_damage(generation, &segment.name, 0, None, "corrupt segment header (one copy)");
             }
             let mut at = DATA_OFFSET as usize;
             // Whether a later record proves that this offset was synced.
-            let was_there = |at: usize| {
+            let was_synced = |at: usize| {
                 let offset = u32::try_from(at).expect("segment offsets fit in u32");
                 find_record_synced_past(&bytes, generation, at, offset).is_some()
             };
             // A record is not live if it was moved, or if its ledger was deleted, even if the ID was reused.
-            let belongs = |at: usize, record: &Record<'_>| {
+            let is_live = |at: usize, record: &Record<'_>| {
                 let offset = u32::try_from(at).expect("segment offsets fit in u32");
                 state.index.run_containing(record, offset).is_some()
             };
             loop {
                 match Record::decode(bytes.get(at..).unwrap_or_default(), generation) {
                     Ok((record, size)) => {
-                        records.intact_records += 1;
-                        if belongs(at, &record) {
-                            records.add_entries(generation, &segment.name, at as u64, &record);
+                        scan.intact_records += 1;
+                        if is_live(at, &record) {
+                            scan.add_entries(generation, &segment.name, at as u64, &record);
                         }
                         at += size;
                     }
-                    Err(flaw) if at < end as usize || was_there(at) => {
-                        let lost =
-                            flaw.lost_record().map(|(record, _)| record).filter(|record| belongs(at, record));
+                    Err(error) if at < end as usize || was_synced(at) => {
+                        let lost = error
+                            .lost_record()
+                            .map(|(record, _)| record)
+                            .filter(|record| is_live(at, record));
                         if let Some(record) = &lost {
-                            records.add_entries(generation, &segment.name, at as u64, record);
+                            scan.add_entries(generation, &segment.name, at as u64, record);
                         }
                         let position = lost.map(|Record { ledger, entry, .. }| Position { ledger, entry });
                         let what = "checksum mismatch";
-                        records.add_damage(generation, &segment.name, at as u64, position, what);
+                        scan.add_damage(generation, &segment.name, at as u64, position, what);
                         let Some(next) = find_record(&bytes, generation, at + 1, |_| true) else { break };
                         at = next;
                     }
@@ -175,11 +178,13 @@ impl<D: Directory> FileStorage<D> {
                 }
             }
         }
-        let tallies = records.ledgers.values_mut();
-        let found: Vec<_> = tallies.map(|tally| (tally.info, std::mem::take(&mut tally.spans))).collect();
+        let ledger_scans = scan.ledgers.values_mut();
+        let found: Vec<_> = ledger_scans
+            .map(|ledger_scan| (ledger_scan.info, std::mem::take(&mut ledger_scan.spans)))
+            .collect();
         for (info, spans) in found {
-            records.report_gaps(info, spans);
+            scan.report_gaps(info, spans);
         }
-        Ok(records)
+        Ok(scan)
     }
 }

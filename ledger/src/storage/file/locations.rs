@@ -39,7 +39,7 @@ pub(super) struct LocationIndex {
 
 /// Returns the index of the first run that ends after `entry`.
 fn search_runs(runs: &VecDeque<RunLocation>, entry: i64) -> usize {
-    runs.partition_point(|located| located.run.next_entry <= entry)
+    runs.partition_point(|location| location.run.next_entry <= entry)
 }
 
 impl LocationIndex {
@@ -71,7 +71,7 @@ impl LocationIndex {
     pub(super) fn gaps(&self, ledger: i64, entries: Range<i64>) -> Vec<Range<i64>> {
         let (mut next, mut gaps) = (entries.start, Vec::new());
         while next < entries.end {
-            let run = self.run_at_or_after(ledger, next).map(|located| &located.run);
+            let run = self.run_at_or_after(ledger, next).map(|location| &location.run);
             let end = run.map_or(entries.end, |run| run.first_entry.min(entries.end));
             gaps.extend((next < end).then_some(next..end));
             next = run.map_or(entries.end, |run| run.next_entry);
@@ -93,7 +93,7 @@ impl LocationIndex {
             for run in runs.iter().filter(|run| (generation, run.start_offset().into()) > row.created_at) {
                 // Compaction has moved the entries that a newer segment holds too.
                 let unmoved = self.gaps(ledger, run.first_entry..run.next_entry);
-                live.0.entry(ledger).or_default().extend(unmoved.into_iter().map(|part| run.slice(part)));
+                live.0.entry(ledger).or_default().extend(unmoved.into_iter().map(|range| run.slice(range)));
             }
         }
         live
@@ -106,7 +106,7 @@ impl LocationIndex {
                 // Runs of one segment overlap only in a corrupt file.
                 if self
                     .run_at_or_after(ledger, run.first_entry)
-                    .is_none_or(|after| after.run.first_entry >= run.next_entry)
+                    .is_none_or(|following| following.run.first_entry >= run.next_entry)
                 {
                     self.insert(ledger, RunLocation { segment: Arc::clone(segment), generation, run });
                 }
@@ -160,18 +160,18 @@ impl LocationIndex {
 
     pub(super) fn remove_ledger(&mut self, ledger: i64) -> Vec<EmptiedSegment> {
         let runs = self.ledgers.remove(&ledger).unwrap_or_default();
-        runs.iter().filter_map(|located| self.subtract_usage(ledger, located)).collect()
+        runs.iter().filter_map(|location| self.subtract_usage(ledger, location)).collect()
     }
 
-    fn insert(&mut self, ledger: i64, located: RunLocation) {
+    fn insert(&mut self, ledger: i64, location: RunLocation) {
         let empty =
-            || SegmentUsage { segment: Arc::clone(&located.segment), live_bytes: 0, runs: BTreeSet::new() };
-        let usage = self.segments.entry(located.generation).or_insert_with(empty);
-        usage.live_bytes += located.run.record_bytes as usize;
-        usage.runs.insert((ledger, located.run.first_entry));
+            || SegmentUsage { segment: Arc::clone(&location.segment), live_bytes: 0, runs: BTreeSet::new() };
+        let usage = self.segments.entry(location.generation).or_insert_with(empty);
+        usage.live_bytes += location.run.record_bytes as usize;
+        usage.runs.insert((ledger, location.run.first_entry));
         // Most ledgers have one run.
         let runs = self.ledgers.entry(ledger).or_insert_with(|| VecDeque::with_capacity(1));
-        runs.insert(search_runs(runs, located.run.first_entry), located);
+        runs.insert(search_runs(runs, location.run.first_entry), location);
     }
 
     /// Removes a run from its segment's usage. Returns the segment if that was its last run.

@@ -167,8 +167,8 @@ impl<D: Directory> Shared<D> {
             return;
         }
         let (mut entries, mut bytes) = (0_usize, 0_usize);
-        self.inbox.linger(requests, linger, |more| {
-            for request in more {
+        self.inbox.linger(requests, linger, |new_requests| {
+            for request in new_requests {
                 entries += request.entry_count();
                 bytes = bytes.saturating_add(request.weight());
             }
@@ -194,9 +194,10 @@ impl VisibleState {
         for effect in effects {
             // A batch that is acknowledged before it is written contains only appends.
             let Effect::Append { ledger, first, entries, .. } = effect else { continue };
-            let (first, kept) = self.unwritten.entry(*ledger).or_insert((*first, Vec::new()));
-            kept.extend_from_slice(entries);
-            let next = *first + i64::try_from(kept.len()).expect("the entry count of a write fits in i64");
+            let (first, unwritten) = self.unwritten.entry(*ledger).or_insert((*first, Vec::new()));
+            unwritten.extend_from_slice(entries);
+            let next =
+                *first + i64::try_from(unwritten.len()).expect("the entry count of a write fits in i64");
             self.table.set_next_entry(*ledger, next);
         }
     }
@@ -254,7 +255,7 @@ impl<D: Directory> FileStorage<D> {
             let weight = request.weight();
             match self.shared.inbox.try_push(request, weight) {
                 Ok(()) => return,
-                Err(refused) => refused,
+                Err(rejected) => rejected,
             }
         };
         request.reject(error);
@@ -264,12 +265,12 @@ impl<D: Directory> FileStorage<D> {
 /// Runs the writer thread until the inbox is closed.
 fn run_writer<D: Directory>(mut writer: LogWriter<D>) {
     let shared = Arc::clone(writer.shared());
-    let ran = unwind::catch(move || {
+    let result = unwind::catch(move || {
         let mut requests = Vec::new();
-        let (clock, mut appended) = (SystemClock::new(), 0);
+        let (clock, mut appended_bytes) = (SystemClock::new(), 0);
         loop {
             let now = clock.now();
-            let delays = [writer.compact_if_due(now, appended), writer.trim_free_segments(now)];
+            let delays = [writer.compact_if_due(now, appended_bytes), writer.trim_free_segments(now)];
             let is_open = match delays.into_iter().flatten().min() {
                 Some(delay) => writer.shared().inbox.recv_all_timeout(&mut requests, delay),
                 None => writer.shared().inbox.recv_all(&mut requests),
@@ -278,19 +279,19 @@ fn run_writer<D: Directory>(mut writer: LogWriter<D>) {
                 break;
             }
             writer.shared().linger(&mut requests);
-            appended = requests.iter().map(WriteRequest::weight).sum();
+            appended_bytes = requests.iter().map(WriteRequest::weight).sum();
             writer.process_requests(&mut requests);
         }
         writer.shutdown();
     });
-    if let Err(payload) = ran {
+    if let Err(payload) = result {
         unwind::discard(payload);
     }
     // Reject the remaining requests, so that no caller waits forever even after a panic.
     shared.inbox.close();
-    let mut left = Vec::new();
-    shared.inbox.try_recv_all(&mut left);
-    for request in left {
+    let mut remaining = Vec::new();
+    shared.inbox.try_recv_all(&mut remaining);
+    for request in remaining {
         request.reject(StoreError::Shut);
     }
 }
@@ -339,7 +340,7 @@ impl<D: Directory> LogStorage for FileStorage<D> {
 
     fn read(&self, ledger: i64, first: i64, limits: ReadLimits, done: Done<Vec<Bytes>>) {
         match &self.read_pool {
-            Some(readers) => readers.submit(ledger, first, limits, done),
+            Some(read_pool) => read_pool.submit(ledger, first, limits, done),
             None => done.complete(self.shared.read(ledger, first, limits)),
         }
     }
@@ -368,9 +369,9 @@ impl<D: Directory> LogStorage for FileStorage<D> {
 
     fn payload_bytes(&self, ledger: i64, done: Done<Option<u64>>) {
         let state = self.shared.state.lock();
-        let written = state.index.ledger_runs(ledger).map(|located| u64::from(located.run.payload_bytes));
-        let in_memory = state.unwritten.get(&ledger).into_iter().flat_map(|(_, entries)| entries);
-        let bytes = written.chain(in_memory.map(|entry| entry.len() as u64)).sum();
+        let written = state.index.ledger_runs(ledger).map(|location| u64::from(location.run.payload_bytes));
+        let unwritten = state.unwritten.get(&ledger).into_iter().flat_map(|(_, entries)| entries);
+        let bytes = written.chain(unwritten.map(|entry| entry.len() as u64)).sum();
         let bytes = state.table.row(ledger).map(|_| Some(bytes));
         drop(state);
         done.complete(bytes);

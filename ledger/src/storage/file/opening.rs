@@ -21,8 +21,8 @@ use crate::storage::layer::{Directory, Hold, Mode, StoreFile};
 type OpenedStore<D> = (Arc<Shared<D>>, Option<LogWriter<D>>, OpenReport);
 
 pub(super) fn open<D: Directory>(directory: D, options: FileOptions) -> Result<OpenedStore<D>, OpenError> {
-    let place = directory.place();
-    try_open(directory, options).map_err(|error| error.with_path(place))
+    let path = directory.place();
+    try_open(directory, options).map_err(|error| error.with_path(path))
 }
 
 /// Locks a store's directory.
@@ -50,10 +50,10 @@ fn try_open<D: Directory>(directory: D, options: FileOptions) -> Result<OpenedSt
         index,
         mut active,
         tail,
-        free_segments: mut free,
-        unused_slots: mut spare,
+        mut free_segments,
+        mut unused_slots,
         mut next_slot,
-        last_generation: newest,
+        last_generation,
         report,
         ..
     } = recover_log(&files)?;
@@ -71,23 +71,28 @@ fn try_open<D: Directory>(directory: D, options: FileOptions) -> Result<OpenedSt
         if let Some(active) = &mut active {
             persist_tail(active, &tail, deletion_reserve(table.ledgers.len()))?;
         } else {
-            let slot = spare.pop().unwrap_or(next_slot);
+            let slot = unused_slots.pop().unwrap_or(next_slot);
             next_slot = next_slot.max(slot + 1);
             let segment = files.allocate(slot, options.segment_bytes)?;
-            active = Some(activate_segment(segment, next_generation(newest), options.segment_bytes, &table)?);
+            active = Some(activate_segment(
+                segment,
+                next_generation(last_generation),
+                options.segment_bytes,
+                &table,
+            )?);
         }
         if let Some(segment) =
-            spare.last().and_then(|&slot| files.finish_allocation(slot, options.segment_bytes))
+            unused_slots.last().and_then(|&slot| files.finish_allocation(slot, options.segment_bytes))
         {
-            spare.pop();
-            free.push((0, segment));
+            unused_slots.pop();
+            free_segments.push((0, segment));
         }
     }
-    let bounds = InboxLimits { max_items: options.max_queued, max_weight: options.max_queued_bytes };
+    let limits = InboxLimits { max_items: options.max_queued, max_weight: options.max_queued_bytes };
     let shared = Arc::new(Shared {
         files,
         capabilities,
-        inbox: Inbox::new(bounds),
+        inbox: Inbox::new(limits),
         state: Mutex::new(VisibleState {
             table: table.clone(),
             index,
@@ -100,10 +105,10 @@ fn try_open<D: Directory>(directory: D, options: FileOptions) -> Result<OpenedSt
     });
     let writer = active.filter(|_| !shared.options.read_only).map(|active| {
         let mut writer =
-            LogWriter::new(Arc::clone(&shared), table, active, SegmentPool::new(spare, next_slot));
+            LogWriter::new(Arc::clone(&shared), table, active, SegmentPool::new(unused_slots, next_slot));
         // Never reuse a generation, even one whose segment failed to activate.
-        writer.last_generation = newest.max(writer.last_generation);
-        for (generation, segment) in free {
+        writer.last_generation = last_generation.max(writer.last_generation);
+        for (generation, segment) in free_segments {
             writer.add_free_segment(generation, segment);
         }
         writer
@@ -124,24 +129,24 @@ fn try_open<D: Directory>(directory: D, options: FileOptions) -> Result<OpenedSt
 fn persist_tail<F: StoreFile>(
     active: &mut ActiveSegment<F>,
     tail: &UnsyncedTail,
-    left: usize,
+    reserve: usize,
 ) -> io::Result<()> {
     let file = &*active.file;
     segment::write_header(file, active.generation, active.size)?;
     file.write_at(tail.start_offset.into(), &tail.bytes)?;
-    let is_room = active.write_offset as usize + record::encoded_len(0) + left <= active.size as usize;
-    if tail.has_damage && is_room {
+    let marker_fits = active.write_offset as usize + record::encoded_len(0) + reserve <= active.size as usize;
+    if tail.has_damage && marker_fits {
         file.sync()?;
-        let mut opened = Vec::new();
-        Record::sync_marker(active.generation, active.write_offset, MARKER_REOPENED).encode(&mut opened);
-        file.write_at(active.write_offset.into(), &opened)?;
+        let mut marker = Vec::new();
+        Record::sync_marker(active.generation, active.write_offset, MARKER_REOPENED).encode(&mut marker);
+        file.write_at(active.write_offset.into(), &marker)?;
         file.sync()?;
-        active.write_offset += u32::try_from(opened.len()).expect("segment offsets fit in u32");
+        active.write_offset += u32::try_from(marker.len()).expect("segment offsets fit in u32");
         write_zeros(file, active.write_offset..active.size)?;
-    } else if let Some(at) = tail.shutdown_marker {
-        let mut opened = Vec::new();
-        Record::sync_marker(active.generation, at, MARKER_REOPENED).encode(&mut opened);
-        file.write_at(at.into(), &opened)?;
+    } else if let Some(offset) = tail.shutdown_marker {
+        let mut marker = Vec::new();
+        Record::sync_marker(active.generation, offset, MARKER_REOPENED).encode(&mut marker);
+        file.write_at(offset.into(), &marker)?;
     } else {
         write_zeros(file, active.write_offset..active.size)?;
     }

@@ -108,8 +108,8 @@ impl FileOptions {
             return Err(OpenError::Options("`max_open_files` must be at least 4"));
         }
         let bytes = self.segment_bytes as usize;
-        let entry = self.max_entry_bytes.min(bytes / 8);
-        Ok(Capabilities::new(self.durability, FenceScope::Group, entry, bytes / 4))
+        let max_entry_bytes = self.max_entry_bytes.min(bytes / 8);
+        Ok(Capabilities::new(self.durability, FenceScope::Group, max_entry_bytes, bytes / 4))
     }
 
     /// Returns the space in a segment that appends leave free, so that ledgers can be managed on a full disk.
@@ -250,14 +250,14 @@ impl OpenError {
     }
 
     /// Returns the error with its `path` field set, if the variant has one.
-    pub(crate) fn with_path(mut self, place: impl fmt::Display) -> Self {
+    pub(crate) fn with_path(mut self, location: impl fmt::Display) -> Self {
         match &mut self {
             Self::Locked { path }
             | Self::NotFound { path }
             | Self::MetadataMissing { path }
             | Self::NotAStore { path, .. }
             | Self::Format { path, .. }
-            | Self::Io { path, .. } => *path = place.to_string(),
+            | Self::Io { path, .. } => *path = location.to_string(),
             Self::Damaged(_) | Self::Options(_) => {}
         }
         self

@@ -19,13 +19,13 @@ fn split_into_records(mut entries: &[Bytes]) -> impl Iterator<Item = &[Bytes]> {
     std::iter::from_fn(move || {
         let mut bytes = 0;
         let fits = entries.iter().take_while(|entry| {
-            let first = bytes == 0;
+            let is_first = bytes == 0;
             bytes += LENGTH_PREFIX_BYTES + entry.len();
-            first || bytes <= MAX_PACKED_BYTES
+            is_first || bytes <= MAX_PACKED_BYTES
         });
-        let (part, rest) = entries.split_at(fits.count());
+        let (record_entries, rest) = entries.split_at(fits.count());
         entries = rest;
-        (!part.is_empty()).then_some(part)
+        (!record_entries.is_empty()).then_some(record_entries)
     })
 }
 
@@ -39,37 +39,29 @@ pub(crate) type RecordSizes = (u16, u32, u32);
 pub(crate) fn encode(
     append: &Append,
     generation: u64,
-    synced: u32,
-    into: &mut Vec<u8>,
-    packed: &mut Vec<RecordSizes>,
+    synced_offset: u32,
+    buffer: &mut Vec<u8>,
+    record_sizes: &mut Vec<RecordSizes>,
 ) {
     let &Append { ledger, epoch, first: entry, .. } = append;
     let kind = RecordKind::Entries;
-    let mut record = Record {
-        kind,
-        generation,
-        ledger,
-        entry,
-        entry_count: 0,
-        epoch,
-        synced_offset: synced,
-        payload: &[],
-    };
-    for part in split_into_records(&append.entries) {
-        let (start, mut payload) = (into.len(), 0);
-        record.entry_count = u16::try_from(part.len()).expect("a record's entry count fits in u16");
-        record.encode_with(into, |into| {
-            for entry in part {
+    let mut record =
+        Record { kind, generation, ledger, entry, entry_count: 0, epoch, synced_offset, payload: &[] };
+    for record_entries in split_into_records(&append.entries) {
+        let (start, mut payload) = (buffer.len(), 0);
+        record.entry_count = u16::try_from(record_entries.len()).expect("a record's entry count fits in u16");
+        record.encode_with(buffer, |buffer| {
+            for entry in record_entries {
                 let length = u32::try_from(entry.len()).expect("an entry length fits in u32");
-                into.extend_from_slice(&length.to_le_bytes());
-                into.extend_from_slice(entry);
+                buffer.extend_from_slice(&length.to_le_bytes());
+                buffer.extend_from_slice(entry);
                 payload += length;
             }
         });
         record.entry += i64::from(record.entry_count);
-        packed.push((
+        record_sizes.push((
             record.entry_count,
-            u32::try_from(into.len() - start).expect("segment offsets fit in u32"),
+            u32::try_from(buffer.len() - start).expect("segment offsets fit in u32"),
             payload,
         ));
     }
@@ -95,21 +87,21 @@ mod tests {
     fn a_batch_is_read_as_it_was_packed_and_no_record_has_too_much() {
         let batch: Vec<Bytes> =
             [0, 5, 20_000, 0, 20_000, 7, 50_000, 1, 1].map(|length| vec![7; length].into()).into();
-        let (mut bytes, mut packed) = (Vec::new(), Vec::new());
+        let (mut bytes, mut record_sizes) = (Vec::new(), Vec::new());
         let append = Append { ledger: 3, epoch: 4, first: 10, entries: batch.clone() };
-        encode(&append, 9, 8192, &mut bytes, &mut packed);
-        let (mut at, mut next, mut all) = (0, 10, Vec::<Bytes>::new());
-        for (count, size, _) in packed {
-            let (record, found) = Record::decode(&bytes[at..], 9).unwrap();
+        encode(&append, 9, 8192, &mut bytes, &mut record_sizes);
+        let (mut offset, mut next, mut decoded) = (0, 10, Vec::<Bytes>::new());
+        for (count, size, _) in record_sizes {
+            let (record, decoded_size) = Record::decode(&bytes[offset..], 9).unwrap();
             assert_eq!((record.ledger, record.epoch, record.synced_offset), (3, 4, 8192));
             let end = next + i64::from(count);
             assert_eq!(record.entry_ids(), Some(next..end));
             assert!(record.payload.len() <= MAX_PACKED_BYTES || count == 1);
-            assert_eq!(found, size as usize);
-            all.extend(decode_entries(record.payload).map(Bytes::copy_from_slice));
-            (at, next) = (at + found, end);
+            assert_eq!(decoded_size, size as usize);
+            decoded.extend(decode_entries(record.payload).map(Bytes::copy_from_slice));
+            (offset, next) = (offset + decoded_size, end);
         }
-        assert_eq!((at, all), (bytes.len(), batch));
+        assert_eq!((offset, decoded), (bytes.len(), batch));
     }
 
     #[test]

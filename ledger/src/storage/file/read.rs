@@ -17,42 +17,42 @@ impl<D: Directory> Shared<D> {
         if limits.entries == 0 {
             return Err(StoreError::Invalid("`ReadLimits::entries` must be greater than 0"));
         }
-        let mut into = ReadBatch::new(ledger, first, limits);
-        let (mut next, created) = self.read_unwritten_or_locate(&mut into, None)?;
+        let mut batch = ReadBatch::new(ledger, first, limits);
+        let (mut next, created_at) = self.read_unwritten_or_locate(&mut batch, None)?;
         while let Some(scan) = next {
-            let read = self.read_run(&scan, &mut into);
+            let read = self.read_run(&scan, &mut batch);
             // The segment may have been reused or removed since the index was consulted.
             let state = self.state.lock();
-            let exists = state.table.row(ledger).is_ok_and(|row| row.created_at == created);
-            let located = state.index.run_at_or_after(ledger, into.next_entry);
-            let was_moved = located.is_some_and(|located| located.generation != scan.generation);
+            let exists = state.table.row(ledger).is_ok_and(|row| row.created_at == created_at);
+            let location = state.index.run_at_or_after(ledger, batch.next_entry);
+            let was_moved = location.is_some_and(|location| location.generation != scan.generation);
             drop(state);
             if !exists {
-                drop_all(into.entries);
+                drop_all(batch.entries);
                 return Err(StoreError::NoSuchLedger(ledger));
             }
-            let located = match read {
+            let lookup = match read {
                 Err(error) if !was_moved => Err(error),
-                _ if into.is_full() => break,
-                _ => self.read_unwritten_or_locate(&mut into, Some(created)),
+                _ if batch.is_full() => break,
+                _ => self.read_unwritten_or_locate(&mut batch, Some(created_at)),
             };
-            match located {
+            match lookup {
                 Ok((scan, _)) => next = scan,
-                Err(error) if into.entries.is_empty() => return Err(error),
+                Err(error) if batch.entries.is_empty() => return Err(error),
                 // The entries before the error are valid.
                 Err(_) => break,
             }
         }
-        Ok(into.entries)
+        Ok(batch.entries)
     }
 
-    fn read_run(&self, scan: &RunScan, into: &mut ReadBatch) -> Result<(), StoreError> {
+    fn read_run(&self, scan: &RunScan, batch: &mut ReadBatch) -> Result<(), StoreError> {
         let file =
             self.files.get_or_open(&scan.segment).map_err(|error| read_error(&scan.segment.name, &error))?;
-        let mut window = self.read_ahead.take((scan.generation, into.position()));
-        scan.read(|offset, buffer| file.read_at(offset, buffer), &mut window, into)?;
-        if into.next_entry < scan.end_entry {
-            self.read_ahead.put((scan.generation, into.position()), window);
+        let mut window = self.read_ahead.take((scan.generation, batch.position()));
+        scan.read(|offset, buffer| file.read_at(offset, buffer), &mut window, batch)?;
+        if batch.next_entry < scan.end_entry {
+            self.read_ahead.put((scan.generation, batch.position()), window);
         }
         Ok(())
     }
@@ -63,22 +63,22 @@ impl<D: Directory> Shared<D> {
     /// from `expected`, which means that the ledger was deleted and its ID reused.
     fn read_unwritten_or_locate(
         &self,
-        into: &mut ReadBatch,
+        batch: &mut ReadBatch,
         expected: Option<(u64, u64)>,
     ) -> Result<(Option<RunScan>, (u64, u64)), StoreError> {
-        let position @ Position { ledger, entry } = into.position();
+        let position @ Position { ledger, entry } = batch.position();
         let state = self.state.lock();
         let row = state.table.row(ledger)?;
-        if expected.is_some_and(|created| created != row.created_at) {
+        if expected.is_some_and(|created_at| created_at != row.created_at) {
             return Err(StoreError::NoSuchLedger(ledger));
         }
         if entry < 0 || entry >= row.next_entry {
             return Err(StoreError::NoSuchEntry(position));
         }
-        if let Some((first, kept)) = state.unwritten.get(&ledger)
+        if let Some((first, unwritten)) = state.unwritten.get(&ledger)
             && let Ok(skip) = usize::try_from(entry - first)
         {
-            into.extend(kept.get(skip..).unwrap_or_default());
+            batch.extend(unwritten.get(skip..).unwrap_or_default());
             return Ok((None, row.created_at));
         }
         let missing = |file: String, offset: u32| {
@@ -87,10 +87,10 @@ impl<D: Directory> Shared<D> {
             Err(StoreError::Damaged(Damage { position, key: None, file, offset, what }))
         };
         match state.index.run_at_or_after(ledger, entry) {
-            Some(located) if located.run.first_entry <= entry => {
-                Ok((Some(RunScan::new(located, into)), row.created_at))
+            Some(location) if location.run.first_entry <= entry => {
+                Ok((Some(RunScan::new(location, batch)), row.created_at))
             }
-            Some(after) => missing(after.segment.name.clone(), after.run.start_offset()),
+            Some(following) => missing(following.segment.name.clone(), following.run.start_offset()),
             None => missing(String::new(), 0),
         }
     }
@@ -115,27 +115,28 @@ mod tests {
         let options = FileOptions { durability: Durability::Memory, ..FileOptions::default() };
         let (store, mut stepper, _) = FileStorage::open_stepped(SimDirectory::new(), options).unwrap();
         let store = Arc::new(store);
-        let made = ask(|done| store.create("g", 1, 1, done));
+        let creation = ask(|done| store.create("g", 1, 1, done));
         stepper.step();
-        made.wait().unwrap();
-        let created = store.shared.state.lock().table.row(1).unwrap().created_at;
-        let again = [ask(|done| store.delete(1, 1, done)), ask(|done| store.create("g", 1, 1, done))];
+        creation.wait().unwrap();
+        let created_at = store.shared.state.lock().table.row(1).unwrap().created_at;
+        let recreation = [ask(|done| store.delete(1, 1, done)), ask(|done| store.create("g", 1, 1, done))];
         stepper.step();
-        for answer in again {
-            answer.wait().unwrap();
+        for pending in recreation {
+            pending.wait().unwrap();
         }
-        let (tell, told) = mpsc::channel();
-        let theirs = Arc::clone(&store);
+        let (sender, receiver) = mpsc::channel();
+        let callback_store = Arc::clone(&store);
         // The new ledger's entries are still unwritten when this callback runs.
         let done = Done::new(move |appended: Result<_, _>| {
             appended.unwrap();
             let limits = ReadLimits { entries: 9, bytes: 9 };
-            let mut into = ReadBatch::new(1, 1, limits);
-            let refused = theirs.shared.read_unwritten_or_locate(&mut into, Some(created)).is_err();
-            tell.send((refused, into.entries)).unwrap();
+            let mut batch = ReadBatch::new(1, 1, limits);
+            let is_rejected =
+                callback_store.shared.read_unwritten_or_locate(&mut batch, Some(created_at)).is_err();
+            sender.send((is_rejected, batch.entries)).unwrap();
         });
         store.append(Append { ledger: 1, epoch: 1, first: 0, entries: vec!["a".into(), "b".into()] }, done);
         stepper.step();
-        assert_eq!(told.recv().unwrap(), (true, Vec::new()));
+        assert_eq!(receiver.recv().unwrap(), (true, Vec::new()));
     }
 }

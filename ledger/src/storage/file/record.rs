@@ -132,24 +132,24 @@ impl DecodeError {
 }
 
 /// Returns the size of a record with the given payload length, including the header and padding.
-pub(crate) const fn encoded_len(payload: usize) -> usize {
-    (HEADER_BYTES + payload).next_multiple_of(ALIGN)
+pub(crate) const fn encoded_len(payload_len: usize) -> usize {
+    (HEADER_BYTES + payload_len).next_multiple_of(ALIGN)
 }
 
-fn u16_at(bytes: &[u8], at: usize) -> u16 {
-    bytes.get(at..at + 2).and_then(|two| two.try_into().ok()).map_or(0, u16::from_le_bytes)
+fn u16_at(bytes: &[u8], offset: usize) -> u16 {
+    bytes.get(offset..offset + 2).and_then(|field| field.try_into().ok()).map_or(0, u16::from_le_bytes)
 }
 
-fn u32_at(bytes: &[u8], at: usize) -> u32 {
-    bytes.get(at..at + 4).and_then(|four| four.try_into().ok()).map_or(0, u32::from_le_bytes)
+fn u32_at(bytes: &[u8], offset: usize) -> u32 {
+    bytes.get(offset..offset + 4).and_then(|field| field.try_into().ok()).map_or(0, u32::from_le_bytes)
 }
 
-fn u64_at(bytes: &[u8], at: usize) -> u64 {
-    bytes.get(at..at + 8).and_then(|eight| eight.try_into().ok()).map_or(0, u64::from_le_bytes)
+fn u64_at(bytes: &[u8], offset: usize) -> u64 {
+    bytes.get(offset..offset + 8).and_then(|field| field.try_into().ok()).map_or(0, u64::from_le_bytes)
 }
 
-fn i64_at(bytes: &[u8], at: usize) -> i64 {
-    u64_at(bytes, at).cast_signed()
+fn i64_at(bytes: &[u8], offset: usize) -> i64 {
+    u64_at(bytes, offset).cast_signed()
 }
 
 /// Returns `true` if `bytes` could start with a record of `generation`.
@@ -161,22 +161,31 @@ pub(crate) fn matches_generation(bytes: &[u8], generation: u64) -> bool {
 
 impl<'a> Record<'a> {
     /// Creates a sync marker to be written at `offset`. The segment must be synced up to there.
-    pub(crate) const fn sync_marker(generation: u64, at: u32, entry: i64) -> Self {
+    pub(crate) const fn sync_marker(generation: u64, offset: u32, entry: i64) -> Self {
         let kind = RecordKind::SyncMarker;
-        Self { kind, generation, ledger: 0, entry, entry_count: 0, epoch: 0, synced_offset: at, payload: &[] }
+        Self {
+            kind,
+            generation,
+            ledger: 0,
+            entry,
+            entry_count: 0,
+            epoch: 0,
+            synced_offset: offset,
+            payload: &[],
+        }
     }
 
     /// Appends the encoded record to `buffer`.
-    pub(crate) fn encode(&self, into: &mut Vec<u8>) {
-        self.encode_with(into, |into| into.extend_from_slice(self.payload));
+    pub(crate) fn encode(&self, buffer: &mut Vec<u8>) {
+        self.encode_with(buffer, |buffer| buffer.extend_from_slice(self.payload));
     }
 
     /// Appends the encoded record to `buffer`, with the bytes that `write_payload` appends as its payload.
-    pub(crate) fn encode_with(&self, into: &mut Vec<u8>, payload: impl FnOnce(&mut Vec<u8>)) {
-        let start = into.len();
-        into.extend_from_slice(&[0; HEADER_BYTES]);
-        payload(into);
-        let payload = &into[start + HEADER_BYTES..];
+    pub(crate) fn encode_with(&self, buffer: &mut Vec<u8>, write_payload: impl FnOnce(&mut Vec<u8>)) {
+        let start = buffer.len();
+        buffer.extend_from_slice(&[0; HEADER_BYTES]);
+        write_payload(buffer);
+        let payload = &buffer[start + HEADER_BYTES..];
         let length = u32::try_from(payload.len()).expect("a payload length fits in u32");
         let size = encoded_len(payload.len());
         let mut header = [0; HEADER_BYTES];
@@ -191,8 +200,8 @@ impl<'a> Record<'a> {
         header[48..].copy_from_slice(&length.to_le_bytes());
         let crc = crc32c::crc32c(&header[4..]);
         header[..4].copy_from_slice(&crc.to_le_bytes());
-        into[start..start + HEADER_BYTES].copy_from_slice(&header);
-        into.resize(start + size, 0);
+        buffer[start..start + HEADER_BYTES].copy_from_slice(&header);
+        buffer.resize(start + size, 0);
     }
 
     /// Decodes the record at the start of `bytes`, and returns it with its encoded size.
@@ -203,10 +212,10 @@ impl<'a> Record<'a> {
         if u64_at(header, 8) != generation {
             return Err(DecodeError::StaleGeneration);
         }
-        let (count, length) = (u16_at(header, 46), u32_at(header, 48) as usize);
-        let is_sound = crc32c::crc32c(&header[4..]) == u32_at(header, 0)
-            && usize::from(count) * pack::LENGTH_PREFIX_BYTES <= length;
-        let Some(kind) = RecordKind::from_raw(u16_at(header, 44)).filter(|_| is_sound) else {
+        let (entry_count, length) = (u16_at(header, 46), u32_at(header, 48) as usize);
+        let is_valid = crc32c::crc32c(&header[4..]) == u32_at(header, 0)
+            && usize::from(entry_count) * pack::LENGTH_PREFIX_BYTES <= length;
+        let Some(kind) = RecordKind::from_raw(u16_at(header, 44)).filter(|_| is_valid) else {
             return Err(DecodeError::CorruptHeader);
         };
         let record = Record {
@@ -214,7 +223,7 @@ impl<'a> Record<'a> {
             generation,
             ledger: i64_at(header, 16),
             entry: i64_at(header, 24),
-            entry_count: count,
+            entry_count,
             epoch: u64_at(header, 32),
             synced_offset: u32_at(header, 40),
             payload: &[],
@@ -255,16 +264,16 @@ pub(crate) fn check_record_round_trip(data: &[u8]) {
     let generation = u64::from_le_bytes(*generation);
     let check = |bytes: &[u8]| {
         let Ok((record, size)) = Record::decode(bytes, generation) else { return };
-        let mut again = Vec::new();
-        record.encode(&mut again);
-        assert_eq!(again.len(), size);
+        let mut encoded = Vec::new();
+        record.encode(&mut encoded);
+        assert_eq!(encoded.len(), size);
         let end = HEADER_BYTES + record.payload.len();
-        assert_eq!(again[..end], bytes[..end]);
+        assert_eq!(encoded[..end], bytes[..end]);
     };
     check(bytes);
-    let mut sealed = bytes.to_vec();
-    mutate_record(&mut sealed, 0, generation, 0, 0);
-    check(&sealed);
+    let mut checksummed = bytes.to_vec();
+    mutate_record(&mut checksummed, 0, generation, 0, 0);
+    check(&checksummed);
 }
 
 /// Overwrites one byte of a record and corrects its checksums, for the fuzz targets.
@@ -272,15 +281,15 @@ pub(crate) fn check_record_round_trip(data: &[u8]) {
 /// The target is the last record of `generation` that starts at or before `max_start`. `offset` is relative
 /// to that record.
 #[cfg(feature = "test-util")]
-pub(crate) fn mutate_record(bytes: &mut [u8], at: usize, generation: u64, offset: usize, value: u8) {
-    let from = (0..=at / ALIGN).rev().map(|word| word * ALIGN);
-    let Some(begin) = from
+pub(crate) fn mutate_record(bytes: &mut [u8], max_start: usize, generation: u64, offset: usize, value: u8) {
+    let starts = (0..=max_start / ALIGN).rev().map(|word| word * ALIGN);
+    let Some(start) = starts
         .into_iter()
-        .find(|&begin| matches_generation(bytes.get(begin..).unwrap_or_default(), generation))
+        .find(|&start| matches_generation(bytes.get(start..).unwrap_or_default(), generation))
     else {
         return;
     };
-    let record = &mut bytes[begin..];
+    let record = &mut bytes[start..];
     // Preserve the generation, or the record would be ignored as stale.
     if let Some(byte) = record.get_mut(offset).filter(|_| !(8..16).contains(&offset)) {
         *byte = value;
@@ -340,13 +349,13 @@ mod tests {
 
     #[test]
     fn a_damaged_payload_leaves_what_the_header_says() {
-        let whole = Record { entry_count: 2, ..record(&[7; 13]) };
+        let original = Record { entry_count: 2, ..record(&[7; 13]) };
         let mut bytes = Vec::new();
-        whole.encode(&mut bytes);
+        original.encode(&mut bytes);
         bytes[HEADER_BYTES + 3] ^= 1;
-        let flaw = Record::decode(&bytes, 9).unwrap_err();
-        let lost = Record { payload: &[], ..whole };
-        assert_eq!(flaw.lost_record(), Some((lost, encoded_len(13))));
+        let error = Record::decode(&bytes, 9).unwrap_err();
+        let lost = Record { payload: &[], ..original };
+        assert_eq!(error.lost_record(), Some((lost, encoded_len(13))));
         assert_eq!(lost.entry_ids(), Some(41..43));
         bytes[24] ^= 1;
         assert_eq!(Record::decode(&bytes, 9), Err(DecodeError::CorruptHeader));
@@ -354,7 +363,7 @@ mod tests {
 
     #[test]
     fn numbers_that_cannot_be_are_none() {
-        let entries = |entry, count| Record { entry, entry_count: count, ..record(&[]) }.entry_ids();
+        let entries = |entry, entry_count| Record { entry, entry_count, ..record(&[]) }.entry_ids();
         assert!([entries(1, 0), entries(-1, 1), entries(i64::MAX, 1)].iter().all(Option::is_none));
         let mut bytes = Vec::new();
         Record { entry_count: 4, ..record(&[7; 13]) }.encode(&mut bytes);

@@ -74,23 +74,23 @@ pub(super) struct UnsyncedTail {
 /// Reads a store's files and returns the recovered state. Damage is listed in its report and is not an error.
 pub(super) fn recover_log<D: Directory>(files: &SegmentFiles<D>) -> Result<RecoveredLog<D::File>, OpenError> {
     let mut report = OpenReport::default();
-    let found = scan_directory(files, &mut report.damages)?;
-    if found.used.is_empty() && report.damages.is_empty() {
+    let scan = scan_directory(files, &mut report.damages)?;
+    if scan.used.is_empty() && report.damages.is_empty() {
         if files.mode == Mode::Read {
             return Err(OpenError::NotFound { path: String::new() });
         }
-        if let Some(file) = found.foreign_file {
+        if let Some(file) = scan.foreign_file {
             return Err(OpenError::NotAStore { path: String::new(), file });
         }
     }
-    Ok(RecoveredLog::recover(files, found, report)?)
+    Ok(RecoveredLog::recover(files, scan, report)?)
 }
 
 fn scan_directory<D: Directory>(
     files: &SegmentFiles<D>,
     damages: &mut Vec<Damage>,
 ) -> Result<DirectoryScan, OpenError> {
-    let mut found =
+    let mut scan =
         DirectoryScan { used: Vec::new(), unused_slots: Vec::new(), next_slot: 0, foreign_file: None };
     for name in files.directory.list()? {
         let Some(slot) = parse_slot(&name) else {
@@ -100,22 +100,22 @@ fn scan_directory<D: Directory>(
                 && !name.starts_with("metadata")
                 && !is_ignored_file(&name)
             {
-                found.foreign_file = Some(name);
+                scan.foreign_file = Some(name);
             }
             continue;
         };
-        found.next_slot = found.next_slot.max(slot + 1);
+        scan.next_slot = scan.next_slot.max(slot + 1);
         let mut segment = Segment::new(slot, 0);
         let file = files.get_or_open(&segment)?;
         segment.size = file.size()?;
         match segment::read_header(&*file)? {
-            SegmentHeader::Used { size: bytes, .. } if segment.size < bytes.into() => {
+            SegmentHeader::Used { size, .. } if segment.size < size.into() => {
                 damages.push(segment_damage(&segment, segment.size, "unexpected end of file"));
             }
-            SegmentHeader::Used { generation, size: bytes } => {
-                found.used.push(UsedSegment { segment: Arc::new(segment), generation, size: bytes });
+            SegmentHeader::Used { generation, size } => {
+                scan.used.push(UsedSegment { segment: Arc::new(segment), generation, size });
             }
-            SegmentHeader::Unused => found.unused_slots.push(slot),
+            SegmentHeader::Unused => scan.unused_slots.push(slot),
             SegmentHeader::UnsupportedVersion(version) => {
                 return Err(OpenError::Format {
                     path: String::new(),
@@ -124,17 +124,17 @@ fn scan_directory<D: Directory>(
                 });
             }
             SegmentHeader::Damaged => {
-                damages.push(segment_damage(&segment, 0, "corrupt segment header (both copies)"))
+                damages.push(segment_damage(&segment, 0, "corrupt segment header (both copies)"));
             }
         }
     }
-    found.used.sort_by_key(|used| std::cmp::Reverse(used.generation));
-    for pair in found.used.windows(2) {
+    scan.used.sort_by_key(|used| std::cmp::Reverse(used.generation));
+    for pair in scan.used.windows(2) {
         if pair[0].generation == pair[1].generation {
             damages.push(segment_damage(&pair[1].segment, 0, "duplicate segment generation"));
         }
     }
-    Ok(found)
+    Ok(scan)
 }
 
 /// Returns `true` for files that operating systems and tools put into otherwise empty directories.
@@ -149,18 +149,18 @@ pub(crate) fn is_ignored_file(name: &str) -> bool {
 /// Takes no lock.
 pub(crate) fn peek_store_id(directory: impl Directory) -> Option<u64> {
     let files = SegmentFiles::new(directory, Mode::Read, 1);
-    let UsedSegment { segment, generation, size: bytes } =
+    let UsedSegment { segment, generation, size } =
         scan_directory(&files, &mut Vec::new()).ok()?.used.into_iter().next()?;
-    let bytes = read_all(&*files.get_or_open(&segment).ok()?, bytes).ok()?;
-    let (mut at, mut store_id) = (DATA_OFFSET as usize, None);
+    let bytes = read_all(&*files.get_or_open(&segment).ok()?, size).ok()?;
+    let (mut offset, mut store_id) = (DATA_OFFSET as usize, None);
     while store_id.is_none() {
-        let (record, size) = Record::decode(bytes.get(at..)?, generation).ok()?;
+        let (record, size) = Record::decode(bytes.get(offset..)?, generation).ok()?;
         store_id = match record.kind {
             RecordKind::Snapshot => snapshot::decode(record.payload)?.store_id,
             RecordKind::Pair => Some(record.epoch),
             _ => None,
         };
-        at += size;
+        offset += size;
     }
     store_id
 }
@@ -168,7 +168,7 @@ pub(crate) fn peek_store_id(directory: impl Directory) -> Option<u64> {
 impl<F: StoreFile> RecoveredLog<F> {
     fn recover<D: Directory<File = F>>(
         files: &SegmentFiles<D>,
-        found: DirectoryScan,
+        scan: DirectoryScan,
         report: OpenReport,
     ) -> io::Result<Self> {
         let mut log = Self {
@@ -177,13 +177,13 @@ impl<F: StoreFile> RecoveredLog<F> {
             active: None,
             tail: UnsyncedTail::default(),
             free_segments: Vec::new(),
-            unused_slots: found.unused_slots,
-            next_slot: found.next_slot,
-            last_generation: found.used.first().map_or(0, |used| used.generation),
+            unused_slots: scan.unused_slots,
+            next_slot: scan.next_slot,
+            last_generation: scan.used.first().map_or(0, |used| used.generation),
             sealed_damage: Vec::new(),
             report,
         };
-        let mut segments = found.used.iter();
+        let mut segments = scan.used.iter();
         // Replay the newest segment that has a snapshot. Any newer one is damaged or was still being
         // activated.
         for used in segments.by_ref() {
@@ -221,13 +221,13 @@ impl<F: StoreFile> RecoveredLog<F> {
         files: &SegmentFiles<D>,
         used: &UsedSegment,
     ) -> io::Result<Option<SegmentIndex>> {
-        let UsedSegment { segment, generation, size: length } = used;
+        let UsedSegment { segment, generation, size } = used;
         let file = files.get_or_open(segment)?;
-        let bytes = read_all(&*file, *length)?;
+        let bytes = read_all(&*file, *size)?;
         let first = Record::decode(bytes.get(DATA_OFFSET as usize..).unwrap_or_default(), *generation);
         let snapshot = first.ok().filter(|(record, _)| record.kind == RecordKind::Snapshot);
-        let Some((table, size)) =
-            snapshot.and_then(|(record, size)| Some((snapshot::decode(record.payload)?, size)))
+        let Some((table, snapshot_len)) = snapshot
+            .and_then(|(record, snapshot_len)| Some((snapshot::decode(record.payload)?, snapshot_len)))
         else {
             if find_record_synced_past(&bytes, *generation, DATA_OFFSET as usize, DATA_OFFSET).is_some() {
                 self.report.damages.push(segment_damage(
@@ -244,9 +244,9 @@ impl<F: StoreFile> RecoveredLog<F> {
         let mut runs = SegmentIndex::default();
         let table = &mut self.table;
         let damages = &mut self.report.damages;
-        let before = damages.len();
-        let (mut synced, mut shut) = (DATA_OFFSET, None);
-        let from = DATA_OFFSET as usize + size;
+        let prior_damage_count = damages.len();
+        let (mut synced_offset, mut shutdown_marker) = (DATA_OFFSET, None);
+        let from = DATA_OFFSET as usize + snapshot_len;
         let end = walk_records(
             segment,
             &bytes,
@@ -254,34 +254,34 @@ impl<F: StoreFile> RecoveredLog<F> {
             from,
             SegmentRole::Newest,
             damages,
-            |at, end, record| {
-                synced = synced.max(record.synced_offset);
-                shut =
-                    (record.kind == RecordKind::SyncMarker && record.entry == MARKER_SHUTDOWN).then_some(at);
-                apply_record(table, &mut runs, (*generation, at), end, record);
+            |start, end, record| {
+                synced_offset = synced_offset.max(record.synced_offset);
+                shutdown_marker = (record.kind == RecordKind::SyncMarker && record.entry == MARKER_SHUTDOWN)
+                    .then_some(start);
+                apply_record(table, &mut runs, (*generation, start), end, record);
             },
         );
-        let offset = u32::try_from(end).expect("segment offsets fit in u32");
+        let write_offset = u32::try_from(end).expect("segment offsets fit in u32");
         // Report the truncation even if none of the discarded records is intact.
         if candidate_offsets(&bytes, *generation, end).next().is_some() {
             let records = count_intact_records(&bytes, *generation, end);
-            self.report.cut = Some(Cut::new(segment.name.clone(), offset.into(), records));
+            self.report.cut = Some(Cut::new(segment.name.clone(), write_offset.into(), records));
         }
         self.report.scanned += 1;
-        let unsure = bytes.get(synced as usize..end).unwrap_or_default();
-        let is_flawed = self.report.damages.len() > before;
+        let unsynced = bytes.get(synced_offset as usize..end).unwrap_or_default();
+        let has_damage = self.report.damages.len() > prior_damage_count;
         self.tail = UnsyncedTail {
-            start_offset: synced,
-            bytes: unsure.to_vec(),
-            shutdown_marker: shut,
-            has_damage: is_flawed,
+            start_offset: synced_offset,
+            bytes: unsynced.to_vec(),
+            shutdown_marker,
+            has_damage,
         };
         self.active = Some(ActiveSegment {
             segment: Arc::clone(segment),
             file,
             generation: *generation,
-            size: *length,
-            write_offset: offset,
+            size: *size,
+            write_offset,
             synced_offset: DATA_OFFSET,
         });
         Ok(Some(runs))
@@ -293,14 +293,20 @@ impl<F: StoreFile> RecoveredLog<F> {
         files: &SegmentFiles<D>,
         used: &UsedSegment,
     ) -> io::Result<SegmentIndex> {
-        let UsedSegment { segment, generation, size: length } = used;
-        let bytes = read_all(&*files.get_or_open(segment)?, *length)?;
+        let UsedSegment { segment, generation, size } = used;
+        let bytes = read_all(&*files.get_or_open(segment)?, *size)?;
         let mut runs = SegmentIndex::default();
-        let (from, doubts) = (DATA_OFFSET as usize, &mut self.sealed_damage);
-        walk_records(segment, &bytes, *generation, from, SegmentRole::Sealed, doubts, |at, end, record| {
-            match record.kind {
+        let (from, sealed_damage) = (DATA_OFFSET as usize, &mut self.sealed_damage);
+        walk_records(
+            segment,
+            &bytes,
+            *generation,
+            from,
+            SegmentRole::Sealed,
+            sealed_damage,
+            |start, end, record| match record.kind {
                 RecordKind::Entries | RecordKind::Moved => {
-                    if let Some(extent) = record.extent(at, end) {
+                    if let Some(extent) = record.extent(start, end) {
                         runs.push(record.ledger, &extent);
                     }
                 }
@@ -310,8 +316,8 @@ impl<F: StoreFile> RecoveredLog<F> {
                 | RecordKind::Snapshot
                 | RecordKind::SyncMarker
                 | RecordKind::Pair => {}
-            }
-        });
+            },
+        );
         self.report.scanned += 1;
         Ok(runs)
     }
@@ -326,8 +332,8 @@ impl<F: StoreFile> RecoveredLog<F> {
         let UsedSegment { segment, generation, .. } = used;
         // Ignore damage to the entries of deleted ledgers, including those whose ID was reused.
         self.report.damages.retain(|damage| {
-            let Some(at) = damage.position.filter(|_| damage.file == segment.name) else { return true };
-            let row = self.table.ledgers.get(&at.ledger);
+            let Some(position) = damage.position.filter(|_| damage.file == segment.name) else { return true };
+            let row = self.table.ledgers.get(&position.ledger);
             row.is_some_and(|row| row.created_at < (*generation, damage.offset))
         });
         let mut runs = self.index.live_runs(&self.table, *generation, runs);
@@ -343,15 +349,23 @@ impl<F: StoreFile> RecoveredLog<F> {
     /// Reports damage for each range of a ledger's entries that is missing from the index.
     fn report_gaps(&mut self) {
         for (&ledger, row) in &self.table.ledgers {
-            let mut next = 0;
+            let mut expected = 0;
             let mut before = (String::new(), 0);
-            let located = self.index.ledger_runs(ledger);
-            let ends = located
-                .map(|one| (one.run.first_entry, one.run.next_entry, &one.segment.name, one.run.end_offset));
-            let none = String::new();
-            for (first, after, name, end) in ends.chain([(row.next_entry, row.next_entry, &none, 0)]) {
-                if first != next {
-                    let position = Some(Position { ledger, entry: next });
+            let locations = self.index.ledger_runs(ledger);
+            let bounds = locations.map(|location| {
+                (
+                    location.run.first_entry,
+                    location.run.next_entry,
+                    &location.segment.name,
+                    location.run.end_offset,
+                )
+            });
+            let no_file = String::new();
+            for (first_entry, next_entry, name, end) in
+                bounds.chain([(row.next_entry, row.next_entry, &no_file, 0)])
+            {
+                if first_entry != expected {
+                    let position = Some(Position { ledger, entry: expected });
                     report_missing_entries(
                         &mut self.report.damages,
                         &mut self.sealed_damage,
@@ -360,7 +374,7 @@ impl<F: StoreFile> RecoveredLog<F> {
                         name,
                     );
                 }
-                next = after;
+                expected = next_entry;
                 before = (name.clone(), end);
             }
         }
@@ -370,9 +384,9 @@ impl<F: StoreFile> RecoveredLog<F> {
 /// Returns the number of intact records at or after `from`, skipping any damage between them.
 fn count_intact_records(bytes: &[u8], generation: u64, mut from: usize) -> u64 {
     let mut count = 0;
-    while let Some(at) = find_record(bytes, generation, from, |_| true) {
+    while let Some(offset) = find_record(bytes, generation, from, |_| true) {
         count += 1;
-        from = at + Record::decode(&bytes[at..], generation).map_or(HEADER_BYTES, |(_, size)| size);
+        from = offset + Record::decode(&bytes[offset..], generation).map_or(HEADER_BYTES, |(_, size)| size);
     }
     count
 }
@@ -383,19 +397,19 @@ fn count_intact_records(bytes: &[u8], generation: u64, mut from: usize) -> u64 {
 /// The gap is attributed to an unidentified damaged record in either file, if there is one.
 fn report_missing_entries(
     damages: &mut Vec<Damage>,
-    doubts: &mut Vec<Damage>,
+    sealed_damage: &mut Vec<Damage>,
     position: Option<Position>,
     before: &(String, u32),
     after: &String,
 ) {
-    let near =
+    let is_adjacent =
         |damage: &Damage| damage.position.is_none() && (damage.file == before.0 || damage.file == *after);
-    if let Some(damage) = damages.iter_mut().find(|damage| near(damage)) {
+    if let Some(damage) = damages.iter_mut().find(|damage| is_adjacent(damage)) {
         damage.position = position;
         return;
     }
-    if let Some(at) = doubts.iter().position(near) {
-        damages.push(Damage { position, ..doubts.remove(at) });
+    if let Some(index) = sealed_damage.iter().position(is_adjacent) {
+        damages.push(Damage { position, ..sealed_damage.remove(index) });
         return;
     }
     let (file, offset) = before.clone();
@@ -455,8 +469,8 @@ fn fill_run_sizes<D: Directory>(
     for run in runs.0.values_mut().flatten() {
         (run.record_bytes, run.payload_bytes) = (0, 0);
     }
-    let UsedSegment { segment, generation, size: bytes } = used;
-    let mut bytes = vec![0; (*bytes).max(DATA_OFFSET) as usize];
+    let UsedSegment { segment, generation, size } = used;
+    let mut bytes = vec![0; (*size).max(DATA_OFFSET) as usize];
     segment::read_or_zero(&*files.get_or_open(segment)?, segment, 0, &mut bytes);
     // Damage is reported when the entries are read, as for any indexed segment.
     walk_records(
@@ -466,10 +480,10 @@ fn fill_run_sizes<D: Directory>(
         DATA_OFFSET as usize,
         SegmentRole::Sealed,
         &mut Vec::new(),
-        |at, end, record| {
+        |start, end, record| {
             let mut runs = runs.0.get_mut(&record.ledger).into_iter().flatten();
-            if let Some(extent) = record.extent(at, end)
-                && let Some(run) = runs.find(|run| run.contains(record.entry, at))
+            if let Some(extent) = record.extent(start, end)
+                && let Some(run) = runs.find(|run| run.contains(record.entry, start))
             {
                 run.add_size(&extent);
             }

@@ -29,28 +29,29 @@ pub(super) fn walk_records(
     bytes: &[u8],
     generation: u64,
     from: usize,
-    part: SegmentRole,
+    role: SegmentRole,
     damages: &mut Vec<Damage>,
     mut visit: impl FnMut(u32, u32, &Record<'_>),
 ) -> usize {
     let mut at = from;
     let offset = |at: usize| u32::try_from(at).expect("segment offsets fit in u32");
     loop {
-        let flaw = match Record::decode(&bytes[at..], generation) {
+        let error = match Record::decode(&bytes[at..], generation) {
             Ok((record, size)) => {
                 visit(offset(at), offset(at + size), &record);
                 at += size;
                 continue;
             }
-            Err(flaw) => flaw,
+            Err(error) => error,
         };
-        let goes_on = |record: &Record<'_>| part == SegmentRole::Sealed || record.synced_offset > offset(at);
-        if find_record(bytes, generation, at, goes_on).is_none() {
+        let proves_damage =
+            |record: &Record<'_>| role == SegmentRole::Sealed || record.synced_offset > offset(at);
+        if find_record(bytes, generation, at, proves_damage).is_none() {
             return at;
         }
         let mut damage = segment_damage(segment, at as u64, "checksum mismatch");
         // The intact header proves that the entries existed, so visit the record without its payload.
-        if let Some((record, size)) = flaw.lost_record() {
+        if let Some((record, size)) = error.lost_record() {
             damage.position = Some(Position { ledger: record.ledger, entry: record.entry });
             visit(offset(at), offset(at + size), &record);
         }
@@ -63,7 +64,7 @@ pub(super) fn walk_records(
 pub(super) fn apply_record(
     table: &mut LedgerTable,
     runs: &mut SegmentIndex,
-    (generation, at): (u64, u32),
+    (generation, start): (u64, u32),
     end: u32,
     record: &Record<'_>,
 ) {
@@ -73,12 +74,12 @@ pub(super) fn apply_record(
             // A closed ledger cannot have received an append.
             if let Some(row) = table.ledgers.get_mut(&ledger)
                 && !row.closed
-                && let Some(extent) = record.extent(at, end)
+                && let Some(extent) = record.extent(start, end)
             {
                 if extent.entries.start < row.next_entry {
                     // The entry IDs restarted, so the ledger was deleted and created again, and both of those
                     // records are damaged.
-                    row.created_at = (generation, u64::from(at) - 1);
+                    row.created_at = (generation, u64::from(start) - 1);
                     runs.remove_ledger(ledger);
                 }
                 table.set_next_entry(ledger, extent.entries.end);
@@ -88,7 +89,7 @@ pub(super) fn apply_record(
         RecordKind::Create => {
             runs.remove_ledger(ledger);
             table.delete(ledger);
-            table.create(&String::from_utf8_lossy(payload), ledger, epoch, (generation, at.into()));
+            table.create(&String::from_utf8_lossy(payload), ledger, epoch, (generation, start.into()));
         }
         RecordKind::Recover | RecordKind::Close => {
             // The record holds the ID of the last entry, even if that entry is missing.
@@ -100,7 +101,7 @@ pub(super) fn apply_record(
             runs.remove_ledger(ledger);
         }
         RecordKind::Moved => {
-            if let Some(extent) = record.extent(at, end) {
+            if let Some(extent) = record.extent(start, end) {
                 runs.push(ledger, &extent);
             }
         }

@@ -100,22 +100,22 @@ impl Completion {
     ///
     /// `failure` also replaces a validation error, which may have been caused by changes that were rolled
     /// back.
-    pub(super) fn complete(self, durability: Durability, failed: Option<&StoreError>) {
+    pub(super) fn complete(self, durability: Durability, failure: Option<&StoreError>) {
         fn override_with_failure<T>(
-            answer: Result<T, StoreError>,
-            failed: Option<&StoreError>,
+            result: Result<T, StoreError>,
+            failure: Option<&StoreError>,
         ) -> Result<T, StoreError> {
-            failed.map_or(answer, |error| Err(error.clone()))
+            failure.map_or(result, |error| Err(error.clone()))
         }
         match self {
-            Self::Appended(done, answer) => {
+            Self::Appended(done, result) => {
                 done.complete(
-                    override_with_failure(answer, failed).map(|last| Appended { last, durability }),
+                    override_with_failure(result, failure).map(|last| Appended { last, durability }),
                 );
             }
-            Self::LastEntry(done, answer) => done.complete(override_with_failure(answer, failed)),
-            Self::Paired(done, answer) => done.complete(override_with_failure(answer, failed)),
-            Self::Unit(done, answer) => done.complete(override_with_failure(answer, failed)),
+            Self::LastEntry(done, result) => done.complete(override_with_failure(result, failure)),
+            Self::Paired(done, result) => done.complete(override_with_failure(result, failure)),
+            Self::Unit(done, result) => done.complete(override_with_failure(result, failure)),
         }
     }
 }

@@ -30,10 +30,10 @@ pub(super) struct ActiveSegment<F> {
 pub(super) fn activate_segment<F: StoreFile>(
     (segment, file): (Arc<Segment>, Arc<F>),
     generation: u64,
-    bytes: u32,
+    size: u32,
     table: &LedgerTable,
 ) -> io::Result<ActiveSegment<F>> {
-    segment::write_header(&*file, generation, bytes)?;
+    segment::write_header(&*file, generation, size)?;
     let payload = snapshot::encode(table);
     let snapshot = Record {
         kind: RecordKind::Snapshot,
@@ -50,7 +50,7 @@ pub(super) fn activate_segment<F: StoreFile>(
     file.write_at(DATA_OFFSET.into(), &record)?;
     segment::sync(&*file)?;
     let offset = DATA_OFFSET + u32::try_from(record.len()).expect("snapshot sizes fit in u32");
-    Ok(ActiveSegment { segment, file, generation, size: bytes, write_offset: offset, synced_offset: offset })
+    Ok(ActiveSegment { segment, file, generation, size, write_offset: offset, synced_offset: offset })
 }
 
 impl<D: Directory> LogWriter<D> {
@@ -64,14 +64,14 @@ impl<D: Directory> LogWriter<D> {
 
     /// Seals the active segment and continues in `segment`.
     pub(super) fn roll_to(&mut self, segment: Arc<Segment>, file: Arc<D::File>) -> Result<(), StoreError> {
-        let bytes = u32::try_from(segment.size).expect("segment sizes are configured as u32");
+        let size = u32::try_from(segment.size).expect("segment sizes are configured as u32");
         // The old segment must be durable before the new one is written, including any deletions that freed
         // the new one.
         if let Err(error) = self.active.file.sync() {
             return Err(self.fail("could not sync a segment before sealing it", &error));
         }
         self.last_generation = next_generation(self.last_generation);
-        match activate_segment((Arc::clone(&segment), file), self.last_generation, bytes, &self.table) {
+        match activate_segment((Arc::clone(&segment), file), self.last_generation, size, &self.table) {
             Ok(active) => {
                 // Written only now, so that an index proves that a newer segment exists.
                 self.persist_index();
@@ -85,12 +85,12 @@ impl<D: Directory> LogWriter<D> {
                 Ok(())
             }
             Err(error) => match capacity_error(&error) {
-                Some(full) => {
+                Some(retryable) => {
                     // The new snapshot may have reached the disk despite the error. Recovery would then miss
                     // any further changes in the old segment, so none may be written there.
                     self.must_roll = true;
                     self.add_free_segment(self.last_generation, segment);
-                    Err(full)
+                    Err(retryable)
                 }
                 None => Err(self.fail("could not activate a segment", &error)),
             },

@@ -74,9 +74,9 @@ impl<D: Directory> SalvageReader<D> {
             let file = self.files.get_or_open(&Segment::new(slot, 0))?;
             let size = u32::try_from(file.size()?).unwrap_or(u32::MAX);
             let segment = Segment::new(slot, size.into());
-            let head = segment::read_header(&*file).unwrap_or(SegmentHeader::Damaged);
-            let (generation, size) = match head {
-                SegmentHeader::Used { generation, size: bytes } => (Some(generation), bytes),
+            let header = segment::read_header(&*file).unwrap_or(SegmentHeader::Damaged);
+            let (generation, size) = match header {
+                SegmentHeader::Used { generation, size } => (Some(generation), size),
                 SegmentHeader::UnsupportedVersion(found) => {
                     return Err(OpenError::Format { path: String::new(), found, supported: FORMAT_VERSION });
                 }
@@ -91,7 +91,7 @@ impl<D: Directory> SalvageReader<D> {
                     segment.size,
                     "unexpected end of file",
                 ));
-            } else if generation.is_none() && head == SegmentHeader::Damaged {
+            } else if generation.is_none() && header == SegmentHeader::Damaged {
                 self.unattributed_damage.push(segment_damage(
                     &segment,
                     0,
@@ -125,8 +125,8 @@ impl<D: Directory> SalvageReader<D> {
             DATA_OFFSET as usize,
             SegmentRole::Sealed,
             &mut damages,
-            |at, end, record| {
-                if let Some(extent) = record.extent(at, end) {
+            |start, end, record| {
+                if let Some(extent) = record.extent(start, end) {
                     if self.table.row(record.ledger).is_err() {
                         self.table.create("", record.ledger, record.epoch, (0, 0));
                     }
@@ -137,7 +137,7 @@ impl<D: Directory> SalvageReader<D> {
                         runs.push(record.ledger, &extent);
                     }
                 } else if record.kind != RecordKind::Snapshot {
-                    apply_record(&mut self.table, &mut runs, (generation, at), end, record);
+                    apply_record(&mut self.table, &mut runs, (generation, start), end, record);
                 } else if let Some(table) = snapshot::decode(record.payload) {
                     self.table = table;
                     self.unattributed_damage.clear();
@@ -168,18 +168,21 @@ impl<D: Directory> SalvageReader<D> {
         limits: ReadLimits,
         mut sink: impl FnMut(Vec<Bytes>) -> Result<(), StoreError>,
     ) -> Result<(), StoreError> {
-        for located in self.index.ledger_runs(ledger) {
-            let segment = &located.segment;
+        for location in self.index.ledger_runs(ledger) {
+            let segment = &location.segment;
             let file = self.files.get_or_open(segment).map_err(|error| read_error(&segment.name, &error))?;
             let read_at = |offset, buffer: &mut [u8]| {
                 read_or_zero(&*file, segment, offset, buffer);
                 Ok(())
             };
-            let (mut next, mut window) = (located.run.first_entry, ReadWindow::default());
-            while let Ok(left @ 1..) = usize::try_from(located.run.next_entry.min(entries) - next) {
-                let mut batch =
-                    ReadBatch::new(ledger, next, ReadLimits { entries: limits.entries.min(left), ..limits });
-                RunScan::new(located, &batch).read(read_at, &mut window, &mut batch)?;
+            let (mut next, mut window) = (location.run.first_entry, ReadWindow::default());
+            while let Ok(remaining @ 1..) = usize::try_from(location.run.next_entry.min(entries) - next) {
+                let mut batch = ReadBatch::new(
+                    ledger,
+                    next,
+                    ReadLimits { entries: limits.entries.min(remaining), ..limits },
+                );
+                RunScan::new(location, &batch).read(read_at, &mut window, &mut batch)?;
                 next = batch.next_entry;
                 sink(batch.entries)?;
             }
@@ -190,9 +193,9 @@ impl<D: Directory> SalvageReader<D> {
 
 /// Returns the generation of the first intact record, for a segment without a readable header.
 fn first_generation(bytes: &[u8]) -> Option<u64> {
-    (DATA_OFFSET as usize..bytes.len()).step_by(ALIGN).find_map(|at| {
+    (DATA_OFFSET as usize..bytes.len()).step_by(ALIGN).find_map(|offset| {
         // A record's second word is its generation.
-        let generation = u64::from_le_bytes(*bytes.get(at + ALIGN..)?.first_chunk()?);
-        (generation != 0 && Record::decode(&bytes[at..], generation).is_ok()).then_some(generation)
+        let generation = u64::from_le_bytes(*bytes.get(offset + ALIGN..)?.first_chunk()?);
+        (generation != 0 && Record::decode(&bytes[offset..], generation).is_ok()).then_some(generation)
     })
 }

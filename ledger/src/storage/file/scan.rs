@@ -59,7 +59,7 @@ impl ReadAheadCache {
     pub(super) fn take(&self, resume: ResumePoint) -> ReadWindow {
         let mut windows = self.0.lock();
         let found = windows.iter().rposition(|(key, _)| *key == resume);
-        found.and_then(|at| windows.remove(at)).map(|(_, window)| window).unwrap_or_default()
+        found.and_then(|index| windows.remove(index)).map(|(_, window)| window).unwrap_or_default()
     }
 
     pub(super) fn put(&self, resume: ResumePoint, window: ReadWindow) {
@@ -86,13 +86,13 @@ pub(super) struct RunScan {
 }
 
 impl RunScan {
-    pub(super) fn new(RunLocation { segment, generation, run }: &RunLocation, wanted: &ReadBatch) -> Self {
+    pub(super) fn new(RunLocation { segment, generation, run }: &RunLocation, batch: &ReadBatch) -> Self {
         Self {
             segment: Arc::clone(segment),
             generation: *generation,
             end_entry: run.next_entry,
-            start_offset: run.seek_offset(wanted.next_entry),
-            seek_points: run.seek_points_after(wanted.next_entry, wanted.limits.entries),
+            start_offset: run.seek_offset(batch.next_entry),
+            seek_points: run.seek_points_after(batch.next_entry, batch.limits.entries),
             end_offset: run.end_offset,
         }
     }
@@ -102,7 +102,7 @@ impl RunScan {
         &self,
         read_at: impl Fn(u64, &mut [u8]) -> io::Result<()>,
         window: &mut ReadWindow,
-        into: &mut ReadBatch,
+        batch: &mut ReadBatch,
     ) -> Result<(), StoreError> {
         let fill = |window: &mut ReadWindow, length: usize| {
             window.offset +=
@@ -115,21 +115,23 @@ impl RunScan {
         };
         let mut points = self.seek_points.iter().peekable();
         window.skip_to(self.start_offset);
-        while into.next_entry < self.end_entry && !into.is_full() {
+        while batch.next_entry < self.end_entry && !batch.is_full() {
             // Many records of other ledgers may lie before the next entry.
-            while let Some(&(_, offset)) = points.next_if(|&&(entry, _)| entry <= into.next_entry) {
+            while let Some(&(_, offset)) = points.next_if(|&&(entry, _)| entry <= batch.next_entry) {
                 window.skip_to(offset);
             }
-            let at = window.offset as usize + window.position;
+            let record_offset = window.offset as usize + window.position;
             match Record::decode(window.bytes.get(window.position..).unwrap_or_default(), self.generation) {
                 Ok((record, size)) => {
-                    into.extend_from_record(&record);
+                    batch.extend_from_record(&record);
                     // The next read continues in a record that was taken only in part.
-                    if !into.is_full() || into.next_index_in(&record).is_none() {
+                    if !batch.is_full() || batch.next_index_in(&record).is_none() {
                         window.position += size;
                     }
                 }
-                Err(DecodeError::Incomplete(needed)) if at + needed <= self.end_offset as usize => {
+                Err(DecodeError::Incomplete(needed))
+                    if record_offset + needed <= self.end_offset as usize =>
+                {
                     fill(
                         window,
                         (window.bytes.len() * 2).clamp(MIN_WINDOW_BYTES, MAX_WINDOW_BYTES).max(needed),
@@ -139,11 +141,11 @@ impl RunScan {
                 Err(_) => {
                     fill(window, usize::MAX)?;
                     let found = find_record(&window.bytes, self.generation, 1, |record| {
-                        into.next_index_in(record).is_some()
+                        batch.next_index_in(record).is_some()
                     });
                     window.position = found.ok_or_else(|| {
-                        let damage = segment_damage(&self.segment, at as u64, "checksum mismatch");
-                        StoreError::Damaged(Damage { position: Some(into.position()), ..damage })
+                        let damage = segment_damage(&self.segment, record_offset as u64, "checksum mismatch");
+                        StoreError::Damaged(Damage { position: Some(batch.position()), ..damage })
                     })?;
                 }
             }
@@ -173,8 +175,10 @@ impl ReadBatch {
 
     /// Returns the index of the next entry within `record`, or `None` if the record does not contain it.
     fn next_index_in(&self, record: &Record<'_>) -> Option<usize> {
-        let numbers = record.entry_ids().filter(|_| record.ledger == self.ledger)?;
-        numbers.contains(&self.next_entry).then(|| usize::try_from(self.next_entry - numbers.start).ok())?
+        let entry_ids = record.entry_ids().filter(|_| record.ledger == self.ledger)?;
+        entry_ids
+            .contains(&self.next_entry)
+            .then(|| usize::try_from(self.next_entry - entry_ids.start).ok())?
     }
 
     fn extend_from_record(&mut self, record: &Record<'_>) {

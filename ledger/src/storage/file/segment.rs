@@ -44,8 +44,8 @@ pub(crate) struct Segment {
 }
 
 impl Segment {
-    pub(crate) fn new(slot: u32, bytes: u64) -> Self {
-        Self { slot, name: file_name(slot), size: bytes, is_removed: AtomicBool::new(false) }
+    pub(crate) fn new(slot: u32, size: u64) -> Self {
+        Self { slot, name: file_name(slot), size, is_removed: AtomicBool::new(false) }
     }
 }
 
@@ -91,16 +91,16 @@ const RANDOM_BITS: u32 = 40;
 /// Returns a generation that follows `last`, with new random bits.
 pub(crate) fn next_generation(last: u64) -> u64 {
     // `RandomState` is seeded by the operating system.
-    let secret = RandomState::new().hash_one(last) >> (64 - RANDOM_BITS);
-    ((last >> RANDOM_BITS) + 1) << RANDOM_BITS | secret
+    let random = RandomState::new().hash_one(last) >> (64 - RANDOM_BITS);
+    ((last >> RANDOM_BITS) + 1) << RANDOM_BITS | random
 }
 
-fn encode_header(generation: u64, bytes: u32) -> [u8; HEADER_BYTES] {
+fn encode_header(generation: u64, size: u32) -> [u8; HEADER_BYTES] {
     let mut header = [0; HEADER_BYTES];
     header[..8].copy_from_slice(&MAGIC);
     header[8..12].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
     header[12..20].copy_from_slice(&generation.to_le_bytes());
-    header[20..24].copy_from_slice(&bytes.to_le_bytes());
+    header[20..24].copy_from_slice(&size.to_le_bytes());
     let crc = crc32c::crc32c(&header[..28]);
     header[28..].copy_from_slice(&crc.to_le_bytes());
     header
@@ -110,20 +110,20 @@ fn decode_header(header: &[u8; HEADER_BYTES]) -> SegmentHeader {
     if header.iter().all(|&byte| byte == 0) {
         return SegmentHeader::Unused;
     }
-    let four = |at: usize| header[at..at + 4].try_into().map_or(0, u32::from_le_bytes);
-    if header[..8] != MAGIC || crc32c::crc32c(&header[..28]) != four(28) {
+    let u32_at = |at: usize| header[at..at + 4].try_into().map_or(0, u32::from_le_bytes);
+    if header[..8] != MAGIC || crc32c::crc32c(&header[..28]) != u32_at(28) {
         return SegmentHeader::Damaged;
     }
-    if !(MIN_FORMAT_VERSION..=FORMAT_VERSION).contains(&four(8)) {
-        return SegmentHeader::UnsupportedVersion(four(8));
+    if !(MIN_FORMAT_VERSION..=FORMAT_VERSION).contains(&u32_at(8)) {
+        return SegmentHeader::UnsupportedVersion(u32_at(8));
     }
-    let generation = u64::from(four(12)) | u64::from(four(16)) << 32;
-    SegmentHeader::Used { generation, size: four(20) }
+    let generation = u64::from(u32_at(12)) | u64::from(u32_at(16)) << 32;
+    SegmentHeader::Used { generation, size: u32_at(20) }
 }
 
 /// Writes both copies of a segment's header. The copy that is written last is left unsynced.
-pub(crate) fn write_header(file: &impl StoreFile, generation: u64, bytes: u32) -> io::Result<()> {
-    let header = encode_header(generation, bytes);
+pub(crate) fn write_header(file: &impl StoreFile, generation: u64, size: u32) -> io::Result<()> {
+    let header = encode_header(generation, size);
     // An interrupted attempt may have left its second copy unsynced, and a power loss must not tear both.
     sync(file)?;
     // A crash can tear the copy being written, and an earlier crash may have torn one already. So overwrite
@@ -142,13 +142,13 @@ pub(crate) fn write_header(file: &impl StoreFile, generation: u64, bytes: u32) -
 
 /// Reads a segment's header, and returns the newest valid copy if there is one.
 pub(crate) fn read_header(file: &impl StoreFile) -> io::Result<SegmentHeader> {
-    let heads = read_header_copies(file)?;
-    Ok(match heads {
+    let copies = read_header_copies(file)?;
+    Ok(match copies {
         [SegmentHeader::UnsupportedVersion(version), _] | [_, SegmentHeader::UnsupportedVersion(version)] => {
             SegmentHeader::UnsupportedVersion(version)
         }
         [SegmentHeader::Used { generation: first, .. }, SegmentHeader::Used { generation: second, .. }] => {
-            heads[usize::from(second > first)]
+            copies[usize::from(second > first)]
         }
         [used @ SegmentHeader::Used { .. }, _] | [_, used @ SegmentHeader::Used { .. }] => used,
         // In a new file, copy 0 is written first. A crash may have torn it before anything else was written.
@@ -159,17 +159,17 @@ pub(crate) fn read_header(file: &impl StoreFile) -> io::Result<SegmentHeader> {
 
 /// Reads and decodes both copies of a segment's header.
 pub(crate) fn read_header_copies(file: &impl StoreFile) -> io::Result<[SegmentHeader; 2]> {
-    let mut heads = [SegmentHeader::Unused; 2];
-    for (head, offset) in heads.iter_mut().zip(HEADER_OFFSETS) {
-        let mut header = [0; HEADER_BYTES];
-        match file.read_at(offset, &mut header) {
-            Ok(()) => *head = decode_header(&header),
+    let mut copies = [SegmentHeader::Unused; 2];
+    for (header, offset) in copies.iter_mut().zip(HEADER_OFFSETS) {
+        let mut bytes = [0; HEADER_BYTES];
+        match file.read_at(offset, &mut bytes) {
+            Ok(()) => *header = decode_header(&bytes),
             // The file's allocation was interrupted.
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {}
             Err(error) => return Err(error),
         }
     }
-    Ok(heads)
+    Ok(copies)
 }
 
 /// Classifies a segment without a valid header: `Unused` if its data area starts empty, otherwise `Damaged`.
@@ -221,11 +221,11 @@ pub(crate) fn sync(file: &impl StoreFile) -> io::Result<()> {
 }
 
 /// Overwrites a byte range of a segment with zeros, without syncing.
-pub(crate) fn write_zeros(file: &impl StoreFile, part: Range<u32>) -> io::Result<()> {
+pub(crate) fn write_zeros(file: &impl StoreFile, range: Range<u32>) -> io::Result<()> {
     const MAX_WRITE_BYTES: u32 = 1 << 20;
-    let zeros = vec![0; part.len().min(MAX_WRITE_BYTES as usize)];
-    for at in part.clone().step_by(MAX_WRITE_BYTES as usize) {
-        file.write_at(at.into(), &zeros[..(part.end - at).min(MAX_WRITE_BYTES) as usize])?;
+    let zeros = vec![0; range.len().min(MAX_WRITE_BYTES as usize)];
+    for at in range.clone().step_by(MAX_WRITE_BYTES as usize) {
+        file.write_at(at.into(), &zeros[..(range.end - at).min(MAX_WRITE_BYTES) as usize])?;
     }
     Ok(())
 }
@@ -246,11 +246,11 @@ pub(crate) fn find_record(
     bytes: &[u8],
     generation: u64,
     from: usize,
-    wanted: impl Fn(&Record<'_>) -> bool,
+    predicate: impl Fn(&Record<'_>) -> bool,
 ) -> Option<usize> {
-    let is_wanted =
-        |&at: &usize| Record::decode(&bytes[at..], generation).is_ok_and(|(record, _)| wanted(&record));
-    candidate_offsets(bytes, generation, from).find(is_wanted)
+    let is_match =
+        |&at: &usize| Record::decode(&bytes[at..], generation).is_ok_and(|(record, _)| predicate(&record));
+    candidate_offsets(bytes, generation, from).find(is_match)
 }
 
 /// Returns the offsets at or after `from` at which a record of `generation` may start, intact or not.
@@ -298,10 +298,10 @@ mod tests {
         assert_eq!(read_header(&file).unwrap(), SegmentHeader::Unused);
         write_header(&file, 5, 16384).unwrap();
         let used = SegmentHeader::Used { generation: 5, size: 16384 };
-        let whole = directory.bytes(NAME);
+        let original = directory.bytes(NAME);
         for bit in 0..HEADER_BYTES * 8 {
             for copy in [0, 4096] {
-                let mut bytes = whole.clone();
+                let mut bytes = original.clone();
                 bytes[copy + bit / 8] ^= 1 << (bit % 8);
                 directory.put(NAME, bytes);
                 let file = directory.open(NAME, Mode::Read).unwrap();
@@ -335,12 +335,15 @@ mod tests {
             }
             let file = directory.open(NAME, Mode::Write).unwrap();
             directory.power_off_after(seed % 7);
-            let begun = write_header(&file, 6, 16384);
+            let result = write_header(&file, 6, 16384);
             directory.crash(&mut Seed::new(seed));
             let file = directory.open(NAME, Mode::Read).unwrap();
-            let head = read_header(&file).unwrap();
-            let is = |generation| head == SegmentHeader::Used { generation, size: 16384 };
-            assert!(is(6) || is(5) && begun.is_err(), "seed {seed}, {damaged:?}: {head:?}");
+            let header = read_header(&file).unwrap();
+            let has_generation = |generation| header == SegmentHeader::Used { generation, size: 16384 };
+            assert!(
+                has_generation(6) || has_generation(5) && result.is_err(),
+                "seed {seed}, {damaged:?}: {header:?}"
+            );
         }
     }
 
@@ -353,8 +356,8 @@ mod tests {
             directory.fail(Op::Write, 0, io::ErrorKind::Other);
             write_header(&file, 6, 16384).unwrap_err();
             directory.crash(&mut Seed::new(seed));
-            let head = read_header(&directory.open(NAME, Mode::Read).unwrap()).unwrap();
-            assert_eq!(head, SegmentHeader::Used { generation: 5, size: 16384 }, "seed {seed}");
+            let header = read_header(&directory.open(NAME, Mode::Read).unwrap()).unwrap();
+            assert_eq!(header, SegmentHeader::Used { generation: 5, size: 16384 }, "seed {seed}");
         }
     }
 

@@ -40,12 +40,12 @@ pub(super) struct SegmentPool<D: Directory> {
 }
 
 impl<D: Directory> SegmentPool<D> {
-    pub(super) fn new(unallocated: Vec<u32>, next_slot: u32) -> Self {
+    pub(super) fn new(unallocated_slots: Vec<u32>, next_slot: u32) -> Self {
         let (free, obsolete) = (Vec::new(), Vec::new());
         Self {
             free,
             obsolete,
-            unallocated_slots: unallocated,
+            unallocated_slots,
             next_slot,
             allocator: None,
             is_next_requested: false,
@@ -74,17 +74,17 @@ impl<D: Directory> LogWriter<D> {
 
     /// Requests the next segment in the background, once, when a quarter of the active one is written.
     pub(super) fn preallocate_if_due(&mut self) {
-        let space = &mut self.segment_pool;
-        if space.is_next_requested
-            || !space.free.is_empty()
+        let pool = &mut self.segment_pool;
+        if pool.is_next_requested
+            || !pool.free.is_empty()
             || self.active.write_offset < DATA_OFFSET + self.active.size / 4
         {
             return;
         }
-        if space.allocator.as_ref().is_some_and(|maker| !maker.has_pending()) {
-            space.is_next_requested = true;
-            let slot = space.take_slot();
-            space.allocator.as_mut().expect("checked above").request_allocation(slot);
+        if pool.allocator.as_ref().is_some_and(|allocator| !allocator.has_pending()) {
+            pool.is_next_requested = true;
+            let slot = pool.take_slot();
+            pool.allocator.as_mut().expect("checked above").request_allocation(slot);
         }
     }
 
@@ -93,18 +93,20 @@ impl<D: Directory> LogWriter<D> {
         if !self.segment_pool.free.is_empty() {
             return Ok(());
         }
-        let (slot, made) =
+        let (slot, result) =
             match self.segment_pool.allocator.as_mut().and_then(SegmentAllocator::wait_and_take) {
-                Some((slot, made)) if !made.as_ref().is_err_and(|error| capacity_error(error).is_some()) => {
-                    (slot, made)
+                Some((slot, result))
+                    if !result.as_ref().is_err_and(|error| capacity_error(error).is_some()) =>
+                {
+                    (slot, result)
                 }
                 // Allocate inline. If the allocator ran out of space, some may have been freed since.
-                full => {
-                    let slot = full.map_or_else(|| self.segment_pool.take_slot(), |(slot, _)| slot);
+                failed => {
+                    let slot = failed.map_or_else(|| self.segment_pool.take_slot(), |(slot, _)| slot);
                     (slot, self.shared.files.allocate(slot, self.shared.options.segment_bytes))
                 }
             };
-        let (segment, _) = made.map_err(|error| self.on_allocation_failure(slot, &error))?;
+        let (segment, _) = result.map_err(|error| self.on_allocation_failure(slot, &error))?;
         self.add_free_segment(0, segment);
         Ok(())
     }
@@ -145,38 +147,38 @@ impl<D: Directory> LogWriter<D> {
     /// Synced writes are much faster to a reused file than to a new one, so a busy store keeps several. Any
     /// other store keeps one.
     pub(super) fn trim_free_segments(&mut self, now: Instant) -> Option<Duration> {
-        let SegmentPool { unrecorded_rolls: new_rolls, roll_times: rolled_at, .. } = &mut self.segment_pool;
-        rolled_at.extend(std::iter::repeat_n(now, std::mem::take(new_rolls)));
-        rolled_at.drain(..rolled_at.partition_point(|&at| now.since(at) > ROLL_HISTORY));
-        let busy_for = rolled_at.back().and_then(|&at| BUSY_PERIOD.checked_sub(now.since(at)));
-        let kept = if busy_for.is_some() { rolled_at.len() } else { 1 };
-        self.remove_free_segments(kept);
+        let SegmentPool { unrecorded_rolls, roll_times, .. } = &mut self.segment_pool;
+        roll_times.extend(std::iter::repeat_n(now, std::mem::take(unrecorded_rolls)));
+        roll_times.drain(..roll_times.partition_point(|&time| now.since(time) > ROLL_HISTORY));
+        let busy_for = roll_times.back().and_then(|&time| BUSY_PERIOD.checked_sub(now.since(time)));
+        let retain_count = if busy_for.is_some() { roll_times.len() } else { 1 };
+        self.remove_free_segments(retain_count);
         busy_for.filter(|_| self.segment_pool.free.len() > 1)
     }
 
     /// Removes the files of all free segments except the `retain_count` most recently used.
-    pub(super) fn remove_free_segments(&mut self, kept: usize) {
+    pub(super) fn remove_free_segments(&mut self, retain_count: usize) {
         if self.failure.is_some() {
             return;
         }
-        let SegmentPool { free, obsolete, unallocated_slots: unallocated, allocator: maker, .. } =
-            &mut self.segment_pool;
+        let SegmentPool { free, obsolete, unallocated_slots, allocator, .. } = &mut self.segment_pool;
         let mut surplus = Vec::new();
         if !free.is_empty() {
-            unallocated
-                .extend(maker.as_mut().and_then(SegmentAllocator::wait_and_take).map(|(slot, _)| slot));
-            surplus.extend(unallocated.drain(..).map(|slot| Arc::new(Segment::new(slot, 0))));
+            unallocated_slots
+                .extend(allocator.as_mut().and_then(SegmentAllocator::wait_and_take).map(|(slot, _)| slot));
+            surplus.extend(unallocated_slots.drain(..).map(|slot| Arc::new(Segment::new(slot, 0))));
         }
-        for (list, kept) in [(free, kept), (obsolete, 0)] {
+        for (list, retain_count) in [(free, retain_count), (obsolete, 0)] {
             // A segment that failed to start stays until a newer one exists. Otherwise its generation could
             // be used again, and a power loss could bring the file back as the newest.
             let older = list.partition_point(|&(generation, _)| generation < self.active.generation);
-            surplus
-                .extend(list.drain(..older.min(list.len().saturating_sub(kept))).map(|(_, segment)| segment));
+            surplus.extend(
+                list.drain(..older.min(list.len().saturating_sub(retain_count))).map(|(_, segment)| segment),
+            );
         }
         for segment in surplus {
-            match maker {
-                Some(maker) => maker.request_removal(segment),
+            match allocator {
+                Some(allocator) => allocator.request_removal(segment),
                 None => self.shared.files.remove(&segment),
             }
         }

@@ -75,19 +75,17 @@ pub(crate) fn decode(bytes: &[u8]) -> Option<LedgerTable> {
         let ledger = reader.i64()?;
         let group = names.get(usize::try_from(reader.u32()?).ok()?)?.clone();
         let closed = reader.u32()? != 0;
-        let (epoch, next) = (reader.u64()?, reader.i64()?);
-        let created = (reader.u64()?, reader.u64()?);
-        if ledger < 0 || next < 0 {
+        let (epoch, next_entry) = (reader.u64()?, reader.i64()?);
+        let created_at = (reader.u64()?, reader.u64()?);
+        if ledger < 0 || next_entry < 0 {
             return None;
         }
         table.groups.get_mut(&group)?.add(ledger);
-        table
-            .ledgers
-            .insert(ledger, LedgerRow { group, epoch, next_entry: next, closed, created_at: created });
+        table.ledgers.insert(ledger, LedgerRow { group, epoch, next_entry, closed, created_at });
     }
     table.store_id = reader.u64();
-    let whole = reader.0.is_empty() && table.groups.len() == names.len();
-    (whole && table.groups.values().all(|group| !group.ledgers.is_empty())).then_some(table)
+    let is_consistent = reader.0.is_empty() && table.groups.len() == names.len();
+    (is_consistent && table.groups.values().all(|group| !group.ledgers.is_empty())).then_some(table)
 }
 
 #[cfg(test)]

@@ -67,16 +67,16 @@ impl<D: Directory> LogWriter<D> {
         shared: Arc<Shared<D>>,
         table: LedgerTable,
         active: ActiveSegment<D::File>,
-        space: SegmentPool<D>,
+        segment_pool: SegmentPool<D>,
     ) -> Self {
-        let newest = active.generation;
+        let last_generation = active.generation;
         Self {
             shared,
             table,
             active,
-            segment_pool: space,
+            segment_pool,
             compaction: CompactionState::default(),
-            last_generation: newest,
+            last_generation,
             failure: None,
             must_roll: false,
             rollback_bytes: 0,
@@ -97,7 +97,7 @@ impl<D: Directory> LogWriter<D> {
             }
         }
         // `commit` reports any error to the staged requests.
-        let _told = self.commit();
+        let _reported = self.commit();
     }
 
     /// Syncs the active segment and appends a shutdown marker if it fits. Does nothing if the store has
@@ -120,23 +120,23 @@ impl<D: Directory> LogWriter<D> {
     fn handle_request(&mut self, request: WriteRequest) {
         // An append can be acknowledged before it is written only if it depends on no request that may still
         // fail. So appends and other requests go into separate batches.
-        let append = matches!(request, WriteRequest::Append { .. });
+        let is_append = matches!(request, WriteRequest::Append { .. });
         if self.acks_before_write()
             && !self.batch.completions.is_empty()
-            && append == self.batch.has_non_appends
+            && is_append == self.batch.has_non_appends
         {
             // `commit` reports any error to the staged requests.
-            let _told = self.commit();
+            let _reported = self.commit();
         }
         match request {
             WriteRequest::Append { append, weight, done } => self.stage_append(append, weight, done),
             WriteRequest::Create { group, ledger, epoch, done } => {
-                let made = self.stage_create(group, ledger, epoch);
-                let made = made.map(|effect| (Some(effect), ()));
-                self.stage_result(made, |answer| Completion::Unit(done, answer));
+                let created = self.stage_create(group, ledger, epoch);
+                let created = created.map(|effect| (Some(effect), ()));
+                self.stage_result(created, |result| Completion::Unit(done, result));
             }
             WriteRequest::Close { ledger, epoch, done } => {
-                let closed = self.table.check_close(ledger, epoch).and_then(|verdict| match verdict {
+                let closed = self.table.check_close(ledger, epoch).and_then(|check| match check {
                     CloseCheck::AlreadyApplied(last) => Ok((None, last)),
                     CloseCheck::Required(last) => {
                         self.stage_control_record(RecordKind::Close, ledger, last, epoch, &[])?;
@@ -144,10 +144,10 @@ impl<D: Directory> LogWriter<D> {
                         Ok((Some(Effect::Close { ledger }), last))
                     }
                 });
-                self.stage_result(closed, |answer| Completion::LastEntry(done, answer));
+                self.stage_result(closed, |result| Completion::LastEntry(done, result));
             }
             WriteRequest::Recover { ledger, epoch, done } => {
-                let recovered = self.table.check_recover(ledger, epoch).and_then(|verdict| match verdict {
+                let recovered = self.table.check_recover(ledger, epoch).and_then(|check| match check {
                     CloseCheck::AlreadyApplied(last) => Ok((None, last)),
                     CloseCheck::Required(last) => {
                         self.stage_control_record(RecordKind::Recover, ledger, last, epoch, &[])?;
@@ -155,7 +155,7 @@ impl<D: Directory> LogWriter<D> {
                         Ok((Some(Effect::Recover { ledger, epoch }), last))
                     }
                 });
-                self.stage_result(recovered, |answer| Completion::LastEntry(done, answer));
+                self.stage_result(recovered, |result| Completion::LastEntry(done, result));
             }
             WriteRequest::Delete { ledger, epoch, done } => {
                 let deleted = self.table.check_delete(ledger, epoch).and_then(|()| {
@@ -163,7 +163,7 @@ impl<D: Directory> LogWriter<D> {
                     self.table.delete(ledger);
                     Ok((Some(Effect::Delete { ledger }), ()))
                 });
-                self.stage_result(deleted, |answer| Completion::Unit(done, answer));
+                self.stage_result(deleted, |result| Completion::Unit(done, result));
             }
             WriteRequest::Pair { store_id, done } => {
                 let paired = match self.table.store_id {
@@ -173,23 +173,23 @@ impl<D: Directory> LogWriter<D> {
                         (Some(Effect::Pair { store_id }), store_id)
                     }),
                 };
-                self.stage_result(paired, |answer| Completion::Paired(done, answer));
+                self.stage_result(paired, |result| Completion::Paired(done, result));
             }
         }
         // Set this last, because staging the request may have committed the batch and started a new one.
-        self.batch.has_non_appends |= !append;
+        self.batch.has_non_appends |= !is_append;
     }
 
     fn stage_result<T>(
         &mut self,
-        done: Result<(Option<Effect>, T), StoreError>,
-        answer: impl FnOnce(Result<T, StoreError>) -> Completion,
+        result: Result<(Option<Effect>, T), StoreError>,
+        make_completion: impl FnOnce(Result<T, StoreError>) -> Completion,
     ) {
-        let done = done.map(|(effect, value)| {
+        let result = result.map(|(effect, value)| {
             self.batch.effects.extend(effect);
             value
         });
-        self.batch.completions.push(answer(done));
+        self.batch.completions.push(make_completion(result));
     }
 
     /// Returns `true` if appends are acknowledged before they are written.
@@ -199,36 +199,36 @@ impl<D: Directory> LogWriter<D> {
 
     fn stage_append(&mut self, append: Append, weight: usize, done: Done<Appended>) {
         let options = &self.shared.options;
-        let full = self.batch.buffer.len() + weight > options.max_write_bytes
+        let is_batch_full = self.batch.buffer.len() + weight > options.max_write_bytes
             || self.batch.entry_count + append.entries.len() > options.max_write_entries;
-        if full {
+        if is_batch_full {
             // `commit` reports any error to the staged requests.
-            let _told = self.commit();
+            let _reported = self.commit();
         }
         // Validate again after admission, which may commit the batch. A failed commit rolls the table back.
-        let next = self.admit_append(&append, weight).and_then(|()| self.table.check_append(&append));
-        let staged = match next {
-            Ok(next) => Ok((Some(self.stage_entries(append, next)), next - 1)),
+        let next_entry = self.admit_append(&append, weight).and_then(|()| self.table.check_append(&append));
+        let staged = match next_entry {
+            Ok(next_entry) => Ok((Some(self.stage_entries(append, next_entry)), next_entry - 1)),
             Err(error) => {
                 drop_all(append.entries);
                 Err(error)
             }
         };
-        self.stage_result(staged, |answer| Completion::Appended(done, answer));
+        self.stage_result(staged, |result| Completion::Appended(done, result));
     }
 
     /// Encodes an admitted append into the batch, and returns its effect.
-    fn stage_entries(&mut self, append: Append, next: i64) -> Effect {
+    fn stage_entries(&mut self, append: Append, next_entry: i64) -> Effect {
         let offset = self.next_offset();
-        let ActiveSegment { generation, synced_offset: synced, .. } = self.active;
-        let WriteBatch { buffer, record_sizes: packed, .. } = &mut self.batch;
-        let before = packed.len();
-        pack::encode(&append, generation, synced, buffer, packed);
-        let records = packed.len() - before;
+        let ActiveSegment { generation, synced_offset, .. } = self.active;
+        let WriteBatch { buffer, record_sizes, .. } = &mut self.batch;
+        let before = record_sizes.len();
+        pack::encode(&append, generation, synced_offset, buffer, record_sizes);
+        let record_count = record_sizes.len() - before;
         self.batch.entry_count += append.entries.len();
-        self.table.set_next_entry(append.ledger, next);
+        self.table.set_next_entry(append.ledger, next_entry);
         let Append { ledger, first, entries, .. } = append;
-        Effect::Append { ledger, first, offset, record_count: records, entries }
+        Effect::Append { ledger, first, offset, record_count, entries }
     }
 
     /// Ensures that the active segment has space for an append of `weight` bytes.
@@ -242,7 +242,7 @@ impl<D: Directory> LogWriter<D> {
                 self.roll_to_small_segment()?;
                 self.ensure_entry_capacity(weight)
             }
-            room => room,
+            result => result,
         }
     }
 
@@ -255,7 +255,7 @@ impl<D: Directory> LogWriter<D> {
         // Unless another segment can follow, the rest of this one is reserved for compaction.
         match self.ensure_free_segment() {
             Err(StoreError::TooManyFiles) => Ok(()),
-            ensured => ensured,
+            result => result,
         }
     }
 
@@ -264,8 +264,8 @@ impl<D: Directory> LogWriter<D> {
         let reserve = self.shared.options.min_reserve(self.table.ledgers.len());
         self.ensure_capacity(record::encoded_len(record.payload.len()), reserve)?;
         let (offset, source_end) = (self.next_offset(), source.end);
-        let ActiveSegment { generation, synced_offset: synced, .. } = self.active;
-        Record { kind: RecordKind::Moved, generation, synced_offset: synced, ..*record }
+        let ActiveSegment { generation, synced_offset, .. } = self.active;
+        Record { kind: RecordKind::Moved, generation, synced_offset, ..*record }
             .encode(&mut self.batch.buffer);
         let copy = RecordExtent { offset, end: self.next_offset(), ..source };
         self.batch.effects.push(Effect::Move { ledger: record.ledger, source_end, copy });
@@ -283,9 +283,9 @@ impl<D: Directory> LogWriter<D> {
             return Err(StoreError::TooManyLedgers);
         }
         let offset = self.stage_control_record(RecordKind::Create, ledger, 0, epoch, group.as_bytes())?;
-        let created = (self.active.generation, offset.into());
-        self.table.create(&group, ledger, epoch, created);
-        Ok(Effect::Create { group, ledger, epoch, created_at: created })
+        let created_at = (self.active.generation, offset.into());
+        self.table.create(&group, ledger, epoch, created_at);
+        Ok(Effect::Create { group, ledger, epoch, created_at })
     }
 
     /// Stages a record that holds no entries, and returns its offset.
@@ -299,12 +299,12 @@ impl<D: Directory> LogWriter<D> {
     ) -> Result<u32, StoreError> {
         // Always leave enough space to delete every ledger, even on a full disk.
         let ledgers = self.table.ledgers.len();
-        let left = match kind {
+        let reserve = match kind {
             RecordKind::Delete => 0,
             RecordKind::Create => self.shared.options.min_reserve(ledgers + 1),
             _ => deletion_reserve(ledgers),
         };
-        self.ensure_capacity(record::encoded_len(payload.len()), left)?;
+        self.ensure_capacity(record::encoded_len(payload.len()), reserve)?;
         let offset = self.next_offset();
         self.encode_record(kind, ledger, entry, epoch, payload);
         self.batch.needs_sync = true;
@@ -312,8 +312,8 @@ impl<D: Directory> LogWriter<D> {
     }
 
     fn encode_record(&mut self, kind: RecordKind, ledger: i64, entry: i64, epoch: u64, payload: &[u8]) {
-        let ActiveSegment { generation, synced_offset: synced, .. } = self.active;
-        Record { kind, generation, ledger, entry, entry_count: 0, epoch, synced_offset: synced, payload }
+        let ActiveSegment { generation, synced_offset, .. } = self.active;
+        Record { kind, generation, ledger, entry, entry_count: 0, epoch, synced_offset, payload }
             .encode(&mut self.batch.buffer);
     }
 
@@ -323,13 +323,13 @@ impl<D: Directory> LogWriter<D> {
     }
 
     /// Returns `true` if `bytes` more bytes fit in the active segment and leave `reserve` bytes free.
-    pub(super) fn fits(&self, bytes: usize, left: usize) -> bool {
-        self.next_offset() as usize + bytes + left <= self.active.size as usize
+    pub(super) fn fits(&self, bytes: usize, reserve: usize) -> bool {
+        self.next_offset() as usize + bytes + reserve <= self.active.size as usize
     }
 
     /// Rolls to the next segment, unless the active one can take `bytes` more bytes and keep `reserve` free.
-    fn ensure_capacity(&mut self, bytes: usize, left: usize) -> Result<(), StoreError> {
-        if !self.must_roll && self.fits(bytes, left) {
+    fn ensure_capacity(&mut self, bytes: usize, reserve: usize) -> Result<(), StoreError> {
+        if !self.must_roll && self.fits(bytes, reserve) {
             return Ok(());
         }
         // The current request was validated against the staged changes, so it must fail if they do.
@@ -337,8 +337,8 @@ impl<D: Directory> LogWriter<D> {
         self.roll()
     }
 
-    pub(super) fn fail(&mut self, what: &str, error: &io::Error) -> StoreError {
-        let error = StoreError::failed(what, error);
+    pub(super) fn fail(&mut self, context: &str, error: &io::Error) -> StoreError {
+        let error = StoreError::failed(context, error);
         self.failure = Some(error.clone());
         self.shared.state.lock().failure = Some(error.clone());
         error
@@ -351,67 +351,61 @@ impl<D: Directory> LogWriter<D> {
     pub(super) fn commit(&mut self) -> Result<(), StoreError> {
         let WriteBatch {
             mut buffer,
-            record_sizes: mut packed,
+            mut record_sizes,
             mut effects,
-            completions: mut answers,
-            needs_sync: sync,
-            has_non_appends: others,
+            mut completions,
+            needs_sync,
+            has_non_appends,
             ..
         } = take(&mut self.batch);
         let durability = self.shared.options.durability;
         // Acknowledge early only if nothing is known to prevent the write.
-        let early = self.acks_before_write()
-            && !others
+        let ack_early = self.acks_before_write()
+            && !has_non_appends
             && self.failure.is_none()
             && self.undo_partial_write().is_ok();
-        if early {
+        if ack_early {
             self.shared.state.lock().publish_unwritten(&effects);
-            complete_all(&mut answers, durability, None);
+            complete_all(&mut completions, durability, None);
         }
-        let mut written = match &self.failure {
+        let mut result = match &self.failure {
             Some(error) => Err(error.clone()),
-            None => self.write(&buffer, early),
+            None => self.write(&buffer, ack_early),
         };
-        if written.is_ok() && (sync || durability >= Durability::Synced) {
-            written = self.sync();
+        if result.is_ok() && (needs_sync || durability >= Durability::Synced) {
+            result = self.sync();
         }
-        match &written {
-            Ok(()) => self.apply_effects(&effects, &packed),
+        match &result {
+            Ok(()) => self.apply_effects(&effects, &record_sizes),
             Err(_) => self.table = self.shared.state.lock().table.clone(),
         }
-        complete_all(&mut answers, durability, written.as_ref().err());
+        complete_all(&mut completions, durability, result.as_ref().err());
         buffer.clear();
-        packed.clear();
+        record_sizes.clear();
         // This may free the payloads, so do it after the completions to avoid delaying them.
         drop_all(effects.drain(..).flat_map(Effect::into_payloads));
-        self.batch = WriteBatch {
-            buffer,
-            record_sizes: packed,
-            effects,
-            completions: answers,
-            ..WriteBatch::default()
-        };
+        self.batch = WriteBatch { buffer, record_sizes, effects, completions, ..WriteBatch::default() };
         self.preallocate_if_due();
-        written
+        result
     }
 
     /// Writes `bytes` at the end of the log.
     ///
     /// After a capacity error the write is rolled back and can be retried, unless its entries are already
     /// acknowledged. Any other failure fails the store.
-    fn write(&mut self, bytes: &[u8], answered: bool) -> Result<(), StoreError> {
+    fn write(&mut self, bytes: &[u8], is_acknowledged: bool) -> Result<(), StoreError> {
         if bytes.is_empty() {
             return Ok(());
         }
         self.undo_partial_write()?;
         let length = u32::try_from(bytes.len()).expect("segment offsets fit in u32");
         if let Err(error) = self.active.file.write_at(self.active.write_offset.into(), bytes) {
-            if let Some(full) = capacity_error(&error).filter(|_| !answered) {
+            if let Some(retryable) = capacity_error(&error).filter(|_| !is_acknowledged) {
                 self.rollback_bytes = length;
                 // Until the rollback succeeds the data could survive a crash, so report an unknown outcome
                 // rather than a rejection.
                 self.undo_partial_write().map_err(|_| self.failure.clone().unwrap_or(StoreError::Dropped))?;
-                return Err(full);
+                return Err(retryable);
             }
             return Err(self.fail("could not write to a segment", &error));
         }
@@ -438,11 +432,11 @@ impl<D: Directory> LogWriter<D> {
             return Ok(());
         }
         let ActiveSegment { ref file, write_offset: offset, .. } = self.active;
-        let cleared = segment::write_zeros(&**file, offset..offset + self.rollback_bytes);
-        if let Some(full) = cleared.as_ref().err().and_then(capacity_error) {
-            return Err(full);
+        let zeroed = segment::write_zeros(&**file, offset..offset + self.rollback_bytes);
+        if let Some(retryable) = zeroed.as_ref().err().and_then(capacity_error) {
+            return Err(retryable);
         }
-        if let Err(error) = cleared.and_then(|()| file.sync()) {
+        if let Err(error) = zeroed.and_then(|()| file.sync()) {
             return Err(self.fail("could not roll back a partial write", &error));
         }
         self.rollback_bytes = 0;
@@ -452,28 +446,27 @@ impl<D: Directory> LogWriter<D> {
     /// Applies a written batch to the visible state, and frees the sealed segments that it emptied.
     ///
     /// Entries that were served from memory are read from the segment afterwards.
-    fn apply_effects(&mut self, effects: &[Effect], mut packed: &[RecordSizes]) {
+    fn apply_effects(&mut self, effects: &[Effect], mut record_sizes: &[RecordSizes]) {
         let shared = Arc::clone(&self.shared);
         let mut state = shared.state.lock();
-        let in_memory = take(&mut state.unwritten);
+        let unwritten = take(&mut state.unwritten);
         let mut emptied = Vec::new();
         for effect in effects {
             match *effect {
-                Effect::Append { ledger, first, offset, record_count: records, .. } => {
-                    let (its, others) = packed.split_at(records);
-                    packed = others;
-                    let (mut offset, mut next) = (offset, first);
-                    for &(count, size, payload) in its {
-                        let entries = next..next + i64::from(count);
-                        let record =
-                            RecordExtent { entries, offset, end: offset + size, payload_bytes: payload };
+                Effect::Append { ledger, first, offset, record_count, .. } => {
+                    let (own_sizes, rest) = record_sizes.split_at(record_count);
+                    record_sizes = rest;
+                    let (mut offset, mut next_entry) = (offset, first);
+                    for &(count, size, payload_bytes) in own_sizes {
+                        let entries = next_entry..next_entry + i64::from(count);
+                        let record = RecordExtent { entries, offset, end: offset + size, payload_bytes };
                         state.index.add_record(ledger, &self.active.segment, self.active.generation, &record);
-                        (offset, next) = (record.end, record.entries.end);
+                        (offset, next_entry) = (record.end, record.entries.end);
                     }
-                    state.table.set_next_entry(ledger, next);
+                    state.table.set_next_entry(ledger, next_entry);
                 }
-                Effect::Create { ref group, ledger, epoch, created_at: created } => {
-                    state.table.create(group, ledger, epoch, created);
+                Effect::Create { ref group, ledger, epoch, created_at } => {
+                    state.table.create(group, ledger, epoch, created_at);
                 }
                 Effect::Close { ledger } => state.table.close(ledger),
                 Effect::Recover { ledger, epoch } => state.table.recover(ledger, epoch),
@@ -496,7 +489,7 @@ impl<D: Directory> LogWriter<D> {
             }
         }
         // This may free the payloads, so do it outside the lock.
-        drop_all(in_memory.into_values().flat_map(|(_, entries)| entries));
+        drop_all(unwritten.into_values().flat_map(|(_, entries)| entries));
     }
 }
 
@@ -506,8 +499,8 @@ pub(super) const fn deletion_reserve(ledgers: usize) -> usize {
 }
 
 /// Completes each request with its staged result, or with `failure` if there is one.
-fn complete_all(answers: &mut Vec<Completion>, durability: Durability, failed: Option<&StoreError>) {
-    for answer in answers.drain(..) {
-        answer.complete(durability, failed);
+fn complete_all(completions: &mut Vec<Completion>, durability: Durability, failure: Option<&StoreError>) {
+    for completion in completions.drain(..) {
+        completion.complete(durability, failure);
     }
 }
