@@ -1,28 +1,56 @@
-//! Topics over managed ledgers: publishing, and subscriptions that share messages out.
+//! An embeddable message broker with topics and subscriptions modelled on Apache Pulsar.
 //!
-//! **To embed a broker in a program**, take [`client::Producer`] and [`client::Consumer`]. They reconnect by themselves, and answer with futures. The [`client`] module has an example.
+//! Create a [`Broker`] from [`BrokerOptions`] and [`BrokerParts`], and stop it with [`Broker::shutdown`].
+//! [`BrokerParts::ordered`] runs everything on one thread pool. [`TopicOptions`] configures features such as
+//! [`Deduplication`], a [`BacklogQuota`] and a [`PublishRate`].
 //!
-//! **To put a protocol in front of a broker**, take the [`Producer`] and [`Consumer`] of this page. They have the same names as those of `client`, but are one level below: callbacks, no
-//! queues, no reconnecting.
+//! # Choosing an API
 //!
-//! # Where to find what
+//! **To embed a broker in a program**, use [`client::Producer`] and [`client::Consumer`]. They open the
+//! topic, reconnect automatically and return futures. The [`client`] module has an example.
 //!
-//! | step | embedding | behind a protocol |
+//! **To build a protocol server**, use the [`Producer`] and [`Consumer`] at the crate root. This lower-level
+//! API uses callbacks, and neither queues messages nor reconnects.
+//!
+//! | Task | Client API | Callback API |
 //! |---|---|---|
-//! | open a broker | [`BrokerParts::ordered`], [`Broker::new`], [`BrokerOptions`] | the same, or [`BrokerParts`] with executors of your own |
-//! | open a topic | done by the clients | [`Broker::topic`], [`TopicOptions`] |
-//! | publish | [`client::Producer`], [`client::Outgoing`] | [`Topic::producer`], [`Publish`], [`ProducerListener`] |
-//! | subscribe | [`client::Consumer::join`] with a [`SubscriptionType`] | [`Topic::subscribe`], [`SubscriptionOptions`], [`Subscription::consumer`] |
-//! | receive | [`client::Consumer::receive`] | [`Consumer`] is called with each [`Batch`]; [`ConsumerHandle::flow`] gives permits |
-//! | acknowledge | [`client::Consumer::acknowledge`] | [`ConsumerHandle::acknowledge`] |
-//! | limit | [`Deduplication`], [`BacklogQuota`], [`PublishRate`] | the same |
-//! | end | [`Broker::shutdown`] | the same |
+//! | Open a topic | automatic | [`Broker::topic`] |
+//! | Create a producer | [`client::Producer::new`] | [`Topic::producer`] |
+//! | Publish | [`client::Producer::send`] | [`Producer::publish`], [`ProducerListener`] |
+//! | Subscribe | [`client::Consumer::join`] | [`Topic::subscribe`], [`Subscription::consumer`] |
+//! | Receive | [`client::Consumer::receive`] | [`ConsumerHandle::flow`], [`Consumer::deliver`] |
+//! | Acknowledge | [`client::Consumer::acknowledge`] | [`ConsumerHandle::acknowledge`] |
 //!
-//! # How messages flow
+//! # Message flow
 //!
-//! A producer's messages go to the ledger of their [`Topic`], in batches, and it hears what became of each. A [`Subscription`] has a cursor in that ledger and a dispatcher, which reads while
-//! consumers have permits, and gives each message to one of them: always the same, the next that has permits, or the one that has its key. A message that all subscriptions have
-//! acknowledged is deleted, unless a retention keeps it.
+//! Published messages are appended in batches to the managed ledger of their [`Topic`], and the producer
+//! receives a result for each. A ledger *entry* holds one message, or several that the producer batched.
+//!
+//! A [`Subscription`] has a cursor in that ledger and a dispatcher, which reads while consumers have permits.
+//! Depending on the [`SubscriptionType`], each entry goes to the single active consumer, to the next consumer
+//! with permits, or to the consumer that owns its key. An entry that all subscriptions have acknowledged is
+//! deleted, subject to the retention settings.
+//!
+//! # Errors
+//!
+//! The errors of topic, producer and consumer operations have an `is_retryable` method, such as
+//! [`PublishError::is_retryable`], that separates transient from permanent failures. An error that wraps
+//! another error returns it from [`source`](std::error::Error::source), and also includes it in its own
+//! message.
+//!
+//! # Logging
+//!
+//! The broker emits [`tracing`] events; install a subscriber to see them. Events have a `topic` field and,
+//! where relevant, `subscription`, `producer` or `consumer`.
+//!
+//! - `WARN`: failures, fencing and exceeded backlog quotas.
+//! - `INFO`: the lifecycle of topics and subscriptions, and message expiry.
+//! - `DEBUG`: producers and consumers connecting and closing.
+//!
+//! # Older names
+//!
+//! The re-exports listed below are older names that keep existing programs compiling. In new code, use the
+//! names they refer to, such as [`SubscriptionType`] instead of `Kind`.
 #![forbid(unsafe_code)]
 
 mod backlog;
@@ -63,7 +91,7 @@ pub use self::{
     ProducerListener as Receipts, SubscriptionType as Kind, WriteStatus as Handed,
 };
 
-/// The example of the README, which is run with those here.
+/// Runs the README example as a doctest.
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]
 struct Readme;

@@ -1,4 +1,4 @@
-//! A namespace of topics.
+//! The broker: the registry of open topics, periodic maintenance and shutdown.
 
 mod senders;
 
@@ -28,24 +28,24 @@ use folio_ledger::{
 
 pub(crate) use self::senders::{ActiveSenders, SenderGuard};
 
-/// How often topics are looked after.
+/// Interval between maintenance runs (message expiry, backlog quotas and deduplication snapshots).
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(60);
 
-/// What a broker works with.
+/// The ledger factory, executors, timers and clock that a [`Broker`] runs on.
 #[derive(Clone)]
 pub struct BrokerParts {
-    /// Opens the ledgers of topics.
+    /// The factory that opens each topic's managed ledger.
     pub factory: LedgerFactory,
-    /// Run the dispatchers.
+    /// The executors that run the subscription dispatchers.
     pub dispatchers: Dispatchers,
-    /// Run what is to be done later.
+    /// The timers for retries, delayed delivery, rate limits and periodic maintenance.
     pub timers: Arc<dyn Timers>,
-    /// Tells the time; the same that the ledgers go by.
+    /// The time source. Must be the clock that the ledgers use.
     pub clock: Arc<dyn Clock>,
 }
 
 impl BrokerParts {
-    /// These.
+    /// Creates the parts from an existing ledger factory, executors, timers and clock.
     pub fn new(
         factory: &LedgerFactory,
         dispatchers: Dispatchers,
@@ -60,12 +60,12 @@ impl BrokerParts {
         }
     }
 
-    /// All on the workers of this pool, over these stores, with a cache, timers and a clock of their own.
+    /// Creates parts that run on `pool` and use the given stores, with a new cache, timers and clock.
     ///
-    /// The pool is the caller's to keep until the broker is shut, and then to join.
+    /// Keep the pool alive until the broker has shut down, then join it.
     ///
     /// # Errors
-    /// [`OptionsError::Cache`] when one of the cache's options cannot be.
+    /// Returns [`OptionsError::Cache`] if `cache` is invalid.
     #[cfg(not(any(loom, shuttle)))]
     pub fn ordered(
         pool: &OrderedExecutor,
@@ -88,11 +88,12 @@ impl fmt::Debug for BrokerParts {
 
 type OpenCallback = Done<Topic, TopicError>;
 
-/// What there is of a name.
+/// The state of a topic in the registry, with the callbacks that wait for it to open or close.
 enum TopicSlot {
     Opening(Vec<OpenCallback>),
     Open(Topic),
-    /// Who asks for it meanwhile has it opened again.
+    /// The topic is being closed or deleted. `closes` waits for that to finish. `asked` holds the open
+    /// requests that arrived meanwhile; if there are any, the topic is reopened.
     Closing {
         asked: Vec<OpenCallback>,
         closes: Vec<Done<(), TopicError>>,
@@ -102,10 +103,10 @@ enum TopicSlot {
 #[derive(Default)]
 struct TopicRegistry {
     by_name: BTreeMap<String, TopicSlot>,
-    /// Only clients that have something to send get topics.
+    /// Whether shutdown has begun. Only client producers can still get topics, to finish their sends.
     is_draining: bool,
     is_shut_down: bool,
-    /// A timer is set to look after those that need it.
+    /// Whether the maintenance timer is set.
     is_maintenance_scheduled: bool,
 }
 
@@ -114,7 +115,7 @@ struct Inner {
     options: Mutex<Options>,
     registry: Mutex<TopicRegistry>,
     senders: Arc<ActiveSenders>,
-    /// How many clients have come to publish.
+    /// The ID of the most recently created client producer.
     last_client_id: AtomicU64,
 }
 
@@ -131,17 +132,18 @@ impl Options {
     }
 }
 
-/// Opens topics by their names, each once, and closes them.
+/// A message broker, which opens topics by name and keeps one open instance of each.
 ///
-/// It is cheap to clone. Topics are open until they are [unloaded](Self::unload), or the broker is [shut](Self::shutdown).
+/// Topics stay open until they are [unloaded](Self::unload) or the broker is [shut down](Self::shutdown).
+/// Cloning is cheap, and clones refer to the same broker.
 #[derive(Clone)]
 pub struct Broker(Arc<Inner>);
 
 impl Broker {
-    /// Over these parts.
+    /// Creates a broker with no open topics.
     ///
     /// # Errors
-    /// [`OptionsError`] when one of the options cannot be.
+    /// Returns an [`OptionsError`] if `options` is invalid.
     pub fn new(options: BrokerOptions, parts: BrokerParts) -> Result<Self, OptionsError> {
         options.topic.validate()?;
         let BrokerParts { factory, dispatchers, timers, clock } = parts;
@@ -166,7 +168,7 @@ impl Broker {
         })))
     }
 
-    /// Where the dispatcher of a topic runs.
+    /// Returns the executor that runs the dispatchers of `topic`.
     pub(crate) fn dispatcher(&self, topic: &str) -> Arc<dyn Executor> {
         self.0.context.dispatchers.executor_for(topic)
     }
@@ -179,21 +181,22 @@ impl Broker {
         &*self.0.context.timers
     }
 
-    /// Clients with messages on their way, behind which this is shut.
+    /// Returns the tracker of client producers with messages in flight, which shutdown waits for.
     pub(crate) fn senders(&self) -> &Arc<ActiveSenders> {
         &self.0.senders
     }
 
-    /// A number for another client, greater than those before.
+    /// Returns a new client producer ID, greater than all previous ones.
     pub(crate) fn next_client_id(&self) -> u64 {
-        // Relaxed: a number.
+        // Relaxed: the counter publishes no other data.
         self.0.last_client_id.fetch_add(1, Ordering::Relaxed) + 1
     }
 
-    /// Opens topics with these options from now on; those that are open keep theirs.
+    /// Sets the options for topics that are opened later. Topics that are already open keep their options.
     ///
     /// # Errors
-    /// [`OptionsError`] when one of them cannot be, or does not change: all stay as they were.
+    /// Returns an [`OptionsError`] and changes nothing if `options` is invalid, or if it changes
+    /// `max_publish_bytes`, `max_unacked` or the broker-wide `publish_rate`.
     pub fn set_options(&self, options: BrokerOptions) -> Result<(), OptionsError> {
         options.topic.validate()?;
         let mut now = self.0.options.lock();
@@ -210,12 +213,15 @@ impl Broker {
         Ok(())
     }
 
-    /// The options that topics are opened with.
+    /// Returns a copy of the current options.
     pub fn options(&self) -> BrokerOptions {
         self.0.options.lock().configured.clone()
     }
 
-    /// The topic of this name; it is opened if it is not. Whoever else had it open, in whatever process, is fenced by that.
+    /// Completes `done` with the topic `name`, opening it if necessary.
+    ///
+    /// Opening a topic fences any other broker that has it open, in any process. Fails with
+    /// [`TopicError::Shut`] once shutdown has begun.
     pub fn topic(&self, name: &str, done: Done<Topic, TopicError>) {
         if self.0.registry.lock().is_draining {
             return done.complete(Err(TopicError::Shut));
@@ -223,7 +229,9 @@ impl Broker {
         self.topic_while_draining(name, done);
     }
 
-    /// The same for a client that may have something to send, which is waited for before the broker is shut.
+    /// Gets a topic like [`topic`](Self::topic), but also while shutdown waits for in-flight messages.
+    ///
+    /// Client producers use this to reconnect and finish their sends.
     pub(crate) fn topic_while_draining(&self, name: &str, done: Done<Topic, TopicError>) {
         let mut places = self.0.registry.lock();
         if places.is_shut_down {
@@ -243,7 +251,7 @@ impl Broker {
                 done.complete(Ok(topic));
             }
             Some(place) => {
-                // It has had another owner, or its ledger was closed: it is opened again.
+                // The topic was fenced or its ledger was closed, so close it and then reopen it.
                 let closing = TopicSlot::Closing { asked: vec![done], closes: Vec::new() };
                 let ended = std::mem::replace(place, closing);
                 drop(places);
@@ -284,7 +292,10 @@ impl Broker {
         }
     }
 
-    /// Closes the topic of this name, if it is open, after what was published before: producers and consumers are told, and may come again. `done` hears when all is kept.
+    /// Closes the topic `name`, if it is open, after its in-flight publishes complete.
+    ///
+    /// Its producers and consumers are notified and may reconnect, which reopens the topic. `done` completes
+    /// when the topic's state is persisted.
     pub fn unload(&self, name: &str, done: Done<(), TopicError>) {
         let mut places = self.0.registry.lock();
         let Some(place) = places.by_name.get_mut(name) else {
@@ -313,7 +324,8 @@ impl Broker {
         topic.close(Done::new(move |closed| broker.on_closed(&name, &closed)));
     }
 
-    /// A topic is closed, or gone: who has asked for it since has it opened.
+    /// Completes the callbacks that wait for a close or deletion, and reopens the topic if it was requested
+    /// meanwhile.
     fn on_closed(&self, name: &str, closed: &Result<(), TopicError>) {
         let mut places = self.0.registry.lock();
         let Some(TopicSlot::Closing { asked, closes }) = places.by_name.remove(name) else { return };
@@ -336,7 +348,10 @@ impl Broker {
         }
     }
 
-    /// Deletes the topic of this name with all its messages, if nobody uses it. It is opened for that if it is not, or made if there is none.
+    /// Deletes the topic `name` and all its messages, then completes `done`.
+    ///
+    /// The topic is opened first, which creates it if it does not exist. Fails with [`TopicError::InUse`] if
+    /// it has producers or consumers.
     pub fn delete(&self, name: &str, done: Done<(), TopicError>) {
         let broker = self.clone();
         self.topic(
@@ -349,7 +364,7 @@ impl Broker {
     }
 
     fn delete_open(&self, topic: &Topic, done: Done<(), TopicError>) {
-        // Who comes after this is closed with the topic.
+        // A producer or consumer that connects after this check is closed with the topic.
         let is_in_use = topic.0.is_in_use();
         let mut places = self.0.registry.lock();
         let place = places.by_name.get_mut(topic.name());
@@ -368,22 +383,25 @@ impl Broker {
             if gone.is_ok() {
                 return broker.on_closed(&name, &gone);
             }
-            // Who opens it next deletes the rest; it must be closed for that.
+            // The next open finishes the deletion, which requires this instance to be closed.
             deleted.close(Done::new(move |_| broker.on_closed(&name, &gone)));
         }));
     }
 
-    /// The names of the topics that are open.
+    /// Returns the names of the open topics.
     pub fn open_topics(&self) -> Vec<String> {
         let places = self.0.registry.lock();
         let open = places.by_name.iter().filter(|(_, place)| matches!(place, TopicSlot::Open(_)));
         open.map(|(name, _)| name.clone()).collect()
     }
 
-    /// Opens no more topics, and closes all that are open, after what was published before; `done` hears when that is so. The ledgers' factory is shut with it.
+    /// Shuts down the broker and its ledger factory, then completes `done`.
     ///
-    /// What [clients](crate::client::Producer) have sent before is published first, also of those that are dropped. While it cannot be stored that takes as long as their
-    /// [patience](crate::client::ProducerSettings::patience); then they are told that it has failed.
+    /// New requests for topics fail, and each open topic is closed after its in-flight publishes complete.
+    ///
+    /// Messages already sent through a [client producer](crate::client::Producer) are published first, even
+    /// if that producer has been dropped. If they cannot be stored, shutdown waits until the producer's
+    /// [retry timeout](crate::client::ProducerSettings::patience) fails them.
     pub fn shutdown(&self, done: Done<(), LedgerError>) {
         self.0.registry.lock().is_draining = true;
         let broker = self.clone();
@@ -409,7 +427,7 @@ impl Broker {
         self.0.context.factory.shutdown(done);
     }
 
-    /// Sets a timer for the next look after topics, if none is set.
+    /// Sets the maintenance timer, unless it is already set or the broker is shut down.
     fn schedule_maintenance(&self) {
         let mut places = self.0.registry.lock();
         if places.is_maintenance_scheduled || places.is_shut_down {
@@ -424,12 +442,12 @@ impl Broker {
             }
         });
         if timer.is_none() {
-            // With the next topic that is opened.
+            // Try again when the next topic that needs maintenance is opened.
             self.0.registry.lock().is_maintenance_scheduled = false;
         }
     }
 
-    /// Does for each topic what is to be done now and then.
+    /// Runs maintenance on every open topic, and schedules another run if any topic needs one.
     fn run_maintenance(&self) {
         let mut places = self.0.registry.lock();
         places.is_maintenance_scheduled = false;

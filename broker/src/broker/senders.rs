@@ -1,7 +1,8 @@
-//! Which clients have messages that are not answered: the broker is shut behind these.
+//! Tracks client producers with messages in flight, so that shutdown can wait for them.
 //!
-//! Whoever sends its first message is let in under the lock, and leaves when the last one is answered. Who is in already looks at a flag, which only has to be seen some time: what is sent until
-//! then is waited for, too.
+//! A producer registers under the lock with its first in-flight message, and deregisters when the last one
+//! completes. While registered, it only checks the `is_closed` flag. Seeing that flag late is harmless,
+//! because shutdown also waits for the messages sent in the meantime.
 
 use folio_sync::atomic::{AtomicBool, Ordering};
 use folio_sync::unwind::contained;
@@ -12,22 +13,24 @@ type DrainCallback = Box<dyn FnOnce() + Send>;
 #[derive(Default)]
 struct State {
     active: usize,
-    /// Called when nobody is busy any more.
+    /// Callbacks to run when `active` reaches 0.
     on_drained: Vec<DrainCallback>,
 }
 
-/// The clients that have messages on their way.
+/// Counts the client producers that have messages in flight.
 #[derive(Default)]
 pub(crate) struct ActiveSenders {
     state: Mutex<State>,
     is_closed: AtomicBool,
 }
 
-/// A client that has messages on their way, until it is dropped: not under a lock, since what waits for it is called.
+/// Delays broker shutdown while a client producer has messages in flight.
+///
+/// Must not be dropped under a lock, because dropping the last guard runs the shutdown callbacks.
 pub(crate) struct SenderGuard(Arc<ActiveSenders>);
 
 impl ActiveSenders {
-    /// Lets in a client that had none before; not after the end.
+    /// Registers a producer for its first in-flight message. Returns `None` if shutdown has begun.
     pub(crate) fn enter(this: &Arc<Self>) -> Option<SenderGuard> {
         let mut state = this.state.lock();
         if this.is_closed() {
@@ -37,16 +40,16 @@ impl ActiveSenders {
         Some(SenderGuard(Arc::clone(this)))
     }
 
-    /// Whether nothing more is to be sent.
+    /// Returns `true` if shutdown has begun, so that new sends should be rejected.
     pub(crate) fn is_closed(&self) -> bool {
-        // Relaxed: set under the lock, by which `enter` sees it; to others it is a hint.
+        // Relaxed: the flag is set under the lock, which `enter` also holds. For other callers it is a hint.
         self.is_closed.load(Ordering::Relaxed)
     }
 
-    /// Lets nobody in any more, and calls this when all is answered that was sent before.
+    /// Rejects further registrations, and calls `on_drained` once all in-flight messages have completed.
     pub(crate) fn close(&self, then: impl FnOnce() + Send + 'static) {
         let mut state = self.state.lock();
-        // Relaxed: as above.
+        // Relaxed: see `is_closed`.
         self.is_closed.store(true, Ordering::Relaxed);
         if state.active > 0 {
             return state.on_drained.push(Box::new(then));

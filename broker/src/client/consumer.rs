@@ -1,4 +1,4 @@
-//! A consumer that comes back.
+//! The public API of the reconnecting consumer.
 
 use std::fmt;
 use std::future::Future;
@@ -16,16 +16,17 @@ use crate::error::AckError;
 use crate::subscription::{ConsumerHandle, Subscription};
 use crate::util::retry::{Backoff, schedule};
 
-/// Receives the messages of a subscription through a queue.
+/// A consumer that prefetches a subscription's messages into a receiver queue.
 ///
-/// It asks for as many messages as its queue has room for. When its subscription was moved to another position, or the topic was unloaded, it joins again; what was in the queue is dropped then,
-/// and delivered again. When it is dropped, it leaves the subscription.
+/// After a seek or a topic unload, the consumer clears its queue and resubscribes, and unacknowledged
+/// messages are redelivered. Dropping the consumer detaches it from the subscription.
 pub struct Consumer(Arc<ConsumerInner>);
 
 impl Consumer {
-    /// Joins a subscription of this topic, and creates both if necessary.
+    /// Creates a consumer of `subscription` on `topic`, creating both if necessary.
     ///
-    /// It joins in the background, and tries again while storage fails. If it cannot join at all, [`receive`](Self::receive) and [`joined`](Self::joined) say why.
+    /// The consumer subscribes in the background and retries after storage errors. A permanent failure is
+    /// returned by [`receive`](Self::receive) and [`joined`](Self::joined).
     pub fn join(broker: &Broker, topic: &str, subscription: &str, settings: ConsumerSettings) -> Self {
         let inner = Arc::new(ConsumerInner {
             broker: broker.clone(),
@@ -39,18 +40,21 @@ impl Consumer {
         Self(inner)
     }
 
-    /// Waits until it has joined its subscription. All messages that are sent from then on are delivered, wherever the subscription begins.
+    /// Waits until the consumer has subscribed, and returns the subscription.
     ///
-    /// The answer is an error if it cannot join, such as [`Busy`](crate::SubscribeError::Busy) if an Exclusive subscription has a consumer.
+    /// Every message sent afterwards reaches the subscription, regardless of its initial position.
+    ///
+    /// The future fails if the consumer cannot subscribe, for example with
+    /// [`Busy`](crate::SubscribeError::Busy) if an `Exclusive` subscription already has a consumer.
     ///
     /// ```
     /// # use folio_broker::client::{Consumer, ConsumerSettings, Producer, ProducerSettings, wait};
     /// # use folio_broker::{Broker, SubscriptionType, InitialPosition};
-    /// # fn follows(broker: &Broker, producer: &Producer) -> Result<(), Box<dyn std::error::Error>> {
+    /// # fn example(broker: &Broker, producer: &Producer) -> Result<(), Box<dyn std::error::Error>> {
     /// let settings = ConsumerSettings::new(SubscriptionType::Exclusive).starting(InitialPosition::Latest);
     /// let consumer = Consumer::join(broker, "orders", "audit", settings);
     /// wait(consumer.joined())?;
-    /// wait(producer.send("it gets this")?)?;
+    /// wait(producer.send("the consumer receives this")?)?;
     /// # Ok(())
     /// # }
     /// ```
@@ -58,15 +62,18 @@ impl Consumer {
         Joined(&self.0)
     }
 
-    /// Waits for the next message. Dropping the future loses no message.
+    /// Waits for the next message and returns it.
+    ///
+    /// This method is cancel safe: dropping the future loses no message.
     pub fn receive(&self) -> Receive<'_> {
         Receive(&self.0)
     }
 
-    /// Takes the next message if there is one.
+    /// Returns the next message without waiting, or `None` if the receiver queue is empty.
     ///
     /// # Errors
-    /// [`ReceiveError`] when no more messages come.
+    /// Returns a [`ReceiveError`] if the consumer is closed, has failed to subscribe, or has reached the end
+    /// of a terminated topic.
     pub fn try_receive(&self) -> Result<Option<Received>, ReceiveError> {
         match self.0.poll_receive(None) {
             Poll::Ready(received) => received.map(Some),
@@ -74,12 +81,14 @@ impl Consumer {
         }
     }
 
-    /// Acknowledges a message, so that it is not delivered again.
+    /// Acknowledges a message, so that it is not redelivered.
     ///
-    /// The acknowledgement is written within about a second. If the process crashes or another consumer takes over before that, the message is delivered again.
+    /// By default, the acknowledgement is persisted within about a second. If the process crashes or another
+    /// broker takes over the topic before then, the message is redelivered.
     ///
     /// # Errors
-    /// [`AckError`] when the message will be delivered again.
+    /// Returns an [`AckError`] if the consumer is closed or reconnecting, the message was received before a
+    /// seek, or the cursor rejects the request. The message may then be redelivered.
     pub fn acknowledge(&self, message: &Received) -> Result<(), AckError> {
         let handle = self.handle_for_ack(message)?;
         match message.part {
@@ -90,10 +99,11 @@ impl Consumer {
         }
     }
 
-    /// Acknowledges all messages up to this one.
+    /// Cumulatively acknowledges all messages up to and including `message`.
     ///
     /// # Errors
-    /// [`AckError`] when they will be delivered again.
+    /// Returns [`AckError::Shared`] for a `Shared` or `Key_Shared` subscription, and otherwise the same
+    /// errors as [`acknowledge`](Self::acknowledge).
     pub fn acknowledge_up_to(&self, message: &Received) -> Result<(), AckError> {
         let handle = self.handle_for_ack(message)?;
         match message.part {
@@ -107,13 +117,15 @@ impl Consumer {
         }
     }
 
-    /// Gives back a message that could not be processed.
+    /// Requests redelivery of a message that could not be processed.
     ///
-    /// It is delivered again after [`retry_after`](ConsumerSettings::retry_after), one minute by default, perhaps to another consumer. [`Received::redeliveries`] counts how often that was so.
+    /// The message is redelivered after [`retry_after`](ConsumerSettings::retry_after), possibly to another
+    /// consumer. [`Received::redeliveries`] counts these requests.
     ///
-    /// Unacknowledged messages that were stored together with it come again, too. With Exclusive and Failover, all unacknowledged messages come again, so that they stay in order.
+    /// Unacknowledged messages of the same batch entry are redelivered too. `Exclusive` and `Failover`
+    /// subscriptions redeliver all unacknowledged messages, to preserve order.
     pub fn negative_acknowledge(&self, message: &Received) {
-        // The timer keeps nobody in the subscription.
+        // Use a weak reference, so that the timer does not keep the consumer alive.
         let (inner, position) = (Arc::downgrade(&self.0), message.position);
         let give_back = move || {
             if let Some(inner) = inner.upgrade() {
@@ -121,19 +133,20 @@ impl Consumer {
             }
         };
         if schedule(self.0.broker.timers(), self.0.settings.retry_after, give_back).is_none() {
-            // Sooner is better than never.
+            // The timer was rejected, so redeliver immediately rather than never.
             self.0.redeliver_nacked(message.position);
         }
     }
 
-    /// Has all unacknowledged messages delivered again. What is in the queue is dropped.
+    /// Clears the receiver queue and requests redelivery of all this consumer's unacknowledged messages.
     pub fn redeliver(&self) {
         self.0.redeliver_all();
     }
 
-    /// Ends reception: whoever waits for a message is told that it is [closed](crate::CloseReason::ByOwner).
+    /// Stops receiving, so that pending and later receives fail with [`ReceiveError::Closed`].
     ///
-    /// Messages that were received can still be acknowledged. Drop the consumer after that; then the others go to other consumers.
+    /// Messages that were already received can still be acknowledged. Drop the consumer afterwards to release
+    /// its remaining messages to other consumers.
     pub fn stop(&self) {
         let mut queue = self.0.queue.lock();
         queue.is_stopped = true;
@@ -142,13 +155,15 @@ impl Consumer {
         wake_all(wakers);
     }
 
-    /// Its subscription, while it has joined one.
+    /// Returns the subscription, or `None` while the consumer is not attached to it.
     pub fn subscription(&self) -> Option<Subscription> {
         let handle = self.0.queue.lock().handle.clone();
         handle.map(|handle| handle.subscription().clone())
     }
 
-    /// By what a message is acknowledged: also as it has joined again since, but not if the subscription has gone elsewhere.
+    /// Returns the handle with which to acknowledge `message`.
+    ///
+    /// A message can be acknowledged after a reconnect, but not after a seek.
     fn handle_for_ack(&self, message: &Received) -> Result<Arc<ConsumerHandle>, AckError> {
         let queue = self.0.queue.lock();
         if queue.seek_count != message.seek_count {
@@ -158,7 +173,7 @@ impl Consumer {
     }
 }
 
-/// A bit for each of so many messages, but for these.
+/// Returns the ack set for a batch of `batch_size` messages, with every bit set except those in `acked`.
 fn ack_set_without(gone: std::ops::Range<u32>, of: u32) -> Vec<u64> {
     let word = |word: u32| {
         let bits = (word * 64..of.min(word * 64 + 64)).filter(|bit| !gone.contains(bit));
@@ -171,7 +186,7 @@ impl Drop for Consumer {
     fn drop(&mut self) {
         let mut queue = self.0.queue.lock();
         queue.is_dropped = true;
-        // What it has keeps this.
+        // Break the reference cycle: the handle owns the listener, which owns `ConsumerInner`.
         let left = (queue.handle.take(), queue.take_all());
         drop(queue);
         drop(left);
@@ -186,9 +201,9 @@ impl fmt::Debug for Consumer {
     }
 }
 
-/// Gives a consumer's subscription when it has joined.
+/// The future returned by [`Consumer::joined`].
 #[derive(Debug)]
-#[must_use = "nobody waits before it is awaited"]
+#[must_use = "futures do nothing unless you `.await` or poll them"]
 pub struct Joined<'a>(&'a ConsumerInner);
 
 impl Future for Joined<'_> {
@@ -199,9 +214,9 @@ impl Future for Joined<'_> {
     }
 }
 
-/// Gives the next message of a consumer.
+/// The future returned by [`Consumer::receive`].
 #[derive(Debug)]
-#[must_use = "nothing is received before it is awaited"]
+#[must_use = "futures do nothing unless you `.await` or poll them"]
 pub struct Receive<'a>(&'a ConsumerInner);
 
 impl Future for Receive<'_> {

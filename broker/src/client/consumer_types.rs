@@ -1,4 +1,4 @@
-//! How a consumer behaves, and what it gives.
+//! Settings, errors and messages of the client consumer.
 
 use std::time::Duration;
 
@@ -13,16 +13,17 @@ use crate::options::{ConsumerOptions, InitialPosition, SubscriptionOptions, Subs
 pub struct ConsumerSettings {
     /// Options of the subscription. They apply if it has no other consumers.
     pub subscription: SubscriptionOptions,
-    /// The consumer's name, priority and the like.
+    /// Options of the consumer, such as its name and priority.
     pub consumer: ConsumerOptions,
-    /// Room in the queue, in messages; 1,000 by default, and at least 1.
+    /// Size of the receiver queue, in messages. 0 is treated as 1. Defaults to 1,000.
     pub queue: u32,
-    /// How long after a [negative acknowledgement](super::Consumer::negative_acknowledge) a message comes again; one minute by default.
+    /// Redelivery delay after a [negative acknowledgement](super::Consumer::negative_acknowledge). Defaults
+    /// to 1 minute.
     pub retry_after: Duration,
 }
 
 impl ConsumerSettings {
-    /// Settings for a subscription of this kind, with defaults for the rest.
+    /// Creates default settings for the given subscription type.
     pub fn new(kind: SubscriptionType) -> Self {
         let subscription = SubscriptionOptions::new(kind);
         Self {
@@ -33,7 +34,10 @@ impl ConsumerSettings {
         }
     }
 
-    /// The same for a subscription that begins here if it is new. With `InitialPosition::Latest` it gets what is sent after it [has joined](super::Consumer::joined).
+    /// Sets the initial position, which applies only if the subscription does not exist yet.
+    ///
+    /// With [`InitialPosition::Latest`], the consumer receives the messages sent after it has
+    /// [subscribed](super::Consumer::joined).
     #[must_use]
     pub fn starting(mut self, start: InitialPosition) -> Self {
         self.subscription.start = start;
@@ -41,17 +45,17 @@ impl ConsumerSettings {
     }
 }
 
-/// Why there is no message.
+/// The error returned when a [`Consumer`](super::Consumer) can receive no more messages.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReceiveError {
     /// The topic was terminated, and all its messages have been received.
     #[error("the topic is terminated, and all its messages have been received")]
     Ended,
-    /// The consumer was closed for good.
+    /// The consumer was closed and will not reconnect.
     #[error("{0}")]
     Closed(CloseReason),
-    /// It could not join the subscription.
+    /// The consumer could not attach to the subscription.
     #[error("the consumer failed to subscribe: {0}")]
     Subscribe(#[source] SubscribeError),
     /// The topic could not be opened.
@@ -71,24 +75,27 @@ impl ReceiveError {
     }
 }
 
-/// A message that was received.
+/// A message received by a [`Consumer`](super::Consumer).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Received {
-    /// The payload, shared and not copied.
+    /// The payload, which shares the entry's buffer instead of copying it.
     pub payload: Bytes,
-    /// The number that its producer gave it; 0 if the topic's payloads are raw.
+    /// The sequence ID assigned by the producer, or 0 for a raw payload.
     pub number: u64,
-    /// When it was sent, by its producer's clock, in milliseconds since 1970.
+    /// The publish time by the producer's clock, in milliseconds since the Unix epoch, or 0 for a raw
+    /// payload.
     pub publish_time_ms: u64,
-    /// Its key.
+    /// The message's partition key, if any.
     pub key: Option<Bytes>,
-    /// The position of the entry in which it is stored.
+    /// The position of the entry that contains the message.
     pub position: Position,
-    /// If several messages are stored as one entry: its index among them, from 0, and their number.
+    /// The zero-based batch index and the batch size, if the message is part of a batch entry.
     pub part: Option<(u32, u32)>,
-    /// How often it was given back before, in `Shared` and `KeyShared` subscriptions. After too many attempts, send it to a dead-letter topic and acknowledge it here.
+    /// Number of times a consumer requested redelivery of this message (`Shared` and `Key_Shared` only).
+    ///
+    /// To limit retries, send a message with a high count to a dead-letter topic, then acknowledge it.
     pub redeliveries: u32,
-    /// How often its subscription had gone to another place before.
+    /// Number of seeks that the consumer had seen when the message was delivered.
     pub(super) seek_count: u64,
 }

@@ -1,22 +1,28 @@
-//! Producers and consumers for programs that embed a broker: they reconnect by themselves.
+//! Producers and consumers that reconnect automatically, for programs that embed a broker.
 //!
-//! * A [`Producer`] numbers its messages and sends those again that were not stored. In a topic with [`Deduplication`](crate::Deduplication) each is stored once.
-//! * A [`Consumer`] has a queue, asks for more as it is emptied, and joins again when its subscription was closed.
+//! - A [`Producer`] assigns sequence IDs and resends unconfirmed messages, until its [retry
+//!   timeout](ProducerSettings::patience) expires. With [`Deduplication`](crate::Deduplication), a resent
+//!   message is stored only once.
+//! - A [`Consumer`] prefetches messages into a receiver queue, and resubscribes after a seek or a topic
+//!   unload.
 //!
-//! Both answer with futures, for any executor. [`wait`] blocks a thread that has none, and [`ask`] makes a future of what a broker answers by a [`Done`](folio_ledger::Done).
+//! Both return futures that work with any executor. [`wait`] blocks the current thread on a future, and
+//! [`ask`] turns a call that takes a [`Done`](folio_ledger::Done) callback into a future.
 //!
 //! ```
 //! use folio_broker::client::{Consumer, ConsumerSettings, Producer, ProducerSettings, ask, wait};
 //! use folio_broker::{Broker, BrokerOptions, BrokerParts, SubscriptionType};
 //! use folio_executor::OrderedExecutor;
-//! use folio_ledger::storage::{MemoryMetadata, MemoryStorage};
 //! use folio_ledger::CacheOptions;
+//! use folio_ledger::storage::{MemoryMetadata, MemoryStorage};
 //!
 //! let pool = OrderedExecutor::builder().threads(2).build()?;
-//! let parts = BrokerParts::ordered(&pool, MemoryStorage::new(), MemoryMetadata::new(), CacheOptions::default())?;
+//! let parts =
+//!     BrokerParts::ordered(&pool, MemoryStorage::new(), MemoryMetadata::new(), CacheOptions::default())?;
 //! let broker = Broker::new(BrokerOptions::default(), parts)?;
 //!
-//! let consumer = Consumer::join(&broker, "orders", "billing", ConsumerSettings::new(SubscriptionType::Exclusive));
+//! let settings = ConsumerSettings::new(SubscriptionType::Exclusive);
+//! let consumer = Consumer::join(&broker, "orders", "billing", settings);
 //! wait(consumer.joined())?;
 //! let producer = Producer::new(&broker, "orders", ProducerSettings::default());
 //! wait(producer.send("hello")?)?;
@@ -24,11 +30,11 @@
 //! assert_eq!(message.payload, "hello");
 //! consumer.acknowledge(&message)?;
 //!
-//! // The end: what is left of the broker goes before the threads that it runs on.
+//! // Shut down and drop the broker before joining the pool that it runs on.
 //! drop((producer, consumer));
 //! wait(ask(|done| broker.shutdown(done)))?;
 //! drop(broker);
-//! let _left = pool.join();
+//! let _unfinished = pool.join();
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 
@@ -53,7 +59,7 @@ pub use self::consumer_types::{ConsumerSettings, ReceiveError, Received};
 pub use self::producer::{Producer, Room, Sent};
 pub use self::producer_types::{Full, Outgoing, ProducerSettings, SendError};
 
-/// Wakes those who wait, not under a lock.
+/// Wakes every waker, catching panics. Must not be called under a lock.
 fn wake_all(wakers: Vec<Waker>) {
     for waker in wakers {
         contained(|| waker.wake());

@@ -1,4 +1,4 @@
-//! A producer that comes back.
+//! The public API of the reconnecting producer, and the inbox that feeds its driver.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -21,49 +21,49 @@ use crate::publish::{self as broker, ProducerListener, Published};
 
 pub(super) type SendResult = Result<Published, SendError>;
 
-/// Answers whether a message was stored, and where. Dropping it changes nothing.
+/// A future that resolves to the result of a send. Dropping it does not cancel the send.
 pub type Sent = Answer<Published, SendError>;
 
-/// A message that was sent.
+/// A message submitted by the application, and the promise for its result.
 pub(super) struct SendRequest {
     pub(super) message: Outgoing,
     pub(super) promise: Promise<Published, SendError>,
 }
 
-/// What happened.
+/// An input to the [`ProducerDriver`], from the application, the topic or a timer.
 pub(super) enum ProducerEvent {
     Send(SendRequest),
-    /// Somebody waits until all that was sent before is answered.
+    /// A request to wait until all earlier sends have completed.
     Flush(Promise<(), SendError>),
-    /// Somebody asks for the number that the topic had before.
+    /// A request for the last sequence ID that the topic had stored when the producer first connected.
     GetLastSequenceId(Promise<Option<u64>, SendError>),
-    /// Nobody sends any more.
+    /// The application dropped the [`Producer`].
     HandleDropped,
     ConnectResult(Result<(broker::Producer, PayloadFormat), SendError>),
     Receipt(u64, Result<Published, PublishError>),
     Resumed,
     Closed(CloseReason),
-    /// It is time to try again.
+    /// A connection attempt is due.
     Connect,
-    /// The topic has not answered for long, having been asked as often as this.
+    /// The connection attempt with this epoch timed out.
     ConnectTimeout(u64),
 }
 
 #[derive(Default)]
 pub(super) struct ProducerInbox {
     pub(super) events: VecDeque<ProducerEvent>,
-    /// Messages that are not answered.
+    /// Number of messages that were sent and have not completed.
     pub(super) in_flight: usize,
-    /// The broker waits for this while there are any.
+    /// Delays broker shutdown while `in_flight` is greater than 0.
     pub(super) shutdown_guard: Option<SenderGuard>,
-    /// Of those who wait until there are fewer.
+    /// Wakers of the tasks waiting in [`Producer::room`].
     pub(super) capacity_wakers: Vec<Waker>,
 }
 
-/// Something has happened.
+/// Signals that the inbox has events.
 const PROCESS_EVENTS: Demand = Demand::soft(0);
 
-/// The way to the owner of the state.
+/// A handle that queues events for the [`ProducerDriver`] and runs it.
 #[derive(Clone)]
 pub(super) struct EventSender {
     pub(super) inbox: Arc<Mutex<ProducerInbox>>,
@@ -72,7 +72,7 @@ pub(super) struct EventSender {
 }
 
 impl EventSender {
-    /// Leaves an event, for the executor: whoever tells it has other things to do.
+    /// Queues `event` and schedules the driver on the executor, to keep the work off the calling thread.
     pub(super) fn submit(&self, event: ProducerEvent) {
         self.inbox.lock().events.push_back(event);
         if self.turn.record(PROCESS_EVENTS).must_run()
@@ -82,7 +82,7 @@ impl EventSender {
         }
     }
 
-    /// Has what is in the mail seen to here, unless somebody does: who sends has the time.
+    /// Runs the driver on the calling application thread, unless it is already running or scheduled.
     fn process_inline(&self) {
         if self.turn.record(PROCESS_EVENTS).must_run()
             && let Err(stranded) = self.turn.join()
@@ -106,12 +106,15 @@ impl ProducerListener for EventSender {
     }
 }
 
-/// Sends messages to a topic, in order.
+/// A producer that sends messages to a topic in order and reconnects automatically.
 ///
-/// The topic closes its producers when a message is not stored, when it is unloaded, or when a quota is exceeded. This one reconnects then, and sends again what was not answered. In a topic with
-/// [deduplication](crate::Deduplication) that stores no message twice.
+/// A topic closes its producers when an append fails, when it is unloaded, or when its backlog quota is
+/// exceeded. This producer then reconnects and resends its in-flight messages. With
+/// [deduplication](crate::Deduplication), no message is stored twice. If the failures last for
+/// [`patience`](ProducerSettings::patience), the producer stops permanently.
 ///
-/// A dropped producer still sends what it has, and a broker that is [shut down](Broker::shutdown) waits for that. To learn whether all was stored, [flush](Self::flush) first.
+/// A dropped producer still sends its in-flight messages, and [`Broker::shutdown`] waits for them. To learn
+/// whether they were all stored, call [`flush`](Self::flush) first.
 pub struct Producer {
     event_sender: EventSender,
     max_pending: usize,
@@ -119,9 +122,10 @@ pub struct Producer {
 }
 
 impl Producer {
-    /// Makes a producer for this topic, and opens the topic if necessary.
+    /// Creates a producer for `topic`, opening the topic if necessary.
     ///
-    /// It connects in the background. If that fails for good, the answer to each message says why.
+    /// The producer connects in the background. If that fails permanently, every send completes with the
+    /// error.
     pub fn new(broker: &Broker, topic: &str, settings: ProducerSettings) -> Self {
         let mail: Arc<Mutex<ProducerInbox>> = Arc::default();
         let executor = broker.dispatcher(topic);
@@ -133,30 +137,35 @@ impl Producer {
         Self { event_sender: post, max_pending, senders: Arc::clone(broker.senders()) }
     }
 
-    /// Sends a message with the next number.
+    /// Sends a message with the next sequence ID, and returns a future for the result.
     ///
-    /// Deduplication by this number lasts as long as this producer. A program that may crash and send the same message again uses [`send_numbered`](Self::send_numbered).
+    /// Automatic sequence IDs only deduplicate this producer's own retries. A program that may send the same
+    /// message again after a restart should use [`send_numbered`](Self::send_numbered).
     ///
     /// # Errors
-    /// [`Full`] when `max_pending` messages are in flight: wait until there is [`room`](Self::room).
+    /// Returns [`Full`] if `max_pending` messages are in flight. Await [`room`](Self::room) and try again.
     pub fn send(&self, payload: impl Into<Bytes>) -> Result<Sent, Full> {
         self.send_message(Outgoing::new(payload))
     }
 
-    /// Sends a message with a number of your own, greater than those before. If the topic had that number already, the answer is [`Duplicate`](Published::Duplicate).
+    /// Sends a message with an explicit sequence ID, and returns a future for the result.
     ///
-    /// Use numbers that come from your data, such as the position of an input record: then each message is stored once, however often the program crashes and starts again.
+    /// Sequence IDs must increase. With deduplication, the result is [`Duplicate`](Published::Duplicate) if
+    /// the topic has already stored this ID or a higher one under the producer's name.
+    ///
+    /// Name the producer and derive the IDs from your data, such as the offset of an input record. Each
+    /// message is then stored once, even across crashes and restarts.
     ///
     /// # Errors
-    /// [`Full`] when `max_pending` messages are in flight: wait until there is [`room`](Self::room).
+    /// Returns [`Full`] if `max_pending` messages are in flight. Await [`room`](Self::room) and try again.
     pub fn send_numbered(&self, number: u64, payload: impl Into<Bytes>) -> Result<Sent, Full> {
         self.send_message(Outgoing { number: Some(number), ..Outgoing::new(payload) })
     }
 
-    /// Sends a message with a key, or with a time before which it is not delivered.
+    /// Sends a message with metadata, such as a key or a delivery time, and returns a future for the result.
     ///
     /// # Errors
-    /// [`Full`] when `max_pending` messages are in flight: wait until there is [`room`](Self::room).
+    /// Returns [`Full`] if `max_pending` messages are in flight. Await [`room`](Self::room) and try again.
     pub fn send_message(&self, message: Outgoing) -> Result<Sent, Full> {
         let mut mail = self.event_sender.inbox.lock();
         if mail.in_flight >= self.max_pending {
@@ -182,13 +191,14 @@ impl Producer {
         Ok(answer)
     }
 
-    /// Waits until everything that was sent before is answered.
+    /// Waits until all earlier sends have completed.
     ///
-    /// The answer is the first error since the last flush, if there was one. So a program that sends much need not keep the [answers](Sent) to single messages.
+    /// The future resolves to the first send error since the previous flush, if any, so you need not keep the
+    /// [`Sent`] future of each message. It does not cover sends rejected because shutdown had already begun.
     ///
     /// ```
     /// # use folio_broker::client::{Producer, SendError, wait};
-    /// # fn sends(producer: &Producer) -> Result<(), Box<dyn std::error::Error>> {
+    /// # fn example(producer: &Producer) -> Result<(), Box<dyn std::error::Error>> {
     /// for reading in ["21.5", "21.7"] {
     ///     let _sent = producer.send(reading)?;
     /// }
@@ -203,9 +213,12 @@ impl Producer {
         answer
     }
 
-    /// The highest number that the topic had from a producer of this name when this one connected; `None` without such a message, or without deduplication.
+    /// Returns a future for the highest sequence ID stored under this producer's name when it first
+    /// connected.
     ///
-    /// A program that [numbers its messages](Self::send_numbered) continues after it when it starts again. The answer is an error if the producer ends before it has connected.
+    /// A program that [assigns its own IDs](Self::send_numbered) resumes after this one when it restarts. The
+    /// result is `None` if there is no such message or deduplication is disabled, and an error if the
+    /// producer stops before it connects.
     pub fn last_sequence(&self) -> Answer<Option<u64>, SendError> {
         let (told, answer) = Promise::new();
         self.event_sender.inbox.lock().events.push_back(ProducerEvent::GetLastSequenceId(told));
@@ -213,22 +226,24 @@ impl Producer {
         answer
     }
 
-    /// Waits until one more message may be in flight. If no other thread sends, the next `send` is not refused as [`Full`].
+    /// Waits until fewer than `max_pending` messages are in flight.
+    ///
+    /// This reserves no capacity: the next send can still return [`Full`] if another task sends first.
     pub fn room(&self) -> Room<'_> {
         Room(self)
     }
 }
 
-/// Ready when a producer has room for a message.
+/// The future returned by [`Producer::room`].
 #[derive(Debug)]
-#[must_use = "nobody waits before it is awaited"]
+#[must_use = "futures do nothing unless you `.await` or poll them"]
 pub struct Room<'a>(&'a Producer);
 
 impl Future for Room<'_> {
     type Output = ();
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        // A waker is its maker's: it is neither cloned nor dropped under the lock.
+        // Cloning or dropping a waker runs arbitrary code, so do neither under the lock.
         let mut waker = Some(context.waker().clone());
         let mut mail = self.0.event_sender.inbox.lock();
         if mail.in_flight < self.0.max_pending {

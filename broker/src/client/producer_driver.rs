@@ -1,4 +1,4 @@
-//! What a producer that comes back does: one owner at a time sees to what has happened, in order.
+//! The state machine of the reconnecting producer.
 
 use std::collections::VecDeque;
 use std::time::{Duration, UNIX_EPOCH};
@@ -21,22 +21,22 @@ use crate::publish::{self as broker, Backpressure, ProducerOptions, Publish, Pub
 use crate::topic::Topic;
 use crate::util::retry::{Backoff, cancel, schedule};
 
-/// A message with its number.
+/// An encoded message that has a sequence ID and has not completed.
 struct PendingMessage {
     sequence_id: u64,
     entry: Bytes,
     promise: Promise<Published, SendError>,
 }
 
-/// Somebody who waits until all that was sent before is answered.
+/// A flush that is waiting for earlier sends to complete.
 struct PendingFlush {
-    /// How many of the messages that are not answered were sent before.
+    /// Number of in-flight messages that were sent before the flush.
     remaining: usize,
     first_error: Option<SendError>,
     promise: Promise<(), SendError>,
 }
 
-/// The state of the turn.
+/// The state of a client producer. A [`Turn`] processes its events in order, on one thread at a time.
 pub(super) struct ProducerDriver {
     broker: Broker,
     topic: String,
@@ -44,27 +44,29 @@ pub(super) struct ProducerDriver {
     retry_timeout: Duration,
     inbox: Arc<Mutex<ProducerInbox>>,
     connection: Option<(broker::Producer, PayloadFormat)>,
-    /// The topic has been asked, or a timer is set for that.
+    /// Whether a connection attempt is in progress or scheduled.
     is_connecting: bool,
-    /// Fires when the topic has not answered for long, for the epoch that it has been asked with.
+    /// The epoch and timeout timer of the connection attempt in progress.
     connect_timer: Option<(u64, TimerId)>,
     is_paused: bool,
-    /// How often it has come, above what any client has that came before this one: so it takes over the name of that one, and not the other way round.
+    /// The producer epoch: the client ID in the upper 32 bits, plus the number of connection attempts.
+    ///
+    /// A newer client therefore replaces an older one with the same name, and never the reverse.
     epoch: u64,
-    /// The highest number that the topic had as this came, once that is known; and who asks for it.
+    /// The last sequence ID that the topic had stored under this name at the first connection.
     initial_last_sequence_id: Option<u64>,
     last_sequence_waiters: Vec<Promise<Option<u64>, SendError>>,
-    /// The number of the next message, once the topic has said where to begin.
+    /// The next automatic sequence ID, or `None` before the first connection.
     next_sequence_id: Option<u64>,
-    /// Messages that have no number yet.
+    /// Messages that have not been assigned a sequence ID and encoded yet.
     unsequenced: VecDeque<SendRequest>,
-    /// Messages that are not answered, in order; so many of them were given to the topic since it was last asked.
+    /// Encoded messages in send order. The first `sent_count` were published on the current connection.
     pending: VecDeque<PendingMessage>,
     sent_count: usize,
     flushes: VecDeque<PendingFlush>,
-    /// Why the first message was not stored of those that nobody has flushed.
+    /// The first send error that no flush covers yet.
     unflushed_error: Option<SendError>,
-    /// Since when nothing was stored, and how long it is waited before it is tried again.
+    /// When the current run of failures began. The retry timeout is measured from here.
     failing_since: Option<Instant>,
     backoff: Backoff,
     is_closing: bool,
@@ -140,7 +142,9 @@ impl ProducerDriver {
         );
     }
 
-    /// Tries again later, if it may; at once if nothing was wrong before.
+    /// Reconnects immediately after a first failure, and with backoff after further failures.
+    ///
+    /// Stops the producer with `error` if the retry timeout has expired or the timer cannot be set.
     fn reconnect(&mut self, turn: &Turn<Self>, why: SendError) {
         let now = self.broker.clock().now();
         let Some(since) = self.failing_since else {
@@ -162,7 +166,7 @@ impl ProducerDriver {
         }
     }
 
-    /// Nothing is sent any more.
+    /// Stops the producer permanently, failing all in-flight and later sends with `error`.
     fn close_with_error(&mut self, why: SendError) {
         self.connection = None;
         let pending = std::mem::take(&mut self.pending).into_iter().map(|message| message.promise);
@@ -178,7 +182,9 @@ impl ProducerDriver {
         self.terminal_error = Some(why);
     }
 
-    /// Answers a message, before which so many others are not answered.
+    /// Completes a send, and any flushes that were waiting only for it.
+    ///
+    /// `index` is the number of earlier messages that are still in flight.
     fn complete_send(&mut self, at: usize, promise: Promise<Published, SendError>, told: SendResult) {
         let failed = told.as_ref().err().cloned();
         let mut mail = self.inbox.lock();
@@ -197,7 +203,7 @@ impl ProducerDriver {
         {
             flush.promise.complete(flush.first_error.map_or(Ok(()), Err));
         }
-        // The broker may be shut by this.
+        // Drop the guard last, because that may shut down the broker.
         drop(busy);
     }
 
@@ -231,13 +237,13 @@ impl ProducerDriver {
                 if let Some((_, alarm)) = self.connect_timer.take() {
                     cancel(self.broker.timers(), alarm);
                 }
-                // One that comes after the end is dropped.
+                // A connection that arrives after the producer has stopped is dropped.
                 if self.terminal_error.is_none() {
                     self.on_connect_result(turn, connected);
                 }
             }
             ProducerEvent::ConnectTimeout(epoch) => {
-                // One that was answered in the same moment is none.
+                // Ignore the timeout if the attempt completed just as the timer fired.
                 if self.connect_timer.take_if(|(of, _)| *of == epoch).is_some() {
                     self.close_with_error(SendError::Topic(TopicError::Unanswered));
                 }
@@ -256,7 +262,7 @@ impl ProducerDriver {
         }
     }
 
-    /// It works: what was wrong before does not count any more.
+    /// Resets the retry timeout and the backoff after a success.
     fn reset_retry_state(&mut self) {
         self.failing_since = None;
         self.backoff.reset();
@@ -271,7 +277,7 @@ impl ProducerDriver {
             Ok((producer, contents)) => {
                 self.name = Some(producer.name().to_owned());
                 if let Some(why) = producer.closed() {
-                    // That may have been told before this.
+                    // The `Closed` event may have been handled before this result.
                     return self.reconnect(turn, SendError::Closed(why));
                 }
                 if self.next_sequence_id.is_none() {
@@ -282,7 +288,7 @@ impl ProducerDriver {
                         asked.complete(Ok(self.initial_last_sequence_id));
                     }
                 }
-                // All that was on its way before is told.
+                // The previous connection has reported all its results, so resend everything still pending.
                 (self.sent_count, self.is_paused) = (0, false);
                 self.connection = Some((producer, contents));
             }
@@ -297,7 +303,7 @@ impl ProducerDriver {
                 self.reset_retry_state();
                 Ok(published)
             }
-            // It is sent again by the next connection.
+            // Keep the message pending, so that the next connection resends it.
             Err(PublishError::Closed(_) | PublishError::NotStored(_)) => return,
             Err(error) => Err(SendError::Refused(error)),
         };
@@ -309,7 +315,7 @@ impl ProducerDriver {
         }
     }
 
-    /// Gives messages to the topic, as long as it takes them.
+    /// Encodes new messages, then publishes pending messages until the topic applies backpressure.
     fn publish_pending(&mut self) {
         let Some((producer, contents)) = &mut self.connection else { return };
         let mut refused = Vec::new();
@@ -357,7 +363,7 @@ impl Work for ProducerDriver {
         }
         self.publish_pending();
         if self.connection.is_some() && self.pending.is_empty() {
-            // Nothing to send is no trouble.
+            // Time spent connected and idle must not count towards the retry timeout.
             self.reset_retry_state();
         }
         if self.is_closing
@@ -365,7 +371,7 @@ impl Work for ProducerDriver {
             && self.unsequenced.is_empty()
             && self.pending.is_empty()
         {
-            // What it has keeps this.
+            // Break the reference cycle: the connection owns the listener, which owns this driver.
             self.close_with_error(SendError::Closed(CloseReason::ByOwner));
         }
         Next::Idle
@@ -380,7 +386,7 @@ impl Work for ProducerDriver {
     }
 }
 
-/// Takes the steps here, since the executor takes nothing.
+/// Runs the driver on the current thread after the executor has rejected it.
 fn run_inline(mut ownership: Ownership<ProducerDriver>) {
     while let Err(stranded) = ownership.run() {
         ownership = stranded.ownership;

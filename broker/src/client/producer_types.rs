@@ -1,4 +1,4 @@
-//! How a producer behaves, and what can go wrong with it.
+//! Settings, errors and messages of the client producer.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -10,13 +10,18 @@ use crate::error::{CloseReason, ProducerError, PublishError, TopicError};
 /// Settings of a [`Producer`](super::Producer).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProducerSettings {
-    /// The producer's name, unique in its topic; without one it gets a name that was never used.
+    /// The producer's name, unique within its topic. Defaults to `None`, which generates an unused name.
     ///
-    /// After a crash, a producer of the same name continues the numbers of the one before. If that one is still connected, it [ends](CloseReason::Replaced).
+    /// With deduplication, a producer continues the sequence IDs of the previous producer with its name, even
+    /// after a crash. If the previous producer is still connected, it is [replaced](CloseReason::Replaced).
     pub name: Option<String>,
-    /// How many messages may be in flight: sent and not answered; 10,000 by default, and at least 1.
+    /// Maximum number of messages in flight (sent but not completed). 0 is treated as 1. Defaults to 10,000.
     pub max_pending: usize,
-    /// How long it keeps trying while nothing can be stored; 30 seconds by default. After that, all unanswered messages fail, and the producer ends.
+    /// The retry timeout: how long the producer keeps trying while it cannot connect or store any message.
+    /// Defaults to 30 seconds.
+    ///
+    /// This is not a per-message timeout. When it expires, the producer stops permanently, and all in-flight
+    /// and later sends fail. Create a new producer to continue.
     pub patience: Duration,
 }
 
@@ -27,13 +32,15 @@ impl Default for ProducerSettings {
 }
 
 impl ProducerSettings {
-    /// Settings for a producer of this name, with defaults for the rest.
+    /// Creates default settings with the given producer name.
     pub fn named(name: impl Into<String>) -> Self {
         Self { name: Some(name.into()), ..Self::default() }
     }
 }
 
-/// A message to send, with its properties. In topics with [raw](crate::PayloadFormat::Raw) contents only the payload is stored.
+/// A message to send, with its metadata.
+///
+/// Topics with [raw](crate::PayloadFormat::Raw) payloads store only the payload.
 ///
 /// ```
 /// use std::time::{Duration, SystemTime};
@@ -47,32 +54,37 @@ impl ProducerSettings {
 pub struct Outgoing {
     /// The payload.
     pub payload: Bytes,
-    /// A number [of your own](super::Producer::send_numbered); without one it gets the next.
+    /// An [explicit sequence ID](super::Producer::send_numbered), or `None` to use the producer's next one.
     pub number: Option<u64>,
-    /// The key, by which [`KeyShared`](crate::SubscriptionType::KeyShared) consumers divide the messages; those of one key come in order. A message without one counts as having a key of its own.
-    pub key: Option<Bytes>,
-    /// When to deliver it to `Shared` and `KeyShared` consumers, in milliseconds since 1970; `Exclusive` and `Failover` consumers get it at once.
+    /// The key that routes the message in a [`KeyShared`](crate::SubscriptionType::KeyShared) subscription.
     ///
-    /// It may come [a second](crate::SubscriptionOptions::delay_tick) sooner, unless the subscription is [strict](crate::SubscriptionOptions::is_delay_strict).
+    /// Messages with the same key are delivered in order. A message without a key is treated as having a
+    /// unique key.
+    pub key: Option<Bytes>,
+    /// The delivery time, in milliseconds since the Unix epoch, or `None` for no delay.
+    ///
+    /// Only `Shared` and `Key_Shared` subscriptions delay messages. They may deliver up to one
+    /// [`delay_tick`](crate::SubscriptionOptions::delay_tick) early, unless
+    /// [`is_delay_strict`](crate::SubscriptionOptions::is_delay_strict) is set.
     pub deliver_at_ms: Option<u64>,
 }
 
 impl Outgoing {
-    /// A message with only a payload.
+    /// Creates a message with no key, delay or explicit sequence ID.
     pub fn new(payload: impl Into<Bytes>) -> Self {
         Self { payload: payload.into(), number: None, key: None, deliver_at_ms: None }
     }
 
-    /// Adds a key.
+    /// Sets the message's [key](Self::key).
     #[must_use]
     pub fn keyed(mut self, key: impl Into<Bytes>) -> Self {
         self.key = Some(key.into());
         self
     }
 
-    /// Delays the message until [this time](Self::deliver_at_ms).
+    /// Sets the message's [delivery time](Self::deliver_at_ms).
     #[must_use]
-    #[expect(clippy::disallowed_types, reason = "the time is the caller's")]
+    #[expect(clippy::disallowed_types, reason = "the caller supplies the time; no clock is read")]
     pub fn at(mut self, time: std::time::SystemTime) -> Self {
         let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
         self.deliver_at_ms = Some(u64::try_from(since.as_millis()).unwrap_or(u64::MAX));
@@ -80,7 +92,9 @@ impl Outgoing {
     }
 }
 
-/// Too many messages are in flight: wait until there is [room](super::Producer::room).
+/// The error returned when a producer already has `max_pending` messages in flight.
+///
+/// Await [`Producer::room`](super::Producer::room) before sending again.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("`max_pending` messages are already in flight; await `Producer::room` before sending more")]
 pub struct Full {
@@ -88,17 +102,18 @@ pub struct Full {
     pub message: Outgoing,
 }
 
-/// Why a message was not stored, or is not known to be.
+/// The error returned when a message was not stored, or is not known to have been stored.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SendError {
-    /// This message alone was refused; others are not affected.
+    /// The topic rejected this message. The producer and its other messages are unaffected.
     #[error("the message was rejected: {0}")]
     Refused(#[source] PublishError),
-    /// The producer has ended: its topic was terminated, or another producer took its name.
+    /// The producer has stopped, for example because the topic was terminated, another producer took its
+    /// name, or its retry timeout expired.
     #[error("{0}")]
     Closed(CloseReason),
-    /// The topic does not accept this producer.
+    /// The topic rejected the producer.
     #[error("the producer was rejected: {0}")]
     Producer(#[source] ProducerError),
     /// The topic could not be opened.

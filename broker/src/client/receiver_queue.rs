@@ -1,4 +1,4 @@
-//! The queue of a consumer, and how it joins its subscription again.
+//! The receiver queue, flow control and resubscription of the client consumer.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -23,18 +23,19 @@ pub(super) struct ReceiverQueue {
     pub(super) messages: VecDeque<Received>,
     pub(super) wakers: Vec<Waker>,
     pub(super) handle: Option<Arc<ConsumerHandle>>,
-    /// Permits that were used and not given again.
+    /// Permits that were consumed and have not been granted again yet.
     used_permits: u64,
     consumer_epoch: u64,
-    /// How often the subscription has gone to another place: what was received before is not acknowledged after.
+    /// Number of seeks seen. A message received before a seek cannot be acknowledged after it.
     pub(super) seek_count: u64,
-    /// How often it has joined, and was closed: what comes for it as it was before is nobody's.
+    /// Incremented on every subscribe attempt and close, so that deliveries to an earlier connection are
+    /// ignored.
     connection_id: u64,
-    /// Nothing comes any more, once the queue is empty.
+    /// The error that receives return once the queue is empty.
     terminal_error: Option<ReceiveError>,
-    /// Nobody is to receive any more; what was received may be acknowledged.
+    /// Whether `Consumer::stop` was called. Receives fail, but acknowledgements still work.
     pub(super) is_stopped: bool,
-    /// Nobody has it any more.
+    /// Whether the application has dropped the `Consumer`.
     pub(super) is_dropped: bool,
 }
 
@@ -47,7 +48,7 @@ pub(super) struct ConsumerInner {
     pub(super) backoff: Mutex<Backoff>,
 }
 
-/// What the dispatcher calls, as long as the consumer has this place.
+/// The dispatcher callbacks for one connection of a client consumer.
 struct DeliveryListener {
     inner: Arc<ConsumerInner>,
     connection_id: u64,
@@ -55,21 +56,23 @@ struct DeliveryListener {
 }
 
 impl ReceiverQueue {
-    /// Drops what is in it; the permits that it is for.
+    /// Empties the queue, and returns its messages and the number of permits to grant again.
     pub(super) fn take_all(&mut self) -> (VecDeque<Received>, u64) {
         let dropped = std::mem::take(&mut self.messages);
         let permits = dropped.len() as u64 + std::mem::take(&mut self.used_permits);
         (dropped, permits)
     }
 
-    /// Has this woken as something happens.
+    /// Takes and registers `waker`, unless an equivalent one is already registered.
+    ///
+    /// An unused waker stays with the caller, which drops it outside the lock.
     fn register_waker(&mut self, waker: &mut Option<Waker>) {
         let new = waker.take_if(|waker| !self.wakers.iter().any(|known| known.will_wake(waker)));
         self.wakers.extend(new);
     }
 }
 
-/// Gives permits, however many they are.
+/// Grants `permits` in chunks that fit in a `u32`.
 fn grant_permits(handle: &ConsumerHandle, mut permits: u64) {
     while permits > 0 {
         let some = u32::try_from(permits).unwrap_or(u32::MAX);
@@ -79,7 +82,9 @@ fn grant_permits(handle: &ConsumerHandle, mut permits: u64) {
 }
 
 impl ConsumerInner {
-    /// The next message; without one this is woken when there is.
+    /// Returns the next message, or registers `waker` if the queue is empty.
+    ///
+    /// Grants new permits each time half the queue size has been consumed.
     pub(super) fn poll_receive(&self, mut waker: Option<Waker>) -> Poll<Result<Received, ReceiveError>> {
         let mut queue = self.queue.lock();
         if queue.is_stopped {
@@ -104,7 +109,7 @@ impl ConsumerInner {
         Poll::Ready(Ok(message))
     }
 
-    /// What it has joined; without that this is woken when it has.
+    /// Returns the subscription, or registers `waker` if the consumer is not attached yet.
     pub(super) fn poll_subscribed(
         &self,
         mut waker: Option<Waker>,
@@ -125,19 +130,20 @@ impl ConsumerInner {
         Poll::Pending
     }
 
-    /// Has a message come again, or all where one consumer gets them.
+    /// Requests redelivery of a negatively acknowledged entry.
     pub(super) fn redeliver_nacked(&self, position: Position) {
         let handle = self.queue.lock().handle.clone();
         match handle {
             Some(handle) if handle.is_shared() => handle.redeliver_only([position]),
-            // They are in order, which is to stay so.
+            // Exclusive and Failover subscriptions redeliver everything, to preserve order.
             _ => self.redeliver_all(),
         }
     }
 
     pub(super) fn redeliver_all(&self) {
         let mut queue = self.queue.lock();
-        // Who has not joined gets all of them as he has, and nobody would hear of another epoch.
+        // While disconnected, leave the epoch alone: the broker would not learn the new one, and
+        // resubscribing redelivers everything anyway.
         let Some(handle) = queue.handle.clone() else { return };
         queue.consumer_epoch += 1;
         let epoch = queue.consumer_epoch;
@@ -185,7 +191,7 @@ impl ConsumerInner {
         };
         this.backoff.lock().reset();
         let mut queue = this.queue.lock();
-        // One that was closed already comes again by itself.
+        // If this connection was already closed, its `closed` callback handles resubscription.
         if queue.is_dropped || queue.connection_id != place {
             return;
         }
@@ -207,7 +213,7 @@ impl ConsumerInner {
         }
     }
 
-    /// Nothing comes any more.
+    /// Records the error that receives return once the queue is empty, and wakes all waiting tasks.
     fn close_with_error(&self, why: ReceiveError) {
         let mut queue = self.queue.lock();
         queue.terminal_error.get_or_insert(why);
@@ -216,7 +222,7 @@ impl ConsumerInner {
         wake_all(wakers);
     }
 
-    /// Takes an entry apart: the messages that it has and that are not acknowledged.
+    /// Appends the unacknowledged messages of `entry` to `output`, splitting a batch if possible.
     fn unpack_entry(
         &self,
         entry: &Message,
@@ -245,7 +251,7 @@ impl ConsumerInner {
             ..whole
         };
         let messages = metadata.messages();
-        // What is compressed or encrypted is for whoever can read it, in one piece.
+        // A compressed or encrypted batch is delivered as one message, for the application to decode.
         let is_readable = metadata.compression == 0 && !metadata.is_encrypted();
         let (true, Some(_)) = (is_readable, metadata.messages_in_batch) else { return into.push_back(whole) };
         let handle = self.queue.lock().handle.clone();
@@ -257,7 +263,8 @@ impl ConsumerInner {
         let before = into.len();
         for (part, message) in (0..messages).zip(Messages::new(messages, payload)) {
             let Ok(message) = message else {
-                // Of one that is cut off some messages would never be acknowledged.
+                // Deliver a truncated batch as one message. Otherwise its missing indexes could never be
+                // acknowledged.
                 into.truncate(before);
                 return into.push_back(whole);
             };
@@ -286,7 +293,8 @@ impl Outlet for DeliveryListener {
             return WriteStatus::On;
         }
         if batch.epoch < queue.consumer_epoch {
-            // They come again; their permits are given again.
+            // The batch predates a redelivery request and will be redelivered, so drop it and return its
+            // permits.
             let handle = queue.handle.clone();
             drop(queue);
             if let Some(handle) = handle {
@@ -294,7 +302,7 @@ impl Outlet for DeliveryListener {
             }
             return WriteStatus::On;
         }
-        // What an entry could not be taken apart into has used permits, too.
+        // A batch entry that could not be split still used one permit for each message in it.
         queue.used_permits += u64::from(batch.permits).saturating_sub(messages.len() as u64);
         queue.messages.append(&mut messages);
         let wakers = std::mem::take(&mut queue.wakers);

@@ -1,4 +1,4 @@
-//! Messages that a subscription lets go of, since they are too old or too many.
+//! Discards the entries of a subscription that exceed the message TTL or the backlog quota.
 
 use std::time::Duration;
 
@@ -8,25 +8,26 @@ use folio_sync::{Arc, Counter, Mutex};
 use super::Subscription;
 use crate::dispatch::{ENTRIES, SKIPPED, subscription_event};
 
-/// How many bytes of payload there are from a position on: exactly, from where one of its ledgers begins.
+/// Returns the payload bytes from a position to the end of the topic. Exact for the start of a ledger.
 pub(crate) type BytesFrom = dyn Fn(Position) -> u64 + Send + Sync;
 
-/// How long one look reads at most, so that it ends before the next; that one goes on.
+/// Time limit of a backlog scan, so that it ends before the next maintenance run, which continues the work.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(30);
 
 fn bounded_scan() -> ScanOptions {
     ScanOptions { time: Some(SCAN_TIMEOUT), ..ScanOptions::default() }
 }
 
-/// Where the next ledger begins.
+/// Returns the first position after the ledger that contains `position`.
 const fn next_ledger(position: Position) -> Position {
     Position { ledger: position.ledger + 1, entry: 0 }
 }
 
 impl Subscription {
-    /// Lets go of all before this position, unless the subscription has gone back since its mark was here.
+    /// Acknowledges all entries before `end`, and returns how many that discarded.
     ///
-    /// Returns the number of entries discarded.
+    /// `start` is the first unacknowledged position that the caller observed. Does nothing if a seek has
+    /// since moved the cursor before it.
     fn discard_before(&self, mark: Position, before: Position, counter: &Counter) -> u64 {
         let cursor = &self.0.state.cursor;
         if cursor.first_unacked() < mark {
@@ -52,9 +53,9 @@ impl Subscription {
         }
     }
 
-    /// Lets go of messages that were published before this time, up to the first one that was not.
+    /// Discards entries published before `cutoff_ms`, stopping at the first entry that is not expired.
     ///
-    /// Those that cannot be read have no time: they go with one behind them that is too old.
+    /// An entry that cannot be parsed has no publish time, and is discarded when a later entry expires.
     pub(crate) fn expire(&self, before_ms: u64) {
         let mark = self.0.state.cursor.first_unacked();
         let end = Arc::new(Mutex::new(None));
@@ -69,7 +70,7 @@ impl Subscription {
         };
         self.0.state.cursor.scan(bounded_scan(), is_old, move |scanned| {
             subscription.log_scan_failure(&scanned);
-            // What was seen before a failure is too old, too.
+            // Even if the scan failed, the entries that it found are expired.
             let end = end.lock().take();
             let state = &subscription.0.state;
             if let Some(end) = end
@@ -80,7 +81,7 @@ impl Subscription {
         });
     }
 
-    /// Lets go of the oldest messages, no more than it takes until the others have at most so many bytes.
+    /// Discards the fewest oldest entries that bring the backlog down to at most `max_bytes`.
     pub(crate) fn drop_oldest(&self, most: u64, bytes_from: Arc<BytesFrom>) {
         let cursor = &self.0.state.cursor;
         let mut mark = cursor.first_unacked();
@@ -92,7 +93,7 @@ impl Subscription {
             }
             mark = next;
         }
-        // Of the ledger that it is in only the entries themselves tell how large they are.
+        // Sizes are only recorded per ledger, so read the entries of the first remaining ledger.
         let sizes = Arc::new(Mutex::new(Vec::new()));
         let (seen, subscription) = (Arc::clone(&sizes), self.clone());
         let see = move |entry: &Entry| {

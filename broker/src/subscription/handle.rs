@@ -1,4 +1,4 @@
-//! A consumer that has joined.
+//! The handle through which a consumer grants permits, acknowledges and requests redelivery.
 
 use std::fmt;
 
@@ -10,17 +10,19 @@ use super::Subscription;
 use crate::dispatch::{ACKED, AckGuard, ConsumerState, DispatchState, FLOW, REDELIVER};
 use crate::error::AckError;
 
-/// A consumer that has joined a subscription; dropped, it leaves. Nothing is delivered to it then but what is at this moment.
+/// A handle to a consumer that is attached to a subscription.
+///
+/// Dropping the handle closes the consumer. A delivery in progress may still complete, but no new one starts.
 pub struct ConsumerHandle {
     pub(super) subscription: Subscription,
     pub(super) consumer: Arc<ConsumerState>,
 }
 
 impl ConsumerHandle {
-    /// Takes so many messages more; none changes nothing, and so does a consumer that is closed.
+    /// Grants `permits` more message permits. Does nothing if `permits` is 0 or the consumer is closed.
     pub fn flow(&self, permits: u32) {
         if permits > 0 {
-            // If there were some before, the dispatcher is to look at this one already.
+            // If an earlier grant is still pending, the consumer is already in the ready list.
             if self.consumer.grant(permits.into()) && self.consumer.is_shared {
                 self.state().push_ready(&self.consumer);
             }
@@ -28,7 +30,9 @@ impl ConsumerHandle {
         }
     }
 
-    /// What was delivered and [not handed on](crate::WriteStatus::Later) is written; called once for each such time.
+    /// Reports that a delivered batch has been written out.
+    ///
+    /// Call this once for each delivery that returned [`WriteStatus::Later`](crate::WriteStatus::Later).
     pub fn written(&self) {
         self.consumer.complete_write();
         if self.consumer.is_shared {
@@ -37,10 +41,14 @@ impl ConsumerHandle {
         self.subscription.0.demand(FLOW);
     }
 
-    /// Messages are done with; how many entries were not before. For any thread, in any order, also those that another consumer has which shares them.
+    /// Acknowledges the entries at `positions`, and returns how many were newly acknowledged.
+    ///
+    /// Entries can be acknowledged from any thread and in any order. In a `Shared` or `Key_Shared`
+    /// subscription, that includes entries delivered to another consumer.
     ///
     /// # Errors
-    /// [`AckError`]: none of them is, then.
+    /// Returns an [`AckError`] and acknowledges nothing if the consumer is closed or the cursor rejects the
+    /// request.
     pub fn acknowledge(&self, positions: impl AsRef<[Position]>) -> Result<u64, AckError> {
         let _acking = self.begin_ack()?;
         let positions = positions.as_ref();
@@ -49,20 +57,24 @@ impl ConsumerHandle {
         Ok(count)
     }
 
-    /// All messages up to this one are done with; how many entries were not before.
+    /// Cumulatively acknowledges all entries up to and including `position`.
+    ///
+    /// Returns the number of newly acknowledged entries.
     ///
     /// # Errors
-    /// [`AckError`]: none of them is, then.
+    /// Returns the same errors as [`acknowledge_before`](Self::acknowledge_before).
     pub fn acknowledge_up_to(&self, position: Position) -> Result<u64, AckError> {
         self.acknowledge_before(position.next())
     }
 
-    /// All messages before this one are done with; how many entries were not before.
+    /// Cumulatively acknowledges all entries before `position`.
     ///
-    /// With [`acknowledge_part`](Self::acknowledge_part) of that one it does for the messages of a batch what [`acknowledge_up_to`](Self::acknowledge_up_to) does for entries.
+    /// Returns the number of newly acknowledged entries. To acknowledge up to a message inside a batch,
+    /// follow this with [`acknowledge_batch_indexes`](Self::acknowledge_batch_indexes) for the same position.
     ///
     /// # Errors
-    /// [`AckError`]: none of them is, then.
+    /// Returns an [`AckError`] and acknowledges nothing if the subscription is `Shared` or `Key_Shared`, the
+    /// consumer is closed, or the cursor rejects the request.
     pub fn acknowledge_before(&self, position: Position) -> Result<u64, AckError> {
         let _acking = self.begin_ack()?;
         if self.consumer.is_shared {
@@ -71,10 +83,14 @@ impl ConsumerHandle {
         self.cursor().mark_delete(position).map_err(AckError::Cursor)
     }
 
-    /// Of several messages that are stored as one some are done with: `left` has a bit for each that is not, from the lowest of the first word on. Whether none is left.
+    /// Acknowledges individual messages of the batch entry at `position`.
+    ///
+    /// Bit `i % 64` of `ack_set[i / 64]` stands for batch index `i`. A cleared bit acknowledges that message,
+    /// and a set bit does not. Returns `true` if the whole entry is acknowledged afterwards.
     ///
     /// # Errors
-    /// [`AckError`]: none of them is, then.
+    /// Returns an [`AckError`] and acknowledges nothing if the consumer is closed or the cursor rejects the
+    /// request.
     pub fn acknowledge_batch_indexes(&self, position: Position, left: &[u64]) -> Result<bool, AckError> {
         let _acking = self.begin_ack()?;
         let is_done = self.cursor().delete_batch_indexes(position, left).map_err(AckError::Cursor)?;
@@ -88,29 +104,42 @@ impl ConsumerHandle {
         Ok(is_done)
     }
 
-    /// Once it is done with, and not before: others may wait for that.
+    /// Reports acknowledgements to a shared dispatcher.
+    ///
+    /// `partial` is a batch entry and its number of unacknowledged messages. Call this only after updating
+    /// the cursor, because the report may unblock other consumers.
     fn report_acks(&self, done: &[Position], less: Option<(Position, u32)>) {
         if self.consumer.is_shared && self.state().push_acks(&self.consumer, done, less) {
             self.subscription.0.demand(ACKED);
         }
     }
 
-    /// The messages of an entry that are not acknowledged, as [`acknowledge_part`](Self::acknowledge_part) takes them; none if it was never acknowledged in part, or is as a whole.
+    /// Returns the ack set of the batch entry at `position`, in which set bits are unacknowledged messages.
+    ///
+    /// Returns `None` unless the entry is partially acknowledged. See
+    /// [`acknowledge_batch_indexes`](Self::acknowledge_batch_indexes) for the layout.
     pub fn ack_set(&self, position: Position) -> Option<Vec<u64>> {
         self.cursor().ack_set(position)
     }
 
-    /// Has all messages come again that it has not acknowledged: to itself if it gets them all, else perhaps to others. Permits stay as they are.
+    /// Requests redelivery of all messages that this consumer has not acknowledged.
     ///
-    /// Messages that are on their way have an older [epoch](crate::Batch::epoch) than what comes from now on, if this is a greater one than before; with a smaller one nothing is done.
+    /// In a `Shared` or `Key_Shared` subscription, they may go to other consumers. Permits are unchanged.
+    ///
+    /// `epoch` becomes the consumer's [epoch](crate::Batch::epoch). Increase it to distinguish later batches
+    /// from those already in flight. The call does nothing if `epoch` is less than the current epoch.
     pub fn redeliver(&self, epoch: u64) {
-        // Relaxed: a number; the demand comes after it.
+        // Relaxed: the epoch publishes no other data, and the demand is recorded after this update.
         if self.consumer.epoch.fetch_max(epoch, Ordering::Relaxed) <= epoch {
             self.request_redelivery(None);
         }
     }
 
-    /// Has these messages come again, of those that it has and has not acknowledged, perhaps to others; each then says [how often](crate::Batch::redeliveries) that was so. Where one consumer gets all messages in order, all come again.
+    /// Requests redelivery of the entries at `positions`, possibly to other consumers.
+    ///
+    /// This applies only to unacknowledged entries that were delivered to this consumer, and increments their
+    /// [redelivery count](crate::Batch::redeliveries). `Exclusive` and `Failover` subscriptions redeliver all
+    /// unacknowledged entries instead, to preserve order.
     pub fn redeliver_only(&self, positions: impl Into<Vec<Position>>) {
         self.request_redelivery(Some(positions.into()));
     }
@@ -124,7 +153,10 @@ impl ConsumerHandle {
         self.subscription.0.demand(REDELIVER);
     }
 
-    /// Leaves if nobody else consumes; false if others do, and it stays. After that its subscription can be [deleted](crate::Topic::unsubscribe).
+    /// Closes the consumer if the subscription has no others, so that the subscription can be
+    /// [deleted](crate::Topic::unsubscribe).
+    ///
+    /// Returns `false` and stays attached if there are other consumers.
     pub fn close_if_alone(&self) -> bool {
         let is_alone = self.state().membership.lock().is_alone(&self.consumer);
         if is_alone {
@@ -133,22 +165,24 @@ impl ConsumerHandle {
         is_alone
     }
 
-    /// Whether others get messages, too, so that a single one can come again.
+    /// Returns `true` for `Shared` and `Key_Shared` consumers, which support redelivery of individual
+    /// entries.
     pub(crate) fn is_shared(&self) -> bool {
         self.consumer.is_shared
     }
 
-    /// Leaves, as it does when it is dropped.
+    /// Closes the consumer, as dropping the handle does. Its unacknowledged messages will be redelivered.
     pub fn close(&self) {
         self.subscription.0.remove_consumer(&self.consumer, None);
     }
 
-    /// Its subscription.
+    /// Returns the consumer's subscription.
     pub fn subscription(&self) -> &Subscription {
         &self.subscription
     }
 
-    /// Begins to acknowledge: a subscription that goes to another place waits for it.
+    /// Returns a guard that delays any seek until the acknowledgement is done. Fails if the consumer is
+    /// closed.
     fn begin_ack(&self) -> Result<AckGuard<'_>, AckError> {
         let acking = self.consumer.ack_gate.begin().ok_or(AckError::Closed)?;
         let is_gone = step!("dispatch.acknowledge", self.consumer.is_closed());

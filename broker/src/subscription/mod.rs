@@ -1,4 +1,4 @@
-//! Subscriptions: a cursor, a dispatcher, and consumers that come and go.
+//! Subscriptions, each of which combines a cursor, a dispatcher and a set of consumers.
 
 mod expiry;
 mod handle;
@@ -29,17 +29,17 @@ pub(crate) struct Inner {
     notifier: Arc<Notifier>,
 }
 
-/// Consumers that share the messages of a topic, and how far they are.
+/// A subscription, which delivers a topic's messages to its consumers and tracks their acknowledgements.
 ///
-/// Dispatching runs on the executor of its topic. When that does not take it, since it is full, it is offered again later, by a timer, or with
-/// the next reason to dispatch; from an executor that is closed nothing comes any more.
+/// The dispatcher runs on the topic's executor. If the executor is full, the dispatcher is resubmitted by a
+/// timer or on the next event. If the executor is closed, delivery stops.
 ///
-/// It is cheap to clone. One that is not durable ends when nobody has it, nor one of its consumers, any more.
+/// Cloning is cheap. A non-durable subscription ends when all its clones and consumer handles are dropped.
 #[derive(Clone)]
 pub struct Subscription(pub(crate) Arc<Inner>, Option<Arc<SubscriptionOptions>>);
 
 impl Subscription {
-    /// Over a cursor that tells this notifier.
+    /// Creates a subscription and its dispatcher. `cursor` must signal new entries through `notifier`.
     pub(crate) fn new(
         around: DispatchContext,
         options: SubscriptionOptions,
@@ -55,17 +55,21 @@ impl Subscription {
         Self(Arc::new(Inner { state: shared, turn, notifier }), None)
     }
 
-    /// One that is still there, for who asks for nothing of it.
+    /// Creates a handle to an existing subscription, without requesting any options.
     pub(crate) const fn from_inner(inner: Arc<Inner>) -> Self {
         Self(inner, None)
     }
 
-    /// Has a consumer join. It has no permits yet.
+    /// Attaches a consumer with no permits, and returns its handle.
     ///
-    /// The subscription is of the kind that was asked for with this handle: others may have asked for another one since.
+    /// If there are no other consumers, the subscription adopts the options that this handle was requested
+    /// with, even if another caller has since requested different ones. If the consumer limit or a hash range
+    /// conflict would reject the new consumer, consumers that are not [alive](Consumer::is_alive) are closed
+    /// first.
     ///
     /// # Errors
-    /// [`SubscribeError`] when there is no place for it: one that has a place and is [dead](Consumer::is_alive) makes way.
+    /// Returns a [`SubscribeError`] if the consumer limit is reached, other consumers use a different
+    /// subscription type, the sticky hash ranges are invalid, or the subscription is seeking or closed.
     pub fn consumer(
         &self,
         options: ConsumerOptions,
@@ -108,22 +112,27 @@ impl Subscription {
         Ok(ConsumerHandle { subscription: self.clone(), consumer: member })
     }
 
-    /// The same for who asks for it with these options, which it has if there are no consumers; refused if there are some of another kind.
+    /// Returns a handle that requests `options`, and applies them if the subscription has no consumers.
+    ///
+    /// Fails if it has consumers of an incompatible type.
     pub(crate) fn with_options(self, options: Option<SubscriptionOptions>) -> Result<Self, SubscribeError> {
         self.0.state.membership.lock().adopt_options(options.as_ref())?;
         Ok(Self(self.0, options.map(Arc::new)))
     }
 
-    /// Goes to another place: all before this position is acknowledged, and nothing from there on. `done` hears when that is so and kept.
+    /// Resets the subscription so that exactly the entries before `position` are acknowledged.
     ///
-    /// Its consumers are closed, and may come again after that.
+    /// All consumers are closed with [`CloseReason::Moved`], and may reconnect after the seek. `done`
+    /// completes when the new position is persisted.
     pub fn seek(&self, position: Position, done: Done<(), SubscribeError>) {
         self.0.seek_with(done, move |cursor, done| cursor.reset(position, done));
     }
 
-    /// Goes to the first message that was published at this time, in milliseconds since 1970, or later, as the producers say; otherwise as [`seek`](Self::seek).
+    /// [Seeks](Self::seek) to the first message published at or after `publish_time_ms`.
     ///
-    /// Times are to follow each other as the messages do. Where payloads are [raw](crate::PayloadFormat::Raw) they have none, and it goes behind all of them.
+    /// The time is in milliseconds since the Unix epoch, as recorded by the producers. The search assumes
+    /// that publish times never decrease along the topic. [Raw](crate::PayloadFormat::Raw) payloads have no
+    /// publish time, so a raw topic seeks to its end.
     pub fn seek_to_time(&self, publish_time_ms: u64, done: Done<(), SubscribeError>) {
         let is_behind = move |entry: &folio_ledger::Entry| {
             let entry = folio_wire::Entry::parse_trusted(&entry.payload);
@@ -132,30 +141,35 @@ impl Subscription {
         self.0.seek_with(done, move |cursor, done| cursor.reset_to_first(is_behind, done));
     }
 
-    /// Lets go of the first messages that are not acknowledged, at most so many, whether consumers have them or not; how many they were.
+    /// Acknowledges up to `count` of the oldest unacknowledged entries, even if they were already delivered.
+    ///
+    /// Returns the number of entries skipped.
     ///
     /// # Errors
-    /// While nothing can be acknowledged.
+    /// Returns a [`CursorError`] if the cursor cannot accept acknowledgements, for example during a seek.
     pub fn skip(&self, messages: u64) -> Result<u64, CursorError> {
         self.0.state.cursor.skip(messages).inspect(|_| self.0.demand(ENTRIES | SKIPPED))
     }
 
-    /// Has all written that was acknowledged before; `done` hears when that is so.
+    /// Persists the acknowledgements made so far, then completes `done`.
     pub fn flush(&self, done: Done<PersistStatus, CursorError>) {
         self.0.state.cursor.flush(done);
     }
 
-    /// The position of the first message that is not acknowledged.
+    /// Returns the position of the first unacknowledged entry.
+    ///
+    /// This is one entry after Pulsar's mark-delete position, which is the last entry of the fully
+    /// acknowledged prefix.
     pub fn first_unacked(&self) -> Position {
         self.0.state.cursor.first_unacked()
     }
 
-    /// Messages that are published and not read for this subscription yet.
+    /// Returns the number of stored entries that the subscription has not read yet.
     pub fn unread(&self) -> u64 {
         self.0.state.cursor.unread()
     }
 
-    /// What it has done and has.
+    /// Returns a snapshot of the statistics of the subscription and its consumers.
     pub fn statistics(&self) -> SubscriptionStatistics {
         let DispatchState { counters: counts, cursor, membership: members, .. } = &*self.0.state;
         let members = members.lock().consumers.clone();
@@ -190,18 +204,18 @@ impl Subscription {
         }
     }
 
-    /// Whether consumers have joined.
+    /// Returns `true` if the subscription has consumers.
     pub(crate) fn is_in_use(&self) -> bool {
         !self.0.state.membership.lock().consumers.is_empty()
     }
 
-    /// Nothing comes any more, for this reason: consumers are closed.
+    /// Closes the subscription and all its consumers with `reason`.
     pub(crate) fn close(&self, why: CloseReason) {
         self.0.close_consumers(SubscriptionPhase::Closed(why), why);
         self.0.close(why);
     }
 
-    /// There may be more to deliver than before.
+    /// Wakes the dispatcher to check for deliverable entries.
     pub(crate) fn wake(&self) {
         self.0.demand(ENTRIES);
     }
@@ -212,9 +226,11 @@ impl Inner {
         demand(&self.turn, &*self.state.executor, what);
     }
 
-    /// A consumer leaves, or is closed; what it has not acknowledged comes again.
+    /// Closes and removes a consumer, so that its unacknowledged messages are redelivered.
+    ///
+    /// The consumer is notified only if a `reason` is given.
     fn remove_consumer(&self, member: &Arc<ConsumerState>, why: Option<CloseReason>) {
-        // First: who sees others in its place sees that it is gone.
+        // Close before removing, so that a thread that sees a replacement also sees this consumer as closed.
         let is_first = member.close();
         self.state.membership.lock().remove(member);
         if is_first {
@@ -228,7 +244,10 @@ impl Inner {
         }
     }
 
-    /// Closes all consumers, which are told; none if that was so already, or they cannot be now.
+    /// Enters `phase`, then closes, notifies and returns all consumers.
+    ///
+    /// Returns `None` if the subscription was already seeking or closed. In that case, only a `Closed` phase
+    /// is applied.
     fn close_consumers(&self, state: SubscriptionPhase, why: CloseReason) -> Option<Vec<Arc<ConsumerState>>> {
         let mut members = self.state.membership.lock();
         let is_open = members.phase == SubscriptionPhase::Open;
@@ -244,7 +263,7 @@ impl Inner {
         is_open.then_some(all)
     }
 
-    /// Closes the consumers, and has the cursor go to another place when nothing of them is being acknowledged any more.
+    /// Closes all consumers, and calls `reset_cursor` once their in-flight acknowledgements have finished.
     fn seek_with(
         self: &Arc<Self>,
         done: Done<(), SubscribeError>,
@@ -273,7 +292,7 @@ impl Inner {
         }
     }
 
-    /// Ends it: what a consumer is being given at this moment is the last, and what was held is dropped.
+    /// Stops the dispatcher, which finishes any delivery in progress and drops its buffered entries.
     fn close(&self, reason: CloseReason) {
         if self.state.close() {
             subscription_event!(info, self.state, ?reason, "subscription closed");

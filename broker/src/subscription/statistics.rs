@@ -1,63 +1,66 @@
-//! How a subscription is, and what it tells.
+//! Statistics of subscriptions and consumers.
 
-/// What a subscription has done and has.
+/// A snapshot of a subscription's statistics. Counters start at 0 when the subscription is opened.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SubscriptionStatistics {
-    /// Entries that are not acknowledged.
+    /// Number of unacknowledged entries.
     pub backlog: u64,
-    /// Acknowledged entries that there was no room for when that was last written: they come again after a restart.
+    /// Number of acknowledgements not persisted, because they did not fit in the last cursor snapshot. These
+    /// entries are redelivered after a restart.
     pub left_out: u64,
-    /// Entries that were not read since the subscription was opened, or last went back.
+    /// Number of entries not yet read since the subscription was opened or last rewound.
     pub unread: u64,
-    /// Entries that were delivered.
+    /// Number of entries delivered.
     pub delivered: u64,
-    /// Entries that are held for consumers without permits.
+    /// Number of entries queued for consumers that have no permits.
     pub held: u64,
-    /// How often all that was not acknowledged came again.
+    /// Number of times the cursor was rewound to redeliver all unacknowledged entries.
     pub rewinds: u64,
-    /// Reads whose messages were dropped, since nobody was to have them any more as they came.
+    /// Number of stale reads, whose entries were discarded because they were no longer needed on arrival.
     pub disowned_reads: u64,
-    /// Reads that failed.
+    /// Number of failed reads.
     pub failed_reads: u64,
-    /// How often the executor did not take the dispatcher, which is offered again later.
+    /// Number of times the executor rejected the dispatcher, which is then resubmitted later.
     pub refusals: u64,
-    /// Entries that the [filter](SubscriptionOptions::filter) had acknowledged.
+    /// Number of entries that the [filter](crate::SubscriptionOptions::filter) acknowledged without delivery.
     pub filtered: u64,
-    /// Entries that consumers would have had come again without having them.
+    /// Number of entries ignored in redelivery requests, because the requesting consumer did not hold them.
     pub ignored: u64,
-    /// Entries that were let go since they were too old.
+    /// Number of entries discarded because they exceeded the message TTL.
     pub expired: u64,
-    /// Entries that were let go since there was more to read than may be.
+    /// Number of entries discarded to meet the backlog quota.
     pub dropped: u64,
-    /// Entries that are not to be delivered yet.
+    /// Number of delayed entries that are not due yet.
     pub delayed: u64,
-    /// Messages that consumers have and have not acknowledged, where they share them. What they have acknowledged since the dispatcher last looked may still count.
+    /// Number of delivered but unacknowledged messages (`Shared` and `Key_Shared` only). May include messages
+    /// acknowledged since the dispatcher last ran.
     pub unacked: u64,
-    /// The permits of all consumers that share messages.
+    /// Total available permits of all consumers (`Shared` and `Key_Shared` only).
     pub permits: i64,
-    /// Whether the next entries are being read.
+    /// Whether a read of new entries is in flight.
     pub is_reading: bool,
-    /// Whether entries are being read that were read before.
+    /// Whether a replay of previously read entries is in flight.
     pub is_rereading: bool,
-    /// The consumers that have joined.
+    /// The statistics of each attached consumer.
     pub consumers: Vec<ConsumerStatistics>,
 }
 
-/// What a consumer has had and has.
+/// A snapshot of a consumer's statistics.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ConsumerStatistics {
-    /// Its name.
+    /// The consumer's name.
     pub name: String,
-    /// Whether it gets messages.
+    /// Whether the consumer is eligible for messages, rather than a `Failover` standby.
     pub is_active: bool,
-    /// Messages that it was given.
+    /// Number of messages delivered to the consumer.
     pub delivered: u64,
-    /// Its permits, as the dispatcher knows them.
+    /// The consumer's available permits, as last seen by the dispatcher.
     pub permits: i64,
-    /// How often it panicked as it was called. What it was given then counts as delivered.
+    /// Number of panics in the consumer's callbacks. A batch whose callback panicked counts as delivered.
     pub panics: u64,
-    /// Messages that it has and has not acknowledged, as the dispatcher knows it, where they are shared.
+    /// Number of delivered but unacknowledged messages, as last seen by the dispatcher (`Shared` and
+    /// `Key_Shared` only).
     pub unacked: u64,
 }

@@ -12,28 +12,30 @@ use crate::dispatch::UnackedLimiter;
 use crate::options::TopicOptions;
 use crate::publish::{PublishBufferLimiter, RateLimiter};
 
-/// Where the dispatchers of topics run: an executor for each, by its name; many may share one.
+/// Selects, by topic name, the executor that runs a topic's dispatchers.
 ///
-/// Consumers are called there. It need not be serial: each dispatcher is its own turn.
+/// Consumer callbacks run on that executor, and topics may share one. It need not be serial, because each
+/// dispatcher serializes its own work.
 #[derive(Clone)]
 pub struct Dispatchers(Arc<SelectExecutor>);
 
 impl Dispatchers {
-    /// All on this one.
+    /// Creates a selector that runs all topics on `executor`.
     pub fn one(executor: impl Executor + 'static) -> Self {
         let executor = arc_dyn!(executor => dyn Executor);
         Self::by(move |_| Arc::clone(&executor))
     }
 
-    /// Each on the worker of this pool that its name falls to.
+    /// Creates a selector that assigns each topic to a worker of `pool` by the hash of its name.
     ///
-    /// The pool is the caller's to keep until the broker is shut, and then to join: without it nothing goes on, and whoever waits for a message waits for ever.
+    /// Keep the pool alive until the broker has shut down, then join it. Without the pool, dispatch stops and
+    /// consumers wait forever.
     pub fn ordered(pool: &OrderedExecutor) -> Self {
         let workers = pool.workers().to_vec();
         Self::by(move |name| arc_dyn!(OrderedExecutor::choose(&workers, name).clone() => dyn Executor))
     }
 
-    /// Each on the one that this finds.
+    /// Creates a selector that calls `select` with a topic's name to get its executor.
     pub fn by(find: impl Fn(&str) -> Arc<dyn Executor> + Send + Sync + 'static) -> Self {
         Self(arc_dyn!(find => SelectExecutor))
     }
@@ -51,7 +53,7 @@ impl fmt::Debug for Dispatchers {
 
 type SelectExecutor = dyn Fn(&str) -> Arc<dyn Executor> + Send + Sync;
 
-/// What topics share.
+/// The resources that all topics of a broker share.
 #[derive(Clone)]
 pub(crate) struct TopicContext {
     pub(crate) factory: LedgerFactory,
@@ -63,7 +65,7 @@ pub(crate) struct TopicContext {
     pub(crate) unacked_limiter: Option<Arc<UnackedLimiter>>,
 }
 
-/// The options of topics, and of their ledgers, which share them.
+/// Topic and ledger options, reference-counted so that topics can share them.
 #[derive(Clone)]
 pub(crate) struct SharedOptions {
     pub(crate) topic: Arc<TopicOptions>,

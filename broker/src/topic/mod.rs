@@ -1,4 +1,4 @@
-//! Topics.
+//! The lifecycle of a topic: opening, maintenance, termination, closing and deletion.
 
 mod context;
 mod statistics;
@@ -33,27 +33,28 @@ pub(crate) struct TopicState {
     clock: Arc<dyn Clock>,
     options: Arc<TopicOptions>,
     publisher: Arc<Publisher>,
-    /// Locked for a look.
+    /// The open subscriptions. The lock is held only briefly.
     subscriptions: Mutex<SubscriptionRegistry>,
     /// Runs the dispatchers.
     executor: Arc<dyn Executor>,
     timers: Arc<dyn Timers>,
-    /// What is not acknowledged, of all topics, if there is a limit.
+    /// The broker-wide limit on unacknowledged messages, if one is configured.
     unacked_limiter: Option<Arc<UnackedLimiter>>,
-    /// Nothing behind this is delivered.
+    /// Entries after this position are not delivered.
     max_read_position: Arc<Mutex<Position>>,
-    /// When it was last looked after.
+    /// When maintenance last started a deduplication snapshot, or else when the topic was opened.
     last_snapshot_at: Mutex<Instant>,
 }
 
-/// A topic: producers publish to it, and subscriptions share its messages out.
+/// A named log of messages that producers publish to and subscriptions consume.
 ///
-/// It is opened by a [`Broker`](crate::Broker), and cheap to clone.
+/// Get one from [`Broker::topic`](crate::Broker::topic). Cloning is cheap, and clones refer to the same
+/// topic.
 #[derive(Clone)]
 pub struct Topic(pub(crate) Arc<TopicState>);
 
 impl Topic {
-    /// Opens a topic: its ledger, and what was known of its producers.
+    /// Opens the topic's ledger, recovers its deduplication state, and completes `done` with the topic.
     pub(crate) fn open(
         around: &TopicContext,
         name: &str,
@@ -87,13 +88,14 @@ impl Topic {
             }),
             Err(error) => Self::fail_open(&ledger, TopicError::Cursor(error), done),
         });
-        // What was published before anybody wanted to know duplicates is none's: there may have been any number of names.
+        // A new cursor skips the entries published before deduplication was enabled, because they may have an
+        // unbounded number of producer names.
         let repair = deduplication.repair;
         let from_now = CursorOptions { first: Position::LATEST, repair, ..CursorOptions::default() };
         of.open_cursor(DEDUP_CURSOR, from_now, || (), cursor);
     }
 
-    /// The ledger is closed before it is told, so that the topic can be opened again.
+    /// Closes the ledger before failing `done`, so that the caller can open the topic again.
     fn fail_open(ledger: &ManagedLedger<PendingPublish>, error: TopicError, done: Done<Self, TopicError>) {
         ledger.close(Done::new(|_| done.complete(Err(error))));
     }
@@ -135,20 +137,24 @@ impl Topic {
         topic
     }
 
-    /// Its name: that of its ledger.
+    /// Returns the topic's name, which is also the name of its managed ledger.
     pub fn name(&self) -> &str {
         &self.0.name
     }
 
-    /// What it was opened with.
+    /// Returns the options that the topic was opened with.
     pub fn options(&self) -> &TopicOptions {
         &self.0.options
     }
 
-    /// Lets somebody publish; `done` has the producer, or hears why there is none.
+    /// Creates a producer that reports to `listener`, and completes `done` with it or with an error.
     ///
-    /// That is so at once, unless he is to [have the topic for himself](crate::AccessMode), messages of a producer of the same name are on their way, or a message was not stored and the topic
-    /// is not done with that.
+    /// `done` completes immediately, except that it may have to wait:
+    ///
+    /// - for [exclusive access](crate::AccessMode);
+    /// - for the in-flight messages of an earlier producer with the same name;
+    /// - while the topic recovers from a failed append;
+    /// - while the backlog quota [holds producers](crate::BacklogQuotaPolicy::HoldProducers).
     pub fn producer(
         &self,
         options: ProducerOptions,
@@ -158,22 +164,28 @@ impl Topic {
         self.0.publisher.add_producer(ProducerRequest::new(options, receipts, done));
     }
 
-    /// Why nothing can be published any more, if so.
+    /// Returns the reason why the topic is closed to producers, or `None` if it is open.
     pub fn closed(&self) -> Option<CloseReason> {
         self.0.publisher.registry.lock().close_reason()
     }
 
-    /// How many published messages the slowest subscription has not read yet: by this, whoever publishes much can hold back until it has caught up.
+    /// Returns the number of entries that the slowest subscription has not read yet.
     ///
-    /// It looks at each subscription, under a short lock.
+    /// A fast producer can use this to pause until the subscriptions catch up. The call visits every cursor
+    /// under a briefly held lock.
     #[inline]
     pub fn unread(&self) -> u64 {
         self.0.ledger.unread()
     }
 
-    /// Takes no more messages, for good. Those that were taken are delivered; then consumers are told of the end. `done` hears the position of the last one.
+    /// Permanently closes the topic to new messages, and completes `done` with the last entry's position.
     ///
-    /// If it hears an error the topic has no end, though its producers were told so: consumers are closed, and whoever asks for the topic again has it opened.
+    /// Messages that were already accepted are delivered, and consumers are then notified of the end of the
+    /// topic.
+    ///
+    /// On failure, the topic is not terminated, although its producers were closed with
+    /// [`CloseReason::Terminated`]. Its consumers are closed too, and the next request for the topic reopens
+    /// it.
     pub fn terminate(&self, done: Done<Position, TopicError>) {
         self.0.publisher.close(CloseReason::Terminated);
         let topic = Arc::clone(&self.0);
@@ -191,20 +203,21 @@ impl Topic {
         });
     }
 
-    /// Whether it can be used: if not, whoever wants it has it opened again.
+    /// Returns `false` if this instance is closed or fenced, so that the broker must reopen the topic.
     pub(crate) fn is_usable(&self) -> bool {
         matches!(self.closed(), None | Some(CloseReason::Terminated))
             && self.0.ledger_close_reason().is_none()
     }
 
-    /// Closes it after what was published before; `done` hears when it can be opened again.
+    /// Closes the topic after its in-flight publishes, and completes `done` when it can be reopened.
     pub(crate) fn close(&self, done: Done<(), TopicError>) {
         let why = self.0.ledger_close_reason().unwrap_or(CloseReason::Unloaded);
         self.0.publisher.close(why);
         self.0.close_subscriptions(why);
         let topic = Arc::clone(&self.0);
         self.0.ledger.flush(move || {
-            // Who was publishing as this ended may have come behind the flush: what is confirmed now is noted when all before has been told.
+            // A publish that raced with the close may be queued after the first flush. Flush again, so that
+            // the deduplication state covers every entry confirmed so far before the snapshot is taken.
             let (closes, before) = (Arc::clone(&topic), topic.ledger.last_confirmed().next());
             topic.ledger.flush(move || {
                 if let Some(dedup) = &closes.publisher.dedup {
@@ -215,19 +228,19 @@ impl Topic {
         });
     }
 
-    /// Deletes it with all that it has.
+    /// Closes all producers and consumers, and deletes the topic's ledger and cursors.
     pub(crate) fn delete(&self, done: Done<(), TopicError>) {
         self.0.publisher.close(CloseReason::Deleted);
         self.0.close_subscriptions(CloseReason::Deleted);
         self.0.ledger.delete(self.0.with_logging("deleted", done));
     }
 
-    /// Its ledger: to look at, and to read by cursors of one's own.
+    /// Returns the topic's managed ledger, for inspection or for reading with your own cursors.
     pub fn ledger(&self) -> &ManagedLedger<PendingPublish> {
         &self.0.ledger
     }
 
-    /// What it has done and has.
+    /// Returns a snapshot of the topic's statistics.
     pub fn statistics(&self) -> TopicStatistics {
         let Publisher { counters: counts, registry: roster, dedup, .. } = &*self.0.publisher;
         let stored = self.0.ledger.statistics();
@@ -266,24 +279,26 @@ impl TopicState {
         })
     }
 
-    /// Why its ledger does nothing any more, if so. Whoever reads, or writes what is kept beside messages, may be the first to find that out.
+    /// Returns the close reason if the ledger is closed, fenced or deleted.
+    ///
+    /// A read or a metadata write can discover this before the publisher does.
     fn ledger_close_reason(&self) -> Option<CloseReason> {
         CloseReason::for_closed_ledger(self.ledger.state())
     }
 
-    /// Whether somebody publishes to it, or reads from it.
+    /// Returns `true` if the topic has any producers or consumers.
     pub(crate) fn is_in_use(&self) -> bool {
         self.publisher.registry.lock().live() > 0 || self.has_consumers()
     }
 
-    /// Whether something is to be done for it now and then.
+    /// Returns `true` if the topic needs periodic calls to [`run_maintenance`](Self::run_maintenance).
     pub(crate) fn needs_maintenance(&self) -> bool {
         let options = &self.options;
         let lets_go = options.message_ttl.is_some() || options.backlog_quota.is_some();
         self.publisher.dedup.is_some() || lets_go || self.has_stale_dedup_cursor()
     }
 
-    /// Does what is to be done now and then.
+    /// Expires messages, enforces the backlog quota, and prunes and snapshots the deduplication state.
     pub(crate) fn run_maintenance(this: &Arc<Self>) {
         let now = this.clock.now();
         this.delete_stale_dedup_cursor();
@@ -299,7 +314,7 @@ impl TopicState {
         }
         *kept_at = now;
         drop(kept_at);
-        // What is confirmed now is noted when all before has been told.
+        // Flush first, so that the deduplication state covers every entry confirmed so far.
         let (topic, before) = (Arc::clone(this), this.ledger.last_confirmed().next());
         this.ledger.flush(move || {
             if let Some(dedup) = &topic.publisher.dedup {
@@ -308,13 +323,13 @@ impl TopicState {
         });
     }
 
-    /// Whether there is something to know duplicates by though nobody wants to know them any more: it would keep all messages.
+    /// Returns `true` if deduplication is disabled but its cursor still exists, which prevents trimming.
     fn has_stale_dedup_cursor(&self) -> bool {
         self.publisher.dedup.is_none()
             && self.ledger.cursors().iter().any(|cursor| cursor.name == DEDUP_CURSOR)
     }
 
-    /// Lets go of that.
+    /// Deletes the deduplication cursor if deduplication is disabled.
     fn delete_stale_dedup_cursor(self: &Arc<Self>) {
         if !self.has_stale_dedup_cursor() {
             return;

@@ -1,31 +1,33 @@
 //! Statistics of a topic.
 
-/// What a topic has done and has.
+/// A snapshot of a topic's statistics. Counters start at 0 when the topic is opened.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TopicStatistics {
-    /// Messages that were stored since it was opened.
+    /// Number of messages stored.
     pub messages: u64,
-    /// Bytes of payload that were stored since it was opened.
+    /// Number of payload bytes stored.
     pub bytes: u64,
-    /// Messages that were there already.
+    /// Number of publishes that deduplication recognized as already stored.
     pub duplicates: u64,
-    /// Messages of which it was not known whether they are there.
+    /// Number of publishes that failed with [`PublishError::Unknown`](crate::PublishError::Unknown), because
+    /// a possible duplicate was still in flight.
     pub undecided: u64,
-    /// Messages that were refused: they were too large, or their producer was closed.
+    /// Number of publishes rejected for their size, delivery delay or sequence ID, or because their producer
+    /// was closed.
     pub refused: u64,
-    /// Messages that were not stored.
+    /// Number of publishes whose append to the ledger failed.
     pub not_stored: u64,
-    /// How often all producers were closed since a message was not stored.
+    /// Number of times all producers were closed because an append failed.
     pub fences: u64,
-    /// How often a producer was told to wait.
+    /// Number of times a producer was paused by backpressure.
     pub held_producers: u64,
-    /// Entries of which it could not be read who had published them, as the topic was opened.
+    /// Number of entries whose producer could not be identified during deduplication recovery.
     pub unreadable_entries: u64,
-    /// How often the numbers by which duplicates are known were not kept; it is tried again.
+    /// Number of failed attempts to persist the deduplication snapshot. The write is retried.
     pub failed_snapshots: u64,
-    /// How often something that is not needed any more was not let go of; it is tried again.
+    /// Number of failed attempts to delete an obsolete deduplication cursor. The deletion is retried.
     pub failed_cleanups: u64,
-    /// Its producers: their names, and how many messages each has on their way.
+    /// The name of each producer and its number of in-flight messages.
     pub producers: Vec<(String, u64)>,
 }

@@ -15,10 +15,11 @@ use crate::options::{
 use crate::subscription::{BytesFrom, Subscription, SubscriptionStatistics};
 use crate::topic::{Topic, TopicState};
 
-/// Who asked for a subscription that is being opened, and with which options if they matter.
+/// A request for a durable subscription. Maintenance passes no options, so that it neither creates nor
+/// reconfigures the subscription.
 type SubscribeRequest = (Option<SubscriptionOptions>, Done<Subscription, SubscribeError>);
 
-/// Finds a subscription that ends with those who have it, while somebody does.
+/// A weak reference to a non-durable subscription. Returns `None` once the subscription is dropped.
 type WeakSubscription = Box<dyn Fn() -> Option<Subscription> + Send + Sync>;
 
 enum SubscriptionSlot {
@@ -26,17 +27,17 @@ enum SubscriptionSlot {
     Open(Subscription),
 }
 
-/// Those that there are.
+/// The subscriptions of a topic that are open or being opened.
 #[derive(Default)]
 pub(crate) struct SubscriptionRegistry {
     durable: BTreeMap<String, SubscriptionSlot>,
-    /// Those without a name.
+    /// Non-durable subscriptions, which cannot be looked up by name.
     non_durable: Vec<WeakSubscription>,
     close_reason: Option<CloseReason>,
 }
 
 impl SubscriptionRegistry {
-    /// Those that are open.
+    /// Returns all open subscriptions, durable and non-durable.
     fn all_open(&self) -> Vec<Subscription> {
         let durable = self.durable.values().filter_map(|place| match place {
             SubscriptionSlot::Open(subscription) => Some(subscription.clone()),
@@ -46,22 +47,22 @@ impl SubscriptionRegistry {
     }
 }
 
-/// A durable subscription, as seen from its topic.
+/// A summary of a durable subscription, returned by [`Topic::subscriptions`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SubscriptionInfo {
-    /// Its name.
+    /// The subscription's name.
     pub name: String,
-    /// How many entries it has not acknowledged.
+    /// Number of unacknowledged entries.
     pub backlog: u64,
-    /// What it has done, if somebody has asked for it since the topic was opened.
+    /// The subscription's statistics, or `None` if it has not been opened since the topic was.
     pub statistics: Option<SubscriptionStatistics>,
 }
 
 impl Topic {
-    /// The subscription of this name; it is made if there is none. `done` has it, or hears why not.
+    /// Opens or creates the subscription `name`, and completes `done` with it or with an error.
     ///
-    /// One that is not durable is always another one, whatever its name.
+    /// A request for a non-durable subscription always creates a new one, regardless of `name`.
     pub fn subscribe(
         &self,
         name: &str,
@@ -99,7 +100,7 @@ impl Topic {
         let subscription = Subscription::new(this.dispatch_context(name), *options, notifier, cursor);
         let weak = Arc::downgrade(&subscription.0);
         let find: WeakSubscription = Box::new(move || weak.upgrade().map(Subscription::from_inner));
-        // What one of them may be the last to have is dropped when the lock is free.
+        // An upgraded reference may be the last one, so keep them all until the lock is released.
         let mut all = this.subscriptions.lock();
         let found: Vec<_> = all.non_durable.iter().map(|find| find()).collect();
         let mut is_there = found.iter().map(Option::is_some);
@@ -110,7 +111,9 @@ impl Topic {
         ended.map_or(Ok(subscription), |why| Err(SubscribeError::Closed(why)))
     }
 
-    /// Deletes the subscription of this name, if it has no consumers; `done` hears when it is gone.
+    /// Deletes the durable subscription `name`, then completes `done`.
+    ///
+    /// Fails with [`SubscribeError::Busy`] if the subscription has consumers or is being opened.
     pub fn unsubscribe(&self, name: &str, done: Done<(), SubscribeError>) {
         if name == DEDUP_CURSOR {
             return done.complete(Err(SubscribeError::Cursor(CursorError::AlreadyOpen)));
@@ -134,7 +137,7 @@ impl Topic {
         self.0.ledger.delete_cursor(name, done);
     }
 
-    /// The durable subscriptions that there are.
+    /// Returns a summary of every durable subscription, whether or not it is open.
     pub fn subscriptions(&self) -> Vec<SubscriptionInfo> {
         let mut open: BTreeMap<_, _> = {
             let all = self.0.subscriptions.lock();
@@ -152,7 +155,9 @@ impl Topic {
         cursors.map(info).collect()
     }
 
-    /// Has nothing delivered behind this position, such as what belongs to something that is not decided yet, until it is set to a later one; [`Position::LATEST`] for all.
+    /// Withholds the entries after `position` from all subscriptions until the limit is raised.
+    ///
+    /// This can hide entries that are not committed yet, for example. [`Position::LATEST`] removes the limit.
     pub fn set_max_read_position(&self, position: Position) {
         *self.0.max_read_position.lock() = position;
         let open = self.0.subscriptions.lock().all_open();
@@ -167,7 +172,7 @@ fn initial_position(options: &SubscriptionOptions) -> Position {
     }
 }
 
-/// What tells a dispatcher of entries.
+/// Returns a notifier for a dispatcher, and a cursor listener that signals new entries through it.
 fn new_notifier() -> (Arc<Notifier>, impl Fn() + Send + Sync) {
     let notifier = Arc::new(Notifier::new());
     let told = Arc::clone(&notifier);
@@ -175,7 +180,7 @@ fn new_notifier() -> (Arc<Notifier>, impl Fn() + Send + Sync) {
 }
 
 impl TopicState {
-    /// The durable subscription of this name, opened if it is not.
+    /// Completes `done` with the durable subscription `name`, opening it if necessary.
     fn subscription(this: &Arc<Self>, name: &str, (options, done): SubscribeRequest) {
         let mut all = this.subscriptions.lock();
         match all.durable.get_mut(name) {
@@ -193,7 +198,7 @@ impl TopicState {
         }
     }
 
-    /// Lets go of what is too old, or too much, for each durable subscription.
+    /// Applies the message TTL and the `DropOldest` backlog quota to every durable subscription.
     pub(crate) fn expire_and_evict(this: &Arc<Self>) {
         let TopicOptions { message_ttl, backlog_quota, .. } = *this.options;
         let drops = backlog_quota.filter(|quota| quota.then == BacklogQuotaPolicy::DropOldest);
@@ -219,7 +224,7 @@ impl TopicState {
         }
     }
 
-    /// Opens it, or makes it for who has options for it.
+    /// Opens the cursor of a durable subscription. A missing cursor is created only if options are given.
     fn open_subscription(this: &Arc<Self>, name: &str, wanted: Option<SubscriptionOptions>) {
         let (notifier, more) = new_notifier();
         let (topic, opens) = (Arc::clone(this), name.to_owned());
@@ -232,7 +237,7 @@ impl TopicState {
             let opened = cursor
                 .map(|cursor| Subscription::new(topic.dispatch_context(&opens), options, notifier, cursor))
                 .map_err(|error| match error {
-                    // Who asks for the topic again has it opened again.
+                    // Mark the topic as fenced, so that the next request for it reopens it.
                     CursorError::Ledger(LedgerError::Fenced) => {
                         SubscribeError::Closed(topic.publisher.close(CloseReason::Fenced))
                     }
@@ -248,7 +253,7 @@ impl TopicState {
         this.ledger.open_cursor(name, cursor, more, done);
     }
 
-    /// How somebody wants the subscription that is being opened, who would have it made.
+    /// Returns the options of the first pending request that may create the subscription `name`.
     fn requested_options(&self, name: &str) -> Option<SubscriptionOptions> {
         match self.subscriptions.lock().durable.get(name)? {
             SubscriptionSlot::Opening(asked) => asked.iter().find_map(|(options, _)| *options),
@@ -256,7 +261,9 @@ impl TopicState {
         }
     }
 
-    /// Makes it anew when the one before is gone. Nobody else makes one of this name meanwhile, which would be deleted by this.
+    /// Finishes deleting the previous cursor called `name`, then creates the subscription again.
+    ///
+    /// The slot stays `Opening` throughout, so no other request can create a cursor that this would delete.
     fn open_after_deletion(this: &Arc<Self>, name: &str, options: SubscriptionOptions) {
         let (topic, deleted) = (Arc::clone(this), name.to_owned());
         let done = Done::new(move |gone: Result<(), CursorError>| match gone {
@@ -296,7 +303,7 @@ impl TopicState {
         }
     }
 
-    /// Closes all subscriptions, for good.
+    /// Closes all subscriptions, and fails pending and future subscribe requests with `reason`.
     pub(crate) fn close_subscriptions(&self, why: CloseReason) {
         let mut all = self.subscriptions.lock();
         all.close_reason.get_or_insert(why);
@@ -316,7 +323,7 @@ impl TopicState {
         }
     }
 
-    /// Whether somebody consumes.
+    /// Returns `true` if any subscription has a consumer.
     pub(crate) fn has_consumers(&self) -> bool {
         let open = self.subscriptions.lock().all_open();
         open.iter().any(Subscription::is_in_use)
