@@ -102,11 +102,11 @@ pub(crate) fn notify_appended<T: 'static>(
     at: Instant,
 ) {
     let mut entries = Appended { tokens, next };
-    while let left @ 1.. = entries.len() {
+    while let remaining @ 1.. = entries.len() {
         if let Err(payload) = unwind::catch(|| sink.all_appended(&mut entries, at)) {
             unwind::discard(payload);
             // If the sink consumed nothing, report one entry separately so that this loop terminates.
-            if entries.len() == left
+            if entries.len() == remaining
                 && let Some((token, position)) = entries.next()
             {
                 contained(|| sink.appended(token, Ok(position), at));
@@ -139,8 +139,8 @@ impl<T> Clone for AppendRejecter<T> {
 pub(crate) struct StopFlag(Option<Arc<AtomicBool>>);
 
 impl StopFlag {
-    pub(crate) fn new(matters: bool) -> Self {
-        Self(matters.then(Arc::default))
+    pub(crate) fn new(enabled: bool) -> Self {
+        Self(enabled.then(Arc::default))
     }
 
     pub(crate) fn set(&self, stopped: bool) {
@@ -173,11 +173,11 @@ impl<T: 'static> AppendRejecter<T> {
     }
 
     /// Fails an append that exceeds the store's maximum entry size.
-    pub(crate) fn reject_too_large(&self, add: AppendRequest<T>, most: usize) {
-        let AppendRequest { payload, token } = add;
+    pub(crate) fn reject_too_large(&self, request: AppendRequest<T>, max_bytes: usize) {
+        let AppendRequest { payload, token } = request;
         let bytes = payload.len();
         contained(|| drop(payload));
-        self.reject_all([token], &AppendError::TooLarge { bytes, most });
+        self.reject_all([token], &AppendError::TooLarge { bytes, most: max_bytes });
     }
 
     pub(crate) fn reject_all(&self, tokens: impl IntoIterator<Item = T>, error: &AppendError) {

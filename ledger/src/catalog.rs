@@ -36,33 +36,33 @@ pub(crate) struct Catalog {
 }
 
 impl Catalog {
-    /// Reads and checks the metadata file in `folder` without changing it. Returns `None` if there is none.
-    pub(crate) fn read(folder: &Path) -> Result<Option<Self>, OpenError> {
-        let path = folder.join(METADATA_FILE);
+    /// Reads and checks the metadata file in `dir` without changing it. Returns `None` if there is none.
+    pub(crate) fn read(dir: &Path) -> Result<Option<Self>, OpenError> {
+        let path = dir.join(METADATA_FILE);
         // A broken link is an error, not an absent file.
         if path.symlink_metadata().is_err() {
             return Ok(None);
         }
         let mut cursors = BTreeMap::<_, Pieces>::new();
-        let (mut records, mut pages, mut others) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+        let (mut records, mut pages, mut other_values) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         let checked = RedbMetadata::check_and_visit(path, |key, value| {
             if let Some((id, piece, name)) = parse_cursor_key(key) {
                 cursors.entry((id, name.to_owned())).or_default().insert(piece, value);
             } else if let Some(value) = value {
-                let kind = match parse_record_key(key) {
+                let values = match parse_record_key(key) {
                     Some(_) => &mut records,
                     None if key.starts_with(PAGE_PREFIX) => &mut pages,
-                    None => &mut others,
+                    None => &mut other_values,
                 };
-                kind.insert(key.to_owned(), value);
+                values.insert(key.to_owned(), value);
             }
         });
         let report = match checked {
             Err(OpenError::Damaged(damages)) => MetadataReport { damages, ..MetadataReport::default() },
             report => report?,
         };
-        let pairing = others.remove(PAIRING_KEY).and_then(|value| Pairing::decode(&value));
-        let mut catalog = Self { report, pairing, other_values: others, ..Self::default() };
+        let pairing = other_values.remove(PAIRING_KEY).and_then(|value| Pairing::decode(&value));
+        let mut catalog = Self { report, pairing, other_values, ..Self::default() };
         for ((id, name), pieces) in cursors {
             catalog.add_cursor(id, name, pieces);
         }
@@ -72,8 +72,8 @@ impl Catalog {
         Ok(Some(catalog))
     }
 
-    fn report_damage(&mut self, key: String, what: &'static str) {
-        self.report.damages.push(value_damage(METADATA_FILE, key, what));
+    fn report_damage(&mut self, key: String, reason: &'static str) {
+        self.report.damages.push(value_damage(METADATA_FILE, key, reason));
     }
 
     fn add_record(&mut self, key: String, value: &[u8], pages: &BTreeMap<String, Bytes>) {
@@ -97,7 +97,7 @@ impl Catalog {
         };
         // A wrong checksum is already reported.
         let Some(head) = head else { return };
-        let Some((head, inside)) = CursorHead::decode(&head) else {
+        let Some((head, inline_acks)) = CursorHead::decode(&head) else {
             let is_newer = head.first().is_some_and(|&version| version > VERSION);
             return self.report_damage(
                 key(0),
@@ -109,7 +109,7 @@ impl Catalog {
             self.report_damage(key(missing), "missing cursor piece");
         }
         let intact: Vec<_> = pieces.values().filter_map(Option::as_deref).collect();
-        let mut acks = (intact.len() == head.pieces).then(|| [inside, &intact.concat()].concat());
+        let mut acks = (intact.len() == head.pieces).then(|| [inline_acks, &intact.concat()].concat());
         if acks.take_if(|acks| count_acks(acks).is_none()).is_some() {
             self.report_damage(key(0), "invalid cursor acknowledgements");
         }

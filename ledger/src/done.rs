@@ -31,18 +31,18 @@ type Callback<T, E> = Box<dyn FnOnce(Result<T, E>) + Send>;
 
 impl<T, E: Unanswered> Done<T, E> {
     /// Creates a `Done` that passes the result to `callback`, which must not block.
-    pub fn new(call: impl FnOnce(Result<T, E>) + Send + 'static) -> Self {
-        Self(Some(Box::new(call)))
+    pub fn new(callback: impl FnOnce(Result<T, E>) + Send + 'static) -> Self {
+        Self(Some(Box::new(callback)))
     }
 
     /// Calls the callback with `result` on the current thread.
-    pub fn complete(mut self, answer: Result<T, E>) {
-        self.invoke(answer);
+    pub fn complete(mut self, result: Result<T, E>) {
+        self.invoke(result);
     }
 
-    fn invoke(&mut self, answer: Result<T, E>) {
-        let Some(call) = self.0.take() else { return };
-        unwind::contained(move || call(answer));
+    fn invoke(&mut self, result: Result<T, E>) {
+        let Some(callback) = self.0.take() else { return };
+        unwind::contained(move || callback(result));
     }
 }
 

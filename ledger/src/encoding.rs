@@ -8,39 +8,39 @@ use std::collections::BTreeMap;
 /// Application-defined key-value pairs that are stored with a managed ledger or a cursor.
 pub type Properties = BTreeMap<String, String>;
 
-pub(crate) fn put_varint(out: &mut Vec<u8>, mut number: u64) {
-    while number >= 0x80 {
-        out.push(u8::try_from(number & 0x7f).unwrap_or(0) | 0x80);
-        number >>= 7;
+pub(crate) fn put_varint(out: &mut Vec<u8>, mut value: u64) {
+    while value >= 0x80 {
+        out.push(u8::try_from(value & 0x7f).unwrap_or(0) | 0x80);
+        value >>= 7;
     }
-    out.push(u8::try_from(number).unwrap_or(0));
+    out.push(u8::try_from(value).unwrap_or(0));
 }
 
-pub(crate) fn read_varint(from: &mut &[u8]) -> Option<u64> {
-    let mut number = 0;
-    for at in 0..10 {
-        let (&byte, rest) = from.split_first()?;
-        *from = rest;
+pub(crate) fn read_varint(input: &mut &[u8]) -> Option<u64> {
+    let mut value = 0;
+    for index in 0..10 {
+        let (&byte, rest) = input.split_first()?;
+        *input = rest;
         let bits = u64::from(byte & 0x7f);
-        if at == 9 && bits > 1 {
+        if index == 9 && bits > 1 {
             return None;
         }
-        number |= bits << (7 * at);
+        value |= bits << (7 * index);
         if byte < 0x80 {
-            return Some(number);
+            return Some(value);
         }
     }
     None
 }
 
 /// Reads a varint as a non-negative `i64`. Returns `None` if it is malformed or out of range.
-pub(crate) fn read_varint_i64(from: &mut &[u8]) -> Option<i64> {
-    read_varint(from)?.try_into().ok()
+pub(crate) fn read_varint_i64(input: &mut &[u8]) -> Option<i64> {
+    read_varint(input)?.try_into().ok()
 }
 
-pub(crate) fn read_bool(from: &mut &[u8]) -> Option<bool> {
-    let (&byte, rest) = from.split_first()?;
-    *from = rest;
+pub(crate) fn read_bool(input: &mut &[u8]) -> Option<bool> {
+    let (&byte, rest) = input.split_first()?;
+    *input = rest;
     match byte {
         0 => Some(false),
         1 => Some(true),
@@ -48,10 +48,10 @@ pub(crate) fn read_bool(from: &mut &[u8]) -> Option<bool> {
     }
 }
 
-pub(crate) fn read_string(from: &mut &[u8]) -> Option<String> {
-    let length = usize::try_from(read_varint(from)?).ok()?;
-    let (text, rest) = from.split_at_checked(length)?;
-    *from = rest;
+pub(crate) fn read_string(input: &mut &[u8]) -> Option<String> {
+    let length = usize::try_from(read_varint(input)?).ok()?;
+    let (text, rest) = input.split_at_checked(length)?;
+    *input = rest;
     String::from_utf8(text.to_vec()).ok()
 }
 
@@ -67,10 +67,10 @@ pub(crate) fn put_properties(out: &mut Vec<u8>, properties: &Properties) {
     }
 }
 
-pub(crate) fn read_properties(from: &mut &[u8]) -> Option<Properties> {
+pub(crate) fn read_properties(input: &mut &[u8]) -> Option<Properties> {
     let mut properties = BTreeMap::new();
-    for _ in 0..read_varint(from)? {
-        let (name, value) = (read_string(from)?, read_string(from)?);
+    for _ in 0..read_varint(input)? {
+        let (name, value) = (read_string(input)?, read_string(input)?);
         properties.insert(name, value);
     }
     Some(properties)

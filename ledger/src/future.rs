@@ -42,11 +42,11 @@ impl<T, E: Unanswered> Promise<T, E> {
     }
 
     /// Stores `result` and wakes the task. Does nothing if the promise is already completed.
-    fn set_result(&self, told: Result<T, E>) {
+    fn set_result(&self, result: Result<T, E>) {
         let mut state = self.0.lock();
         let State::Waiting(waker) = &mut *state else { return };
         let waker = waker.take();
-        *state = State::Ready(told);
+        *state = State::Ready(result);
         drop(state);
         if let Some(waker) = waker {
             contained(|| waker.wake());
@@ -98,8 +98,8 @@ impl<T, E> Future for Answer<T, E> {
         loop {
             let mut state = self.0.lock();
             match &mut *state {
-                State::Waiting(kept) => {
-                    if kept.as_ref().is_some_and(|kept| kept.will_wake(context.waker())) {
+                State::Waiting(registered) => {
+                    if registered.as_ref().is_some_and(|registered| registered.will_wake(context.waker())) {
                         return Poll::Pending;
                     }
                     let Some(waker) = waker.take() else {
@@ -107,15 +107,15 @@ impl<T, E> Future for Answer<T, E> {
                         waker = Some(context.waker().clone());
                         continue;
                     };
-                    let old = kept.replace(waker);
+                    let old = registered.replace(waker);
                     drop(state);
                     drop(old);
                     return Poll::Pending;
                 }
                 State::Ready(_) => {
-                    let State::Ready(told) = std::mem::replace(&mut *state, State::Taken) else { continue };
+                    let State::Ready(result) = std::mem::replace(&mut *state, State::Taken) else { continue };
                     drop(state);
-                    return Poll::Ready(told);
+                    return Poll::Ready(result);
                 }
                 State::Taken => panic!("`Answer` polled after completion"),
             }
@@ -138,8 +138,10 @@ impl<T, E> fmt::Debug for Answer<T, E> {
 /// let store = MemoryMetadata::new();
 /// assert_eq!(wait(ask(|done| store.get("orders", done))), Ok(None));
 /// ```
-pub fn ask<T: Send + 'static, E: Unanswered + Send + 'static>(call: impl FnOnce(Done<T, E>)) -> Answer<T, E> {
-    let (promise, answer) = Promise::new();
-    call(Done::new(move |told| promise.complete(told)));
-    answer
+pub fn ask<T: Send + 'static, E: Unanswered + Send + 'static>(
+    start: impl FnOnce(Done<T, E>),
+) -> Answer<T, E> {
+    let (promise, future) = Promise::new();
+    start(Done::new(move |result| promise.complete(result)));
+    future
 }

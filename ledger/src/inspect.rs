@@ -64,8 +64,9 @@ fn cross_check(catalog: &Catalog, inspection: &mut Inspection) {
     }
     for (name, record) in catalog.records.iter().filter(|(_, record)| !record.is_deleted) {
         for &ListedLedger { ledger, entries, .. } in record.ledgers.iter() {
-            let found =
-                ledgers.binary_search_by_key(&ledger, |report| report.info.ledger).map(|at| &ledgers[at]);
+            let found = ledgers
+                .binary_search_by_key(&ledger, |report| report.info.ledger)
+                .map(|index| &ledgers[index]);
             let problem = match found {
                 Err(_) => "the log does not have it".to_owned(),
                 Ok(found) if found.group != *name => format!("in the log it belongs to {:?}", found.group),

@@ -16,12 +16,12 @@ pub(crate) struct StorageReader(pub(crate) Arc<dyn LogStorage>);
 
 impl ReadStorage<Bytes> for StorageReader {
     fn read(&self, ledger: i64, first: i64, count: u32, done: ReadDone<Bytes>) {
-        let answered = Done::new(move |answer: Result<Vec<Bytes>, StoreError>| {
-            done.answer(answer.map(Stored::new).map_err(StorageFailure::failed));
+        let on_read = Done::new(move |result: Result<Vec<Bytes>, StoreError>| {
+            done.answer(result.map(Stored::new).map_err(StorageFailure::failed));
         });
         // Entries beyond the byte limit are fetched by the next read.
         let limits =
             ReadLimits { entries: usize::try_from(count).unwrap_or(usize::MAX), bytes: MAX_READ_BYTES };
-        self.0.read(ledger, first, limits, answered);
+        self.0.read(ledger, first, limits, on_read);
     }
 }

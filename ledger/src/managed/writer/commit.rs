@@ -68,11 +68,11 @@ pub(super) struct MetadataWriter {
 
 impl MetadataWriter {
     pub(super) fn new(record: LedgerRecord, version: u64) -> Self {
-        let tried = record.revision;
+        let attempted_revision = record.revision;
         Self {
             record,
             version: Some(version),
-            attempted_revision: tried,
+            attempted_revision,
             written_at: 0,
             in_flight: None,
             queued_ops: VecDeque::new(),
@@ -94,24 +94,24 @@ impl MetadataWriter {
 
 impl<T: Send + 'static> LedgerWriter<T> {
     /// Queues `op` to be committed after all earlier operations.
-    pub(super) fn enqueue_metadata_op(&mut self, turn: &Turn<Self>, change: MetadataOp) {
-        self.metadata_writer.queued_ops.push_back(change);
+    pub(super) fn enqueue_metadata_op(&mut self, turn: &Turn<Self>, op: MetadataOp) {
+        self.metadata_writer.queued_ops.push_back(op);
         self.start_next_commit(turn);
     }
 
     fn start_next_commit(&mut self, turn: &Turn<Self>) {
         while self.metadata_writer.in_flight.is_none() {
-            let Some(change) = self.metadata_writer.queued_ops.pop_front() else {
+            let Some(op) = self.metadata_writer.queued_ops.pop_front() else {
                 // Operations are rare, so free the queue's memory.
                 return self.metadata_writer.queued_ops.shrink_to_fit();
             };
             self.metadata_writer.written_at = self.wall_millis();
             self.metadata_writer.attempted_revision += 1;
-            let Some((record, pages)) = self.prepare_record(turn, &change) else { continue };
-            let asked = self.next_request_id();
+            let Some((record, pages)) = self.prepare_record(turn, &op) else { continue };
+            let request_id = self.next_request_id();
             self.metadata_writer.in_flight = Some(Box::new(InFlightCommit {
-                request_id: asked,
-                op: change,
+                request_id,
+                op,
                 record,
                 pages,
                 attempts: 0,
@@ -126,27 +126,28 @@ impl<T: Send + 'static> LedgerWriter<T> {
     }
 
     fn write_record(&mut self, turn: &Turn<Self>, version: u64) {
-        let asked = self.next_request_id();
-        let beside = match self.metadata_writer.in_flight.as_deref() {
-            Some(InFlightCommit { op: MetadataOp::Cursor(change), .. }) => {
-                self.prepare_cursor_changes(change)
-            }
+        let request_id = self.next_request_id();
+        let cursor_changes = match self.metadata_writer.in_flight.as_deref() {
+            Some(InFlightCommit { op: MetadataOp::Cursor(op), .. }) => self.prepare_cursor_changes(op),
             _ => Vec::new(),
         };
-        let Some(writing) = &mut self.metadata_writer.in_flight else { return };
-        writing.request_id = asked;
-        writing.attempts += 1;
-        let is_properties = matches!(writing.op, MetadataOp::Properties(..));
-        let checked = if is_properties { writing.record.check_properties() } else { Ok(()) };
-        let change = writing.record.to_change(&self.core.name, Expected::Version(version));
-        let changes = std::iter::once(change).chain(beside).chain(writing.pages.iter().cloned()).collect();
-        let done = self.store_callback(turn, move |owner, turn, versions: Result<Vec<_>, _>| {
-            if let (Ok(versions), Some(writing)) = (&versions, &mut owner.metadata_writer.in_flight) {
-                writing.cursor_version = versions.get(1).copied().flatten();
+        let Some(commit) = &mut self.metadata_writer.in_flight else { return };
+        commit.request_id = request_id;
+        commit.attempts += 1;
+        let is_properties = matches!(commit.op, MetadataOp::Properties(..));
+        let checked = if is_properties { commit.record.check_properties() } else { Ok(()) };
+        let record_change = commit.record.to_change(&self.core.name, Expected::Version(version));
+        let changes = std::iter::once(record_change)
+            .chain(cursor_changes)
+            .chain(commit.pages.iter().cloned())
+            .collect();
+        let done = self.store_callback(turn, move |writer, turn, versions: Result<Vec<_>, _>| {
+            if let (Ok(versions), Some(commit)) = (&versions, &mut writer.metadata_writer.in_flight) {
+                commit.cursor_version = versions.get(1).copied().flatten();
             }
-            owner.on_record_written(
+            writer.on_record_written(
                 turn,
-                asked,
+                request_id,
                 versions.map(|versions| versions.first().copied().flatten()),
             );
         });
@@ -154,43 +155,48 @@ impl<T: Send + 'static> LedgerWriter<T> {
             // Fail in a separate step to avoid recursion, because the next operation may be too large too.
             return done.complete(Err(error));
         }
-        self.set_commit_timer(turn, asked, Self::on_record_written);
+        self.set_commit_timer(turn, request_id, Self::on_record_written);
         contained(|| self.core.metadata.commit(changes, done));
     }
 
     fn set_commit_timer<A: 'static>(
         &mut self,
         turn: &Turn<Self>,
-        asked: u64,
-        late: fn(&mut Self, &Turn<Self>, u64, Result<A, StoreError>),
+        request_id: u64,
+        on_timeout: fn(&mut Self, &Turn<Self>, u64, Result<A, StoreError>),
     ) {
-        let most = self.options.metadata_timeout;
-        self.metadata_writer.timer = self.set_timer(turn, most, move |owner, turn| {
-            let error = StoreError::Failed(format!("a metadata request timed out after {most:?}"));
-            late(owner, turn, asked, Err(error));
+        let timeout = self.options.metadata_timeout;
+        self.metadata_writer.timer = self.set_timer(turn, timeout, move |writer, turn| {
+            let error = StoreError::Failed(format!("a metadata request timed out after {timeout:?}"));
+            on_timeout(writer, turn, request_id, Err(error));
         });
     }
 
     /// Returns `true` and cancels the timeout if `request_id` is the commit's pending request.
-    fn accept_commit_response(&mut self, asked: u64) -> bool {
-        let is_awaited =
-            self.metadata_writer.in_flight.as_ref().is_some_and(|writing| writing.request_id == asked);
-        if is_awaited {
+    fn accept_commit_response(&mut self, request_id: u64) -> bool {
+        let is_current =
+            self.metadata_writer.in_flight.as_ref().is_some_and(|commit| commit.request_id == request_id);
+        if is_current {
             self.cancel_commit_timer();
         }
-        is_awaited
+        is_current
     }
 
     fn cancel_commit_timer(&mut self) {
-        let mut alarm = self.metadata_writer.timer.take();
-        self.cancel_timer(&mut alarm);
+        let mut timer = self.metadata_writer.timer.take();
+        self.cancel_timer(&mut timer);
     }
 
-    fn on_record_written(&mut self, turn: &Turn<Self>, asked: u64, written: Result<Option<u64>, StoreError>) {
-        if !self.accept_commit_response(asked) {
+    fn on_record_written(
+        &mut self,
+        turn: &Turn<Self>,
+        request_id: u64,
+        result: Result<Option<u64>, StoreError>,
+    ) {
+        if !self.accept_commit_response(request_id) {
             return;
         }
-        match written {
+        match result {
             Ok(version @ Some(_)) => {
                 self.metadata_writer.version = version;
                 self.finish_commit(turn, Ok(()));
@@ -205,25 +211,25 @@ impl<T: Send + 'static> LedgerWriter<T> {
     }
 
     /// Reads the stored record to learn its version and whether the in-flight commit was applied.
-    fn reread_record(&mut self, turn: &Turn<Self>, unsure: Option<StoreError>) {
-        let asked = self.next_request_id();
+    fn reread_record(&mut self, turn: &Turn<Self>, ambiguous_error: Option<StoreError>) {
+        let request_id = self.next_request_id();
         self.metadata_writer.version = None;
-        let Some(writing) = &mut self.metadata_writer.in_flight else { return };
-        writing.request_id = asked;
-        writing.ambiguous_error = unsure;
-        self.set_commit_timer(turn, asked, Self::on_record_read);
-        let done =
-            self.store_callback(turn, move |owner, turn, found| owner.on_record_read(turn, asked, found));
+        let Some(commit) = &mut self.metadata_writer.in_flight else { return };
+        commit.request_id = request_id;
+        commit.ambiguous_error = ambiguous_error;
+        self.set_commit_timer(turn, request_id, Self::on_record_read);
+        let done = self
+            .store_callback(turn, move |writer, turn, found| writer.on_record_read(turn, request_id, found));
         contained(|| self.core.metadata.get(&record_key(&self.core.name), done));
     }
 
     fn on_record_read(
         &mut self,
         turn: &Turn<Self>,
-        asked: u64,
+        request_id: u64,
         found: Result<Option<Versioned>, StoreError>,
     ) {
-        if !self.accept_commit_response(asked) {
+        if !self.accept_commit_response(request_id) {
             return;
         }
         let found = match found {
@@ -236,33 +242,34 @@ impl<T: Send + 'static> LedgerWriter<T> {
             return self.finish_delete(Ok(()));
         }
         // A missing or undecodable record means that another owner has changed it.
-        let kept = found.and_then(|found| Some((found.version, LedgerRecord::decode(&found.value).ok()?)));
-        let Some((version, kept)) = kept.filter(|(_, kept)| kept.epoch == self.metadata_writer.record.epoch)
+        let stored = found.and_then(|found| Some((found.version, LedgerRecord::decode(&found.value).ok()?)));
+        let Some((version, stored)) =
+            stored.filter(|(_, stored)| stored.epoch == self.metadata_writer.record.epoch)
         else {
             return self.fence();
         };
         self.metadata_writer.version = Some(version);
-        let Some(writing) = &mut self.metadata_writer.in_flight else { return };
-        if writing.record.revision == kept.revision {
+        let Some(commit) = &mut self.metadata_writer.in_flight else { return };
+        if commit.record.revision == stored.revision {
             return self.finish_commit(turn, Ok(()));
         }
-        match writing.ambiguous_error.take() {
-            None | Some(StoreError::Conflict { .. }) if writing.attempts < MAX_ATTEMPTS => {
+        match commit.ambiguous_error.take() {
+            None | Some(StoreError::Conflict { .. }) if commit.attempts < MAX_ATTEMPTS => {
                 self.write_record(turn, version);
             }
-            unsure => {
+            ambiguous_error => {
                 // A write without a definite response may still be applied.
-                let is_certain = matches!(unsure, None | Some(StoreError::Conflict { .. }));
-                let error = unsure.unwrap_or(StoreError::Dropped);
-                self.finish_commit(turn, Err(CommitFailure { error, is_definite: is_certain }));
+                let is_definite = matches!(ambiguous_error, None | Some(StoreError::Conflict { .. }));
+                let error = ambiguous_error.unwrap_or(StoreError::Dropped);
+                self.finish_commit(turn, Err(CommitFailure { error, is_definite }));
             }
         }
     }
 
     /// Applies the result of the in-flight commit, completes its operation and starts the next one.
     fn finish_commit(&mut self, turn: &Turn<Self>, result: Result<(), CommitFailure>) {
-        let Some(writing) = self.metadata_writer.in_flight.take() else { return };
-        let InFlightCommit { op: change, record, cursor_version: beside, .. } = *writing;
+        let Some(commit) = self.metadata_writer.in_flight.take() else { return };
+        let InFlightCommit { op, record, cursor_version, .. } = *commit;
         let result = match result {
             Ok(()) => {
                 self.metadata_writer.record = record;
@@ -273,70 +280,73 @@ impl<T: Send + 'static> LedgerWriter<T> {
                 Ok(())
             }
             Err(CommitFailure { error: StoreError::Fenced { .. }, .. }) => {
-                self.metadata_writer.queued_ops.push_front(change);
+                self.metadata_writer.queued_ops.push_front(op);
                 return self.fence();
             }
             Err(error) => Err(error),
         };
-        match (change, result) {
-            (MetadataOp::Roll { request_id: asked, ledger }, Ok(())) => {
-                self.on_roll_committed(turn, asked, ledger)
+        match (op, result) {
+            (MetadataOp::Roll { request_id, ledger }, Ok(())) => {
+                self.on_roll_committed(turn, request_id, ledger)
             }
-            (
-                MetadataOp::Roll { request_id: asked, ledger },
-                Err(CommitFailure { error, is_definite: is_certain }),
-            ) => {
-                if is_certain {
+            (MetadataOp::Roll { request_id, ledger }, Err(CommitFailure { error, is_definite })) => {
+                if is_definite {
                     delete_ledger(&self.core, self.metadata_writer.record.epoch, ledger);
                 } else {
                     self.metadata_writer.in_doubt_ledgers.push(ledger);
                 }
-                self.on_roll_failed(asked, error);
+                self.on_roll_failed(request_id, error);
             }
             (MetadataOp::Trim, result) => self.finish_trim(turn, result),
             (MetadataOp::Properties(properties, done), Ok(())) => {
                 *self.core.properties.lock() = Arc::new(properties);
                 done.complete(Ok(()));
             }
-            (MetadataOp::Properties(_, done), Err(not)) => {
-                done.complete(Err(LedgerError::Storage(not.error)))
+            (MetadataOp::Properties(_, done), Err(failure)) => {
+                done.complete(Err(LedgerError::Storage(failure.error)))
             }
             (MetadataOp::ReleaseRescued(done), Ok(())) => {
                 self.update_gauges_and_trim_at();
                 done.complete(Ok(()));
                 self.request_trim(turn);
             }
-            (MetadataOp::ReleaseRescued(done), Err(not)) => {
+            (MetadataOp::ReleaseRescued(done), Err(failure)) => {
                 self.schedule_trim_retry(turn);
-                done.complete(Err(LedgerError::Storage(not.error)));
+                done.complete(Err(LedgerError::Storage(failure.error)));
             }
-            (MetadataOp::Cursor(change), result) => {
-                self.finish_cursor_op(turn, change, result.map(|()| beside).map_err(|not| not.error));
+            (MetadataOp::Cursor(op), result) => {
+                self.finish_cursor_op(
+                    turn,
+                    op,
+                    result.map(|()| cursor_version).map_err(|failure| failure.error),
+                );
             }
-            (MetadataOp::Terminate, result) => self.finish_terminate(result.map_err(|not| not.error)),
+            (MetadataOp::Terminate, result) => self.finish_terminate(result.map_err(|failure| failure.error)),
             (MetadataOp::Close, result) => {
-                self.finish_close(result.map_err(|not| LedgerError::Storage(not.error)))
+                self.finish_close(result.map_err(|failure| LedgerError::Storage(failure.error)))
             }
-            (MetadataOp::Delete, result) => self.on_marked_deleted(turn, result.map_err(|not| not.error)),
+            (MetadataOp::Delete, result) => {
+                self.on_marked_deleted(turn, result.map_err(|failure| failure.error))
+            }
         }
         self.start_next_commit(turn);
     }
 
     /// Abandons the in-flight and queued operations, and fails their callbacks with `error`.
-    pub(super) fn abort_metadata_ops(&mut self, why: &LedgerError) {
+    pub(super) fn abort_metadata_ops(&mut self, error: &LedgerError) {
         self.cancel_commit_timer();
-        let writing = self.metadata_writer.in_flight.take().map(|writing| writing.op);
-        if let Some(MetadataOp::Roll { ledger, .. }) = writing {
+        let in_flight = self.metadata_writer.in_flight.take().map(|commit| commit.op);
+        if let Some(MetadataOp::Roll { ledger, .. }) = in_flight {
             // The commit may still add this ledger to the list, so it must not be deleted.
             self.metadata_writer.in_doubt_ledgers.push(ledger);
         }
         let queued = std::mem::take(&mut self.metadata_writer.queued_ops);
-        for change in writing.into_iter().chain(queued) {
-            match change {
+        for op in in_flight.into_iter().chain(queued) {
+            match op {
                 MetadataOp::Properties(_, done) | MetadataOp::ReleaseRescued(done) => {
-                    done.complete(Err(why.clone()))
+                    done.complete(Err(error.clone()))
                 }
-                MetadataOp::Cursor(change) => change.fail(why),
+                MetadataOp::Cursor(op) => op.fail(error),
                 MetadataOp::Roll { ledger, .. }
                     if !self.metadata_writer.in_doubt_ledgers.contains(&ledger) =>
                 {

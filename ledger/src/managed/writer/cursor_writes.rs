@@ -40,7 +40,7 @@ impl CursorWrite {
     ///
     /// Responses for a deleted cursor must be ignored, because its key is absent or belongs to a new cursor.
     fn is_cursor_live(&self) -> bool {
-        self.ack_state.lock().persist.as_ref().is_some_and(|keeping| keeping.close_reason.is_none())
+        self.ack_state.lock().persist.as_ref().is_some_and(|persist| persist.close_reason.is_none())
     }
 }
 
@@ -76,43 +76,37 @@ impl CursorWrites {
 }
 
 impl<T: Send + 'static> LedgerWriter<T> {
-    /// Starts a write and returns the cursor's encoded snapshot, or `None` if the cursor cannot be persisted.
-    pub(super) fn begin_cursor_write(&self, marks: &AckState) -> Option<CursorSnapshot> {
-        let draft = marks.lock().begin_persist(self.metadata_writer.record.epoch)?;
-        let first = draft.first_unacked();
+    /// Starts a write and returns the cursor's encoded snapshot, or `None` if the cursor is not durable.
+    pub(super) fn begin_cursor_write(&self, ack_state: &AckState) -> Option<CursorSnapshot> {
+        let unencoded = ack_state.lock().begin_persist(self.metadata_writer.record.epoch)?;
+        let first = unencoded.first_unacked();
         let first = self.core.span_at(first).position(first);
-        Some(draft.encode(first, self.options.max_cursor_bytes))
+        Some(unencoded.encode(first, self.options.max_cursor_bytes))
     }
 
     /// Starts a cursor's queued write, if it has one. During a close, leaves the write to the final flush.
-    pub(crate) fn persist_cursor(&mut self, turn: &Turn<Self>, marks: Arc<AckState>) {
+    pub(crate) fn persist_cursor(&mut self, turn: &Turn<Self>, ack_state: Arc<AckState>) {
         // Otherwise a stream of acks could delay the close.
         if self.accepts_changes() {
-            self.persist_cursor_now(turn, marks);
+            self.persist_cursor_now(turn, ack_state);
         }
     }
 
-    fn persist_cursor_now(&mut self, turn: &Turn<Self>, marks: Arc<AckState>) {
-        let (version, rest) = match marks.lock().persist.as_deref_mut() {
-            Some(keeping) if keeping.phase == PersistPhase::Queued && keeping.close_reason.is_none() => {
-                (keeping.version, std::mem::take(&mut keeping.throttle_id))
+    fn persist_cursor_now(&mut self, turn: &Turn<Self>, ack_state: Arc<AckState>) {
+        let (version, throttle_id) = match ack_state.lock().persist.as_deref_mut() {
+            Some(persist) if persist.phase == PersistPhase::Queued && persist.close_reason.is_none() => {
+                (persist.version, std::mem::take(&mut persist.throttle_id))
             }
             _ => return,
         };
         // An urgent write can start before the throttle timer fires.
-        let mut rest = self.cursor_writes.throttle_timers.remove(&rest);
-        self.cancel_timer(&mut rest);
-        let Some(image) = self.begin_cursor_write(&marks) else { return };
-        let save = CursorWrite {
-            ack_state: marks,
-            snapshot: image,
-            attempts: 0,
-            ambiguous_error: None,
-            timer: None,
-        };
+        let mut timer = self.cursor_writes.throttle_timers.remove(&throttle_id);
+        self.cancel_timer(&mut timer);
+        let Some(snapshot) = self.begin_cursor_write(&ack_state) else { return };
+        let write = CursorWrite { ack_state, snapshot, attempts: 0, ambiguous_error: None, timer: None };
         match version {
-            Some(version) => self.write_cursor(turn, save, version),
-            None => self.reread_cursor(turn, save),
+            Some(version) => self.write_cursor(turn, write, version),
+            None => self.reread_cursor(turn, write),
         }
     }
 
@@ -126,13 +120,13 @@ impl<T: Send + 'static> LedgerWriter<T> {
         // This flush supersedes any write that failed earlier.
         self.cursor_writes.failure = None;
         let durable: Vec<_> = self.core.cursors.lock().durable.values().map(Arc::clone).collect();
-        for marks in durable {
-            let is_changed = marks.lock().persist.as_deref_mut().is_some_and(|keeping| {
-                keeping.queue_write(true);
-                keeping.is_dirty
+        for ack_state in durable {
+            let is_dirty = ack_state.lock().persist.as_deref_mut().is_some_and(|persist| {
+                persist.queue_write(true);
+                persist.is_dirty
             });
-            if is_changed {
-                self.persist_cursor_now(turn, marks);
+            if is_dirty {
+                self.persist_cursor_now(turn, ack_state);
             }
         }
         self.cursor_writes.is_busy()
@@ -142,82 +136,87 @@ impl<T: Send + 'static> LedgerWriter<T> {
     pub(super) fn persist_cursors_blocking_trim(&mut self, turn: &Turn<Self>) {
         // Relaxed: only the writer changes `trim_at`.
         let trim_at = self.core.trim_at.load(Ordering::Relaxed);
-        let mut holding = Vec::new();
-        for marks in self
+        let mut blocking = Vec::new();
+        for ack_state in self
             .core
             .cursors
             .lock()
             .durable
             .values()
-            .filter(|marks| marks.blocks_trim_until_persisted(trim_at))
+            .filter(|ack_state| ack_state.blocks_trim_until_persisted(trim_at))
         {
-            if marks.lock().persist.as_deref_mut().is_some_and(|keeping| keeping.queue_write(true)) {
-                holding.push(Arc::clone(marks));
+            if ack_state.lock().persist.as_deref_mut().is_some_and(|persist| persist.queue_write(true)) {
+                blocking.push(Arc::clone(ack_state));
             }
         }
-        for marks in holding {
-            self.persist_cursor(turn, marks);
+        for ack_state in blocking {
+            self.persist_cursor(turn, ack_state);
         }
     }
 
-    fn write_cursor(&mut self, turn: &Turn<Self>, mut save: CursorWrite, version: u64) {
-        save.attempts += 1;
-        let asked = self.next_request_id();
+    fn write_cursor(&mut self, turn: &Turn<Self>, mut write: CursorWrite, version: u64) {
+        write.attempts += 1;
+        let request_id = self.next_request_id();
         let mut changes =
-            save.snapshot.build_changes(self.metadata_writer.record.id, Expected::Version(version));
+            write.snapshot.build_changes(self.metadata_writer.record.id, Expected::Version(version));
         // This change is only a condition: it fails the commit if a new owner has created the fence key.
         changes.push(storage::Change { key: self.fence_key(), expected: Expected::Absent, value: None });
-        let pieces = save.snapshot.head.pieces;
-        if let Some(keeping) = save.ack_state.lock().persist.as_deref_mut() {
-            keeping.pieces = keeping.pieces.max(pieces);
+        let pieces = write.snapshot.head.pieces;
+        if let Some(persist) = write.ack_state.lock().persist.as_deref_mut() {
+            persist.pieces = persist.pieces.max(pieces);
         }
-        let done = self.store_callback(turn, move |owner, turn, versions: Result<Vec<_>, _>| {
-            owner.on_cursor_written(
+        let done = self.store_callback(turn, move |writer, turn, versions: Result<Vec<_>, _>| {
+            writer.on_cursor_written(
                 turn,
-                asked,
+                request_id,
                 versions.map(|versions| versions.first().copied().flatten()),
             );
         });
-        self.track_cursor_write(turn, save, asked, Self::on_cursor_written);
+        self.track_cursor_write(turn, write, request_id, Self::on_cursor_written);
         contained(|| self.core.metadata.commit(changes, done));
     }
 
     fn track_cursor_write<A: 'static>(
         &mut self,
         turn: &Turn<Self>,
-        mut save: CursorWrite,
-        asked: u64,
-        late: fn(&mut Self, &Turn<Self>, u64, Result<A, StoreError>),
+        mut write: CursorWrite,
+        request_id: u64,
+        on_timeout: fn(&mut Self, &Turn<Self>, u64, Result<A, StoreError>),
     ) {
-        let most = self.options.metadata_timeout;
-        save.timer = self.set_timer(turn, most, move |owner, turn| {
-            let error = StoreError::Failed(format!("a metadata request timed out after {most:?}"));
-            late(owner, turn, asked, Err(error));
+        let timeout = self.options.metadata_timeout;
+        write.timer = self.set_timer(turn, timeout, move |writer, turn| {
+            let error = StoreError::Failed(format!("a metadata request timed out after {timeout:?}"));
+            on_timeout(writer, turn, request_id, Err(error));
         });
-        self.cursor_writes.in_flight.insert(asked, save);
+        self.cursor_writes.in_flight.insert(request_id, write);
     }
 
     /// Removes and returns the write for `request_id` and cancels its timeout. Returns `None` if it is stale.
-    fn take_cursor_write(&mut self, asked: u64) -> Option<CursorWrite> {
-        let mut save = self.cursor_writes.in_flight.remove(&asked)?;
-        self.cancel_timer(&mut save.timer);
-        Some(save)
+    fn take_cursor_write(&mut self, request_id: u64) -> Option<CursorWrite> {
+        let mut write = self.cursor_writes.in_flight.remove(&request_id)?;
+        self.cancel_timer(&mut write.timer);
+        Some(write)
     }
 
-    fn on_cursor_written(&mut self, turn: &Turn<Self>, asked: u64, written: Result<Option<u64>, StoreError>) {
-        let Some(mut save) = self.take_cursor_write(asked).filter(CursorWrite::is_cursor_live) else {
+    fn on_cursor_written(
+        &mut self,
+        turn: &Turn<Self>,
+        request_id: u64,
+        result: Result<Option<u64>, StoreError>,
+    ) {
+        let Some(mut write) = self.take_cursor_write(request_id).filter(CursorWrite::is_cursor_live) else {
             return;
         };
-        match written {
-            Ok(Some(version)) => self.finish_cursor_write(turn, save, Ok(version)),
-            Ok(None) => self.reread_cursor(turn, save),
+        match result {
+            Ok(Some(version)) => self.finish_cursor_write(turn, write, Ok(version)),
+            Ok(None) => self.reread_cursor(turn, write),
             Err(StoreError::Conflict { key, .. }) if key == self.fence_key() => self.fence(),
             Err(error @ (StoreError::Conflict { .. } | StoreError::Failed(_) | StoreError::Dropped)) => {
-                save.ambiguous_error = Some(error);
-                self.reread_cursor(turn, save);
+                write.ambiguous_error = Some(error);
+                self.reread_cursor(turn, write);
             }
             // The remaining errors guarantee that nothing was written.
-            Err(error) => self.finish_cursor_write(turn, save, Err(error)),
+            Err(error) => self.finish_cursor_write(turn, write, Err(error)),
         }
     }
 
@@ -227,104 +226,113 @@ impl<T: Send + 'static> LedgerWriter<T> {
     }
 
     /// Reads the stored cursor head to learn its version and whether `write` was applied.
-    fn reread_cursor(&mut self, turn: &Turn<Self>, save: CursorWrite) {
-        let asked = self.next_request_id();
-        let key = cursor_key(self.metadata_writer.record.id, &save.snapshot.name, 0);
-        let done =
-            self.store_callback(turn, move |owner, turn, found| owner.on_cursor_read(turn, asked, found));
-        self.track_cursor_write(turn, save, asked, Self::on_cursor_read);
+    fn reread_cursor(&mut self, turn: &Turn<Self>, write: CursorWrite) {
+        let request_id = self.next_request_id();
+        let key = cursor_key(self.metadata_writer.record.id, &write.snapshot.name, 0);
+        let done = self
+            .store_callback(turn, move |writer, turn, found| writer.on_cursor_read(turn, request_id, found));
+        self.track_cursor_write(turn, write, request_id, Self::on_cursor_read);
         contained(|| self.core.metadata.get(&key, done));
     }
 
     fn on_cursor_read(
         &mut self,
         turn: &Turn<Self>,
-        asked: u64,
+        request_id: u64,
         found: Result<Option<Versioned>, StoreError>,
     ) {
-        let Some(mut save) = self.take_cursor_write(asked).filter(CursorWrite::is_cursor_live) else {
+        let Some(mut write) = self.take_cursor_write(request_id).filter(CursorWrite::is_cursor_live) else {
             return;
         };
         let found = match found {
             Ok(found) => found,
-            Err(error) => return self.finish_cursor_write(turn, save, Err(error)),
+            Err(error) => return self.finish_cursor_write(turn, write, Err(error)),
         };
         let Some(Versioned { version, value }) = found else {
             // Only another owner can have deleted the head of a live cursor.
             return self.fence();
         };
-        let kept = CursorHead::decode(&value).map(|(head, _)| (head.epoch, head.revision));
-        match (kept, save.ambiguous_error.take()) {
+        let stored = CursorHead::decode(&value).map(|(head, _)| (head.epoch, head.revision));
+        match (stored, write.ambiguous_error.take()) {
             (Some((epoch, _)), _) if epoch > self.metadata_writer.record.epoch => self.fence(),
-            (Some((_, change)), _) if change == save.snapshot.head.revision => {
-                self.finish_cursor_write(turn, save, Ok(version))
+            (Some((_, revision)), _) if revision == write.snapshot.head.revision => {
+                self.finish_cursor_write(turn, write, Ok(version))
             }
-            (_, None | Some(StoreError::Conflict { .. })) if save.attempts < MAX_ATTEMPTS => {
-                self.write_cursor(turn, save, version);
+            (_, None | Some(StoreError::Conflict { .. })) if write.attempts < MAX_ATTEMPTS => {
+                self.write_cursor(turn, write, version);
             }
             // The write may still be applied. The next write rereads the head first.
-            (_, unsure) => self.finish_cursor_write(turn, save, Err(unsure.unwrap_or(StoreError::Dropped))),
+            (_, ambiguous_error) => {
+                self.finish_cursor_write(turn, write, Err(ambiguous_error.unwrap_or(StoreError::Dropped)))
+            }
         }
     }
 
     /// Applies the result of a cursor write, completes its callbacks and schedules the next write.
-    fn finish_cursor_write(&mut self, turn: &Turn<Self>, save: CursorWrite, result: Result<u64, StoreError>) {
-        let CursorWrite { ack_state: marks, snapshot: image, .. } = save;
-        let number = self.next_request_id();
+    fn finish_cursor_write(
+        &mut self,
+        turn: &Turn<Self>,
+        write: CursorWrite,
+        result: Result<u64, StoreError>,
+    ) {
+        let CursorWrite { ack_state, snapshot, .. } = write;
+        let throttle_id = self.next_request_id();
         let cursors = self.core.cursors.lock();
-        let mut deleted = marks.lock();
-        let Some(keeping) = deleted.persist.as_deref_mut() else { return };
-        if keeping.close_reason.is_some() {
+        let mut inner = ack_state.lock();
+        let Some(persist) = inner.persist.as_deref_mut() else { return };
+        if persist.close_reason.is_some() {
             return;
         }
-        let told = std::mem::take(&mut keeping.in_flight_waiters);
+        let waiters = std::mem::take(&mut persist.in_flight_waiters);
         // A reset that was requested during this write belongs to the next one.
-        let reset = keeping.pending_reset.take_if(|_| image.is_reset);
-        keeping.version = result.as_ref().ok().copied();
+        let reset = persist.pending_reset.take_if(|_| snapshot.is_reset);
+        persist.version = result.as_ref().ok().copied();
         // Relaxed: only the writer changes `trim_at`.
         let trim_at = self.core.trim_at.load(Ordering::Relaxed);
-        let mut lets_go = false;
+        let mut unblocks_trim = false;
         if result.is_ok() {
-            keeping.pieces = image.head.pieces;
-            keeping.set_unpersisted_acks(image.unpersisted_acks, &self.core.counters.left_out_entries);
+            persist.pieces = snapshot.head.pieces;
+            persist.set_unpersisted_acks(snapshot.unpersisted_acks, &self.core.counters.left_out_entries);
             // Keep the target of a pending reset pinned.
-            let first = keeping
+            let first = persist
                 .pending_reset
                 .as_ref()
                 .map_or(i64::MAX, |reset| reset.target)
-                .min(image.first_unacked);
-            lets_go = marks.replace_pin(first) < trim_at && trim_at <= first;
+                .min(snapshot.first_unacked);
+            unblocks_trim = ack_state.replace_pin(first) < trim_at && trim_at <= first;
         }
-        keeping.is_dirty |= result.is_err();
-        let pause = match &result {
+        persist.is_dirty |= result.is_err();
+        let delay = match &result {
             Ok(_) => self.options.cursor_interval,
             Err(_) => self.options.cursor_interval.max(RETRY_DELAY),
         };
         // A failed reset may still be applied by the store, so overwrite it with the current state at once.
-        let is_undone = reset.is_some() && result.is_err();
-        self.cursor_writes.is_final_flush_started &= !is_undone;
-        let holds = result.is_ok() && marks.blocks_trim_until_persisted(trim_at);
-        let is_wanted =
-            !keeping.next_write_waiters.is_empty() || keeping.pending_reset.is_some() || is_undone || holds;
-        let is_next = keeping.is_dirty && (is_wanted || pause.is_zero());
-        keeping.phase = match (is_next, pause.is_zero()) {
+        let reset_failed = reset.is_some() && result.is_err();
+        self.cursor_writes.is_final_flush_started &= !reset_failed;
+        let still_blocks_trim = result.is_ok() && ack_state.blocks_trim_until_persisted(trim_at);
+        let is_urgent = !persist.next_write_waiters.is_empty()
+            || persist.pending_reset.is_some()
+            || reset_failed
+            || still_blocks_trim;
+        let write_again = persist.is_dirty && (is_urgent || delay.is_zero());
+        persist.phase = match (write_again, delay.is_zero()) {
             (true, _) => PersistPhase::Queued,
             (false, true) => PersistPhase::Idle,
             (false, false) => PersistPhase::Throttled,
         };
-        let (rests, written) = (keeping.phase == PersistPhase::Throttled, keeping.last_write_status());
-        keeping.throttle_id = if rests { number } else { 0 };
-        let mut moved = None;
+        let (is_throttled, status) = (persist.phase == PersistPhase::Throttled, persist.last_write_status());
+        persist.throttle_id = if is_throttled { throttle_id } else { 0 };
+        let mut seek = None;
         if let (Some(reset), Ok(_)) = (&reset, &result) {
-            let segment = self.core.span_at(reset.target);
-            let place = segment.position(reset.target);
-            marks.reset_to(&mut deleted, reset.target, segment);
+            let span = self.core.span_at(reset.target);
+            let position = span.position(reset.target);
+            ack_state.reset_to(&mut inner, reset.target, span);
             // Move the current reader, which may not be the handle that requested the reset.
-            moved = cursors.reader_of(&marks).map(|reader| (reader, reset.target, place));
+            seek = cursors.reader_of(&ack_state).map(|reader| (reader, reset.target, position));
         }
-        drop((deleted, cursors));
-        if let Some((reader, to, place)) = moved {
-            CursorCore::seek_to(&reader, &self.core, to, place);
+        drop((inner, cursors));
+        if let Some((reader, offset, position)) = seek {
+            CursorCore::seek_to(&reader, &self.core, offset, position);
         }
         self.core.counters.cursor_writes.add(result.is_ok().into());
         self.core.counters.failed_cursor_writes.add(result.is_err().into());
@@ -332,56 +340,57 @@ impl<T: Send + 'static> LedgerWriter<T> {
         if let Some(error) = &error {
             self.cursor_writes.failure = Some(Box::new(error.clone()));
         }
-        let told_so = error.map_or(Ok(()), |error| Err(CursorError::from(LedgerError::Storage(error))));
-        for done in told {
-            done.complete(told_so.clone().map(|()| written));
+        let outcome = error.map_or(Ok(()), |error| Err(CursorError::from(LedgerError::Storage(error))));
+        for done in waiters {
+            done.complete(outcome.clone().map(|()| status));
         }
         if let Some(reset) = reset {
-            reset.done.complete(told_so);
+            reset.done.complete(outcome);
         }
-        if lets_go {
+        if unblocks_trim {
             self.request_trim(turn);
         }
-        if is_next {
-            self.persist_cursor(turn, marks);
-        } else if rests {
-            let rested = Arc::clone(&marks);
-            let alarm = self.set_timer(turn, pause, move |owner, turn| {
-                if owner.cursor_writes.throttle_timers.remove(&number).is_some() {
-                    owner.on_throttle_expired(turn, rested);
+        if write_again {
+            self.persist_cursor(turn, ack_state);
+        } else if is_throttled {
+            let throttled_state = Arc::clone(&ack_state);
+            let timer = self.set_timer(turn, delay, move |writer, turn| {
+                if writer.cursor_writes.throttle_timers.remove(&throttle_id).is_some() {
+                    writer.on_throttle_expired(turn, throttled_state);
                 }
             });
             // If the timer cannot be set, the cursor stays throttled until an urgent write is requested.
-            self.cursor_writes.throttle_timers.extend(alarm.map(|alarm| (number, alarm)));
+            self.cursor_writes.throttle_timers.extend(timer.map(|timer| (throttle_id, timer)));
         }
     }
 
     /// Ends a cursor's throttling, and writes the cursor if it changed in the meantime.
-    fn on_throttle_expired(&mut self, turn: &Turn<Self>, marks: Arc<AckState>) {
-        let mut deleted = marks.lock();
-        let Some(keeping) =
-            deleted.persist.as_deref_mut().filter(|keeping| keeping.phase == PersistPhase::Throttled)
+    fn on_throttle_expired(&mut self, turn: &Turn<Self>, ack_state: Arc<AckState>) {
+        let mut inner = ack_state.lock();
+        let Some(persist) =
+            inner.persist.as_deref_mut().filter(|persist| persist.phase == PersistPhase::Throttled)
         else {
             return;
         };
-        keeping.phase = if keeping.is_dirty { PersistPhase::Queued } else { PersistPhase::Idle };
-        drop(deleted);
-        self.persist_cursor(turn, marks);
+        persist.phase = if persist.is_dirty { PersistPhase::Queued } else { PersistPhase::Idle };
+        drop(inner);
+        self.persist_cursor(turn, ack_state);
     }
 
     /// Stops all cursor writes permanently, and fails their callbacks with `error`.
-    pub(super) fn abort_cursor_writes(&mut self, why: &LedgerError) {
-        for (_, mut save) in std::mem::take(&mut self.cursor_writes.in_flight) {
-            self.cancel_timer(&mut save.timer);
+    pub(super) fn abort_cursor_writes(&mut self, error: &LedgerError) {
+        for (_, mut write) in std::mem::take(&mut self.cursor_writes.in_flight) {
+            self.cancel_timer(&mut write.timer);
         }
-        for (_, rest) in std::mem::take(&mut self.cursor_writes.throttle_timers) {
-            self.cancel_timer(&mut Some(rest));
+        for (_, timer) in std::mem::take(&mut self.cursor_writes.throttle_timers) {
+            self.cancel_timer(&mut Some(timer));
         }
         let durable: Vec<_> = self.core.cursors.lock().durable.values().map(Arc::clone).collect();
-        for marks in durable {
-            let ended = marks.lock().persist.as_deref_mut().map(|keeping| keeping.close(why.clone().into()));
-            if let Some(ended) = ended {
-                ended.notify();
+        for ack_state in durable {
+            let aborted =
+                ack_state.lock().persist.as_deref_mut().map(|persist| persist.close(error.clone().into()));
+            if let Some(aborted) = aborted {
+                aborted.notify();
             }
         }
     }

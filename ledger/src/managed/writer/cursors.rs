@@ -25,17 +25,17 @@ pub(super) enum CursorOp {
 
 impl CursorOp {
     /// Abandons the operation and fails its callbacks with `error`.
-    pub(super) fn fail(self, why: &LedgerError) {
+    pub(super) fn fail(self, error: &LedgerError) {
         match self {
-            Self::Create(.., opening) => opening.done.complete(Err(why.clone().into())),
-            Self::Delete(marks) => {
-                let deleting = marks
+            Self::Create(.., request) => request.done.complete(Err(error.clone().into())),
+            Self::Delete(ack_state) => {
+                let waiters = ack_state
                     .lock()
                     .persist
                     .as_deref_mut()
-                    .map(|keeping| std::mem::take(&mut keeping.delete_waiters));
-                for done in deleting.into_iter().flatten() {
-                    done.complete(Err(why.clone().into()));
+                    .map(|persist| std::mem::take(&mut persist.delete_waiters));
+                for done in waiters.into_iter().flatten() {
+                    done.complete(Err(error.clone().into()));
                 }
             }
         }
@@ -44,75 +44,83 @@ impl CursorOp {
 
 impl<T: Send + 'static> LedgerWriter<T> {
     /// Opens a durable cursor, creating or repairing it if the request's options allow that.
-    pub(crate) fn open_cursor(&mut self, turn: &Turn<Self>, opening: OpenCursorRequest) {
+    pub(crate) fn open_cursor(&mut self, turn: &Turn<Self>, request: OpenCursorRequest) {
         if !self.state.is_readable() {
-            return opening.done.complete(Err(self.rejection_error().into()));
+            return request.done.complete(Err(self.rejection_error().into()));
         }
         let mut cursors = self.core.cursors.lock();
-        let known = cursors.durable.get(&opening.name).cloned();
-        let answer = match &known {
-            Some(marks) => {
-                let mut deleted = marks.lock();
-                match deleted.persist.as_deref_mut() {
+        let existing = cursors.durable.get(&request.name).cloned();
+        let result = match &existing {
+            Some(ack_state) => {
+                let mut inner = ack_state.lock();
+                match inner.persist.as_deref_mut() {
                     Some(PersistState { close_reason: Some(CursorError::Damaged { .. }), .. })
-                        if opening.options.repair =>
+                        if request.options.repair =>
                     {
                         None
                     }
-                    Some(PersistState { close_reason: Some(why), .. }) => Some(Err(why.clone())),
+                    Some(PersistState { close_reason: Some(reason), .. }) => Some(Err(reason.clone())),
                     Some(PersistState { is_open: true, .. }) | None => Some(Err(CursorError::AlreadyOpen)),
-                    Some(keeping) => {
-                        keeping.is_open = true;
-                        Some(Ok(Arc::clone(marks)))
+                    Some(persist) => {
+                        persist.is_open = true;
+                        Some(Ok(Arc::clone(ack_state)))
                     }
                 }
             }
-            None if !opening.options.create => Some(Err(CursorError::NotFound)),
+            None if !request.options.create => Some(Err(CursorError::NotFound)),
             None => None,
         };
-        match answer {
-            Some(Ok(marks)) => {
-                let OpenCursorRequest { listener: more, done, .. } = opening;
-                let cursor = ManagedCursor::attach(&self.core, &mut cursors, marks, self.confirmed, more);
+        match result {
+            Some(Ok(ack_state)) => {
+                let OpenCursorRequest { listener, done, .. } = request;
+                let cursor =
+                    ManagedCursor::attach(&self.core, &mut cursors, ack_state, self.confirmed, listener);
                 drop(cursors);
                 done.complete(Ok(cursor));
             }
             Some(Err(error)) => {
                 drop(cursors);
-                opening.done.complete(Err(error));
+                request.done.complete(Err(error));
             }
             None => {
                 // A repaired cursor starts at its first unacknowledged entry, and a new one at the requested
                 // position. Registering it before the commit protects its entries from trimming.
-                let segments = self.core.spans.lock();
-                let first = known.as_ref().map_or_else(
-                    || segments.offset_at_or_after(opening.options.first),
-                    |marks| marks.first_unacked(),
+                let spans = self.core.spans.lock();
+                let first = existing.as_ref().map_or_else(
+                    || spans.offset_at_or_after(request.options.first),
+                    |ack_state| ack_state.first_unacked(),
                 );
                 let first = first.min(self.confirmed).max(cursors.trim_offset);
-                let segment = Arc::clone(segments.span_at(first));
-                drop(segments);
-                let mut keeping = PersistState::new(opening.name.clone());
-                keeping.is_open = true;
-                let mut properties = (Arc::new(opening.options.properties.clone()), Arc::default());
-                if let Some(known) = &known
-                    && let AckStateInner { persist: Some(before), properties: own, mark_properties, .. } =
-                        &*known.lock()
+                let span = Arc::clone(spans.span_at(first));
+                drop(spans);
+                let mut persist = PersistState::new(request.name.clone());
+                persist.is_open = true;
+                let mut properties = (Arc::new(request.options.properties.clone()), Arc::default());
+                if let Some(existing) = &existing
+                    && let AckStateInner {
+                        persist: Some(previous),
+                        properties: cursor_properties,
+                        mark_properties,
+                        ..
+                    } = &*existing.lock()
                 {
-                    (keeping.pieces, keeping.revision) = (before.pieces, before.revision);
+                    (persist.pieces, persist.revision) = (previous.pieces, previous.revision);
                     // The damaged cursor's head was readable, so preserve its properties.
-                    if before.revision > 0 {
-                        properties = (Arc::clone(own), Arc::clone(mark_properties));
+                    if previous.revision > 0 {
+                        properties = (Arc::clone(cursor_properties), Arc::clone(mark_properties));
                     }
                 }
-                let marks = Arc::new(AckState::new(Acks::new(first), segment, Some(keeping)));
+                let ack_state = Arc::new(AckState::new(Acks::new(first), span, Some(persist)));
                 {
-                    let mut deleted = marks.lock();
-                    (deleted.properties, deleted.mark_properties) = properties;
+                    let mut inner = ack_state.lock();
+                    (inner.properties, inner.mark_properties) = properties;
                 }
-                cursors.durable.insert(opening.name.clone(), Arc::clone(&marks));
+                cursors.durable.insert(request.name.clone(), Arc::clone(&ack_state));
                 drop(cursors);
-                self.enqueue_metadata_op(turn, MetadataOp::Cursor(CursorOp::Create(marks, known, opening)));
+                self.enqueue_metadata_op(
+                    turn,
+                    MetadataOp::Cursor(CursorOp::Create(ack_state, existing, request)),
+                );
             }
         }
     }
@@ -123,42 +131,42 @@ impl<T: Send + 'static> LedgerWriter<T> {
             return done.complete(Err(self.rejection_error().into()));
         }
         let cursors = self.core.cursors.lock();
-        let Some(marks) = cursors.durable.get(name).cloned() else {
+        let Some(ack_state) = cursors.durable.get(name).cloned() else {
             drop(cursors);
             return done.complete(Err(CursorError::NotFound));
         };
-        let reader = cursors.reader_of(&marks);
+        let reader = cursors.reader_of(&ack_state);
         drop(cursors);
-        let mut deleted = marks.lock();
-        let Some(keeping) = deleted.persist.as_deref_mut() else { return };
-        keeping.delete_waiters.push(done);
+        let mut inner = ack_state.lock();
+        let Some(persist) = inner.persist.as_deref_mut() else { return };
+        persist.delete_waiters.push(done);
         // Concurrent deletions share the first one's commit.
-        let begins = keeping.delete_waiters.len() == 1;
-        let ended = keeping.close(CursorError::Deleted);
-        drop(deleted);
-        ended.notify();
+        let is_first = persist.delete_waiters.len() == 1;
+        let aborted = persist.close(CursorError::Deleted);
+        drop(inner);
+        aborted.notify();
         if let Some(reader) = reader
             && reader.close()
         {
             contained(|| CursorCore::notify_reader(&reader));
         }
-        if begins {
-            self.enqueue_metadata_op(turn, MetadataOp::Cursor(CursorOp::Delete(marks)));
+        if is_first {
+            self.enqueue_metadata_op(turn, MetadataOp::Cursor(CursorOp::Delete(ack_state)));
         }
     }
 
     /// Returns the changes to the cursor's own metadata keys that must be committed with `op`.
-    pub(super) fn prepare_cursor_changes(&self, change: &CursorOp) -> Vec<storage::Change> {
+    pub(super) fn prepare_cursor_changes(&self, op: &CursorOp) -> Vec<storage::Change> {
         let id = self.metadata_writer.record.id;
-        match change {
-            CursorOp::Create(marks, ..) => match self.begin_cursor_write(marks) {
-                Some(mut image) => image.build_changes(id, Expected::Any),
+        match op {
+            CursorOp::Create(ack_state, ..) => match self.begin_cursor_write(ack_state) {
+                Some(mut snapshot) => snapshot.build_changes(id, Expected::Any),
                 None => Vec::new(),
             },
-            CursorOp::Delete(marks) => {
-                let deleted = marks.lock();
-                let Some(keeping) = &deleted.persist else { return Vec::new() };
-                keeping.keys(id).map(key_deletion).collect()
+            CursorOp::Delete(ack_state) => {
+                let inner = ack_state.lock();
+                let Some(persist) = &inner.persist else { return Vec::new() };
+                persist.keys(id).map(key_deletion).collect()
             }
         }
     }
@@ -167,35 +175,42 @@ impl<T: Send + 'static> LedgerWriter<T> {
     pub(super) fn finish_cursor_op(
         &mut self,
         turn: &Turn<Self>,
-        change: CursorOp,
+        op: CursorOp,
         result: Result<Option<u64>, StoreError>,
     ) {
         let result = result.map_err(|error| CursorError::from(LedgerError::Storage(error)));
-        match change {
-            CursorOp::Create(marks, before, OpenCursorRequest { name, listener: more, done, .. }) => {
+        match op {
+            CursorOp::Create(ack_state, previous, OpenCursorRequest { name, listener, done, .. }) => {
                 let mut cursors = self.core.cursors.lock();
-                let opened = result.and_then(|version| match marks.lock().persist.as_deref_mut() {
-                    Some(PersistState { close_reason: Some(why), .. }) => Err(why.clone()),
-                    Some(keeping) => {
-                        (keeping.version, keeping.phase) = (version, PersistPhase::Idle);
+                let opened = result.and_then(|version| match ack_state.lock().persist.as_deref_mut() {
+                    Some(PersistState { close_reason: Some(reason), .. }) => Err(reason.clone()),
+                    Some(persist) => {
+                        (persist.version, persist.phase) = (version, PersistPhase::Idle);
                         Ok(())
                     }
                     None => Err(CursorError::NotFound),
                 });
                 let opened = match opened {
-                    Ok(()) => {
-                        Ok(ManagedCursor::attach(&self.core, &mut cursors, marks, self.confirmed, more))
-                    }
+                    Ok(()) => Ok(ManagedCursor::attach(
+                        &self.core,
+                        &mut cursors,
+                        ack_state,
+                        self.confirmed,
+                        listener,
+                    )),
                     // A deletion is already queued and will unregister the cursor.
                     Err(CursorError::Deleted) => Err(CursorError::Deleted),
                     Err(error) => {
-                        let ended =
-                            marks.lock().persist.as_ref().and_then(|keeping| keeping.close_reason.clone());
+                        let close_reason = ack_state
+                            .lock()
+                            .persist
+                            .as_ref()
+                            .and_then(|persist| persist.close_reason.clone());
                         // Undo the registration, unless a queued deletion must still remove the damaged
                         // cursor that this one was to replace.
-                        if before.is_none() || ended != Some(CursorError::Deleted) {
+                        if previous.is_none() || close_reason != Some(CursorError::Deleted) {
                             cursors.durable.remove(&name);
-                            cursors.durable.extend(before.map(|before| (name, before)));
+                            cursors.durable.extend(previous.map(|previous| (name, previous)));
                         }
                         Err(error)
                     }
@@ -203,22 +218,26 @@ impl<T: Send + 'static> LedgerWriter<T> {
                 drop(cursors);
                 done.complete(opened);
             }
-            CursorOp::Delete(marks) => {
+            CursorOp::Delete(ack_state) => {
                 let mut cursors = self.core.cursors.lock();
-                let mut deleted = marks.lock();
-                let Some(keeping) = deleted.persist.as_deref_mut() else { return };
+                let mut inner = ack_state.lock();
+                let Some(persist) = inner.persist.as_deref_mut() else { return };
                 if result.is_ok() {
-                    keeping.set_unpersisted_acks(0, &self.core.counters.left_out_entries);
+                    persist.set_unpersisted_acks(0, &self.core.counters.left_out_entries);
                     // If this cursor's creation failed, another cursor may have taken its name.
-                    if cursors.durable.get(&keeping.name).is_some_and(|there| Arc::ptr_eq(there, &marks)) {
-                        cursors.durable.remove(&keeping.name);
+                    if cursors
+                        .durable
+                        .get(&persist.name)
+                        .is_some_and(|registered| Arc::ptr_eq(registered, &ack_state))
+                    {
+                        cursors.durable.remove(&persist.name);
                     }
                     // A handle that is still open must not block trimming.
-                    cursors.open.retain(|cursor| !Arc::ptr_eq(&cursor.ack_state, &marks));
+                    cursors.open.retain(|cursor| !Arc::ptr_eq(&cursor.ack_state, &ack_state));
                 }
-                let deleting = std::mem::take(&mut keeping.delete_waiters);
-                drop((deleted, cursors));
-                for done in deleting {
+                let waiters = std::mem::take(&mut persist.delete_waiters);
+                drop((inner, cursors));
+                for done in waiters {
                     done.complete(result.clone().map(|_| ()));
                 }
             }

@@ -50,52 +50,52 @@ impl DeletionTracker {
     }
 
     /// Calls `retry` after `delay`, unless the tracker is closed first.
-    fn schedule_retry(core: &Arc<LedgerCore>, wait: Duration, again: impl FnOnce() + Send + 'static) {
-        let number = core.deletions.with(|waiting| {
-            waiting.last_retry_id += 1;
-            waiting.last_retry_id
+    fn schedule_retry(core: &Arc<LedgerCore>, delay: Duration, retry: impl FnOnce() + Send + 'static) {
+        let retry_id = core.deletions.with(|state| {
+            state.last_retry_id += 1;
+            state.last_retry_id
         });
-        let of = Arc::clone(core);
+        let job_core = Arc::clone(core);
         let job = Job::new(move || {
-            let _fired = of.deletions.with(|waiting| waiting.timers.remove(&number));
-            again();
+            let _fired = job_core.deletions.with(|state| state.timers.remove(&retry_id));
+            retry();
         });
         // If the timer cannot be set, the job is dropped without calling the deletion's callback.
-        let Ok(timer) = core.timers.once(wait, job) else { return };
+        let Ok(timer) = core.timers.once(delay, job) else { return };
         if core
             .deletions
-            .with(|waiting| (!waiting.is_closed).then(|| waiting.timers.insert(number, timer)))
+            .with(|state| (!state.is_closed).then(|| state.timers.insert(retry_id, timer)))
             .is_none()
         {
-            let _unrun = core.timers.cancel(timer);
+            let _cancelled = core.timers.cancel(timer);
         }
     }
 
     /// Cancels all retries and disables new ones. The next open deletes any ledgers that remain.
     pub(super) fn close(&self, timers: &dyn Timers) {
-        let left = self.with(|waiting| {
-            waiting.is_closed = true;
-            std::mem::take(&mut waiting.timers)
+        let pending = self.with(|state| {
+            state.is_closed = true;
+            std::mem::take(&mut state.timers)
         });
-        for timer in left.into_values() {
-            let _unrun = timers.cancel(timer);
+        for timer in pending.into_values() {
+            let _cancelled = timers.cancel(timer);
         }
     }
 }
 
 /// Deletes a ledger that is not in the ledger list, and records the outcome for [`collect_garbage`].
 pub(crate) fn delete_ledger(core: &Arc<LedgerCore>, epoch: u64, ledger: i64) {
-    let owner = Arc::clone(core);
-    delete_with_retry(core, epoch, ledger, 1, move |deleted| {
-        if deleted.is_err() {
-            return owner.deletions.with(|waiting| waiting.abandoned.push(ledger));
+    let callback_core = Arc::clone(core);
+    delete_with_retry(core, epoch, ledger, 1, move |result| {
+        if result.is_err() {
+            return callback_core.deletions.with(|state| state.abandoned.push(ledger));
         }
-        let is_trim_paused = owner.deletions.with(|waiting| {
-            waiting.deleted.push(ledger);
-            std::mem::take(&mut waiting.is_trim_paused)
+        let is_trim_paused = callback_core.deletions.with(|state| {
+            state.deleted.push(ledger);
+            std::mem::take(&mut state.is_trim_paused)
         });
         if is_trim_paused {
-            owner.send_request(WriterRequest::Trim);
+            callback_core.send_request(WriterRequest::Trim);
         }
     });
 }
@@ -105,14 +105,14 @@ pub(super) fn collect_garbage(core: &Arc<LedgerCore>, garbage: &mut BTreeSet<i64
     if garbage.is_empty() {
         return;
     }
-    let again = core.deletions.with(|waiting| {
-        for ledger in std::mem::take(&mut waiting.deleted) {
+    let abandoned = core.deletions.with(|state| {
+        for ledger in std::mem::take(&mut state.deleted) {
             garbage.remove(&ledger);
         }
-        waiting.is_trim_paused = garbage.len() >= MAX_GARBAGE;
-        if waiting.is_trim_paused { std::mem::take(&mut waiting.abandoned) } else { Vec::new() }
+        state.is_trim_paused = garbage.len() >= MAX_GARBAGE;
+        if state.is_trim_paused { std::mem::take(&mut state.abandoned) } else { Vec::new() }
     });
-    for ledger in again {
+    for ledger in abandoned {
         delete_ledger(core, core.epoch, ledger);
     }
 }
@@ -122,37 +122,37 @@ pub(super) fn delete_ledger_then(
     core: &Arc<LedgerCore>,
     epoch: u64,
     ledger: i64,
-    then: impl FnOnce(Result<(), StoreError>) + Send + 'static,
+    on_complete: impl FnOnce(Result<(), StoreError>) + Send + 'static,
 ) {
-    delete_with_retry(core, epoch, ledger, 1, then);
+    delete_with_retry(core, epoch, ledger, 1, on_complete);
 }
 
 fn delete_with_retry(
     core: &Arc<LedgerCore>,
     epoch: u64,
     ledger: i64,
-    tries: u32,
-    then: impl FnOnce(Result<(), StoreError>) + Send + 'static,
+    attempt: u32,
+    on_complete: impl FnOnce(Result<(), StoreError>) + Send + 'static,
 ) {
-    let again = Arc::clone(core);
-    let done = Done::new(move |deleted: Result<(), StoreError>| match deleted {
+    let callback_core = Arc::clone(core);
+    let done = Done::new(move |result: Result<(), StoreError>| match result {
         Ok(()) | Err(StoreError::NoSuchLedger(_)) => {
-            again.counters.deleted_ledgers.add(1);
-            then(Ok(()));
+            callback_core.counters.deleted_ledgers.add(1);
+            on_complete(Ok(()));
         }
         Err(error) => {
-            again.counters.failed_deletions.add(1);
+            callback_core.counters.failed_deletions.add(1);
             // Retrying cannot succeed if this owner is fenced, or the store is shut down or read-only.
-            let is_final =
+            let is_permanent =
                 matches!(error, StoreError::Fenced { .. } | StoreError::Shut | StoreError::ReadOnly);
-            let is_closed = again.state() == LedgerState::Closed;
-            if is_final || is_closed || tries >= MAX_ATTEMPTS {
-                return then(Err(error));
+            let is_closed = callback_core.state() == LedgerState::Closed;
+            if is_permanent || is_closed || attempt >= MAX_ATTEMPTS {
+                return on_complete(Err(error));
             }
-            let wait = INITIAL_BACKOFF.saturating_mul(1 << (tries - 1));
-            let core = Arc::clone(&again);
-            DeletionTracker::schedule_retry(&again, wait, move || {
-                delete_with_retry(&core, epoch, ledger, tries + 1, then)
+            let delay = INITIAL_BACKOFF.saturating_mul(1 << (attempt - 1));
+            let core = Arc::clone(&callback_core);
+            DeletionTracker::schedule_retry(&callback_core, delay, move || {
+                delete_with_retry(&core, epoch, ledger, attempt + 1, on_complete)
             });
         }
     });

@@ -43,41 +43,41 @@ impl<T: Send + 'static> LedgerWriter<T> {
         if let Err(error) = result {
             return self.finish_delete(Err(error));
         }
-        if let Some(entries) = self.core.entry_cache.get() {
-            let _removed = entries.clear();
+        if let Some(cache) = self.core.entry_cache.get() {
+            let _removed = cache.clear();
         }
         let record = &self.metadata_writer.record;
         let listed = record.ledgers.iter().map(|listed| &listed.ledger);
-        let all = record.garbage.iter().chain(&self.unlisted).chain(listed).copied().collect();
-        self.delete_ledgers(turn, all);
+        let ledgers = record.garbage.iter().chain(&self.unlisted).chain(listed).copied().collect();
+        self.delete_ledgers(turn, ledgers);
     }
 
     /// Deletes ledgers in batches, so that they do not fill the store's queue.
     fn delete_ledgers(&mut self, turn: &Turn<Self>, mut batch: Vec<i64>) {
         let rest = batch.split_off(batch.len().min(DELETE_BATCH));
-        let most = self.options.metadata_timeout.saturating_add(TOTAL_BACKOFF);
-        let asked = self.begin_request(turn, most, move |owner, _| {
-            owner.finish_delete(Err(StoreError::Failed(format!(
-                "deleting the ledgers timed out after {most:?}"
+        let timeout = self.options.metadata_timeout.saturating_add(TOTAL_BACKOFF);
+        let request_id = self.begin_request(turn, timeout, move |writer, _| {
+            writer.finish_delete(Err(StoreError::Failed(format!(
+                "deleting the ledgers timed out after {timeout:?}"
             ))));
         });
-        let left = Arc::new(Mutex::new((batch.len(), Ok(()))));
-        let done = self.store_callback(turn, move |owner, turn, result| match result {
-            _ if !owner.is_current_request(asked) => {}
-            Ok(()) if !rest.is_empty() => owner.delete_ledgers(turn, rest),
-            result => owner.on_ledgers_deleted(turn, result),
+        let progress = Arc::new(Mutex::new((batch.len(), Ok(()))));
+        let done = self.store_callback(turn, move |writer, turn, result| match result {
+            _ if !writer.is_current_request(request_id) => {}
+            Ok(()) if !rest.is_empty() => writer.delete_ledgers(turn, rest),
+            result => writer.on_ledgers_deleted(turn, result),
         });
         let done = Arc::new(Mutex::new(Some(done)));
         for ledger in batch {
-            let (left, done) = (Arc::clone(&left), Arc::clone(&done));
+            let (progress, done) = (Arc::clone(&progress), Arc::clone(&done));
             delete_ledger_then(&self.core, self.metadata_writer.record.epoch, ledger, move |deleted| {
-                let mut left = left.lock();
-                left.0 -= 1;
+                let mut progress = progress.lock();
+                progress.0 -= 1;
                 if deleted.is_err() {
-                    left.1 = deleted;
+                    progress.1 = deleted;
                 }
-                let (is_last, result) = (left.0 == 0, left.1.clone());
-                drop(left);
+                let (is_last, result) = (progress.0 == 0, progress.1.clone());
+                drop(progress);
                 let done = if is_last { done.lock().take() } else { None };
                 if let Some(done) = done {
                     done.complete(result);
@@ -90,53 +90,53 @@ impl<T: Send + 'static> LedgerWriter<T> {
         if let Err(error) = result {
             return self.finish_delete(Err(error));
         }
-        let most = self.options.metadata_timeout;
-        let asked = self.begin_request(turn, most, move |owner, _| {
-            owner.finish_delete(Err(StoreError::Failed(format!(
-                "listing the cursors timed out after {most:?}"
+        let timeout = self.options.metadata_timeout;
+        let request_id = self.begin_request(turn, timeout, move |writer, _| {
+            writer.finish_delete(Err(StoreError::Failed(format!(
+                "listing the cursors timed out after {timeout:?}"
             ))));
         });
-        let done = self.store_callback(turn, move |owner, turn, kept: Result<Vec<_>, _>| match kept {
-            _ if !owner.is_current_request(asked) => {}
-            Ok(kept) => owner.delete_metadata(turn, kept),
-            Err(error) => owner.finish_delete(Err(error)),
+        let done = self.store_callback(turn, move |writer, turn, keys: Result<Vec<_>, _>| match keys {
+            _ if !writer.is_current_request(request_id) => {}
+            Ok(keys) => writer.delete_metadata(turn, keys),
+            Err(error) => writer.finish_delete(Err(error)),
         });
         // List the stored cursors, because a creation that was reported as failed may have been applied.
-        let cursors = cursor_key_prefix(self.metadata_writer.record.id);
-        contained(|| self.core.metadata.list(&cursors, done));
+        let prefix = cursor_key_prefix(self.metadata_writer.record.id);
+        contained(|| self.core.metadata.list(&prefix, done));
     }
 
     /// Deletes the record, the pages of the ledger list and the given cursor keys in one commit.
-    fn delete_metadata(&mut self, turn: &Turn<Self>, cursors: Vec<(String, u64)>) {
+    fn delete_metadata(&mut self, turn: &Turn<Self>, cursor_keys: Vec<(String, u64)>) {
         // The version check protects a record that another owner has written in the meantime.
         let expected = self.metadata_writer.version().map_or(Expected::Absent, Expected::Version);
         let mut changes =
             vec![storage::Change { key: record_key(&self.core.name), expected, value: None::<Bytes> }];
-        changes.extend(cursors.into_iter().map(|(key, _)| key_deletion(key)));
+        changes.extend(cursor_keys.into_iter().map(|(key, _)| key_deletion(key)));
         changes.extend(self.metadata_writer.record.ledgers.delete_all_pages(self.metadata_writer.record.id));
-        let most = self.options.metadata_timeout;
-        let asked = self.begin_request(turn, most, move |owner, _| {
-            owner.finish_delete(Err(StoreError::Failed(format!(
-                "deleting the metadata timed out after {most:?}"
+        let timeout = self.options.metadata_timeout;
+        let request_id = self.begin_request(turn, timeout, move |writer, _| {
+            writer.finish_delete(Err(StoreError::Failed(format!(
+                "deleting the metadata timed out after {timeout:?}"
             ))));
         });
-        let done = self.store_callback(turn, move |owner, turn, gone: Result<Vec<_>, _>| match gone {
-            _ if !owner.is_current_request(asked) => {}
-            Ok(_) => owner.finish_delete(Ok(())),
+        let done = self.store_callback(turn, move |writer, turn, result: Result<Vec<_>, _>| match result {
+            _ if !writer.is_current_request(request_id) => {}
+            Ok(_) => writer.finish_delete(Ok(())),
             // The commit may have been applied despite the error.
-            Err(error) => owner.verify_deleted(turn, error),
+            Err(error) => writer.verify_deleted(turn, error),
         });
         contained(|| self.core.metadata.commit(changes, done));
     }
 
-    fn verify_deleted(&mut self, turn: &Turn<Self>, why: StoreError) {
-        let error = why.clone();
-        let asked = self.begin_request(turn, self.options.metadata_timeout, move |owner, _| {
-            owner.finish_delete(Err(error))
+    fn verify_deleted(&mut self, turn: &Turn<Self>, commit_error: StoreError) {
+        let error = commit_error.clone();
+        let request_id = self.begin_request(turn, self.options.metadata_timeout, move |writer, _| {
+            writer.finish_delete(Err(error))
         });
-        let done = self.store_callback(turn, move |owner, _, found: Result<Option<_>, _>| {
-            if owner.is_current_request(asked) {
-                owner.finish_delete(if matches!(found, Ok(None)) { Ok(()) } else { Err(why) });
+        let done = self.store_callback(turn, move |writer, _, found: Result<Option<_>, _>| {
+            if writer.is_current_request(request_id) {
+                writer.finish_delete(if matches!(found, Ok(None)) { Ok(()) } else { Err(commit_error) });
             }
         });
         contained(|| self.core.metadata.get(&record_key(&self.core.name), done));

@@ -119,11 +119,11 @@ impl<T: Send + 'static> LedgerWriter<T> {
     /// Closes the current ledger in the store, then commits the termination.
     pub(super) fn close_ledger_for_terminate(&mut self, turn: &Turn<Self>) {
         self.lifecycle.terminate_phase = TerminatePhase::Committing;
-        let asked = self.begin_request(turn, self.options.metadata_timeout, Self::commit_terminate);
-        let done = self.store_callback(turn, move |owner, turn, closed: Result<i64, _>| match closed {
-            _ if !owner.is_current_request(asked) => {}
-            Err(StoreError::Fenced { .. }) => owner.fence(),
-            _ => owner.commit_terminate(turn),
+        let request_id = self.begin_request(turn, self.options.metadata_timeout, Self::commit_terminate);
+        let done = self.store_callback(turn, move |writer, turn, result: Result<i64, _>| match result {
+            _ if !writer.is_current_request(request_id) => {}
+            Err(StoreError::Fenced { .. }) => writer.fence(),
+            _ => writer.commit_terminate(turn),
         });
         let (ledger, epoch) = (self.rollover.span.ledger, self.metadata_writer.record.epoch);
         contained(|| self.core.log.close(ledger, epoch, done));
@@ -145,9 +145,9 @@ impl<T: Send + 'static> LedgerWriter<T> {
         let result = match result {
             Ok(()) => {
                 self.rollover.span.close(self.confirmed, self.metadata_writer.written_at);
-                let gone = self.core.spans.lock().pop_empty_last();
-                if let Some(gone) = gone {
-                    delete_ledger(&self.core, self.metadata_writer.record.epoch, gone.ledger);
+                let removed = self.core.spans.lock().pop_empty_last();
+                if let Some(removed) = removed {
+                    delete_ledger(&self.core, self.metadata_writer.record.epoch, removed.ledger);
                 }
                 let end = self.core.last_confirmed();
                 self.lifecycle.terminated = Some(end);
@@ -186,16 +186,16 @@ impl<T: Send + 'static> LedgerWriter<T> {
         }
     }
 
-    fn enter_close_phase(&mut self, turn: &Turn<Self>, haste: ClosePhase) {
-        self.lifecycle.close_phase = haste;
-        let most = self.options.metadata_timeout;
-        self.lifecycle.close_timer = self.set_timer(turn, most, |owner, turn| {
-            owner.lifecycle.close_timer = None;
-            if owner.lifecycle.close_phase == ClosePhase::Draining {
-                owner.enter_close_phase(turn, ClosePhase::CursorWritesOnly);
-                owner.abort_pending_ops(&LedgerError::Closed);
+    fn enter_close_phase(&mut self, turn: &Turn<Self>, phase: ClosePhase) {
+        self.lifecycle.close_phase = phase;
+        let timeout = self.options.metadata_timeout;
+        self.lifecycle.close_timer = self.set_timer(turn, timeout, |writer, turn| {
+            writer.lifecycle.close_timer = None;
+            if writer.lifecycle.close_phase == ClosePhase::Draining {
+                writer.enter_close_phase(turn, ClosePhase::CursorWritesOnly);
+                writer.abort_pending_ops(&LedgerError::Closed);
             } else {
-                owner.lifecycle.close_phase = ClosePhase::Forced;
+                writer.lifecycle.close_phase = ClosePhase::Forced;
             }
         });
     }
@@ -211,43 +211,46 @@ impl<T: Send + 'static> LedgerWriter<T> {
 
     /// Returns `true` if a `close` call is pending and its current phase has nothing left to wait for.
     pub(super) fn is_ready_to_close(&self) -> bool {
-        let ending = &self.lifecycle;
-        let is_asked = !ending.close_waiters.is_empty() && self.state != LedgerState::Closed;
-        let is_changing = self.metadata_writer.is_busy()
-            || !ending.terminate_waiters.is_empty()
-            || !ending.delete_waiters.is_empty();
-        let is_held_up = match ending.close_phase {
-            ClosePhase::NotRequested | ClosePhase::Draining => is_changing || self.cursor_writes.is_busy(),
+        let lifecycle = &self.lifecycle;
+        let is_requested = !lifecycle.close_waiters.is_empty() && self.state != LedgerState::Closed;
+        let has_pending_ops = self.metadata_writer.is_busy()
+            || !lifecycle.terminate_waiters.is_empty()
+            || !lifecycle.delete_waiters.is_empty();
+        let is_blocked = match lifecycle.close_phase {
+            ClosePhase::NotRequested | ClosePhase::Draining => {
+                has_pending_ops || self.cursor_writes.is_busy()
+            }
             ClosePhase::CursorWritesOnly => self.cursor_writes.is_busy(),
             ClosePhase::Forced => false,
         };
-        is_asked && !is_held_up
+        is_requested && !is_blocked
     }
 
     /// Aborts all pending work, enters the `Closed` state and closes the current ledger if necessary.
     pub(super) fn close_now(&mut self, turn: &Turn<Self>) {
-        let was = self.state;
-        let mut alarm = self.lifecycle.close_timer.take();
-        self.cancel_timer(&mut alarm);
+        let previous = self.state;
+        let mut timer = self.lifecycle.close_timer.take();
+        self.cancel_timer(&mut timer);
         self.transition(StateEvent::Close);
         self.core.deletions.close(&*self.core.timers);
         self.abort_all(&LedgerError::Closed);
         // An uncommitted termination has no effect: the next owner appends after the last confirmed entry.
-        let goes_on = was.is_live() || was == LedgerState::Terminated && self.lifecycle.terminated.is_none();
-        if !goes_on {
+        let needs_ledger_close =
+            previous.is_live() || previous == LedgerState::Terminated && self.lifecycle.terminated.is_none();
+        if !needs_ledger_close {
             return self.finish_close(Ok(()));
         }
         let (ledger, epoch) = (self.rollover.span.ledger, self.metadata_writer.record.epoch);
         // The managed ledger closes even if the store fails or times out. The next open then recovers the
         // last ledger.
-        let most = self.options.metadata_timeout;
-        let asked = self.begin_request(turn, most, move |owner, _| {
-            let error = StoreError::Failed(format!("closing the ledger timed out after {most:?}"));
-            owner.finish_close(Err(LedgerError::Storage(error)));
+        let timeout = self.options.metadata_timeout;
+        let request_id = self.begin_request(turn, timeout, move |writer, _| {
+            let error = StoreError::Failed(format!("closing the ledger timed out after {timeout:?}"));
+            writer.finish_close(Err(LedgerError::Storage(error)));
         });
-        let done = self.store_callback(turn, move |owner, turn, closed: Result<i64, _>| {
-            if owner.is_current_request(asked) {
-                owner.on_last_ledger_closed(turn, closed);
+        let done = self.store_callback(turn, move |writer, turn, result: Result<i64, _>| {
+            if writer.is_current_request(request_id) {
+                writer.on_last_ledger_closed(turn, result);
             }
         });
         contained(|| self.core.log.close(ledger, epoch, done));
@@ -256,9 +259,9 @@ impl<T: Send + 'static> LedgerWriter<T> {
     /// Commits the last ledger's confirmed length after the store has closed it, or else finishes the close.
     ///
     /// The commit preserves the confirmed entries and hides any later ones that the store persisted.
-    fn on_last_ledger_closed(&mut self, turn: &Turn<Self>, closed: Result<i64, StoreError>) {
+    fn on_last_ledger_closed(&mut self, turn: &Turn<Self>, result: Result<i64, StoreError>) {
         self.clear_request();
-        match closed {
+        match result {
             // An empty ledger needs no commit, because recovery finds it empty.
             Ok(last) if last < 0 => self.finish_close(Ok(())),
             Ok(_) => self.enqueue_metadata_op(turn, MetadataOp::Close),
@@ -277,26 +280,26 @@ impl<T: Send + 'static> LedgerWriter<T> {
     }
 
     /// Cancels timers, fails all pending operations with `error` and wakes waiting cursors.
-    pub(super) fn abort_all(&mut self, why: &LedgerError) {
+    pub(super) fn abort_all(&mut self, error: &LedgerError) {
         self.cancel_timers();
-        self.abort_cursor_writes(why);
-        self.abort_pending_ops(why);
+        self.abort_cursor_writes(error);
+        self.abort_pending_ops(error);
         // The handler holds the writer, so dropping it breaks a reference cycle.
-        let asks = self.core.request_handler.lock().take();
-        drop(asks);
+        let handler = self.core.request_handler.lock().take();
+        drop(handler);
         self.core.close_tails();
     }
 
     /// Fails pending metadata operations, terminations and deletions, and abandons in-flight batches.
-    fn abort_pending_ops(&mut self, why: &LedgerError) {
-        self.abort_metadata_ops(why);
+    fn abort_pending_ops(&mut self, error: &LedgerError) {
+        self.abort_metadata_ops(error);
         // The outcome of in-flight batches is unknown. Requeue them so that they fail with the unsent ones.
         self.queue.lock().requeue_in_flight();
         for done in self.lifecycle.terminate_waiters.drain(..) {
-            done.complete(Err(why.clone()));
+            done.complete(Err(error.clone()));
         }
         for done in self.lifecycle.delete_waiters.drain(..) {
-            done.complete(Err(why.clone()));
+            done.complete(Err(error.clone()));
         }
     }
 }

@@ -53,7 +53,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
     pub(super) fn prepare_record(
         &mut self,
         turn: &Turn<Self>,
-        change: &MetadataOp,
+        op: &MetadataOp,
     ) -> Option<(LedgerRecord, Vec<storage::Change>)> {
         collect_garbage(&self.core, &mut self.metadata_writer.record.garbage);
         let mut record = LedgerRecord {
@@ -61,7 +61,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
             ..self.metadata_writer.record.clone()
         };
         let mut pages = record.ledgers.delete_trimmed_pages(record.id);
-        match change {
+        match op {
             MetadataOp::Roll { ledger, .. } => {
                 self.mark_last_closed(&mut record);
                 record.discard_empty_last();
@@ -80,7 +80,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
             MetadataOp::Properties(properties, _) => record.properties.clone_from(properties),
             MetadataOp::ReleaseRescued(_) => record.rescued = None,
             // The record is written even if it is unchanged, so that a fenced owner cannot change cursors.
-            MetadataOp::Cursor(change) => self.update_rescued_consumers(&mut record, change),
+            MetadataOp::Cursor(op) => self.update_rescued_consumers(&mut record, op),
             MetadataOp::Terminate => {
                 self.mark_last_closed(&mut record);
                 if record.ledgers.iter().nth(1).is_some() {
@@ -101,8 +101,8 @@ impl<T: Send + 'static> LedgerWriter<T> {
     /// Lists the open ledger as closed after its last confirmed entry.
     fn mark_last_closed(&self, record: &mut LedgerRecord) {
         if let Some(last) = record.ledgers.tail.last_mut().filter(|last| last.closed_at == 0) {
-            let segment = &self.rollover.span;
-            (last.entries, last.bytes) = (self.confirmed - segment.base, segment.bytes());
+            let span = &self.rollover.span;
+            (last.entries, last.bytes) = (self.confirmed - span.base, span.bytes());
             last.closed_at = self.metadata_writer.written_at;
         }
     }

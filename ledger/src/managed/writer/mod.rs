@@ -133,11 +133,11 @@ impl<T: Send + 'static> LedgerWriter<T> {
     }
 
     /// Applies `event` to the state. Returns `false` if the current state has no transition for it.
-    fn transition(&mut self, cause: StateEvent) -> bool {
-        let Some(to) = self.state.next_state(cause) else { return false };
-        self.state = to;
+    fn transition(&mut self, event: StateEvent) -> bool {
+        let Some(next) = self.state.next_state(event) else { return false };
+        self.state = next;
         // Relaxed: see `LedgerCore::state`.
-        self.core.state.store(to as u8, Ordering::Relaxed);
+        self.core.state.store(next as u8, Ordering::Relaxed);
         true
     }
 
@@ -151,11 +151,11 @@ impl<T: Send + 'static> LedgerWriter<T> {
     fn store_callback<A: Send + 'static>(
         &self,
         turn: &Turn<Self>,
-        then: impl FnOnce(&mut Self, &Turn<Self>, Result<A, StoreError>) + Send + 'static,
+        handler: impl FnOnce(&mut Self, &Turn<Self>, Result<A, StoreError>) + Send + 'static,
     ) -> storage::Done<A> {
-        let (line, turn, worker) = (Arc::clone(&self.queue), turn.clone(), Arc::clone(&self.core.worker));
-        storage::Done::new(move |answer| {
-            post(&line, &turn, &*worker, Box::new(move |owner, turn| then(owner, turn, answer)));
+        let (queue, turn, worker) = (Arc::clone(&self.queue), turn.clone(), Arc::clone(&self.core.worker));
+        storage::Done::new(move |result| {
+            post(&queue, &turn, &*worker, Box::new(move |writer, turn| handler(writer, turn, result)));
         })
     }
 
@@ -166,16 +166,16 @@ impl<T: Send + 'static> LedgerWriter<T> {
         &self,
         turn: &Turn<Self>,
         delay: Duration,
-        then: impl FnOnce(&mut Self, &Turn<Self>) + Send + 'static,
+        handler: impl FnOnce(&mut Self, &Turn<Self>) + Send + 'static,
     ) -> Option<TimerId> {
-        let (line, turn, worker) = (Arc::clone(&self.queue), turn.clone(), Arc::clone(&self.core.worker));
-        let job = Job::new(move || post(&line, &turn, &*worker, Box::new(then)));
+        let (queue, turn, worker) = (Arc::clone(&self.queue), turn.clone(), Arc::clone(&self.core.worker));
+        let job = Job::new(move || post(&queue, &turn, &*worker, Box::new(handler)));
         self.core.timers.once(delay, job).ok()
     }
 
-    fn cancel_timer(&self, alarm: &mut Option<TimerId>) {
-        if let Some(alarm) = alarm.take() {
-            let _unrun = self.core.timers.cancel(alarm);
+    fn cancel_timer(&self, timer: &mut Option<TimerId>) {
+        if let Some(timer) = timer.take() {
+            let _cancelled = self.core.timers.cancel(timer);
         }
     }
 
@@ -214,19 +214,19 @@ enum Action<T: Send + 'static> {
 
 impl<T: Send + 'static> Work for LedgerWriter<T> {
     fn step(&mut self, turn: &Turn<Self>, _demand: Demand) -> Next {
-        let fits = self.remaining_capacity();
+        let capacity = self.remaining_capacity();
         // The send time is needed only for `append_timeout`, so avoid reading the clock otherwise.
-        let asks = fits.is_some() && self.options.append_timeout.is_some();
-        let now = if asks { self.now() } else { Instant::ORIGIN };
-        let mut line = self.queue.lock();
-        if let Some(event) = line.events.pop_front() {
-            drop(line);
+        let needs_send_time = capacity.is_some() && self.options.append_timeout.is_some();
+        let now = if needs_send_time { self.now() } else { Instant::ORIGIN };
+        let mut queue = self.queue.lock();
+        if let Some(event) = queue.events.pop_front() {
+            drop(queue);
             contained(|| event(self, turn));
             return Next::Again;
         }
         // Handle completed batches first, so that nothing more is sent after a failure.
-        let taken = line.pop_ready(self.rejects_appends());
-        if self.is_draining_rejected && taken.is_none() && line.in_flight_batches == 0 {
+        let ready = queue.pop_ready(self.rejects_appends());
+        if self.is_draining_rejected && ready.is_none() && queue.in_flight_batches == 0 {
             // The rejected batches have drained, so the next batch reuses their offsets.
             self.is_draining_rejected = false;
             self.send_offset = self.confirmed;
@@ -234,30 +234,30 @@ impl<T: Send + 'static> Work for LedgerWriter<T> {
             // Recompute the capacity, because the ledger may no longer be full.
             return Next::Again;
         }
-        let next = match (taken, fits) {
+        let action = match (ready, capacity) {
             (Some(item), _) => Action::Complete(item),
-            (None, Some(fits)) if !self.is_draining_rejected => match line.begin_send(fits, now) {
-                Some(sending) => Action::Send(sending),
+            (None, Some(capacity)) if !self.is_draining_rejected => match queue.begin_send(capacity, now) {
+                Some(outgoing) => Action::Send(outgoing),
                 None => Action::Idle {
-                    in_flight_batches: line.in_flight_batches,
-                    unsent_entries: line.unsent_entries,
+                    in_flight_batches: queue.in_flight_batches,
+                    unsent_entries: queue.unsent_entries,
                 },
             },
             _ => Action::Idle {
-                in_flight_batches: line.in_flight_batches,
-                unsent_entries: line.unsent_entries,
+                in_flight_batches: queue.in_flight_batches,
+                unsent_entries: queue.unsent_entries,
             },
         };
-        drop(line);
-        match next {
-            Action::Complete(QueueItem::Batch(batch, BatchState::Completed(answer))) => {
-                self.complete_batch(batch, answer.map_err(|error| *error));
+        drop(queue);
+        match action {
+            Action::Complete(QueueItem::Batch(batch, BatchState::Completed(result))) => {
+                self.complete_batch(batch, result.map_err(|error| *error));
             }
             Action::Complete(QueueItem::Batch(batch, _)) => self.fail_unsent_batch(batch),
-            Action::Complete(QueueItem::Flush(call)) => contained(call),
-            Action::Send(sending) => self.send_batch(turn, sending),
-            Action::Idle { in_flight_batches: sent, unsent_entries: gathering } => {
-                return self.advance_state(turn, sent, gathering);
+            Action::Complete(QueueItem::Flush(callback)) => contained(callback),
+            Action::Send(outgoing) => self.send_batch(turn, outgoing),
+            Action::Idle { in_flight_batches, unsent_entries } => {
+                return self.advance_state(turn, in_flight_batches, unsent_entries);
             }
         }
         Next::Again
@@ -284,12 +284,14 @@ impl<T: Send + 'static> LedgerWriter<T> {
         if self.state != LedgerState::Opened || self.rejects_appends() || self.is_full() {
             return None;
         }
-        let (most, bytes) = (self.options.max_entries_per_ledger, self.options.max_bytes_per_ledger);
+        let (max_entries, max_bytes) =
+            (self.options.max_entries_per_ledger, self.options.max_bytes_per_ledger);
         let entries = self.entries_sent();
         // A ledger may grow past its limits until it reaches `min_roll_age`.
-        let is_limited = self.options.min_roll_age.is_zero() && entries < most && self.sent_bytes < bytes;
+        let is_limited =
+            self.options.min_roll_age.is_zero() && entries < max_entries && self.sent_bytes < max_bytes;
         Some(if is_limited {
-            LedgerCapacity { entries: most - entries, bytes: bytes - self.sent_bytes }
+            LedgerCapacity { entries: max_entries - entries, bytes: max_bytes - self.sent_bytes }
         } else {
             LedgerCapacity { entries: u64::MAX, bytes: u64::MAX }
         })
@@ -313,7 +315,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
     /// Advances a pending close, rollover or termination when the queue has no work.
     ///
     /// Returns [`Next::Idle`] if none of them can make progress.
-    fn advance_state(&mut self, turn: &Turn<Self>, sent: usize, gathering: usize) -> Next {
+    fn advance_state(&mut self, turn: &Turn<Self>, in_flight_batches: usize, unsent_entries: usize) -> Next {
         if self.is_ready_to_close() {
             // Persist the cursors' acknowledgements before closing.
             if !self.start_final_flush(turn) {
@@ -329,11 +331,11 @@ impl<T: Send + 'static> LedgerWriter<T> {
             LedgerState::Opened => {
                 self.transition(StateEvent::Roll);
             }
-            LedgerState::ClosingLedger if sent == 0 && !self.rollover.has_pending_request() => {
+            LedgerState::ClosingLedger if in_flight_batches == 0 && !self.rollover.has_pending_request() => {
                 self.close_ledger(turn)
             }
-            LedgerState::ClosedLedger if gathering > 0 => self.create_ledger(turn),
-            LedgerState::Terminated if sent == 0 && self.lifecycle.is_terminate_pending() => {
+            LedgerState::ClosedLedger if unsent_entries > 0 => self.create_ledger(turn),
+            LedgerState::Terminated if in_flight_batches == 0 && self.lifecycle.is_terminate_pending() => {
                 self.close_ledger_for_terminate(turn)
             }
             _ => return Next::Idle,

@@ -69,7 +69,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
             self.reclaim.get_or_insert_default().had_cursor = true;
         }
         let Some(reclaim) = &self.reclaim else { return };
-        let is_consumed = |at| slowest.map_or(reclaim.had_cursor, |slowest| at <= slowest);
+        let is_consumed = |offset| slowest.map_or(reclaim.had_cursor, |slowest| offset <= slowest);
         if self.state == LedgerState::Opened && reclaim.roll_at.is_some_and(is_consumed) {
             self.transition(StateEvent::Roll);
         }

@@ -21,9 +21,9 @@ impl<T: Send + 'static> LedgerWriter<T> {
     }
 
     /// Returns the offset after the last rescued entry, or `None` if no entries are held.
-    pub(super) fn rescued_end(&self, segments: &LedgerSpans) -> Option<i64> {
+    pub(super) fn rescued_end(&self, spans: &LedgerSpans) -> Option<i64> {
         let rescued = self.metadata_writer.record.rescued.as_ref()?;
-        Some(segments.offset_at_or_after(Position { ledger: rescued.last_ledger, entry: i64::MAX }))
+        Some(spans.offset_at_or_after(Position { ledger: rescued.last_ledger, entry: i64::MAX }))
     }
 
     /// Returns `true` if a cursor that had to read the rescued entries has durably acknowledged them all.
@@ -31,17 +31,19 @@ impl<T: Send + 'static> LedgerWriter<T> {
         let cursors = self.core.cursors.lock();
         let end = self.rescued_end(&self.core.spans.lock()).unwrap_or(i64::MAX);
         let names = self.metadata_writer.record.rescued.iter().flat_map(|rescued| &rescued.consumers);
-        names.filter_map(|name| cursors.durable.get(name)).any(|marks| marks.first_needed() >= end)
+        names.filter_map(|name| cursors.durable.get(name)).any(|ack_state| ack_state.first_needed() >= end)
     }
 
     /// Records whether a new or deleted cursor counts as a consumer of the rescued entries.
-    pub(super) fn update_rescued_consumers(&self, record: &mut LedgerRecord, change: &CursorOp) {
+    pub(super) fn update_rescued_consumers(&self, record: &mut LedgerRecord, op: &CursorOp) {
         let Some(rescued) = &mut record.rescued else { return };
-        let (CursorOp::Create(marks, None, _) | CursorOp::Delete(marks)) = change else { return };
-        let Some(name) = marks.lock().persist.as_ref().map(|keeping| keeping.name.clone()) else { return };
+        let (CursorOp::Create(ack_state, None, _) | CursorOp::Delete(ack_state)) = op else { return };
+        let Some(name) = ack_state.lock().persist.as_ref().map(|persist| persist.name.clone()) else {
+            return;
+        };
         rescued.consumers.retain(|consumer| *consumer != name);
-        if matches!(change, CursorOp::Create(..))
-            && marks.first_unacked() <= self.core.spans.lock().first().base
+        if matches!(op, CursorOp::Create(..))
+            && ack_state.first_unacked() <= self.core.spans.lock().first().base
         {
             record.add_rescued_consumer(name);
         }

@@ -41,10 +41,10 @@ pub(super) struct Rollover {
 }
 
 impl Rollover {
-    pub(super) fn new(segment: Arc<LedgerSpan>, made_at: Instant) -> Self {
+    pub(super) fn new(span: Arc<LedgerSpan>, created_at: Instant) -> Self {
         Self {
-            span: segment,
-            created_at: made_at,
+            span,
+            created_at,
             last_error: None,
             failed_writes: 0,
             pending_request: None,
@@ -66,47 +66,47 @@ impl<T: Send + 'static> LedgerWriter<T> {
     pub(super) fn begin_request(
         &mut self,
         turn: &Turn<Self>,
-        most: Duration,
-        late: impl FnOnce(&mut Self, &Turn<Self>) + Send + 'static,
+        timeout: Duration,
+        on_timeout: impl FnOnce(&mut Self, &Turn<Self>) + Send + 'static,
     ) -> u64 {
         self.clear_request();
-        let asked = self.next_request_id();
-        self.rollover.pending_request = Some(asked);
-        self.rollover.request_timer = self.set_timer(turn, most, move |owner, turn| {
-            if owner.rollover.pending_request == Some(asked) {
-                owner.rollover.request_timer = None;
-                late(owner, turn);
+        let request_id = self.next_request_id();
+        self.rollover.pending_request = Some(request_id);
+        self.rollover.request_timer = self.set_timer(turn, timeout, move |writer, turn| {
+            if writer.rollover.pending_request == Some(request_id) {
+                writer.rollover.request_timer = None;
+                on_timeout(writer, turn);
             }
         });
-        asked
+        request_id
     }
 
     /// Returns `true` if `request_id` identifies the pending request.
-    pub(super) fn is_current_request(&self, asked: u64) -> bool {
-        self.rollover.pending_request == Some(asked)
+    pub(super) fn is_current_request(&self, request_id: u64) -> bool {
+        self.rollover.pending_request == Some(request_id)
     }
 
     /// Clears the pending request and cancels its timeout.
     pub(super) fn clear_request(&mut self) {
         self.rollover.pending_request = None;
-        let mut alarm = self.rollover.request_timer.take();
-        self.cancel_timer(&mut alarm);
+        let mut timer = self.rollover.request_timer.take();
+        self.cancel_timer(&mut timer);
     }
 
     /// Closes the current ledger in the store. No batch may be in flight.
     pub(super) fn close_ledger(&mut self, turn: &Turn<Self>) {
-        let mut alarm = self.rollover.age_timer.take();
-        self.cancel_timer(&mut alarm);
-        let most = self.options.metadata_timeout;
-        let asked = self.begin_request(turn, most, Self::on_ledger_closed);
-        let done = self.store_callback(turn, move |owner, turn, closed: Result<i64, _>| {
-            if owner.rollover.pending_request != Some(asked) {
+        let mut timer = self.rollover.age_timer.take();
+        self.cancel_timer(&mut timer);
+        let timeout = self.options.metadata_timeout;
+        let request_id = self.begin_request(turn, timeout, Self::on_ledger_closed);
+        let done = self.store_callback(turn, move |writer, turn, result: Result<i64, _>| {
+            if writer.rollover.pending_request != Some(request_id) {
                 return;
             }
-            match closed {
-                Err(StoreError::Fenced { .. }) => owner.fence(),
+            match result {
+                Err(StoreError::Fenced { .. }) => writer.fence(),
                 // Continue even if the close failed, because the ledger list determines the ledger's length.
-                _ => owner.on_ledger_closed(turn),
+                _ => writer.on_ledger_closed(turn),
             }
         });
         let (ledger, epoch) = (self.rollover.span.ledger, self.metadata_writer.record.epoch);
@@ -130,25 +130,28 @@ impl<T: Send + 'static> LedgerWriter<T> {
         if !self.transition(StateEvent::Create) {
             return;
         }
-        let most = self.options.metadata_timeout.saturating_mul(2);
-        let asked = self.begin_request(turn, most, move |owner, _| {
-            owner.on_create_failed(StoreError::Failed(format!("creating a ledger timed out after {most:?}")));
+        let timeout = self.options.metadata_timeout.saturating_mul(2);
+        let request_id = self.begin_request(turn, timeout, move |writer, _| {
+            writer.on_create_failed(StoreError::Failed(format!(
+                "creating a ledger timed out after {timeout:?}"
+            )));
         });
-        let done =
-            self.store_callback(turn, move |owner, turn, ledger| owner.on_id_reserved(turn, asked, ledger));
+        let done = self.store_callback(turn, move |writer, turn, ledger| {
+            writer.on_id_reserved(turn, request_id, ledger)
+        });
         self.factory.ids().reserve(self.rollover.span.ledger, self.options.metadata_timeout, done);
     }
 
-    fn on_id_reserved(&mut self, turn: &Turn<Self>, asked: u64, ledger: Result<i64, StoreError>) {
-        if self.rollover.pending_request != Some(asked) {
+    fn on_id_reserved(&mut self, turn: &Turn<Self>, request_id: u64, ledger: Result<i64, StoreError>) {
+        if self.rollover.pending_request != Some(request_id) {
             return;
         }
         let ledger = match ledger {
             Ok(ledger) => ledger,
             Err(error) => return self.on_create_failed(error),
         };
-        let done = self.store_callback(turn, move |owner, turn, created: Result<(), _>| {
-            owner.on_ledger_created(turn, asked, ledger, created);
+        let done = self.store_callback(turn, move |writer, turn, result: Result<(), _>| {
+            writer.on_ledger_created(turn, request_id, ledger, result);
         });
         let epoch = self.metadata_writer.record.epoch;
         contained(|| self.core.log.create(&self.core.name, ledger, epoch, done));
@@ -157,21 +160,21 @@ impl<T: Send + 'static> LedgerWriter<T> {
     fn on_ledger_created(
         &mut self,
         turn: &Turn<Self>,
-        asked: u64,
+        request_id: u64,
         ledger: i64,
-        created: Result<(), StoreError>,
+        result: Result<(), StoreError>,
     ) {
-        let is_late = self.rollover.pending_request != Some(asked);
-        match created {
-            Ok(()) if is_late => delete_ledger(&self.core, self.metadata_writer.record.epoch, ledger),
-            Ok(()) => self.enqueue_metadata_op(turn, MetadataOp::Roll { request_id: asked, ledger }),
-            Err(StoreError::Fenced { .. }) if !is_late => self.fence(),
+        let is_stale = self.rollover.pending_request != Some(request_id);
+        match result {
+            Ok(()) if is_stale => delete_ledger(&self.core, self.metadata_writer.record.epoch, ledger),
+            Ok(()) => self.enqueue_metadata_op(turn, MetadataOp::Roll { request_id, ledger }),
+            Err(StoreError::Fenced { .. }) if !is_stale => self.fence(),
             Err(error) => {
                 if matches!(error, StoreError::Failed(_) | StoreError::Dropped) {
                     // The ledger may have been created despite the error.
                     delete_ledger(&self.core, self.metadata_writer.record.epoch, ledger);
                 }
-                if !is_late {
+                if !is_stale {
                     self.on_create_failed(error);
                 }
             }
@@ -179,22 +182,22 @@ impl<T: Send + 'static> LedgerWriter<T> {
     }
 
     /// Makes `ledger` the current ledger, after the commit that listed it has succeeded.
-    pub(super) fn on_roll_committed(&mut self, turn: &Turn<Self>, asked: u64, ledger: i64) {
-        let (closed_at, segment) =
+    pub(super) fn on_roll_committed(&mut self, turn: &Turn<Self>, request_id: u64, ledger: i64) {
+        let (closed_at, span) =
             (self.metadata_writer.written_at, Arc::new(LedgerSpan::open(ledger, self.confirmed)));
         if self.rollover.span.closed_at() == 0 {
             self.rollover.span.close(self.confirmed, closed_at);
         }
-        let gone = self.core.spans.lock().push(Arc::clone(&segment));
-        if let Some(gone) = gone {
-            delete_ledger(&self.core, self.metadata_writer.record.epoch, gone.ledger);
+        let removed = self.core.spans.lock().push(Arc::clone(&span));
+        if let Some(removed) = removed {
+            delete_ledger(&self.core, self.metadata_writer.record.epoch, removed.ledger);
         }
-        self.rollover.span = segment;
+        self.rollover.span = span;
         self.cancel_reclaim();
         (self.send_offset, self.sent_bytes) = (self.confirmed, 0);
         self.core.counters.created_ledgers.add(1);
         self.update_gauges_and_trim_at();
-        if self.rollover.pending_request == Some(asked) && self.transition(StateEvent::Created) {
+        if self.rollover.pending_request == Some(request_id) && self.transition(StateEvent::Created) {
             self.clear_request();
             self.rollover.created_at = self.now();
             self.set_age_timer(turn);
@@ -203,8 +206,8 @@ impl<T: Send + 'static> LedgerWriter<T> {
     }
 
     /// Fails the rollover after its commit has failed, unless the request is stale.
-    pub(super) fn on_roll_failed(&mut self, asked: u64, error: StoreError) {
-        if self.rollover.pending_request == Some(asked) {
+    pub(super) fn on_roll_failed(&mut self, request_id: u64, error: StoreError) {
+        if self.rollover.pending_request == Some(request_id) {
             self.on_create_failed(error);
         }
     }
@@ -224,8 +227,8 @@ impl<T: Send + 'static> LedgerWriter<T> {
             }
             error => error,
         }));
-        let waited_for = self.queue.lock().unsent_entries > 0;
-        self.transition(StateEvent::CreateFailed { has_pending_appends: waited_for });
+        let has_pending_appends = self.queue.lock().unsent_entries > 0;
+        self.transition(StateEvent::CreateFailed { has_pending_appends });
     }
 
     /// Accepts appends again after a failure, and returns the resulting state.
@@ -240,17 +243,17 @@ impl<T: Send + 'static> LedgerWriter<T> {
     /// Sets the timer that rolls the current ledger over after `max_roll_age`, plus jitter.
     pub(super) fn set_age_timer(&mut self, turn: &Turn<Self>) {
         let ledger = self.rollover.span.ledger;
-        let most = jittered(self.options.max_roll_age, ledger);
-        self.rollover.age_timer = self.set_timer(turn, most, move |owner, turn| {
-            if owner.rollover.span.ledger != ledger || owner.state != LedgerState::Opened {
+        let max_age = jittered(self.options.max_roll_age, ledger);
+        self.rollover.age_timer = self.set_timer(turn, max_age, move |writer, turn| {
+            if writer.rollover.span.ledger != ledger || writer.state != LedgerState::Opened {
                 return;
             }
-            owner.rollover.age_timer = None;
-            if owner.send_offset == owner.rollover.span.base {
+            writer.rollover.age_timer = None;
+            if writer.send_offset == writer.rollover.span.base {
                 // An empty ledger needs no rollover.
-                return owner.set_age_timer(turn);
+                return writer.set_age_timer(turn);
             }
-            owner.transition(StateEvent::Roll);
+            writer.transition(StateEvent::Roll);
         });
     }
 
@@ -258,15 +261,15 @@ impl<T: Send + 'static> LedgerWriter<T> {
     pub(super) fn cancel_roll(&mut self) {
         self.cancel_reclaim();
         self.clear_request();
-        let mut alarm = self.rollover.age_timer.take();
-        self.cancel_timer(&mut alarm);
+        let mut timer = self.rollover.age_timer.take();
+        self.cancel_timer(&mut timer);
     }
 
     /// Cancels the rollover, append and retention timers.
     pub(super) fn cancel_timers(&mut self) {
         self.cancel_roll();
-        for mut alarm in [self.append_timer.take(), self.retention_timer.take()] {
-            self.cancel_timer(&mut alarm);
+        for mut timer in [self.append_timer.take(), self.retention_timer.take()] {
+            self.cancel_timer(&mut timer);
         }
     }
 }

@@ -25,23 +25,23 @@ enum BatchOutcome {
 
 impl<T: Send + 'static> LedgerWriter<T> {
     /// Sends a batch to the current ledger in the store.
-    pub(super) fn send_batch(&mut self, turn: &Turn<Self>, sending: OutgoingBatch) {
-        let OutgoingBatch { sequence: number, generation, payloads, bytes } = sending;
-        let segment = &self.rollover.span;
+    pub(super) fn send_batch(&mut self, turn: &Turn<Self>, outgoing: OutgoingBatch) {
+        let OutgoingBatch { sequence, generation, payloads, bytes } = outgoing;
+        let span = &self.rollover.span;
         let append = Append {
-            ledger: segment.ledger,
+            ledger: span.ledger,
             epoch: self.metadata_writer.record.epoch,
-            first: self.send_offset - segment.base,
+            first: self.send_offset - span.base,
             entries: payloads,
         };
         self.send_offset += len_to_i64(append.entries.len());
         self.sent_bytes += bytes;
-        let (turn, line, worker) = (turn.clone(), Arc::clone(&self.queue), Arc::clone(&self.core.worker));
+        let (turn, queue, worker) = (turn.clone(), Arc::clone(&self.queue), Arc::clone(&self.core.worker));
         if self.options.append_timeout.is_some() && self.append_timer.is_none() {
             self.set_append_timer(&turn);
         }
-        let done = Done::new(move |answer: Result<_, StoreError>| {
-            line.lock().record_result(number, generation, answer.map(|_| ()));
+        let done = Done::new(move |result: Result<_, StoreError>| {
+            queue.lock().record_result(sequence, generation, result.map(|_| ()));
             wake_writer(&turn, &*worker);
         });
         // If the store panics, `done` is dropped, which completes it with an error.
@@ -55,19 +55,19 @@ impl<T: Send + 'static> LedgerWriter<T> {
             return;
         }
         let first = self.rollover.span.position(self.confirmed);
-        let (ledger, expected) = (first.ledger, active.len());
+        let (ledger, expected_reads) = (first.ledger, active.len());
         let entries = (first.entry..).zip(batch.payloads.drain(..));
-        let entries = entries.map(|(entry, payload)| ((ledger, entry), payload, expected));
+        let entries = entries.map(|(entry, payload)| ((ledger, entry), payload, expected_reads));
         // Entries that the cache rejects are read from storage.
         let inserter = self.inserter.get_or_insert_with(|| self.core.entry_cache().inserter());
         inserter.insert_batch(entries, now);
     }
 
     /// Updates the writer for the store's response to a batch, and returns how to handle the batch.
-    fn handle_append_result(&mut self, answer: Result<(), StoreError>) -> BatchOutcome {
-        let is_refused = self.is_draining_rejected;
-        match answer {
-            Ok(()) if !is_refused => BatchOutcome::Confirm,
+    fn handle_append_result(&mut self, result: Result<(), StoreError>) -> BatchOutcome {
+        let is_draining = self.is_draining_rejected;
+        match result {
+            Ok(()) if !is_draining => BatchOutcome::Confirm,
             Err(error @ (StoreError::Full | StoreError::Busy | StoreError::TooManyFiles)) => {
                 if error == StoreError::Full {
                     self.on_store_full();
@@ -75,7 +75,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
                 self.is_draining_rejected = true;
                 BatchOutcome::Fail(AppendError::Storage(error))
             }
-            Err(StoreError::OutOfOrder { .. }) if is_refused => {
+            Err(StoreError::OutOfOrder { .. }) if is_draining => {
                 BatchOutcome::Fail(AppendError::Storage(StoreError::Full))
             }
             Err(StoreError::Fenced { .. }) => {
@@ -89,8 +89,8 @@ impl<T: Send + 'static> LedgerWriter<T> {
                 BatchOutcome::Fail(self.append_error())
             }
             Ok(()) => {
-                let why = "a batch was stored although the preceding batch was rejected";
-                BatchOutcome::Resend(StoreError::Failed(why.to_owned()))
+                let message = "a batch was stored although the preceding batch was rejected";
+                BatchOutcome::Resend(StoreError::Failed(message.to_owned()))
             }
             Err(error) => BatchOutcome::Resend(error),
         }
@@ -99,8 +99,8 @@ impl<T: Send + 'static> LedgerWriter<T> {
     /// Confirms, fails or requeues a batch according to the store's `result`.
     ///
     /// A confirmed batch is cached and made readable, then the sink and the waiting cursors are notified.
-    pub(super) fn complete_batch(&mut self, mut batch: Batch<T>, answer: Result<(), StoreError>) {
-        match self.handle_append_result(answer) {
+    pub(super) fn complete_batch(&mut self, mut batch: Batch<T>, result: Result<(), StoreError>) {
+        match self.handle_append_result(result) {
             BatchOutcome::Confirm => {}
             BatchOutcome::Fail(error) => return self.fail_batch(batch, &error),
             BatchOutcome::Resend(error) => {
@@ -170,20 +170,20 @@ impl<T: Send + 'static> LedgerWriter<T> {
 
     /// Sets a timer for when the oldest in-flight batch reaches `append_timeout`.
     fn set_append_timer(&mut self, turn: &Turn<Self>) {
-        let Some(most) = self.options.append_timeout else { return };
-        let since = self.queue.lock().oldest_sent_at();
-        let waited = since.map_or(Duration::ZERO, |since| self.now().since(since));
-        self.append_timer = self.set_timer(turn, most.saturating_sub(waited), move |owner, turn| {
-            owner.append_timer = None;
+        let Some(timeout) = self.options.append_timeout else { return };
+        let sent_at = self.queue.lock().oldest_sent_at();
+        let elapsed = sent_at.map_or(Duration::ZERO, |sent_at| self.now().since(sent_at));
+        self.append_timer = self.set_timer(turn, timeout.saturating_sub(elapsed), move |writer, turn| {
+            writer.append_timer = None;
             // If nothing is in flight, the next send sets the timer again.
-            let Some(since) = owner.queue.lock().oldest_sent_at() else { return };
-            if owner.now().since(since) < most {
-                owner.set_append_timer(turn);
-            } else if owner.state.accepts_appends() {
-                owner.on_write_failed(StoreError::Failed(format!("an append timed out after {most:?}")));
+            let Some(sent_at) = writer.queue.lock().oldest_sent_at() else { return };
+            if writer.now().since(sent_at) < timeout {
+                writer.set_append_timer(turn);
+            } else if writer.state.accepts_appends() {
+                writer.on_write_failed(StoreError::Failed(format!("an append timed out after {timeout:?}")));
             } else {
                 // No new ledger will be created, so the requeued batches fail.
-                owner.queue.lock().requeue_in_flight();
+                writer.queue.lock().requeue_in_flight();
             }
         });
     }
