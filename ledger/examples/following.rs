@@ -1,6 +1,6 @@
-//! Producers append to a ledger, and a reader follows its tail; on threads and by the clock of the machine.
+//! Two producer threads append to a managed ledger while a reader thread follows its tail.
 //!
-//! usage: following [entries of each producer]
+//! Usage: `following [ENTRIES_PER_PRODUCER]`
 #![allow(
     clippy::disallowed_types,
     clippy::disallowed_methods,
@@ -9,15 +9,15 @@
 
 #[cfg(not(any(loom, shuttle)))]
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    machine::main()
+    example::main()
 }
 
-/// A checker has neither the machine's clock nor its timers.
+/// Does nothing, because loom and shuttle builds have no system clock or timers.
 #[cfg(any(loom, shuttle))]
 fn main() {}
 
 #[cfg(not(any(loom, shuttle)))]
-mod machine {
+mod example {
     use std::error::Error;
     use std::sync::atomic::{AtomicU64, Ordering};
     use std::sync::{Arc, mpsc};
@@ -35,14 +35,14 @@ mod machine {
 
     const PRODUCERS: u32 = 2;
 
-    /// Counts what became of appends; they carry nothing to tell them apart by.
+    /// Counts successful and failed appends. It does not identify them, so the token is `()`.
     #[derive(Clone, Default)]
-    struct Counts {
-        appended: Arc<AtomicU64>,
+    struct CountingSink {
+        statistics: Arc<AtomicU64>,
         failed: Arc<AtomicU64>,
     }
 
-    impl AppendSink<()> for Counts {
+    impl AppendSink<()> for CountingSink {
         fn appended(&self, (): (), result: Result<Position, AppendError>, _at: Instant) {
             let count = if result.is_ok() { &self.appended } else { &self.failed };
             count.fetch_add(1, Ordering::Relaxed);
@@ -50,104 +50,109 @@ mod machine {
     }
 
     pub(crate) fn main() -> Result<(), Box<dyn Error>> {
-        let each: u32 = std::env::args().nth(1).map_or(Ok(50_000), |text| text.parse())?;
+        let per_producer: u32 = std::env::args().nth(1).map_or(Ok(50_000), |text| text.parse())?;
         let pool = OrderedExecutor::builder().name("ledger").threads(2).build()?;
-        let counts = Counts::default();
+        let sink = CountingSink::default();
         let (log, metadata) = (MemoryStorage::new(), MemoryMetadata::new());
         let parts = FactoryParts::ordered(&pool, log, metadata, CacheOptions::default())?;
-        // A read of cached entries is answered on the thread that asks; a ledger is closed as soon as it is full.
+        // Complete cached reads on the calling thread, and roll a ledger over as soon as it is full.
         let options = LedgerOptions {
             completion: Policy::Inline,
             min_roll_age: Duration::ZERO,
             ..LedgerOptions::default()
         };
         let factory = LedgerFactory::new(options, parts)?;
-        let ledger = wait(ask(|done| factory.open("the only ledger", counts.clone(), done)))?;
-        // Keeps the entries until the reader has a cursor of its own.
-        let keeps = ledger.cursor(Position::EARLIEST, || ());
-        let began = std::time::Instant::now();
+        let ledger = wait(ask(|done| factory.open("events", sink.clone(), done)))?;
+        // Prevents trimming until the reader has opened its own cursor.
+        let trim_guard = ledger.cursor(Position::EARLIEST, || ());
+        let start = std::time::Instant::now();
 
-        let read = thread::scope(|scope| {
-            let opens = &ledger;
+        let entries_read = thread::scope(|scope| {
+            let reader_ledger = &ledger;
             let reader = scope.spawn(move || {
-                let this = thread::current();
-                // The listener runs on the ledger's worker: it only wakes this thread.
-                let cursor = opens.cursor(Position::EARLIEST, move || this.unpark());
-                drop(keeps);
+                let reader_thread = thread::current();
+                // The listener runs on the ledger's worker, so it only wakes this thread.
+                let cursor = reader_ledger.cursor(Position::EARLIEST, move || reader_thread.unpark());
+                drop(trim_guard);
                 follow(&cursor)
             });
             let producers: Vec<_> = (0..PRODUCERS)
                 .map(|producer| {
                     let ledger = &ledger;
                     scope.spawn(move || {
-                        (0..each).for_each(|number| ledger.append(encode(producer, number), ()));
+                        (0..each).for_each(|sequence| ledger.append(encode(producer, sequence), ()));
                     })
                 })
                 .collect();
             for producer in producers {
-                producer.join().expect("a producer does not panic");
+                producer.join().expect("a producer panicked");
             }
-            let (tell, told) = mpsc::channel();
-            ledger.flush(move || tell.send(()).unwrap_or_default());
-            told.recv().expect("a flush is told");
-            let appended = ledger.statistics();
-            let failed = counts.failed.load(Ordering::Relaxed);
+            let (sender, receiver) = mpsc::channel();
+            ledger.flush(move || sender.send(()).unwrap_or_default());
+            receiver.recv().expect("the flush should complete");
+            let statistics = ledger.statistics();
+            let failed = sink.failed.load(Ordering::Relaxed);
             println!(
                 "{} appended, {failed} failed, in {} ledgers",
-                appended.appended_entries, appended.created_ledgers
+                statistics.appended_entries, statistics.created_ledgers
             );
-            // The reader reads to the end, and ends.
+            // Signal the end of the log, so that the reader exits after the last entry.
             ledger.finish();
-            reader.join().expect("the reader does not panic")
+            reader.join().expect("the reader panicked")
         })?;
 
-        let reads = ledger.cache().snapshot();
+        let cache_stats = ledger.cache().snapshot();
         println!(
-            "{read} read in {:?}: {} from the cache, {} from storage",
-            began.elapsed(),
-            reads.entries_hit,
-            reads.storage_entries
+            "{entries_read} read in {:?}: {} from the cache, {} from storage",
+            start.elapsed(),
+            cache_stats.entries_hit,
+            cache_stats.storage_entries
         );
-        assert_eq!((read, counts.appended.load(Ordering::Relaxed)), (u64::from(PRODUCERS * each), read));
+        assert_eq!(
+            (entries_read, sink.appended.load(Ordering::Relaxed)),
+            (u64::from(PRODUCERS * per_producer), entries_read)
+        );
         drop(ledger);
-        let _nothing_is_left = pool.join();
+        let _unfinished = pool.join();
         Ok(())
     }
 
-    /// Reads until the ledger is closed, checks that each producer's entries come in order, and deletes what was read; how many there were.
+    /// Reads and acknowledges entries until the end of the log, and returns their count.
+    ///
+    /// Panics if a producer's entries arrive out of order.
     fn follow(cursor: &ManagedCursor) -> Result<u64, ReadError> {
-        let (mut next, mut read) = ([0; PRODUCERS as usize], 0);
+        let (mut expected, mut entries_read) = ([0; PRODUCERS as usize], 0);
         let mut buffer = Vec::new();
         loop {
             match cursor.wait() {
                 Wait::More => {
-                    // A read of cached entries is answered on this thread, before the call returns.
-                    buffer = wait(ask(|done| cursor.read(1_000, buffer, |read| done.complete(read))))?;
+                    // A read of cached entries completes on this thread, before the call returns.
+                    buffer = wait(ask(|done| cursor.read(1_000, buffer, |result| done.complete(result))))?;
                     for entry in &buffer {
-                        let (producer, number) = decode(&entry.payload);
-                        assert_eq!(number, next[producer], "the entries of a producer are in order");
-                        next[producer] += 1;
+                        let (producer, sequence) = decode(&entry.payload);
+                        assert_eq!(sequence, expected[producer], "a producer's entries are out of order");
+                        expected[producer] += 1;
                     }
-                    read += buffer.len() as u64;
-                    cursor.mark_delete(cursor.position()).expect("it has been read");
+                    entries_read += buffer.len() as u64;
+                    cursor.mark_delete(cursor.position()).expect("the read position should be valid");
                 }
-                // Woken too early, it asks again.
+                // After a spurious wakeup, the loop checks the cursor again.
                 Wait::Waiting => thread::park(),
-                Wait::Closed => return Ok(read),
+                Wait::Closed => return Ok(entries_read),
             }
         }
     }
 
-    fn encode(producer: u32, number: u32) -> Bytes {
+    fn encode(producer: u32, sequence: u32) -> Bytes {
         let mut payload = vec![0x5a; 128];
         payload[..4].copy_from_slice(&producer.to_le_bytes());
-        payload[4..8].copy_from_slice(&number.to_le_bytes());
+        payload[4..8].copy_from_slice(&sequence.to_le_bytes());
         payload.into()
     }
 
     fn decode(payload: &[u8]) -> (usize, u32) {
-        let field = |at: usize| {
-            let bytes = payload[at..at + 4].try_into().expect("it has four bytes");
+        let field = |offset: usize| {
+            let bytes = payload[offset..at + 4].try_into().expect("the slice should be 4 bytes long");
             u32::from_le_bytes(bytes)
         };
         (field(0) as usize, field(4))
