@@ -24,17 +24,17 @@ mod tests {
 
     #[test]
     fn an_answer_is_told_once_and_a_dropped_one_too() {
-        let (tell, told) = mpsc::channel();
-        let answer = |tell: mpsc::Sender<_>| Done::new(move |answer| tell.send(answer).unwrap());
-        answer(tell.clone()).complete(Ok(3));
-        drop(answer(tell));
-        assert_eq!(told.iter().collect::<Vec<_>>(), [Ok(3), Err(StoreError::Dropped)]);
+        let (sender, receiver) = mpsc::channel();
+        let callback = |sender: mpsc::Sender<_>| Done::new(move |result| sender.send(result).unwrap());
+        callback(sender.clone()).complete(Ok(3));
+        drop(callback(sender));
+        assert_eq!(receiver.iter().collect::<Vec<_>>(), [Ok(3), Err(StoreError::Dropped)]);
     }
 
     #[test]
     fn a_panic_of_who_is_told_ends_there() {
-        let planted = || std::panic::resume_unwind(Box::new("injected panic"));
-        Done::<()>::new(move |_| planted()).complete(Ok(()));
-        drop(Done::<()>::new(move |_| planted()));
+        let panics = || std::panic::resume_unwind(Box::new("injected panic"));
+        Done::<()>::new(move |_| panics()).complete(Ok(()));
+        drop(Done::<()>::new(move |_| panics()));
     }
 }

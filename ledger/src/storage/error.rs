@@ -125,13 +125,13 @@ impl StoreError {
 #[cfg(not(any(loom, shuttle)))]
 impl StoreError {
     /// Creates a [`Failed`](Self::Failed) error for an unrecoverable write or sync failure.
-    pub(crate) fn failed(what: &str, error: &std::io::Error) -> Self {
-        Self::Failed(format!("{what}: {error}"))
+    pub(crate) fn failed(context: &str, error: &std::io::Error) -> Self {
+        Self::Failed(format!("{context}: {error}"))
     }
 
     /// Creates a [`ReadFailed`](Self::ReadFailed) error from an I/O error.
-    pub(crate) fn read_failed(what: &str, error: &std::io::Error) -> Self {
-        Self::ReadFailed(format!("{what}: {error}"))
+    pub(crate) fn read_failed(context: &str, error: &std::io::Error) -> Self {
+        Self::ReadFailed(format!("{context}: {error}"))
     }
 }
 
@@ -182,8 +182,8 @@ mod tests {
             offset: 512,
             what: "a checksum is wrong",
         };
-        let told = StoreError::Damaged(damage.clone()).to_string();
-        assert_eq!(told, "entry 7:12 is damaged: a checksum is wrong in a at 512");
+        let message = StoreError::Damaged(damage.clone()).to_string();
+        assert_eq!(message, "entry 7:12 is damaged: a checksum is wrong in a at 512");
         let lost = Damage { position: None, file: String::new(), ..damage.clone() };
         assert_eq!(lost.to_string(), "a checksum is wrong in a file that is not there at 512");
         let value = Damage { position: None, key: Some("k".into()), offset: 0, ..damage };

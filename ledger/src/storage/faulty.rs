@@ -38,8 +38,8 @@ impl Seed {
     }
 
     /// Returns `true` with a probability of `per_mille` / 1000.
-    pub const fn happens(&mut self, in_a_thousand: u64) -> bool {
-        self.below(1000) < in_a_thousand
+    pub const fn happens(&mut self, per_mille: u64) -> bool {
+        self.below(1000) < per_mille
     }
 }
 
@@ -105,34 +105,34 @@ impl FaultyStorage {
         }
     }
 
-    fn schedule_completion<T: Send + 'static>(&self, done: Done<T>, answer: Result<T, StoreError>) {
-        self.schedule(Job::new(move || done.complete(answer)));
+    fn schedule_completion<T: Send + 'static>(&self, done: Done<T>, result: Result<T, StoreError>) {
+        self.schedule(Job::new(move || done.complete(result)));
     }
 
     fn append_now(&self, mut append: Append) -> Result<Appended, StoreError> {
-        let failed = |what: &str| Err(StoreError::Failed(what.into()));
+        let failed = |reason: &str| Err(StoreError::Failed(reason.into()));
         let mut state = self.state.lock();
         if state.failed_ledgers.contains(&append.ledger) {
             return failed("an earlier append to this ledger failed");
         }
         let faults = &self.faults;
-        let (none, torn) = (faults.failed_appends, faults.failed_appends + faults.torn_appends);
-        let kept = match state.seed.below(1000) {
-            dice if dice < none => 0,
-            dice if dice < torn => {
+        let (failed_below, torn_below) = (faults.failed_appends, faults.failed_appends + faults.torn_appends);
+        let stored = match state.seed.below(1000) {
+            roll if roll < failed_below => 0,
+            roll if roll < torn_below => {
                 let count = state.seed.below(append.entries.len() as u64);
                 usize::try_from(count).unwrap_or(0)
             }
-            dice if dice < torn + faults.lost_answers => append.entries.len(),
+            roll if roll < torn_below + faults.lost_answers => append.entries.len(),
             _ => {
                 drop(state);
                 return self.inner.append_now(&mut append);
             }
         };
         let ledger = append.ledger;
-        append.entries.truncate(kept);
+        append.entries.truncate(stored);
         // If the inner store rejects the append, return its error instead of injecting a fault.
-        if kept > 0 {
+        if stored > 0 {
             self.inner.append_now(&mut append)?;
         }
         state.failed_ledgers.insert(ledger);
@@ -147,20 +147,20 @@ impl LogStorage for FaultyStorage {
     }
 
     fn create(&self, group: &str, ledger: i64, epoch: u64, done: Done<()>) {
-        let made = call_inline(|done| self.inner.create(group, ledger, epoch, done));
-        self.schedule_completion(done, made);
+        let created = call_inline(|done| self.inner.create(group, ledger, epoch, done));
+        self.schedule_completion(done, created);
     }
 
     fn append(&self, append: Append, done: Done<Appended>) {
         let ledger = append.ledger;
-        let answer = self.append_now(append);
-        let job = Job::new(move || done.complete(answer));
+        let result = self.append_now(append);
+        let job = Job::new(move || done.complete(result));
         self.state.lock().append_completions.entry(ledger).or_default().push_back(job);
         let state = Arc::clone(&self.state);
         self.schedule(Job::new(move || {
-            let answer = state.lock().append_completions.get_mut(&ledger).and_then(VecDeque::pop_front);
-            if let Some(answer) = answer {
-                answer.run();
+            let completion = state.lock().append_completions.get_mut(&ledger).and_then(VecDeque::pop_front);
+            if let Some(completion) = completion {
+                completion.run();
             }
         }));
     }
@@ -214,9 +214,9 @@ impl LogStorage for FaultyStorage {
 
 /// Returns the result of a request that completes before `call` returns.
 fn call_inline<T: Send + 'static>(call: impl FnOnce(Done<T>)) -> Result<T, StoreError> {
-    let (tell, told) = std::sync::mpsc::channel();
-    call(Done::new(move |answer| drop(tell.send(answer))));
-    told.try_recv().unwrap_or(Err(StoreError::Dropped))
+    let (sender, receiver) = std::sync::mpsc::channel();
+    call(Done::new(move |result| drop(sender.send(result))));
+    receiver.try_recv().unwrap_or(Err(StoreError::Dropped))
 }
 
 impl fmt::Debug for FaultyStorage {

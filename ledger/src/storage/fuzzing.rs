@@ -28,22 +28,22 @@ pub fn recovery(data: &[u8]) {
     let mut names = directory.list().unwrap_or_default();
     names.retain(|name| name != "LOCK");
     for edit in data.chunks_exact(7) {
-        let [file, a, b, c, value, kind, length] = *edit else { continue };
+        let [file, a, b, c, value, kind, record_offset] = *edit else { continue };
         let name = &names[usize::from(file) % names.len()];
         let mut bytes = directory.bytes(name);
         if bytes.is_empty() {
             continue;
         }
-        let at = u32::from_le_bytes([a, b, c, 0]) as usize % bytes.len();
+        let offset = u32::from_le_bytes([a, b, c, 0]) as usize % bytes.len();
         match kind % 4 {
-            0 => bytes[at] = value,
-            1 => bytes[at] ^= 1 << (value % 8),
-            2 => bytes.truncate(at),
+            0 => bytes[offset] = value,
+            1 => bytes[offset] ^= 1 << (value % 8),
+            2 => bytes.truncate(offset),
             _ => {
                 // Change a nearby record and recompute its checksum, so that its contents get parsed.
                 let generation =
-                    bytes.get(12..20).and_then(|eight| eight.try_into().ok()).map_or(0, u64::from_le_bytes);
-                mutate_record(&mut bytes, at, generation, usize::from(length) % 64, value);
+                    bytes.get(12..20).and_then(|field| field.try_into().ok()).map_or(0, u64::from_le_bytes);
+                mutate_record(&mut bytes, offset, generation, usize::from(record_offset) % 64, value);
             }
         }
         directory.put(name, bytes);
@@ -69,10 +69,10 @@ fn exercise_store(directory: &SimDirectory) {
                     first: info.last.wrapping_add(1),
                     entries,
                 };
-                let asked = ask(|done| store.append(append, done));
+                let appended = ask(|done| store.append(append, done));
                 let recovered = ask(|done| store.recover(info.ledger, u64::MAX, done));
                 stepper.step();
-                drop((asked.wait(), recovered.wait()));
+                drop((appended.wait(), recovered.wait()));
             }
             drop(store);
             stepper.finish();
@@ -93,9 +93,9 @@ fn build_valid_store() -> SimDirectory {
     let options = FileOptions { segment_bytes: SEGMENT_BYTES, ..FileOptions::default() };
     let (store, mut stepper, _) =
         FileStorage::open_stepped(directory.clone(), options).expect("an empty directory should open");
-    let mut step = |answer: super::conformance::Answer<()>| {
+    let mut step = |pending: super::conformance::Answer<()>| {
         stepper.step();
-        answer.wait().expect("no faults are injected");
+        pending.wait().expect("no faults are injected");
     };
     for ledger in 1..3 {
         step(ask(|done| store.create("g", ledger, 1, done)));
@@ -106,9 +106,9 @@ fn build_valid_store() -> SimDirectory {
             let size = usize::try_from(seed.below(700)).unwrap_or(0);
             let entries = vec![vec![7; size].into(); 3];
             let append = Append { ledger, epoch: 1, first: n * 3, entries };
-            let asked = ask(|done| store.append(append, done));
+            let appended = ask(|done| store.append(append, done));
             stepper.step();
-            asked.wait().expect("no faults are injected");
+            appended.wait().expect("no faults are injected");
         }
     }
     drop(store);

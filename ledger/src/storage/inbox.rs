@@ -49,7 +49,7 @@ struct State<T> {
 }
 
 impl<T> Inbox<T> {
-    pub(crate) fn new(bounds: InboxLimits) -> Self {
+    pub(crate) fn new(limits: InboxLimits) -> Self {
         let state = State {
             items: Vec::new(),
             count: 0,
@@ -59,7 +59,7 @@ impl<T> Inbox<T> {
             was_full: false,
             closed: false,
         };
-        Self { limits: bounds, state: Mutex::new(state) }
+        Self { limits, state: Mutex::new(state) }
     }
 
     /// Enqueues `item`, or returns it with an error if the inbox is closed or full.
@@ -70,8 +70,8 @@ impl<T> Inbox<T> {
         if state.closed {
             return Err((item, StoreError::Shut));
         }
-        let heavy = state.weight.saturating_add(weight) > self.limits.max_weight && state.count > 0;
-        let put = if heavy || state.count >= self.limits.max_items {
+        let exceeds_weight = state.weight.saturating_add(weight) > self.limits.max_weight && state.count > 0;
+        let result = if exceeds_weight || state.count >= self.limits.max_items {
             state.was_full = true;
             Err((item, StoreError::Busy))
         } else {
@@ -80,43 +80,43 @@ impl<T> Inbox<T> {
             state.weight = state.weight.saturating_add(weight);
             Ok(())
         };
-        let sleeper = state.waiter.take();
+        let waiter = state.waiter.take();
         drop(state);
-        if let Some(sleeper) = sleeper {
-            sleeper.unpark();
+        if let Some(waiter) = waiter {
+            waiter.unpark();
         }
-        put
+        result
     }
 
     /// Rejects further pushes and wakes the consumer. Queued items can still be received.
     pub(crate) fn close(&self) {
         let mut state = self.state.lock();
         state.closed = true;
-        let sleeper = state.waiter.take();
+        let waiter = state.waiter.take();
         drop(state);
-        if let Some(sleeper) = sleeper {
-            sleeper.unpark();
+        if let Some(waiter) = waiter {
+            waiter.unpark();
         }
     }
 
     /// Moves all queued items into `batch`, which must be empty, and releases the previous batch's capacity.
-    pub(crate) fn try_recv_all(&self, into: &mut Vec<T>) {
+    pub(crate) fn try_recv_all(&self, batch: &mut Vec<T>) {
         let mut state = self.state.lock();
         let (count, weight) = state.in_progress;
         state.count -= count;
         state.weight -= weight;
         state.in_progress = (state.count, state.weight);
         state.was_full = false;
-        std::mem::swap(&mut state.items, into);
+        std::mem::swap(&mut state.items, batch);
     }
 
     /// Blocks until items are queued, then moves them all into `batch`.
     ///
     /// Returns `false` if the inbox is closed and empty. Only one thread may receive.
-    pub(crate) fn recv_all(&self, into: &mut Vec<T>) -> bool {
+    pub(crate) fn recv_all(&self, batch: &mut Vec<T>) -> bool {
         loop {
-            self.try_recv_all(into);
-            if !into.is_empty() {
+            self.try_recv_all(batch);
+            if !batch.is_empty() {
                 return true;
             }
             let mut state = self.state.lock();
@@ -134,37 +134,42 @@ impl<T> Inbox<T> {
     }
 
     /// Like [`recv_all`](Self::recv_all), but waits at most `timeout` and may leave `batch` empty.
-    pub(crate) fn recv_all_timeout(&self, into: &mut Vec<T>, timeout: Duration) -> bool {
-        self.try_recv_all(into);
-        self.linger(into, timeout, |taken| !taken.is_empty());
+    pub(crate) fn recv_all_timeout(&self, batch: &mut Vec<T>, timeout: Duration) -> bool {
+        self.try_recv_all(batch);
+        self.linger(batch, timeout, |received| !received.is_empty());
         let state = self.state.lock();
-        !(into.is_empty() && state.closed && state.items.is_empty())
+        !(batch.is_empty() && state.closed && state.items.is_empty())
     }
 
     /// Adds items that arrive within `timeout` to `batch`.
     ///
     /// Returns early if `is_enough` returns `true` or the inbox is full or closed. Each call of `is_enough`
     /// gets the items of `batch` that it has not seen yet.
-    pub(crate) fn linger(&self, into: &mut Vec<T>, most: Duration, mut is_enough: impl FnMut(&[T]) -> bool) {
+    pub(crate) fn linger(
+        &self,
+        batch: &mut Vec<T>,
+        timeout: Duration,
+        mut is_enough: impl FnMut(&[T]) -> bool,
+    ) {
         let clock = SystemClock::new();
-        let end = clock.now() + most;
+        let deadline = clock.now() + timeout;
         let mut seen = 0;
-        while !is_enough(&into[seen..]) {
-            seen = into.len();
+        while !is_enough(&batch[seen..]) {
+            seen = batch.len();
             let now = clock.now();
             let mut state = self.state.lock();
             if state.items.is_empty() {
-                if now >= end || state.was_full || state.closed || state.count >= self.limits.max_items {
+                if now >= deadline || state.was_full || state.closed || state.count >= self.limits.max_items {
                     return;
                 }
                 state.waiter = Some(thread::current());
                 drop(state);
-                thread::park_timeout(end.since(now));
+                thread::park_timeout(deadline.since(now));
                 state = self.state.lock();
                 state.waiter = None;
             }
             state.in_progress = (state.count, state.weight);
-            into.append(&mut state.items);
+            batch.append(&mut state.items);
         }
     }
 }
@@ -182,52 +187,53 @@ mod tests {
         let inbox = Inbox::new(InboxLimits { max_items: 3, max_weight: 10 });
         inbox.try_push(1, 100).unwrap();
         assert_eq!(inbox.try_push(2, 1), Err((2, StoreError::Busy)), "the weight limit should apply");
-        let mut taken = Vec::new();
-        assert!(inbox.recv_all(&mut taken));
+        let mut received = Vec::new();
+        assert!(inbox.recv_all(&mut received));
         assert_eq!(inbox.try_push(2, 1), Err((2, StoreError::Busy)), "in-progress items should count");
-        taken.clear();
-        inbox.try_recv_all(&mut taken);
-        assert_eq!(taken, []);
+        received.clear();
+        inbox.try_recv_all(&mut received);
+        assert_eq!(received, []);
         (0..3).for_each(|n| inbox.try_push(n, 1).unwrap());
         assert_eq!(inbox.try_push(3, 1), Err((3, StoreError::Busy)), "the item limit should apply");
         inbox.close();
         assert_eq!(inbox.try_push(3, 1), Err((3, StoreError::Shut)));
-        assert!(inbox.recv_all(&mut taken));
-        assert_eq!(taken, [0, 1, 2]);
-        taken.clear();
-        assert!(!inbox.recv_all(&mut taken));
+        assert!(inbox.recv_all(&mut received));
+        assert_eq!(received, [0, 1, 2]);
+        received.clear();
+        assert!(!inbox.recv_all(&mut received));
     }
 
     #[test]
     fn who_waits_for_company_waits_no_longer_than_somebody_may_come() {
-        let (bounds, long) = (InboxLimits { max_items: 3, max_weight: 10 }, Duration::from_secs(100_000));
-        let taken = |put: &[usize], enough: usize, close: bool| {
-            let inbox = Arc::new(Inbox::new(bounds));
+        let (limits, timeout) = (InboxLimits { max_items: 3, max_weight: 10 }, Duration::from_secs(100_000));
+        let received = |weights: &[usize], enough: usize, close: bool| {
+            let inbox = Arc::new(Inbox::new(limits));
             inbox.try_push(1, 1).unwrap();
-            let mut taken = Vec::new();
-            assert!(inbox.recv_all(&mut taken));
-            let (theirs, put) = (Arc::clone(&inbox), put.to_vec());
-            let other = thread::spawn(move || {
-                let refused = put.iter().filter(|&&weight| theirs.try_push(weight, weight).is_err()).count();
+            let mut received = Vec::new();
+            assert!(inbox.recv_all(&mut received));
+            let (sender, weights) = (Arc::clone(&inbox), weights.to_vec());
+            let producer = thread::spawn(move || {
+                let rejected =
+                    weights.iter().filter(|&&weight| sender.try_push(weight, weight).is_err()).count();
                 if close {
-                    theirs.close();
+                    sender.close();
                 }
-                refused
+                rejected
             });
             let mut sum = 0;
-            inbox.linger(&mut taken, long, |more| {
-                sum += more.iter().sum::<usize>();
+            inbox.linger(&mut received, timeout, |items| {
+                sum += items.iter().sum::<usize>();
                 sum >= enough
             });
-            let refused = other.join().unwrap();
+            let rejected = producer.join().unwrap();
             inbox.try_recv_all(&mut Vec::new());
-            (taken, refused)
+            (received, rejected)
         };
-        assert_eq!(taken(&[], 1, false), (vec![1], 0), "the initial batch is enough");
-        assert_eq!(taken(&[4], 5, false), (vec![1, 4], 0), "a later item completes the batch");
-        assert_eq!(taken(&[2, 2], 100, false), (vec![1, 2, 2], 0), "the item limit is reached");
-        assert_eq!(taken(&[5, 6], 100, false), (vec![1, 5], 1), "the weight limit is reached");
-        assert_eq!(taken(&[5], 100, true), (vec![1, 5], 0), "the inbox is closed");
+        assert_eq!(received(&[], 1, false), (vec![1], 0), "the initial batch is enough");
+        assert_eq!(received(&[4], 5, false), (vec![1, 4], 0), "a later item completes the batch");
+        assert_eq!(received(&[2, 2], 100, false), (vec![1, 2, 2], 0), "the item limit is reached");
+        assert_eq!(received(&[5, 6], 100, false), (vec![1, 5], 1), "the weight limit is reached");
+        assert_eq!(received(&[5], 100, true), (vec![1, 5], 0), "the inbox is closed");
     }
 
     #[test]
@@ -246,9 +252,9 @@ mod tests {
             }
             closer.close();
         });
-        let (mut next, mut taken) = ([0; 3], Vec::new());
-        while inbox.recv_all(&mut taken) {
-            for (thread, n) in taken.drain(..) {
+        let (mut next, mut received) = ([0; 3], Vec::new());
+        while inbox.recv_all(&mut received) {
+            for (thread, n) in received.drain(..) {
                 assert_eq!(next[thread as usize], n);
                 next[thread as usize] += 1;
             }

@@ -129,7 +129,7 @@ impl fmt::Display for Inspection {
 pub fn inspect_log<D: Directory>(directory: D) -> Result<Inspection, OpenError> {
     let options = FileOptions { read_only: true, ..FileOptions::default() };
     let (store, report) = FileStorage::open(directory, options)?;
-    let OpenReport { cut, damages: others, segments, .. } = report;
+    let OpenReport { cut, damages: open_damages, segments, .. } = report;
     let mut records = store.check_records()?;
     let ledgers = std::mem::take(&mut records.ledgers).into_values();
     let ledgers = ledgers.map(|LedgerScan { group, info, entries, bytes, .. }| LedgerReport {
@@ -143,11 +143,11 @@ pub fn inspect_log<D: Directory>(directory: D) -> Result<Inspection, OpenError> 
     // The record scan finds most of the damage that opening reported, so skip duplicates.
     let is_known = |other: &Damage| {
         damages.iter().any(|damage| {
-            let is_here = damage.file == other.file && damage.offset == other.offset;
-            is_here || other.position.is_some() && damage.position == other.position
+            let same_location = damage.file == other.file && damage.offset == other.offset;
+            same_location || other.position.is_some() && damage.position == other.position
         })
     };
-    let more: Vec<_> = others.into_iter().filter(|other| !is_known(other)).collect();
-    damages.extend(more);
+    let additional: Vec<_> = open_damages.into_iter().filter(|other| !is_known(other)).collect();
+    damages.extend(additional);
     Ok(Inspection { ledgers, segments, records: count, cut, damages, store_id, ..Inspection::default() })
 }

@@ -50,21 +50,21 @@ struct LedgerEntries {
 const MAX_COALESCED_ENTRIES: usize = 64;
 
 impl LedgerEntries {
-    fn append(&mut self, mut more: Vec<Bytes>) {
+    fn append(&mut self, mut batch: Vec<Bytes>) {
         let first = self.len;
-        self.len += more.len();
+        self.len += batch.len();
         match self.batches.last_mut() {
-            Some((_, last)) if last.len() + more.len() <= MAX_COALESCED_ENTRIES => last.append(&mut more),
-            _ => self.batches.push((first, more)),
+            Some((_, last)) if last.len() + batch.len() <= MAX_COALESCED_ENTRIES => last.append(&mut batch),
+            _ => self.batches.push((first, batch)),
         }
     }
 
     /// Returns an iterator over the entries starting at index `start`.
-    fn iter_from(&self, at: usize) -> impl Iterator<Item = &Bytes> {
-        let part = self.batches.partition_point(|(first, _)| *first <= at).saturating_sub(1);
-        let (here, behind) = self.batches.get(part..).and_then(<[_]>::split_first).unzip();
-        let here = here.and_then(|(first, entries)| entries.get(at - first..)).unwrap_or_default();
-        here.iter().chain(behind.into_iter().flatten().flat_map(|(_, entries)| entries))
+    fn iter_from(&self, start: usize) -> impl Iterator<Item = &Bytes> {
+        let batch_index = self.batches.partition_point(|(first, _)| *first <= start).saturating_sub(1);
+        let (current, later) = self.batches.get(batch_index..).and_then(<[_]>::split_first).unzip();
+        let current = current.and_then(|(first, entries)| entries.get(start - first..)).unwrap_or_default();
+        current.iter().chain(later.into_iter().flatten().flat_map(|(_, entries)| entries))
     }
 }
 
@@ -84,21 +84,21 @@ impl MemoryStorage {
     /// Appends synchronously. Moves the entries out of `append` only on success.
     pub(crate) fn append_now(&self, append: &mut Append) -> Result<Appended, StoreError> {
         let bytes = LedgerTable::check_size(append, &self.capabilities())?;
-        let mut ledgers = self.state.lock();
-        let next = ledgers.table.check_append(append)?;
-        if ledgers.used_bytes.saturating_add(bytes) > self.max_bytes {
+        let mut state = self.state.lock();
+        let next = state.table.check_append(append)?;
+        if state.used_bytes.saturating_add(bytes) > self.max_bytes {
             return Err(StoreError::Full);
         }
-        ledgers.used_bytes += bytes;
-        ledgers.table.set_next_entry(append.ledger, next);
-        ledgers.entries.entry(append.ledger).or_default().append(take(&mut append.entries));
+        state.used_bytes += bytes;
+        state.table.set_next_entry(append.ledger, next);
+        state.entries.entry(append.ledger).or_default().append(take(&mut append.entries));
         Ok(Appended { last: next - 1, durability: Durability::Memory })
     }
 
     fn create_now(&self, group: &str, ledger: i64, epoch: u64) -> Result<(), StoreError> {
-        let mut ledgers = self.state.lock();
-        ledgers.table.check_create(group, ledger, epoch)?;
-        ledgers.table.create(group, ledger, epoch, (0, 0));
+        let mut state = self.state.lock();
+        state.table.check_create(group, ledger, epoch)?;
+        state.table.create(group, ledger, epoch, (0, 0));
         Ok(())
     }
 
@@ -106,48 +106,48 @@ impl MemoryStorage {
         if limits.entries == 0 {
             return Err(StoreError::Invalid("`ReadLimits::entries` must be greater than 0"));
         }
-        let ledgers = self.state.lock();
-        ledgers.table.row(ledger)?;
-        let entries = ledgers.entries.get(&ledger).zip(usize::try_from(first).ok());
-        let mut entries = entries.into_iter().flat_map(|(entries, at)| entries.iter_from(at));
+        let state = self.state.lock();
+        state.table.row(ledger)?;
+        let entries = state.entries.get(&ledger).zip(usize::try_from(first).ok());
+        let mut entries = entries.into_iter().flat_map(|(entries, start)| entries.iter_from(start));
         let first = entries.next().ok_or(StoreError::NoSuchEntry(Position { ledger, entry: first }))?;
-        let mut room = limits.bytes;
-        let mut fits = |entry: &&Bytes| match room.checked_sub(entry.len()) {
+        let mut remaining_bytes = limits.bytes;
+        let mut fits = |entry: &&Bytes| match remaining_bytes.checked_sub(entry.len()) {
             Some(left) => {
-                room = left;
+                remaining_bytes = left;
                 true
             }
             None => false,
         };
-        let others = if fits(&first) { limits.entries - 1 } else { 0 };
-        Ok(std::iter::once(first).chain(entries.take(others).take_while(fits)).cloned().collect())
+        let max_additional = if fits(&first) { limits.entries - 1 } else { 0 };
+        Ok(std::iter::once(first).chain(entries.take(max_additional).take_while(fits)).cloned().collect())
     }
 
     fn close_now(&self, ledger: i64, epoch: u64) -> Result<i64, StoreError> {
-        let mut ledgers = self.state.lock();
+        let mut state = self.state.lock();
         let (CloseCheck::Required(last) | CloseCheck::AlreadyApplied(last)) =
-            ledgers.table.check_close(ledger, epoch)?;
-        ledgers.table.close(ledger);
+            state.table.check_close(ledger, epoch)?;
+        state.table.close(ledger);
         Ok(last)
     }
 
     fn recover_now(&self, ledger: i64, epoch: u64) -> Result<i64, StoreError> {
-        let mut ledgers = self.state.lock();
+        let mut state = self.state.lock();
         let (CloseCheck::Required(last) | CloseCheck::AlreadyApplied(last)) =
-            ledgers.table.check_recover(ledger, epoch)?;
-        ledgers.table.recover(ledger, epoch);
+            state.table.check_recover(ledger, epoch)?;
+        state.table.recover(ledger, epoch);
         Ok(last)
     }
 
     fn delete_now(&self, ledger: i64, epoch: u64) -> Result<(), StoreError> {
-        let mut ledgers = self.state.lock();
-        ledgers.table.check_delete(ledger, epoch)?;
-        ledgers.table.delete(ledger);
-        let entries = ledgers.entries.remove(&ledger).unwrap_or_default();
-        ledgers.used_bytes -= entries.iter_from(0).map(|entry| entry.len() + ENTRY_OVERHEAD).sum::<usize>();
-        drop(ledgers);
+        let mut state = self.state.lock();
+        state.table.check_delete(ledger, epoch)?;
+        state.table.delete(ledger);
+        let entries = state.entries.remove(&ledger).unwrap_or_default();
+        state.used_bytes -= entries.iter_from(0).map(|entry| entry.len() + ENTRY_OVERHEAD).sum::<usize>();
+        drop(state);
         // Dropping many payloads can be slow, so do it outside the lock.
-        drop_all(entries.batches.into_iter().flat_map(|(_, part)| part));
+        drop_all(entries.batches.into_iter().flat_map(|(_, batch)| batch));
         Ok(())
     }
 }
@@ -200,10 +200,10 @@ impl LogStorage for MemoryStorage {
     }
 
     fn payload_bytes(&self, ledger: i64, done: Done<Option<u64>>) {
-        let ledgers = self.state.lock();
-        let entries = ledgers.entries.get(&ledger).into_iter().flat_map(|entries| entries.iter_from(0));
-        let bytes = ledgers.table.row(ledger).map(|_| Some(entries.map(|entry| entry.len() as u64).sum()));
-        drop(ledgers);
+        let state = self.state.lock();
+        let entries = state.entries.get(&ledger).into_iter().flat_map(|entries| entries.iter_from(0));
+        let bytes = state.table.row(ledger).map(|_| Some(entries.map(|entry| entry.len() as u64).sum()));
+        drop(state);
         done.complete(bytes);
     }
 }
@@ -232,25 +232,25 @@ impl MemoryMetadata {
     /// The replaced values are moved into `changes`, so the caller can drop them outside the lock.
     fn commit_now(&self, changes: &mut [Change]) -> Result<Vec<Option<u64>>, StoreError> {
         validate_changes(changes)?;
-        let mut values = self.state.lock();
+        let mut state = self.state.lock();
         for change in &*changes {
-            let found = values.values.get(&change.key).map(|value| value.version);
+            let found = state.values.get(&change.key).map(|value| value.version);
             if !change.expected.allows(found) {
                 return Err(StoreError::Conflict { key: change.key.clone(), found });
             }
         }
         let mut versions = Vec::with_capacity(changes.len());
         for Change { key, value, .. } in changes {
-            let gone = if let Some(new) = value.take() {
-                values.last_version += 1;
-                let version = values.last_version;
+            let previous = if let Some(new) = value.take() {
+                state.last_version += 1;
+                let version = state.last_version;
                 versions.push(Some(version));
-                values.values.insert(key.clone(), Versioned { version, value: new })
+                state.values.insert(key.clone(), Versioned { version, value: new })
             } else {
                 versions.push(None);
-                values.values.remove(key)
+                state.values.remove(key)
             };
-            *value = gone.map(|gone| gone.value);
+            *value = previous.map(|previous| previous.value);
         }
         Ok(versions)
     }
@@ -263,11 +263,11 @@ impl MetadataStore for MemoryMetadata {
     }
 
     fn list(&self, prefix: &str, done: Done<Vec<(String, u64)>>) {
-        let values = self.state.lock();
-        let from = values.values.range(prefix.to_owned()..);
-        let keys = from.take_while(|(key, _)| key.starts_with(prefix));
+        let state = self.state.lock();
+        let range = state.values.range(prefix.to_owned()..);
+        let keys = range.take_while(|(key, _)| key.starts_with(prefix));
         let list = keys.map(|(key, value)| (key.clone(), value.version)).collect();
-        drop(values);
+        drop(state);
         done.complete(Ok(list));
     }
 

@@ -116,9 +116,9 @@ pub(crate) fn validate_changes(changes: &[Change]) -> Result<(), StoreError> {
             return Err(StoreError::Invalid("a metadata key must not be empty"));
         }
         let value = change.value.as_ref().map_or(0, Bytes::len);
-        for (bytes, most) in [(change.key.len(), MAX_KEY_BYTES), (value, MAX_VALUE_BYTES)] {
-            if bytes > most {
-                return Err(StoreError::TooLarge { bytes, most });
+        for (bytes, max) in [(change.key.len(), MAX_KEY_BYTES), (value, MAX_VALUE_BYTES)] {
+            if bytes > max {
+                return Err(StoreError::TooLarge { bytes, most: max });
             }
         }
     }

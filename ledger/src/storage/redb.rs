@@ -116,8 +116,8 @@ struct CommitRequest {
 }
 
 impl CommitRequest {
-    fn complete(self, answer: CommitResult) {
-        self.done.complete(answer);
+    fn complete(self, result: CommitResult) {
+        self.done.complete(result);
         drop_all(self.changes);
     }
 }
@@ -158,60 +158,62 @@ impl RedbMetadata {
     /// or empty in the directory of a paired log.
     pub fn open(path: impl Into<PathBuf>, options: &RedbOptions) -> Result<Self, OpenError> {
         let path = path.into();
-        let (file, cache_bytes, place) = (base_name(&path), options.cache_bytes, path.display().to_string());
-        let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        let folder = RealDirectory::new(folder);
+        let (file_name, cache_bytes, display_path) =
+            (base_name(&path), options.cache_bytes, path.display().to_string());
+        let directory =
+            path.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        let directory = RealDirectory::new(directory);
         let is_empty = match path.metadata() {
-            Ok(found) => {
-                found.is_file()
-                    && (found.len() == 0
+            Ok(metadata) => {
+                metadata.is_file()
+                    && (metadata.len() == 0
                         || File::open(&path)
                             .and_then(|file| uninitialized::is_uninitialized(&file))
                             .unwrap_or(false))
             }
             Err(error) => error.kind() == std::io::ErrorKind::NotFound,
         };
-        if is_empty && file == METADATA_FILE && peek_store_id(folder.clone()).is_some() {
-            return Err(OpenError::MetadataMissing { path: place });
+        if is_empty && file_name == METADATA_FILE && peek_store_id(directory.clone()).is_some() {
+            return Err(OpenError::MetadataMissing { path: display_path });
         }
         let started =
-            Self::start(file, &folder, options, Box::new(move || open_database(&path, cache_bytes)));
-        started.map_err(|error| error.with_path(place))
+            Self::start(file_name, &directory, options, Box::new(move || open_database(&path, cache_bytes)));
+        started.map_err(|error| error.with_path(display_path))
     }
 
     fn start(
-        file: String,
-        folder: &impl Directory,
+        file_name: String,
+        directory: &impl Directory,
         options: &RedbOptions,
-        open: Opener,
+        opener: Opener,
     ) -> Result<Self, OpenError> {
         if options.max_queued == 0 {
             return Err(OpenError::Options("`max_queued` must be greater than 0"));
         }
-        let (mut database, repaired) = open()?;
+        let (mut database, repaired) = opener()?;
         // The file may be new, and redb syncs its contents but not its directory entry.
-        folder.sync()?;
-        check_format_version(&mut database, &file)?;
+        directory.sync()?;
+        check_format_version(&mut database, &file_name)?;
         if repaired || !are_keys_intact(&database) {
-            let report = inspect(&mut database, &file, |_, _| ());
+            let report = inspect(&mut database, &file_name, |_, _| ());
             if !report.damages.is_empty() {
                 return Err(OpenError::Damaged(report.damages));
             }
         }
         catch_redb_panic(|| create_or_upgrade_tables(&database))
-            .map_err(|problem| problem.into_open_error(&file))?;
-        let bounds = InboxLimits { max_items: options.max_queued, max_weight: options.max_queued_bytes };
+            .map_err(|error| error.into_open_error(&file_name))?;
+        let limits = InboxLimits { max_items: options.max_queued, max_weight: options.max_queued_bytes };
         let database = Mutex::new(DatabaseSlot { database: Some(Arc::new(database)), generation: 0 });
         let shared = Arc::new(Shared {
-            opener: open,
+            opener,
             database,
-            file_name: file,
-            inbox: Inbox::new(bounds),
+            file_name,
+            inbox: Inbox::new(limits),
             failure: Mutex::new(None),
         });
-        let theirs = Arc::clone(&shared);
+        let writer = Arc::clone(&shared);
         let thread =
-            thread::Builder::new().name("folio-metadata".to_owned()).spawn(move || theirs.run_writer())?;
+            thread::Builder::new().name("folio-metadata".to_owned()).spawn(move || writer.run_writer())?;
         let id = thread.thread().id();
         Ok(Self { shared, writer_thread: Some((thread, id)) })
     }
@@ -233,14 +235,14 @@ impl RedbMetadata {
     /// Like [`check`](Self::check), but also passes each value to `visit` in key order (`None` if damaged).
     pub(crate) fn check_and_visit(
         path: impl Into<PathBuf>,
-        see: impl FnMut(&str, Option<Bytes>),
+        visit: impl FnMut(&str, Option<Bytes>),
     ) -> Result<MetadataReport, OpenError> {
         let path = path.into();
-        let here = |error: OpenError| error.with_path(path.display());
+        let with_path = |error: OpenError| error.with_path(path.display());
         if !path.exists() {
-            return Err(here(OpenError::NotFound { path: String::new() }));
+            return Err(with_path(OpenError::NotFound { path: String::new() }));
         }
-        reject_non_regular_file(&path).map_err(|error| here(error.into()))?;
+        reject_non_regular_file(&path).map_err(|error| with_path(error.into()))?;
         let is_empty = AtomicBool::new(false);
         let opened = open_database_with(&base_name(&path), RedbOptions::default().cache_bytes, |builder| {
             let overlay = OverlayBackend::open(&path)?;
@@ -248,14 +250,14 @@ impl RedbMetadata {
             is_empty.store(overlay.is_empty(), Ordering::Relaxed);
             builder.create_with_backend(overlay)
         });
-        let (mut database, _) = opened.map_err(here)?;
+        let (mut database, _) = opened.map_err(with_path)?;
         // Relaxed: as above.
         if is_empty.load(Ordering::Relaxed) {
             let damages = vec![file_damage(&base_name(&path), EMPTY_FILE_MESSAGE)];
             return Ok(MetadataReport { damages, ..MetadataReport::default() });
         }
-        check_format_version(&mut database, &base_name(&path)).map_err(here)?;
-        Ok(inspect(&mut database, &base_name(&path), see))
+        check_format_version(&mut database, &base_name(&path)).map_err(with_path)?;
+        Ok(inspect(&mut database, &base_name(&path), visit))
     }
 }
 
@@ -285,24 +287,24 @@ fn needs_recovery(path: &Path) -> std::io::Result<bool> {
 
 /// Opens the database with `create` and also returns whether redb repaired it.
 fn open_database_with(
-    file: &str,
+    file_name: &str,
     cache_bytes: usize,
     create: impl Fn(&Builder) -> Result<redb::Database, DatabaseError>,
 ) -> Result<(GuardedDatabase, bool), OpenError> {
     let repaired = Arc::new(AtomicBool::new(false));
-    let tells = Arc::clone(&repaired);
+    let repaired_flag = Arc::clone(&repaired);
     let opened = catch_redb_panic(|| {
         let mut builder = Builder::new();
         builder.set_cache_size(cache_bytes);
         // Relaxed: the flag is written and read on this thread.
-        builder.set_repair_callback(move |_| tells.store(true, Ordering::Relaxed));
+        builder.set_repair_callback(move |_| repaired_flag.store(true, Ordering::Relaxed));
         let opened = retry_while_locked(
             || create(&builder),
             |opened| matches!(opened, Err(DatabaseError::DatabaseAlreadyOpen)),
         );
         opened.map(GuardedDatabase::new).map_err(RedbError::from)
     });
-    let database = opened.map_err(|problem| problem.into_open_error(file))?;
+    let database = opened.map_err(|error| error.into_open_error(file_name))?;
     // Relaxed: as above.
     Ok((database, repaired.load(Ordering::Relaxed)))
 }
@@ -311,12 +313,12 @@ impl Shared {
     fn run_writer(&self) {
         let mut commits = Vec::new();
         while self.inbox.recv_all(&mut commits) {
-            let failed = self.failure.lock().clone();
-            let made = failed.map_or_else(|| self.commit_batch(&commits), Err);
-            match made {
-                Ok(answers) => {
-                    for (commit, answer) in commits.drain(..).zip(answers) {
-                        commit.complete(answer);
+            let failure = self.failure.lock().clone();
+            let outcome = failure.map_or_else(|| self.commit_batch(&commits), Err);
+            match outcome {
+                Ok(results) => {
+                    for (commit, result) in commits.drain(..).zip(results) {
+                        commit.complete(result);
                     }
                 }
                 Err(error) => {
@@ -333,26 +335,26 @@ impl Shared {
 
     /// Returns the database and its generation, reopening the file if necessary.
     fn get_or_reopen(&self) -> Result<(Arc<GuardedDatabase>, u64), StoreError> {
-        let mut opened = self.database.lock();
-        let number = opened.generation;
-        if let Some(database) = &opened.database {
-            return Ok((Arc::clone(database), number));
+        let mut slot = self.database.lock();
+        let generation = slot.generation;
+        if let Some(database) = &slot.database {
+            return Ok((Arc::clone(database), generation));
         }
         // Opening may wait for the previous handle to close. Its users do not need this mutex to drop it.
         let (database, _) = (self.opener)()
             .map_err(|error| StoreError::ReadFailed(format!("{}: {error}", self.file_name)))?;
-        Ok((Arc::clone(opened.database.insert(Arc::new(database))), number))
+        Ok((Arc::clone(slot.database.insert(Arc::new(database))), generation))
     }
 
     /// Discards the failed database if `generation` is still current. It closes when its last user drops it.
-    fn close_failed(&self, number: u64) {
-        let mut opened = self.database.lock();
-        if opened.generation != number {
+    fn close_failed(&self, generation: u64) {
+        let mut slot = self.database.lock();
+        if slot.generation != generation {
             return;
         }
-        opened.generation += 1;
-        let failed = opened.database.take();
-        drop(opened);
+        slot.generation += 1;
+        let failed = slot.database.take();
+        drop(slot);
         drop(failed);
     }
 
@@ -363,51 +365,51 @@ impl Shared {
             let found = database.begin_read()?.open_table(STORE_TABLE)?.get(LAST_VERSION_KEY)?;
             Ok(found.map_or(0, |version| version.value()))
         });
-        found.map_err(|problem| problem.into_read_error(&self.file_name))
+        found.map_err(|error| error.into_read_error(&self.file_name))
     }
 
     /// Applies all commits in one transaction and returns the result of each.
     fn commit_batch(&self, commits: &[CommitRequest]) -> Result<Vec<CommitResult>, StoreError> {
-        let (database, number) = self.get_or_reopen()?;
+        let (database, generation) = self.get_or_reopen()?;
         // The last assigned version before and after the transaction.
         let mut versions = (0, 0);
         let mut has_new_key = false;
-        let made = catch_redb_panic(|| {
+        let outcome = catch_redb_panic(|| {
             let database = database;
             let write = begin_write(&database)?;
-            let mut answers = Vec::with_capacity(commits.len());
+            let mut results = Vec::with_capacity(commits.len());
             {
                 let mut values = write.open_table(VALUES_TABLE)?;
                 let mut store = write.open_table(STORE_TABLE)?;
                 let before = store.get(LAST_VERSION_KEY)?.map_or(0, |version| version.value());
-                let keys = store.get(DIGEST_SUM_KEY)?.map_or(0, |keys| keys.value());
-                let mut totals = TransactionState { last_version: before, digest_sum: keys, has_new_key };
+                let digest_sum = store.get(DIGEST_SUM_KEY)?.map_or(0, |digest_sum| digest_sum.value());
+                let mut state = TransactionState { last_version: before, digest_sum, has_new_key };
                 for commit in commits {
-                    answers.push(self.apply_changes(&commit.changes, &mut values, &mut totals)?);
+                    results.push(self.apply_changes(&commit.changes, &mut values, &mut state)?);
                 }
-                store.insert(LAST_VERSION_KEY, totals.last_version)?;
-                store.insert(DIGEST_SUM_KEY, totals.digest_sum)?;
-                (versions, has_new_key) = ((before, totals.last_version), totals.has_new_key);
+                store.insert(LAST_VERSION_KEY, state.last_version)?;
+                store.insert(DIGEST_SUM_KEY, state.digest_sum)?;
+                (versions, has_new_key) = ((before, state.last_version), state.has_new_key);
             }
             write.commit()?;
-            Ok(answers)
+            Ok(results)
         });
-        if made.is_ok() && has_new_key {
+        if outcome.is_ok() && has_new_key {
             self.commit_empty();
         }
-        made.map_err(|problem| {
-            self.close_failed(number);
+        outcome.map_err(|error| {
+            self.close_failed(generation);
             // A full disk may be reported only by the final sync. The transaction can then be visible without
             // being durable, which must be reported as `Failed` instead of `Full`.
-            let is_there = || {
+            let may_be_applied = || {
                 let (before, after) = versions;
                 // Retry, because in-flight reads may keep the old handle open for a while.
                 let last = (0..10).find_map(|_| self.last_version().ok());
                 last.is_none_or(|last| before < after && last == after)
             };
-            match problem.to_capacity_error().filter(|_| !is_there()) {
+            match error.to_capacity_error().filter(|_| !may_be_applied()) {
                 Some(full) => full,
-                None => StoreError::Failed(problem.write_failure_message(&self.file_name)),
+                None => StoreError::Failed(error.write_failure_message(&self.file_name)),
             }
         })
     }
@@ -417,9 +419,9 @@ impl Shared {
     /// A single header bit without a checksum selects between the two. If it flips, a new cursor must not
     /// vanish.
     fn commit_empty(&self) {
-        let Ok((database, number)) = self.get_or_reopen() else { return };
+        let Ok((database, generation)) = self.get_or_reopen() else { return };
         if catch_redb_panic(move || Ok(begin_write(&database)?.commit()?)).is_err() {
-            self.close_failed(number);
+            self.close_failed(generation);
         }
     }
 
@@ -427,7 +429,7 @@ impl Shared {
         &self,
         changes: &[Change],
         values: &mut Table<'_, &'static str, &'static [u8]>,
-        TransactionState { last_version: version, digest_sum: keys, has_new_key }: &mut TransactionState,
+        TransactionState { last_version, digest_sum, has_new_key }: &mut TransactionState,
     ) -> Result<CommitResult, RedbError> {
         for change in changes {
             let found = match values.get(change.key.as_str())? {
@@ -446,15 +448,15 @@ impl Shared {
         let mut versions = Vec::with_capacity(changes.len());
         for Change { key, value, .. } in changes {
             // Deletions also advance the version, so `commit_batch` can detect whether they were applied.
-            *version += 1;
+            *last_version += 1;
             if let Some(value) = value {
-                if values.insert(key.as_str(), &encode_value(key, *version, value)[..])?.is_none() {
-                    (*keys, *has_new_key) = (keys.wrapping_add(key_digest(key)), true);
+                if values.insert(key.as_str(), &encode_value(key, *last_version, value)[..])?.is_none() {
+                    (*digest_sum, *has_new_key) = (digest_sum.wrapping_add(key_digest(key)), true);
                 }
-                versions.push(Some(*version));
+                versions.push(Some(*last_version));
             } else {
                 if values.remove(key.as_str())?.is_some() {
-                    *keys = keys.wrapping_sub(key_digest(key));
+                    *digest_sum = digest_sum.wrapping_sub(key_digest(key));
                 }
                 versions.push(None);
             }
@@ -467,15 +469,15 @@ impl Shared {
         read: impl Fn(&ReadOnlyTable<&'static str, &'static [u8]>) -> Result<R, RedbError>,
     ) -> Result<R, StoreError> {
         loop {
-            let (database, number) = self.get_or_reopen()?;
-            let done = catch_redb_panic(|| {
+            let (database, generation) = self.get_or_reopen()?;
+            let result = catch_redb_panic(|| {
                 let database = database;
                 read(&database.begin_read()?.open_table(VALUES_TABLE)?)
             });
-            match done {
+            match result {
                 // Retry only when the handle was invalidated by another request's failure.
-                Err(problem) if problem.needs_reopen() => self.close_failed(number),
-                done => return done.map_err(|problem| problem.into_read_error(&self.file_name)),
+                Err(error) if error.needs_reopen() => self.close_failed(generation),
+                result => return result.map_err(|error| error.into_read_error(&self.file_name)),
             }
         }
     }

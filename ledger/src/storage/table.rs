@@ -43,8 +43,8 @@ impl LedgerGroup {
         if self.ledgers.is_empty() {
             self.ledgers.reserve_exact(1);
         }
-        let at = self.ledgers.partition_point(|before| *before < ledger);
-        self.ledgers.insert(at, ledger);
+        let index = self.ledgers.partition_point(|existing| *existing < ledger);
+        self.ledgers.insert(index, ledger);
     }
 }
 
@@ -164,16 +164,15 @@ impl LedgerTable {
         self.unfenced_row(ledger, epoch).map(|_| ())
     }
 
-    pub(crate) fn create(&mut self, group: &str, ledger: i64, epoch: u64, created: (u64, u64)) {
+    pub(crate) fn create(&mut self, group: &str, ledger: i64, epoch: u64, created_at: (u64, u64)) {
         if !self.groups.contains_key(group) {
             self.group_name_bytes += group.len();
         }
         let group = group.to_owned();
-        let of = self.groups.entry(group.clone()).or_default();
-        of.epoch = of.epoch.max(epoch);
-        of.add(ledger);
-        self.ledgers
-            .insert(ledger, LedgerRow { group, epoch, next_entry: 0, closed: false, created_at: created });
+        let group_state = self.groups.entry(group.clone()).or_default();
+        group_state.epoch = group_state.epoch.max(epoch);
+        group_state.add(ledger);
+        self.ledgers.insert(ledger, LedgerRow { group, epoch, next_entry: 0, closed: false, created_at });
     }
 
     pub(crate) fn set_next_entry(&mut self, ledger: i64, next: i64) {
@@ -200,8 +199,8 @@ impl LedgerTable {
     pub(crate) fn delete(&mut self, ledger: i64) {
         let Some(row) = self.ledgers.remove(&ledger) else { return };
         if let Some(group) = self.groups.get_mut(&row.group) {
-            if let Ok(at) = group.ledgers.binary_search(&ledger) {
-                group.ledgers.remove(at);
+            if let Ok(index) = group.ledgers.binary_search(&ledger) {
+                group.ledgers.remove(index);
             }
             if group.ledgers.is_empty() {
                 self.group_name_bytes -= row.group.len();
@@ -211,8 +210,8 @@ impl LedgerTable {
     }
 
     pub(crate) fn list(&self, group: &str) -> Vec<LedgerInfo> {
-        let of_group = self.groups.get(group).into_iter().flat_map(|group| &group.ledgers);
-        let rows = of_group.filter_map(|ledger| Some((*ledger, self.ledgers.get(ledger)?)));
+        let ledger_ids = self.groups.get(group).into_iter().flat_map(|group| &group.ledgers);
+        let rows = ledger_ids.filter_map(|ledger| Some((*ledger, self.ledgers.get(ledger)?)));
         rows.map(|(ledger, row)| LedgerInfo::new(ledger, row.epoch, row.last_entry(), row.closed)).collect()
     }
 }

@@ -75,10 +75,10 @@ fn read_from(store: &impl LogStorage, ledger: i64, first: i64) -> Vec<Bytes> {
     let last = get(|done| store.last_confirmed(ledger, done));
     let (mut next, mut all) = (first, Vec::new());
     while next <= last {
-        let some = get(|done| store.read(ledger, next, ALL, done));
-        assert!(!some.is_empty(), "a read must return at least one entry");
-        next += count(&some);
-        all.extend(some);
+        let entries = get(|done| store.read(ledger, next, ALL, done));
+        assert!(!entries.is_empty(), "a read must return at least one entry");
+        next += count(&entries);
+        all.extend(entries);
     }
     all
 }
@@ -118,25 +118,25 @@ fn reads_keep_to_their_limits(store: &impl LogStorage) {
     let read = |first, entries, bytes| get(|done| store.read(5, first, ReadLimits { entries, bytes }, done));
     assert_eq!(read(3, 1, usize::MAX), [payload(5, 3)]);
     for entries in 1..9 {
-        let some = read(10, entries, usize::MAX);
-        assert!(!some.is_empty() && some.len() <= entries);
+        let returned = read(10, entries, usize::MAX);
+        assert!(!returned.is_empty() && returned.len() <= entries);
     }
     assert_eq!(read(7, 10, 0), [payload(5, 7)], "the first entry must be returned regardless of its size");
-    let two = payload(5, 7).len() + payload(5, 8).len();
-    let some = read(7, 10, two);
-    assert!(!some.is_empty() && some.len() <= 2);
-    assert_eq!(read(7, 10, two - 1), [payload(5, 7)]);
-    let none = ReadLimits { entries: 0, bytes: 1 };
-    assert!(matches!(refused(|done| store.read(5, 0, none, done)), StoreError::Invalid(_)));
+    let two_entry_bytes = payload(5, 7).len() + payload(5, 8).len();
+    let returned = read(7, 10, two_entry_bytes);
+    assert!(!returned.is_empty() && returned.len() <= 2);
+    assert_eq!(read(7, 10, two_entry_bytes - 1), [payload(5, 7)]);
+    let zero_entries = ReadLimits { entries: 0, bytes: 1 };
+    assert!(matches!(refused(|done| store.read(5, 0, zero_entries, done)), StoreError::Invalid(_)));
 }
 
 fn a_batch_that_does_not_follow_is_refused(store: &impl LogStorage) {
     make_ledger(store, 5);
     append(store, 5, 0, 3);
     for first in [0, 2, 4, 100, i64::MAX, -1, i64::MIN] {
-        let mut wrong = batch(5, 1, 3, 2);
-        wrong.first = first;
-        let error = refused(|done| store.append(wrong, done));
+        let mut out_of_order = batch(5, 1, 3, 2);
+        out_of_order.first = first;
+        let error = refused(|done| store.append(out_of_order, done));
         assert_eq!(error, StoreError::OutOfOrder { expected: 3 }, "first is {first}");
     }
     assert!(matches!(refused(|done| store.append(batch(5, 1, 3, 0), done)), StoreError::Invalid(_)));
@@ -146,36 +146,36 @@ fn a_batch_that_does_not_follow_is_refused(store: &impl LogStorage) {
 
 fn appends_are_answered_in_order(store: &impl LogStorage) {
     make_ledger(store, 5);
-    let told = Arc::new(Mutex::new(Vec::new()));
+    let completions = Arc::new(Mutex::new(Vec::new()));
     for round in 0..49 {
-        let told = Arc::clone(&told);
-        let done = super::Done::new(move |answer| told.lock().push((round, answer)));
+        let completions = Arc::clone(&completions);
+        let done = super::Done::new(move |result| completions.lock().push((round, result)));
         store.append(batch(5, 1, round * 3, 3), done);
     }
     append(store, 5, 147, 3);
-    let told = std::mem::take(&mut *told.lock());
-    assert_eq!(told.len(), 49, "earlier appends must complete before the last one");
-    for ((round, answer), expected) in told.into_iter().zip(0..) {
+    let completions = std::mem::take(&mut *completions.lock());
+    assert_eq!(completions.len(), 49, "earlier appends must complete before the last one");
+    for ((round, result), expected) in completions.into_iter().zip(0..) {
         assert_eq!(round, expected, "appends must complete in submission order");
-        assert_eq!(answer.map(|appended: Appended| appended.last), Ok(round * 3 + 2));
+        assert_eq!(result.map(|appended: Appended| appended.last), Ok(round * 3 + 2));
     }
     holds(store, 5, 150);
     // An append after a rejected one would leave a gap, so it is also rejected.
-    let asked: Vec<_> =
+    let pending: Vec<_> =
         [151, 152].map(|first| ask(|done| store.append(batch(5, 1, first, 1), done))).into_iter().collect();
-    for answer in asked {
-        assert_eq!(answer.wait(), Err(StoreError::OutOfOrder { expected: 150 }));
+    for result in pending {
+        assert_eq!(result.wait(), Err(StoreError::OutOfOrder { expected: 150 }));
     }
 }
 
 fn what_is_not_there_is_told(store: &impl LogStorage) {
-    let none = StoreError::NoSuchLedger(8);
-    assert_eq!(refused(|done| store.append(batch(8, 1, 0, 1), done)), none);
-    assert_eq!(refused(|done| store.read(8, 0, ALL, done)), none);
-    assert_eq!(refused(|done| store.last_confirmed(8, done)), none);
-    assert_eq!(refused(|done| store.close(8, 1, done)), none);
-    assert_eq!(refused(|done| store.recover(8, 1, done)), none);
-    assert_eq!(refused(|done| store.delete(8, 1, done)), none);
+    let not_found = StoreError::NoSuchLedger(8);
+    assert_eq!(refused(|done| store.append(batch(8, 1, 0, 1), done)), not_found);
+    assert_eq!(refused(|done| store.read(8, 0, ALL, done)), not_found);
+    assert_eq!(refused(|done| store.last_confirmed(8, done)), not_found);
+    assert_eq!(refused(|done| store.close(8, 1, done)), not_found);
+    assert_eq!(refused(|done| store.recover(8, 1, done)), not_found);
+    assert_eq!(refused(|done| store.delete(8, 1, done)), not_found);
     assert_eq!(get(|done| store.list("a group", done)), []);
     make_ledger(store, 8);
     assert_eq!(refused(|done| store.create("a group", 8, 1, done)), StoreError::Exists(8));
@@ -249,24 +249,24 @@ fn a_fence_reaches_as_far_as_is_said(store: &impl LogStorage) {
 fn appends_against_a_fence(store: &Arc<impl LogStorage>) {
     make_ledger(&**store, 5);
     append(&**store, 5, 0, 1);
-    let theirs = Arc::clone(store);
+    let owner_store = Arc::clone(store);
     let owner = thread::spawn(move || {
-        let asked: Vec<Answer<_>> =
-            (0..200).map(|n| ask(|done| theirs.append(batch(5, 1, 1 + n * 2, 2), done))).collect();
-        asked.into_iter().map(Answer::wait).collect::<Vec<_>>()
+        let pending: Vec<Answer<_>> =
+            (0..200).map(|n| ask(|done| owner_store.append(batch(5, 1, 1 + n * 2, 2), done))).collect();
+        pending.into_iter().map(Answer::wait).collect::<Vec<_>>()
     });
     let last = get(|done| store.recover(5, 2, done));
     let again = get(|done| store.recover(5, 2, done));
     assert_eq!(again, last, "the last entry must not change after recovery");
-    let mut well = true;
-    for (n, answer) in (0_i64..).zip(owner.join().expect("the appending thread panicked")) {
-        match answer {
+    let mut all_succeeded = true;
+    for (n, result) in (0_i64..).zip(owner.join().expect("the appending thread panicked")) {
+        match result {
             Ok(appended) => {
-                assert!(well, "an append succeeded after an earlier one was fenced");
+                assert!(all_succeeded, "an append succeeded after an earlier one was fenced");
                 assert!(appended.last <= last, "recovery must include every successful append");
                 assert_eq!(appended.last, n * 2 + 2);
             }
-            Err(StoreError::Fenced { epoch: 2 }) => well = false,
+            Err(StoreError::Fenced { epoch: 2 }) => all_succeeded = false,
             Err(other) => panic!("{other}"),
         }
     }
@@ -304,18 +304,18 @@ fn groups_list_their_ledgers(store: &impl LogStorage) {
 fn what_is_too_large_is_refused(store: &impl LogStorage) {
     make_ledger(store, 5);
     let capabilities = store.capabilities();
-    let most = capabilities.max_entry_bytes;
+    let max = capabilities.max_entry_bytes;
     // Skip the test if it would need very large payloads.
-    if most <= 64 << 20 {
+    if max <= 64 << 20 {
         let large = |bytes| Append { entries: vec![vec![7; bytes].into()], ..batch(5, 1, 0, 0) };
-        let error = refused(|done| store.append(large(most + 1), done));
-        assert_eq!(error, StoreError::TooLarge { bytes: most + 1, most });
-        get(|done| store.append(large(most), done));
-        assert_eq!(read_from(store, 5, 0), large(most).entries);
-        let each = most / 2;
-        let count = capabilities.max_batch_bytes / each + 1;
+        let error = refused(|done| store.append(large(max + 1), done));
+        assert_eq!(error, StoreError::TooLarge { bytes: max + 1, most: max });
+        get(|done| store.append(large(max), done));
+        assert_eq!(read_from(store, 5, 0), large(max).entries);
+        let entry_bytes = max / 2;
+        let count = capabilities.max_batch_bytes / entry_bytes + 1;
         if count <= 10_000 {
-            let entries = vec![Bytes::from(vec![7; each]); count];
+            let entries = vec![Bytes::from(vec![7; entry_bytes]); count];
             let error = refused(|done| store.append(Append { entries, ..batch(5, 1, 1, 0) }, done));
             assert!(matches!(error, StoreError::TooLarge { .. }), "{error}");
         }
@@ -324,12 +324,12 @@ fn what_is_too_large_is_refused(store: &impl LogStorage) {
 }
 
 fn answers_may_ask_again<S: LogStorage>(store: &Arc<S>) {
-    fn next<S: LogStorage>(store: &Arc<S>, entry: i64, end: super::Done<i64>) {
-        let then = Arc::clone(store);
-        let done = super::Done::new(move |answer: Result<_, _>| match answer {
-            Ok(_) if entry < 20 => next(&then, entry + 1, end),
-            Ok(_) => then.last_confirmed(5, end),
-            Err(error) => end.complete(Err(error)),
+    fn next<S: LogStorage>(store: &Arc<S>, entry: i64, finished: super::Done<i64>) {
+        let callback_store = Arc::clone(store);
+        let done = super::Done::new(move |result: Result<_, _>| match result {
+            Ok(_) if entry < 20 => next(&callback_store, entry + 1, finished),
+            Ok(_) => callback_store.last_confirmed(5, finished),
+            Err(error) => finished.complete(Err(error)),
         });
         store.append(batch(5, 1, entry, 1), done);
     }
@@ -347,11 +347,11 @@ fn ledgers_do_not_disturb_each_other(store: &Arc<impl LogStorage>) {
             let store = Arc::clone(store);
             thread::spawn(move || {
                 for round in 0..30 {
-                    let asked: Vec<_> = (thread * 4..thread * 4 + 4)
+                    let pending: Vec<_> = (thread * 4..thread * 4 + 4)
                         .map(|ledger| ask(|done| store.append(batch(ledger, 1, round * 5, 5), done)))
                         .collect();
-                    for answer in asked {
-                        assert_eq!(answer.wait().map(|appended| appended.last), Ok(round * 5 + 4));
+                    for result in pending {
+                        assert_eq!(result.wait().map(|appended| appended.last), Ok(round * 5 + 4));
                     }
                 }
             })
@@ -362,9 +362,10 @@ fn ledgers_do_not_disturb_each_other(store: &Arc<impl LogStorage>) {
             let last = get(|done| store.last_confirmed(ledger, done));
             if last >= 0 {
                 let first = (round * 7) % (last + 1);
-                let some = get(|done| store.read(ledger, first, ReadLimits { entries: 9, bytes: 900 }, done));
-                for (entry, got) in (first..).zip(some) {
-                    assert_eq!(got, payload(ledger, entry));
+                let entries =
+                    get(|done| store.read(ledger, first, ReadLimits { entries: 9, bytes: 900 }, done));
+                for (entry, actual) in (first..).zip(entries) {
+                    assert_eq!(actual, payload(ledger, entry));
                 }
             }
         }

@@ -72,24 +72,24 @@ fn a_version_never_comes_again(store: &impl MetadataStore) {
 
 fn changes_are_made_together_or_not_at_all(store: &impl MetadataStore) {
     let a = set(store, put("a", Expected::Absent, "1"));
-    let wrong = vec![
+    let conflicting = vec![
         put("b", Expected::Absent, "1"),
         delete("a", Expected::Version(a)),
         put("c", Expected::Version(9), ""),
     ];
     let conflict = StoreError::Conflict { key: "c".into(), found: None };
-    assert_eq!(refused(|done| store.commit(wrong, done)), conflict);
+    assert_eq!(refused(|done| store.commit(conflicting, done)), conflict);
     assert_eq!(get(|done| store.list("", done)), [("a".to_owned(), a)]);
-    let right = vec![
+    let valid = vec![
         put("b", Expected::Absent, "1"),
         delete("a", Expected::Version(a)),
         put("c", Expected::Absent, ""),
     ];
-    let versions = get(|done| store.commit(right, done));
+    let versions = get(|done| store.commit(valid, done));
     assert!(versions[0].is_some() && versions[1].is_none() && versions[2].is_some());
     assert_eq!(get(|done| store.get("a", done)), None);
-    let twice = vec![put("d", Expected::Any, "1"), put("d", Expected::Any, "2")];
-    assert!(matches!(refused(|done| store.commit(twice, done)), StoreError::Invalid(_)));
+    let duplicate_keys = vec![put("d", Expected::Any, "1"), put("d", Expected::Any, "2")];
+    assert!(matches!(refused(|done| store.commit(duplicate_keys, done)), StoreError::Invalid(_)));
     assert!(matches!(
         refused(|done| store.commit(vec![put("", Expected::Any, "")], done)),
         StoreError::Invalid(_)
@@ -115,8 +115,8 @@ fn what_is_too_large_is_refused(store: &impl MetadataStore) {
     let error = refused(|done| store.commit(vec![value(MAX_VALUE_BYTES + 1)], done));
     assert_eq!(error, StoreError::TooLarge { bytes: MAX_VALUE_BYTES + 1, most: MAX_VALUE_BYTES });
     set(store, value(MAX_VALUE_BYTES));
-    let got = get(|done| store.get("a", done)).expect("the key should exist");
-    assert_eq!(got.value, vec![7; MAX_VALUE_BYTES]);
+    let stored = get(|done| store.get("a", done)).expect("the key should exist");
+    assert_eq!(stored.value, vec![7; MAX_VALUE_BYTES]);
     let error =
         refused(|done| store.commit(vec![put(&"k".repeat(MAX_KEY_BYTES + 1), Expected::Any, "")], done));
     assert_eq!(error, StoreError::TooLarge { bytes: MAX_KEY_BYTES + 1, most: MAX_KEY_BYTES });
@@ -134,16 +134,18 @@ fn counting_by_compare_and_set(store: &Arc<impl MetadataStore>) {
     for thread in threads {
         thread.join().expect("an incrementing thread panicked");
     }
-    let got = get(|done| store.get("count", done)).expect("the key should exist");
-    assert_eq!(got.value, "60");
+    let stored = get(|done| store.get("count", done)).expect("the key should exist");
+    assert_eq!(stored.value, "60");
 }
 
 fn count_one(store: &impl MetadataStore) {
     loop {
-        let got = get(|done| store.get("count", done)).expect("the key should exist");
-        let count: u32 =
-            std::str::from_utf8(&got.value).ok().and_then(|text| text.parse().ok()).expect("invalid counter");
-        let change = put("count", Expected::Version(got.version), &(count + 1).to_string());
+        let stored = get(|done| store.get("count", done)).expect("the key should exist");
+        let count: u32 = std::str::from_utf8(&stored.value)
+            .ok()
+            .and_then(|text| text.parse().ok())
+            .expect("invalid counter");
+        let change = put("count", Expected::Version(stored.version), &(count + 1).to_string());
         match ask(|done| store.commit(vec![change], done)).wait() {
             Ok(_) => return,
             Err(StoreError::Conflict { .. }) => {}

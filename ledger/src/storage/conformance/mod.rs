@@ -46,16 +46,16 @@ impl<T> Answer<T> {
     /// Panics if the request does not complete within a minute, or has completed more than once.
     pub fn wait(self) -> Result<T, StoreError> {
         let clock = SystemClock::new();
-        let end = clock.now() + COMPLETION_TIMEOUT;
+        let deadline = clock.now() + COMPLETION_TIMEOUT;
         loop {
             let mut slot = self.0.lock();
-            if let Some(answer) = slot.results.pop() {
+            if let Some(result) = slot.results.pop() {
                 assert!(slot.results.is_empty(), "the request completed more than once");
-                return answer;
+                return result;
             }
             slot.waiter = Some(thread::current());
             drop(slot);
-            assert!(clock.now() < end, "the request did not complete within a minute");
+            assert!(clock.now() < deadline, "the request did not complete within a minute");
             thread::park_timeout(COMPLETION_TIMEOUT);
         }
     }
@@ -69,10 +69,10 @@ impl<T> Answer<T> {
 /// Starts a request by passing a completion callback to `call`, and returns a handle to the result.
 pub fn ask<T: Send + 'static>(call: impl FnOnce(Done<T>)) -> Answer<T> {
     let slot = Arc::new(Mutex::new(ResultSlot { results: Vec::new(), waiter: None }));
-    let theirs = Arc::clone(&slot);
-    call(Done::new(move |answer| {
-        let mut slot = theirs.lock();
-        slot.results.push(answer);
+    let callback_slot = Arc::clone(&slot);
+    call(Done::new(move |result| {
+        let mut slot = callback_slot.lock();
+        slot.results.push(result);
         let waiter = slot.waiter.take();
         drop(slot);
         if let Some(waiter) = waiter {

@@ -22,9 +22,9 @@ pub(crate) fn retry_while_locked<T>(mut attempt: impl FnMut() -> T, is_held: imp
     const MAX_ATTEMPTS: u32 = 100;
     const RETRY_INTERVAL: Duration = Duration::from_millis(5);
     for _ in 1..MAX_ATTEMPTS {
-        let tried = attempt();
-        if !is_held(&tried) {
-            return tried;
+        let result = attempt();
+        if !is_held(&result) {
+            return result;
         }
         thread::sleep(RETRY_INTERVAL);
     }
@@ -41,7 +41,7 @@ pub(crate) fn is_too_many_files(error: &io::Error) -> bool {
 /// Opening a FIFO can block forever, and locking a directory would succeed.
 pub(crate) fn reject_non_regular_file(path: &Path) -> io::Result<()> {
     match std::fs::metadata(path) {
-        Ok(found) if !found.is_file() => {
+        Ok(metadata) if !metadata.is_file() => {
             let name = path.file_name().unwrap_or_default().display();
             Err(io::Error::other(format!("{name} is not a regular file")))
         }
@@ -88,7 +88,7 @@ pub trait Directory: Send + Sync + 'static {
     ///
     /// # Errors
     /// Returns `WouldBlock` if a conflicting lock is held, or the underlying I/O error.
-    fn lock(&self, name: &str, how: Hold) -> io::Result<Self::Lock>;
+    fn lock(&self, name: &str, mode: Hold) -> io::Result<Self::Lock>;
 
     /// Returns the directory's name for use in error messages.
     fn place(&self) -> String {
@@ -108,7 +108,7 @@ pub trait StoreFile: Send + Sync + 'static {
     ///
     /// # Errors
     /// Returns `UnexpectedEof` if the file is too short, or the underlying I/O error.
-    fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<()>;
+    fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()>;
 
     /// Blocks until the file's contents and length are durable.
     ///
@@ -117,7 +117,9 @@ pub trait StoreFile: Send + Sync + 'static {
     /// succeeds.
     fn sync(&self) -> io::Result<()>;
 
-    /// Extends an empty file to `bytes` bytes of zeros and allocates disk space for all of them.
+    /// Extends the file to `bytes` bytes and allocates disk space for all of them.
+    ///
+    /// New space reads as zeros. Existing contents may be overwritten with zeros.
     ///
     /// # Errors
     /// Returns the underlying I/O error, such as `StorageFull`.
@@ -202,15 +204,15 @@ impl Directory for RealDirectory {
         platform::sync_directory(&self.0)
     }
 
-    fn lock(&self, name: &str, how: Hold) -> io::Result<RealLock> {
+    fn lock(&self, name: &str, mode: Hold) -> io::Result<RealLock> {
         let path = self.0.join(name);
         reject_non_regular_file(&path)?;
-        let file = match how {
+        let file = match mode {
             Hold::Alone => OpenOptions::new().write(true).create(true).truncate(false).open(path)?,
             Hold::Shared => File::open(path)?,
         };
         let locked = retry_while_locked(
-            || match how {
+            || match mode {
                 Hold::Alone => file.try_lock(),
                 Hold::Shared => file.try_lock_shared(),
             },
@@ -240,8 +242,8 @@ impl StoreFile for RealFile {
         platform::write_all_at(&self.0, bytes, offset)
     }
 
-    fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<()> {
-        platform::read_exact_at(&self.0, into, offset)
+    fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        platform::read_exact_at(&self.0, buffer, offset)
     }
 
     fn sync(&self) -> io::Result<()> {
@@ -259,10 +261,10 @@ impl StoreFile for RealFile {
         let zeros = vec![0; ZERO_FILL_BYTES];
         let mut offset = 0;
         while offset < bytes {
-            let some =
+            let chunk_len =
                 usize::try_from(bytes - offset).map_or(ZERO_FILL_BYTES, |rest| rest.min(ZERO_FILL_BYTES));
-            platform::write_all_at(&self.0, &zeros[..some], offset)?;
-            offset += some as u64;
+            platform::write_all_at(&self.0, &zeros[..chunk_len], offset)?;
+            offset += chunk_len as u64;
             // Sync periodically, so that syncs of other files do not wait for the whole fill to be flushed.
             if offset.is_multiple_of(8 * ZERO_FILL_BYTES as u64) {
                 self.0.sync_data()?;

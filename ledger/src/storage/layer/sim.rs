@@ -77,37 +77,37 @@ pub struct Crash {
 
 impl SimState {
     /// Counts an operation. Fails if the handle is stale, the power is off or a scheduled fault is due.
-    fn begin_op(&mut self, op: Op, boot: u64) -> io::Result<()> {
-        if boot != self.boot_id {
+    fn begin_op(&mut self, op: Op, boot_id: u64) -> io::Result<()> {
+        if boot_id != self.boot_id {
             return Err(io::Error::other("the file handle was invalidated by a simulated crash"));
         }
         match &mut self.ops_until_power_loss {
             Some(0) => return Err(io::Error::other("simulated power loss")),
-            Some(left) => *left -= 1,
+            Some(remaining) => *remaining -= 1,
             None => {}
         }
         self.op_counters[op as usize] += 1;
-        let mut fails = None;
-        self.scheduled_faults.retain_mut(|(of, after, kind)| {
-            if *of == op {
+        let mut failure = None;
+        self.scheduled_faults.retain_mut(|(fault_op, after, kind)| {
+            if *fault_op == op {
                 if *after == 0 {
-                    fails = Some(*kind);
+                    failure = Some(*kind);
                     return false;
                 }
                 *after -= 1;
             }
             true
         });
-        fails.map_or(Ok(()), |kind| Err(kind.into()))
+        failure.map_or(Ok(()), |kind| Err(kind.into()))
     }
 
     fn used_bytes(&self) -> u64 {
-        self.names.values().map(|&file| self.inodes[file].cached.len() as u64).sum()
+        self.names.values().map(|&inode| self.inodes[inode].cached.len() as u64).sum()
     }
 
-    fn check_capacity(&self, more: usize) -> io::Result<()> {
+    fn check_capacity(&self, additional: usize) -> io::Result<()> {
         match self.capacity {
-            Some(room) if more > 0 && self.used_bytes() + more as u64 > room => {
+            Some(capacity) if additional > 0 && self.used_bytes() + additional as u64 > capacity => {
                 Err(ErrorKind::StorageFull.into())
             }
             _ => Ok(()),
@@ -129,15 +129,15 @@ impl SimDirectory {
     }
 
     /// Limits the total size of all files, in bytes. `None` removes the limit.
-    pub fn set_room(&self, room: Option<u64>) {
-        self.0.lock().capacity = room;
+    pub fn set_room(&self, capacity: Option<u64>) {
+        self.0.lock().capacity = capacity;
     }
 
     /// Limits the number of open files. `None` removes the limit.
     ///
     /// At the limit, opening fails with the operating system's "too many open files" error.
-    pub fn set_open_files(&self, most: Option<usize>) {
-        self.0.lock().max_open_files = most;
+    pub fn set_open_files(&self, max: Option<usize>) {
+        self.0.lock().max_open_files = max;
     }
 
     /// Returns the number of open files.
@@ -171,20 +171,20 @@ impl SimDirectory {
     pub fn crash(&self, seed: &mut Seed) -> Crash {
         let mut sim = self.0.lock();
         let mut crash = Crash::default();
-        for file in &mut sim.inodes {
-            file.crash(seed, &mut crash);
+        for inode in &mut sim.inodes {
+            inode.crash(seed, &mut crash);
         }
-        let (programs, disks) = (std::mem::take(&mut sim.names), std::mem::take(&mut sim.synced_names));
-        let mut names = disks.clone();
-        for name in programs.keys().chain(disks.keys()) {
-            let (now, disk) = (programs.get(name), disks.get(name));
-            if now == disk {
+        let (visible, synced) = (std::mem::take(&mut sim.names), std::mem::take(&mut sim.synced_names));
+        let mut names = synced.clone();
+        for name in visible.keys().chain(synced.keys()) {
+            let (visible_inode, synced_inode) = (visible.get(name), synced.get(name));
+            if visible_inode == synced_inode {
                 continue;
             }
-            let keeps = seed.happens(500);
-            crash.names += usize::from(!keeps);
-            match (keeps, now) {
-                (true, Some(&file)) => drop(names.insert(name.clone(), file)),
+            let survives = seed.happens(500);
+            crash.names += usize::from(!survives);
+            match (survives, visible_inode) {
+                (true, Some(&inode)) => drop(names.insert(name.clone(), inode)),
                 (true, None) => drop(names.remove(name)),
                 (false, _) => {}
             }
@@ -224,16 +224,16 @@ impl SimDirectory {
     /// Returns the contents of a file, or an empty vector if it does not exist.
     pub fn bytes(&self, name: &str) -> Vec<u8> {
         let sim = self.0.lock();
-        sim.names.get(name).map(|&file| sim.inodes[file].cached.clone()).unwrap_or_default()
+        sim.names.get(name).map(|&inode| sim.inodes[inode].cached.clone()).unwrap_or_default()
     }
 
     /// Durably creates or replaces a file with the given contents.
     pub fn put(&self, name: &str, bytes: Vec<u8>) {
         let mut sim = self.0.lock();
-        let file = sim.inodes.len();
+        let inode = sim.inodes.len();
         sim.inodes.push(Inode { cached: bytes.clone(), durable: bytes, unsynced_writes: Vec::new() });
-        sim.names.insert(name.to_owned(), file);
-        sim.synced_names.insert(name.to_owned(), file);
+        sim.names.insert(name.to_owned(), inode);
+        sim.synced_names.insert(name.to_owned(), inode);
     }
 }
 
@@ -255,22 +255,22 @@ impl Directory for SimDirectory {
 
     fn open(&self, name: &str, mode: Mode) -> io::Result<SimFile> {
         let mut sim = self.0.lock();
-        let boot = sim.boot_id;
-        sim.begin_op(Op::Open, boot)?;
-        if sim.max_open_files.is_some_and(|most| sim.open_files >= most) {
+        let boot_id = sim.boot_id;
+        sim.begin_op(Op::Open, boot_id)?;
+        if sim.max_open_files.is_some_and(|max| sim.open_files >= max) {
             return Err(io::Error::from_raw_os_error(TOO_MANY_FILES[0]));
         }
-        let file = if mode == Mode::Create {
+        let inode = if mode == Mode::Create {
             sim.inodes.push(Inode::default());
-            let file = sim.inodes.len() - 1;
-            sim.names.insert(name.to_owned(), file);
-            file
+            let inode = sim.inodes.len() - 1;
+            sim.names.insert(name.to_owned(), inode);
+            inode
         } else {
             *sim.names.get(name).ok_or(ErrorKind::NotFound)?
         };
         sim.open_files += 1;
         sim.peak_open_files = sim.peak_open_files.max(sim.open_files);
-        Ok(SimFile { directory: self.clone(), inode: file, boot_id: boot, is_writable: mode != Mode::Read })
+        Ok(SimFile { directory: self.clone(), inode, boot_id, is_writable: mode != Mode::Read })
     }
 
     fn list(&self) -> io::Result<Vec<String>> {
@@ -279,23 +279,23 @@ impl Directory for SimDirectory {
 
     fn remove(&self, name: &str) -> io::Result<()> {
         let mut sim = self.0.lock();
-        let boot = sim.boot_id;
-        sim.begin_op(Op::Remove, boot)?;
+        let boot_id = sim.boot_id;
+        sim.begin_op(Op::Remove, boot_id)?;
         sim.names.remove(name).map(drop).ok_or_else(|| ErrorKind::NotFound.into())
     }
 
     fn sync(&self) -> io::Result<()> {
         let mut sim = self.0.lock();
-        let boot = sim.boot_id;
-        sim.begin_op(Op::SyncDirectory, boot)?;
+        let boot_id = sim.boot_id;
+        sim.begin_op(Op::SyncDirectory, boot_id)?;
         let names = sim.names.clone();
         sim.synced_names = names;
         Ok(())
     }
 
-    fn lock(&self, name: &str, how: Hold) -> io::Result<SimLock> {
+    fn lock(&self, name: &str, mode: Hold) -> io::Result<SimLock> {
         let mut sim = self.0.lock();
-        let free = match how {
+        let free = match mode {
             Hold::Alone => !sim.has_exclusive_lock && sim.shared_locks == 0,
             Hold::Shared => !sim.has_exclusive_lock,
         };
@@ -303,18 +303,18 @@ impl Directory for SimDirectory {
             return Err(ErrorKind::WouldBlock.into());
         }
         if !sim.names.contains_key(name) {
-            if how == Hold::Shared {
+            if mode == Hold::Shared {
                 return Err(ErrorKind::NotFound.into());
             }
             sim.inodes.push(Inode::default());
-            let file = sim.inodes.len() - 1;
-            sim.names.insert(name.to_owned(), file);
+            let inode = sim.inodes.len() - 1;
+            sim.names.insert(name.to_owned(), inode);
         }
-        match how {
+        match mode {
             Hold::Alone => sim.has_exclusive_lock = true,
             Hold::Shared => sim.shared_locks += 1,
         }
-        Ok(SimLock { directory: self.clone(), mode: how, boot_id: sim.boot_id })
+        Ok(SimLock { directory: self.clone(), mode, boot_id: sim.boot_id })
     }
 }
 
@@ -332,49 +332,51 @@ impl StoreFile for SimFile {
         if !self.is_writable {
             return Err(ErrorKind::PermissionDenied.into());
         }
-        let step = sim.begin_op(Op::Write, self.boot_id);
+        let result = sim.begin_op(Op::Write, self.boot_id);
         let offset = usize::try_from(offset).map_err(io::Error::other)?;
-        let grows = (offset + bytes.len()).saturating_sub(sim.inodes[self.inode].cached.len());
-        let step = step.and_then(|()| sim.check_capacity(grows));
-        let dead = sim.ops_until_power_loss == Some(0) && step.is_err();
-        let some = match &step {
+        let growth = (offset + bytes.len()).saturating_sub(sim.inodes[self.inode].cached.len());
+        let result = result.and_then(|()| sim.check_capacity(growth));
+        let is_powered_off = sim.ops_until_power_loss == Some(0) && result.is_err();
+        let written = match &result {
             Ok(()) => bytes,
             // A failed write may be partly applied.
-            Err(_) if grows == 0 && self.boot_id == sim.boot_id && !dead => &bytes[..bytes.len() / 2],
+            Err(_) if growth == 0 && self.boot_id == sim.boot_id && !is_powered_off => {
+                &bytes[..bytes.len() / 2]
+            }
             Err(_) => &[],
         };
-        let file = &mut sim.inodes[self.inode];
-        if !some.is_empty() {
-            Inode::write(&mut file.cached, offset, some);
-            file.unsynced_writes.push((offset, some.to_vec()));
+        let inode = &mut sim.inodes[self.inode];
+        if !written.is_empty() {
+            Inode::write(&mut inode.cached, offset, written);
+            inode.unsynced_writes.push((offset, written.to_vec()));
         }
-        step
+        result
     }
 
-    fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<()> {
+    fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
         let mut sim = self.directory.0.lock();
         sim.begin_op(Op::Read, self.boot_id)?;
-        let seen = &sim.inodes[self.inode].cached;
-        let from = usize::try_from(offset).ok().and_then(|offset| seen.get(offset..));
-        let bytes = from.and_then(|from| from.get(..into.len())).ok_or(ErrorKind::UnexpectedEof)?;
-        into.copy_from_slice(bytes);
-        sim.bytes_read += into.len() as u64;
+        let cached = &sim.inodes[self.inode].cached;
+        let tail = usize::try_from(offset).ok().and_then(|offset| cached.get(offset..));
+        let bytes = tail.and_then(|tail| tail.get(..buffer.len())).ok_or(ErrorKind::UnexpectedEof)?;
+        buffer.copy_from_slice(bytes);
+        sim.bytes_read += buffer.len() as u64;
         Ok(())
     }
 
     fn sync(&self) -> io::Result<()> {
         let mut sim = self.directory.0.lock();
-        let step = sim.begin_op(Op::Sync, self.boot_id);
-        let off = sim.ops_until_power_loss == Some(0);
-        let boot = sim.boot_id;
-        let file = &mut sim.inodes[self.inode];
-        match &step {
-            Ok(()) => file.sync(),
+        let result = sim.begin_op(Op::Sync, self.boot_id);
+        let is_powered_off = sim.ops_until_power_loss == Some(0);
+        let boot_id = sim.boot_id;
+        let inode = &mut sim.inodes[self.inode];
+        match &result {
+            Ok(()) => inode.sync(),
             // Model a kernel that marks dirty pages as clean after a failed sync.
-            Err(_) if self.boot_id == boot && !off => file.unsynced_writes.clear(),
+            Err(_) if self.boot_id == boot_id && !is_powered_off => inode.unsynced_writes.clear(),
             Err(_) => {}
         }
-        step
+        result
     }
 
     fn preallocate(&self, bytes: u64) -> io::Result<()> {
@@ -382,9 +384,9 @@ impl StoreFile for SimFile {
         sim.begin_op(Op::Preallocate, self.boot_id)?;
         let bytes = usize::try_from(bytes).map_err(io::Error::other)?;
         sim.check_capacity(bytes.saturating_sub(sim.inodes[self.inode].cached.len()))?;
-        let file = &mut sim.inodes[self.inode];
-        file.cached = vec![0; bytes];
-        file.unsynced_writes.push((0, vec![0; bytes]));
+        let inode = &mut sim.inodes[self.inode];
+        inode.cached = vec![0; bytes];
+        inode.unsynced_writes.push((0, vec![0; bytes]));
         Ok(())
     }
 

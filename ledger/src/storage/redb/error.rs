@@ -40,7 +40,7 @@ impl RedbError {
     pub(super) fn write_failure_message(&self, file: &str) -> String {
         match self {
             Self::Library(error) => format!("{file}: {error}"),
-            problem => format!("{file}: {}", problem.summary()),
+            other => format!("{file}: {}", other.summary()),
         }
     }
 
@@ -83,7 +83,7 @@ impl RedbError {
                 }
                 other => OpenError::Io { path: file.to_owned(), error: std::io::Error::other(other) },
             },
-            problem => OpenError::Damaged(vec![file_damage(file, problem.summary())]),
+            other => OpenError::Damaged(vec![file_damage(file, other.summary())]),
         }
     }
 
@@ -92,7 +92,7 @@ impl RedbError {
             Self::Library(error) if !matches!(*error, redb::Error::Corrupted(_)) => {
                 StoreError::ReadFailed(format!("{file}: {error}"))
             }
-            problem => StoreError::Damaged(file_damage(file, problem.summary())),
+            other => StoreError::Damaged(file_damage(file, other.summary())),
         }
     }
 }

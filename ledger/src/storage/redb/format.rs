@@ -91,7 +91,7 @@ pub(super) fn create_or_upgrade_tables(database: &Database) -> Result<(), RedbEr
 /// Passes each key and its stored bytes to `visit`.
 ///
 /// The scan stops at a damaged page, so it is then repeated backwards to reach the values after that page.
-fn scan_values(database: &Database, mut see: impl FnMut(&str, &[u8])) -> Result<(), RedbError> {
+fn scan_values(database: &Database, mut visit: impl FnMut(&str, &[u8])) -> Result<(), RedbError> {
     let open = || match database.begin_read()?.open_table(VALUES_TABLE) {
         Err(TableError::TableDoesNotExist(_)) => Ok(None),
         values => Ok(Some(values?)),
@@ -101,7 +101,7 @@ fn scan_values(database: &Database, mut see: impl FnMut(&str, &[u8])) -> Result<
     let forwards = catch_redb_panic(|| {
         for pair in values.iter()? {
             let (key, value) = pair?;
-            see(key.value(), value.value());
+            visit(key.value(), value.value());
             key.value().clone_into(&mut last);
         }
         Ok(())
@@ -118,7 +118,7 @@ fn scan_values(database: &Database, mut see: impl FnMut(&str, &[u8])) -> Result<
             }
             Ok(())
         });
-        rest.iter().rev().for_each(|(key, value)| see(key, value));
+        rest.iter().rev().for_each(|(key, value)| visit(key, value));
     }
     forwards
 }
@@ -127,7 +127,7 @@ fn scan_values(database: &Database, mut see: impl FnMut(&str, &[u8])) -> Result<
 pub(super) fn inspect(
     database: &mut Database,
     file: &str,
-    mut see: impl FnMut(&str, Option<Bytes>),
+    mut visit: impl FnMut(&str, Option<Bytes>),
 ) -> MetadataReport {
     let mut report =
         MetadataReport { are_keys_intact: are_keys_intact(database), ..MetadataReport::default() };
@@ -139,16 +139,16 @@ pub(super) fn inspect(
         if decoded.is_none() {
             report.damages.push(value_damage(file, key.to_owned(), "checksum mismatch"));
         }
-        see(key, decoded);
+        visit(key, decoded);
     });
-    let sound = catch_redb_panic(|| Ok(database.check_integrity()?));
-    match sound {
+    let integrity = catch_redb_panic(|| Ok(database.check_integrity()?));
+    match integrity {
         Ok(true) => {}
         Ok(false) => report.damages.push(file_damage(file, "redb integrity check failed")),
-        Err(problem) => report.damages.push(file_damage(file, problem.summary())),
+        Err(error) => report.damages.push(file_damage(file, error.summary())),
     }
-    if let Err(problem) = read {
-        report.damages.push(file_damage(file, problem.summary()));
+    if let Err(error) = read {
+        report.damages.push(file_damage(file, error.summary()));
     }
     report
 }
@@ -176,6 +176,6 @@ pub(super) fn decode_value(key: &str, stored: &[u8]) -> Option<Versioned> {
     let (header, value) = stored.split_at_checked(VALUE_HEADER_BYTES)?;
     let version = u64::from_le_bytes(header[..8].try_into().ok()?);
     let crc = u32::from_le_bytes(header[8..].try_into().ok()?);
-    let right = crc == checksum(key, version, value);
-    right.then(|| Versioned { version, value: Bytes::copy_from_slice(value) })
+    let is_valid = crc == checksum(key, version, value);
+    is_valid.then(|| Versioned { version, value: Bytes::copy_from_slice(value) })
 }

@@ -49,10 +49,10 @@ impl OverlayBackend {
     }
 
     pub(super) fn new(file: File, is_read_only: bool) -> Result<Self, DatabaseError> {
-        let unmade = is_uninitialized(&file).map_err(StorageError::from)?;
-        let len = if unmade { 0 } else { file.metadata().map_err(StorageError::from)?.len() };
-        let written = Mutex::new(OverlayState { len, base_len: len, dirty_pages: BTreeMap::new() });
-        Ok(Self { file: FileBackend::new(file)?, is_read_only, state: written })
+        let uninitialized = is_uninitialized(&file).map_err(StorageError::from)?;
+        let len = if uninitialized { 0 } else { file.metadata().map_err(StorageError::from)?.len() };
+        let state = Mutex::new(OverlayState { len, base_len: len, dirty_pages: BTreeMap::new() });
+        Ok(Self { file: FileBackend::new(file)?, is_read_only, state })
     }
 
     /// Returns `true` if the file is empty or its creation was interrupted.
@@ -61,13 +61,13 @@ impl OverlayBackend {
     }
 
     /// Reads a page from the underlying file, with zeros from `base_len` onwards.
-    fn read_base_page(&self, number: u64, of_file: u64) -> io::Result<Box<[u8; PAGE_BYTES]>> {
+    fn read_base_page(&self, page_index: u64, base_len: u64) -> io::Result<Box<[u8; PAGE_BYTES]>> {
         let mut page = Box::new([0; PAGE_BYTES]);
-        let begin = number * PAGE_BYTES as u64;
-        let some =
-            usize::try_from(of_file.saturating_sub(begin)).map_or(PAGE_BYTES, |some| some.min(PAGE_BYTES));
-        if some > 0 {
-            self.file.read(begin, &mut page[..some])?;
+        let start = page_index * PAGE_BYTES as u64;
+        let available = usize::try_from(base_len.saturating_sub(start))
+            .map_or(PAGE_BYTES, |available| available.min(PAGE_BYTES));
+        if available > 0 {
+            self.file.read(start, &mut page[..available])?;
         }
         Ok(page)
     }
@@ -77,13 +77,13 @@ impl OverlayBackend {
 ///
 /// Yields the page index, the offset within that page, and the matching range of the caller's buffer.
 fn split_by_page(offset: u64, len: usize) -> impl Iterator<Item = (u64, usize, std::ops::Range<usize>)> {
-    let mut done = 0;
+    let mut consumed = 0;
     std::iter::from_fn(move || {
-        let at = offset + done as u64;
-        let begin = usize::try_from(at % PAGE_BYTES as u64).expect("a page offset fits in usize");
-        let part = done..len.min(done + PAGE_BYTES - begin);
-        done = part.end;
-        (!part.is_empty()).then_some((at / PAGE_BYTES as u64, begin, part))
+        let position = offset + consumed as u64;
+        let start = usize::try_from(position % PAGE_BYTES as u64).expect("a page offset fits in usize");
+        let range = consumed..len.min(consumed + PAGE_BYTES - start);
+        consumed = range.end;
+        (!range.is_empty()).then_some((position / PAGE_BYTES as u64, start, range))
     })
 }
 
@@ -93,36 +93,36 @@ impl StorageBackend for OverlayBackend {
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        let written = self.state.lock();
-        if offset.checked_add(out.len() as u64).is_none_or(|end| end > written.len) {
+        let state = self.state.lock();
+        if offset.checked_add(out.len() as u64).is_none_or(|end| end > state.len) {
             return Err(ErrorKind::UnexpectedEof.into());
         }
-        for (number, begin, part) in split_by_page(offset, out.len()) {
-            let out = &mut out[part];
-            let end = begin + out.len();
-            match written.dirty_pages.get(&number) {
-                Some(page) => out.copy_from_slice(&page[begin..end]),
-                None => out.copy_from_slice(&self.read_base_page(number, written.base_len)?[begin..end]),
+        for (page_index, start, range) in split_by_page(offset, out.len()) {
+            let out = &mut out[range];
+            let end = start + out.len();
+            match state.dirty_pages.get(&page_index) {
+                Some(page) => out.copy_from_slice(&page[start..end]),
+                None => out.copy_from_slice(&self.read_base_page(page_index, state.base_len)?[start..end]),
             }
         }
         Ok(())
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        let mut written = self.state.lock();
-        if len < written.len {
+        let mut state = self.state.lock();
+        if len < state.len {
             // Truncated bytes must read as zeros if the file grows again.
             let last = len / PAGE_BYTES as u64;
-            let mut page = match written.dirty_pages.remove(&last) {
+            let mut page = match state.dirty_pages.remove(&last) {
                 Some(page) => page,
-                None => self.read_base_page(last, written.base_len)?,
+                None => self.read_base_page(last, state.base_len)?,
             };
             page[usize::try_from(len % PAGE_BYTES as u64).expect("a page offset fits in usize")..].fill(0);
-            written.dirty_pages.split_off(&last);
-            written.dirty_pages.insert(last, page);
-            written.base_len = written.base_len.min(len);
+            state.dirty_pages.split_off(&last);
+            state.dirty_pages.insert(last, page);
+            state.base_len = state.base_len.min(len);
         }
-        written.len = len;
+        state.len = len;
         Ok(())
     }
 
@@ -131,16 +131,16 @@ impl StorageBackend for OverlayBackend {
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        let mut written = self.state.lock();
-        for (number, begin, part) in split_by_page(offset, data.len()) {
-            let mut page = match written.dirty_pages.remove(&number) {
+        let mut state = self.state.lock();
+        for (page_index, start, range) in split_by_page(offset, data.len()) {
+            let mut page = match state.dirty_pages.remove(&page_index) {
                 Some(page) => page,
-                None => self.read_base_page(number, written.base_len)?,
+                None => self.read_base_page(page_index, state.base_len)?,
             };
-            page[begin..begin + part.len()].copy_from_slice(&data[part]);
-            written.dirty_pages.insert(number, page);
+            page[start..start + range.len()].copy_from_slice(&data[range]);
+            state.dirty_pages.insert(page_index, page);
         }
-        written.len = written.len.max(offset + data.len() as u64);
+        state.len = state.len.max(offset + data.len() as u64);
         Ok(())
     }
 

@@ -89,20 +89,20 @@ fn open(path: &Path, disk: &Disk) -> RedbMetadata {
 /// The directory entry of a new file is synced before any commit can complete.
 #[test]
 fn the_name_of_the_file_is_synced_before_it_is_used() {
-    let (path, folder) = (path("name"), SimDirectory::new());
-    let (theirs, file) = (folder.clone(), path.clone());
+    let (path, directory) = (path("name"), SimDirectory::new());
+    let (observed, file) = (directory.clone(), path.clone());
     let open = move || {
-        assert_eq!(theirs.count(Op::SyncDirectory), 0, "the file must be created before the sync");
+        assert_eq!(observed.count(Op::SyncDirectory), 0, "the file must be created before the sync");
         open_database(&file, 0)
     };
     let start =
-        || RedbMetadata::start("name".into(), &folder, &RedbOptions::default(), Box::new(open.clone()));
+        || RedbMetadata::start("name".into(), &directory, &RedbOptions::default(), Box::new(open.clone()));
     drop(start().unwrap());
-    assert_eq!(folder.count(Op::SyncDirectory), 1);
+    assert_eq!(directory.count(Op::SyncDirectory), 1);
     let broken = SimDirectory::new();
     broken.fail(Op::SyncDirectory, 0, ErrorKind::Other);
-    let again = path.clone();
-    let open = Box::new(move || open_database(&again, 0));
+    let same_path = path.clone();
+    let open = Box::new(move || open_database(&same_path, 0));
     let started = RedbMetadata::start("name".into(), &broken, &RedbOptions::default(), open);
     assert!(matches!(started, Err(OpenError::Io { .. })));
     std::fs::remove_file(&path).unwrap();
@@ -120,8 +120,8 @@ fn put(store: &RedbMetadata, n: u64) -> Result<u64, StoreError> {
 fn count(store: &RedbMetadata) -> u64 {
     let keys = ask(|done| store.list("", done)).wait().unwrap();
     for (key, version) in &keys {
-        let got = ask(|done| store.get(key, done)).wait().unwrap().unwrap();
-        assert_eq!((got.version, got.value.len()), (*version, BYTES));
+        let stored = ask(|done| store.get(key, done)).wait().unwrap().unwrap();
+        assert_eq!((stored.version, stored.value.len()), (*version, BYTES));
     }
     keys.len() as u64
 }
@@ -148,7 +148,7 @@ fn a_full_disk_refuses_commits_until_there_is_room() {
     // Each round fills the disk and then sets this capacity. The first round adds no space.
     for room in [2 << 20, 8 << 20, u64::MAX] {
         let before = next;
-        let refused = loop {
+        let rejection = loop {
             match put(&store, next) {
                 Ok(version) => {
                     assert!(version > last);
@@ -157,7 +157,7 @@ fn a_full_disk_refuses_commits_until_there_is_room() {
                 Err(error) => break error,
             }
         };
-        assert_eq!(refused, StoreError::Full);
+        assert_eq!(rejection, StoreError::Full);
         assert!(next > before || room == 8 << 20, "commits should resume once there is space");
         assert_eq!(count(&store), next, "exactly the successful commits should be readable");
         disk.room.store(room, Ordering::Relaxed);
@@ -195,7 +195,7 @@ fn a_file_that_may_only_be_read_is_looked_at_while_nobody_writes_it() {
     let store = open().unwrap();
     let change = Change { key: "k".into(), expected: Expected::Absent, value: Some("v".into()) };
     ask(|done| store.commit(vec![change], done)).wait().unwrap();
-    let look = || {
+    let open_overlay = || {
         open_database_with("file", 0, |builder| {
             builder.create_with_backend(OverlayBackend::new(
                 File::open(&path).map_err(redb::StorageError::from)?,
@@ -203,12 +203,12 @@ fn a_file_that_may_only_be_read_is_looked_at_while_nobody_writes_it() {
             )?)
         })
     };
-    assert!(matches!(look(), Err(OpenError::Locked { .. })));
+    assert!(matches!(open_overlay(), Err(OpenError::Locked { .. })));
     drop(store);
-    let (mut database, _) = look().unwrap();
+    let (mut database, _) = open_overlay().unwrap();
     let report = inspect(&mut database, "file", |_, _| ());
     assert_eq!((report.values, report.damages), (1, vec![]));
-    look().unwrap();
+    open_overlay().unwrap();
     assert!(matches!(open(), Err(OpenError::Locked { .. })));
     drop(database);
     std::fs::remove_file(path).unwrap();
@@ -236,8 +236,8 @@ fn a_file_whose_making_was_cut_off_is_made_anew() {
     // A file that holds data but has no magic number is reported as damaged and left unchanged.
     crate::storage::layer::platform::write_all_at(&open_file(), &[0; 16], 0).unwrap();
     let damaged = std::fs::read(&path).unwrap();
-    let refused = RedbMetadata::open(&path, &RedbOptions::default()).unwrap_err();
-    assert!(matches!(refused, OpenError::Damaged(_)), "{refused}");
+    let rejection = RedbMetadata::open(&path, &RedbOptions::default()).unwrap_err();
+    assert!(matches!(rejection, OpenError::Damaged(_)), "{rejection}");
     assert!(std::fs::read(&path).unwrap() == damaged);
     std::fs::remove_file(path).unwrap();
 }

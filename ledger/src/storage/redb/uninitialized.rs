@@ -19,12 +19,12 @@ const MAX_INITIAL_BYTES: u64 = 16 << 20;
 /// Returns `true` if the creation of `file` was interrupted.
 pub(super) fn is_uninitialized(file: &File) -> io::Result<bool> {
     let len = file.metadata()?.len();
-    let mut first = [0; MAGIC_BYTES];
+    let mut magic = [0; MAGIC_BYTES];
     if len < MAGIC_BYTES as u64 || len > MAX_INITIAL_BYTES {
         return Ok(false);
     }
-    read_exact_at(file, &mut first, 0)?;
-    if first != [0; MAGIC_BYTES] {
+    read_exact_at(file, &mut magic, 0)?;
+    if magic != [0; MAGIC_BYTES] {
         return Ok(false);
     }
     let mut rest = vec![0; usize::try_from(len).map_or(0, |len| len.saturating_sub(HEADER_BYTES))];

@@ -18,13 +18,13 @@ pub(super) struct Inode {
 }
 
 impl Inode {
-    pub(super) fn write(into: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
-        if into.len() < offset {
-            into.resize(offset, 0);
+    pub(super) fn write(contents: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
+        if contents.len() < offset {
+            contents.resize(offset, 0);
         }
-        let (over, behind) = bytes.split_at(bytes.len().min(into.len() - offset));
-        into[offset..offset + over.len()].copy_from_slice(over);
-        into.extend_from_slice(behind);
+        let (overwritten, appended) = bytes.split_at(bytes.len().min(contents.len() - offset));
+        contents[offset..offset + overwritten.len()].copy_from_slice(overwritten);
+        contents.extend_from_slice(appended);
     }
 
     pub(super) fn sync(&mut self) {
@@ -36,34 +36,34 @@ impl Inode {
     pub(super) fn crash(&mut self, seed: &mut Seed, crash: &mut Crash) {
         let mut sectors = BTreeMap::<usize, Vec<(usize, Vec<u8>)>>::new();
         for (offset, bytes) in self.unsynced_writes.drain(..) {
-            let mut at = 0;
-            while at < bytes.len() {
-                let sector = (offset + at) / SECTOR_BYTES;
+            let mut start = 0;
+            while start < bytes.len() {
+                let sector = (offset + start) / SECTOR_BYTES;
                 let end = ((sector + 1) * SECTOR_BYTES - offset).min(bytes.len());
-                sectors.entry(sector).or_default().push((offset + at, bytes[at..end].to_vec()));
-                at = end;
+                sectors.entry(sector).or_default().push((offset + start, bytes[start..end].to_vec()));
+                start = end;
             }
         }
         // Scenario 0 loses all unsynced writes, 1 keeps them all, and the others decide per sector.
-        let mood = seed.below(5);
+        let scenario = seed.below(5);
         for writes in sectors.into_values() {
-            let kept = match mood {
+            let surviving = match scenario {
                 0 => 0,
                 1 => writes.len() as u64,
                 _ => seed.below(writes.len() as u64 + 1),
             };
-            let mut left = kept;
+            let mut remaining = surviving;
             for (offset, bytes) in writes {
-                if left == 0 {
+                if remaining == 0 {
                     crash.lost += 1;
-                    if mood > 1 && seed.happens(100) {
+                    if scenario > 1 && seed.happens(100) {
                         crash.torn += 1;
-                        let some = usize::try_from(seed.below(bytes.len() as u64)).unwrap_or(0);
-                        Self::write(&mut self.durable, offset, &bytes[..some]);
+                        let torn_len = usize::try_from(seed.below(bytes.len() as u64)).unwrap_or(0);
+                        Self::write(&mut self.durable, offset, &bytes[..torn_len]);
                     }
                     break;
                 }
-                left -= 1;
+                remaining -= 1;
                 Self::write(&mut self.durable, offset, &bytes);
             }
         }
