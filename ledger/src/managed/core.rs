@@ -95,28 +95,28 @@ impl CursorRegistry {
     /// Registers a newly opened cursor.
     pub(crate) fn add(&mut self, cursor: &Arc<CursorCore>) {
         if self.is_tail_closed {
-            let _nobody_waits_yet = cursor.tail.close();
+            let _had_waiter = cursor.tail.close();
         }
         self.open.push(Arc::clone(cursor));
     }
 
     /// Returns the open cursor that uses `ack_state`, if any.
-    pub(crate) fn reader_of(&self, marks: &Arc<AckState>) -> Option<Arc<CursorCore>> {
+    pub(crate) fn reader_of(&self, ack_state: &Arc<AckState>) -> Option<Arc<CursorCore>> {
         // Take the newest match, because an older cursor may still be closing.
-        self.open.iter().rfind(|cursor| Arc::ptr_eq(&cursor.ack_state, marks)).cloned()
+        self.open.iter().rfind(|cursor| Arc::ptr_eq(&cursor.ack_state, ack_state)).cloned()
     }
 
     /// Returns the lowest unacknowledged offset of any cursor, or `None` if there are no cursors.
     fn min_first_unacked(&self) -> Option<i64> {
         let open = self.open.iter().map(|cursor| cursor.ack_state.first_unacked());
-        open.chain(self.durable.values().map(|marks| marks.first_unacked())).min()
+        open.chain(self.durable.values().map(|ack_state| ack_state.first_unacked())).min()
     }
 
     /// Returns the lowest offset that any cursor needs, either now or after a crash, or `None` if there are
     /// no cursors.
     pub(crate) fn min_first_needed(&self) -> Option<i64> {
         let open = self.open.iter().map(|cursor| cursor.ack_state.first_needed());
-        open.chain(self.durable.values().map(|marks| marks.first_needed())).min()
+        open.chain(self.durable.values().map(|ack_state| ack_state.first_needed())).min()
     }
 }
 
@@ -172,12 +172,12 @@ impl LedgerCore {
 
     /// Returns the position of the last confirmed entry, or entry -1 of the first ledger if there is none.
     pub(crate) fn last_confirmed(&self) -> Position {
-        let segments = self.spans.lock();
-        let (last, first) = (self.confirmed() - 1, segments.first());
+        let spans = self.spans.lock();
+        let (last, first) = (self.confirmed() - 1, spans.first());
         if last < first.base {
             Position { ledger: first.ledger, entry: -1 }
         } else {
-            segments.span_at(last).position(last)
+            spans.span_at(last).position(last)
         }
     }
 
@@ -188,8 +188,8 @@ impl LedgerCore {
 
     /// Returns the position of `offset`, or the start of the first ledger if `offset` was trimmed.
     pub(crate) fn position_of(&self, offset: i64) -> Position {
-        let segment = self.span_at(offset);
-        segment.position(offset.max(segment.base))
+        let span = self.span_at(offset);
+        span.position(offset.max(span.base))
     }
 
     /// Returns the number of confirmed entries that the slowest open cursor has not read.
@@ -210,31 +210,30 @@ impl LedgerCore {
 
     /// Evicts the cached entries before the slowest cursor's first unacknowledged entry.
     pub(crate) fn evict_acked(&self) {
-        let Some(entries) = self.entry_cache.get() else { return };
+        let Some(cache) = self.entry_cache.get() else { return };
         let slowest = self.cursors.lock().min_first_unacked();
         let Some(slowest) = slowest else { return };
         // A cursor may start after the confirmed offset.
         let end = slowest.min(self.confirmed());
-        let segments = self.spans.lock();
-        let (first, before) = (segments.first().ledger, segments.span_at(end).position(end));
-        drop(segments);
-        let _removed = entries.range_cache().remove_range((first, 0)..(before.ledger, before.entry));
+        let spans = self.spans.lock();
+        let (first_ledger, end_position) = (spans.first().ledger, spans.span_at(end).position(end));
+        drop(spans);
+        let _removed =
+            cache.range_cache().remove_range((first_ledger, 0)..(end_position.ledger, end_position.entry));
     }
 
     /// Sends `request` to the writer. Does nothing if the writer no longer accepts requests.
-    pub(crate) fn send_request(&self, ask: WriterRequest) {
-        let asks = self.request_handler.lock().clone();
-        if let Some(asks) = asks {
-            contained(|| asks(ask));
+    pub(crate) fn send_request(&self, request: WriterRequest) {
+        let handler = self.request_handler.lock().clone();
+        if let Some(handler) = handler {
+            contained(|| handler(request));
         }
     }
 
     /// Returns the offset of the first existing or future entry after `position`.
     pub(crate) fn offset_after(&self, position: Position) -> i64 {
-        let segments = self.spans.lock();
-        segments
-            .exact_offset(position)
-            .map_or_else(|| segments.offset_at_or_after(position), |offset| offset + 1)
+        let spans = self.spans.lock();
+        spans.exact_offset(position).map_or_else(|| spans.offset_at_or_after(position), |offset| offset + 1)
     }
 
     /// Removes `cursor` from the open cursors, and requests a trim if it may have been blocking one.

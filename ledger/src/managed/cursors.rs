@@ -90,7 +90,7 @@ impl<T: Send + 'static> ManagedLedger<T> {
         &self,
         name: &str,
         options: CursorOptions,
-        more: impl Fn() + Send + Sync + 'static,
+        listener: impl Fn() + Send + Sync + 'static,
         done: Done<ManagedCursor, CursorError>,
     ) {
         if name.is_empty() || name.len() > MAX_CURSOR_NAME_BYTES {
@@ -99,13 +99,13 @@ impl<T: Send + 'static> ManagedLedger<T> {
         if let Err(error) = check_properties(&options.properties) {
             return done.complete(Err(error));
         }
-        let more = arc_dyn!(more => Listener);
-        let opening = OpenCursorRequest { name: name.to_owned(), options, listener: more, done };
-        self.post(|owner, turn| {
-            if owner.accepts_changes() {
-                owner.open_cursor(turn, opening);
+        let listener = arc_dyn!(listener => Listener);
+        let request = OpenCursorRequest { name: name.to_owned(), options, listener, done };
+        self.post(|writer, turn| {
+            if writer.accepts_changes() {
+                writer.open_cursor(turn, request);
             } else {
-                opening.done.complete(Err(owner.rejection_error().into()));
+                request.done.complete(Err(writer.rejection_error().into()));
             }
         });
     }
@@ -116,11 +116,11 @@ impl<T: Send + 'static> ManagedLedger<T> {
     /// entries.
     pub fn delete_cursor(&self, name: &str, done: Done<(), CursorError>) {
         let name = name.to_owned();
-        self.post(move |owner, turn| {
-            if owner.accepts_changes() {
-                owner.delete_cursor(turn, &name, done);
+        self.post(move |writer, turn| {
+            if writer.accepts_changes() {
+                writer.delete_cursor(turn, &name, done);
             } else {
-                done.complete(Err(owner.rejection_error().into()));
+                done.complete(Err(writer.rejection_error().into()));
             }
         });
     }
@@ -130,15 +130,15 @@ impl<T: Send + 'static> ManagedLedger<T> {
         let core = self.core();
         let durable: Vec<_> = {
             let cursors = core.cursors.lock();
-            cursors.durable.iter().map(|(name, marks)| (name.clone(), Arc::clone(marks))).collect()
+            cursors.durable.iter().map(|(name, ack_state)| (name.clone(), Arc::clone(ack_state))).collect()
         };
-        let info = |(name, marks): (String, Arc<crate::cursor::AckState>)| {
-            let deleted = marks.lock();
-            let (first, backlog) = (deleted.acks.first_unacked(), deleted.backlog(core.confirmed()));
-            let keeping = deleted.persist.as_deref()?;
+        let info = |(name, ack_state): (String, Arc<crate::cursor::AckState>)| {
+            let inner = ack_state.lock();
+            let (first, backlog) = (inner.acks.first_unacked(), inner.backlog(core.confirmed()));
+            let persist = inner.persist.as_deref()?;
             let (is_open, left_out, error) =
-                (keeping.is_open, keeping.unpersisted_acks, keeping.close_reason.clone());
-            drop(deleted);
+                (persist.is_open, persist.unpersisted_acks, persist.close_reason.clone());
+            drop(inner);
             let mark_deleted = core.position_of(first);
             Some(CursorInfo { name, mark_deleted, backlog, is_open, left_out, error })
         };

@@ -52,8 +52,8 @@ impl Workers {
     }
 
     /// Returns a mapping that calls `select` with the managed ledger's name.
-    pub fn by(find: impl Fn(&str) -> Arc<dyn SerialExecutor> + Send + Sync + 'static) -> Self {
-        Self(arc_dyn!(find => WorkerSelector))
+    pub fn by(select: impl Fn(&str) -> Arc<dyn SerialExecutor> + Send + Sync + 'static) -> Self {
+        Self(arc_dyn!(select => WorkerSelector))
     }
 }
 
@@ -113,8 +113,8 @@ impl FactoryParts {
         metadata: impl MetadataStore,
         cache: CacheOptions,
     ) -> Result<Self, CacheOptionsError> {
-        let (timers, evicts) = (Arc::new(ThreadTimers::new()), pool.worker("eviction").clone());
-        let cache = CacheManager::new(cache, evicts, Arc::clone(&timers), SystemClock::new())?;
+        let (timers, eviction_worker) = (Arc::new(ThreadTimers::new()), pool.worker("eviction").clone());
+        let cache = CacheManager::new(cache, eviction_worker, Arc::clone(&timers), SystemClock::new())?;
         Ok(Self::new(log, metadata, &cache, timers, Workers::ordered(pool)))
     }
 }
@@ -150,8 +150,8 @@ impl LedgerRegistry {
     /// Returns the open managed ledgers in a fixed order, which keeps simulations reproducible.
     fn open_ledgers(&self) -> Vec<(Arc<CloseFn>, Arc<LedgerCore>)> {
         let mut open = Vec::new();
-        for known in self.slots.values() {
-            if let LedgerSlot::Open(closer, core) = known {
+        for slot in self.slots.values() {
+            if let LedgerSlot::Open(closer, core) = slot {
                 open.push((Arc::clone(closer), Arc::clone(core)));
             }
         }
@@ -208,8 +208,8 @@ impl LedgerFactory {
     pub fn new(defaults: LedgerOptions, parts: FactoryParts) -> Result<Self, ConfigError> {
         defaults.validate()?;
         let ids = LedgerIdAllocator::new(Arc::clone(&parts.metadata), Arc::clone(&parts.timers));
-        let (defaults, names) = (Mutex::new(Arc::new(defaults)), Mutex::default());
-        Ok(Self(Arc::new(Shared { parts, ids, pairing: PairingCheck::default(), defaults, registry: names })))
+        let (defaults, registry) = (Mutex::new(Arc::new(defaults)), Mutex::default());
+        Ok(Self(Arc::new(Shared { parts, ids, pairing: PairingCheck::default(), defaults, registry })))
     }
 
     /// Replaces the default options. Managed ledgers that are already open are not affected.
@@ -266,12 +266,12 @@ impl LedgerFactory {
         if let Err(error) = options.validate() {
             return done.complete(Err(LedgerOpenError::Config(error)));
         }
-        let registered = match self.register(name) {
-            Ok(registered) => registered,
+        let registration = match self.register(name) {
+            Ok(registration) => registration,
             Err(error) => return done.complete(Err(error)),
         };
         let FactoryParts { log, metadata, cache, timers, workers } = &self.0.parts;
-        let around = LedgerContext {
+        let context = LedgerContext {
             log: Arc::clone(log),
             metadata: Arc::clone(metadata),
             cache: cache.clone(),
@@ -280,18 +280,19 @@ impl LedgerFactory {
             worker: workers.0(name),
         };
         let sink = arc_dyn!(sink => dyn AppendSink<T>);
-        OpenOp::new(around, name.to_owned(), options, sink, registered, done).start(self.0.pairing.clone());
+        OpenOp::new(context, name.to_owned(), options, sink, registration, done)
+            .start(self.0.pairing.clone());
     }
 
     fn register(&self, name: &str) -> Result<Registration, LedgerOpenError> {
-        let mut names = self.0.registry.lock();
-        if names.is_shut_down {
+        let mut registry = self.0.registry.lock();
+        if registry.is_shut_down {
             return Err(LedgerOpenError::Shut);
         }
-        if names.slots.contains_key(name) {
+        if registry.slots.contains_key(name) {
             return Err(LedgerOpenError::AlreadyOpen);
         }
-        names.slots.insert(name.into(), LedgerSlot::Opening);
+        registry.slots.insert(name.into(), LedgerSlot::Opening);
         Ok(Registration { factory: self.clone(), name: name.into(), is_released: Mutex::new(false) })
     }
 
@@ -302,14 +303,14 @@ impl LedgerFactory {
     /// Asks `requester`, which found the store full, to reclaim space. Asks the other managed ledgers too, at
     /// most once a second.
     pub(super) fn reclaim_space(&self, requester: &LedgerCore, now: Instant) {
-        let mut names = self.0.registry.lock();
-        if names.reclaimed_at.is_some_and(|at| now.since(at) < Duration::from_secs(1)) {
-            drop(names);
+        let mut registry = self.0.registry.lock();
+        if registry.reclaimed_at.is_some_and(|at| now.since(at) < Duration::from_secs(1)) {
+            drop(registry);
             return requester.send_request(WriterRequest::Reclaim);
         }
-        names.reclaimed_at = Some(now);
-        let open = names.open_ledgers();
-        drop(names);
+        registry.reclaimed_at = Some(now);
+        let open = registry.open_ledgers();
+        drop(registry);
         for (_, core) in open {
             core.send_request(WriterRequest::Reclaim);
         }
@@ -330,11 +331,11 @@ impl LedgerFactory {
     /// drop the last reference shortly after the workers are joined, in which case reopening the same
     /// directory waits for it.
     pub fn shutdown(&self, done: Done<(), LedgerError>) {
-        let mut names = self.0.registry.lock();
-        names.is_shut_down = true;
-        names.shutdown_waiters.push(done);
-        let open = names.open_ledgers();
-        drop(names);
+        let mut registry = self.0.registry.lock();
+        registry.is_shut_down = true;
+        registry.shutdown_waiters.push(done);
+        let open = registry.open_ledgers();
+        drop(registry);
         for (closer, _) in open {
             Self::close_for_shutdown(&closer);
         }
@@ -348,14 +349,16 @@ impl LedgerFactory {
 
     /// Completes the shutdown waiters if shutdown has begun and no managed ledger remains.
     fn complete_shutdown_if_empty(&self) {
-        let mut names = self.0.registry.lock();
-        if !names.is_shut_down || !names.slots.is_empty() {
+        let mut registry = self.0.registry.lock();
+        if !registry.is_shut_down || !registry.slots.is_empty() {
             return;
         }
-        let (waiting, result) =
-            (std::mem::take(&mut names.shutdown_waiters), names.close_error.clone().map_or(Ok(()), Err));
-        drop(names);
-        for done in waiting {
+        let (waiters, result) = (
+            std::mem::take(&mut registry.shutdown_waiters),
+            registry.close_error.clone().map_or(Ok(()), Err),
+        );
+        drop(registry);
+        for done in waiters {
             done.complete(result.clone());
         }
     }
@@ -382,11 +385,11 @@ impl Registration {
     /// Marks the managed ledger as open and stores `closer` for shutdown. Calls `closer` immediately if
     /// shutdown has already begun.
     pub(super) fn mark_open(&self, closer: &Arc<CloseFn>, core: &Arc<LedgerCore>) {
-        let mut names = self.factory.0.registry.lock();
-        names.slots.insert(self.name.clone(), LedgerSlot::Open(Arc::clone(closer), Arc::clone(core)));
-        let is_shut = names.is_shut_down;
-        drop(names);
-        if is_shut {
+        let mut registry = self.factory.0.registry.lock();
+        registry.slots.insert(self.name.clone(), LedgerSlot::Open(Arc::clone(closer), Arc::clone(core)));
+        let is_shut_down = registry.is_shut_down;
+        drop(registry);
+        if is_shut_down {
             LedgerFactory::close_for_shutdown(closer);
         }
     }
@@ -397,16 +400,16 @@ impl Registration {
     }
 
     /// Releases the name after a close. During shutdown, records a close error for the shutdown waiters.
-    pub(super) fn release_with_result(&self, closed: &Result<(), LedgerError>) {
+    pub(super) fn release_with_result(&self, result: &Result<(), LedgerError>) {
         if !std::mem::replace(&mut *self.is_released.lock(), true) {
-            let mut names = self.factory.0.registry.lock();
-            if let (true, Err(error)) = (names.is_shut_down, closed) {
-                names.close_error = Some(error.clone());
+            let mut registry = self.factory.0.registry.lock();
+            if let (true, Err(error)) = (registry.is_shut_down, result) {
+                registry.close_error = Some(error.clone());
             }
-            let known = names.slots.remove(&self.name);
-            drop(names);
+            let slot = registry.slots.remove(&self.name);
+            drop(registry);
             // Drop the slot outside the lock, because it may hold the last reference to the managed ledger.
-            drop(known);
+            drop(slot);
             self.factory.complete_shutdown_if_empty();
         }
     }

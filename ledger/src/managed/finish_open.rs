@@ -24,97 +24,101 @@ impl<T: Send + 'static> OpenOp<T> {
     /// Returns a span for each listed ledger. The first stored entry has offset 0.
     pub(super) fn build_spans(&self) -> LedgerSpans {
         let mut base = 0;
-        let segments = self.record.ledgers.iter().map(|listed| {
+        let spans = self.record.ledgers.iter().map(|listed| {
             let first = base;
             base += listed.entries;
             Arc::new(match listed.closed_at {
                 0 => LedgerSpan::open(listed.ledger, first),
-                at => LedgerSpan::closed(listed.ledger, first, listed.entries, listed.bytes, at),
+                closed_at => {
+                    LedgerSpan::closed(listed.ledger, first, listed.entries, listed.bytes, closed_at)
+                }
             })
         });
-        LedgerSpans::new(segments)
+        LedgerSpans::new(spans)
     }
 
     /// Builds the managed ledger and passes it to the caller, once all metadata is persisted.
-    pub(super) fn finish(self: BoxedOpenOp<T>, segments: LedgerSpans, durable: DurableCursors) {
+    pub(super) fn finish(self: BoxedOpenOp<T>, spans: LedgerSpans, durable: DurableCursors) {
         // If this open timed out, the next one takes over whatever it created.
-        let Some((registered, done)) = self.completion.take() else { return };
+        let Some((registration, done)) = self.completion.take() else { return };
         let Self {
-            context: around,
+            context,
             name,
             options,
             sink,
             record,
             version,
-            ledgers_to_delete: left_over,
+            ledgers_to_delete,
             unlisted,
-            created_ledger: made,
+            created_ledger,
             ..
         } = *self;
         let epoch = record.epoch;
-        let core = Arc::new(build_core(around, name, &options, &record, (segments, durable)));
-        core.counters.created_ledgers.add(made.is_some().into());
+        let core = Arc::new(build_core(context, name, &options, &record, (spans, durable)));
+        core.counters.created_ledgers.add(created_ledger.is_some().into());
         core.counters.unlisted_ledgers.set(unlisted.len() as u64);
-        let left_out = core.cursors.lock().durable.values().map(|marks| marks.unpersisted_acks()).sum();
-        core.counters.left_out_entries.add(left_out);
+        let unpersisted_acks =
+            core.cursors.lock().durable.values().map(|ack_state| ack_state.unpersisted_acks()).sum();
+        core.counters.left_out_entries.add(unpersisted_acks);
         let stop = StopFlag::new(options.stop_after_failure);
-        let refuse =
+        let rejecter =
             AppendRejecter { sink: Arc::clone(&sink), clock: Arc::clone(&core.clock), stop: stop.clone() };
         let (handover, max_queued) = (options.handover, options.max_queued);
         let worker = Arc::clone(&core.worker);
-        let owner = LedgerWriter::new(
+        let writer = LedgerWriter::new(
             Arc::clone(&core),
             (sink, stop),
-            registered.factory(),
+            registration.factory(),
             options,
             (record, version),
             unlisted,
         );
         // The statistics are correct as soon as the caller has the ledger.
-        owner.update_gauges_and_trim_at();
-        let desk = WriterHandle::new(owner, Arc::clone(&worker), max_queued);
-        let asked = desk.clone();
-        let adds = AppendSubmitter::new(handover, max_queued, Arc::clone(&worker), desk, refuse);
-        for ledger in left_over {
+        writer.update_gauges_and_trim_at();
+        let writer_handle = WriterHandle::new(writer, Arc::clone(&worker), max_queued);
+        let request_target = writer_handle.clone();
+        let submitter =
+            AppendSubmitter::new(handover, max_queued, Arc::clone(&worker), writer_handle, rejecter);
+        for ledger in ledgers_to_delete {
             delete_ledger(&core, epoch, ledger);
         }
-        let is_to_trim = Arc::new(AtomicBool::new(false));
-        let asks = move |ask| match ask {
+        let is_trim_requested = Arc::new(AtomicBool::new(false));
+        let handler = move |request| match request {
             // Coalesce trim requests. AcqRel: the writer sees every requester's acknowledgements when it
             // clears the flag.
-            WriterRequest::Trim if is_to_trim.swap(true, Ordering::AcqRel) => {}
+            WriterRequest::Trim if is_trim_requested.swap(true, Ordering::AcqRel) => {}
             WriterRequest::Trim => {
-                let is_to_trim = Arc::clone(&is_to_trim);
-                asked.post(&*worker, move |owner, turn| {
-                    is_to_trim.swap(false, Ordering::AcqRel);
-                    owner.request_trim(turn);
+                let is_trim_requested = Arc::clone(&is_trim_requested);
+                request_target.post(&*worker, move |writer, turn| {
+                    is_trim_requested.swap(false, Ordering::AcqRel);
+                    writer.request_trim(turn);
                 });
             }
-            WriterRequest::Reclaim => asked.post(&*worker, LedgerWriter::reclaim),
-            WriterRequest::PersistCursor(marks) => {
-                asked.post(&*worker, move |owner, turn| owner.persist_cursor(turn, marks))
+            WriterRequest::Reclaim => request_target.post(&*worker, LedgerWriter::reclaim),
+            WriterRequest::PersistCursor(ack_state) => {
+                request_target.post(&*worker, move |writer, turn| writer.persist_cursor(turn, ack_state))
             }
         };
-        *core.request_handler.lock() = Some(folio_sync::arc_dyn!(asks => RequestHandler));
-        done.complete(Ok(ManagedLedger::new(adds, core, registered)));
+        *core.request_handler.lock() = Some(folio_sync::arc_dyn!(handler => RequestHandler));
+        done.complete(Ok(ManagedLedger::new(submitter, core, registration)));
     }
 }
 
 /// Returns the shared state of a newly opened managed ledger.
 fn build_core(
-    around: LedgerContext,
+    context: LedgerContext,
     name: String,
     options: &LedgerOptions,
     record: &LedgerRecord,
-    (segments, durable): (LedgerSpans, DurableCursors),
+    (spans, durable): (LedgerSpans, DurableCursors),
 ) -> LedgerCore {
-    let LedgerContext { log, metadata, cache, timers, worker, .. } = around;
+    let LedgerContext { log, metadata, cache, timers, worker, .. } = context;
     let mut completer = InlineCompleter::builder(options.completion, Arc::clone(&worker));
     if let Some(overflow) = &options.overflow {
         completer = completer.overflow(Arc::clone(overflow));
     }
     let clock = Arc::clone(cache.clock());
-    let active = ActiveCursors::new(cache.options().ttl.saturating_mul(2), Arc::clone(&clock));
+    let active_cursors = ActiveCursors::new(cache.options().ttl.saturating_mul(2), Arc::clone(&clock));
     let confirmed = record.ledgers.iter().map(|listed| listed.entries).sum();
     let state = match record.ledgers.last() {
         _ if record.terminated.is_some() => LedgerState::Terminated,
@@ -128,7 +132,7 @@ fn build_core(
         metadata,
         cache_manager: cache,
         entry_cache: OnceLock::new(),
-        active_cursors: active,
+        active_cursors,
         clock,
         timers,
         worker,
@@ -139,7 +143,7 @@ fn build_core(
         trim_at: AtomicI64::new(i64::MAX),
         state: AtomicU8::new(state as u8),
         counters: Counters::default(),
-        spans: Mutex::new(segments),
+        spans: Mutex::new(spans),
         properties: Mutex::new(Arc::new(record.properties.clone())),
         cursors: Mutex::new(CursorRegistry::new(durable)),
         request_handler: Mutex::new(None),

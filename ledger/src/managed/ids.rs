@@ -57,12 +57,12 @@ enum RetryTimer {
 
 impl IdBlock {
     fn take(&mut self, above: i64) -> Option<i64> {
-        let number = self.range.0.max(above + 1);
-        if number >= self.range.1 {
+        let ledger_id = self.range.0.max(above + 1);
+        if ledger_id >= self.range.1 {
             return None;
         }
-        self.range.0 = number + 1;
-        Some(number)
+        self.range.0 = ledger_id + 1;
+        Some(ledger_id)
     }
 
     /// Marks a refill as in flight and returns its request ID.
@@ -86,76 +86,76 @@ impl LedgerIdAllocator {
     /// Reserves an unused ledger ID greater than `above`, and passes it to `done`.
     ///
     /// If the store does not respond within `timeout`, the request is retried once.
-    pub(crate) fn reserve(&self, above: i64, most: Duration, done: Done<i64>) {
+    pub(crate) fn reserve(&self, above: i64, timeout: Duration, done: Done<i64>) {
         if above > MAX_LEDGER_ID {
             return done.complete(Err(StoreError::Invalid(
                 "the last ledger ID or epoch is too large; the metadata may be damaged",
             )));
         }
         let mut block = self.block.lock();
-        if let Some(number) = block.take(above) {
+        if let Some(ledger_id) = block.take(above) {
             drop(block);
-            return done.complete(Ok(number));
+            return done.complete(Ok(ledger_id));
         }
-        let patience = Arc::new(Mutex::new(RetryTimer::Unset));
-        let (ends, timers) = (Arc::clone(&patience), Arc::clone(&self.timers));
-        let done = Done::new(move |number| {
-            let before = std::mem::replace(&mut *ends.lock(), RetryTimer::Cancelled);
-            if let RetryTimer::Armed(alarm) = before {
-                let _unrun = timers.cancel(alarm);
+        let retry_timer = Arc::new(Mutex::new(RetryTimer::Unset));
+        let (timer_to_cancel, timers) = (Arc::clone(&retry_timer), Arc::clone(&self.timers));
+        let done = Done::new(move |ledger_id| {
+            let previous = std::mem::replace(&mut *timer_to_cancel.lock(), RetryTimer::Cancelled);
+            if let RetryTimer::Armed(timer_id) = previous {
+                let _cancelled = timers.cancel(timer_id);
             }
-            done.complete(number);
+            done.complete(ledger_id);
         });
-        block.waiters.push((above, most, done));
-        let asks = !block.is_refilling;
-        let question = if asks { block.begin_refill() } else { block.request_id };
+        block.waiters.push((above, timeout, done));
+        let needs_refill = !block.is_refilling;
+        let request_id = if needs_refill { block.begin_refill() } else { block.request_id };
         drop(block);
         let ids = self.clone();
-        if let Ok(alarm) = self.timers.once(most, Job::new(move || ids.retry_refill(question))) {
-            let mut patience = patience.lock();
-            if matches!(*patience, RetryTimer::Cancelled) {
-                drop(patience);
-                let _unrun = self.timers.cancel(alarm);
+        if let Ok(timer_id) = self.timers.once(timeout, Job::new(move || ids.retry_refill(request_id))) {
+            let mut retry_timer = retry_timer.lock();
+            if matches!(*retry_timer, RetryTimer::Cancelled) {
+                drop(retry_timer);
+                let _cancelled = self.timers.cancel(timer_id);
             } else {
-                *patience = RetryTimer::Armed(alarm);
+                *retry_timer = RetryTimer::Armed(timer_id);
             }
         }
-        if asks {
-            self.refill(question, 1);
+        if needs_refill {
+            self.refill(request_id, 1);
         }
     }
 
     /// Starts another refill if `request_id` is still the pending request.
     ///
     /// A late response to the earlier request is safe, because each request reserves a different block.
-    fn retry_refill(&self, question: u64) {
+    fn retry_refill(&self, request_id: u64) {
         let mut block = self.block.lock();
-        if block.is_refilling && block.request_id == question {
-            let question = block.begin_refill();
+        if block.is_refilling && block.request_id == request_id {
+            let request_id = block.begin_refill();
             drop(block);
-            self.refill(question, 1);
+            self.refill(request_id, 1);
         }
     }
 
-    fn refill(&self, question: u64, tries: u32) {
+    fn refill(&self, request_id: u64, attempts: u32) {
         let ids = self.clone();
         let found = Done::new(move |found: Result<Option<Versioned>, StoreError>| {
             let (expected, next) = match found {
                 Ok(None) => (Expected::Absent, 0),
-                Ok(Some(kept)) => match <[u8; 8]>::try_from(&kept.value[..]).map(i64::from_le_bytes) {
+                Ok(Some(stored)) => match <[u8; 8]>::try_from(&stored.value[..]).map(i64::from_le_bytes) {
                     Ok(next) if (0..i64::MAX - BLOCK_SIZE).contains(&next) => {
-                        (Expected::Version(kept.version), next)
+                        (Expected::Version(stored.version), next)
                     }
-                    _ => return ids.finish_refill(question, &Err(StoreError::Invalid(INVALID_NEXT_ID))),
+                    _ => return ids.finish_refill(request_id, &Err(StoreError::Invalid(INVALID_NEXT_ID))),
                 },
-                Err(error) => return ids.finish_refill(question, &Err(error)),
+                Err(error) => return ids.finish_refill(request_id, &Err(error)),
             };
-            ids.commit_block(expected, next, (question, tries));
+            ids.commit_block(expected, next, (request_id, attempts));
         });
         contained(|| self.metadata.get(NEXT_LEDGER_KEY, found));
     }
 
-    fn commit_block(&self, expected: Expected, next: i64, (question, tries): (u64, u32)) {
+    fn commit_block(&self, expected: Expected, next: i64, (request_id, attempts): (u64, u32)) {
         let ids = self.clone();
         let block = self.block.lock();
         let above = block.waiters.iter().map(|(above, ..)| *above).max().unwrap_or(-1);
@@ -164,10 +164,12 @@ impl LedgerIdAllocator {
         let end = first + BLOCK_SIZE;
         let value = Some(Bytes::copy_from_slice(&end.to_le_bytes()));
         let written = Done::new(move |written: Result<Vec<_>, StoreError>| match written {
-            Ok(_) => ids.finish_refill(question, &Ok((first, end))),
+            Ok(_) => ids.finish_refill(request_id, &Ok((first, end))),
             // Another request reserved this block first.
-            Err(StoreError::Conflict { .. }) if tries < MAX_ATTEMPTS => ids.refill(question, tries + 1),
-            Err(error) => ids.finish_refill(question, &Err(error)),
+            Err(StoreError::Conflict { .. }) if attempts < MAX_ATTEMPTS => {
+                ids.refill(request_id, attempts + 1)
+            }
+            Err(error) => ids.finish_refill(request_id, &Err(error)),
         });
         let change = Change { key: NEXT_LEDGER_KEY.to_owned(), expected, value };
         contained(|| self.metadata.commit(vec![change], written));
@@ -176,21 +178,21 @@ impl LedgerIdAllocator {
     /// Installs the new block and serves the waiters, or fails them with the error.
     ///
     /// A waiter that the block cannot serve starts another refill.
-    fn finish_refill(&self, question: u64, result: &Result<(i64, i64), StoreError>) {
+    fn finish_refill(&self, request_id: u64, result: &Result<(i64, i64), StoreError>) {
         let mut block = self.block.lock();
-        if result.is_err() && question != block.request_id {
+        if result.is_err() && request_id != block.request_id {
             // A newer request has superseded this one.
             return;
         }
         block.is_refilling = false;
-        let waiting = std::mem::take(&mut block.waiters);
-        if let Ok(numbers) = result {
-            block.range = *numbers;
+        let waiters = std::mem::take(&mut block.waiters);
+        if let Ok(range) = result {
+            block.range = *range;
         }
         drop(block);
-        for (above, most, done) in waiting {
+        for (above, timeout, done) in waiters {
             match result {
-                Ok(_) => self.reserve(above, most, done),
+                Ok(_) => self.reserve(above, timeout, done),
                 Err(error) => done.complete(Err(error.clone())),
             }
         }

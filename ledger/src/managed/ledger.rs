@@ -59,11 +59,17 @@ pub struct ManagedLedger<T: Send + 'static> {
 }
 
 impl<T: Send + 'static> ManagedLedger<T> {
-    pub(super) fn new(adds: AppendSubmitter<T>, core: Arc<LedgerCore>, registered: Registration) -> Self {
-        let ledger = Self { submitter: Arc::new(adds), core, registration: Arc::new(registered) };
+    pub(super) fn new(
+        submitter: AppendSubmitter<T>,
+        core: Arc<LedgerCore>,
+        registration: Registration,
+    ) -> Self {
+        let ledger = Self { submitter: Arc::new(submitter), core, registration: Arc::new(registration) };
         ledger.post(LedgerWriter::start);
-        let closes = ledger.close_handle();
-        ledger.registration.mark_open(&arc_dyn!(move |done| closes.close(done) => CloseFn), &ledger.core);
+        let close_handle = ledger.close_handle();
+        ledger
+            .registration
+            .mark_open(&arc_dyn!(move |done| close_handle.close(done) => CloseFn), &ledger.core);
         ledger
     }
 
@@ -82,11 +88,12 @@ impl<T: Send + 'static> ManagedLedger<T> {
     /// Appends an entry. The sink receives the result together with `token`.
     #[inline]
     pub fn append(&self, payload: Bytes, token: T) {
-        let (add, most) = (AppendRequest { payload, token }, self.submitter.writer.limits.max_entry_bytes);
-        if add.payload.len() > most {
-            return self.submitter.rejecter.reject_too_large(add, most);
+        let (request, max_bytes) =
+            (AppendRequest { payload, token }, self.submitter.writer.limits.max_entry_bytes);
+        if request.payload.len() > max_bytes {
+            return self.submitter.rejecter.reject_too_large(request, max_bytes);
         }
-        self.submitter.submit(add);
+        self.submitter.submit(request);
     }
 
     /// Appends `entries` in order, each with its token.
@@ -96,18 +103,18 @@ impl<T: Send + 'static> ManagedLedger<T> {
     /// appended.
     #[inline]
     pub fn append_all(&self, entries: impl IntoIterator<Item = (Bytes, T)>) {
-        let (entries, most) = (entries.into_iter(), self.submitter.writer.limits.max_entry_bytes);
-        let (least, at_most) = entries.size_hint();
-        let room = at_most.unwrap_or(least).min(MAX_PREALLOCATED_ENTRIES);
-        let mut together = SubmitOnDrop { submitter: &self.submitter, entries: Vec::with_capacity(room) };
+        let (entries, max_bytes) = (entries.into_iter(), self.submitter.writer.limits.max_entry_bytes);
+        let (lower, upper) = entries.size_hint();
+        let capacity = upper.unwrap_or(lower).min(MAX_PREALLOCATED_ENTRIES);
+        let mut batch = SubmitOnDrop { submitter: &self.submitter, entries: Vec::with_capacity(capacity) };
         for (payload, token) in entries {
-            let add = AppendRequest { payload, token };
-            if add.payload.len() > most {
+            let request = AppendRequest { payload, token };
+            if request.payload.len() > max_bytes {
                 // Submit the earlier entries before rejecting this one, as separate appends would.
-                self.submitter.submit_all(&mut together.entries);
-                self.submitter.rejecter.reject_too_large(add, most);
+                self.submitter.submit_all(&mut batch.entries);
+                self.submitter.rejecter.reject_too_large(request, max_bytes);
             } else {
-                together.entries.push(add);
+                batch.entries.push(request);
             }
         }
     }
@@ -144,18 +151,18 @@ impl<T: Send + 'static> ManagedLedger<T> {
     ///
     /// `listener` is called when entries arrive while the cursor is [waiting](ManagedCursor::wait). It runs
     /// on the managed ledger's worker, so it should only schedule work and return.
-    pub fn cursor(&self, first: Position, more: impl Fn() + Send + Sync + 'static) -> ManagedCursor {
-        let more = arc_dyn!(more => Listener);
+    pub fn cursor(&self, first: Position, listener: impl Fn() + Send + Sync + 'static) -> ManagedCursor {
+        let listener = arc_dyn!(listener => Listener);
         let mut cursors = self.core.cursors.lock();
         // The writer advances `confirmed` before it locks `cursors`, so either this thread sees the new
         // offset or the writer sees the new cursor.
-        let segments = self.core.spans.lock();
+        let spans = self.core.spans.lock();
         let confirmed = self.core.confirmed();
-        let first = segments.offset_at_or_after(first).min(confirmed).max(cursors.trim_offset);
-        let segment = Arc::clone(segments.span_at(first));
-        drop(segments);
-        let marks = Arc::new(AckState::new(Acks::new(first), segment, None));
-        ManagedCursor::attach(&self.core, &mut cursors, marks, confirmed, more)
+        let first = spans.offset_at_or_after(first).min(confirmed).max(cursors.trim_offset);
+        let span = Arc::clone(spans.span_at(first));
+        drop(spans);
+        let ack_state = Arc::new(AckState::new(Acks::new(first), span, None));
+        ManagedCursor::attach(&self.core, &mut cursors, ack_state, confirmed, listener)
     }
 
     /// Stops accepting appends. Appends that were already accepted are still written.
@@ -180,11 +187,11 @@ impl<T: Send + 'static> ManagedLedger<T> {
     }
 
     fn close_handle(&self) -> CloseHandle<T> {
-        let Self { submitter: adds, core, registration: registered } = self;
+        let Self { submitter, core, registration } = self;
         CloseHandle {
-            submitter: Arc::clone(adds),
+            submitter: Arc::clone(submitter),
             core: Arc::clone(core),
-            registration: Arc::clone(registered),
+            registration: Arc::clone(registration),
         }
     }
 
@@ -194,26 +201,26 @@ impl<T: Send + 'static> ManagedLedger<T> {
     /// [`flush`](Self::flush) beforehand to include them. Cursors can read the remaining entries and are then
     /// notified that the log has ended. Terminating again reports the same position.
     pub fn terminate(&self, done: Done<Position, LedgerError>) {
-        self.post(|owner, _| owner.terminate(done));
+        self.post(|writer, _| writer.terminate(done));
     }
 
     /// Deletes the managed ledger and all its ledgers, then completes `done`.
     ///
     /// Pending operations and later reads fail. The name can be reused once the deletion succeeds.
     pub fn delete(&self, done: Done<(), LedgerError>) {
-        let registered = Arc::clone(&self.registration);
-        let done = Done::new(move |deleted: Result<(), _>| {
-            if deleted.is_ok() {
-                registered.release();
+        let registration = Arc::clone(&self.registration);
+        let done = Done::new(move |result: Result<(), _>| {
+            if result.is_ok() {
+                registration.release();
             }
-            done.complete(deleted);
+            done.complete(result);
         });
-        self.post(|owner, turn| owner.delete(turn, done));
+        self.post(|writer, turn| writer.delete(turn, done));
     }
 
     /// Replaces all properties, and completes `done` once they are persisted.
     pub fn set_properties(&self, properties: Properties, done: Done<(), LedgerError>) {
-        self.post(|owner, turn| owner.set_properties(turn, properties, done));
+        self.post(|writer, turn| writer.set_properties(turn, properties, done));
     }
 
     /// Returns the most recently persisted properties.
@@ -233,7 +240,7 @@ impl<T: Send + 'static> ManagedLedger<T> {
     /// Until then nothing is trimmed from this managed ledger. The entries are also released when a durable
     /// cursor has consumed them. Succeeds if there are none.
     pub fn release_rescued(&self, done: Done<(), LedgerError>) {
-        self.post(|owner, turn| owner.release_rescued(turn, done));
+        self.post(|writer, turn| writer.release_rescued(turn, done));
     }
 
     /// Returns this owner's epoch, which is unique across all opens of all managed ledgers on these stores.
@@ -248,7 +255,7 @@ impl<T: Send + 'static> ManagedLedger<T> {
     /// called. A caller that depends on ordering should first make sure that no append submitted after a
     /// failed one is still pending.
     pub fn resume_appends(&self, done: Done<LedgerState, LedgerError>) {
-        self.post(|owner, _| done.complete(Ok(owner.resume_appends())));
+        self.post(|writer, _| done.complete(Ok(writer.resume_appends())));
     }
 
     /// Returns the managed ledger's name.
@@ -292,15 +299,18 @@ impl<T: Send + 'static> ManagedLedger<T> {
     ///
     /// The part of the ledger that contains `position` is estimated from that ledger's average entry size.
     pub fn bytes_from(&self, position: Position) -> u64 {
-        let segments = self.core.spans.lock();
+        let spans = self.core.spans.lock();
         let confirmed = self.core.confirmed();
-        let first = segments.offset_at_or_after(position);
-        let bytes = segments.iter().rev().take_while(|segment| segment.end() > first).map(|segment| {
-            let end = segment.end().min(confirmed);
-            let [all, left] =
-                [segment.base, first.max(segment.base)].map(|from| u64::try_from(end - from).unwrap_or(0));
-            let left = u128::from(segment.bytes()) * u128::from(left);
-            left.checked_div(all.into()).and_then(|left| u64::try_from(left).ok()).unwrap_or(0)
+        let first = spans.offset_at_or_after(position);
+        let bytes = spans.iter().rev().take_while(|span| span.end() > first).map(|span| {
+            let end = span.end().min(confirmed);
+            let [total, remaining] =
+                [span.base, first.max(span.base)].map(|from| u64::try_from(end - from).unwrap_or(0));
+            let remaining = u128::from(span.bytes()) * u128::from(remaining);
+            remaining
+                .checked_div(total.into())
+                .and_then(|remaining| u64::try_from(remaining).ok())
+                .unwrap_or(0)
         });
         bytes.sum()
     }
@@ -308,34 +318,34 @@ impl<T: Send + 'static> ManagedLedger<T> {
     /// Returns the position of the first confirmed entry at or after `position`, or the position just after
     /// the last entry if there is none.
     pub fn valid_from(&self, position: Position) -> Position {
-        let (offset, segment) = self.locate(position);
-        segment.position(offset)
+        let (offset, span) = self.locate(position);
+        span.position(offset)
     }
 
     /// Returns the position of the last entry before `position`, or entry -1 of the first ledger if there is
     /// none.
     pub fn before(&self, position: Position) -> Position {
         let (offset, _) = self.locate(position);
-        let segments = self.core.spans.lock();
-        let first = segments.first();
+        let spans = self.core.spans.lock();
+        let first = spans.first();
         if offset <= first.base {
             return Position { ledger: first.ledger, entry: -1 };
         }
-        segments.span_at(offset - 1).position(offset - 1)
+        spans.span_at(offset - 1).position(offset - 1)
     }
 
     /// Returns `true` if there is a confirmed, untrimmed entry at `position`.
     pub fn contains(&self, position: Position) -> bool {
-        let segments = self.core.spans.lock();
-        segments.exact_offset(position).is_some_and(|offset| offset < self.core.confirmed())
+        let spans = self.core.spans.lock();
+        spans.exact_offset(position).is_some_and(|offset| offset < self.core.confirmed())
     }
 
     /// Returns the offset and span of the first entry at or after `position`, capped at the confirmed offset.
     fn locate(&self, position: Position) -> (i64, Arc<LedgerSpan>) {
-        let segments = self.core.spans.lock();
+        let spans = self.core.spans.lock();
         // Read `confirmed` under the lock, so that it covers every span before the last.
-        let offset = segments.offset_at_or_after(position).min(self.core.confirmed());
-        (offset, Arc::clone(segments.span_at(offset)))
+        let offset = spans.offset_at_or_after(position).min(self.core.confirmed());
+        (offset, Arc::clone(spans.span_at(offset)))
     }
 
     /// Returns the number of confirmed entries that the slowest open cursor has not read, or 0 if no cursor
@@ -392,17 +402,17 @@ struct CloseHandle<T: Send + 'static> {
 
 impl<T: Send + 'static> CloseHandle<T> {
     fn close(&self, done: Done<(), LedgerError>) {
-        let (desk, core) = (self.submitter.writer.clone(), Arc::clone(&self.core));
-        let registered = Arc::clone(&self.registration);
-        let done = Done::new(move |closed| {
+        let (writer_handle, core) = (self.submitter.writer.clone(), Arc::clone(&self.core));
+        let registration = Arc::clone(&self.registration);
+        let done = Done::new(move |result| {
             // Release the name first, so that the callback can reopen it.
-            registered.release_with_result(&closed);
-            done.complete(closed);
+            registration.release_with_result(&result);
+            done.complete(result);
         });
         // Start the close timeout ahead of the queued appends, which may be stalled.
-        desk.post(&*core.worker, LedgerWriter::begin_close);
+        writer_handle.post(&*core.worker, LedgerWriter::begin_close);
         self.submitter.close(move || {
-            desk.post(&*core.worker, |owner, _| owner.close(done));
+            writer_handle.post(&*core.worker, |writer, _| writer.close(done));
         });
     }
 }

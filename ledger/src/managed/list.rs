@@ -71,11 +71,11 @@ impl LedgerList {
 
     pub(crate) fn find(&self, ledger: i64) -> Option<&ListedLedger> {
         let page = self.pages.as_ref().and_then(|pages| {
-            let at = pages.partition_point(|page| page.last().is_some_and(|last| last.ledger < ledger));
-            pages.get(at)?.get(if at == 0 { self.trimmed } else { 0 }..)
+            let index = pages.partition_point(|page| page.last().is_some_and(|last| last.ledger < ledger));
+            pages.get(index)?.get(if index == 0 { self.trimmed } else { 0 }..)
         });
-        let part = page.unwrap_or(&self.tail);
-        part.binary_search_by_key(&ledger, |listed| listed.ledger).ok().map(|at| &part[at])
+        let candidates = page.unwrap_or(&self.tail);
+        candidates.binary_search_by_key(&ledger, |listed| listed.ledger).ok().map(|index| &candidates[index])
     }
 
     /// Removes the `count` oldest ledgers.
@@ -154,12 +154,12 @@ impl LedgerList {
     }
 
     /// Decodes the part that is stored in the record. Records of version 1 are not paged.
-    pub(super) fn decode(from: &mut &[u8], is_paged: bool) -> Option<Self> {
-        let mut list = Self::new(read_ledgers(from)?);
+    pub(super) fn decode(input: &mut &[u8], is_paged: bool) -> Option<Self> {
+        let mut list = Self::new(read_ledgers(input)?);
         if is_paged {
             (list.first_stored_page, list.page_range) =
-                (read_varint(from)?, read_varint(from)?..read_varint(from)?);
-            list.trimmed = read_varint(from)?.try_into().ok()?;
+                (read_varint(input)?, read_varint(input)?..read_varint(input)?);
+            list.trimmed = read_varint(input)?.try_into().ok()?;
         }
         [list.first_stored_page, list.page_range.start, list.page_range.end].is_sorted().then_some(list)
     }
@@ -167,25 +167,25 @@ impl LedgerList {
 
 fn put_ledgers(out: &mut Vec<u8>, ledgers: &[ListedLedger]) {
     put_varint(out, ledgers.len() as u64);
-    let mut before = 0;
+    let mut previous = 0;
     for listed in ledgers {
-        put_varint(out, (listed.ledger - before).cast_unsigned());
-        before = listed.ledger;
+        put_varint(out, (listed.ledger - previous).cast_unsigned());
+        previous = listed.ledger;
         put_varint(out, listed.entries.cast_unsigned());
         put_varint(out, listed.bytes);
         put_varint(out, listed.closed_at);
     }
 }
 
-fn read_ledgers(from: &mut &[u8]) -> Option<Vec<ListedLedger>> {
-    let (mut ledgers, mut before) = (Vec::new(), 0_i64);
-    for _ in 0..read_varint(from)? {
-        let ledger = before.checked_add(read_varint_i64(from)?)?;
-        if ledger <= before && !ledgers.is_empty() {
+fn read_ledgers(input: &mut &[u8]) -> Option<Vec<ListedLedger>> {
+    let (mut ledgers, mut previous) = (Vec::new(), 0_i64);
+    for _ in 0..read_varint(input)? {
+        let ledger = previous.checked_add(read_varint_i64(input)?)?;
+        if ledger <= previous && !ledgers.is_empty() {
             return None;
         }
-        before = ledger;
-        let (entries, bytes, closed_at) = (read_varint_i64(from)?, read_varint(from)?, read_varint(from)?);
+        previous = ledger;
+        let (entries, bytes, closed_at) = (read_varint_i64(input)?, read_varint(input)?, read_varint(input)?);
         ledgers.push(ListedLedger { ledger, entries, bytes, closed_at });
     }
     Some(ledgers)

@@ -60,8 +60,8 @@ struct CursorTakeover {
 impl<T: Send + 'static> OpenOp<T> {
     /// Loads and rewrites the durable cursors, then finishes the open.
     pub(super) fn load_cursors(self: BoxedOpenOp<T>) {
-        let segments = self.build_spans();
-        self.fetch_cursors(segments, 1);
+        let spans = self.build_spans();
+        self.fetch_cursors(spans, 1);
     }
 
     /// Removes the cursors of a deleted managed ledger while its record still holds the old ID, then
@@ -69,56 +69,61 @@ impl<T: Send + 'static> OpenOp<T> {
     pub(super) fn delete_stale_cursors(self: BoxedOpenOp<T>, expected: Expected) {
         let keys = cursor_key_prefix(self.record.id);
         self.then(
-            move |around, done| around.metadata.list(&keys, done),
-            move |opening, mut keys: Vec<(String, u64)>| {
+            move |context, done| context.metadata.list(&keys, done),
+            move |op, mut keys: Vec<(String, u64)>| {
                 if keys.is_empty() {
-                    return opening.recreate(expected);
+                    return op.recreate(expected);
                 }
                 keys.truncate(MAX_CHANGES_PER_COMMIT);
-                let gone = |(key, _)| Change { key, expected: Expected::Any, value: None };
-                let changes = keys.into_iter().map(gone).collect();
-                opening.then(
-                    move |around, done| around.metadata.commit(changes, done),
-                    move |opening, _: Vec<_>| opening.delete_stale_cursors(expected),
+                let deletion = |(key, _)| Change { key, expected: Expected::Any, value: None };
+                let changes = keys.into_iter().map(deletion).collect();
+                op.then(
+                    move |context, done| context.metadata.commit(changes, done),
+                    move |op, _: Vec<_>| op.delete_stale_cursors(expected),
                 );
             },
         );
     }
 
-    fn fetch_cursors(self: BoxedOpenOp<T>, segments: LedgerSpans, tries: u32) {
+    fn fetch_cursors(self: BoxedOpenOp<T>, spans: LedgerSpans, attempts: u32) {
         let keys = cursor_key_prefix(self.record.id);
         self.then(
-            move |around, done| around.metadata.list(&keys, done),
-            move |opening, keys: Vec<(String, u64)>| {
+            move |context, done| context.metadata.list(&keys, done),
+            move |op, keys: Vec<(String, u64)>| {
                 if keys.is_empty() {
-                    return opening.finish(segments, DurableCursors::new());
+                    return op.finish(spans, DurableCursors::new());
                 }
-                opening.then(
-                    move |around, done| get_all(&around.metadata, keys, done),
-                    move |opening, found| opening.take_over_cursors(segments, tries, found),
+                op.then(
+                    move |context, done| get_all(&context.metadata, keys, done),
+                    move |op, found| op.take_over_cursors(spans, attempts, found),
                 );
             },
         );
     }
 
     /// Restores the cursors from the fetched values and starts rewriting them under this owner's epoch.
-    fn take_over_cursors(self: BoxedOpenOp<T>, segments: LedgerSpans, tries: u32, found: Vec<FetchedValue>) {
+    fn take_over_cursors(
+        self: BoxedOpenOp<T>,
+        spans: LedgerSpans,
+        attempts: u32,
+        fetched: Vec<FetchedValue>,
+    ) {
         let (id, epoch) = (self.record.id, self.record.epoch);
         let mut by_name: BTreeMap<String, CursorPieces> = BTreeMap::new();
-        let mut taking = CursorTakeover {
-            spans: segments,
-            attempts: tries,
+        let mut takeover = CursorTakeover {
+            spans,
+            attempts,
             previous_epochs: BTreeSet::new(),
             durable: DurableCursors::new(),
             rewrites: Vec::new(),
             obsolete_keys: Vec::new(),
         };
         // The listing is a snapshot, but the values may have changed before they were read.
-        let mut is_of_one_moment = true;
-        for ((key, listed), value) in found {
+        let mut is_consistent = true;
+        for ((key, listed_version), value) in fetched {
             let value = match value {
                 Ok(value) => {
-                    is_of_one_moment &= value.as_ref().is_some_and(|value| value.version == listed);
+                    is_consistent &= value.as_ref().is_some_and(|value| value.version == listed_version);
                     let Some(value) = value else { continue };
                     Ok(value)
                 }
@@ -131,86 +136,84 @@ impl<T: Send + 'static> OpenOp<T> {
                 }
                 // A newer owner has fenced this one and is taking over the cursors.
                 None if key == cursor_fence_key(id, epoch) => return self.fail(LedgerOpenError::Contended),
-                None => taking.obsolete_keys.push(key),
+                None => takeover.obsolete_keys.push(key),
             }
         }
         for head in by_name.values().filter_map(|values| values.get(&0)?.as_ref().ok()) {
-            taking.previous_epochs.extend(CursorHead::decode(&head.value).map(|(head, _)| head.epoch));
+            takeover.previous_epochs.extend(CursorHead::decode(&head.value).map(|(head, _)| head.epoch));
         }
-        if taking.previous_epochs.last() > Some(&epoch) {
+        if takeover.previous_epochs.last() > Some(&epoch) {
             return self.fail(LedgerOpenError::Contended);
         }
-        taking.previous_epochs.remove(&epoch);
-        if !is_of_one_moment {
-            return self.fence_previous_owners(taking);
+        takeover.previous_epochs.remove(&epoch);
+        if !is_consistent {
+            return self.fence_previous_owners(takeover);
         }
         for (name, values) in by_name {
             let Some(head) = values.get(&0) else {
-                taking.obsolete_keys.extend(values.keys().map(|&piece| cursor_key(id, &name, piece)));
+                takeover.obsolete_keys.extend(values.keys().map(|&piece| cursor_key(id, &name, piece)));
                 continue;
             };
             let version = head.as_ref().map_or(0, |head| head.version);
-            let marks = Arc::new(restore_ack_state(&name, &values, &taking.spans));
-            taking.durable.insert(name, Arc::clone(&marks));
+            let ack_state = Arc::new(restore_ack_state(&name, &values, &takeover.spans));
+            takeover.durable.insert(name, Arc::clone(&ack_state));
             // A damaged cursor is not rewritten.
-            let draft = match marks.lock() {
-                deleted if deleted.persist.as_ref().is_none_or(|keeping| keeping.close_reason.is_some()) => {
-                    None
-                }
-                mut deleted => deleted.begin_persist(epoch),
+            let draft = match ack_state.lock() {
+                inner if inner.persist.as_ref().is_none_or(|persist| persist.close_reason.is_some()) => None,
+                mut inner => inner.begin_persist(epoch),
             };
             if let Some(draft) = draft {
                 let first = draft.first_unacked();
-                let position = taking.spans.span_at(first).position(first);
-                let mut image = draft.encode(position, self.options.max_cursor_bytes);
-                let changes = image.build_changes(id, Expected::Version(version));
-                taking.rewrites.push(Rewrite {
-                    ack_state: marks,
+                let position = takeover.spans.span_at(first).position(first);
+                let mut snapshot = draft.encode(position, self.options.max_cursor_bytes);
+                let changes = snapshot.build_changes(id, Expected::Version(version));
+                takeover.rewrites.push(Rewrite {
+                    ack_state,
                     changes,
-                    unpersisted_acks: image.unpersisted_acks,
+                    unpersisted_acks: snapshot.unpersisted_acks,
                 });
             }
         }
-        self.rewrite_cursors(taking);
+        self.rewrite_cursors(takeover);
     }
 
     /// Commits the pending rewrites in batches, then finishes the open.
-    fn rewrite_cursors(self: BoxedOpenOp<T>, mut taking: CursorTakeover) {
+    fn rewrite_cursors(self: BoxedOpenOp<T>, mut takeover: CursorTakeover) {
         let (mut heads, mut changes) = (Vec::new(), Vec::new());
-        while let Some(rewrite) = taking.rewrites.pop() {
+        while let Some(rewrite) = takeover.rewrites.pop() {
             if !changes.is_empty() && changes.len() + rewrite.changes.len() > MAX_CHANGES_PER_COMMIT {
-                taking.rewrites.push(rewrite);
+                takeover.rewrites.push(rewrite);
                 break;
             }
             heads.push((changes.len(), rewrite.unpersisted_acks, rewrite.ack_state));
             changes.extend(rewrite.changes);
         }
-        if taking.rewrites.is_empty() {
+        if takeover.rewrites.is_empty() {
             // The obsolete keys include the fences, which must block previous owners until the last heads are
             // written.
-            let gone = |key| Change { key, expected: Expected::Any, value: None };
-            changes.extend(taking.obsolete_keys.drain(..).map(gone));
+            let deletion = |key| Change { key, expected: Expected::Any, value: None };
+            changes.extend(takeover.obsolete_keys.drain(..).map(deletion));
         }
         if changes.is_empty() {
-            return self.finish(taking.spans, taking.durable);
+            return self.finish(takeover.spans, takeover.durable);
         }
         self.then_result(
-            move |around, done| around.metadata.commit(changes, done),
-            move |opening, versions: Result<Vec<Option<u64>>, _>| match versions {
+            move |context, done| context.metadata.commit(changes, done),
+            move |op, versions: Result<Vec<Option<u64>>, _>| match versions {
                 Ok(versions) => {
-                    for (at, left_out, marks) in heads {
-                        if let Some(keeping) = marks.lock().persist.as_deref_mut() {
-                            keeping.version = versions.get(at).copied().flatten();
-                            keeping.phase = PersistPhase::Idle;
+                    for (head_index, unpersisted_acks, ack_state) in heads {
+                        if let Some(persist) = ack_state.lock().persist.as_deref_mut() {
+                            persist.version = versions.get(head_index).copied().flatten();
+                            persist.phase = PersistPhase::Idle;
                             // The managed ledger's counters do not exist yet. `finish` adds the total.
-                            keeping.set_unpersisted_acks(left_out, &Counter::default());
+                            persist.set_unpersisted_acks(unpersisted_acks, &Counter::default());
                         }
                     }
-                    opening.rewrite_cursors(taking);
+                    op.rewrite_cursors(takeover);
                 }
                 // A previous owner wrote a cursor after it was read.
-                Err(StoreError::Conflict { .. }) => opening.fence_previous_owners(taking),
-                Err(error) => opening.fail(LedgerOpenError::from(error)),
+                Err(StoreError::Conflict { .. }) => op.fence_previous_owners(takeover),
+                Err(error) => op.fail(LedgerOpenError::from(error)),
             },
         );
     }
@@ -218,9 +221,9 @@ impl<T: Send + 'static> OpenOp<T> {
     /// Writes fence keys that stop the previous owners' cursor writes, then reads the cursors again.
     ///
     /// Fails the open with `Contended` after [`MAX_ATTEMPTS`] attempts.
-    fn fence_previous_owners(self: BoxedOpenOp<T>, taking: CursorTakeover) {
-        let CursorTakeover { spans: segments, attempts: tries, previous_epochs: before, .. } = taking;
-        if tries >= MAX_ATTEMPTS {
+    fn fence_previous_owners(self: BoxedOpenOp<T>, takeover: CursorTakeover) {
+        let CursorTakeover { spans, attempts, previous_epochs, .. } = takeover;
+        if attempts >= MAX_ATTEMPTS {
             return self.fail(LedgerOpenError::Contended);
         }
         let id = self.record.id;
@@ -229,13 +232,13 @@ impl<T: Send + 'static> OpenOp<T> {
             expected: Expected::Any,
             value: Some(Bytes::from_static(&[VERSION])),
         };
-        let fences: Vec<_> = before.into_iter().map(fence).collect();
+        let fences: Vec<_> = previous_epochs.into_iter().map(fence).collect();
         if fences.is_empty() {
-            return self.fetch_cursors(segments, tries + 1);
+            return self.fetch_cursors(spans, attempts + 1);
         }
         self.then(
-            move |around, done| around.metadata.commit(fences, done),
-            move |opening, _: Vec<_>| opening.fetch_cursors(segments, tries + 1),
+            move |context, done| context.metadata.commit(fences, done),
+            move |op, _: Vec<_>| op.fetch_cursors(spans, attempts + 1),
         );
     }
 }
@@ -244,67 +247,70 @@ impl<T: Send + 'static> OpenOp<T> {
 ///
 /// A cursor that cannot be decoded is marked as unusable. It retains all entries from the position in its
 /// head, or from the start of the log if the head is unreadable too.
-fn restore_ack_state(name: &str, values: &CursorPieces, segments: &LedgerSpans) -> AckState {
-    let mut keeping = PersistState::new(name.to_owned());
-    keeping.pieces = values.keys().last().copied().unwrap_or(0);
-    let end = segments.last().base;
-    let end = if segments.last().end() == i64::MAX { end } else { segments.last().end() };
+fn restore_ack_state(name: &str, values: &CursorPieces, spans: &LedgerSpans) -> AckState {
+    let mut persist = PersistState::new(name.to_owned());
+    persist.pieces = values.keys().last().copied().unwrap_or(0);
+    let end = spans.last().base;
+    let end = if spans.last().end() == i64::MAX { end } else { spans.last().end() };
     let head =
         values.get(&0).and_then(|head| head.as_ref().ok()).and_then(|head| CursorHead::decode(&head.value));
-    let first = segments.first().base;
+    let first = spans.first().base;
     let first = head.as_ref().map_or(first, |(head, _)| {
         let (ledger, entry) = head.first_unacked;
-        segments.offset_at_or_after(Position { ledger, entry }).min(end)
+        spans.offset_at_or_after(Position { ledger, entry }).min(end)
     });
     let mut acks = Acks::new(first);
-    let whole = head.as_ref().and_then(|(head, inside)| join_pieces(values, head.pieces, inside));
-    let is_sound = whole.is_some_and(|deleted| restore_acks(&mut acks, segments, end, &deleted));
-    if !is_sound {
+    let encoded = head.as_ref().and_then(|(head, inline)| join_pieces(values, head.pieces, inline));
+    let is_valid = encoded.is_some_and(|bytes| restore_acks(&mut acks, spans, end, &bytes));
+    if !is_valid {
         acks = Acks::new(first);
-        let safe = segments.span_at(first).position(first);
+        let safe = spans.span_at(first).position(first);
         let value = values.get(&0).and_then(|head| head.as_ref().ok()).map(|head| &head.value);
         let newer = value.and_then(|value| value.first().copied()).filter(|&found| found > VERSION);
-        keeping.close_reason = Some(match newer {
+        persist.close_reason = Some(match newer {
             Some(found) => CursorError::Version { found, known: VERSION },
             None => CursorError::Damaged { safe },
         });
     }
-    let segment = Arc::clone(segments.span_at(acks.first_unacked()));
+    let span = Arc::clone(spans.span_at(acks.first_unacked()));
     if let Some((head, _)) = &head {
-        keeping.revision = head.revision;
+        persist.revision = head.revision;
     }
-    let marks = AckState::new(acks, segment, Some(keeping));
+    let ack_state = AckState::new(acks, span, Some(persist));
     if let Some((head, _)) = head {
-        let mut deleted = marks.lock();
-        (deleted.properties, deleted.mark_properties) =
+        let mut inner = ack_state.lock();
+        (inner.properties, inner.mark_properties) =
             (Arc::new(head.properties), Arc::new(head.mark_properties));
     }
-    marks
+    ack_state
 }
 
 /// Returns the encoded individual acknowledgements: the bytes stored in the head, followed by each piece.
 ///
 /// Returns `None` if a piece is missing or unreadable.
-fn join_pieces(values: &CursorPieces, pieces: usize, inside: &[u8]) -> Option<Vec<u8>> {
-    let mut whole = inside.to_vec();
+fn join_pieces(values: &CursorPieces, pieces: usize, inline: &[u8]) -> Option<Vec<u8>> {
+    let mut encoded = inline.to_vec();
     for piece in 1..=pieces {
-        whole.extend_from_slice(&values.get(&piece)?.as_ref().ok()?.value);
+        encoded.extend_from_slice(&values.get(&piece)?.as_ref().ok()?.value);
     }
-    Some(whole)
+    Some(encoded)
 }
 
 /// Reads all `keys` concurrently and passes the results to `done`, in no particular order.
 fn get_all(metadata: &Arc<dyn MetadataStore>, keys: Vec<(String, u64)>, done: Done<Vec<FetchedValue>>) {
-    let all = Arc::new(Mutex::new((keys.len(), Vec::with_capacity(keys.len()), Some(done))));
+    let state = Arc::new(Mutex::new((keys.len(), Vec::with_capacity(keys.len()), Some(done))));
     for (key, version) in keys {
-        let (all, of) = (Arc::clone(&all), (key.clone(), version));
+        let (state, listed) = (Arc::clone(&state), (key.clone(), version));
         let found = Done::new(move |value| {
-            let mut all = all.lock();
-            all.0 -= 1;
-            all.1.push((of, value));
-            let last =
-                if all.0 == 0 { all.2.take().map(|done| (std::mem::take(&mut all.1), done)) } else { None };
-            drop(all);
+            let mut state = state.lock();
+            state.0 -= 1;
+            state.1.push((listed, value));
+            let last = if state.0 == 0 {
+                state.2.take().map(|done| (std::mem::take(&mut state.1), done))
+            } else {
+                None
+            };
+            drop(state);
             if let Some((found, done)) = last {
                 done.complete(Ok(found));
             }
@@ -328,26 +334,28 @@ mod tests {
         for offset in [52, 60, 99] {
             acks.ack(offset, before.first());
         }
-        let marks = AckState::new(acks, Arc::clone(before.first()), Some(PersistState::new("c".to_owned())));
-        let draft = marks.lock().begin_persist(1).expect("the cursor is durable");
-        let mut image = draft.encode(Position { ledger: 3, entry: 50 }, usize::MAX);
+        let ack_state =
+            AckState::new(acks, Arc::clone(before.first()), Some(PersistState::new("c".to_owned())));
+        let draft = ack_state.lock().begin_persist(1).expect("the cursor is durable");
+        let mut snapshot = draft.encode(Position { ledger: 3, entry: 50 }, usize::MAX);
         let metadata: Arc<dyn MetadataStore> =
             folio_sync::arc_dyn!(MemoryMetadata::new() => dyn MetadataStore);
-        metadata.commit(image.build_changes(7, Expected::Absent), Done::new(|made| assert!(made.is_ok())));
+        metadata
+            .commit(snapshot.build_changes(7, Expected::Absent), Done::new(|result| assert!(result.is_ok())));
         let value = Arc::new(Mutex::new(None));
-        let put = Arc::clone(&value);
-        metadata.get(&cursor_key(7, "c", 0), Done::new(move |found| *put.lock() = found.ok().flatten()));
+        let slot = Arc::clone(&value);
+        metadata.get(&cursor_key(7, "c", 0), Done::new(move |found| *slot.lock() = found.ok().flatten()));
         let value = value.lock().take().expect("the cursor head was committed");
         let values = CursorPieces::from([(0, Ok(value))]);
-        for (entries, first, ahead) in
+        for (entries, first, individual_acks) in
             [(100, 50, 3), (61, 50, 2), (55, 50, 1), (51, 50, 0), (50, 50, 0), (20, 20, 0)]
         {
             let closed = LedgerSpan::closed(3, 0, entries, 1, 1);
             let after = LedgerSpans::new([closed, LedgerSpan::open(8, entries)].map(Arc::new));
-            let marks = restore_ack_state("c", &values, &after);
+            let ack_state = restore_ack_state("c", &values, &after);
             assert_eq!(
-                (marks.first_unacked(), marks.lock().acks.individual_count()),
-                (first, ahead),
+                (ack_state.first_unacked(), ack_state.lock().acks.individual_count()),
+                (first, individual_acks),
                 "{entries} entries are left"
             );
         }

@@ -83,14 +83,14 @@ pub(super) struct OpenCompletion<T: Send + 'static> {
 }
 
 impl<T: Send + 'static> OpenCompletion<T> {
-    fn new(around: &LedgerContext, most: Duration, asked: OpenRequest<T>) -> Self {
-        let timers = &around.timers;
-        let asked = Arc::new(Mutex::new(Some(asked)));
-        let late = Arc::clone(&asked);
-        let error = StoreError::Failed(format!("the managed ledger was not opened within {most:?}"));
-        let late = move || fail_request(&late, LedgerOpenError::Storage(error));
-        let alarm = timers.once(most, Job::new(late)).ok();
-        Self { request: asked, timers: Arc::clone(timers), timer: alarm }
+    fn new(context: &LedgerContext, timeout: Duration, request: OpenRequest<T>) -> Self {
+        let timers = &context.timers;
+        let request = Arc::new(Mutex::new(Some(request)));
+        let pending = Arc::clone(&request);
+        let error = StoreError::Failed(format!("the managed ledger was not opened within {timeout:?}"));
+        let on_timeout = move || fail_request(&pending, LedgerOpenError::Storage(error));
+        let timer_id = timers.once(timeout, Job::new(on_timeout)).ok();
+        Self { request, timers: Arc::clone(timers), timer: timer_id }
     }
 
     /// Returns `true` if the open has neither completed nor timed out.
@@ -104,19 +104,19 @@ impl<T: Send + 'static> OpenCompletion<T> {
     }
 }
 
-fn fail_request<T: Send + 'static>(asked: &Mutex<Option<OpenRequest<T>>>, error: LedgerOpenError) {
-    let asked = asked.lock().take();
-    if let Some((registered, done)) = asked {
+fn fail_request<T: Send + 'static>(request: &Mutex<Option<OpenRequest<T>>>, error: LedgerOpenError) {
+    let request = request.lock().take();
+    if let Some((registration, done)) = request {
         // Release the name first, so that the callback can retry the open.
-        drop(registered);
+        drop(registration);
         done.complete(Err(error));
     }
 }
 
 impl<T: Send + 'static> Drop for OpenCompletion<T> {
     fn drop(&mut self) {
-        if let Some(alarm) = self.timer.take() {
-            let _unrun = self.timers.cancel(alarm);
+        if let Some(timer_id) = self.timer.take() {
+            let _cancelled = self.timers.cancel(timer_id);
         }
         // If the request is still pending, the worker rejected a step or a store dropped a callback.
         fail_request(&self.request, LedgerOpenError::Unanswered);
@@ -125,18 +125,18 @@ impl<T: Send + 'static> Drop for OpenCompletion<T> {
 
 impl<T: Send + 'static> OpenOp<T> {
     pub(super) fn new(
-        around: LedgerContext,
+        context: LedgerContext,
         name: String,
         options: Arc<LedgerOptions>,
         sink: Arc<dyn AppendSink<T>>,
-        registered: factory::Registration,
+        registration: factory::Registration,
         done: Done<ManagedLedger<T>, LedgerOpenError>,
     ) -> BoxedOpenOp<T> {
         let record = LedgerRecord::default();
-        let most = options.metadata_timeout.saturating_mul(4);
+        let timeout = options.metadata_timeout.saturating_mul(4);
         Box::new(Self {
-            completion: OpenCompletion::new(&around, most, (registered, done)),
-            context: around,
+            completion: OpenCompletion::new(&context, timeout, (registration, done)),
+            context,
             name,
             options,
             sink,
@@ -154,32 +154,32 @@ impl<T: Send + 'static> OpenOp<T> {
     /// Starts a store call, then runs `next` with its result on the ledger's worker.
     pub(super) fn then_result<A: Send + 'static>(
         self: BoxedOpenOp<T>,
-        ask: impl FnOnce(&LedgerContext, storage::Done<A>),
+        call: impl FnOnce(&LedgerContext, storage::Done<A>),
         next: impl FnOnce(BoxedOpenOp<T>, Result<A, StoreError>) + Send + 'static,
     ) {
-        let around = self.context.clone();
-        let worker = Arc::clone(&around.worker);
-        let done = storage::Done::new(move |answer| {
+        let context = self.context.clone();
+        let worker = Arc::clone(&context.worker);
+        let done = storage::Done::new(move |result| {
             // A rejected job is dropped along with `self`, which fails the open.
-            let _taken = worker.submit(Job::new(move || {
+            let _submitted = worker.submit(Job::new(move || {
                 // An open that timed out must stop, or it could fence a newer owner.
                 if self.completion.is_pending() {
-                    next(self, answer);
+                    next(self, result);
                 }
             }));
         });
-        contained(|| ask(&around, done));
+        contained(|| call(&context, done));
     }
 
     /// Starts a store call, then runs `next` with its value on the ledger's worker. An error fails the open.
     pub(super) fn then<A: Send + 'static>(
         self: BoxedOpenOp<T>,
-        ask: impl FnOnce(&LedgerContext, storage::Done<A>),
+        call: impl FnOnce(&LedgerContext, storage::Done<A>),
         next: impl FnOnce(BoxedOpenOp<T>, A) + Send + 'static,
     ) {
-        self.then_result(ask, move |opening, answer| match answer {
-            Ok(answer) => next(opening, answer),
-            Err(error) => opening.fail(LedgerOpenError::from(error)),
+        self.then_result(call, move |op, result| match result {
+            Ok(value) => next(op, value),
+            Err(error) => op.fail(LedgerOpenError::from(error)),
         });
     }
 
@@ -206,9 +206,9 @@ impl<T: Send + 'static> OpenOp<T> {
         });
         self.then(
             |_, done| task::spawn(async move { done.complete(Ok(calls.await)) }),
-            |opening, result| match result {
-                Ok(result) => next(opening, result),
-                Err(error) => opening.fail(error),
+            |op, result| match result {
+                Ok(result) => next(op, result),
+                Err(error) => op.fail(error),
             },
         );
     }
@@ -249,9 +249,9 @@ impl<T: Send + 'static> OpenOp<T> {
 
     /// Replaces the record of a partly deleted managed ledger with a new one, and deletes its pages.
     pub(super) fn recreate(mut self: BoxedOpenOp<T>, expected: Expected) {
-        let LedgerRecord { id, epoch, revision: change, unlisted_below, .. } = self.record;
+        let LedgerRecord { id, epoch, revision, unlisted_below, .. } = self.record;
         self.page_deletions = self.record.ledgers.delete_all_pages(id).collect();
-        self.record = LedgerRecord { epoch, revision: change, unlisted_below, ..LedgerRecord::default() };
+        self.record = LedgerRecord { epoch, revision, unlisted_below, ..LedgerRecord::default() };
         self.acquire_epoch(epoch, expected);
     }
 
@@ -264,16 +264,16 @@ impl<T: Send + 'static> OpenOp<T> {
         self.ledgers_to_delete.clear();
         let last = self.record.ledgers.last().map_or(-1, |listed| listed.ledger);
         let above = i64::try_from(above).map_or(i64::MAX, |above| above - 1).max(last);
-        let most = self.options.metadata_timeout;
+        let timeout = self.options.metadata_timeout;
         self.then(
-            move |around, done| around.ids.reserve(above, most, done),
-            move |mut opening, number| {
-                opening.reserved_ledger_id = number;
-                opening.record.epoch = number.cast_unsigned() + 1;
-                if opening.record.id == 0 {
-                    opening.record.id = opening.record.epoch;
+            move |context, done| context.ids.reserve(above, timeout, done),
+            move |mut op, ledger_id| {
+                op.reserved_ledger_id = ledger_id;
+                op.record.epoch = ledger_id.cast_unsigned() + 1;
+                if op.record.id == 0 {
+                    op.record.id = op.record.epoch;
                 }
-                opening.write_record(expected, Self::recover_last_ledger);
+                op.write_record(expected, Self::recover_last_ledger);
             },
         );
     }
@@ -286,13 +286,13 @@ impl<T: Send + 'static> OpenOp<T> {
         changes.extend(pages);
         changes.append(&mut self.page_deletions);
         self.then_result(
-            |around, done| around.metadata.commit(changes, done),
-            move |mut opening, versions: Result<Vec<Option<u64>>, _>| {
+            |context, done| context.metadata.commit(changes, done),
+            move |mut op, versions: Result<Vec<Option<u64>>, _>| {
                 let version = versions.map(|versions| versions.first().copied().flatten());
                 match version.and_then(|version| version.ok_or(StoreError::Dropped)) {
                     Ok(version) => {
-                        opening.version = version;
-                        next(opening);
+                        op.version = version;
+                        next(op);
                     }
                     Err(error) => {
                         let may_be_written = matches!(
@@ -300,10 +300,10 @@ impl<T: Send + 'static> OpenOp<T> {
                             StoreError::Conflict { .. } | StoreError::Failed(_) | StoreError::Dropped
                         );
                         if !may_be_written {
-                            let made = opening.created_ledger.take();
-                            opening.ledgers_to_delete.extend(made);
+                            let created_ledger = op.created_ledger.take();
+                            op.ledgers_to_delete.extend(created_ledger);
                         }
-                        opening.fail(LedgerOpenError::from(error));
+                        op.fail(LedgerOpenError::from(error));
                     }
                 }
             },
@@ -360,9 +360,9 @@ impl<T: Send + 'static> OpenOp<T> {
     fn find_unlisted(self: BoxedOpenOp<T>) {
         let name = self.name.clone();
         self.then(
-            move |around, done| around.log.list(&name, done),
-            |mut opening, mut unlisted: Vec<LedgerInfo>| {
-                let LedgerRecord { ledgers, garbage, .. } = &mut opening.record;
+            move |context, done| context.log.list(&name, done),
+            |mut op, mut unlisted: Vec<LedgerInfo>| {
+                let LedgerRecord { ledgers, garbage, .. } = &mut op.record;
                 unlisted.retain(|info| ledgers.find(info.ledger).is_none());
                 *garbage = unlisted
                     .iter()
@@ -370,14 +370,14 @@ impl<T: Send + 'static> OpenOp<T> {
                     .filter(|ledger| garbage.contains(ledger))
                     .collect();
                 if unlisted.len() == garbage.len() {
-                    return opening.classify_unlisted(&unlisted);
+                    return op.classify_unlisted(&unlisted);
                 }
                 // If the record has changed, the other ledgers may belong to a later owner, even one with a
                 // smaller epoch: the managed ledger may have been deleted and recreated.
-                let (name, version) = (opening.name.clone(), opening.version);
-                opening.then_async(
+                let (name, version) = (op.name.clone(), op.version);
+                op.then_async(
                     |stores| async move { stores.check_version(&name, version).await },
-                    move |opening, ()| opening.classify_unlisted(&unlisted),
+                    move |op, ()| op.classify_unlisted(&unlisted),
                 );
             },
         );
@@ -386,14 +386,14 @@ impl<T: Send + 'static> OpenOp<T> {
     /// Selects the unlisted ledgers to delete: only recorded garbage, and empty ledgers of fenced owners.
     fn classify_unlisted(mut self: BoxedOpenOp<T>, unlisted: &[LedgerInfo]) {
         let is_garbage = |info: &&LedgerInfo| info.last < 0 || self.record.garbage.contains(&info.ledger);
-        let (garbage, kept): (Vec<LedgerInfo>, _) = unlisted.iter().partition(is_garbage);
-        for info in &kept {
+        let (garbage, retained): (Vec<LedgerInfo>, _) = unlisted.iter().partition(is_garbage);
+        for info in &retained {
             if let Err(mismatch) = accept_unlisted(&self.name, info.ledger, self.record.unlisted_below) {
                 return self.fail(mismatch.into());
             }
         }
         [self.ledgers_to_delete, self.unlisted] =
-            [garbage, kept].map(|infos| infos.iter().map(|info| info.ledger).collect());
+            [garbage, retained].map(|infos| infos.iter().map(|info| info.ledger).collect());
         self.record.unlisted_below = self.unlisted.iter().max().map_or(0, |ledger| ledger + 1);
         self.create_next_ledger();
     }
@@ -402,32 +402,34 @@ impl<T: Send + 'static> OpenOp<T> {
         if self.record.terminated.is_some() {
             return self.load_cursors();
         }
-        let last = self.record.ledgers.iter().map(|listed| listed.ledger);
-        let above =
-            last.chain(self.ledgers_to_delete.iter().chain(&self.unlisted).copied()).max().unwrap_or(-1);
+        let listed_ids = self.record.ledgers.iter().map(|listed| listed.ledger);
+        let above = listed_ids
+            .chain(self.ledgers_to_delete.iter().chain(&self.unlisted).copied())
+            .max()
+            .unwrap_or(-1);
         if self.reserved_ledger_id > above {
-            let number = self.reserved_ledger_id;
-            return self.create_ledger(number);
+            let ledger_id = self.reserved_ledger_id;
+            return self.create_ledger(ledger_id);
         }
-        let most = self.options.metadata_timeout;
-        self.then(move |around, done| around.ids.reserve(above, most, done), Self::create_ledger);
+        let timeout = self.options.metadata_timeout;
+        self.then(move |context, done| context.ids.reserve(above, timeout, done), Self::create_ledger);
     }
 
     fn create_ledger(self: BoxedOpenOp<T>, ledger: i64) {
         let (name, epoch) = (self.name.clone(), self.record.epoch);
         self.then_result(
-            move |around, done| around.log.create(&name, ledger, epoch, done),
-            move |mut opening, created| {
+            move |context, done| context.log.create(&name, ledger, epoch, done),
+            move |mut op, created| {
                 match created {
                     Ok(()) => {
-                        opening.created_ledger = Some(ledger);
+                        op.created_ledger = Some(ledger);
                         // Not recorded as garbage: if the log is an older copy, the real ledger has entries.
-                        let empty = opening.record.ledgers.tail.pop_if(|last| last.entries == 0);
-                        opening.discarded_empty_ledger = empty.map(|listed| listed.ledger);
-                        opening.ledgers_to_delete.extend(opening.discarded_empty_ledger);
+                        let empty = op.record.ledgers.tail.pop_if(|last| last.entries == 0);
+                        op.discarded_empty_ledger = empty.map(|listed| listed.ledger);
+                        op.ledgers_to_delete.extend(op.discarded_empty_ledger);
                         // Avoid spare capacity, because most managed ledgers rarely roll over.
-                        opening.record.ledgers.tail.reserve_exact(1);
-                        opening.record.ledgers.tail.push(ListedLedger {
+                        op.record.ledgers.tail.reserve_exact(1);
+                        op.record.ledgers.tail.push(ListedLedger {
                             ledger,
                             entries: 0,
                             bytes: 0,
@@ -437,11 +439,11 @@ impl<T: Send + 'static> OpenOp<T> {
                     // Open anyway, so that consuming or deleting the managed ledger can free space. The first
                     // append creates a ledger.
                     Err(StoreError::Full | StoreError::TooManyLedgers)
-                        if opening.record.ledgers.last().is_some() => {}
-                    Err(error) => return opening.retry_if_fenced(error),
+                        if op.record.ledgers.last().is_some() => {}
+                    Err(error) => return op.retry_if_fenced(error),
                 }
-                let expected = Expected::Version(opening.version);
-                opening.write_record(expected, Self::load_cursors);
+                let expected = Expected::Version(op.version);
+                op.write_record(expected, Self::load_cursors);
             },
         );
     }

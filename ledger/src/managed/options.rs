@@ -161,8 +161,8 @@ impl LedgerOptions {
         if max < min || max.is_zero() {
             return Err(ConfigError::RollAges { min, max });
         }
-        let times = [Some(self.metadata_timeout), self.append_timeout, self.read_timeout];
-        if times.contains(&Some(Duration::ZERO)) {
+        let timeouts = [Some(self.metadata_timeout), self.append_timeout, self.read_timeout];
+        if timeouts.contains(&Some(Duration::ZERO)) {
             return Err(ConfigError::NoTime);
         }
         Ok(())
@@ -195,18 +195,19 @@ mod tests {
     fn refused_options_are_named() {
         let text =
             |options: LedgerOptions| options.validate().expect_err("the options are invalid").to_string();
-        let young = LedgerOptions { max_roll_age: Duration::from_secs(60), ..LedgerOptions::default() };
+        let short_roll_age =
+            LedgerOptions { max_roll_age: Duration::from_secs(60), ..LedgerOptions::default() };
         assert_eq!(
-            text(young),
+            text(short_roll_age),
             "`max_roll_age` must be greater than 0 and at least `min_roll_age` (600s), got 60s"
         );
         assert!(
             text(LedgerOptions { max_queued: 0, ..LedgerOptions::default() })
                 .starts_with("`max_queued` must be between 1 and 268435455, got 0")
         );
-        let full = LedgerOptions { max_entries_per_ledger: 0, ..LedgerOptions::default() };
-        assert!(text(full).contains("max_entries_per_ledger"));
-        let late = LedgerOptions { read_timeout: Some(Duration::ZERO), ..LedgerOptions::default() };
-        assert!(text(late).contains("read_timeout"));
+        let zero_entries = LedgerOptions { max_entries_per_ledger: 0, ..LedgerOptions::default() };
+        assert!(text(zero_entries).contains("max_entries_per_ledger"));
+        let zero_timeout = LedgerOptions { read_timeout: Some(Duration::ZERO), ..LedgerOptions::default() };
+        assert!(text(zero_timeout).contains("read_timeout"));
     }
 }

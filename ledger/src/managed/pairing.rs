@@ -43,11 +43,11 @@ impl Pairing {
     }
 
     pub(crate) fn decode(mut value: &[u8]) -> Option<Self> {
-        let from = &mut value;
+        let input = &mut value;
         Some(Self {
-            store_id: read_varint(from)?,
-            unlisted_below: read_varint_i64(from)?,
-            is_complete: read_bool(from)?,
+            store_id: read_varint(input)?,
+            unlisted_below: read_varint_i64(input)?,
+            is_complete: read_bool(input)?,
         })
     }
 
@@ -111,9 +111,9 @@ impl PairingCheck {
             let mut state = self.0.lock();
             state.started_at = None;
             state.unlisted_below = state.unlisted_below.or(result.clone().ok());
-            let waiting = std::mem::take(&mut state.waiters);
+            let waiters = std::mem::take(&mut state.waiters);
             drop(state);
-            for done in waiting {
+            for done in waiters {
                 done.complete(result.clone());
             }
         });

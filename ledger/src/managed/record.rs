@@ -95,8 +95,12 @@ impl LedgerRecord {
         let mut encoded = Vec::new();
         put_properties(&mut encoded, &self.properties);
         let names = self.rescued.iter().flat_map(|rescued| &rescued.consumers);
-        let most = MAX_PROPERTY_BYTES.saturating_sub(names.map(|name| name.len() + 2).sum());
-        if encoded.len() > most { Err(StoreError::TooLarge { bytes: encoded.len(), most }) } else { Ok(()) }
+        let max_bytes = MAX_PROPERTY_BYTES.saturating_sub(names.map(|name| name.len() + 2).sum());
+        if encoded.len() > max_bytes {
+            Err(StoreError::TooLarge { bytes: encoded.len(), most: max_bytes })
+        } else {
+            Ok(())
+        }
     }
 
     /// Moves older ledgers to pages so that the record fits in a value. Returns the page writes to commit
@@ -126,9 +130,9 @@ impl LedgerRecord {
         put_properties(&mut out, &self.properties);
         self.ledgers.encode(&mut out);
         put_varint(&mut out, self.garbage.len() as u64);
-        let mut before = 0;
+        let mut previous = 0;
         for &ledger in &self.garbage {
-            put_varint(&mut out, (ledger - std::mem::replace(&mut before, ledger)).cast_unsigned());
+            put_varint(&mut out, (ledger - std::mem::replace(&mut previous, ledger)).cast_unsigned());
         }
         put_varint(&mut out, self.unlisted_below.cast_unsigned());
         out.push(self.rescued.is_some().into());
@@ -155,32 +159,32 @@ impl LedgerRecord {
     }
 
     fn decode_body(version: u8, mut rest: &[u8]) -> Option<Self> {
-        let from = &mut rest;
+        let input = &mut rest;
         let mut record = Self {
-            epoch: read_varint(from)?,
-            id: read_varint(from)?,
-            revision: read_varint(from)?,
+            epoch: read_varint(input)?,
+            id: read_varint(input)?,
+            revision: read_varint(input)?,
             ..Self::default()
         };
-        record.is_deleted = read_bool(from)?;
-        if read_bool(from)? {
-            let (ledger, entry) = (read_varint_i64(from)?, read_varint_i64(from)?);
+        record.is_deleted = read_bool(input)?;
+        if read_bool(input)? {
+            let (ledger, entry) = (read_varint_i64(input)?, read_varint_i64(input)?);
             record.terminated = Some(Position { ledger: ledger - 1, entry: entry - 1 });
         }
-        record.properties = read_properties(from)?;
-        record.ledgers = LedgerList::decode(from, version > 1)?;
+        record.properties = read_properties(input)?;
+        record.ledgers = LedgerList::decode(input, version > 1)?;
         if version == 1 {
             return rest.is_empty().then_some(Self { unlisted_below: i64::MAX, ..record });
         }
         let mut ledger: i64 = 0;
-        for _ in 0..read_varint(from)? {
-            ledger = ledger.checked_add(read_varint_i64(from)?)?;
+        for _ in 0..read_varint(input)? {
+            ledger = ledger.checked_add(read_varint_i64(input)?)?;
             record.garbage.insert(ledger);
         }
-        record.unlisted_below = read_varint_i64(from)?;
-        if read_bool(from)? {
-            let last_ledger = read_varint_i64(from)?;
-            let consumers = (0..read_varint(from)?).map(|_| read_string(from)).collect::<Option<_>>()?;
+        record.unlisted_below = read_varint_i64(input)?;
+        if read_bool(input)? {
+            let last_ledger = read_varint_i64(input)?;
+            let consumers = (0..read_varint(input)?).map(|_| read_string(input)).collect::<Option<_>>()?;
             record.rescued = Some(Box::new(Rescued { last_ledger, consumers }));
         }
         rest.is_empty().then_some(record)
@@ -244,7 +248,7 @@ mod tests {
         for bit in 0..value.len() * 8 {
             let mut flipped = value.to_vec();
             flipped[bit / 8] ^= 1 << (bit % 8);
-            let _refused_or_not = LedgerRecord::decode(&flipped);
+            let _result = LedgerRecord::decode(&flipped);
         }
     }
 

@@ -47,10 +47,10 @@ impl LedgerSpan {
 
     /// Creates the span of a closed ledger.
     pub(crate) fn closed(ledger: i64, base: i64, entries: i64, bytes: u64, closed_at: u64) -> Self {
-        let segment = Self::open(ledger, base);
-        segment.bytes.store(bytes, Ordering::Relaxed);
-        segment.close(base + entries, closed_at);
-        segment
+        let span = Self::open(ledger, base);
+        span.bytes.store(bytes, Ordering::Relaxed);
+        span.close(base + entries, closed_at);
+        span
     }
 
     pub(crate) fn close(&self, end: i64, closed_at: u64) {
@@ -103,9 +103,9 @@ pub(crate) struct LedgerSpans {
 }
 
 impl LedgerSpans {
-    pub(crate) fn new(segments: impl IntoIterator<Item = Arc<LedgerSpan>>) -> Self {
-        let all: VecDeque<_> = segments.into_iter().collect();
-        Self { bytes_before_last: all.iter().rev().skip(1).map(|segment| segment.bytes()).sum(), all }
+    pub(crate) fn new(spans: impl IntoIterator<Item = Arc<LedgerSpan>>) -> Self {
+        let all: VecDeque<_> = spans.into_iter().collect();
+        Self { bytes_before_last: all.iter().rev().skip(1).map(|span| span.bytes()).sum(), all }
     }
 
     /// Returns the total payload size.
@@ -130,51 +130,51 @@ impl LedgerSpans {
     }
 
     /// Appends `span`. If the previous last span is empty, removes and returns it.
-    pub(crate) fn push(&mut self, segment: Arc<LedgerSpan>) -> Option<Arc<LedgerSpan>> {
+    pub(crate) fn push(&mut self, span: Arc<LedgerSpan>) -> Option<Arc<LedgerSpan>> {
         let is_empty = self.all.back().is_some_and(|last| last.end() == last.base);
         self.bytes_before_last = self.bytes();
-        let gone = if is_empty { self.all.pop_back() } else { None };
-        self.all.push_back(segment);
-        gone
+        let removed = if is_empty { self.all.pop_back() } else { None };
+        self.all.push_back(span);
+        removed
     }
 
     /// Removes and returns the last span if it is closed, empty and not the only one.
     pub(crate) fn pop_empty_last(&mut self) -> Option<Arc<LedgerSpan>> {
         let is_empty = self.len() > 1 && self.last().end() == self.last().base;
-        let gone = is_empty.then(|| self.all.pop_back())?;
+        let removed = is_empty.then(|| self.all.pop_back())?;
         self.bytes_before_last -= self.last().bytes();
-        gone
+        removed
     }
 
     /// Removes and returns up to `count` of the oldest spans, but never the last span.
     pub(crate) fn remove_oldest(&mut self, count: usize) -> Vec<Arc<LedgerSpan>> {
         let count = count.min(self.all.len() - 1);
-        self.bytes_before_last -= self.all.range(..count).map(|segment| segment.bytes()).sum::<u64>();
+        self.bytes_before_last -= self.all.range(..count).map(|span| span.bytes()).sum::<u64>();
         self.all.drain(..count).collect()
     }
 
     /// Returns the span that contains `offset`, or the nearest span if `offset` is out of range.
     pub(crate) fn span_at(&self, offset: i64) -> &Arc<LedgerSpan> {
-        let behind = self.all.partition_point(|segment| segment.base <= offset);
-        self.all.get(behind.saturating_sub(1)).unwrap_or_else(|| self.last())
+        let next_index = self.all.partition_point(|span| span.base <= offset);
+        self.all.get(next_index.saturating_sub(1)).unwrap_or_else(|| self.last())
     }
 
     /// Returns the offset of the first existing or future entry at or after `position`.
     pub(crate) fn offset_at_or_after(&self, position: Position) -> i64 {
-        let at = self.all.partition_point(|segment| segment.ledger < position.ledger);
-        match self.all.get(at) {
-            Some(segment) if segment.ledger == position.ledger => {
-                segment.base.saturating_add(position.entry.max(0)).min(segment.end())
+        let index = self.all.partition_point(|span| span.ledger < position.ledger);
+        match self.all.get(index) {
+            Some(span) if span.ledger == position.ledger => {
+                span.base.saturating_add(position.entry.max(0)).min(span.end())
             }
-            Some(behind) => behind.base,
+            Some(next) => next.base,
             None => self.last().end(),
         }
     }
 
     /// Returns the span with the given ledger ID, if any.
     pub(crate) fn by_ledger_id(&self, ledger: i64) -> Option<&Arc<LedgerSpan>> {
-        let at = self.all.binary_search_by_key(&ledger, |segment| segment.ledger).ok()?;
-        self.all.get(at)
+        let index = self.all.binary_search_by_key(&ledger, |span| span.ledger).ok()?;
+        self.all.get(index)
     }
 
     /// Returns `true` if `ledger` is absent but a later ledger exists, meaning that it was trimmed or lost.
@@ -184,9 +184,9 @@ impl LedgerSpans {
 
     /// Returns the offset of `position`, or `None` if no span contains it. The entry need not exist yet.
     pub(crate) fn exact_offset(&self, position: Position) -> Option<i64> {
-        let segment = self.by_ledger_id(position.ledger)?;
-        let offset = segment.base.checked_add(position.entry)?;
-        segment.contains(offset).then_some(offset)
+        let span = self.by_ledger_id(position.ledger)?;
+        let offset = span.base.checked_add(position.entry)?;
+        span.contains(offset).then_some(offset)
     }
 }
 
@@ -207,12 +207,12 @@ mod tests {
 
     #[test]
     fn offsets_and_positions_are_each_others() {
-        let segments = three();
+        let spans = three();
         let entries = [at(3, 0), at(3, 1), at(3, 2), at(5, 0), at(5, 1), at(9, 0), at(9, 1)];
         for (offset, position) in (0..).zip(entries) {
-            assert_eq!(segments.span_at(offset).position(offset), position);
+            assert_eq!(spans.span_at(offset).position(offset), position);
             assert_eq!(
-                (segments.offset_at_or_after(position), segments.exact_offset(position)),
+                (spans.offset_at_or_after(position), spans.exact_offset(position)),
                 (offset, Some(offset))
             );
         }
@@ -222,7 +222,7 @@ mod tests {
     /// entry.
     #[test]
     fn a_position_that_is_not_there_is_the_next_one() {
-        let segments = three();
+        let spans = three();
         for (position, offset) in [
             (Position::EARLIEST, 0),
             (at(3, -1), 0),
@@ -231,20 +231,20 @@ mod tests {
             (at(5, i64::MAX), 5),
             (at(7, 0), 5),
         ] {
-            assert_eq!(segments.offset_at_or_after(position), offset, "{position}");
-            assert_eq!(segments.exact_offset(position), None, "{position}");
+            assert_eq!(spans.offset_at_or_after(position), offset, "{position}");
+            assert_eq!(spans.exact_offset(position), None, "{position}");
         }
-        assert_eq!(segments.offset_at_or_after(Position::LATEST), i64::MAX);
+        assert_eq!(spans.offset_at_or_after(Position::LATEST), i64::MAX);
     }
 
     #[test]
     fn an_empty_ledger_goes_when_the_next_comes_and_the_last_one_stays() {
-        let mut segments = three();
-        segments.last().close(5, 7);
-        let gone = segments.push(Arc::new(LedgerSpan::open(10, 5)));
-        assert_eq!(gone.map(|segment| segment.ledger), Some(9));
-        assert_eq!(segments.span_at(5).ledger, 10);
-        assert_eq!(segments.remove_oldest(7).len(), 2);
-        assert_eq!((segments.len(), segments.first().ledger), (1, 10));
+        let mut spans = three();
+        spans.last().close(5, 7);
+        let removed = spans.push(Arc::new(LedgerSpan::open(10, 5)));
+        assert_eq!(removed.map(|span| span.ledger), Some(9));
+        assert_eq!(spans.span_at(5).ledger, 10);
+        assert_eq!(spans.remove_oldest(7).len(), 2);
+        assert_eq!((spans.len(), spans.first().ledger), (1, 10));
     }
 }

@@ -86,8 +86,8 @@ impl LedgerState {
     /// Returns the state after `event`, or `None` if the event has no effect in this state.
     ///
     /// This function defines all transitions.
-    pub(crate) fn next_state(self, cause: StateEvent) -> Option<Self> {
-        let to = match (self, cause) {
+    pub(crate) fn next_state(self, event: StateEvent) -> Option<Self> {
+        let to = match (self, event) {
             (Self::Opened, StateEvent::Roll) => Self::ClosingLedger,
             (Self::ClosingLedger, StateEvent::LedgerClosed) | (Self::WriteFailed, StateEvent::Resume) => {
                 Self::ClosedLedger
@@ -128,8 +128,8 @@ impl LedgerState {
         self as u8 <= Self::LAST_READABLE
     }
 
-    pub(crate) fn from_u8(number: u8) -> Self {
-        Self::ALL.get(usize::from(number)).copied().unwrap_or(Self::Closed)
+    pub(crate) fn from_u8(discriminant: u8) -> Self {
+        Self::ALL.get(usize::from(discriminant)).copied().unwrap_or(Self::Closed)
     }
 }
 
@@ -180,16 +180,16 @@ mod tests {
     /// close a ledger that is being created.
     #[test]
     fn what_ends_a_ledger_is_absorbing() {
-        for cause in CAUSES {
-            let after = LedgerState::Terminated.next_state(cause);
-            assert!(after.is_none_or(|state| !state.is_live()), "{cause:?}");
+        for event in CAUSES {
+            let after = LedgerState::Terminated.next_state(event);
+            assert!(after.is_none_or(|state| !state.is_live()), "{event:?}");
             for ended in [LedgerState::Fenced, LedgerState::FencedForDeletion] {
                 assert!(
-                    matches!(ended.next_state(cause), None | Some(LedgerState::Closed)),
-                    "{ended}: {cause:?}"
+                    matches!(ended.next_state(event), None | Some(LedgerState::Closed)),
+                    "{ended}: {event:?}"
                 );
             }
-            assert_eq!(LedgerState::Closed.next_state(cause), None, "{cause:?}");
+            assert_eq!(LedgerState::Closed.next_state(event), None, "{event:?}");
         }
         assert_eq!(LedgerState::CreatingLedger.next_state(StateEvent::Roll), None);
         assert_eq!(
@@ -202,10 +202,10 @@ mod tests {
     /// I44: only `Resume` makes a managed ledger in `WriteFailed` writable again.
     #[test]
     fn a_failure_is_left_by_the_owner_alone() {
-        for cause in CAUSES {
-            let after = LedgerState::WriteFailed.next_state(cause);
+        for event in CAUSES {
+            let after = LedgerState::WriteFailed.next_state(event);
             let is_live = after.is_some_and(LedgerState::is_live);
-            assert_eq!(is_live, cause == StateEvent::Resume, "{cause:?}");
+            assert_eq!(is_live, event == StateEvent::Resume, "{event:?}");
         }
     }
 }

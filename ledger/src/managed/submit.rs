@@ -63,57 +63,60 @@ impl<T: Send + 'static> AppendSubmitter<T> {
         handover: Handover,
         max_queued: usize,
         worker: Arc<dyn SerialExecutor>,
-        desk: WriterHandle<T>,
-        refuse: AppendRejecter<T>,
+        writer: WriterHandle<T>,
+        rejecter: AppendRejecter<T>,
     ) -> Self {
-        let way = match handover {
+        let mode = match handover {
             Handover::Batched { items: items @ 2.., bytes } => {
                 SubmitMode::Batched { items, bytes, executor: OnceLock::new() }
             }
             Handover::Batched { .. } | Handover::Single => SubmitMode::Single(Arc::default()),
         };
-        Self { writer: desk, rejecter: refuse, worker, max_queued, mode: way }
+        Self { writer, rejecter, worker, max_queued, mode }
     }
 
     fn build_executor(&self, items: usize, bytes: u64) -> Executor<T> {
-        let refuses = self.rejecter.clone();
+        let rejecter = self.rejecter.clone();
         let appender = Appender::new(self.writer.clone(), self.rejecter.clone());
         let mut builder = Builder::handled_by(appender).max_items(items).max_queued(self.max_queued);
         if bytes > 0 {
-            builder = builder.max_weight(bytes).weigh(|add: &AppendRequest<T>| add.payload.len() as u64);
+            builder =
+                builder.max_weight(bytes).weigh(|request: &AppendRequest<T>| request.payload.len() as u64);
         }
-        let built = builder.on_rejected(move |rejected| refuses.on_rejected(rejected));
+        let built = builder.on_rejected(move |rejected| rejecter.on_rejected(rejected));
         built.build(Arc::clone(&self.worker)).expect("the ledger's options are valid")
     }
 
     #[inline]
-    pub(crate) fn submit(&self, add: AppendRequest<T>) {
+    pub(crate) fn submit(&self, request: AppendRequest<T>) {
         match &self.mode {
             SubmitMode::Batched { items, bytes, executor } => {
                 let executor = executor.get_or_init(|| self.build_executor(*items, *bytes));
-                if let Err(rejected) = executor.submit(add) {
+                if let Err(rejected) = executor.submit(request) {
                     self.rejecter.on_rejected(rejected);
                 }
             }
-            SubmitMode::Single(door) => self.submit_single(door, add),
+            SubmitMode::Single(state) => self.submit_single(state, request),
         }
     }
 
     /// Submits `requests` in order and leaves the vector empty.
-    pub(crate) fn submit_all(&self, adds: &mut Vec<AppendRequest<T>>) {
-        if adds.is_empty() {
+    pub(crate) fn submit_all(&self, requests: &mut Vec<AppendRequest<T>>) {
+        if requests.is_empty() {
             return;
         }
         match &self.mode {
             SubmitMode::Batched { items, bytes, executor } => {
                 let executor = executor.get_or_init(|| self.build_executor(*items, *bytes));
-                if let Err(reason) = executor.submit_all(adds) {
-                    for value in adds.drain(..) {
+                if let Err(reason) = executor.submit_all(requests) {
+                    for value in requests.drain(..) {
                         self.rejecter.on_rejected(Rejected { value, reason });
                     }
                 }
             }
-            SubmitMode::Single(door) => adds.drain(..).for_each(|add| self.submit_single(door, add)),
+            SubmitMode::Single(state) => {
+                requests.drain(..).for_each(|request| self.submit_single(state, request))
+            }
         }
     }
 
@@ -124,24 +127,25 @@ impl<T: Send + 'static> AppendSubmitter<T> {
         let queued = match &self.mode {
             SubmitMode::Batched { executor, .. } => executor.get().map_or(0, BatchingExecutor::queued),
             // Relaxed: the count publishes no other data.
-            SubmitMode::Single(door) => door.queued.load(Ordering::Relaxed),
+            SubmitMode::Single(state) => state.queued.load(Ordering::Relaxed),
         };
         queued + self.writer.pending_entries()
     }
 
     /// Stops accepting appends, and calls `done` once the accepted ones have completed.
-    pub(crate) fn close(&self, then: impl FnOnce() + Send + 'static) {
+    pub(crate) fn close(&self, done: impl FnOnce() + Send + 'static) {
         match &self.mode {
             SubmitMode::Batched { items, bytes, executor } => {
                 executor.get_or_init(|| self.build_executor(*items, *bytes)).close();
-                self.flush(then);
+                self.flush(done);
             }
-            SubmitMode::Single(door) => {
-                let (desk, worker, door) = (self.writer.clone(), Arc::clone(&self.worker), Arc::clone(door));
+            SubmitMode::Single(state) => {
+                let (writer, worker, state) =
+                    (self.writer.clone(), Arc::clone(&self.worker), Arc::clone(state));
                 self.run_after_queued(move || {
                     // Relaxed: only the worker accesses the flag, unless it rejects this job.
-                    door.is_closed.store(true, Ordering::Relaxed);
-                    desk.flush(&*worker, then);
+                    state.is_closed.store(true, Ordering::Relaxed);
+                    writer.flush(&*worker, done);
                 });
             }
         }
@@ -149,41 +153,37 @@ impl<T: Send + 'static> AppendSubmitter<T> {
 
     /// Calls `done` once all earlier appends have completed.
     pub(crate) fn flush(&self, done: impl FnOnce() + Send + 'static) {
-        let (desk, worker) = (self.writer.clone(), Arc::clone(&self.worker));
-        let call = move || desk.flush(&*worker, done);
+        let (writer, worker) = (self.writer.clone(), Arc::clone(&self.worker));
+        let callback = move || writer.flush(&*worker, done);
         match &self.mode {
             SubmitMode::Batched { executor, .. } => match executor.get() {
-                Some(executor) => executor.flush_with(call),
-                None => call(),
+                Some(executor) => executor.flush_with(callback),
+                None => callback(),
             },
-            SubmitMode::Single(_) => self.run_after_queued(call),
+            SubmitMode::Single(_) => self.run_after_queued(callback),
         }
     }
 
     /// Submits one append as a separate job.
-    fn submit_single(&self, door: &Arc<SingleModeState>, add: AppendRequest<T>) {
+    fn submit_single(&self, state: &Arc<SingleModeState>, request: AppendRequest<T>) {
         // Relaxed: the count publishes no other data.
-        let queued = door.queued.fetch_add(1, Ordering::Relaxed);
-        let (door, desk, refuse) = (Arc::clone(door), self.writer.clone(), self.rejecter.clone());
-        let mut one = SingleAppendJob {
-            request: Some(add),
-            state: door,
-            rejecter: refuse,
-            reason: RejectReason::Refused,
-        };
+        let queued = state.queued.fetch_add(1, Ordering::Relaxed);
+        let (state, writer, rejecter) = (Arc::clone(state), self.writer.clone(), self.rejecter.clone());
+        let mut append =
+            SingleAppendJob { request: Some(request), state, rejecter, reason: RejectReason::Refused };
         if queued >= self.max_queued {
-            one.reason = RejectReason::Full;
+            append.reason = RejectReason::Full;
             return;
         }
-        let job = Job::new(move || one.run(&desk));
+        let job = Job::new(move || append.run(&writer));
         // If the worker rejects the job, dropping it rejects the append.
-        let _taken = self.worker.submit(job);
+        let _submitted = self.worker.submit(job);
     }
 
     /// Runs `callback` on the worker after the queued jobs, or on this thread if the worker rejects it.
-    fn run_after_queued(&self, call: impl FnOnce() + Send + 'static) {
-        let call = CallOnDrop(Some(call));
-        let _taken = self.worker.submit(Job::new(move || drop(call)));
+    fn run_after_queued(&self, callback: impl FnOnce() + Send + 'static) {
+        let callback = CallOnDrop(Some(callback));
+        let _submitted = self.worker.submit(Job::new(move || drop(callback)));
     }
 }
 
@@ -201,8 +201,8 @@ struct CallOnDrop<F: FnOnce()>(Option<F>);
 
 impl<F: FnOnce()> Drop for CallOnDrop<F> {
     fn drop(&mut self) {
-        if let Some(call) = self.0.take() {
-            contained(call);
+        if let Some(callback) = self.0.take() {
+            contained(callback);
         }
     }
 }
@@ -216,14 +216,14 @@ struct SingleAppendJob<T: Send + 'static> {
 }
 
 impl<T: Send + 'static> SingleAppendJob<T> {
-    fn run(mut self, desk: &WriterHandle<T>) {
+    fn run(mut self, writer: &WriterHandle<T>) {
         // Relaxed: see `AppendSubmitter::close`.
         if self.state.is_closed.load(Ordering::Relaxed) {
             self.reason = RejectReason::Closed;
-        } else if let Some(add) = self.request.take() {
+        } else if let Some(request) = self.request.take() {
             let mut batch = Batch::default();
-            batch.push(add.payload, add.token);
-            if let Err(batch) = desk.submit_batch(&mut batch) {
+            batch.push(request.payload, request.token);
+            if let Err(batch) = writer.submit_batch(&mut batch) {
                 batch
                     .into_tokens()
                     .into_iter()
@@ -252,8 +252,8 @@ pub(crate) struct Appender<T: Send + 'static> {
 }
 
 impl<T: Send + 'static> Appender<T> {
-    pub(crate) fn new(desk: WriterHandle<T>, refuse: AppendRejecter<T>) -> Self {
-        Self { writer: desk, rejecter: refuse, batch: Batch::default() }
+    pub(crate) fn new(writer: WriterHandle<T>, rejecter: AppendRejecter<T>) -> Self {
+        Self { writer, rejecter, batch: Batch::default() }
     }
 
     fn submit_batch(&mut self) {
@@ -265,11 +265,11 @@ impl<T: Send + 'static> Appender<T> {
 }
 
 impl<T: Send + 'static> Handler<AppendRequest<T>> for Appender<T> {
-    fn run(&mut self, add: AppendRequest<T>) {
-        if !self.batch.can_fit_entry(add.payload.len(), self.writer.limits) {
+    fn run(&mut self, request: AppendRequest<T>) {
+        if !self.batch.can_fit_entry(request.payload.len(), self.writer.limits) {
             self.submit_batch();
         }
-        self.batch.push(add.payload, add.token);
+        self.batch.push(request.payload, request.token);
     }
 
     fn batch_ended(&mut self) {

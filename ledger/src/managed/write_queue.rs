@@ -59,11 +59,11 @@ pub(crate) struct BatchLimits {
 }
 
 impl BatchLimits {
-    pub(crate) fn for_storage(store: &Capabilities) -> Self {
-        let alone = store.max_batch_bytes.saturating_sub(ENTRY_OVERHEAD);
+    pub(crate) fn for_storage(capabilities: &Capabilities) -> Self {
+        let max_single_payload = capabilities.max_batch_bytes.saturating_sub(ENTRY_OVERHEAD);
         Self {
-            max_batch_bytes: store.max_batch_bytes.min(MAX_BATCH_SIZE.1),
-            max_entry_bytes: store.max_entry_bytes.min(alone),
+            max_batch_bytes: capabilities.max_batch_bytes.min(MAX_BATCH_SIZE.1),
+            max_entry_bytes: capabilities.max_entry_bytes.min(max_single_payload),
         }
     }
 }
@@ -85,14 +85,14 @@ impl<T> Batch<T> {
     }
 
     /// Returns `true` if the batch can take another entry of `payload_len` bytes.
-    pub(crate) fn can_fit_entry(&self, payload: usize, room: BatchLimits) -> bool {
-        self.can_fit(1, payload.saturating_add(ENTRY_OVERHEAD), room)
+    pub(crate) fn can_fit_entry(&self, payload_len: usize, limits: BatchLimits) -> bool {
+        self.can_fit(1, payload_len.saturating_add(ENTRY_OVERHEAD), limits)
     }
 
-    fn can_fit(&self, entries: usize, bytes: usize, room: BatchLimits) -> bool {
+    fn can_fit(&self, entries: usize, bytes: usize, limits: BatchLimits) -> bool {
         self.len() == 0
             || (self.len() + entries <= MAX_BATCH_SIZE.0
-                && self.bytes.saturating_add(bytes) <= room.max_batch_bytes)
+                && self.bytes.saturating_add(bytes) <= limits.max_batch_bytes)
     }
 
     pub(crate) fn push(&mut self, payload: Bytes, token: T) {
@@ -118,24 +118,29 @@ impl<T> Batch<T> {
     /// Splits off and returns the entries that exceed `capacity`, or returns `None` if all fit.
     ///
     /// The entry that reaches the byte limit stays in this batch.
-    fn split_off(&mut self, fits: LedgerCapacity) -> Option<Self> {
-        let most = usize::try_from(fits.entries).unwrap_or(usize::MAX).max(1);
-        if self.len() <= most && self.payload_bytes() <= fits.bytes {
+    fn split_off(&mut self, capacity: LedgerCapacity) -> Option<Self> {
+        let max_entries = usize::try_from(capacity.entries).unwrap_or(usize::MAX).max(1);
+        if self.len() <= max_entries && self.payload_bytes() <= capacity.bytes {
             return None;
         }
         let mut bytes = 0;
-        let reaches = |payload: &Bytes| {
+        let reaches_limit = |payload: &Bytes| {
             bytes += payload.len() as u64;
-            bytes >= fits.bytes
+            bytes >= capacity.bytes
         };
-        let first = self.payloads.iter().position(reaches).map_or(usize::MAX, |at| at + 1).min(most);
-        if first >= self.len() {
+        let split_at = self
+            .payloads
+            .iter()
+            .position(reaches_limit)
+            .map_or(usize::MAX, |index| index + 1)
+            .min(max_entries);
+        if split_at >= self.len() {
             return None;
         }
-        let payloads = self.payloads.split_off(first);
-        let rest = payloads.iter().map(|payload| payload.len() + ENTRY_OVERHEAD).sum();
-        self.bytes -= rest;
-        Some(Self { payloads, tokens: self.tokens.split_off(first), bytes: rest })
+        let payloads = self.payloads.split_off(split_at);
+        let rest_bytes = payloads.iter().map(|payload| payload.len() + ENTRY_OVERHEAD).sum();
+        self.bytes -= rest_bytes;
+        Some(Self { payloads, tokens: self.tokens.split_off(split_at), bytes: rest_bytes })
     }
 }
 
@@ -144,17 +149,17 @@ impl<T> Batch<T> {
 /// A clone is written field by field but moved as a whole, so moving it immediately causes a store-forwarding
 /// stall.
 fn clone_all(payloads: &[Bytes]) -> Vec<Bytes> {
-    let mut all = Vec::with_capacity(payloads.len());
-    let (fours, rest) = payloads.as_chunks::<4>();
-    for [one, two, three, four] in fours {
+    let mut clones = Vec::with_capacity(payloads.len());
+    let (chunks, rest) = payloads.as_chunks::<4>();
+    for [one, two, three, four] in chunks {
         let (one, two, three, four) = (one.clone(), two.clone(), three.clone(), four.clone());
-        all.push(one);
-        all.push(two);
-        all.push(three);
-        all.push(four);
+        clones.push(one);
+        clones.push(two);
+        clones.push(three);
+        clones.push(four);
     }
-    all.extend_from_slice(rest);
-    all
+    clones.extend_from_slice(rest);
+    clones
 }
 
 /// The remaining capacity of the current ledger.
@@ -219,12 +224,12 @@ impl<T: Send + 'static> WriteQueue<T> {
 
     /// Queues the entries of `batch`, merging them into the last item if that is an unsent batch with enough
     /// space.
-    fn enqueue(&mut self, batch: &mut Batch<T>, room: BatchLimits) {
+    fn enqueue(&mut self, batch: &mut Batch<T>, limits: BatchLimits) {
         self.unsent_entries += batch.len();
         self.pending_entries += batch.len();
         match self.items.back_mut() {
             Some(QueueItem::Batch(last, BatchState::Unsent))
-                if last.can_fit(batch.len(), batch.bytes, room) =>
+                if last.can_fit(batch.len(), batch.bytes, limits) =>
             {
                 last.append(batch);
             }
@@ -251,13 +256,13 @@ impl<T: Send + 'static> WriteQueue<T> {
     }
 
     /// Records the store's result for a batch, unless the batch was requeued after it was sent.
-    pub(crate) fn record_result(&mut self, number: u64, generation: u64, answer: Result<(), StoreError>) {
-        let at = number.checked_sub(self.front_sequence).and_then(|at| usize::try_from(at).ok());
+    pub(crate) fn record_result(&mut self, sequence: u64, generation: u64, result: Result<(), StoreError>) {
+        let index = sequence.checked_sub(self.front_sequence).and_then(|index| usize::try_from(index).ok());
         if generation == self.generation
             && let Some(QueueItem::Batch(_, state @ BatchState::InFlight(_))) =
-                at.and_then(|at| self.items.get_mut(at))
+                index.and_then(|index| self.items.get_mut(index))
         {
-            *state = BatchState::Completed(answer.map_err(Box::new));
+            *state = BatchState::Completed(result.map_err(Box::new));
         }
     }
 
@@ -265,28 +270,28 @@ impl<T: Send + 'static> WriteQueue<T> {
     ///
     /// The queue keeps the payloads for caching or resending. Returns `None` if there is no unsent batch or
     /// too many are in flight.
-    pub(crate) fn begin_send(&mut self, fits: LedgerCapacity, now: Instant) -> Option<OutgoingBatch> {
+    pub(crate) fn begin_send(&mut self, capacity: LedgerCapacity, now: Instant) -> Option<OutgoingBatch> {
         if self.in_flight_batches >= MAX_IN_FLIGHT_BATCHES || self.unsent_entries == 0 {
             return None;
         }
-        let at =
+        let index =
             self.items.iter().position(|item| matches!(item, QueueItem::Batch(_, BatchState::Unsent)))?;
-        let Some(QueueItem::Batch(batch, state)) = self.items.get_mut(at) else { return None };
+        let Some(QueueItem::Batch(batch, state)) = self.items.get_mut(index) else { return None };
         *state = BatchState::InFlight(now);
-        let rest = batch.split_off(fits);
+        let rest = batch.split_off(capacity);
         self.in_flight_batches += 1;
         self.unsent_entries -= batch.len();
-        let sending = OutgoingBatch {
-            sequence: self.front_sequence + at as u64,
+        let outgoing = OutgoingBatch {
+            sequence: self.front_sequence + index as u64,
             generation: self.generation,
             payloads: clone_all(&batch.payloads),
             bytes: batch.payload_bytes(),
         };
         if let Some(rest) = rest {
             // No later batch has been sent, so this does not shift a sequence number that is in use.
-            self.items.insert(at + 1, QueueItem::Batch(rest, BatchState::Unsent));
+            self.items.insert(index + 1, QueueItem::Batch(rest, BatchState::Unsent));
         }
-        Some(sending)
+        Some(outgoing)
     }
 
     /// Puts a popped batch back at the front as in flight, so that `requeue_in_flight` includes it.
@@ -313,7 +318,7 @@ impl<T: Send + 'static> WriteQueue<T> {
     /// Returns the send time of the oldest batch that has no result yet, if any.
     pub(crate) fn oldest_sent_at(&self) -> Option<Instant> {
         self.items.iter().find_map(|item| match item {
-            QueueItem::Batch(_, BatchState::InFlight(at)) => Some(*at),
+            QueueItem::Batch(_, BatchState::InFlight(sent_at)) => Some(*sent_at),
             _ => None,
         })
     }
@@ -321,9 +326,9 @@ impl<T: Send + 'static> WriteQueue<T> {
     /// Removes and returns the front item if it is a completed batch or a flush.
     ///
     /// An unsent batch is also returned if `fail_unsent` is set.
-    pub(crate) fn pop_ready(&mut self, fails: bool) -> Option<QueueItem<T>> {
+    pub(crate) fn pop_ready(&mut self, fail_unsent: bool) -> Option<QueueItem<T>> {
         match self.items.front()? {
-            QueueItem::Batch(batch, BatchState::Unsent) if fails => self.unsent_entries -= batch.len(),
+            QueueItem::Batch(batch, BatchState::Unsent) if fail_unsent => self.unsent_entries -= batch.len(),
             QueueItem::Batch(_, BatchState::InFlight(_) | BatchState::Unsent) => return None,
             // A batch counts as in flight until it is popped. Otherwise batches that complete out of order
             // could accumulate without limit.
@@ -346,31 +351,31 @@ pub(crate) struct WriterHandle<T: Send + 'static> {
 
 impl<T: Send + 'static> Clone for WriterHandle<T> {
     fn clone(&self) -> Self {
-        let Self { queue: line, turn, max_unsent_entries: most_gathering, limits: room } = self;
+        let Self { queue, turn, max_unsent_entries, limits } = self;
         Self {
-            queue: Arc::clone(line),
+            queue: Arc::clone(queue),
             turn: turn.clone(),
-            max_unsent_entries: *most_gathering,
-            limits: *room,
+            max_unsent_entries: *max_unsent_entries,
+            limits: *limits,
         }
     }
 }
 
 impl<T: Send + 'static> WriterHandle<T> {
     pub(crate) fn new(
-        owner: LedgerWriter<T>,
+        writer: LedgerWriter<T>,
         worker: impl SerialExecutor + 'static,
-        most_gathering: usize,
+        max_unsent_entries: usize,
     ) -> Self {
         /// The number of steps that the writer runs before it yields the worker to other jobs.
         const BUDGET: u32 = 64;
-        let (line, room) =
-            (Arc::clone(&owner.queue), BatchLimits::for_storage(&owner.core.log.capabilities()));
+        let (queue, limits) =
+            (Arc::clone(&writer.queue), BatchLimits::for_storage(&writer.core.log.capabilities()));
         Self {
-            queue: line,
-            turn: Turn::builder(owner).budget(BUDGET).yield_to_serial(worker),
-            max_unsent_entries: most_gathering,
-            limits: room,
+            queue,
+            turn: Turn::builder(writer).budget(BUDGET).yield_to_serial(worker),
+            max_unsent_entries,
+            limits,
         }
     }
 
@@ -379,12 +384,12 @@ impl<T: Send + 'static> WriterHandle<T> {
     /// # Errors
     /// Returns the batch if too many entries are already waiting to be sent.
     pub(crate) fn submit_batch(&self, batch: &mut Batch<T>) -> Result<(), Batch<T>> {
-        let mut line = self.queue.lock();
-        if line.unsent_entries.saturating_add(batch.len()) > self.max_unsent_entries.max(batch.len()) {
+        let mut queue = self.queue.lock();
+        if queue.unsent_entries.saturating_add(batch.len()) > self.max_unsent_entries.max(batch.len()) {
             return Err(std::mem::take(batch));
         }
-        line.enqueue(batch, self.limits);
-        drop(line);
+        queue.enqueue(batch, self.limits);
+        drop(queue);
         self.run_inline();
         Ok(())
     }
@@ -393,14 +398,14 @@ impl<T: Send + 'static> WriterHandle<T> {
     ///
     /// The caller may be on any thread and should not complete other callers' appends, so the writer is
     /// scheduled instead of run inline.
-    pub(crate) fn flush(&self, worker: &dyn SerialExecutor, call: impl FnOnce() + Send + 'static) {
-        let mut line = self.queue.lock();
-        if line.items.is_empty() && line.pending_entries == 0 {
-            drop(line);
-            return contained(call);
+    pub(crate) fn flush(&self, worker: &dyn SerialExecutor, callback: impl FnOnce() + Send + 'static) {
+        let mut queue = self.queue.lock();
+        if queue.items.is_empty() && queue.pending_entries == 0 {
+            drop(queue);
+            return contained(callback);
         }
-        line.items.push_back(QueueItem::Flush(Box::new(call)));
-        drop(line);
+        queue.items.push_back(QueueItem::Flush(Box::new(callback)));
+        drop(queue);
         wake_writer(&self.turn, worker);
     }
 
@@ -430,12 +435,12 @@ impl<T: Send + 'static> WriterHandle<T> {
 
 /// Queues `event` and schedules the writer on `worker`.
 pub(crate) fn post<T: Send + 'static>(
-    line: &Mutex<WriteQueue<T>>,
+    queue: &Mutex<WriteQueue<T>>,
     turn: &Turn<LedgerWriter<T>>,
     worker: &dyn SerialExecutor,
     event: WriterEvent<T>,
 ) {
-    line.lock().events.push_back(event);
+    queue.lock().events.push_back(event);
     wake_writer(turn, worker);
 }
 
