@@ -164,8 +164,15 @@ impl fmt::Display for Damage {
             // A damaged key can contain control characters.
             write!(f, "the value of {} is damaged: ", key.escape_debug())?;
         }
-        let file = if self.file.is_empty() { "a file that is not there" } else { &self.file };
-        write!(f, "{} in {file} at {}", self.what, self.offset)
+        if self.file.is_empty() {
+            return write!(f, "{} in an unknown file", self.what);
+        }
+        write!(f, "{} in {}", self.what, self.file.escape_debug())?;
+        // No record starts at offset 0, which stands for metadata, a header or the whole file.
+        if self.offset != 0 {
+            write!(f, " at offset {}", self.offset)?;
+        }
+        Ok(())
     }
 }
 
@@ -180,13 +187,13 @@ mod tests {
             key: None,
             file: "a".into(),
             offset: 512,
-            what: "a checksum is wrong",
+            what: "checksum mismatch",
         };
         let message = StoreError::Damaged(damage.clone()).to_string();
-        assert_eq!(message, "entry 7:12 is damaged: a checksum is wrong in a at 512");
+        assert_eq!(message, "entry 7:12 is damaged: checksum mismatch in a at offset 512");
         let lost = Damage { position: None, file: String::new(), ..damage.clone() };
-        assert_eq!(lost.to_string(), "a checksum is wrong in a file that is not there at 512");
+        assert_eq!(lost.to_string(), "checksum mismatch in an unknown file");
         let value = Damage { position: None, key: Some("k".into()), offset: 0, ..damage };
-        assert_eq!(value.to_string(), "the value of k is damaged: a checksum is wrong in a at 0");
+        assert_eq!(value.to_string(), "the value of k is damaged: checksum mismatch in a");
     }
 }

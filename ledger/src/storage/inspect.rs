@@ -2,8 +2,7 @@
 
 mod json;
 mod managed;
-
-use std::fmt;
+mod text;
 
 pub use self::managed::{CursorReport, ManagedReport};
 use super::error::Damage;
@@ -73,52 +72,6 @@ impl Inspection {
     /// Returns the damage found in both the log and the metadata.
     fn all_damages(&self) -> impl Iterator<Item = &Damage> {
         self.damages.iter().chain(self.metadata.iter().flat_map(|metadata| &metadata.damages))
-    }
-}
-
-impl fmt::Display for Inspection {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for ledger in &self.ledgers {
-            let LedgerInfo { ledger: number, epoch, last, closed } = ledger.info;
-            let state = if closed { "closed" } else { "open" };
-            let (group, entries, bytes) = (&ledger.group, ledger.entries, ledger.bytes);
-            writeln!(
-                f,
-                "ledger {number} of {group}: 0..={last}, {entries} sound entries, {bytes} bytes, epoch {epoch}, {state}"
-            )?;
-        }
-        writeln!(f, "{} ledgers, {} segments, {} records", self.ledgers.len(), self.segments, self.records)?;
-        if let Some(metadata) = &self.metadata {
-            writeln!(f, "{} values of metadata, {} bytes", metadata.values, metadata.bytes)?;
-        } else {
-            writeln!(f, "no {METADATA_FILE}: only the log was checked")?;
-        }
-        for managed in &self.managed {
-            writeln!(f, "{managed}")?;
-        }
-        for key in &self.strays {
-            writeln!(f, "{key} belongs to nothing that can be read")?;
-        }
-        for ledger in &self.unlisted {
-            writeln!(
-                f,
-                "ledger {ledger} holds entries but is not listed in the metadata; `folio repair` makes it readable"
-            )?;
-        }
-        if let Some(cut) = &self.cut {
-            writeln!(
-                f,
-                "the end of {} from {} on was being written and does not count, with {} whole records",
-                cut.file, cut.offset, cut.records
-            )?;
-        }
-        for damage in self.all_damages() {
-            writeln!(f, "DAMAGED: {damage}")?;
-        }
-        for mismatch in &self.mismatches {
-            writeln!(f, "DAMAGED: {mismatch}")?;
-        }
-        f.write_str(if self.is_sound() { "sound" } else { "DAMAGED" })
     }
 }
 

@@ -1,7 +1,5 @@
 //! Inspection reports for managed ledgers and their cursors.
 
-use std::fmt;
-
 use crate::position::Position;
 
 /// A summary of a managed ledger's stored metadata.
@@ -43,36 +41,4 @@ pub struct CursorReport {
     pub properties: usize,
     /// The epoch of the owner that persisted this state.
     pub epoch: u64,
-}
-
-/// Writes one line for the managed ledger and one for each cursor.
-impl fmt::Display for ManagedReport {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { name, number, epoch, ledgers, properties, .. } = self;
-        write!(
-            f,
-            "managed ledger {name}: {ledgers} ledgers, {properties} properties, number {number}, epoch {epoch}"
-        )?;
-        if let Some(end) = self.terminated {
-            write!(f, ", terminated at {end}")?;
-        }
-        if self.holds_rescued {
-            f.write_str(", holds rescued entries")?;
-        }
-        if self.is_deleted {
-            f.write_str(", being deleted")?;
-        }
-        self.cursors.iter().try_for_each(|cursor| write!(f, "\n  {cursor}"))
-    }
-}
-
-impl fmt::Display for CursorReport {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { name, mark_deleted, deleted_behind, properties, epoch } = self;
-        let behind = deleted_behind.map_or("?".to_owned(), |count| count.to_string());
-        write!(
-            f,
-            "cursor {name}: all before {mark_deleted} deleted, {behind} behind it, {properties} properties, epoch {epoch}"
-        )
-    }
 }

@@ -46,7 +46,8 @@ impl RedbError {
 
     /// Returns `true` if redb rejected the call because of an earlier failure, so the file must be reopened.
     pub(super) fn needs_reopen(&self) -> bool {
-        matches!(self, Self::Library(error) if matches!(**error, redb::Error::PreviousIo | redb::Error::DatabaseClosed))
+        matches!(self, Self::Library(error)
+            if matches!(**error, redb::Error::PreviousIo | redb::Error::DatabaseClosed))
     }
 
     /// Returns the matching store error if the system ran out of a resource such as disk space.

@@ -8,6 +8,7 @@ use std::ops::Bound;
 use folio_sync::atomic::{AtomicBool, AtomicU64};
 use redb::backends::FileBackend;
 use redb::{BackendError, StorageBackend};
+use tempfile::TempDir;
 
 use super::*;
 use crate::storage::conformance::ask;
@@ -16,8 +17,8 @@ use crate::storage::layer::{Op, SimDirectory};
 /// A simulated disk with limited capacity. It can also report that it is full on sync.
 #[derive(Clone, Debug)]
 struct Disk {
-    room: Arc<AtomicU64>,
-    tells_late: Arc<AtomicBool>,
+    capacity: Arc<AtomicU64>,
+    fails_sync: Arc<AtomicBool>,
 }
 
 #[derive(Debug)]
@@ -40,11 +41,11 @@ impl StorageBackend for SmallFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        if self.disk.tells_late.load(Ordering::Relaxed) { Err(ErrorKind::StorageFull.into()) } else { Ok(()) }
+        if self.disk.fails_sync.load(Ordering::Relaxed) { Err(ErrorKind::StorageFull.into()) } else { Ok(()) }
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        if offset + data.len() as u64 > self.disk.room.load(Ordering::Relaxed) {
+        if offset + data.len() as u64 > self.disk.capacity.load(Ordering::Relaxed) {
             return Err(ErrorKind::StorageFull.into());
         }
         self.file.write(offset, data)
@@ -89,7 +90,8 @@ fn open(path: &Path, disk: &Disk) -> RedbMetadata {
 /// The directory entry of a new file is synced before any commit can complete.
 #[test]
 fn the_name_of_the_file_is_synced_before_it_is_used() {
-    let (path, directory) = (path("name"), SimDirectory::new());
+    let (_temp_dir, path) = temp_path();
+    let directory = SimDirectory::new();
     let (observed, file) = (directory.clone(), path.clone());
     let open = move || {
         assert_eq!(observed.count(Op::SyncDirectory), 0, "the file must be created before the sync");
@@ -101,11 +103,9 @@ fn the_name_of_the_file_is_synced_before_it_is_used() {
     assert_eq!(directory.count(Op::SyncDirectory), 1);
     let broken = SimDirectory::new();
     broken.fail(Op::SyncDirectory, 0, ErrorKind::Other);
-    let same_path = path.clone();
-    let open = Box::new(move || open_database(&same_path, 0));
+    let open = Box::new(move || open_database(&path, 0));
     let started = RedbMetadata::start("name".into(), &broken, &RedbOptions::default(), open);
     assert!(matches!(started, Err(OpenError::Io { .. })));
-    std::fs::remove_file(&path).unwrap();
 }
 
 const BYTES: usize = 60_000;
@@ -126,14 +126,18 @@ fn count(store: &RedbMetadata) -> u64 {
     keys.len() as u64
 }
 
-fn path(name: &str) -> PathBuf {
-    std::env::temp_dir().join(format!("folio-redb-{name}-{}", std::process::id()))
+/// Returns a temporary directory, which is deleted on drop, and an unused path in it.
+fn temp_path() -> (TempDir, PathBuf) {
+    let temp_dir = TempDir::new().unwrap();
+    let path = temp_dir.path().join("test.redb");
+    (temp_dir, path)
 }
 
 #[test]
 fn a_full_disk_refuses_commits_until_there_is_room() {
-    let path = path("full");
-    let disk = Disk { room: Arc::new(AtomicU64::new(2 << 20)), tells_late: Arc::new(AtomicBool::new(false)) };
+    let (_temp_dir, path) = temp_path();
+    let disk =
+        Disk { capacity: Arc::new(AtomicU64::new(2 << 20)), fails_sync: Arc::new(AtomicBool::new(false)) };
     let store = Arc::new(open(&path, &disk));
     let is_done = Arc::new(AtomicBool::new(false));
     let reader = {
@@ -146,7 +150,7 @@ fn a_full_disk_refuses_commits_until_there_is_room() {
     };
     let (mut next, mut last) = (0, 0);
     // Each round fills the disk and then sets this capacity. The first round adds no space.
-    for room in [2 << 20, 8 << 20, u64::MAX] {
+    for capacity in [2 << 20, 8 << 20, u64::MAX] {
         let before = next;
         let rejection = loop {
             match put(&store, next) {
@@ -158,39 +162,36 @@ fn a_full_disk_refuses_commits_until_there_is_room() {
             }
         };
         assert_eq!(rejection, StoreError::Full);
-        assert!(next > before || room == 8 << 20, "commits should resume once there is space");
+        assert!(next > before || capacity == 8 << 20, "commits should resume once there is space");
         assert_eq!(count(&store), next, "exactly the successful commits should be readable");
-        disk.room.store(room, Ordering::Relaxed);
+        disk.capacity.store(capacity, Ordering::Relaxed);
     }
     assert!(put(&store, next).unwrap() > last);
     is_done.store(true, Ordering::Relaxed);
     reader.join().expect("reads should succeed on a full disk");
     drop(store);
     assert_eq!(RedbMetadata::check(&path).unwrap().values, next + 1);
-    std::fs::remove_file(&path).unwrap();
 }
 
 #[test]
 fn a_failed_sync_is_final_for_commits_and_reads_go_on() {
-    let path = path("late");
+    let (_temp_dir, path) = temp_path();
     let disk =
-        Disk { room: Arc::new(AtomicU64::new(u64::MAX)), tells_late: Arc::new(AtomicBool::new(false)) };
+        Disk { capacity: Arc::new(AtomicU64::new(u64::MAX)), fails_sync: Arc::new(AtomicBool::new(false)) };
     let store = open(&path, &disk);
     (0..10).for_each(|n| assert!(put(&store, n).is_ok()));
-    disk.tells_late.store(true, Ordering::Relaxed);
+    disk.fails_sync.store(true, Ordering::Relaxed);
     let failed = put(&store, 10).unwrap_err();
     assert!(matches!(failed, StoreError::Failed(_)), "{failed}");
-    disk.tells_late.store(false, Ordering::Relaxed);
+    disk.fails_sync.store(false, Ordering::Relaxed);
     assert_eq!(put(&store, 11), Err(failed));
     assert!((10..12).contains(&count(&store)));
-    drop(store);
-    std::fs::remove_file(&path).unwrap();
 }
 
 /// Covers a file without write permission or on a read-only file system.
 #[test]
 fn a_file_that_may_only_be_read_is_looked_at_while_nobody_writes_it() {
-    let path = path("read-only");
+    let (_temp_dir, path) = temp_path();
     let open = || RedbMetadata::open(&path, &RedbOptions::default());
     let store = open().unwrap();
     let change = Change { key: "k".into(), expected: Expected::Absent, value: Some("v".into()) };
@@ -210,17 +211,16 @@ fn a_file_that_may_only_be_read_is_looked_at_while_nobody_writes_it() {
     assert_eq!((report.values, report.damages), (1, vec![]));
     open_overlay().unwrap();
     assert!(matches!(open(), Err(OpenError::Locked { .. })));
-    drop(database);
-    std::fs::remove_file(path).unwrap();
 }
 
 /// redb writes its magic number last and refuses to open a file without it.
 #[test]
 fn a_file_whose_making_was_cut_off_is_made_anew() {
-    let path = path("unmade");
+    let (_temp_dir, path) = temp_path();
     let open_file =
         || OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&path).unwrap();
-    let disk = Disk { room: Arc::new(AtomicU64::new(u64::MAX)), tells_late: Arc::new(AtomicBool::new(true)) };
+    let disk =
+        Disk { capacity: Arc::new(AtomicU64::new(u64::MAX)), fails_sync: Arc::new(AtomicBool::new(true)) };
     let file = SmallFile { file: FileBackend::new(open_file()).unwrap(), disk };
     Builder::new().create_with_backend(file).unwrap_err();
     assert!(open_file().metadata().unwrap().len() > 0);
@@ -239,5 +239,4 @@ fn a_file_whose_making_was_cut_off_is_made_anew() {
     let rejection = RedbMetadata::open(&path, &RedbOptions::default()).unwrap_err();
     assert!(matches!(rejection, OpenError::Damaged(_)), "{rejection}");
     assert!(std::fs::read(&path).unwrap() == damaged);
-    std::fs::remove_file(path).unwrap();
 }
