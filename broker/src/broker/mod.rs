@@ -125,10 +125,10 @@ struct Options {
 }
 
 impl Options {
-    fn new(given: BrokerOptions) -> Self {
-        let ledger = LedgerOptions { stop_after_failure: true, ..given.topic.ledger.clone() };
-        let topics = SharedOptions { topic: Arc::new(given.topic.clone()), ledger: Arc::new(ledger) };
-        Self { configured: given, topics }
+    fn new(configured: BrokerOptions) -> Self {
+        let ledger = LedgerOptions { stop_after_failure: true, ..configured.topic.ledger.clone() };
+        let topics = SharedOptions { topic: Arc::new(configured.topic.clone()), ledger: Arc::new(ledger) };
+        Self { configured, topics }
     }
 }
 
@@ -147,20 +147,21 @@ impl Broker {
     pub fn new(options: BrokerOptions, parts: BrokerParts) -> Result<Self, OptionsError> {
         options.topic.validate()?;
         let BrokerParts { factory, dispatchers, timers, clock } = parts;
-        let budget = options.max_publish_bytes.map(|most| Arc::new(PublishBufferLimiter::new(most)));
-        let pace = RateLimiter::new(options.publish_rate, &clock, &timers);
-        let load = options.max_unacked.map(|most| Arc::new(UnackedLimiter::new(most)));
-        let around = TopicContext {
+        let buffer_limiter =
+            options.max_publish_bytes.map(|limit| Arc::new(PublishBufferLimiter::new(limit)));
+        let rate_limiter = RateLimiter::new(options.publish_rate, &clock, &timers);
+        let unacked_limiter = options.max_unacked.map(|limit| Arc::new(UnackedLimiter::new(limit)));
+        let context = TopicContext {
             factory,
             dispatchers,
             timers,
             clock,
-            buffer_limiter: budget,
-            rate_limiter: pace,
-            unacked_limiter: load,
+            buffer_limiter,
+            rate_limiter,
+            unacked_limiter,
         };
         Ok(Self(Arc::new(Inner {
-            context: around,
+            context,
             options: Mutex::new(Options::new(options)),
             registry: Mutex::default(),
             senders: Arc::default(),
@@ -199,17 +200,17 @@ impl Broker {
     /// `max_publish_bytes`, `max_unacked` or the broker-wide `publish_rate`.
     pub fn set_options(&self, options: BrokerOptions) -> Result<(), OptionsError> {
         options.topic.validate()?;
-        let mut now = self.0.options.lock();
-        if options.max_publish_bytes != now.configured.max_publish_bytes {
+        let mut current = self.0.options.lock();
+        if options.max_publish_bytes != current.configured.max_publish_bytes {
             return Err(OptionsError::Fixed("max_publish_bytes"));
         }
-        if options.max_unacked != now.configured.max_unacked {
+        if options.max_unacked != current.configured.max_unacked {
             return Err(OptionsError::Fixed("max_unacked"));
         }
-        if options.publish_rate != now.configured.publish_rate {
+        if options.publish_rate != current.configured.publish_rate {
             return Err(OptionsError::Fixed("publish_rate"));
         }
-        *now = Options::new(options);
+        *current = Options::new(options);
         Ok(())
     }
 
@@ -233,29 +234,31 @@ impl Broker {
     ///
     /// Client producers use this to reconnect and finish their sends.
     pub(crate) fn topic_while_draining(&self, name: &str, done: Done<Topic, TopicError>) {
-        let mut places = self.0.registry.lock();
-        if places.is_shut_down {
-            drop(places);
+        let mut registry = self.0.registry.lock();
+        if registry.is_shut_down {
+            drop(registry);
             return done.complete(Err(TopicError::Shut));
         }
-        match places.by_name.get_mut(name) {
+        match registry.by_name.get_mut(name) {
             None => {
-                places.by_name.insert(name.to_owned(), TopicSlot::Opening(vec![done]));
-                drop(places);
+                registry.by_name.insert(name.to_owned(), TopicSlot::Opening(vec![done]));
+                drop(registry);
                 self.open(name.to_owned());
             }
-            Some(TopicSlot::Opening(asked) | TopicSlot::Closing { asked, .. }) => asked.push(done),
+            Some(TopicSlot::Opening(waiters) | TopicSlot::Closing { asked: waiters, .. }) => {
+                waiters.push(done)
+            }
             Some(TopicSlot::Open(topic)) if topic.is_usable() => {
                 let topic = topic.clone();
-                drop(places);
+                drop(registry);
                 done.complete(Ok(topic));
             }
-            Some(place) => {
+            Some(slot) => {
                 // The topic was fenced or its ledger was closed, so close it and then reopen it.
                 let closing = TopicSlot::Closing { asked: vec![done], closes: Vec::new() };
-                let ended = std::mem::replace(place, closing);
-                drop(places);
-                if let TopicSlot::Open(topic) = ended {
+                let previous = std::mem::replace(slot, closing);
+                drop(registry);
+                if let TopicSlot::Open(topic) = previous {
                     self.close(&topic);
                 }
             }
@@ -264,31 +267,31 @@ impl Broker {
 
     fn open(&self, name: String) {
         let (broker, options) = (self.clone(), self.0.options.lock().topics.clone());
-        let opens = name.clone();
-        let done = Done::new(move |opened: Result<Topic, _>| broker.on_opened(&name, &opened));
-        Topic::open(&self.0.context, &opens, options, done);
+        let topic_name = name.clone();
+        let done = Done::new(move |result: Result<Topic, _>| broker.on_opened(&name, &result));
+        Topic::open(&self.0.context, &topic_name, options, done);
     }
 
-    fn on_opened(&self, name: &str, opened: &Result<Topic, TopicError>) {
-        match opened {
+    fn on_opened(&self, name: &str, result: &Result<Topic, TopicError>) {
+        match result {
             Ok(topic) => tracing::info!(topic = name, epoch = topic.ledger().epoch(), "topic opened"),
             Err(error) => tracing::warn!(topic = name, %error, "topic could not be opened"),
         }
-        let mut places = self.0.registry.lock();
-        let asked = match places.by_name.remove(name) {
-            Some(TopicSlot::Opening(asked)) => asked,
+        let mut registry = self.0.registry.lock();
+        let waiters = match registry.by_name.remove(name) {
+            Some(TopicSlot::Opening(waiters)) => waiters,
             _ => Vec::new(),
         };
-        let is_shut = places.is_shut_down;
-        if let (Ok(topic), false) = (opened, is_shut) {
-            places.by_name.insert(name.to_owned(), TopicSlot::Open(topic.clone()));
+        let is_shut_down = registry.is_shut_down;
+        if let (Ok(topic), false) = (result, is_shut_down) {
+            registry.by_name.insert(name.to_owned(), TopicSlot::Open(topic.clone()));
         }
-        drop(places);
-        if opened.as_ref().is_ok_and(|topic| topic.0.needs_maintenance()) {
+        drop(registry);
+        if result.as_ref().is_ok_and(|topic| topic.0.needs_maintenance()) {
             self.schedule_maintenance();
         }
-        for done in asked {
-            done.complete(if is_shut { Err(TopicError::Shut) } else { opened.clone() });
+        for done in waiters {
+            done.complete(if is_shut_down { Err(TopicError::Shut) } else { result.clone() });
         }
     }
 
@@ -297,22 +300,22 @@ impl Broker {
     /// Its producers and consumers are notified and may reconnect, which reopens the topic. `done` completes
     /// when the topic's state is persisted.
     pub fn unload(&self, name: &str, done: Done<(), TopicError>) {
-        let mut places = self.0.registry.lock();
-        let Some(place) = places.by_name.get_mut(name) else {
-            drop(places);
+        let mut registry = self.0.registry.lock();
+        let Some(slot) = registry.by_name.get_mut(name) else {
+            drop(registry);
             return done.complete(Ok(()));
         };
-        match place {
-            TopicSlot::Opening(asked) => {
+        match slot {
+            TopicSlot::Opening(waiters) => {
                 let (broker, name) = (self.clone(), name.to_owned());
-                asked.push(Done::new(move |_| broker.unload(&name, done)));
+                waiters.push(Done::new(move |_| broker.unload(&name, done)));
             }
             TopicSlot::Closing { closes, .. } => closes.push(done),
             TopicSlot::Open(_) => {
                 let closing = TopicSlot::Closing { asked: Vec::new(), closes: vec![done] };
-                let open = std::mem::replace(place, closing);
-                drop(places);
-                if let TopicSlot::Open(topic) = open {
+                let previous = std::mem::replace(slot, closing);
+                drop(registry);
+                if let TopicSlot::Open(topic) = previous {
                     self.close(&topic);
                 }
             }
@@ -321,29 +324,31 @@ impl Broker {
 
     fn close(&self, topic: &Topic) {
         let (broker, name) = (self.clone(), topic.name().to_owned());
-        topic.close(Done::new(move |closed| broker.on_closed(&name, &closed)));
+        topic.close(Done::new(move |result| broker.on_closed(&name, &result)));
     }
 
     /// Completes the callbacks that wait for a close or deletion, and reopens the topic if it was requested
     /// meanwhile.
-    fn on_closed(&self, name: &str, closed: &Result<(), TopicError>) {
-        let mut places = self.0.registry.lock();
-        let Some(TopicSlot::Closing { asked, closes }) = places.by_name.remove(name) else { return };
-        let is_wanted = !asked.is_empty() && !places.is_shut_down;
-        let mut refused = Vec::new();
-        if is_wanted {
-            places.by_name.insert(name.to_owned(), TopicSlot::Opening(asked));
+    fn on_closed(&self, name: &str, result: &Result<(), TopicError>) {
+        let mut registry = self.0.registry.lock();
+        let Some(TopicSlot::Closing { asked: waiters, closes }) = registry.by_name.remove(name) else {
+            return;
+        };
+        let should_reopen = !waiters.is_empty() && !registry.is_shut_down;
+        let mut rejected = Vec::new();
+        if should_reopen {
+            registry.by_name.insert(name.to_owned(), TopicSlot::Opening(waiters));
         } else {
-            refused = asked;
+            rejected = waiters;
         }
-        drop(places);
+        drop(registry);
         for done in closes {
-            done.complete(closed.clone());
+            done.complete(result.clone());
         }
-        for done in refused {
+        for done in rejected {
             done.complete(Err(TopicError::Shut));
         }
-        if is_wanted {
+        if should_reopen {
             self.open(name.to_owned());
         }
     }
@@ -366,32 +371,32 @@ impl Broker {
     fn delete_open(&self, topic: &Topic, done: Done<(), TopicError>) {
         // A producer or consumer that connects after this check is closed with the topic.
         let is_in_use = topic.0.is_in_use();
-        let mut places = self.0.registry.lock();
-        let place = places.by_name.get_mut(topic.name());
-        let is_this =
-            |place: &TopicSlot| matches!(place, TopicSlot::Open(open) if Arc::ptr_eq(&open.0, &topic.0));
-        let Some(place) = place.filter(|place| is_this(place) && !is_in_use) else {
-            drop(places);
+        let mut registry = self.0.registry.lock();
+        let slot = registry.by_name.get_mut(topic.name());
+        let is_same_topic =
+            |slot: &TopicSlot| matches!(slot, TopicSlot::Open(open) if Arc::ptr_eq(&open.0, &topic.0));
+        let Some(slot) = slot.filter(|slot| is_same_topic(slot) && !is_in_use) else {
+            drop(registry);
             return done.complete(Err(TopicError::InUse));
         };
-        let before = std::mem::replace(place, TopicSlot::Closing { asked: Vec::new(), closes: vec![done] });
-        drop(places);
-        drop(before);
-        let (broker, deleted) = (self.clone(), topic.clone());
-        topic.delete(Done::new(move |gone: Result<(), TopicError>| {
-            let name = deleted.name().to_owned();
-            if gone.is_ok() {
-                return broker.on_closed(&name, &gone);
+        let previous = std::mem::replace(slot, TopicSlot::Closing { asked: Vec::new(), closes: vec![done] });
+        drop(registry);
+        drop(previous);
+        let (broker, closing_topic) = (self.clone(), topic.clone());
+        topic.delete(Done::new(move |result: Result<(), TopicError>| {
+            let name = closing_topic.name().to_owned();
+            if result.is_ok() {
+                return broker.on_closed(&name, &result);
             }
             // The next open finishes the deletion, which requires this instance to be closed.
-            deleted.close(Done::new(move |_| broker.on_closed(&name, &gone)));
+            closing_topic.close(Done::new(move |_| broker.on_closed(&name, &result)));
         }));
     }
 
     /// Returns the names of the open topics.
     pub fn open_topics(&self) -> Vec<String> {
-        let places = self.0.registry.lock();
-        let open = places.by_name.iter().filter(|(_, place)| matches!(place, TopicSlot::Open(_)));
+        let registry = self.0.registry.lock();
+        let open = registry.by_name.iter().filter(|(_, slot)| matches!(slot, TopicSlot::Open(_)));
         open.map(|(name, _)| name.clone()).collect()
     }
 
@@ -409,18 +414,18 @@ impl Broker {
     }
 
     fn finish_shutdown(&self, done: Done<(), LedgerError>) {
-        let mut places = self.0.registry.lock();
-        places.is_shut_down = true;
-        let all = std::mem::take(&mut places.by_name);
-        let (mut open, mut others) = (Vec::new(), BTreeMap::new());
-        for (name, place) in all {
-            match place {
+        let mut registry = self.0.registry.lock();
+        registry.is_shut_down = true;
+        let slots = std::mem::take(&mut registry.by_name);
+        let (mut open, mut in_transition) = (Vec::new(), BTreeMap::new());
+        for (name, slot) in slots {
+            match slot {
                 TopicSlot::Open(topic) => open.push(topic),
-                place => drop(others.insert(name, place)),
+                slot => drop(in_transition.insert(name, slot)),
             }
         }
-        places.by_name = others;
-        drop(places);
+        registry.by_name = in_transition;
+        drop(registry);
         for topic in open {
             topic.close(Done::new(|_| ()));
         }
@@ -429,12 +434,12 @@ impl Broker {
 
     /// Sets the maintenance timer, unless it is already set or the broker is shut down.
     fn schedule_maintenance(&self) {
-        let mut places = self.0.registry.lock();
-        if places.is_maintenance_scheduled || places.is_shut_down {
+        let mut registry = self.0.registry.lock();
+        if registry.is_maintenance_scheduled || registry.is_shut_down {
             return;
         }
-        places.is_maintenance_scheduled = true;
-        drop(places);
+        registry.is_maintenance_scheduled = true;
+        drop(registry);
         let inner = Arc::downgrade(&self.0);
         let timer = schedule(&*self.0.context.timers, MAINTENANCE_INTERVAL, move || {
             if let Some(inner) = inner.upgrade() {
@@ -449,14 +454,14 @@ impl Broker {
 
     /// Runs maintenance on every open topic, and schedules another run if any topic needs one.
     fn run_maintenance(&self) {
-        let mut places = self.0.registry.lock();
-        places.is_maintenance_scheduled = false;
-        let topics: Vec<_> = places
+        let mut registry = self.0.registry.lock();
+        registry.is_maintenance_scheduled = false;
+        let topics: Vec<_> = registry
             .by_name
             .values()
-            .filter_map(|place| if let TopicSlot::Open(topic) = place { Some(topic.clone()) } else { None })
+            .filter_map(|slot| if let TopicSlot::Open(topic) = slot { Some(topic.clone()) } else { None })
             .collect();
-        drop(places);
+        drop(registry);
         for topic in &topics {
             TopicState::run_maintenance(&topic.0);
         }

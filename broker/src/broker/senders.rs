@@ -47,15 +47,15 @@ impl ActiveSenders {
     }
 
     /// Rejects further registrations, and calls `on_drained` once all in-flight messages have completed.
-    pub(crate) fn close(&self, then: impl FnOnce() + Send + 'static) {
+    pub(crate) fn close(&self, on_drained: impl FnOnce() + Send + 'static) {
         let mut state = self.state.lock();
         // Relaxed: see `is_closed`.
         self.is_closed.store(true, Ordering::Relaxed);
         if state.active > 0 {
-            return state.on_drained.push(Box::new(then));
+            return state.on_drained.push(Box::new(on_drained));
         }
         drop(state);
-        then();
+        on_drained();
     }
 }
 
@@ -63,10 +63,10 @@ impl Drop for SenderGuard {
     fn drop(&mut self) {
         let mut state = self.0.state.lock();
         state.active -= 1;
-        let waiting = if state.active == 0 { std::mem::take(&mut state.on_drained) } else { Vec::new() };
+        let callbacks = if state.active == 0 { std::mem::take(&mut state.on_drained) } else { Vec::new() };
         drop(state);
-        for then in waiting {
-            contained(then);
+        for callback in callbacks {
+            contained(callback);
         }
     }
 }

@@ -93,8 +93,8 @@ impl Consumer {
         let handle = self.handle_for_ack(message)?;
         match message.part {
             None => handle.acknowledge([message.position]).map(drop),
-            Some((part, of)) => handle
-                .acknowledge_batch_indexes(message.position, &ack_set_without(part..part + 1, of))
+            Some((index, batch_size)) => handle
+                .acknowledge_batch_indexes(message.position, &ack_set_without(index..index + 1, batch_size))
                 .map(drop),
         }
     }
@@ -108,10 +108,10 @@ impl Consumer {
         let handle = self.handle_for_ack(message)?;
         match message.part {
             None => handle.acknowledge_up_to(message.position).map(drop),
-            Some((part, of)) => {
+            Some((index, batch_size)) => {
                 handle.acknowledge_before(message.position)?;
                 handle
-                    .acknowledge_batch_indexes(message.position, &ack_set_without(0..part + 1, of))
+                    .acknowledge_batch_indexes(message.position, &ack_set_without(0..index + 1, batch_size))
                     .map(drop)
             }
         }
@@ -127,12 +127,12 @@ impl Consumer {
     pub fn negative_acknowledge(&self, message: &Received) {
         // Use a weak reference, so that the timer does not keep the consumer alive.
         let (inner, position) = (Arc::downgrade(&self.0), message.position);
-        let give_back = move || {
+        let redeliver = move || {
             if let Some(inner) = inner.upgrade() {
                 inner.redeliver_nacked(position);
             }
         };
-        if schedule(self.0.broker.timers(), self.0.settings.retry_after, give_back).is_none() {
+        if schedule(self.0.broker.timers(), self.0.settings.retry_after, redeliver).is_none() {
             // The timer was rejected, so redeliver immediately rather than never.
             self.0.redeliver_nacked(message.position);
         }
@@ -174,12 +174,12 @@ impl Consumer {
 }
 
 /// Returns the ack set for a batch of `batch_size` messages, with every bit set except those in `acked`.
-fn ack_set_without(gone: std::ops::Range<u32>, of: u32) -> Vec<u64> {
+fn ack_set_without(acked: std::ops::Range<u32>, batch_size: u32) -> Vec<u64> {
     let word = |word: u32| {
-        let bits = (word * 64..of.min(word * 64 + 64)).filter(|bit| !gone.contains(bit));
+        let bits = (word * 64..batch_size.min(word * 64 + 64)).filter(|bit| !acked.contains(bit));
         bits.fold(0, |word, bit| word | 1 << (bit % 64))
     };
-    (0..of.div_ceil(64)).map(word).collect()
+    (0..batch_size.div_ceil(64)).map(word).collect()
 }
 
 impl Drop for Consumer {
@@ -187,9 +187,9 @@ impl Drop for Consumer {
         let mut queue = self.0.queue.lock();
         queue.is_dropped = true;
         // Break the reference cycle: the handle owns the listener, which owns `ConsumerInner`.
-        let left = (queue.handle.take(), queue.take_all());
+        let released = (queue.handle.take(), queue.take_all());
         drop(queue);
-        drop(left);
+        drop(released);
     }
 }
 

@@ -93,16 +93,16 @@ impl EventSender {
 }
 
 impl ProducerListener for EventSender {
-    fn published(&self, sequence: u64, told: Result<Published, PublishError>, _at: Instant) {
-        self.submit(ProducerEvent::Receipt(sequence, told));
+    fn published(&self, sequence_id: u64, result: Result<Published, PublishError>, _at: Instant) {
+        self.submit(ProducerEvent::Receipt(sequence_id, result));
     }
 
     fn resumed(&self) {
         self.submit(ProducerEvent::Resumed);
     }
 
-    fn closed(&self, why: CloseReason) {
-        self.submit(ProducerEvent::Closed(why));
+    fn closed(&self, reason: CloseReason) {
+        self.submit(ProducerEvent::Closed(reason));
     }
 }
 
@@ -127,14 +127,14 @@ impl Producer {
     /// The producer connects in the background. If that fails permanently, every send completes with the
     /// error.
     pub fn new(broker: &Broker, topic: &str, settings: ProducerSettings) -> Self {
-        let mail: Arc<Mutex<ProducerInbox>> = Arc::default();
+        let inbox: Arc<Mutex<ProducerInbox>> = Arc::default();
         let executor = broker.dispatcher(topic);
         let max_pending = settings.max_pending.max(1);
-        let pump = ProducerDriver::new(broker, topic, settings, Arc::clone(&mail));
-        let turn = Turn::builder(pump).yield_to(Arc::clone(&executor));
-        let post = EventSender { inbox: mail, turn, executor };
-        post.submit(ProducerEvent::Connect);
-        Self { event_sender: post, max_pending, senders: Arc::clone(broker.senders()) }
+        let driver = ProducerDriver::new(broker, topic, settings, Arc::clone(&inbox));
+        let turn = Turn::builder(driver).yield_to(Arc::clone(&executor));
+        let event_sender = EventSender { inbox, turn, executor };
+        event_sender.submit(ProducerEvent::Connect);
+        Self { event_sender, max_pending, senders: Arc::clone(broker.senders()) }
     }
 
     /// Sends a message with the next sequence ID, and returns a future for the result.
@@ -158,8 +158,8 @@ impl Producer {
     ///
     /// # Errors
     /// Returns [`Full`] if `max_pending` messages are in flight. Await [`room`](Self::room) and try again.
-    pub fn send_numbered(&self, number: u64, payload: impl Into<Bytes>) -> Result<Sent, Full> {
-        self.send_message(Outgoing { number: Some(number), ..Outgoing::new(payload) })
+    pub fn send_numbered(&self, sequence_id: u64, payload: impl Into<Bytes>) -> Result<Sent, Full> {
+        self.send_message(Outgoing { number: Some(sequence_id), ..Outgoing::new(payload) })
     }
 
     /// Sends a message with metadata, such as a key or a delivery time, and returns a future for the result.
@@ -167,28 +167,28 @@ impl Producer {
     /// # Errors
     /// Returns [`Full`] if `max_pending` messages are in flight. Await [`room`](Self::room) and try again.
     pub fn send_message(&self, message: Outgoing) -> Result<Sent, Full> {
-        let mut mail = self.event_sender.inbox.lock();
-        if mail.in_flight >= self.max_pending {
-            drop(mail);
+        let mut inbox = self.event_sender.inbox.lock();
+        if inbox.in_flight >= self.max_pending {
+            drop(inbox);
             return Err(Full { message });
         }
-        let (told, answer) = Promise::new();
-        let is_shut = if mail.in_flight == 0 {
-            mail.shutdown_guard = ActiveSenders::enter(&self.senders);
-            mail.shutdown_guard.is_none()
+        let (promise, future) = Promise::new();
+        let is_shut_down = if inbox.in_flight == 0 {
+            inbox.shutdown_guard = ActiveSenders::enter(&self.senders);
+            inbox.shutdown_guard.is_none()
         } else {
             self.senders.is_closed()
         };
-        if is_shut {
-            drop(mail);
-            told.complete(Err(SendError::Topic(TopicError::Shut)));
-            return Ok(answer);
+        if is_shut_down {
+            drop(inbox);
+            promise.complete(Err(SendError::Topic(TopicError::Shut)));
+            return Ok(future);
         }
-        mail.in_flight += 1;
-        mail.events.push_back(ProducerEvent::Send(SendRequest { message, promise: told }));
-        drop(mail);
+        inbox.in_flight += 1;
+        inbox.events.push_back(ProducerEvent::Send(SendRequest { message, promise }));
+        drop(inbox);
         self.event_sender.process_inline();
-        Ok(answer)
+        Ok(future)
     }
 
     /// Waits until all earlier sends have completed.
@@ -207,10 +207,10 @@ impl Producer {
     /// # }
     /// ```
     pub fn flush(&self) -> Answer<(), SendError> {
-        let (told, answer) = Promise::new();
-        self.event_sender.inbox.lock().events.push_back(ProducerEvent::Flush(told));
+        let (promise, future) = Promise::new();
+        self.event_sender.inbox.lock().events.push_back(ProducerEvent::Flush(promise));
         self.event_sender.process_inline();
-        answer
+        future
     }
 
     /// Returns a future for the highest sequence ID stored under this producer's name when it first
@@ -220,10 +220,10 @@ impl Producer {
     /// result is `None` if there is no such message or deduplication is disabled, and an error if the
     /// producer stops before it connects.
     pub fn last_sequence(&self) -> Answer<Option<u64>, SendError> {
-        let (told, answer) = Promise::new();
-        self.event_sender.inbox.lock().events.push_back(ProducerEvent::GetLastSequenceId(told));
+        let (promise, future) = Promise::new();
+        self.event_sender.inbox.lock().events.push_back(ProducerEvent::GetLastSequenceId(promise));
         self.event_sender.process_inline();
-        answer
+        future
     }
 
     /// Waits until fewer than `max_pending` messages are in flight.
@@ -245,12 +245,13 @@ impl Future for Room<'_> {
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
         // Cloning or dropping a waker runs arbitrary code, so do neither under the lock.
         let mut waker = Some(context.waker().clone());
-        let mut mail = self.0.event_sender.inbox.lock();
-        if mail.in_flight < self.0.max_pending {
+        let mut inbox = self.0.event_sender.inbox.lock();
+        if inbox.in_flight < self.0.max_pending {
             return Poll::Ready(());
         }
-        let new = waker.take_if(|waker| !mail.capacity_wakers.iter().any(|known| known.will_wake(waker)));
-        mail.capacity_wakers.extend(new);
+        let new_waker = waker
+            .take_if(|waker| !inbox.capacity_wakers.iter().any(|registered| registered.will_wake(waker)));
+        inbox.capacity_wakers.extend(new_waker);
         Poll::Pending
     }
 }

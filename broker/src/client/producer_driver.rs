@@ -78,14 +78,14 @@ impl ProducerDriver {
         broker: &Broker,
         topic: &str,
         settings: ProducerSettings,
-        mail: Arc<Mutex<ProducerInbox>>,
+        inbox: Arc<Mutex<ProducerInbox>>,
     ) -> Self {
         Self {
             broker: broker.clone(),
             topic: topic.to_owned(),
             name: settings.name,
             retry_timeout: settings.patience,
-            inbox: mail,
+            inbox,
             connection: None,
             is_connecting: false,
             connect_timer: None,
@@ -119,25 +119,24 @@ impl ProducerDriver {
         let mut options = ProducerOptions { name: self.name.clone(), ..ProducerOptions::default() };
         self.epoch += 1;
         options.epoch = self.epoch;
-        let post = self.event_sender(turn);
-        let (overdue, epoch) = (post.clone(), self.epoch);
-        let alarm = schedule(self.broker.timers(), self.retry_timeout, move || {
-            overdue.submit(ProducerEvent::ConnectTimeout(epoch))
+        let sender = self.event_sender(turn);
+        let (timeout_sender, epoch) = (sender.clone(), self.epoch);
+        let timer = schedule(self.broker.timers(), self.retry_timeout, move || {
+            timeout_sender.submit(ProducerEvent::ConnectTimeout(epoch))
         });
-        self.connect_timer = alarm.map(|alarm| (epoch, alarm));
+        self.connect_timer = timer.map(|timer| (epoch, timer));
         self.broker.topic_while_draining(
             &self.topic,
             Done::new(move |topic: Result<Topic, _>| match topic {
                 Ok(topic) => {
-                    let (answers, contents) = (post.clone(), topic.options().contents);
+                    let (result_sender, format) = (sender.clone(), topic.options().contents);
                     let done = Done::new(move |producer: Result<broker::Producer, _>| {
-                        let connected =
-                            producer.map(|producer| (producer, contents)).map_err(SendError::Producer);
-                        answers.submit(ProducerEvent::ConnectResult(connected));
+                        let result = producer.map(|producer| (producer, format)).map_err(SendError::Producer);
+                        result_sender.submit(ProducerEvent::ConnectResult(result));
                     });
-                    topic.producer(options, post, done);
+                    topic.producer(options, sender, done);
                 }
-                Err(error) => post.submit(ProducerEvent::ConnectResult(Err(SendError::Topic(error)))),
+                Err(error) => sender.submit(ProducerEvent::ConnectResult(Err(SendError::Topic(error)))),
             }),
         );
     }
@@ -145,58 +144,60 @@ impl ProducerDriver {
     /// Reconnects immediately after a first failure, and with backoff after further failures.
     ///
     /// Stops the producer with `error` if the retry timeout has expired or the timer cannot be set.
-    fn reconnect(&mut self, turn: &Turn<Self>, why: SendError) {
+    fn reconnect(&mut self, turn: &Turn<Self>, error: SendError) {
         let now = self.broker.clock().now();
         let Some(since) = self.failing_since else {
             self.failing_since = Some(now);
             return self.connect(turn);
         };
         if now.since(since) >= self.retry_timeout {
-            return self.close_with_error(why);
+            return self.close_with_error(error);
         }
         if self.is_connecting {
             return;
         }
-        let post = self.event_sender(turn);
+        let sender = self.event_sender(turn);
         self.is_connecting = true;
-        if schedule(self.broker.timers(), self.backoff.next(), move || post.submit(ProducerEvent::Connect))
+        if schedule(self.broker.timers(), self.backoff.next(), move || sender.submit(ProducerEvent::Connect))
             .is_none()
         {
-            self.close_with_error(why);
+            self.close_with_error(error);
         }
     }
 
     /// Stops the producer permanently, failing all in-flight and later sends with `error`.
-    fn close_with_error(&mut self, why: SendError) {
+    fn close_with_error(&mut self, error: SendError) {
         self.connection = None;
         let pending = std::mem::take(&mut self.pending).into_iter().map(|message| message.promise);
-        let all: Vec<_> =
-            pending.chain(std::mem::take(&mut self.unsequenced).into_iter().map(|new| new.promise)).collect();
+        let promises: Vec<_> = pending
+            .chain(std::mem::take(&mut self.unsequenced).into_iter().map(|request| request.promise))
+            .collect();
         self.sent_count = 0;
-        for told in all {
-            self.complete_send(0, told, Err(why.clone()));
+        for promise in promises {
+            self.complete_send(0, promise, Err(error.clone()));
         }
-        for asked in std::mem::take(&mut self.last_sequence_waiters) {
-            asked.complete(Err(why.clone()));
+        for waiter in std::mem::take(&mut self.last_sequence_waiters) {
+            waiter.complete(Err(error.clone()));
         }
-        self.terminal_error = Some(why);
+        self.terminal_error = Some(error);
     }
 
     /// Completes a send, and any flushes that were waiting only for it.
     ///
     /// `index` is the number of earlier messages that are still in flight.
-    fn complete_send(&mut self, at: usize, promise: Promise<Published, SendError>, told: SendResult) {
-        let failed = told.as_ref().err().cloned();
-        let mut mail = self.inbox.lock();
-        mail.in_flight -= 1;
-        let wakers = std::mem::take(&mut mail.capacity_wakers);
-        let busy = if mail.in_flight == 0 { mail.shutdown_guard.take() } else { None };
-        drop(mail);
-        promise.complete(told);
+    fn complete_send(&mut self, index: usize, promise: Promise<Published, SendError>, result: SendResult) {
+        let error = result.as_ref().err().cloned();
+        let mut inbox = self.inbox.lock();
+        inbox.in_flight -= 1;
+        let wakers = std::mem::take(&mut inbox.capacity_wakers);
+        let shutdown_guard = if inbox.in_flight == 0 { inbox.shutdown_guard.take() } else { None };
+        drop(inbox);
+        promise.complete(result);
         wake_all(wakers);
-        let mut waiting = self.flushes.iter_mut().filter(|flush| at < flush.remaining).peekable();
-        let first = waiting.peek_mut().map_or(&mut self.unflushed_error, |flush| &mut flush.first_error);
-        *first = first.take().or(failed);
+        let mut waiting = self.flushes.iter_mut().filter(|flush| index < flush.remaining).peekable();
+        let first_error =
+            waiting.peek_mut().map_or(&mut self.unflushed_error, |flush| &mut flush.first_error);
+        *first_error = first_error.take().or(error);
         waiting.for_each(|flush| flush.remaining -= 1);
         while self.flushes.front().is_some_and(|flush| flush.remaining == 0)
             && let Some(flush) = self.flushes.pop_front()
@@ -204,59 +205,60 @@ impl ProducerDriver {
             flush.promise.complete(flush.first_error.map_or(Ok(()), Err));
         }
         // Drop the guard last, because that may shut down the broker.
-        drop(busy);
+        drop(shutdown_guard);
     }
 
-    fn flush(&mut self, told: Promise<(), SendError>) {
-        let (left, failed) = (self.pending.len() + self.unsequenced.len(), self.unflushed_error.take());
-        if left == 0 {
-            return told.complete(failed.map_or(Ok(()), Err));
+    fn flush(&mut self, promise: Promise<(), SendError>) {
+        let (remaining, first_error) =
+            (self.pending.len() + self.unsequenced.len(), self.unflushed_error.take());
+        if remaining == 0 {
+            return promise.complete(first_error.map_or(Ok(()), Err));
         }
-        self.flushes.push_back(PendingFlush { remaining: left, first_error: failed, promise: told });
+        self.flushes.push_back(PendingFlush { remaining, first_error, promise });
     }
 
     fn handle_event(&mut self, turn: &Turn<Self>, event: ProducerEvent) {
         match event {
             ProducerEvent::Send(message) => match self.terminal_error.clone() {
-                Some(why) => self.complete_send(0, message.promise, Err(why)),
+                Some(error) => self.complete_send(0, message.promise, Err(error)),
                 None => self.unsequenced.push_back(message),
             },
-            ProducerEvent::Flush(told) => self.flush(told),
-            ProducerEvent::GetLastSequenceId(told) => match &self.terminal_error {
-                _ if self.next_sequence_id.is_some() => told.complete(Ok(self.initial_last_sequence_id)),
-                Some(why) => told.complete(Err(why.clone())),
-                None => self.last_sequence_waiters.push(told),
+            ProducerEvent::Flush(promise) => self.flush(promise),
+            ProducerEvent::GetLastSequenceId(promise) => match &self.terminal_error {
+                _ if self.next_sequence_id.is_some() => promise.complete(Ok(self.initial_last_sequence_id)),
+                Some(error) => promise.complete(Err(error.clone())),
+                None => self.last_sequence_waiters.push(promise),
             },
             ProducerEvent::HandleDropped => self.is_closing = true,
             ProducerEvent::Connect => {
                 self.is_connecting = false;
                 self.connect(turn);
             }
-            ProducerEvent::ConnectResult(connected) => {
+            ProducerEvent::ConnectResult(result) => {
                 self.is_connecting = false;
-                if let Some((_, alarm)) = self.connect_timer.take() {
-                    cancel(self.broker.timers(), alarm);
+                if let Some((_, timer)) = self.connect_timer.take() {
+                    cancel(self.broker.timers(), timer);
                 }
                 // A connection that arrives after the producer has stopped is dropped.
                 if self.terminal_error.is_none() {
-                    self.on_connect_result(turn, connected);
+                    self.on_connect_result(turn, result);
                 }
             }
             ProducerEvent::ConnectTimeout(epoch) => {
                 // Ignore the timeout if the attempt completed just as the timer fired.
-                if self.connect_timer.take_if(|(of, _)| *of == epoch).is_some() {
+                if self.connect_timer.take_if(|(timer_epoch, _)| *timer_epoch == epoch).is_some() {
                     self.close_with_error(SendError::Topic(TopicError::Unanswered));
                 }
             }
-            ProducerEvent::Receipt(number, told) => self.on_receipt(number, told),
+            ProducerEvent::Receipt(sequence_id, result) => self.on_receipt(sequence_id, result),
             ProducerEvent::Resumed => self.is_paused = false,
-            ProducerEvent::Closed(why) => {
+            ProducerEvent::Closed(reason) => {
                 self.connection = None;
-                match why {
+                match reason {
                     CloseReason::NotStored | CloseReason::Unloaded | CloseReason::Quota => {
-                        self.reconnect(turn, SendError::Closed(why));
+                        self.reconnect(turn, SendError::Closed(reason));
                     }
-                    why => self.close_with_error(SendError::Closed(why)),
+                    reason => self.close_with_error(SendError::Closed(reason)),
                 }
             }
         }
@@ -271,34 +273,34 @@ impl ProducerDriver {
     fn on_connect_result(
         &mut self,
         turn: &Turn<Self>,
-        connected: Result<(broker::Producer, PayloadFormat), SendError>,
+        result: Result<(broker::Producer, PayloadFormat), SendError>,
     ) {
-        match connected {
-            Ok((producer, contents)) => {
+        match result {
+            Ok((producer, format)) => {
                 self.name = Some(producer.name().to_owned());
-                if let Some(why) = producer.closed() {
+                if let Some(reason) = producer.closed() {
                     // The `Closed` event may have been handled before this result.
-                    return self.reconnect(turn, SendError::Closed(why));
+                    return self.reconnect(turn, SendError::Closed(reason));
                 }
                 if self.next_sequence_id.is_none() {
                     self.initial_last_sequence_id = producer.last_sequence();
                     self.next_sequence_id =
                         Some(self.initial_last_sequence_id.map_or(0, |last| last.saturating_add(1)));
-                    for asked in std::mem::take(&mut self.last_sequence_waiters) {
-                        asked.complete(Ok(self.initial_last_sequence_id));
+                    for waiter in std::mem::take(&mut self.last_sequence_waiters) {
+                        waiter.complete(Ok(self.initial_last_sequence_id));
                     }
                 }
                 // The previous connection has reported all its results, so resend everything still pending.
                 (self.sent_count, self.is_paused) = (0, false);
-                self.connection = Some((producer, contents));
+                self.connection = Some((producer, format));
             }
-            Err(why) if !reconnect::after_producer_error(&why) => self.close_with_error(why),
-            Err(why) => self.reconnect(turn, why),
+            Err(error) if !reconnect::after_producer_error(&error) => self.close_with_error(error),
+            Err(error) => self.reconnect(turn, error),
         }
     }
 
-    fn on_receipt(&mut self, number: u64, told: Result<Published, PublishError>) {
-        let told = match told {
+    fn on_receipt(&mut self, sequence_id: u64, result: Result<Published, PublishError>) {
+        let result = match result {
             Ok(published) => {
                 self.reset_retry_state();
                 Ok(published)
@@ -307,39 +309,42 @@ impl ProducerDriver {
             Err(PublishError::Closed(_) | PublishError::NotStored(_)) => return,
             Err(error) => Err(SendError::Refused(error)),
         };
-        let at = self.pending.iter().position(|message| message.sequence_id == number);
-        let Some(at) = at else { return };
-        self.sent_count -= usize::from(at < self.sent_count);
-        if let Some(message) = self.pending.remove(at) {
-            self.complete_send(at, message.promise, told);
+        let index = self.pending.iter().position(|message| message.sequence_id == sequence_id);
+        let Some(index) = index else { return };
+        self.sent_count -= usize::from(index < self.sent_count);
+        if let Some(message) = self.pending.remove(index) {
+            self.complete_send(index, message.promise, result);
         }
     }
 
     /// Encodes new messages, then publishes pending messages until the topic applies backpressure.
     fn publish_pending(&mut self) {
-        let Some((producer, contents)) = &mut self.connection else { return };
-        let mut refused = Vec::new();
+        let Some((producer, format)) = &mut self.connection else { return };
+        let mut rejected = Vec::new();
         while let (Some(next), Some(message)) = (&mut self.next_sequence_id, self.unsequenced.pop_front()) {
-            let SendRequest { message: Outgoing { payload, number, key, deliver_at_ms }, promise: told } =
-                message;
-            let number = number.unwrap_or(*next);
-            *next = number.saturating_add(1).max(*next);
-            let entry = match contents {
+            let SendRequest {
+                message: Outgoing { payload, number: sequence_id, key, deliver_at_ms },
+                promise,
+            } = message;
+            let sequence_id = sequence_id.unwrap_or(*next);
+            *next = sequence_id.saturating_add(1).max(*next);
+            let entry = match format {
                 PayloadFormat::Raw => payload,
                 PayloadFormat::Entries => {
-                    let wall = self.broker.clock().wall().duration_since(UNIX_EPOCH).unwrap_or_default();
-                    let time = u64::try_from(wall.as_millis()).unwrap_or(u64::MAX);
-                    let mut metadata = Metadata::new(producer.name(), number, time);
+                    let since_epoch =
+                        self.broker.clock().wall().duration_since(UNIX_EPOCH).unwrap_or_default();
+                    let publish_time_ms = u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX);
+                    let mut metadata = Metadata::new(producer.name(), sequence_id, publish_time_ms);
                     metadata.partition_key = key.as_deref();
-                    metadata.deliver_at_ms = deliver_at_ms.and_then(|at| i64::try_from(at).ok());
+                    metadata.deliver_at_ms = deliver_at_ms.and_then(|millis| i64::try_from(millis).ok());
                     let Ok(entry) = Entry::new(metadata, &payload).encode() else {
-                        refused.push((self.pending.len(), told, key.map_or(0, |key| key.len())));
+                        rejected.push((self.pending.len(), promise, key.map_or(0, |key| key.len())));
                         continue;
                     };
                     entry.into()
                 }
             };
-            self.pending.push_back(PendingMessage { sequence_id: number, entry, promise: told });
+            self.pending.push_back(PendingMessage { sequence_id, entry, promise });
         }
         while !self.is_paused
             && let Some(message) = self.pending.get(self.sent_count)
@@ -348,9 +353,13 @@ impl ProducerDriver {
             let publish = Publish::new(message.sequence_id, message.entry.clone());
             self.is_paused = producer.publish(publish) == Backpressure::Wait;
         }
-        for (at, told, bytes) in refused {
-            let most = u32::MAX as usize;
-            self.complete_send(at, told, Err(SendError::Refused(PublishError::TooLarge { bytes, most })));
+        for (index, promise, bytes) in rejected {
+            let max_bytes = u32::MAX as usize;
+            self.complete_send(
+                index,
+                promise,
+                Err(SendError::Refused(PublishError::TooLarge { bytes, most: max_bytes })),
+            );
         }
     }
 }

@@ -86,8 +86,8 @@ impl Outgoing {
     #[must_use]
     #[expect(clippy::disallowed_types, reason = "the caller supplies the time; no clock is read")]
     pub fn at(mut self, time: std::time::SystemTime) -> Self {
-        let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
-        self.deliver_at_ms = Some(u64::try_from(since.as_millis()).unwrap_or(u64::MAX));
+        let since_epoch = time.duration_since(UNIX_EPOCH).unwrap_or_default();
+        self.deliver_at_ms = Some(u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX));
         self
     }
 }

@@ -7,12 +7,12 @@ use std::task::{Poll, Waker};
 use folio_ledger::{Done, Position};
 use folio_sync::unwind::contained;
 use folio_sync::{Arc, Mutex};
-use folio_wire::{Batch as Messages, Entry};
+use folio_wire::{Batch as WireBatch, Entry};
 
 use super::consumer_types::{ConsumerSettings, ReceiveError, Received};
 use super::{reconnect, wake_all};
 use crate::broker::Broker;
-use crate::consumer::{Batch, Consumer as Outlet, Message, WriteStatus};
+use crate::consumer::{Batch, Consumer, Message, WriteStatus};
 use crate::error::{CloseReason, SubscribeError, TopicError};
 use crate::subscription::{ConsumerHandle, Subscription};
 use crate::topic::Topic;
@@ -67,17 +67,18 @@ impl ReceiverQueue {
     ///
     /// An unused waker stays with the caller, which drops it outside the lock.
     fn register_waker(&mut self, waker: &mut Option<Waker>) {
-        let new = waker.take_if(|waker| !self.wakers.iter().any(|known| known.will_wake(waker)));
-        self.wakers.extend(new);
+        let new_waker =
+            waker.take_if(|waker| !self.wakers.iter().any(|registered| registered.will_wake(waker)));
+        self.wakers.extend(new_waker);
     }
 }
 
 /// Grants `permits` in chunks that fit in a `u32`.
 fn grant_permits(handle: &ConsumerHandle, mut permits: u64) {
     while permits > 0 {
-        let some = u32::try_from(permits).unwrap_or(u32::MAX);
-        handle.flow(some);
-        permits -= u64::from(some);
+        let chunk = u32::try_from(permits).unwrap_or(u32::MAX);
+        handle.flow(chunk);
+        permits -= u64::from(chunk);
     }
 }
 
@@ -91,16 +92,16 @@ impl ConsumerInner {
             return Poll::Ready(Err(ReceiveError::Closed(CloseReason::ByOwner)));
         }
         let Some(message) = queue.messages.pop_front() else {
-            if let Some(why) = &queue.terminal_error {
-                return Poll::Ready(Err(why.clone()));
+            if let Some(error) = &queue.terminal_error {
+                return Poll::Ready(Err(error.clone()));
             }
             queue.register_waker(&mut waker);
             drop(queue);
             return Poll::Pending;
         };
         queue.used_permits += 1;
-        let refills = queue.used_permits >= self.settings.queue.div_ceil(2).into();
-        let refill = refills.then(|| (std::mem::take(&mut queue.used_permits), queue.handle.clone()));
+        let should_refill = queue.used_permits >= self.settings.queue.div_ceil(2).into();
+        let refill = should_refill.then(|| (std::mem::take(&mut queue.used_permits), queue.handle.clone()));
         drop(queue);
         drop(waker);
         if let Some((permits, Some(handle))) = refill {
@@ -122,8 +123,8 @@ impl ConsumerInner {
             drop(queue);
             return Poll::Ready(Ok(handle.subscription().clone()));
         }
-        if let Some(why) = &queue.terminal_error {
-            return Poll::Ready(Err(why.clone()));
+        if let Some(error) = &queue.terminal_error {
+            return Poll::Ready(Err(error.clone()));
         }
         queue.register_waker(&mut waker);
         drop(queue);
@@ -156,7 +157,7 @@ impl ConsumerInner {
 
     pub(super) fn subscribe(this: &Arc<Self>) {
         let inner = Arc::clone(this);
-        let joins = move |topic: Result<Topic, TopicError>| match topic {
+        let on_topic = move |topic: Result<Topic, TopicError>| match topic {
             Ok(topic) => {
                 let (name, options) = (inner.subscription.clone(), inner.settings.subscription);
                 let done = Done::new(move |subscription: Result<Subscription, _>| {
@@ -169,20 +170,20 @@ impl ConsumerInner {
             }
             Err(_) => Self::schedule_resubscribe(&inner),
         };
-        this.broker.topic(&this.topic, Done::new(joins));
+        this.broker.topic(&this.topic, Done::new(on_topic));
     }
 
     fn on_subscribe_result(this: &Arc<Self>, subscription: Result<Subscription, SubscribeError>) {
         let mut options = this.settings.consumer.clone();
-        let (place, moves) = {
+        let (connection_id, seek_count) = {
             let mut queue = this.queue.lock();
             options.epoch = queue.consumer_epoch;
             queue.connection_id += 1;
             (queue.connection_id, queue.seek_count)
         };
-        let ear = DeliveryListener { inner: Arc::clone(this), connection_id: place, seek_count: moves };
-        let joined = subscription.and_then(|subscription| subscription.consumer(options, ear));
-        let handle = match joined {
+        let listener = DeliveryListener { inner: Arc::clone(this), connection_id, seek_count };
+        let result = subscription.and_then(|subscription| subscription.consumer(options, listener));
+        let handle = match result {
             Ok(handle) => Arc::new(handle),
             Err(error) if reconnect::after_subscribe_error(&error) => {
                 return Self::schedule_resubscribe(this);
@@ -192,13 +193,13 @@ impl ConsumerInner {
         this.backoff.lock().reset();
         let mut queue = this.queue.lock();
         // If this connection was already closed, its `closed` callback handles resubscription.
-        if queue.is_dropped || queue.connection_id != place {
+        if queue.is_dropped || queue.connection_id != connection_id {
             return;
         }
-        let before = queue.handle.replace(Arc::clone(&handle));
+        let previous = queue.handle.replace(Arc::clone(&handle));
         let wakers = std::mem::take(&mut queue.wakers);
         drop(queue);
-        drop(before);
+        drop(previous);
         wake_all(wakers);
         handle.flow(this.settings.queue.max(1));
     }
@@ -214,9 +215,9 @@ impl ConsumerInner {
     }
 
     /// Records the error that receives return once the queue is empty, and wakes all waiting tasks.
-    fn close_with_error(&self, why: ReceiveError) {
+    fn close_with_error(&self, error: ReceiveError) {
         let mut queue = self.queue.lock();
-        queue.terminal_error.get_or_insert(why);
+        queue.terminal_error.get_or_insert(error);
         let wakers = std::mem::take(&mut queue.wakers);
         drop(queue);
         wake_all(wakers);
@@ -226,12 +227,12 @@ impl ConsumerInner {
     fn unpack_entry(
         &self,
         entry: &Message,
-        (redeliveries, moves): (u32, u64),
-        into: &mut VecDeque<Received>,
+        (redeliveries, seek_count): (u32, u64),
+        output: &mut VecDeque<Received>,
     ) {
-        let whole = Received {
+        let unsplit = Received {
             redeliveries,
-            seek_count: moves,
+            seek_count,
             payload: entry.payload.clone(),
             number: 0,
             publish_time_ms: 0,
@@ -240,52 +241,54 @@ impl ConsumerInner {
             part: None,
         };
         let Ok(Entry { metadata, payload, .. }) = Entry::parse_trusted(&entry.payload) else {
-            return into.push_back(whole);
+            return output.push_back(unsplit);
         };
-        let share = |bytes: &[u8]| entry.payload.slice_ref(bytes);
-        let whole = Received {
-            payload: share(payload),
+        let slice = |bytes: &[u8]| entry.payload.slice_ref(bytes);
+        let unsplit = Received {
+            payload: slice(payload),
             number: metadata.sequence_id,
             publish_time_ms: metadata.publish_time_ms,
-            key: metadata.partition_key.map(share),
-            ..whole
+            key: metadata.partition_key.map(slice),
+            ..unsplit
         };
-        let messages = metadata.messages();
+        let batch_size = metadata.messages();
         // A compressed or encrypted batch is delivered as one message, for the application to decode.
         let is_readable = metadata.compression == 0 && !metadata.is_encrypted();
-        let (true, Some(_)) = (is_readable, metadata.messages_in_batch) else { return into.push_back(whole) };
-        let handle = self.queue.lock().handle.clone();
-        let left = handle.and_then(|handle| handle.ack_set(entry.position));
-        let is_left = |part: u32| {
-            let word = left.as_ref().map(|left| left.get(part as usize / 64).copied().unwrap_or(0));
-            word.is_none_or(|word| word >> (part % 64) & 1 == 1)
+        let (true, Some(_)) = (is_readable, metadata.messages_in_batch) else {
+            return output.push_back(unsplit);
         };
-        let before = into.len();
-        for (part, message) in (0..messages).zip(Messages::new(messages, payload)) {
+        let handle = self.queue.lock().handle.clone();
+        let ack_set = handle.and_then(|handle| handle.ack_set(entry.position));
+        let is_unacked = |index: u32| {
+            let word = ack_set.as_ref().map(|ack_set| ack_set.get(index as usize / 64).copied().unwrap_or(0));
+            word.is_none_or(|word| word >> (index % 64) & 1 == 1)
+        };
+        let initial_len = output.len();
+        for (index, message) in (0..batch_size).zip(WireBatch::new(batch_size, payload)) {
             let Ok(message) = message else {
                 // Deliver a truncated batch as one message. Otherwise its missing indexes could never be
                 // acknowledged.
-                into.truncate(before);
-                return into.push_back(whole);
+                output.truncate(initial_len);
+                return output.push_back(unsplit);
             };
-            if is_left(part) {
-                into.push_back(Received {
-                    payload: share(message.payload),
-                    number: message.sequence_id.unwrap_or(whole.number.saturating_add(part.into())),
-                    key: message.partition_key.map(share),
-                    part: Some((part, messages)),
-                    ..whole.clone()
+            if is_unacked(index) {
+                output.push_back(Received {
+                    payload: slice(message.payload),
+                    number: message.sequence_id.unwrap_or(unsplit.number.saturating_add(index.into())),
+                    key: message.partition_key.map(slice),
+                    part: Some((index, batch_size)),
+                    ..unsplit.clone()
                 });
             }
         }
     }
 }
 
-impl Outlet for DeliveryListener {
+impl Consumer for DeliveryListener {
     fn deliver(&self, batch: Batch<'_>) -> WriteStatus {
         let mut messages = VecDeque::new();
-        for (number, entry) in batch.messages.drain(..).enumerate() {
-            let redeliveries = batch.redeliveries.get(number).copied().unwrap_or(0);
+        for (index, entry) in batch.messages.drain(..).enumerate() {
+            let redeliveries = batch.redeliveries.get(index).copied().unwrap_or(0);
             self.inner.unpack_entry(&entry, (redeliveries, self.seek_count), &mut messages);
         }
         let mut queue = self.inner.queue.lock();
@@ -315,19 +318,19 @@ impl Outlet for DeliveryListener {
         self.inner.close_with_error(ReceiveError::Ended);
     }
 
-    fn closed(&self, why: CloseReason) {
+    fn closed(&self, reason: CloseReason) {
         let mut queue = self.inner.queue.lock();
         queue.connection_id += 1;
-        queue.seek_count += u64::from(why == CloseReason::Moved);
+        queue.seek_count += u64::from(reason == CloseReason::Moved);
         let (handle, dropped) = (queue.handle.take(), queue.take_all());
         let is_dropped = queue.is_dropped;
         drop(queue);
         drop(handle);
         contained(|| drop(dropped));
-        match why {
+        match reason {
             _ if is_dropped => {}
             CloseReason::Unloaded | CloseReason::Moved => ConsumerInner::subscribe(&self.inner),
-            why => self.inner.close_with_error(ReceiveError::Closed(why)),
+            reason => self.inner.close_with_error(ReceiveError::Closed(reason)),
         }
     }
 }

@@ -28,21 +28,21 @@ impl Subscription {
     ///
     /// `start` is the first unacknowledged position that the caller observed. Does nothing if a seek has
     /// since moved the cursor before it.
-    fn discard_before(&self, mark: Position, before: Position, counter: &Counter) -> u64 {
+    fn discard_before(&self, start: Position, end: Position, counter: &Counter) -> u64 {
         let cursor = &self.0.state.cursor;
-        if cursor.first_unacked() < mark {
+        if cursor.first_unacked() < start {
             return 0;
         }
         // After a failure, the next maintenance run tries again.
-        let entries = cursor.mark_delete(before).unwrap_or(0);
+        let entries = cursor.mark_delete(end).unwrap_or(0);
         counter.add(entries);
         self.0.demand(ENTRIES | SKIPPED);
         entries
     }
 
-    fn evict_before(&self, mark: Position, before: Position) {
+    fn evict_before(&self, start: Position, end: Position) {
         let state = &self.0.state;
-        if let entries @ 1.. = self.discard_before(mark, before, &state.counters.dropped) {
+        if let entries @ 1.. = self.discard_before(start, end, &state.counters.dropped) {
             subscription_event!(warn, state, entries, "dropped the oldest entries to meet the backlog quota");
         }
     }
@@ -56,25 +56,25 @@ impl Subscription {
     /// Discards entries published before `cutoff_ms`, stopping at the first entry that is not expired.
     ///
     /// An entry that cannot be parsed has no publish time, and is discarded when a later entry expires.
-    pub(crate) fn expire(&self, before_ms: u64) {
-        let mark = self.0.state.cursor.first_unacked();
+    pub(crate) fn expire(&self, cutoff_ms: u64) {
+        let start = self.0.state.cursor.first_unacked();
         let end = Arc::new(Mutex::new(None));
-        let (seen, subscription) = (Arc::clone(&end), self.clone());
-        let is_old = move |entry: &Entry| {
-            let read = folio_wire::Entry::parse_trusted(&entry.payload);
-            let is_old = read.as_ref().map(|read| read.metadata.publish_time_ms < before_ms);
-            if let Ok(true) = is_old {
-                *seen.lock() = Some(entry.position.next());
+        let (scan_end, subscription) = (Arc::clone(&end), self.clone());
+        let is_expired = move |entry: &Entry| {
+            let parsed = folio_wire::Entry::parse_trusted(&entry.payload);
+            let is_expired = parsed.as_ref().map(|parsed| parsed.metadata.publish_time_ms < cutoff_ms);
+            if let Ok(true) = is_expired {
+                *scan_end.lock() = Some(entry.position.next());
             }
-            is_old.unwrap_or(true)
+            is_expired.unwrap_or(true)
         };
-        self.0.state.cursor.scan(bounded_scan(), is_old, move |scanned| {
-            subscription.log_scan_failure(&scanned);
+        self.0.state.cursor.scan(bounded_scan(), is_expired, move |result| {
+            subscription.log_scan_failure(&result);
             // Even if the scan failed, the entries that it found are expired.
             let end = end.lock().take();
             let state = &subscription.0.state;
             if let Some(end) = end
-                && let entries @ 1.. = subscription.discard_before(mark, end, &state.counters.expired)
+                && let entries @ 1.. = subscription.discard_before(start, end, &state.counters.expired)
             {
                 subscription_event!(info, state, entries, "entries expired");
             }
@@ -82,39 +82,39 @@ impl Subscription {
     }
 
     /// Discards the fewest oldest entries that bring the backlog down to at most `max_bytes`.
-    pub(crate) fn drop_oldest(&self, most: u64, bytes_from: Arc<BytesFrom>) {
+    pub(crate) fn drop_oldest(&self, max_bytes: u64, bytes_from: Arc<BytesFrom>) {
         let cursor = &self.0.state.cursor;
-        let mut mark = cursor.first_unacked();
-        while bytes_from(next_ledger(mark)) > most {
-            self.evict_before(mark, next_ledger(mark));
+        let mut start = cursor.first_unacked();
+        while bytes_from(next_ledger(start)) > max_bytes {
+            self.evict_before(start, next_ledger(start));
             let next = cursor.first_unacked();
-            if next <= mark {
+            if next <= start {
                 return;
             }
-            mark = next;
+            start = next;
         }
         // Sizes are only recorded per ledger, so read the entries of the first remaining ledger.
         let sizes = Arc::new(Mutex::new(Vec::new()));
-        let (seen, subscription) = (Arc::clone(&sizes), self.clone());
-        let see = move |entry: &Entry| {
-            let is_here = entry.position.ledger == mark.ledger;
-            if is_here {
-                seen.lock().push((entry.position, entry.payload.len() as u64));
+        let (scan_sizes, subscription) = (Arc::clone(&sizes), self.clone());
+        let record_size = move |entry: &Entry| {
+            let is_same_ledger = entry.position.ledger == start.ledger;
+            if is_same_ledger {
+                scan_sizes.lock().push((entry.position, entry.payload.len() as u64));
             }
-            is_here
+            is_same_ledger
         };
-        cursor.scan(bounded_scan(), see, move |scanned| {
-            subscription.log_scan_failure(&scanned);
+        cursor.scan(bounded_scan(), record_size, move |result| {
+            subscription.log_scan_failure(&result);
             let sizes = std::mem::take(&mut *sizes.lock());
-            let behind = bytes_from(next_ledger(mark));
-            let mut bytes = sizes.iter().fold(behind, |sum, (_, bytes)| sum.saturating_add(*bytes));
-            let too_many = sizes.iter().take_while(|(_, size)| {
-                let is_one = bytes > most;
+            let later_bytes = bytes_from(next_ledger(start));
+            let mut bytes = sizes.iter().fold(later_bytes, |sum, (_, bytes)| sum.saturating_add(*bytes));
+            let excess = sizes.iter().take_while(|(_, size)| {
+                let is_over_quota = bytes > max_bytes;
                 bytes -= size;
-                is_one
+                is_over_quota
             });
-            if let (Some((last, _)), Ok(_)) = (too_many.last(), scanned) {
-                subscription.evict_before(mark, last.next());
+            if let (Some((last, _)), Ok(_)) = (excess.last(), result) {
+                subscription.evict_before(start, last.next());
             }
         });
     }

@@ -50,7 +50,7 @@ impl ConsumerHandle {
     /// Returns an [`AckError`] and acknowledges nothing if the consumer is closed or the cursor rejects the
     /// request.
     pub fn acknowledge(&self, positions: impl AsRef<[Position]>) -> Result<u64, AckError> {
-        let _acking = self.begin_ack()?;
+        let _guard = self.begin_ack()?;
         let positions = positions.as_ref();
         let count = self.cursor().delete(positions).map_err(AckError::Cursor)?;
         self.report_acks(positions, None);
@@ -76,7 +76,7 @@ impl ConsumerHandle {
     /// Returns an [`AckError`] and acknowledges nothing if the subscription is `Shared` or `Key_Shared`, the
     /// consumer is closed, or the cursor rejects the request.
     pub fn acknowledge_before(&self, position: Position) -> Result<u64, AckError> {
-        let _acking = self.begin_ack()?;
+        let _guard = self.begin_ack()?;
         if self.consumer.is_shared {
             return Err(AckError::Shared);
         }
@@ -91,25 +91,26 @@ impl ConsumerHandle {
     /// # Errors
     /// Returns an [`AckError`] and acknowledges nothing if the consumer is closed or the cursor rejects the
     /// request.
-    pub fn acknowledge_batch_indexes(&self, position: Position, left: &[u64]) -> Result<bool, AckError> {
-        let _acking = self.begin_ack()?;
-        let is_done = self.cursor().delete_batch_indexes(position, left).map_err(AckError::Cursor)?;
-        if is_done {
+    pub fn acknowledge_batch_indexes(&self, position: Position, ack_set: &[u64]) -> Result<bool, AckError> {
+        let _guard = self.begin_ack()?;
+        let is_fully_acked =
+            self.cursor().delete_batch_indexes(position, ack_set).map_err(AckError::Cursor)?;
+        if is_fully_acked {
             self.report_acks(&[position], None);
         } else if self.consumer.is_shared
-            && let Some(left) = self.ack_set(position)
+            && let Some(remaining) = self.ack_set(position)
         {
-            self.report_acks(&[], Some((position, left.iter().map(|word| word.count_ones()).sum())));
+            self.report_acks(&[], Some((position, remaining.iter().map(|word| word.count_ones()).sum())));
         }
-        Ok(is_done)
+        Ok(is_fully_acked)
     }
 
     /// Reports acknowledgements to a shared dispatcher.
     ///
     /// `partial` is a batch entry and its number of unacknowledged messages. Call this only after updating
     /// the cursor, because the report may unblock other consumers.
-    fn report_acks(&self, done: &[Position], less: Option<(Position, u32)>) {
-        if self.consumer.is_shared && self.state().push_acks(&self.consumer, done, less) {
+    fn report_acks(&self, acked: &[Position], partial: Option<(Position, u32)>) {
+        if self.consumer.is_shared && self.state().push_acks(&self.consumer, acked, partial) {
             self.subscription.0.demand(ACKED);
         }
     }
@@ -184,9 +185,9 @@ impl ConsumerHandle {
     /// Returns a guard that delays any seek until the acknowledgement is done. Fails if the consumer is
     /// closed.
     fn begin_ack(&self) -> Result<AckGuard<'_>, AckError> {
-        let acking = self.consumer.ack_gate.begin().ok_or(AckError::Closed)?;
-        let is_gone = step!("dispatch.acknowledge", self.consumer.is_closed());
-        if is_gone { Err(AckError::Closed) } else { Ok(acking) }
+        let guard = self.consumer.ack_gate.begin().ok_or(AckError::Closed)?;
+        let is_closed = step!("dispatch.acknowledge", self.consumer.is_closed());
+        if is_closed { Err(AckError::Closed) } else { Ok(guard) }
     }
 
     fn state(&self) -> &DispatchState {

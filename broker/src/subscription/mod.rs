@@ -41,18 +41,18 @@ pub struct Subscription(pub(crate) Arc<Inner>, Option<Arc<SubscriptionOptions>>)
 impl Subscription {
     /// Creates a subscription and its dispatcher. `cursor` must signal new entries through `notifier`.
     pub(crate) fn new(
-        around: DispatchContext,
+        context: DispatchContext,
         options: SubscriptionOptions,
         notifier: Arc<Notifier>,
         cursor: ManagedCursor,
     ) -> Self {
-        let executor = Arc::clone(&around.executor);
-        let shared = Arc::new(DispatchState::new(around, cursor, options, Arc::clone(&notifier)));
+        let executor = Arc::clone(&context.executor);
+        let state = Arc::new(DispatchState::new(context, cursor, options, Arc::clone(&notifier)));
         let turn =
-            Turn::builder(Dispatcher::new(Arc::clone(&shared), options)).yield_to(Arc::clone(&executor));
+            Turn::builder(Dispatcher::new(Arc::clone(&state), options)).yield_to(Arc::clone(&executor));
         notifier.attach(turn.clone(), executor);
-        subscription_event!(info, shared, durable = options.is_durable, "subscription opened");
-        Self(Arc::new(Inner { state: shared, turn, notifier }), None)
+        subscription_event!(info, state, durable = options.is_durable, "subscription opened");
+        Self(Arc::new(Inner { state, turn, notifier }), None)
     }
 
     /// Creates a handle to an existing subscription, without requesting any options.
@@ -76,40 +76,40 @@ impl Subscription {
         consumer: impl Consumer,
     ) -> Result<ConsumerHandle, SubscribeError> {
         let consumer = arc_dyn!(consumer => dyn Consumer);
-        let shared = &self.0.state;
-        let others = {
-            let mut members = shared.membership.lock();
-            members.adopt_options(self.1.as_deref())?;
-            let has_place =
-                members.consumers.len() < members.max_consumers() && members.accepts_hashes(&options.hashes);
-            if has_place { Vec::new() } else { members.consumers.clone() }
+        let state = &self.0.state;
+        let eviction_candidates = {
+            let mut membership = state.membership.lock();
+            membership.adopt_options(self.1.as_deref())?;
+            let can_attach = membership.consumers.len() < membership.max_consumers()
+                && membership.accepts_hashes(&options.hashes);
+            if can_attach { Vec::new() } else { membership.consumers.clone() }
         };
-        for other in others {
+        for candidate in eviction_candidates {
             let mut is_alive = true;
-            contained(|| is_alive = other.callbacks.is_alive());
+            contained(|| is_alive = candidate.callbacks.is_alive());
             if !is_alive {
-                self.0.remove_consumer(&other, Some(CloseReason::Replaced));
+                self.0.remove_consumer(&candidate, Some(CloseReason::Replaced));
             }
         }
-        let mut members = shared.membership.lock();
-        members.adopt_options(self.1.as_deref())?;
-        match members.phase {
-            SubscriptionPhase::Open if members.consumers.len() >= members.max_consumers() => {
+        let mut membership = state.membership.lock();
+        membership.adopt_options(self.1.as_deref())?;
+        match membership.phase {
+            SubscriptionPhase::Open if membership.consumers.len() >= membership.max_consumers() => {
                 return Err(SubscribeError::Busy);
             }
-            SubscriptionPhase::Open if !members.accepts_hashes(&options.hashes) => {
+            SubscriptionPhase::Open if !membership.accepts_hashes(&options.hashes) => {
                 return Err(SubscribeError::Hashes);
             }
             SubscriptionPhase::Open => {}
             SubscriptionPhase::Seeking => return Err(SubscribeError::Moving),
-            SubscriptionPhase::Closed(why) => return Err(SubscribeError::Closed(why)),
+            SubscriptionPhase::Closed(reason) => return Err(SubscribeError::Closed(reason)),
         }
-        let member = Arc::new(ConsumerState::new(options, consumer, members.options.kind));
-        members.consumers.push(Arc::clone(&member));
-        drop(members);
-        subscription_event!(debug, shared, consumer = member.options.name, "consumer connected");
+        let attached = Arc::new(ConsumerState::new(options, consumer, membership.options.kind));
+        membership.consumers.push(Arc::clone(&attached));
+        drop(membership);
+        subscription_event!(debug, state, consumer = attached.options.name, "consumer connected");
         self.0.demand(MEMBERSHIP | ENTRIES);
-        Ok(ConsumerHandle { subscription: self.clone(), consumer: member })
+        Ok(ConsumerHandle { subscription: self.clone(), consumer: attached })
     }
 
     /// Returns a handle that requests `options`, and applies them if the subscription has no consumers.
@@ -134,11 +134,11 @@ impl Subscription {
     /// that publish times never decrease along the topic. [Raw](crate::PayloadFormat::Raw) payloads have no
     /// publish time, so a raw topic seeks to its end.
     pub fn seek_to_time(&self, publish_time_ms: u64, done: Done<(), SubscribeError>) {
-        let is_behind = move |entry: &folio_ledger::Entry| {
+        let is_at_or_after = move |entry: &folio_ledger::Entry| {
             let entry = folio_wire::Entry::parse_trusted(&entry.payload);
             entry.is_ok_and(|entry| entry.metadata.publish_time_ms >= publish_time_ms)
         };
-        self.0.seek_with(done, move |cursor, done| cursor.reset_to_first(is_behind, done));
+        self.0.seek_with(done, move |cursor, done| cursor.reset_to_first(is_at_or_after, done));
     }
 
     /// Acknowledges up to `count` of the oldest unacknowledged entries, even if they were already delivered.
@@ -147,8 +147,8 @@ impl Subscription {
     ///
     /// # Errors
     /// Returns a [`CursorError`] if the cursor cannot accept acknowledgements, for example during a seek.
-    pub fn skip(&self, messages: u64) -> Result<u64, CursorError> {
-        self.0.state.cursor.skip(messages).inspect(|_| self.0.demand(ENTRIES | SKIPPED))
+    pub fn skip(&self, count: u64) -> Result<u64, CursorError> {
+        self.0.state.cursor.skip(count).inspect(|_| self.0.demand(ENTRIES | SKIPPED))
     }
 
     /// Persists the acknowledgements made so far, then completes `done`.
@@ -171,35 +171,35 @@ impl Subscription {
 
     /// Returns a snapshot of the statistics of the subscription and its consumers.
     pub fn statistics(&self) -> SubscriptionStatistics {
-        let DispatchState { counters: counts, cursor, membership: members, .. } = &*self.0.state;
-        let members = members.lock().consumers.clone();
-        let consumers = members.iter().map(|member| ConsumerStatistics {
-            name: member.options.name.clone(),
-            is_active: member.is_active(),
-            delivered: member.delivered.get(),
-            permits: member.permits.get().cast_signed(),
-            panics: member.panics.get(),
-            unacked: member.unacked.get(),
+        let DispatchState { counters, cursor, membership, .. } = &*self.0.state;
+        let attached = membership.lock().consumers.clone();
+        let consumers = attached.iter().map(|consumer| ConsumerStatistics {
+            name: consumer.options.name.clone(),
+            is_active: consumer.is_active(),
+            delivered: consumer.delivered.get(),
+            permits: consumer.permits.get().cast_signed(),
+            panics: consumer.panics.get(),
+            unacked: consumer.unacked.get(),
         });
         SubscriptionStatistics {
             backlog: cursor.backlog(),
             left_out: cursor.unpersisted_acks(),
             unread: cursor.unread(),
-            delivered: counts.delivered.get(),
-            held: counts.held.get(),
-            rewinds: counts.rewinds.get(),
-            disowned_reads: counts.stale_reads.get(),
-            failed_reads: counts.failed_reads.get(),
-            refusals: counts.refusals.get(),
-            filtered: counts.filtered.get(),
-            ignored: counts.ignored.get(),
-            expired: counts.expired.get(),
-            dropped: counts.dropped.get(),
-            delayed: counts.delayed.get(),
-            unacked: counts.unacked.get(),
-            permits: counts.permits.get().cast_signed(),
-            is_reading: counts.reading.get() > 0,
-            is_rereading: counts.replaying.get() > 0,
+            delivered: counters.delivered.get(),
+            held: counters.held.get(),
+            rewinds: counters.rewinds.get(),
+            disowned_reads: counters.stale_reads.get(),
+            failed_reads: counters.failed_reads.get(),
+            refusals: counters.refusals.get(),
+            filtered: counters.filtered.get(),
+            ignored: counters.ignored.get(),
+            expired: counters.expired.get(),
+            dropped: counters.dropped.get(),
+            delayed: counters.delayed.get(),
+            unacked: counters.unacked.get(),
+            permits: counters.permits.get().cast_signed(),
+            is_reading: counters.reading.get() > 0,
+            is_rereading: counters.replaying.get() > 0,
             consumers: consumers.collect(),
         }
     }
@@ -210,9 +210,9 @@ impl Subscription {
     }
 
     /// Closes the subscription and all its consumers with `reason`.
-    pub(crate) fn close(&self, why: CloseReason) {
-        self.0.close_consumers(SubscriptionPhase::Closed(why), why);
-        self.0.close(why);
+    pub(crate) fn close(&self, reason: CloseReason) {
+        self.0.close_consumers(SubscriptionPhase::Closed(reason), reason);
+        self.0.close(reason);
     }
 
     /// Wakes the dispatcher to check for deliverable entries.
@@ -222,22 +222,22 @@ impl Subscription {
 }
 
 impl Inner {
-    fn demand(&self, what: folio_turn::Demand) {
-        demand(&self.turn, &*self.state.executor, what);
+    fn demand(&self, signal: folio_turn::Demand) {
+        demand(&self.turn, &*self.state.executor, signal);
     }
 
     /// Closes and removes a consumer, so that its unacknowledged messages are redelivered.
     ///
     /// The consumer is notified only if a `reason` is given.
-    fn remove_consumer(&self, member: &Arc<ConsumerState>, why: Option<CloseReason>) {
+    fn remove_consumer(&self, consumer: &Arc<ConsumerState>, reason: Option<CloseReason>) {
         // Close before removing, so that a thread that sees a replacement also sees this consumer as closed.
-        let is_first = member.close();
-        self.state.membership.lock().remove(member);
-        if is_first {
-            if let Some(why) = why {
-                self.state.notify_closed(member, why);
+        let was_open = consumer.close();
+        self.state.membership.lock().remove(consumer);
+        if was_open {
+            if let Some(reason) = reason {
+                self.state.notify_closed(consumer, reason);
             } else {
-                let (consumer, reason) = (&member.options.name, CloseReason::ByOwner);
+                let (consumer, reason) = (&consumer.options.name, CloseReason::ByOwner);
                 subscription_event!(debug, self.state, consumer, ?reason, "consumer closed");
             }
             self.demand(MEMBERSHIP);
@@ -248,47 +248,51 @@ impl Inner {
     ///
     /// Returns `None` if the subscription was already seeking or closed. In that case, only a `Closed` phase
     /// is applied.
-    fn close_consumers(&self, state: SubscriptionPhase, why: CloseReason) -> Option<Vec<Arc<ConsumerState>>> {
-        let mut members = self.state.membership.lock();
-        let is_open = members.phase == SubscriptionPhase::Open;
-        if is_open || matches!(state, SubscriptionPhase::Closed(_)) {
-            members.phase = state;
+    fn close_consumers(
+        &self,
+        phase: SubscriptionPhase,
+        reason: CloseReason,
+    ) -> Option<Vec<Arc<ConsumerState>>> {
+        let mut membership = self.state.membership.lock();
+        let is_open = membership.phase == SubscriptionPhase::Open;
+        if is_open || matches!(phase, SubscriptionPhase::Closed(_)) {
+            membership.phase = phase;
         }
-        let all = if is_open { members.remove_all() } else { Vec::new() };
-        drop(members);
-        for member in all.iter().filter(|member| member.close()) {
-            self.state.notify_closed(member, why);
+        let consumers = if is_open { membership.remove_all() } else { Vec::new() };
+        drop(membership);
+        for consumer in consumers.iter().filter(|consumer| consumer.close()) {
+            self.state.notify_closed(consumer, reason);
         }
         self.demand(MEMBERSHIP);
-        is_open.then_some(all)
+        is_open.then_some(consumers)
     }
 
     /// Closes all consumers, and calls `reset_cursor` once their in-flight acknowledgements have finished.
     fn seek_with(
         self: &Arc<Self>,
         done: Done<(), SubscribeError>,
-        goes: impl FnOnce(&ManagedCursor, Done<(), CursorError>) + Send + 'static,
+        reset_cursor: impl FnOnce(&ManagedCursor, Done<(), CursorError>) + Send + 'static,
     ) {
         let Some(closed) = self.close_consumers(SubscriptionPhase::Seeking, CloseReason::Moved) else {
-            let state = self.state.membership.lock().phase;
-            return done.complete(Err(match state {
-                SubscriptionPhase::Closed(why) => SubscribeError::Closed(why),
+            let phase = self.state.membership.lock().phase;
+            return done.complete(Err(match phase {
+                SubscriptionPhase::Closed(reason) => SubscribeError::Closed(reason),
                 _ => SubscribeError::Moving,
             }));
         };
         let subscription = Arc::clone(self);
-        let moved = Done::new(move |moved: Result<(), _>| {
-            let mut members = subscription.state.membership.lock();
-            if members.phase == SubscriptionPhase::Seeking {
-                members.phase = SubscriptionPhase::Open;
+        let on_reset = Done::new(move |result: Result<(), _>| {
+            let mut membership = subscription.state.membership.lock();
+            if membership.phase == SubscriptionPhase::Seeking {
+                membership.phase = SubscriptionPhase::Open;
             }
-            drop(members);
-            done.complete(moved.map_err(SubscribeError::Cursor));
+            drop(membership);
+            done.complete(result.map_err(SubscribeError::Cursor));
         });
-        let shared = Arc::clone(&self.state);
-        let behind = Arc::new(DeferredSeek::new(move || goes(&shared.cursor, moved)));
-        for member in closed {
-            member.ack_gate.close(&behind);
+        let state = Arc::clone(&self.state);
+        let deferred_seek = Arc::new(DeferredSeek::new(move || reset_cursor(&state.cursor, on_reset)));
+        for consumer in closed {
+            consumer.ack_gate.close(&deferred_seek);
         }
     }
 

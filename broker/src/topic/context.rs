@@ -36,8 +36,8 @@ impl Dispatchers {
     }
 
     /// Creates a selector that calls `select` with a topic's name to get its executor.
-    pub fn by(find: impl Fn(&str) -> Arc<dyn Executor> + Send + Sync + 'static) -> Self {
-        Self(arc_dyn!(find => SelectExecutor))
+    pub fn by(select: impl Fn(&str) -> Arc<dyn Executor> + Send + Sync + 'static) -> Self {
+        Self(arc_dyn!(select => SelectExecutor))
     }
 
     pub(crate) fn executor_for(&self, name: &str) -> Arc<dyn Executor> {

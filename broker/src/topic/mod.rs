@@ -56,34 +56,34 @@ pub struct Topic(pub(crate) Arc<TopicState>);
 impl Topic {
     /// Opens the topic's ledger, recovers its deduplication state, and completes `done` with the topic.
     pub(crate) fn open(
-        around: &TopicContext,
+        context: &TopicContext,
         name: &str,
         SharedOptions { topic: options, ledger }: SharedOptions,
         done: Done<Self, TopicError>,
     ) {
-        let (next, seats) = (around.clone(), ProducerTable::default());
-        let told = PublishSink(seats.clone());
-        let opened = Done::new(move |opened: Result<ManagedLedger<_>, _>| match opened {
-            Ok(ledger) => Self::recover_dedup(next, Arc::new(ledger), seats, options, done),
+        let (topic_context, producers) = (context.clone(), ProducerTable::default());
+        let sink = PublishSink(producers.clone());
+        let on_opened = Done::new(move |opened: Result<ManagedLedger<_>, _>| match opened {
+            Ok(ledger) => Self::recover_dedup(topic_context, Arc::new(ledger), producers, options, done),
             Err(error) => done.complete(Err(TopicError::Open(error))),
         });
-        around.factory.open_with(name, ledger, told, opened);
+        context.factory.open_with(name, ledger, sink, on_opened);
     }
 
     fn recover_dedup(
-        around: TopicContext,
+        context: TopicContext,
         ledger: Arc<ManagedLedger<PendingPublish>>,
-        seats: ProducerTable,
+        producers: ProducerTable,
         options: Arc<TopicOptions>,
         done: Done<Self, TopicError>,
     ) {
         let Some(deduplication) = options.deduplication else {
-            return done.complete(Ok(Self::new(&around, ledger, seats, options, None)));
+            return done.complete(Ok(Self::new(&context, ledger, producers, options, None)));
         };
-        let of = Arc::clone(&ledger);
-        let cursor = Done::new(move |cursor| match cursor {
-            Ok(cursor) => Dedup::recover(deduplication, cursor, move |known| match known {
-                Ok(dedup) => done.complete(Ok(Self::new(&around, ledger, seats, options, Some(dedup)))),
+        let cursor_ledger = Arc::clone(&ledger);
+        let on_cursor = Done::new(move |cursor| match cursor {
+            Ok(cursor) => Dedup::recover(deduplication, cursor, move |recovered| match recovered {
+                Ok(dedup) => done.complete(Ok(Self::new(&context, ledger, producers, options, Some(dedup)))),
                 Err(error) => Self::fail_open(&ledger, TopicError::Deduplication(error), done),
             }),
             Err(error) => Self::fail_open(&ledger, TopicError::Cursor(error), done),
@@ -91,8 +91,8 @@ impl Topic {
         // A new cursor skips the entries published before deduplication was enabled, because they may have an
         // unbounded number of producer names.
         let repair = deduplication.repair;
-        let from_now = CursorOptions { first: Position::LATEST, repair, ..CursorOptions::default() };
-        of.open_cursor(DEDUP_CURSOR, from_now, || (), cursor);
+        let cursor_options = CursorOptions { first: Position::LATEST, repair, ..CursorOptions::default() };
+        cursor_ledger.open_cursor(DEDUP_CURSOR, cursor_options, || (), on_cursor);
     }
 
     /// Closes the ledger before failing `done`, so that the caller can open the topic again.
@@ -101,35 +101,35 @@ impl Topic {
     }
 
     fn new(
-        around: &TopicContext,
+        context: &TopicContext,
         ledger: Arc<ManagedLedger<PendingPublish>>,
-        seats: ProducerTable,
+        producers: ProducerTable,
         options: Arc<TopicOptions>,
         dedup: Option<Dedup>,
     ) -> Self {
-        let own = RateLimiter::new(options.publish_rate, &around.clock, &around.timers);
+        let topic_limiter = RateLimiter::new(options.publish_rate, &context.clock, &context.timers);
         let limiters = PublishLimiters {
-            buffer: around.buffer_limiter.clone(),
-            rates: [own, around.rate_limiter.clone()],
+            buffer: context.buffer_limiter.clone(),
+            rates: [topic_limiter, context.rate_limiter.clone()],
         };
         let publisher = Publisher::new(
             Arc::clone(&ledger),
-            Arc::clone(&around.clock),
+            Arc::clone(&context.clock),
             Arc::clone(&options),
             limiters,
-            seats,
+            producers,
             dedup,
         );
         let topic = Self(Arc::new(TopicState {
             name: ledger.name().to_owned(),
-            clock: Arc::clone(&around.clock),
+            clock: Arc::clone(&context.clock),
             publisher: Arc::new(publisher),
             subscriptions: Mutex::default(),
-            executor: around.dispatchers.executor_for(ledger.name()),
-            timers: Arc::clone(&around.timers),
-            unacked_limiter: around.unacked_limiter.as_ref().map(Arc::clone),
+            executor: context.dispatchers.executor_for(ledger.name()),
+            timers: Arc::clone(&context.timers),
+            unacked_limiter: context.unacked_limiter.as_ref().map(Arc::clone),
             max_read_position: Arc::new(Mutex::new(Position::LATEST)),
-            last_snapshot_at: Mutex::new(around.clock.now()),
+            last_snapshot_at: Mutex::new(context.clock.now()),
             options,
             ledger,
         }));
@@ -158,10 +158,10 @@ impl Topic {
     pub fn producer(
         &self,
         options: ProducerOptions,
-        receipts: impl ProducerListener,
+        listener: impl ProducerListener,
         done: Done<Producer, ProducerError>,
     ) {
-        self.0.publisher.add_producer(ProducerRequest::new(options, receipts, done));
+        self.0.publisher.add_producer(ProducerRequest::new(options, listener, done));
     }
 
     /// Returns the reason why the topic is closed to producers, or `None` if it is open.
@@ -190,16 +190,16 @@ impl Topic {
         self.0.publisher.close(CloseReason::Terminated);
         let topic = Arc::clone(&self.0);
         self.0.ledger.flush(move || {
-            let of = Arc::clone(&topic);
-            let ended = Done::new(move |end: Result<_, _>| {
-                if end.is_err() {
-                    let why = topic.ledger_close_reason().unwrap_or(CloseReason::Unloaded);
-                    topic.publisher.registry.lock().replace_close_reason(why);
-                    topic.close_subscriptions(why);
+            let state = Arc::clone(&topic);
+            let on_terminated = Done::new(move |result: Result<_, _>| {
+                if result.is_err() {
+                    let reason = topic.ledger_close_reason().unwrap_or(CloseReason::Unloaded);
+                    topic.publisher.registry.lock().replace_close_reason(reason);
+                    topic.close_subscriptions(reason);
                 }
-                topic.with_logging("terminated", done).complete(end);
+                topic.with_logging("terminated", done).complete(result);
             });
-            of.ledger.terminate(ended);
+            state.ledger.terminate(on_terminated);
         });
     }
 
@@ -211,19 +211,19 @@ impl Topic {
 
     /// Closes the topic after its in-flight publishes, and completes `done` when it can be reopened.
     pub(crate) fn close(&self, done: Done<(), TopicError>) {
-        let why = self.0.ledger_close_reason().unwrap_or(CloseReason::Unloaded);
-        self.0.publisher.close(why);
-        self.0.close_subscriptions(why);
+        let reason = self.0.ledger_close_reason().unwrap_or(CloseReason::Unloaded);
+        self.0.publisher.close(reason);
+        self.0.close_subscriptions(reason);
         let topic = Arc::clone(&self.0);
         self.0.ledger.flush(move || {
             // A publish that raced with the close may be queued after the first flush. Flush again, so that
             // the deduplication state covers every entry confirmed so far before the snapshot is taken.
-            let (closes, before) = (Arc::clone(&topic), topic.ledger.last_confirmed().next());
+            let (state, snapshot_end) = (Arc::clone(&topic), topic.ledger.last_confirmed().next());
             topic.ledger.flush(move || {
-                if let Some(dedup) = &closes.publisher.dedup {
-                    dedup.snapshot(before);
+                if let Some(dedup) = &state.publisher.dedup {
+                    dedup.snapshot(snapshot_end);
                 }
-                closes.ledger.close(closes.with_logging("closed", done));
+                state.ledger.close(state.with_logging("closed", done));
             });
         });
     }
@@ -242,21 +242,22 @@ impl Topic {
 
     /// Returns a snapshot of the topic's statistics.
     pub fn statistics(&self) -> TopicStatistics {
-        let Publisher { counters: counts, registry: roster, dedup, .. } = &*self.0.publisher;
-        let stored = self.0.ledger.statistics();
-        let producers = roster.lock().producers().map(|one| (one.name.clone(), one.pending())).collect();
+        let Publisher { counters, registry, dedup, .. } = &*self.0.publisher;
+        let ledger_stats = self.0.ledger.statistics();
+        let producers =
+            registry.lock().producers().map(|producer| (producer.name.clone(), producer.pending())).collect();
         TopicStatistics {
-            messages: stored.appended_entries.wrapping_add(counts.extra_batch_messages.get()),
-            bytes: stored.appended_bytes,
-            duplicates: counts.duplicates.get(),
-            undecided: counts.undecided.get(),
-            refused: counts.refused.get(),
-            not_stored: counts.not_stored.get(),
-            fences: counts.fences.get(),
-            held_producers: counts.held_producers.get(),
+            messages: ledger_stats.appended_entries.wrapping_add(counters.extra_batch_messages.get()),
+            bytes: ledger_stats.appended_bytes,
+            duplicates: counters.duplicates.get(),
+            undecided: counters.undecided.get(),
+            refused: counters.refused.get(),
+            not_stored: counters.not_stored.get(),
+            fences: counters.fences.get(),
+            held_producers: counters.held_producers.get(),
             unreadable_entries: dedup.as_ref().map_or(0, |dedup| dedup.unreadable),
             failed_snapshots: dedup.as_ref().map_or(0, |dedup| dedup.failures.get()),
-            failed_cleanups: counts.failed_cleanups.get(),
+            failed_cleanups: counters.failed_cleanups.get(),
             producers,
         }
     }
@@ -294,8 +295,8 @@ impl TopicState {
     /// Returns `true` if the topic needs periodic calls to [`run_maintenance`](Self::run_maintenance).
     pub(crate) fn needs_maintenance(&self) -> bool {
         let options = &self.options;
-        let lets_go = options.message_ttl.is_some() || options.backlog_quota.is_some();
-        self.publisher.dedup.is_some() || lets_go || self.has_stale_dedup_cursor()
+        let limits_backlog = options.message_ttl.is_some() || options.backlog_quota.is_some();
+        self.publisher.dedup.is_some() || limits_backlog || self.has_stale_dedup_cursor()
     }
 
     /// Expires messages, enforces the backlog quota, and prunes and snapshots the deduplication state.
@@ -308,17 +309,17 @@ impl TopicState {
         }
         let Some(dedup) = &this.publisher.dedup else { return };
         dedup.remove_inactive(now);
-        let mut kept_at = this.last_snapshot_at.lock();
-        if now.since(*kept_at) < dedup.interval() {
+        let mut last_snapshot_at = this.last_snapshot_at.lock();
+        if now.since(*last_snapshot_at) < dedup.interval() {
             return;
         }
-        *kept_at = now;
-        drop(kept_at);
+        *last_snapshot_at = now;
+        drop(last_snapshot_at);
         // Flush first, so that the deduplication state covers every entry confirmed so far.
-        let (topic, before) = (Arc::clone(this), this.ledger.last_confirmed().next());
+        let (topic, snapshot_end) = (Arc::clone(this), this.ledger.last_confirmed().next());
         this.ledger.flush(move || {
             if let Some(dedup) = &topic.publisher.dedup {
-                dedup.snapshot(before);
+                dedup.snapshot(snapshot_end);
             }
         });
     }
@@ -335,8 +336,8 @@ impl TopicState {
             return;
         }
         let topic = Arc::clone(self);
-        let done = Done::new(move |gone: Result<(), CursorError>| {
-            topic.publisher.counters.failed_cleanups.add(gone.is_err().into());
+        let done = Done::new(move |result: Result<(), CursorError>| {
+            topic.publisher.counters.failed_cleanups.add(result.is_err().into());
         });
         self.ledger.delete_cursor(DEDUP_CURSOR, done);
     }

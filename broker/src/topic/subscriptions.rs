@@ -39,11 +39,11 @@ pub(crate) struct SubscriptionRegistry {
 impl SubscriptionRegistry {
     /// Returns all open subscriptions, durable and non-durable.
     fn all_open(&self) -> Vec<Subscription> {
-        let durable = self.durable.values().filter_map(|place| match place {
+        let durable = self.durable.values().filter_map(|slot| match slot {
             SubscriptionSlot::Open(subscription) => Some(subscription.clone()),
             SubscriptionSlot::Opening(_) => None,
         });
-        durable.chain(self.non_durable.iter().filter_map(|find| find())).collect()
+        durable.chain(self.non_durable.iter().filter_map(|upgrade| upgrade())).collect()
     }
 }
 
@@ -76,16 +76,16 @@ impl Topic {
         if name == DEDUP_CURSOR {
             return done.complete(Err(SubscribeError::Cursor(CursorError::AlreadyOpen)));
         }
-        let all = this.subscriptions.lock();
-        if let Some(why) = all.close_reason {
-            drop(all);
-            return done.complete(Err(SubscribeError::Closed(why)));
+        let registry = this.subscriptions.lock();
+        if let Some(reason) = registry.close_reason {
+            drop(registry);
+            return done.complete(Err(SubscribeError::Closed(reason)));
         }
         if !options.is_durable {
-            drop(all);
+            drop(registry);
             return done.complete(self.subscribe_non_durable(name, &options));
         }
-        drop(all);
+        drop(registry);
         TopicState::subscription(this, name, (Some(options), done));
     }
 
@@ -95,20 +95,20 @@ impl Topic {
         options: &SubscriptionOptions,
     ) -> Result<Subscription, SubscribeError> {
         let this = &self.0;
-        let (notifier, more) = new_notifier();
-        let cursor = this.ledger.cursor(initial_position(options), more);
+        let (notifier, on_entries) = new_notifier();
+        let cursor = this.ledger.cursor(initial_position(options), on_entries);
         let subscription = Subscription::new(this.dispatch_context(name), *options, notifier, cursor);
         let weak = Arc::downgrade(&subscription.0);
-        let find: WeakSubscription = Box::new(move || weak.upgrade().map(Subscription::from_inner));
+        let upgrade: WeakSubscription = Box::new(move || weak.upgrade().map(Subscription::from_inner));
         // An upgraded reference may be the last one, so keep them all until the lock is released.
-        let mut all = this.subscriptions.lock();
-        let found: Vec<_> = all.non_durable.iter().map(|find| find()).collect();
-        let mut is_there = found.iter().map(Option::is_some);
-        all.non_durable.retain(|_| is_there.next().unwrap_or(true));
-        all.non_durable.push(find);
-        let ended = all.close_reason;
-        drop(all);
-        ended.map_or(Ok(subscription), |why| Err(SubscribeError::Closed(why)))
+        let mut registry = this.subscriptions.lock();
+        let strong_refs: Vec<_> = registry.non_durable.iter().map(|upgrade| upgrade()).collect();
+        let mut is_alive = strong_refs.iter().map(Option::is_some);
+        registry.non_durable.retain(|_| is_alive.next().unwrap_or(true));
+        registry.non_durable.push(upgrade);
+        let close_reason = registry.close_reason;
+        drop(registry);
+        close_reason.map_or(Ok(subscription), |reason| Err(SubscribeError::Closed(reason)))
     }
 
     /// Deletes the durable subscription `name`, then completes `done`.
@@ -118,30 +118,30 @@ impl Topic {
         if name == DEDUP_CURSOR {
             return done.complete(Err(SubscribeError::Cursor(CursorError::AlreadyOpen)));
         }
-        let mut all = self.0.subscriptions.lock();
-        let ended = match all.durable.get(name) {
+        let mut registry = self.0.subscriptions.lock();
+        let removed = match registry.durable.get(name) {
             Some(SubscriptionSlot::Open(subscription)) if !subscription.is_in_use() => {
-                all.durable.remove(name)
+                registry.durable.remove(name)
             }
             Some(_) => {
-                drop(all);
+                drop(registry);
                 return done.complete(Err(SubscribeError::Busy));
             }
             None => None,
         };
-        drop(all);
-        if let Some(SubscriptionSlot::Open(subscription)) = ended {
+        drop(registry);
+        if let Some(SubscriptionSlot::Open(subscription)) = removed {
             subscription.close(CloseReason::Deleted);
         }
-        let done = Done::new(|gone: Result<_, _>| done.complete(gone.map_err(SubscribeError::Cursor)));
+        let done = Done::new(|result: Result<_, _>| done.complete(result.map_err(SubscribeError::Cursor)));
         self.0.ledger.delete_cursor(name, done);
     }
 
     /// Returns a summary of every durable subscription, whether or not it is open.
     pub fn subscriptions(&self) -> Vec<SubscriptionInfo> {
         let mut open: BTreeMap<_, _> = {
-            let all = self.0.subscriptions.lock();
-            let open = all.durable.iter().filter_map(|(name, place)| match place {
+            let registry = self.0.subscriptions.lock();
+            let open = registry.durable.iter().filter_map(|(name, slot)| match slot {
                 SubscriptionSlot::Open(subscription) => Some((name.clone(), subscription.clone())),
                 SubscriptionSlot::Opening(_) => None,
             });
@@ -175,24 +175,24 @@ fn initial_position(options: &SubscriptionOptions) -> Position {
 /// Returns a notifier for a dispatcher, and a cursor listener that signals new entries through it.
 fn new_notifier() -> (Arc<Notifier>, impl Fn() + Send + Sync) {
     let notifier = Arc::new(Notifier::new());
-    let told = Arc::clone(&notifier);
-    (notifier, move || told.notify(ENTRIES))
+    let listener = Arc::clone(&notifier);
+    (notifier, move || listener.notify(ENTRIES))
 }
 
 impl TopicState {
     /// Completes `done` with the durable subscription `name`, opening it if necessary.
     fn subscription(this: &Arc<Self>, name: &str, (options, done): SubscribeRequest) {
-        let mut all = this.subscriptions.lock();
-        match all.durable.get_mut(name) {
-            Some(SubscriptionSlot::Opening(asked)) => asked.push((options, done)),
+        let mut registry = this.subscriptions.lock();
+        match registry.durable.get_mut(name) {
+            Some(SubscriptionSlot::Opening(requests)) => requests.push((options, done)),
             Some(SubscriptionSlot::Open(subscription)) => {
                 let subscription = subscription.clone();
-                drop(all);
+                drop(registry);
                 done.complete(subscription.with_options(options));
             }
             None => {
-                all.durable.insert(name.to_owned(), SubscriptionSlot::Opening(vec![(options, done)]));
-                drop(all);
+                registry.durable.insert(name.to_owned(), SubscriptionSlot::Opening(vec![(options, done)]));
+                drop(registry);
                 Self::open_subscription(this, name, options);
             }
         }
@@ -201,41 +201,45 @@ impl TopicState {
     /// Applies the message TTL and the `DropOldest` backlog quota to every durable subscription.
     pub(crate) fn expire_and_evict(this: &Arc<Self>) {
         let TopicOptions { message_ttl, backlog_quota, .. } = *this.options;
-        let drops = backlog_quota.filter(|quota| quota.then == BacklogQuotaPolicy::DropOldest);
-        if message_ttl.is_none() && drops.is_none() {
+        let eviction_quota = backlog_quota.filter(|quota| quota.then == BacklogQuotaPolicy::DropOldest);
+        if message_ttl.is_none() && eviction_quota.is_none() {
             return;
         }
-        let wall = this.clock.wall().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let before = message_ttl.map(|ttl| u64::try_from(wall.saturating_sub(ttl).as_millis()).unwrap_or(0));
+        let since_epoch = this.clock.wall().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let cutoff_ms =
+            message_ttl.map(|ttl| u64::try_from(since_epoch.saturating_sub(ttl).as_millis()).unwrap_or(0));
         for cursor in backlog::subscription_cursors(&this.ledger) {
-            let over = drops.filter(|quota| backlog::exceeds(&this.ledger, &cursor, *quota));
+            let exceeded_quota =
+                eviction_quota.filter(|quota| backlog::exceeds(&this.ledger, &cursor, *quota));
             let ledger = Arc::clone(&this.ledger);
             let bytes_from = move |position| ledger.bytes_from(position);
-            let lets_go = Done::new(move |subscription: Result<Subscription, _>| {
+            let on_opened = Done::new(move |subscription: Result<Subscription, _>| {
                 let Ok(subscription) = subscription else { return };
-                if let Some(quota) = over {
+                if let Some(quota) = exceeded_quota {
                     subscription.drop_oldest(quota.bytes, arc_dyn!(bytes_from => BytesFrom));
                 }
-                if let Some(before) = before {
-                    subscription.expire(before);
+                if let Some(cutoff_ms) = cutoff_ms {
+                    subscription.expire(cutoff_ms);
                 }
             });
-            Self::subscription(this, &cursor.name, (None, lets_go));
+            Self::subscription(this, &cursor.name, (None, on_opened));
         }
     }
 
     /// Opens the cursor of a durable subscription. A missing cursor is created only if options are given.
-    fn open_subscription(this: &Arc<Self>, name: &str, wanted: Option<SubscriptionOptions>) {
-        let (notifier, more) = new_notifier();
-        let (topic, opens) = (Arc::clone(this), name.to_owned());
-        let options = wanted.unwrap_or(SubscriptionOptions::new(SubscriptionType::Exclusive));
+    fn open_subscription(this: &Arc<Self>, name: &str, requested: Option<SubscriptionOptions>) {
+        let (notifier, on_entries) = new_notifier();
+        let (topic, owned_name) = (Arc::clone(this), name.to_owned());
+        let options = requested.unwrap_or(SubscriptionOptions::new(SubscriptionType::Exclusive));
         let done = Done::new(move |cursor: Result<ManagedCursor, CursorError>| {
-            let is_gone = matches!(cursor, Err(CursorError::Deleted | CursorError::NotFound));
-            if is_gone && let Some(options) = topic.requested_options(&opens) {
-                return Self::open_after_deletion(&topic, &opens, options);
+            let is_missing = matches!(cursor, Err(CursorError::Deleted | CursorError::NotFound));
+            if is_missing && let Some(options) = topic.requested_options(&owned_name) {
+                return Self::open_after_deletion(&topic, &owned_name, options);
             }
             let opened = cursor
-                .map(|cursor| Subscription::new(topic.dispatch_context(&opens), options, notifier, cursor))
+                .map(|cursor| {
+                    Subscription::new(topic.dispatch_context(&owned_name), options, notifier, cursor)
+                })
                 .map_err(|error| match error {
                     // Mark the topic as fenced, so that the next request for it reopens it.
                     CursorError::Ledger(LedgerError::Fenced) => {
@@ -243,20 +247,20 @@ impl TopicState {
                     }
                     error => SubscribeError::Cursor(error),
                 });
-            topic.on_subscription_opened(opens, opened);
+            topic.on_subscription_opened(owned_name, opened);
         });
-        let cursor = CursorOptions {
+        let cursor_options = CursorOptions {
             first: initial_position(&options),
-            create: wanted.is_some(),
+            create: requested.is_some(),
             ..CursorOptions::default()
         };
-        this.ledger.open_cursor(name, cursor, more, done);
+        this.ledger.open_cursor(name, cursor_options, on_entries, done);
     }
 
     /// Returns the options of the first pending request that may create the subscription `name`.
     fn requested_options(&self, name: &str) -> Option<SubscriptionOptions> {
         match self.subscriptions.lock().durable.get(name)? {
-            SubscriptionSlot::Opening(asked) => asked.iter().find_map(|(options, _)| *options),
+            SubscriptionSlot::Opening(requests) => requests.iter().find_map(|(options, _)| *options),
             SubscriptionSlot::Open(_) => None,
         }
     }
@@ -265,10 +269,12 @@ impl TopicState {
     ///
     /// The slot stays `Opening` throughout, so no other request can create a cursor that this would delete.
     fn open_after_deletion(this: &Arc<Self>, name: &str, options: SubscriptionOptions) {
-        let (topic, deleted) = (Arc::clone(this), name.to_owned());
-        let done = Done::new(move |gone: Result<(), CursorError>| match gone {
-            Ok(()) | Err(CursorError::NotFound) => Self::open_subscription(&topic, &deleted, Some(options)),
-            Err(error) => topic.on_subscription_opened(deleted, Err(SubscribeError::Cursor(error))),
+        let (topic, owned_name) = (Arc::clone(this), name.to_owned());
+        let done = Done::new(move |result: Result<(), CursorError>| match result {
+            Ok(()) | Err(CursorError::NotFound) => {
+                Self::open_subscription(&topic, &owned_name, Some(options))
+            }
+            Err(error) => topic.on_subscription_opened(owned_name, Err(SubscribeError::Cursor(error))),
         });
         this.ledger.delete_cursor(name, done);
     }
@@ -277,15 +283,15 @@ impl TopicState {
         if let Err(error) = &opened {
             tracing::warn!(topic = self.name, subscription = name, %error, "failed to open subscription");
         }
-        let mut all = self.subscriptions.lock();
-        let Some(SubscriptionSlot::Opening(asked)) = all.durable.remove(&name) else { return };
-        let ended = all.close_reason;
-        if let (Ok(subscription), None) = (&opened, ended) {
-            all.durable.insert(name, SubscriptionSlot::Open(subscription.clone()));
+        let mut registry = self.subscriptions.lock();
+        let Some(SubscriptionSlot::Opening(requests)) = registry.durable.remove(&name) else { return };
+        let close_reason = registry.close_reason;
+        if let (Ok(subscription), None) = (&opened, close_reason) {
+            registry.durable.insert(name, SubscriptionSlot::Open(subscription.clone()));
         }
-        drop(all);
-        let opened = ended.map_or(opened, |why| Err(SubscribeError::Closed(why)));
-        for (options, done) in asked {
+        drop(registry);
+        let opened = close_reason.map_or(opened, |reason| Err(SubscribeError::Closed(reason)));
+        for (options, done) in requests {
             done.complete(opened.clone().and_then(|subscription| subscription.with_options(options)));
         }
     }
@@ -304,20 +310,21 @@ impl TopicState {
     }
 
     /// Closes all subscriptions, and fails pending and future subscribe requests with `reason`.
-    pub(crate) fn close_subscriptions(&self, why: CloseReason) {
-        let mut all = self.subscriptions.lock();
-        all.close_reason.get_or_insert(why);
-        let open = all.all_open();
-        let (durable, others) = (std::mem::take(&mut all.durable), std::mem::take(&mut all.non_durable));
-        drop(all);
+    pub(crate) fn close_subscriptions(&self, reason: CloseReason) {
+        let mut registry = self.subscriptions.lock();
+        registry.close_reason.get_or_insert(reason);
+        let open = registry.all_open();
+        let (durable, non_durable) =
+            (std::mem::take(&mut registry.durable), std::mem::take(&mut registry.non_durable));
+        drop(registry);
         for subscription in &open {
-            subscription.close(why);
+            subscription.close(reason);
         }
-        drop((open, others));
-        for place in durable.into_values() {
-            if let SubscriptionSlot::Opening(asked) = place {
-                for (_, done) in asked {
-                    done.complete(Err(SubscribeError::Closed(why)));
+        drop((open, non_durable));
+        for slot in durable.into_values() {
+            if let SubscriptionSlot::Opening(requests) = slot {
+                for (_, done) in requests {
+                    done.complete(Err(SubscribeError::Closed(reason)));
                 }
             }
         }
