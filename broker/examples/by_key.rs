@@ -1,9 +1,12 @@
-//! Readings of many sensors are added up, those of each sensor in order, while workers come and go.
+//! Processes sensor readings in order per sensor with a `Key_Shared` subscription, while workers join and
+//! leave.
 //!
-//! The workers share the sensors: each has some of them, and gets all their readings. When one comes, some sensors become its own, but not before the worker that had them is done with what it has; when one leaves, or dies,
-//! others have its sensors, and begin with what it was not done with. So a sum needs no lock of its own, and no look at what came before.
+//! Each worker receives all readings of the sensors assigned to it. A new worker takes over a sensor only
+//! after the previous worker has acknowledged that sensor's delivered readings. When a worker leaves or
+//! crashes, the others resume from its unacknowledged readings. Per-sensor state therefore needs neither a
+//! lock nor reordering.
 //!
-//! usage: `by_key` [readings]
+//! Usage: `by_key [readings]`
 #![allow(
     clippy::disallowed_types,
     clippy::disallowed_methods,
@@ -24,88 +27,91 @@ use folio_ledger::CacheOptions;
 use folio_ledger::storage::{MemoryMetadata, MemoryStorage};
 
 const SENSORS: usize = 100;
-/// How many readings a worker adds up before it leaves.
-const SHIFT: usize = 400;
+/// Number of readings that a worker processes before it leaves.
+const READINGS_PER_WORKER: usize = 400;
 
-type Failure = Box<dyn Error + Send + Sync>;
+type BoxError = Box<dyn Error + Send + Sync>;
 
-fn main() -> Result<(), Failure> {
+fn main() -> Result<(), BoxError> {
     let readings: u64 = std::env::args().nth(1).map_or(Ok(10_000), |readings| readings.parse())?;
     let pool = OrderedExecutor::builder().threads(2).build()?;
-    // In memory; `FileStorage` and `RedbMetadata` make it last.
+    // Use `FileStorage` and `RedbMetadata` instead for durable storage.
     let parts =
         BrokerParts::ordered(&pool, MemoryStorage::new(), MemoryMetadata::new(), CacheOptions::default())?;
     let mut options = BrokerOptions::default();
-    // Readings may come before the first worker.
+    // Retain all messages, because readings may be published before the subscription exists.
     (options.topic.ledger.retention_time, options.topic.ledger.retention_bytes) = (None, None);
     let broker = Broker::new(options, parts)?;
 
-    // How many readings of each sensor are added up: as each says its number, it is seen if one is missing or overtaken.
-    let sums: Arc<Vec<AtomicU64>> = Arc::new((0..SENSORS).map(|_| AtomicU64::new(0)).collect());
-    let (leaves, ends) = mpsc::channel();
+    // Readings processed per sensor. Each reading carries its index, so gaps and reordering are detected.
+    let counts: Arc<Vec<AtomicU64>> = Arc::new((0..SENSORS).map(|_| AtomicU64::new(0)).collect());
+    let (exit_tx, exit_rx) = mpsc::channel();
     let mut workers = 0;
-    let mut hire = || {
+    let mut spawn_worker = || {
         workers += 1;
-        let (broker, sums, leaves, name) =
-            (broker.clone(), Arc::clone(&sums), leaves.clone(), workers.to_string());
-        thread::spawn(move || leaves.send(add_up(&broker, &name, &sums)).unwrap_or_default());
+        let (broker, counts, exit_tx, name) =
+            (broker.clone(), Arc::clone(&counts), exit_tx.clone(), workers.to_string());
+        thread::spawn(move || exit_tx.send(run_worker(&broker, &name, &counts)).unwrap_or_default());
     };
-    (0..3).for_each(|_| hire());
+    (0..3).for_each(|_| spawn_worker());
 
-    let field = Producer::new(&broker, "readings", ProducerSettings::default());
+    let producer = Producer::new(&broker, "readings", ProducerSettings::default());
     let mut sent = Vec::new();
     for number in 0..readings {
         let (sensor, number) = (number % SENSORS as u64, number / SENSORS as u64);
-        wait(field.room());
-        sent.push(field.send_message(Outgoing::new(format!("{sensor} {number}")).keyed(sensor.to_string()))?);
+        wait(producer.room());
+        sent.push(
+            producer.send_message(Outgoing::new(format!("{sensor} {number}")).keyed(sensor.to_string()))?,
+        );
     }
     for reading in sent {
         wait(reading)?;
     }
     let topic = wait(ask(|done| broker.topic("readings", done)))?;
     wait(ask(|done| topic.terminate(done)))?;
-    let mut working = 3;
-    while working > 0 {
-        if ends.recv()?? {
-            working -= 1;
+    let mut running = 3;
+    while running > 0 {
+        if exit_rx.recv()?? {
+            running -= 1;
         } else {
-            hire();
+            spawn_worker();
         }
     }
-    let all: u64 = sums.iter().map(|sum| sum.load(Ordering::Relaxed)).sum();
+    let total: u64 = counts.iter().map(|count| count.load(Ordering::Relaxed)).sum();
     println!(
-        "{readings} readings of {SENSORS} sensors, {workers} workers: {all} added up, each sensor's in order"
+        "{readings} readings of {SENSORS} sensors, {workers} workers: {total} counted, in order per sensor"
     );
 
-    drop((field, topic));
+    drop((producer, topic));
     wait(ask(|done| broker.shutdown(done)))?;
     drop(broker);
-    let _left = pool.join();
-    if all == readings { Ok(()) } else { Err("each reading is added up once".into()) }
+    let _unfinished = pool.join();
+    if total == readings { Ok(()) } else { Err("expected each reading to be counted exactly once".into()) }
 }
 
-/// Adds up readings until its shift is over, or there are no more; whether these have ended.
-fn add_up(broker: &Broker, name: &str, sums: &[AtomicU64]) -> Result<bool, Failure> {
+/// Processes up to `READINGS_PER_WORKER` readings. Returns `true` if it reached the end of the topic.
+fn run_worker(broker: &Broker, name: &str, counts: &[AtomicU64]) -> Result<bool, BoxError> {
     let mut settings = ConsumerSettings::new(SubscriptionType::KeyShared(KeyShared::default()));
     name.clone_into(&mut settings.consumer.name);
     settings.queue = 100;
-    let readings = Consumer::join(broker, "readings", "sums", settings);
-    for _ in 0..SHIFT {
-        let reading = match wait(readings.receive()) {
+    let consumer = Consumer::join(broker, "readings", "counts", settings);
+    for _ in 0..READINGS_PER_WORKER {
+        let reading = match wait(consumer.receive()) {
             Ok(reading) => reading,
             Err(ReceiveError::Ended) => return Ok(true),
             Err(error) => return Err(error.into()),
         };
-        let (sensor, number) =
-            std::str::from_utf8(&reading.payload)?.split_once(' ').ok_or("a reading has both")?;
+        let (sensor, number) = std::str::from_utf8(&reading.payload)?
+            .split_once(' ')
+            .ok_or("malformed reading: expected a space")?;
         let (sensor, number): (usize, u64) = (sensor.parse()?, number.parse()?);
-        // Nobody else has this sensor now.
-        let before = sums[sensor].load(Ordering::Relaxed);
-        if before != number {
-            return Err(format!("reading {number} of sensor {sensor} comes after {before}").into());
+        // No other worker holds this key, so a separate load and store cannot race.
+        let expected = counts[sensor].load(Ordering::Relaxed);
+        if expected != number {
+            return Err(format!("sensor {sensor}: expected reading {expected}, got {number}").into());
         }
-        sums[sensor].store(before + 1, Ordering::Relaxed);
-        readings.acknowledge(&reading)?;
+        counts[sensor].store(expected + 1, Ordering::Relaxed);
+        consumer.acknowledge(&reading)?;
     }
     Ok(false)
 }

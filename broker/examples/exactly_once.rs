@@ -1,9 +1,11 @@
-//! Orders become bills, each exactly once, though the clerks who write them die in the middle of their work.
+//! Publishes exactly one bill per order, although the workers crash repeatedly.
 //!
-//! Two clerks have one subscription of the orders: one works, and the other takes over. A clerk writes a bill for each order, with the order's number, and says only after that that it has done
-//! with the order. So one that dies leaves orders which have a bill already; the next one writes these again, and the topic of the bills knows their numbers.
+//! Two workers consume orders through a `Failover` subscription. The active worker publishes each bill with
+//! the order's sequence ID, and acknowledges the order only after the bill is stored. After a crash, orders
+//! that were billed but not acknowledged are redelivered. The next worker bills them again, and deduplication
+//! discards those bills.
 //!
-//! usage: `exactly_once` [orders]
+//! Usage: `exactly_once [orders]`
 #![allow(
     clippy::disallowed_types,
     clippy::disallowed_methods,
@@ -24,126 +26,126 @@ use folio_executor::OrderedExecutor;
 use folio_ledger::CacheOptions;
 use folio_ledger::storage::{MemoryMetadata, MemoryStorage};
 
-/// How many orders a clerk gets before it dies.
-const LIFE: usize = 700;
-/// How many orders it may have billed and not said so.
-const BEHIND: usize = 90;
+/// Number of orders that a worker receives before it simulates a crash.
+const ORDERS_PER_WORKER: usize = 700;
+/// Maximum number of orders that a worker has billed but not acknowledged.
+const MAX_UNACKED: usize = 90;
 
-type Failure = Box<dyn Error + Send + Sync>;
+type BoxError = Box<dyn Error + Send + Sync>;
 
-fn main() -> Result<(), Failure> {
+fn main() -> Result<(), BoxError> {
     let orders = std::env::args().nth(1).map_or(Ok(5_000), |orders| orders.parse())?;
     let pool = OrderedExecutor::builder().threads(2).build()?;
-    // In memory; `FileStorage` and `RedbMetadata` make it last.
+    // Use `FileStorage` and `RedbMetadata` instead for durable storage.
     let parts =
         BrokerParts::ordered(&pool, MemoryStorage::new(), MemoryMetadata::new(), CacheOptions::default())?;
     let mut options = BrokerOptions::default();
     options.topic.deduplication = Some(Deduplication::default());
-    // The bills are there until somebody counts them.
+    // Retain all messages, because the subscription that verifies the bills is created last.
     (options.topic.ledger.retention_time, options.topic.ledger.retention_bytes) = (None, None);
     let broker = Broker::new(options, parts)?;
 
-    let (dies, ends) = mpsc::channel();
-    let again = Arc::new(AtomicUsize::new(0));
-    let mut clerks = 0;
-    let mut hire = || {
-        clerks += 1;
-        let (broker, dies, again, name) =
-            (broker.clone(), dies.clone(), Arc::clone(&again), clerks.to_string());
-        thread::spawn(move || dies.send(clerk(&broker, &name, &again)).unwrap_or_default());
+    let (exit_tx, exit_rx) = mpsc::channel();
+    let duplicates = Arc::new(AtomicUsize::new(0));
+    let mut workers = 0;
+    let mut spawn_worker = || {
+        workers += 1;
+        let (broker, exit_tx, duplicates, name) =
+            (broker.clone(), exit_tx.clone(), Arc::clone(&duplicates), workers.to_string());
+        thread::spawn(move || exit_tx.send(run_worker(&broker, &name, &duplicates)).unwrap_or_default());
     };
-    (0..2).for_each(|_| hire());
+    (0..2).for_each(|_| spawn_worker());
 
-    let shop = Producer::new(&broker, "orders", ProducerSettings::named("shop"));
+    let producer = Producer::new(&broker, "orders", ProducerSettings::named("shop"));
     let mut sent = Vec::new();
     for order in 0..orders {
-        wait(shop.room());
-        sent.push(shop.send(format!("order {order}"))?);
+        wait(producer.room());
+        sent.push(producer.send(format!("order {order}"))?);
     }
     for order in sent {
         wait(order)?;
     }
-    end(&broker, "orders")?;
-    let mut working = 2;
-    while working > 0 {
-        if ends.recv()?? {
-            working -= 1;
+    terminate(&broker, "orders")?;
+    let mut running = 2;
+    while running > 0 {
+        if exit_rx.recv()?? {
+            running -= 1;
         } else {
-            hire();
+            spawn_worker();
         }
     }
-    end(&broker, "bills")?;
-    let bills = audit(&broker)?;
+    terminate(&broker, "bills")?;
+    let bills = verify_bills(&broker)?;
     println!(
-        "{orders} orders, {clerks} clerks, {} bills written again, {bills} bills",
-        again.load(Ordering::Relaxed)
+        "{orders} orders, {workers} workers, {} duplicates discarded, {bills} bills",
+        duplicates.load(Ordering::Relaxed)
     );
 
-    drop(shop);
+    drop(producer);
     wait(ask(|done| broker.shutdown(done)))?;
     drop(broker);
-    let _left = pool.join();
-    if bills == orders { Ok(()) } else { Err("each order has one bill".into()) }
+    let _unfinished = pool.join();
+    if bills == orders { Ok(()) } else { Err("expected exactly one bill per order".into()) }
 }
 
-/// Lets nothing more come to a topic.
-fn end(broker: &Broker, topic: &str) -> Result<(), Failure> {
+/// Terminates `topic`, so that its consumers stop after the last message.
+fn terminate(broker: &Broker, topic: &str) -> Result<(), BoxError> {
     let topic = wait(ask(|done| broker.topic(topic, done)))?;
     wait(ask(|done| topic.terminate(done)))?;
     Ok(())
 }
 
-/// Writes bills until it dies, or there are no more orders; whether these have ended.
-fn clerk(broker: &Broker, name: &str, again: &AtomicUsize) -> Result<bool, Failure> {
+/// Bills up to `ORDERS_PER_WORKER` orders. Returns `true` if it reached the end of the topic.
+fn run_worker(broker: &Broker, name: &str, duplicates: &AtomicUsize) -> Result<bool, BoxError> {
     let mut settings = ConsumerSettings::new(SubscriptionType::Failover);
     name.clone_into(&mut settings.consumer.name);
     settings.subscription.takeover_delay = Duration::from_millis(10);
     let orders = Consumer::join(broker, "orders", "billing", settings);
     let mut bills = None;
-    let mut written: Vec<(Received, Sent)> = Vec::new();
-    for _ in 0..LIFE {
+    let mut pending: Vec<(Received, Sent)> = Vec::new();
+    for _ in 0..ORDERS_PER_WORKER {
         let order = match wait(orders.receive()) {
             Ok(order) => order,
             Err(ReceiveError::Ended) => {
-                settle(&orders, &mut written, again)?;
+                acknowledge_billed(&orders, &mut pending, duplicates)?;
                 return Ok(true);
             }
             Err(error) => return Err(error.into()),
         };
-        // With the first order, and not before: whoever waits to take over does not need the name yet.
+        // Create the producer lazily, so that a standby worker does not replace the active worker's producer.
         let bills =
             bills.get_or_insert_with(|| Producer::new(broker, "bills", ProducerSettings::named("billing")));
         let bill = bills.send_numbered(order.number, order.payload.clone())?;
-        written.push((order, bill));
-        if written.len() == BEHIND {
-            settle(&orders, &mut written, again)?;
+        pending.push((order, bill));
+        if pending.len() == MAX_UNACKED {
+            acknowledge_billed(&orders, &mut pending, duplicates)?;
         }
     }
     Ok(false)
 }
 
-/// Says of orders that have a bill that they are done with.
-fn settle(
+/// Waits for each pending bill to be stored, then acknowledges its order.
+fn acknowledge_billed(
     orders: &Consumer,
-    written: &mut Vec<(Received, Sent)>,
-    again: &AtomicUsize,
-) -> Result<(), Failure> {
-    for (order, bill) in written.drain(..) {
+    pending: &mut Vec<(Received, Sent)>,
+    duplicates: &AtomicUsize,
+) -> Result<(), BoxError> {
+    for (order, bill) in pending.drain(..) {
         if wait(bill)? == Published::Duplicate {
-            again.fetch_add(1, Ordering::Relaxed);
+            duplicates.fetch_add(1, Ordering::Relaxed);
         }
         orders.acknowledge(&order)?;
     }
     Ok(())
 }
 
-/// Counts the bills, which are in the order of the orders.
-fn audit(broker: &Broker) -> Result<usize, Failure> {
+/// Checks that the bills match the orders in sequence, and returns the number of bills.
+fn verify_bills(broker: &Broker) -> Result<usize, BoxError> {
     let bills = Consumer::join(broker, "bills", "audit", ConsumerSettings::new(SubscriptionType::Exclusive));
     for order in 0.. {
         match wait(bills.receive()) {
             Ok(bill) if bill.payload == format!("order {order}") => bills.acknowledge(&bill)?,
-            Ok(bill) => return Err(format!("{:?} is the bill of order {order}", bill.payload).into()),
+            Ok(bill) => return Err(format!("wrong bill for order {order}: {:?}", bill.payload).into()),
             Err(ReceiveError::Ended) => return Ok(order),
             Err(error) => return Err(error.into()),
         }

@@ -1,9 +1,10 @@
-//! Jobs are shared out to workers, come again when they fail, and are put aside when they have failed too often.
+//! A work queue with retries and a dead-letter topic, built on a `Shared` subscription.
 //!
-//! Whoever has time gets the next job. A worker that cannot do one gives it back, and it comes again a little later, perhaps to another one; with it comes how often that was so. One that nobody can do goes to
-//! a topic of its own, where somebody may look at it. A worker that dies leaves its jobs to the others.
+//! Each job goes to a worker that has capacity. A failed job is negatively acknowledged and redelivered after
+//! a short delay, possibly to another worker. Once its redelivery count reaches a limit, it is moved to a
+//! dead-letter topic. If a worker crashes, its jobs are redelivered to the others.
 //!
-//! usage: `work_queue` [jobs]
+//! Usage: `work_queue [jobs]`
 #![allow(
     clippy::disallowed_types,
     clippy::disallowed_methods,
@@ -20,106 +21,102 @@ use folio_executor::OrderedExecutor;
 use folio_ledger::CacheOptions;
 use folio_ledger::storage::{MemoryMetadata, MemoryStorage};
 
-/// How often a job comes again before it is put aside.
-const TRIES: u32 = 3;
+/// Number of times a job is redelivered before it is moved to the dead-letter topic.
+const MAX_REDELIVERIES: u32 = 3;
 
-type Failure = Box<dyn Error + Send + Sync>;
+type BoxError = Box<dyn Error + Send + Sync>;
 
-fn main() -> Result<(), Failure> {
+fn main() -> Result<(), BoxError> {
     let jobs: usize = std::env::args().nth(1).map_or(Ok(2_000), |jobs| jobs.parse())?;
     let pool = OrderedExecutor::builder().threads(2).build()?;
-    // In memory; `FileStorage` and `RedbMetadata` make it last.
+    // Use `FileStorage` and `RedbMetadata` instead for durable storage.
     let parts =
         BrokerParts::ordered(&pool, MemoryStorage::new(), MemoryMetadata::new(), CacheOptions::default())?;
     let mut options = BrokerOptions::default();
-    // What was put aside is there until somebody looks.
+    // Retain all messages, because the subscription to the dead-letter topic is created last.
     (options.topic.ledger.retention_time, options.topic.ledger.retention_bytes) = (None, None);
     let broker = Broker::new(options, parts)?;
 
     let workers: Vec<_> = (0..4)
         .map(|number| {
             let broker = broker.clone();
-            // One of them dies before it has done anything of what it was given.
-            thread::spawn(move || work(&broker, if number == 0 { 0 } else { usize::MAX }))
+            // Worker 0 simulates a crash: it exits without processing any job.
+            thread::spawn(move || run_worker(&broker, if number == 0 { 0 } else { usize::MAX }))
         })
         .collect();
-    let office = Producer::new(&broker, "jobs", ProducerSettings::default());
+    let producer = Producer::new(&broker, "jobs", ProducerSettings::default());
     let mut sent = Vec::new();
     for job in 0..jobs {
-        wait(office.room());
-        sent.push(office.send(job.to_string())?);
+        wait(producer.room());
+        sent.push(producer.send(job.to_string())?);
     }
     for job in sent {
         wait(job)?;
     }
-    end(&broker, "jobs")?;
+    terminate(&broker, "jobs")?;
     let mut done = 0;
     for worker in workers {
         done += worker.join().map_err(|_| "a worker panicked")??;
     }
 
-    end(&broker, "hopeless jobs")?;
-    let hopeless = Consumer::join(
-        &broker,
-        "hopeless jobs",
-        "office",
-        ConsumerSettings::new(SubscriptionType::Exclusive),
-    );
-    let mut aside = 0;
-    while let Ok(job) = wait(hopeless.receive()) {
-        hopeless.acknowledge(&job)?;
-        aside += 1;
+    terminate(&broker, "dead-letters")?;
+    let dead_letters =
+        Consumer::join(&broker, "dead-letters", "audit", ConsumerSettings::new(SubscriptionType::Exclusive));
+    let mut failed = 0;
+    while let Ok(job) = wait(dead_letters.receive()) {
+        dead_letters.acknowledge(&job)?;
+        failed += 1;
     }
-    println!("{jobs} jobs: {done} done, {aside} put aside");
+    println!("{jobs} jobs: {done} done, {failed} dead-lettered");
 
-    drop((office, hopeless));
+    drop((producer, dead_letters));
     wait(ask(|done| broker.shutdown(done)))?;
     drop(broker);
-    let _left = pool.join();
-    if (done, aside) == (jobs - jobs.div_ceil(100), jobs.div_ceil(100)) {
+    let _unfinished = pool.join();
+    if (done, failed) == (jobs - jobs.div_ceil(100), jobs.div_ceil(100)) {
         Ok(())
     } else {
-        Err("each job is done once, or put aside".into())
+        Err("expected each job to be completed or dead-lettered exactly once".into())
     }
 }
 
-/// Whether a job can be done: every tenth only by the second try, every hundredth never.
-fn is_possible(job: usize, redeliveries: u32) -> bool {
+/// Simulates a job and returns `true` on success. Every 10th job fails once, and every 100th always fails.
+fn try_process(job: usize, redeliveries: u32) -> bool {
     !job.is_multiple_of(100) && (!job.is_multiple_of(10) || redeliveries > 0)
 }
 
-/// Does so many jobs, if there are as many; how many it has done.
-fn work(broker: &Broker, most: usize) -> Result<usize, Failure> {
+/// Completes up to `max_jobs` jobs, and returns how many it completed.
+fn run_worker(broker: &Broker, max_jobs: usize) -> Result<usize, BoxError> {
     let mut settings = ConsumerSettings::new(SubscriptionType::Shared);
     (settings.queue, settings.retry_after) = (50, Duration::from_millis(5));
-    let jobs = Consumer::join(broker, "jobs", "workers", settings);
-    let mut aside = None;
+    let consumer = Consumer::join(broker, "jobs", "workers", settings);
+    let mut dead_letters = None;
     let mut done = 0;
-    while done < most {
-        let job = match wait(jobs.receive()) {
+    while done < max_jobs {
+        let job = match wait(consumer.receive()) {
             Ok(job) => job,
             Err(ReceiveError::Ended) => break,
             Err(error) => return Err(error.into()),
         };
         let number = std::str::from_utf8(&job.payload)?.parse()?;
-        if is_possible(number, job.redeliveries) {
+        if try_process(number, job.redeliveries) {
             done += 1;
-        } else if job.redeliveries < TRIES {
-            jobs.negative_acknowledge(&job);
+        } else if job.redeliveries < MAX_REDELIVERIES {
+            consumer.negative_acknowledge(&job);
             continue;
         } else {
-            let aside = aside
-                .get_or_insert_with(|| Producer::new(broker, "hopeless jobs", ProducerSettings::default()));
-            // Only what is there is done with here.
-            wait(aside.send(job.payload.clone())?)?;
+            let dead_letters = dead_letters
+                .get_or_insert_with(|| Producer::new(broker, "dead-letters", ProducerSettings::default()));
+            // Acknowledge the job only after the dead-letter topic has stored it.
+            wait(dead_letters.send(job.payload.clone())?)?;
         }
-        jobs.acknowledge(&job)?;
+        consumer.acknowledge(&job)?;
     }
     Ok(done)
 }
 
-/// Lets nothing more come to a topic.
-fn end(broker: &Broker, topic: &str) -> Result<(), Failure> {
+/// Terminates `topic`, so that its consumers stop after the last message.
+fn terminate(broker: &Broker, topic: &str) -> Result<(), BoxError> {
     let topic = wait(ask(|done| broker.topic(topic, done)))?;
     wait(ask(|done| topic.terminate(done)))?;
     Ok(())
