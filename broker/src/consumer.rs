@@ -1,83 +1,108 @@
-//! What receives messages.
+//! The callback interface through which consumers receive messages.
 
 use folio_ledger::{Entry, ReadError};
 use folio_sync::Arc;
 
 use crate::error::CloseReason;
 
-/// A message as a consumer gets it, or several that are stored as one: an entry of the topic's ledger, its payload shared.
+/// A ledger entry as delivered to a consumer, containing one message or a batch of messages.
+///
+/// The payload is shared, not copied.
 pub type Message = Entry;
 
-/// Messages for a consumer.
+/// The entries that are passed to one call of [`Consumer::deliver`].
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Batch<'a> {
-    /// In order, to be taken out; what is left is dropped. The room of the vector is used again.
+    /// The entries, in delivery order.
+    ///
+    /// Drain the vector to take them. The dispatcher drops any that remain and reuses the allocation.
     pub messages: &'a mut Vec<Message>,
-    /// How many permits they have used: one for each message that is not acknowledged yet, also of those that are stored as one.
+    /// The number of permits used: one for each unacknowledged message, including those in batched entries.
     pub permits: u32,
-    /// The consumer's [epoch](crate::ConsumerHandle::redeliver) when they were read: those of an older one than he has come again.
+    /// The consumer's [epoch](crate::ConsumerHandle::redeliver) when the entries were read.
+    ///
+    /// If it is lower than the consumer's current epoch, the entries will be redelivered.
     pub epoch: u64,
-    /// How often each of them was to come again, where consumers share messages; empty if none was.
+    /// The redelivery count of each entry, or empty if all are 0.
+    ///
+    /// Always empty in Exclusive and Failover subscriptions.
     pub redeliveries: &'a [u32],
 }
 
-/// What becomes of a message before a consumer gets it.
+/// The decision of a [`Filter`] for one entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Filtered {
-    /// It is delivered.
+    /// Delivers the entry.
     Accept,
-    /// It is acknowledged, and nobody gets it.
+    /// Acknowledges the entry without delivering it.
     Drop,
-    /// It is looked at again after a second, or up to a [tick](crate::SubscriptionOptions::delay_tick) later.
+    /// Filters the entry again after 1 second, plus up to one
+    /// [`delay_tick`](crate::SubscriptionOptions::delay_tick).
     Later,
 }
 
-/// Looks at a message before a consumer gets it. It is delivered if this panics.
+/// A function that decides whether an entry is delivered. If it panics, the entry is delivered.
 pub type Filter = fn(&Message) -> Filtered;
 
-/// Whether a consumer is ready for more.
+/// Indicates whether a consumer can accept another delivery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[must_use = "who is not ready gets nothing more"]
+#[must_use = "delivery must pause if the status is `Later`"]
 pub enum WriteStatus {
-    /// It is.
+    /// The write is complete, and delivery may continue.
     On,
-    /// Not before it says that these messages are [written](crate::ConsumerHandle::written), which it may have done already.
+    /// The write is pending, and delivery pauses until the consumer calls
+    /// [`written`](crate::ConsumerHandle::written).
+    ///
+    /// That call may happen before this value is returned.
     Later,
 }
 
 /// Receives the messages of a subscription.
 ///
-/// Called by the dispatcher, one call at a time for each consumer, on the subscription's executor or the thread whose call made it dispatch. It must
-/// not block; what takes time goes to another thread. A panic ends there: the messages count as delivered. Only [`closed`](Self::closed) comes from whoever closes the consumer, perhaps beside
-/// another call.
+/// The dispatcher makes one call at a time to each consumer, on the subscription's executor or on the thread
+/// that triggered the dispatch. [`closed`](Self::closed) runs on the thread that closes the consumer, and
+/// [`is_alive`](Self::is_alive) on the thread that adds another one. These two may run concurrently with
+/// other calls.
+///
+/// Callbacks must not block, so move slow work to another thread. A panic in a callback is caught, and the
+/// messages still count as delivered.
 pub trait Consumer: Send + Sync + 'static {
-    /// Takes messages.
+    /// Receives entries, and returns whether the consumer can accept another delivery.
     ///
-    /// Never more than it has given permits for, but that several which are stored as one come together.
+    /// The number of messages exceeds the granted permits only with batched entries, which are never split.
     fn deliver(&self, batch: Batch<'_>) -> WriteStatus;
 
-    /// Whether this consumer gets messages now, of those that there are; told when that changes, and once it is known.
+    /// Called when the consumer's status is first known, and whenever it becomes active or inactive.
+    ///
+    /// Only active consumers receive messages. All Shared and `Key_Shared` consumers are active.
     fn active(&self, is_active: bool) {
         let _ = is_active;
     }
 
-    /// The topic has an end, and all of its messages have been delivered.
+    /// Called when the topic is terminated and all of its messages have been delivered.
+    ///
+    /// In a Shared or `Key_Shared` subscription, they must also have been acknowledged.
     fn ended(&self) {}
 
-    /// It gets nothing any more, and what it has not acknowledged comes again to others. Unless the topic is gone for good, or another one has taken its place, it may come again.
+    /// Called when the broker closes the consumer. Its unacknowledged messages go to other consumers.
+    ///
+    /// The consumer may subscribe again if the reason [is retryable](CloseReason::is_retryable).
     fn closed(&self, why: CloseReason) {
         let _ = why;
     }
 
-    /// Messages could not be read. They are read again later, or when there is a reason to dispatch before, such as permits.
+    /// Called when a read fails.
     ///
-    /// After [`Closed`](ReadError::Closed) and [`Fenced`](ReadError::Fenced) nothing can be read any more: it is [closed](Self::closed) next.
+    /// The read is retried after a backoff, or earlier on an event such as new permits. [`ReadError::Closed`]
+    /// and [`ReadError::Fenced`] are not retried, and are followed by [`closed`](Self::closed).
     fn read_failed(&self, error: &ReadError) {
         let _ = error;
     }
 
-    /// Whether whoever consumes is still there; if not, another one may have its place.
+    /// Returns `true` if the consumer's client is still connected. The default always returns `true`.
+    ///
+    /// If this returns `false`, the consumer may be closed to admit a new one.
     fn is_alive(&self) -> bool {
         true
     }

@@ -8,31 +8,33 @@ use folio_ledger::{
     ReadError, ScanError, Unanswered,
 };
 
-/// How long the name of a producer may be.
+/// Maximum length of a producer name, in bytes.
 pub const MAX_PRODUCER_NAME_BYTES: usize = 200;
 
-/// Why a producer or a topic takes nothing any more, or a consumer gets nothing.
+/// The reason why a producer, consumer, subscription or topic was closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 #[repr(u8)]
 pub enum CloseReason {
-    /// By whoever had it.
+    /// The application closed or dropped the handle.
     ByOwner,
-    /// A message of the topic was not stored. Make the producer again, and publish what was not told to be stored, in the same order.
+    /// The topic failed to store a message.
+    ///
+    /// Create a new producer and republish, in order, every message that was not reported as stored.
     NotStored,
-    /// Another one has taken its name, or the topic for itself.
+    /// Another producer or consumer replaced this one, for example by taking its name or exclusive access.
     Replaced,
-    /// The topic is closed. It can be opened again.
+    /// The topic was unloaded. It can be opened again.
     Unloaded,
-    /// The topic has another owner.
+    /// Another broker has taken ownership of the topic.
     Fenced,
-    /// The topic has an end.
+    /// The topic is terminated and accepts no more messages.
     Terminated,
-    /// The topic, or the subscription, is deleted.
+    /// The topic or subscription was deleted.
     Deleted,
-    /// The subscription goes to another place: the consumer may come again.
+    /// A seek closed the consumer, which may subscribe again.
     Moved,
-    /// A subscription has [more to read](crate::BacklogQuota) than it may.
+    /// A subscription exceeds the [backlog quota](crate::BacklogQuota).
     Quota,
 }
 
@@ -88,32 +90,36 @@ impl fmt::Display for CloseReason {
     }
 }
 
-/// Why there is no producer.
+/// An error from creating a producer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ProducerError {
-    /// There is one of this name already, or one that has the topic for itself, or others where this one wants it for itself.
+    /// Another producer has the same name or a conflicting [access mode](crate::AccessMode).
     #[error("the topic has a producer with the same name, or one with a conflicting access mode")]
     Busy,
-    /// Somebody has had the topic for himself since this producer did.
+    /// Another producer has had exclusive access since the given
+    /// [`topic_epoch`](crate::ProducerOptions::topic_epoch).
     #[error("the producer is fenced: another producer has had exclusive access since its `topic_epoch`")]
     Fenced,
-    /// A name has at most so many bytes.
+    /// The producer name is longer than [`MAX_PRODUCER_NAME_BYTES`].
     #[error("the producer name must be at most {MAX_PRODUCER_NAME_BYTES} bytes long, got {bytes}")]
     Name {
-        /// How many this one has.
+        /// The length of the name, in bytes.
         bytes: usize,
     },
-    /// The topic remembers as many producers for deduplication as it can. Others may come when some of them have been away for long.
+    /// The topic has reached [`max_producers`](crate::TopicOptions::max_producers), or its deduplication
+    /// table is full.
+    ///
+    /// Names are removed from that table after a period of [inactivity](crate::Deduplication::inactivity).
     #[error("too many producers: the topic has reached `max_producers`, or its deduplication table is full")]
     TooMany,
-    /// The topic takes nothing any more.
+    /// The topic does not accept the producer, for the given reason.
     #[error("{0}")]
     Closed(CloseReason),
-    /// What the topic keeps of its producers could not be written, in words.
+    /// The topic epoch for exclusive access could not be persisted. Contains the ledger's error message.
     #[error("failed to persist the topic epoch for exclusive access: {0}")]
     Storage(String),
-    /// The topic is gone, or its threads are.
+    /// The request was dropped because the topic was closed or its threads have stopped.
     #[error("the request was dropped: the topic was closed, or its threads have stopped")]
     Unanswered,
 }
@@ -135,34 +141,38 @@ impl Unanswered for ProducerError {
     }
 }
 
-/// Why a message is not in the topic, or not known to be.
+/// An error from publishing a message, which was not stored or is not known to be stored.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PublishError {
-    /// The producer takes nothing any more.
+    /// The producer is closed.
     #[error("failed to publish: {0}")]
     Closed(CloseReason),
-    /// It is larger than the topic takes. The producer goes on.
+    /// The payload exceeds the topic's size limit. The producer stays open.
     #[error("the message has {bytes} bytes, which exceeds the topic's limit of {most} bytes")]
     TooLarge {
-        /// How many bytes it has.
+        /// The payload size, in bytes.
         bytes: usize,
-        /// How many it may have.
+        /// The maximum payload size, in bytes.
         most: usize,
     },
-    /// It is not to be delivered for [longer](crate::TopicOptions::max_delay) than the topic keeps it back. The producer goes on.
+    /// The delivery delay exceeds [`max_delay`](crate::TopicOptions::max_delay). The producer stays open.
     #[error("the message's delivery delay exceeds the topic's `max_delay` of {most:?}")]
     DelayedTooLong {
-        /// For how long it may be.
+        /// The maximum delay.
         most: Duration,
     },
-    /// Its number is not below `u64::MAX - 1`, as it is to be where the topic looks for duplicates. The producer goes on.
+    /// The sequence ID is too high: deduplication requires less than `u64::MAX - 1`. The producer stays open.
     #[error("with deduplication, the sequence ID must be less than 2^64 - 2")]
     LastNumber,
-    /// One of the same number is on its way: publish it again when that was told.
+    /// The message may be a duplicate, because one with the same or a higher sequence ID is in flight.
+    ///
+    /// Retry when that message completes.
     #[error("a message with the same or a higher sequence ID is in flight; retry when it completes")]
     Unknown,
-    /// It was not stored, as far as is known. The producer is [closed](ProducerListener::closed), and so are the topic's others.
+    /// The append failed, so the message is not known to be stored.
+    ///
+    /// All producers of the topic are [closed](crate::ProducerListener::closed).
     #[error("failed to publish: {0}")]
     NotStored(#[source] AppendError),
 }
@@ -182,34 +192,34 @@ impl PublishError {
     }
 }
 
-/// Why there is no subscription, or a consumer did not join it.
+/// An error from opening, joining, seeking or deleting a subscription.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SubscribeError {
-    /// The consumer names no [hashes](crate::ConsumerOptions::hashes) where each has its own, or some that are another one's.
+    /// A sticky consumer's [hash ranges](crate::ConsumerOptions::hashes) are missing, empty or overlapping.
     #[error(
         "a sticky consumer needs non-empty `hashes` ranges that overlap no other range of the subscription"
     )]
     Hashes,
-    /// Reads that failed would be repeated at once, or sooner each time.
+    /// `retry_first` is 0, or `retry_most` is less than `retry_first`.
     #[error("`retry_first` must be greater than 0, and `retry_most` must be at least `retry_first`")]
     RetryDelays,
-    /// Others use it: it has as many consumers as it may have, or was to be deleted while it has some.
+    /// The subscription has reached its consumer limit, or cannot be deleted because it has consumers.
     #[error("the subscription is in use by other consumers; close them first")]
     Busy,
-    /// It has consumers of another kind.
+    /// The subscription has consumers with a different subscription type or `Key_Shared` policy.
     #[error("the subscription has consumers of another subscription type or Key_Shared policy")]
     OtherKind,
-    /// It is being moved to another position. Try again.
+    /// A seek is in progress. Retry when it completes.
     #[error("the subscription is seeking; retry when the seek completes")]
     Moving,
-    /// Nothing comes any more.
+    /// The subscription or its topic is closed.
     #[error("{0}")]
     Closed(CloseReason),
-    /// What is kept of it could not be had.
+    /// An operation on the subscription's cursor failed.
     #[error("subscription request failed: {0}")]
     Cursor(#[source] CursorError),
-    /// The topic is gone, or its threads are.
+    /// The request was dropped because the topic was closed or its threads have stopped.
     #[error("the request was dropped: the topic was closed, or its threads have stopped")]
     Unanswered,
 }
@@ -232,20 +242,22 @@ impl Unanswered for SubscribeError {
     }
 }
 
-/// Why nothing was acknowledged.
+/// An error from acknowledging messages. None of the messages were acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum AckError {
-    /// The consumer has left, or is closed: what it had not acknowledged comes again.
+    /// The consumer is closed. Its unacknowledged messages will be redelivered.
     #[error("the consumer is closed; its unacknowledged messages will be redelivered")]
     Closed,
-    /// The subscription has gone to another place since the message was received, which comes again if it is behind that.
+    /// The message was received before a seek. It is redelivered if it is at or after the seek position.
     #[error("the message was received before a seek and can no longer be acknowledged")]
     Moved,
-    /// Messages are shared out: what comes before one is not this consumer's alone.
+    /// Shared and `Key_Shared` subscriptions do not support cumulative acknowledgement.
+    ///
+    /// Earlier messages may belong to other consumers.
     #[error("Shared and Key_Shared subscriptions do not support cumulative acknowledgement")]
     Shared,
-    /// The subscription's cursor did not take it.
+    /// The subscription's cursor rejected the acknowledgement.
     #[error("failed to acknowledge: {0}")]
     Cursor(#[source] CursorError),
 }
@@ -260,29 +272,29 @@ impl AckError {
     }
 }
 
-/// Why a topic did not do what it was asked.
+/// An error from an operation on a topic.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TopicError {
-    /// Its ledger was not opened.
+    /// The topic's ledger could not be opened.
     #[error("failed to open the topic: {0}")]
     Open(#[source] LedgerOpenError),
-    /// It could not be read which messages are there. It is not open, since it might take one twice.
+    /// The deduplication state could not be recovered. The topic stays closed, to avoid storing duplicates.
     #[error("failed to recover the topic's deduplication state: {0}")]
     Deduplication(#[source] ScanError),
-    /// Its ledger did not do its part.
+    /// An operation on the topic's ledger failed.
     #[error("topic operation failed: {0}")]
     Ledger(#[source] LedgerError),
-    /// What is kept of a reader could not be had.
+    /// The deduplication cursor could not be opened.
     #[error("failed to open the topic's deduplication cursor: {0}")]
     Cursor(#[source] CursorError),
-    /// Somebody publishes to it, or reads from it.
+    /// The topic has producers or consumers.
     #[error("the topic is in use; close its producers and consumers first")]
     InUse,
-    /// The broker is shut.
+    /// The broker is shut down.
     #[error("the broker is shut down")]
     Shut,
-    /// The topic is gone, or its threads are.
+    /// The request timed out, or was dropped because the topic was closed or its threads have stopped.
     #[error("the topic did not respond: the request timed out, or the broker's threads have stopped")]
     Unanswered,
 }
@@ -307,27 +319,27 @@ impl Unanswered for TopicError {
     }
 }
 
-/// Which settings cannot be.
+/// An error for an invalid broker or topic setting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum OptionsError {
-    /// One of the ledger's.
+    /// The ledger options are invalid.
     #[error("invalid ledger options: {0}")]
     Ledger(#[source] ConfigError),
-    /// One of the cache's.
+    /// The cache options are invalid.
     #[error("invalid cache options: {0}")]
     Cache(#[source] CacheOptionsError),
-    /// A limit that lets nothing through.
+    /// A limit that must be greater than 0 is 0.
     #[error(
         "`max_message_bytes`, `max_pending_messages`, `deduplication.max_names` and `max_producers` must be greater than 0"
     )]
     Nothing,
-    /// Something that has to know what the payloads are, where they are anything.
+    /// A setting needs message metadata, but the topic has [raw](crate::PayloadFormat::Raw) payloads.
     #[error(
         "`deduplication`, `message_ttl` and `max_delay` need message metadata, which raw payloads lack; set `contents` to `PayloadFormat::Entries`"
     )]
     RawContents,
-    /// One that does not change as long as the broker is there, by its name.
+    /// The named setting cannot be changed on a running broker.
     #[error("`{0}` cannot be changed on a running broker; create a new broker to change it")]
     Fixed(&'static str),
 }

@@ -1,11 +1,14 @@
-//! Acknowledgements that are on their way while a subscription goes to another place: it goes behind them, so that none deletes what comes again.
+//! Orders a seek after in-flight acknowledgements.
+//!
+//! The cursor is reset only once they finish, so a late ack cannot delete a message that the seek must
+//! redeliver.
 
 use folio_sync::unwind::contained;
 use folio_sync::{Arc, Mutex};
 
 use crate::util::gate::Gate;
 
-/// Calls something when the last one that has it lets go of it.
+/// Runs a seek when dropped. Each [`AckGate`] with acknowledgements in flight holds a reference to it.
 pub(crate) struct DeferredSeek(Mutex<Option<Box<dyn FnOnce() + Send>>>);
 
 impl DeferredSeek {
@@ -23,24 +26,24 @@ impl Drop for DeferredSeek {
     }
 }
 
-/// The acknowledgements of a consumer.
+/// Counts the in-flight acknowledgements of one consumer.
 #[derive(Default)]
 pub(crate) struct AckGate {
     gate: Gate,
-    /// What waits for those that are on their way; there before the gate is closed.
+    /// The seek that is waiting for the acknowledgements. It is stored before the gate is closed.
     seek: Mutex<Option<Arc<DeferredSeek>>>,
 }
 
-/// One that is on its way.
+/// Marks one acknowledgement as in flight until dropped.
 pub(crate) struct AckGuard<'a>(&'a AckGate);
 
 impl AckGate {
-    /// Begins one; not once the subscription goes to another place.
+    /// Starts an acknowledgement and returns its guard. Returns `None` if a seek has closed the gate.
     pub(crate) fn begin(&self) -> Option<AckGuard<'_>> {
         self.gate.enter(1).map(|_| AckGuard(self))
     }
 
-    /// Lets none begin any more, and keeps this until those are done that have.
+    /// Rejects new acknowledgements, and holds a reference to `seek` until those in flight have finished.
     pub(crate) fn close(&self, behind: &Arc<DeferredSeek>) {
         *self.seek.lock() = Some(Arc::clone(behind));
         if self.gate.close() != Some(true) {

@@ -9,34 +9,36 @@ use super::shared::ConsumerIndex;
 use crate::consumer::{Batch, Consumer, WriteStatus};
 use crate::options::{ConsumerOptions, SubscriptionType};
 
-/// A consumer that has joined.
+/// The callbacks, permits and status of a consumer that has joined a subscription.
 pub(crate) struct ConsumerState {
     pub(crate) options: ConsumerOptions,
     pub(crate) callbacks: Arc<dyn Consumer>,
-    /// Permits that it gave and the dispatcher has not taken yet; below zero what it was given beyond them when it was active before.
+    /// Permits that the dispatcher has not yet collected. Negative if the consumer was overdrawn when it
+    /// became inactive.
     granted: AtomicI64,
     pub(crate) epoch: AtomicU64,
-    /// How many times it was given messages that it did not hand on at once, and how many of these are written since.
+    /// Number of deliveries that returned [`WriteStatus::Later`]. Each is matched by one completed write.
     deferred_writes: AtomicU64,
     completed_writes: AtomicU64,
     is_closed: AtomicBool,
-    /// What it was told: 0 nothing, 1 that it is not active, 2 that it is.
+    /// The status last passed to [`Consumer::active`]: 0 for none yet, 1 for inactive, 2 for active.
     notified_active: AtomicU8,
     notified_end: AtomicBool,
     pub(crate) delivered: Counter,
-    /// Calls of it that ended in a panic.
+    /// Number of callbacks that panicked.
     pub(crate) panics: Counter,
-    /// What the dispatcher last knew of its permits, and of the messages that it has not acknowledged.
+    /// Available permits. Like `unacked`, this is a copy that the dispatcher updates for statistics.
     pub(crate) permits: Counter,
     pub(crate) unacked: Counter,
-    /// Whether others get messages, too.
+    /// Whether the subscription is Shared or `Key_Shared`.
     pub(crate) is_shared: bool,
     pub(crate) ack_gate: AckGate,
-    /// One more than its seat among them; 0 for none. The dispatcher's alone.
+    /// The consumer's index in the shared dispatcher plus 1, or 0 for none. Only the dispatcher uses it.
     index: AtomicU32,
 }
 
-// Relaxed, all that is not explained: numbers and flags; the demand that comes with them orders what else there is.
+// Relaxed throughout: these counters and flags publish no other data. The demand that is recorded after a
+// change provides the ordering.
 impl ConsumerState {
     pub(crate) fn new(options: ConsumerOptions, consumer: Arc<dyn Consumer>, kind: SubscriptionType) -> Self {
         Self {
@@ -59,7 +61,7 @@ impl ConsumerState {
         }
     }
 
-    /// Gives permits; whether the dispatcher had taken all before.
+    /// Adds `permits` for the dispatcher to collect. Returns `true` if there were no uncollected permits.
     pub(crate) fn grant(&self, permits: i64) -> bool {
         step!("dispatch.grant", self.granted.fetch_add(permits, Ordering::Relaxed)) == 0
     }
@@ -79,7 +81,7 @@ impl ConsumerState {
         step!("dispatch.take", self.granted.swap(0, Ordering::Relaxed))
     }
 
-    /// What it was given is to be written later.
+    /// Records a delivery that returned [`WriteStatus::Later`].
     pub(crate) fn defer_write(&self) {
         self.deferred_writes.fetch_add(1, Ordering::Relaxed);
     }
@@ -88,22 +90,22 @@ impl ConsumerState {
         self.completed_writes.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Whether all is written that it was given, also when it was active before.
+    /// Returns `true` if all deferred writes have completed, including those from an earlier active period.
     pub(crate) fn is_writable(&self) -> bool {
         self.completed_writes.load(Ordering::Relaxed) >= self.deferred_writes.load(Ordering::Relaxed)
     }
 
-    /// Nothing is delivered to it any more; false if that was so already.
+    /// Stops delivery to the consumer. Returns `false` if it was already closed.
     pub(crate) fn close(&self) -> bool {
         !step!("dispatch.close", self.is_closed.swap(true, Ordering::Relaxed))
     }
 
-    /// Looked at before each call.
+    /// Returns `true` if the consumer is closed.
     pub(crate) fn is_closed(&self) -> bool {
         self.is_closed.load(Ordering::Relaxed)
     }
 
-    /// Calls the consumer, unless it has left.
+    /// Invokes a callback unless the consumer is closed. A panic is caught and counted.
     pub(crate) fn call(&self, call: impl FnOnce(&dyn Consumer)) {
         if !self.is_closed() {
             let is_well = unwind::catch(|| call(&*self.callbacks)).map_err(unwind::discard).is_ok();
@@ -130,14 +132,14 @@ impl ConsumerState {
 }
 
 impl Drop for ConsumerState {
-    /// Whoever lets go of it last is in the middle of something: the consumer's panic ends here.
+    /// Catches a panic in the consumer's destructor, so it cannot interrupt the code that drops the state.
     fn drop(&mut self) {
         let consumer = std::mem::replace(&mut self.callbacks, arc_dyn!(NoopConsumer => dyn Consumer));
         contained(|| drop(consumer));
     }
 }
 
-/// Stands where a consumer was.
+/// A placeholder that lets `drop` move the real consumer out.
 struct NoopConsumer;
 
 impl Consumer for NoopConsumer {

@@ -1,4 +1,4 @@
-//! A consumer that gets messages.
+//! Flow control and delivery for one consumer.
 
 use folio_sync::Arc;
 use folio_sync::atomic::Ordering;
@@ -7,18 +7,18 @@ use folio_sync::unwind::contained;
 use super::ConsumerState;
 use crate::consumer::{Batch, Message, WriteStatus};
 
-/// A consumer that gets messages, as the owner of the turn sees it.
+/// The dispatcher's private flow-control state for one consumer.
 pub(super) struct ConsumerFlow {
     pub(super) consumer: Arc<ConsumerState>,
-    /// Below zero when messages that are stored as one were more than there were permits for.
+    /// Available permits. Negative if batched entries contained more messages than the consumer had permits.
     pub(super) permits: i64,
-    /// The consumer's epoch when messages last came again.
+    /// The consumer's epoch when it was attached or its last full redelivery began.
     pub(super) epoch: u64,
-    /// How many messages an entry has on average, times [`ONE`]; 0 while nothing was delivered.
+    /// Moving average of the messages per entry, multiplied by [`SCALE`]. 0 before the first delivery.
     messages_per_entry: u64,
 }
 
-/// In which parts an average is counted.
+/// Fixed-point scale of [`ConsumerFlow::messages_per_entry`].
 const SCALE: u64 = 1 << 10;
 
 impl ConsumerFlow {
@@ -27,12 +27,12 @@ impl ConsumerFlow {
         Self { consumer: member, permits: 0, epoch, messages_per_entry: 0 }
     }
 
-    /// Whether it may be given more.
+    /// Returns `true` if the consumer has permits and is writable.
     pub(super) fn is_ready(&self) -> bool {
         self.permits > 0 && self.consumer.is_writable()
     }
 
-    /// Takes the permits that the consumer gave; how many.
+    /// Collects the permits that were granted since the last call, and returns their number.
     pub(super) fn take_permits(&mut self) -> i64 {
         let granted = self.consumer.take_granted();
         if granted != 0 {
@@ -42,16 +42,18 @@ impl ConsumerFlow {
         granted
     }
 
-    /// How many entries so many permits are for.
+    /// Returns an estimate, rounded up, of how many entries contain `permits` messages.
     pub(super) fn entries_for(&self, permits: i64) -> usize {
         let permits = u64::try_from(permits).unwrap_or(0);
         usize::try_from(permits.saturating_mul(SCALE).div_ceil(self.messages_per_entry.max(SCALE)))
             .unwrap_or(usize::MAX)
     }
 
-    /// Gives messages to the consumer, which are as many entries and have used permits; how often each has come again, if one has.
+    /// Delivers `messages` to the consumer and clears the vector. Returns the number of entries.
     ///
-    /// A consumer gives back what it is told to have used: what does not fit into that number it has again.
+    /// `used` is the number of permits that the caller has charged for them. A consumer replenishes only what
+    /// [`Batch::permits`] reports, so any excess over `u32::MAX` is refunded. `redeliveries` has the
+    /// redelivery count of each entry, or is empty if all are 0.
     pub(super) fn deliver(&mut self, messages: &mut Vec<Message>, used: i64, redeliveries: &[u32]) -> u64 {
         let entries = messages.len() as u64;
         let sample = used.unsigned_abs().saturating_mul(SCALE) / entries.max(1);

@@ -1,4 +1,4 @@
-//! The consumers of a subscription, and which of them get messages.
+//! Tracks the consumers of a subscription and selects the active one.
 
 use std::ops::RangeInclusive;
 
@@ -10,33 +10,33 @@ use crate::error::{CloseReason, SubscribeError};
 use crate::options::{KeyShared, SubscriptionOptions, SubscriptionType};
 use crate::util::hash::murmur3_32;
 
-/// What a subscription can do for consumers.
+/// The lifecycle phase of a subscription, which determines whether consumers can join.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SubscriptionPhase {
     Open,
-    /// It goes to another place; who wants to join comes again.
+    /// A seek is in progress. New consumers are rejected and must retry.
     Seeking,
     Closed(CloseReason),
 }
 
-/// Who has joined.
+/// The consumers of a subscription, in the order in which they joined.
 pub(crate) struct Membership {
-    /// Whoever asks for the subscription while nobody has joined decides.
+    /// Replaced whenever the subscription is requested while it has no consumers.
     pub(crate) options: SubscriptionOptions,
     pub(crate) phase: SubscriptionPhase,
     pub(crate) consumers: Vec<Arc<ConsumerState>>,
-    /// How often the last one has left.
+    /// Incremented each time the subscription loses all of its consumers.
     generation: u64,
 }
 
-/// Who has joined those who share messages.
+/// The current options and generation, and the consumers that a shared dispatcher must attach.
 pub(crate) struct MembershipUpdate {
     pub(crate) options: SubscriptionOptions,
     pub(crate) generation: u64,
     pub(crate) joined: Vec<Arc<ConsumerState>>,
 }
 
-/// How many places each consumer has on the ring.
+/// Number of points that each consumer has on the Failover hash ring.
 const RING_POINTS: u32 = 100;
 
 impl Membership {
@@ -44,7 +44,7 @@ impl Membership {
         Self { options, phase: SubscriptionPhase::Open, consumers: Vec::new(), generation: 0 }
     }
 
-    /// Takes these options if nobody has joined, and refuses another kind if somebody has.
+    /// Adopts `options` if there are no consumers. Otherwise, fails if their type is incompatible.
     pub(crate) fn adopt_options(
         &mut self,
         options: Option<&SubscriptionOptions>,
@@ -60,7 +60,7 @@ impl Membership {
         }
     }
 
-    /// How many there may be.
+    /// Returns the consumer limit for the subscription's type and options.
     pub(crate) fn max_consumers(&self) -> usize {
         let most = self.options.max_consumers.max(1);
         match self.options.kind {
@@ -70,7 +70,9 @@ impl Membership {
         }
     }
 
-    /// Whether a consumer may have these hashes, if it is to have its own.
+    /// Returns `true` if a consumer may join with `hashes`.
+    ///
+    /// A sticky `Key_Shared` subscription requires at least one range, and no empty or overlapping ranges.
     pub(crate) fn accepts_hashes(&self, hashes: &[RangeInclusive<u16>]) -> bool {
         if !matches!(self.options.kind, SubscriptionType::KeyShared(KeyShared { is_sticky: true, .. })) {
             return true;
@@ -82,9 +84,9 @@ impl Membership {
         are_apart && !hashes.is_empty() && !hashes.iter().any(RangeInclusive::is_empty)
     }
 
-    /// What the dispatcher of those who share messages looks at.
+    /// Returns the membership changes for a shared dispatcher to apply.
     pub(crate) fn pending_update(&self) -> MembershipUpdate {
-        // Those who have no seat yet are the last ones that have joined.
+        // Consumers without an index joined last, so they are at the end of the list.
         let last =
             self.consumers.iter().rev().take_while(|member| member.is_shared && member.index().is_none());
         let mut joined: Vec<_> = last.filter(|member| !member.is_closed()).map(Arc::clone).collect();
@@ -92,12 +94,12 @@ impl Membership {
         MembershipUpdate { options: self.options, generation: self.generation, joined }
     }
 
-    /// Whether nobody else has joined.
+    /// Returns `true` if the subscription has no consumer other than `consumer`.
     pub(crate) fn is_alone(&self, member: &Arc<ConsumerState>) -> bool {
         self.consumers.iter().all(|other| Arc::ptr_eq(other, member))
     }
 
-    /// A consumer has left.
+    /// Removes `consumer`, and starts a new generation if it was the last one.
     pub(crate) fn remove(&mut self, member: &Arc<ConsumerState>) {
         if let Some(at) = self.consumers.iter().position(|other| Arc::ptr_eq(other, member)) {
             self.consumers.remove(at);
@@ -105,13 +107,13 @@ impl Membership {
         }
     }
 
-    /// All leave.
+    /// Removes and returns all consumers, and starts a new generation.
     pub(crate) fn remove_all(&mut self) -> Vec<Arc<ConsumerState>> {
         self.generation += 1;
         std::mem::take(&mut self.consumers)
     }
 
-    /// Who gets all messages now, of this topic.
+    /// Returns the consumer that should be active, or `None` if there is none or the type is shared.
     pub(crate) fn active_consumer(&self, topic: &str) -> Option<Arc<ConsumerState>> {
         match self.options.kind {
             SubscriptionType::Exclusive => self.consumers.first().map(Arc::clone),
@@ -124,7 +126,7 @@ impl Membership {
         let priority = self.consumers.iter().map(|member| member.options.priority).min()?;
         let first = self.consumers.iter().filter(|member| member.options.priority == priority);
         let mut first: Vec<_> = first.collect();
-        // Who joined first comes first of those with the same name.
+        // The sort is stable, so consumers with the same name stay in join order.
         first.sort_by(|one, other| one.options.name.cmp(&other.options.name));
         let partition = topic.rsplit_once("-partition-").and_then(|(_, number)| number.parse::<usize>().ok());
         let chosen = if let Some(partition) = partition {
@@ -136,7 +138,7 @@ impl Membership {
             };
             let ring: Vec<_> = first.iter().enumerate().flat_map(places).collect();
             let topic = murmur3_32(topic.as_bytes());
-            // The next place on the ring, which begins again behind the last one.
+            // Take the first point at or after the topic's hash, wrapping around the end of the ring.
             let next = ring.iter().filter(|(place, _)| *place >= topic).min();
             next.or_else(|| ring.iter().min())?.1
         };

@@ -1,28 +1,48 @@
-//! The dispatcher of a subscription: a turn that reads from the cursor and gives to consumers.
+//! Reads entries from a subscription's cursor and delivers them to its consumers.
+//!
+//! [`single_active`] serves Exclusive and Failover subscriptions, and [`shared`] serves Shared and
+//! `Key_Shared` subscriptions.
 //!
 //! # Protocol
-//! One owner at a time takes the steps; everybody else leaves demand: MORE when the ledger has entries, FLOW when a consumer gave permits or has handed on what it was given, MEMBERS when one
-//! joined or left, BACK when something is to come again, ACKED when something is done with that is waited for, SKIPPED when messages were let go, RESULT when a read came back, CLOSE at the end. What belongs to the demand is somewhere before it
-//! is recorded: permits in their consumer's counter, members in their list, what consumers that share messages say in the mail, the result in the mailbox. At most one read is outstanding; it is *disowned* when its messages are nobody's any more: then its result is
-//! dropped, and the cursor goes back to the first message that is not acknowledged. A member that leaves raises a flag, which is looked at before each call of a consumer.
 //!
-//! Nobody waits for the owner: locks are held for a look, or to put something in. All else is the owner's alone, so that each message is with one consumer, and is settled once, by whatever thread and in whatever order it is acknowledged.
+//! The dispatcher is a [`Turn`], so one thread at a time runs its steps. Other threads first store their
+//! data, then record a [`Demand`] flag:
 //!
-//! | step | of | by |
+//! | Data | Stored in | Flag |
 //! |---|---|---|
-//! | `grant` | a consumer's permits | whoever gives them, before FLOW |
-//! | `take` | a consumer's permits | the owner, at any demand |
-//! | `post` | the mailbox | whoever completes the read, before RESULT |
-//! | `fetch` | the mailbox | the owner, at RESULT |
-//! | `close` | a consumer's flag | whoever has it leave, before MEMBERS or CLOSE |
-//! | `acknowledge` | a consumer's flag | whoever acknowledges; a subscription that goes to another place waits for those that have begun |
+//! | Permits, completed writes | [`ConsumerState`] | [`FLOW`] |
+//! | Consumers that joined or left | [`DispatchState::membership`] | [`MEMBERSHIP`] |
+//! | Acks of shared consumers | [`DispatchState::events`] | [`ACKED`] |
+//! | Redelivery requests of shared consumers | [`DispatchState::events`] | [`REDELIVER`] |
+//! | The result of a read | [`DispatchState::read_result`] | [`READ_DONE`] |
 //!
-//! Either one consumer gets [all](single_active), or several [share](shared) them. When another one is chosen than before, nobody gets anything for a while, so that what the old one acknowledges has its time: a timer leaves SWITCH. Another one leaves DUE when a
-//! delayed message is.
+//! No thread waits for a step to finish, because locks are held only briefly. All other state is private to
+//! the dispatcher. Each entry is therefore assigned to one consumer at a time, and its acknowledgement is
+//! counted once, regardless of the thread and order in which acks arrive.
 //!
-//! After a read that failed a timer leaves RETRY; any other reason to dispatch may read again before. From a ledger that is closed, or has another owner,
-//! nothing is read any more, and the end is told. A turn that the executor does not take keeps its
-//! demand, and nobody's ownership: the next demand schedules it, or a timer that is set then, at most one at a time.
+//! At most one read is in flight. It becomes *stale* when its entries must no longer be delivered, for
+//! example after a rewind. Its result is then dropped, and the cursor is rewound to the first unacknowledged
+//! entry. A consumer's closed flag is checked before each callback.
+//!
+//! Tests can stall a thread at these `step!` labels, which have the prefix `dispatch.`:
+//!
+//! | Step | Operation | Performed by |
+//! |---|---|---|
+//! | `grant` | Adds permits | The consumer's handle, before `FLOW` |
+//! | `take` | Collects permits | The dispatcher, on any demand |
+//! | `post` | Stores the read result | The thread that completes the read, before `READ_DONE` |
+//! | `fetch` | Takes the read result | The dispatcher, on `READ_DONE` |
+//! | `close` | Sets the consumer's closed flag | The closing thread, before `MEMBERSHIP` or `CLOSE` |
+//! | `acknowledge` | Checks that flag | The acknowledging thread; a seek waits for acks in flight |
+//!
+//! # Timers and failures
+//!
+//! - When the active consumer of a Failover subscription changes, delivery pauses until [`FAILOVER`], so that
+//!   the previous consumer's acknowledgements can arrive.
+//! - A failed read is retried on [`RETRY`], or earlier on other demand such as new permits.
+//! - If the ledger is closed or fenced, reading stops and the consumers are closed.
+//! - If the executor rejects the turn, its demand stays recorded and its ownership is released. The next
+//!   demand or a timer schedules it again. At most one such timer is set at a time.
 
 mod ack_gate;
 mod consumer_state;
@@ -50,30 +70,30 @@ pub(crate) use self::notifier::Notifier;
 pub(crate) use self::state::{DispatchContext, DispatchState, subscription_event};
 pub(crate) use self::unacked_limiter::UnackedLimiter;
 
-/// The ledger has more entries.
+/// More entries may be available to read.
 pub(crate) const ENTRIES: Demand = Demand::soft(0);
-/// A consumer gave permits, or is ready for more.
+/// A consumer has granted permits or completed a deferred write.
 pub(crate) const FLOW: Demand = Demand::soft(1);
-/// It is time to read again after a failure.
+/// The backoff after a failed read has elapsed.
 const RETRY: Demand = Demand::soft(2);
-/// A consumer has joined, or left.
+/// A consumer has joined or left.
 pub(crate) const MEMBERSHIP: Demand = Demand::soft(3);
-/// What is not acknowledged is to come again.
+/// A consumer has requested redelivery of unacknowledged entries.
 pub(crate) const REDELIVER: Demand = Demand::soft(4);
-/// Who takes over has waited long enough.
+/// The takeover delay of a Failover subscription has elapsed.
 const FAILOVER: Demand = Demand::soft(5);
-/// Messages are done with, which is waited for.
+/// An awaited acknowledgement has arrived, or many acknowledgements are buffered.
 pub(crate) const ACKED: Demand = Demand::soft(6);
-/// Messages were let go.
+/// Entries were skipped, expired, or dropped by the backlog quota.
 pub(crate) const SKIPPED: Demand = Demand::soft(7);
-/// A delayed message is due.
+/// A delayed entry is due.
 const DELAY_DUE: Demand = Demand::soft(8);
-/// The read that is outstanding came back.
+/// The read in flight has completed.
 const READ_DONE: Demand = Demand::urgent(0);
-/// Nothing is to be delivered any more.
+/// The subscription is closed.
 pub(crate) const CLOSE: Demand = Demand::urgent(1);
 
-/// Leaves demand, and has the turn run on its executor if nobody runs it.
+/// Records `demand`, and schedules the turn on `executor` unless it is already scheduled or running.
 pub(crate) fn demand(turn: &Turn<Dispatcher>, executor: &dyn Executor, demand: Demand) {
     if turn.record(demand).must_run()
         && let Err(stranded) = turn.schedule(executor)
@@ -82,13 +102,13 @@ pub(crate) fn demand(turn: &Turn<Dispatcher>, executor: &dyn Executor, demand: D
     }
 }
 
-/// Who gets messages.
+/// The dispatch strategy for the current subscription type.
 enum Mode {
     SingleActive(SingleActiveDispatcher),
     Shared(Box<SharedDispatcher>),
 }
 
-/// The state of the turn.
+/// The dispatcher's private state, accessed only by the thread that runs its [`Turn`].
 pub(crate) struct Dispatcher {
     reader: Reader,
     mode: Mode,
@@ -102,7 +122,9 @@ impl Dispatcher {
         }
     }
 
-    /// Looks who has joined and left; of which kind they are can change while there is nobody.
+    /// Switches to the mode for the subscription type, and applies membership changes in shared mode.
+    ///
+    /// The type can change only while the subscription has no consumers.
     fn update_membership(&mut self) {
         let meeting = self.reader.state.membership.lock().pending_update();
         let (reads, kind) = (&mut self.reader, meeting.options.kind);
@@ -122,7 +144,7 @@ impl Dispatcher {
         }
     }
 
-    /// Drops the messages that nobody gets any more.
+    /// Drops the consumers and buffered entries of a closed subscription.
     fn clear(&mut self) {
         let kind = self.reader.options.kind;
         match std::mem::replace(&mut self.mode, Mode::SingleActive(SingleActiveDispatcher::default())) {
@@ -152,7 +174,7 @@ impl Work for Dispatcher {
     }
 
     fn panicked(&mut self, _turn: &Turn<Self>, panicked: Panicked<'_>) -> Recovery {
-        // Consumers' panics never come here; what had been asked is asked again.
+        // Consumer panics are caught earlier and never get here. Retry with the same demand.
         Recovery::Contain(panicked.demand)
     }
 
@@ -165,9 +187,9 @@ impl Work for Dispatcher {
             }
             (Arc::clone(&dispatch.reader.state), closed)
         });
-        // What was asked stays recorded, and the timer comes after this: it finds the turn without an owner.
+        // The demand stays recorded. Release the turn before setting the timer, so the timer can acquire it.
         drop(ownership);
-        // From an executor that is closed nothing comes any more.
+        // A closed executor never accepts another job, so a retry would be useless.
         if !closed && why != Why::Refused(RejectReason::Closed) {
             shared.counters.refusals.add(1);
             Notifier::reschedule_later(&shared.notifier, &*shared.timers);

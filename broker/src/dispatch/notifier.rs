@@ -1,4 +1,4 @@
-//! What the ledger and timers tell a dispatcher through.
+//! Wakes a dispatcher on behalf of the ledger and timers.
 
 use std::time::Duration;
 
@@ -9,31 +9,33 @@ use folio_turn::{Demand, Turn};
 use crate::dispatch::{Dispatcher, ENTRIES, demand};
 use crate::util::retry::{Backoff, schedule};
 
-/// A turn that the executor did not take is offered again after so long, at first and at most.
+/// Initial and maximum delay before a turn that the executor rejected is scheduled again.
 const RESCHEDULE_DELAYS: [Duration; 2] = [Duration::from_millis(1), Duration::from_secs(1)];
 
-/// The way to a dispatcher: whoever has only this does not keep it alive once the subscription has ended.
+/// A handle that wakes a dispatcher, but does not keep it alive after the subscription is closed.
+///
+/// Both locks are held only briefly.
 pub(crate) struct Notifier {
-    /// Locked for a look only, as what is below.
+    /// `None` while detached.
     target: Mutex<Option<Target>>,
     retry: Mutex<RetryState>,
 }
 
-/// The dispatcher, and where it runs.
+/// A dispatcher and the executor that runs it.
 #[derive(Clone)]
 struct Target {
     turn: Turn<Dispatcher>,
     executor: Arc<dyn Executor>,
 }
 
-/// Whether a timer is set for a turn that the executor did not take, and how long the next one is.
+/// The state of the timer that reschedules a rejected turn.
 struct RetryState {
     is_scheduled: bool,
     backoff: Backoff,
 }
 
 impl Notifier {
-    /// Nobody to tell yet.
+    /// Creates a notifier that is not attached to a dispatcher.
     pub(crate) fn new() -> Self {
         let [first, most] = RESCHEDULE_DELAYS;
         let again = RetryState { is_scheduled: false, backoff: Backoff::new(first, most) };
@@ -45,13 +47,13 @@ impl Notifier {
         drop(before);
     }
 
-    /// Tells nobody any more.
+    /// Releases the dispatcher. Later notifications do nothing.
     pub(crate) fn detach(&self) {
         let target = self.target.lock().take();
         drop(target);
     }
 
-    /// Leaves demand, if there still is a dispatcher.
+    /// Records demand for the dispatcher and schedules it. Does nothing if detached.
     pub(crate) fn notify(&self, what: Demand) {
         let target = self.target.lock().clone();
         if let Some(Target { turn, executor }) = target {
@@ -59,12 +61,14 @@ impl Notifier {
         }
     }
 
-    /// Has the turn, which nobody owns, offered to the executor again later. If no timer can be set, the next demand does it.
+    /// Sets a timer that schedules a rejected turn again. The caller must have released the turn.
+    ///
+    /// If the timer cannot be set, the next demand schedules the turn.
     pub(crate) fn reschedule_later(notifier: &Arc<Self>, timers: &dyn Timers) {
         let delay = {
             let mut again = notifier.retry.lock();
             if std::mem::replace(&mut again.is_scheduled, true) {
-                // What the timer runs takes this mark back first, and then looks at the turn.
+                // The existing timer clears this flag before it checks the turn, so no wake-up is lost.
                 return;
             }
             again.backoff.next()
@@ -79,7 +83,7 @@ impl Notifier {
         self.retry.lock().is_scheduled = false;
         let target = self.target.lock().clone();
         let Some(Target { turn, executor }) = target else { return };
-        // A turn that could not yield has no demand, though it has more to do.
+        // Record demand, because a turn that was rejected while yielding has work left but no demand.
         if turn.record(ENTRIES).must_run()
             && let Err(stranded) = turn.schedule(&*executor)
         {

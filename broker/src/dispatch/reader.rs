@@ -1,4 +1,4 @@
-//! Reads for a dispatcher, one at a time.
+//! Issues a dispatcher's reads, one at a time.
 
 use folio_ledger::{Position, ReadBounds, ReadError, Replayed, Wait};
 use folio_sync::timers::TimerId;
@@ -12,13 +12,15 @@ use crate::error::CloseReason;
 use crate::options::SubscriptionOptions;
 use crate::util::retry::{Backoff, cancel, schedule};
 
-/// What a read has brought: the next entries, or some that were read before.
+/// The cursor's result for a read of new entries or a replay.
 pub(crate) enum ReadResult {
     Normal(Result<Vec<Message>, ReadError>),
     Replay(Result<Replayed, ReadError>),
 }
 
-/// Brings the result of a read to the dispatcher. If nobody ever gives it one, as where an executor drops its jobs, it brings that the read failed.
+/// Passes the result of a read to the dispatcher.
+///
+/// Reports a failed read if it is dropped without a result, for example when an executor drops its jobs.
 struct ReadCompletion {
     turn: Turn<Dispatcher>,
     state: Arc<DispatchState>,
@@ -47,39 +49,39 @@ impl Drop for ReadCompletion {
     }
 }
 
-/// A read that is outstanding.
+/// A read that is in flight.
 struct PendingRead {
-    /// Where the cursor was, if it reads on.
+    /// The cursor's read position when the read started, or `None` for a replay.
     start: Option<Position>,
-    /// Its messages are nobody's any more.
+    /// Whether the entries must be dropped instead of delivered.
     is_stale: bool,
 }
 
-/// What came of a read.
+/// The result of a read, after the reader has handled staleness and retries.
 pub(super) enum ReadOutcome {
-    /// The next entries.
+    /// New entries.
     Messages(Vec<Message>),
-    /// Entries that were read before.
+    /// Replayed entries.
     Replayed(Replayed),
-    /// Nothing that is anybody's.
+    /// There is no result, or the read was stale.
     Nothing,
-    /// It is tried again later, unless nothing can be read any more.
+    /// The read failed. It is retried later unless the ledger is closed or fenced.
     Failed(ReadError),
 }
 
-/// Reads from the cursor: at most one at a time, repeated after a while if it fails.
+/// Reads from a cursor with at most one read in flight, and retries failed reads with backoff.
 pub(super) struct Reader {
     pub(super) state: Arc<DispatchState>,
     pub(super) options: SubscriptionOptions,
     pending: Option<PendingRead>,
-    /// The timer for another read after one that failed.
+    /// The timer that retries a failed read.
     retry_timer: Option<TimerId>,
     backoff: Backoff,
-    /// How many entries a read may have: one after a failure, and twice as many each time that it works.
+    /// Adaptive limit on the entries per read. Drops to 1 after a failure and doubles after each success.
     batch_size: usize,
-    /// Room for the next read.
+    /// Reused buffer for the next read.
     buffer: Vec<Message>,
-    /// Nothing can be read any more.
+    /// Set once a read finds the ledger closed or fenced.
     pub(super) is_ledger_closed: bool,
 }
 
@@ -97,7 +99,7 @@ impl Reader {
         }
     }
 
-    /// Reads for others from now on, by their options.
+    /// Replaces the options, and resets the backoff if the retry delays have changed.
     pub(super) fn set_options(&mut self, options: SubscriptionOptions) {
         let (first, most) = (options.retry_first, options.retry_most);
         if (self.options.retry_first, self.options.retry_most) != (first, most) {
@@ -106,7 +108,7 @@ impl Reader {
         self.options = options;
     }
 
-    /// How many entries the next read has at most.
+    /// Returns the maximum number of entries for the next read.
     pub(super) fn batch_size(&self) -> usize {
         self.options.read_batch.max(1).min(self.batch_size)
     }
@@ -115,12 +117,12 @@ impl Reader {
         self.pending.is_some()
     }
 
-    /// Whether a read failed, and is to be repeated later.
+    /// Returns `true` if a read has failed and the retry timer is set.
     pub(super) fn is_backing_off(&self) -> bool {
         self.retry_timer.is_some()
     }
 
-    /// Whether there is more to read.
+    /// Returns whether the cursor has more entries. After [`Wait::Waiting`], new entries wake the dispatcher.
     pub(super) fn wait(&self) -> Wait {
         if self.is_ledger_closed { Wait::Closed } else { self.state.cursor.wait() }
     }
@@ -134,7 +136,9 @@ impl Reader {
         ReadCompletion { turn, state: shared, is_normal: began.is_some(), is_completed: false }
     }
 
-    /// Begins to read on, whose result may be here when this returns; false if there is nothing that may be read yet.
+    /// Starts a read of up to `max_entries` new entries, which may complete before this returns.
+    ///
+    /// Returns `false` without reading if the cursor is past the topic's maximum read position.
     pub(super) fn read(&mut self, turn: &Turn<Dispatcher>, most: usize) -> bool {
         let (began, max_position) = (self.state.cursor.position(), *self.state.max_read_position.lock());
         if began > max_position {
@@ -149,13 +153,13 @@ impl Reader {
         true
     }
 
-    /// Begins to read these again, as above.
+    /// Starts a replay of the entries at `positions`, which may complete before this returns.
     pub(super) fn replay(&mut self, turn: &Turn<Dispatcher>, positions: Vec<Position>) {
         let mut courier = self.begin_read(turn, None);
         self.state.cursor.replay(positions, move |result| courier.complete(ReadResult::Replay(result)));
     }
 
-    /// Takes what a read has brought.
+    /// Takes the result of the completed read and returns its outcome. Updates the backoff and batch size.
     pub(super) fn take_result(&mut self) -> ReadOutcome {
         let Some(brought) = step!("dispatch.fetch", self.state.read_result.lock().take()) else {
             return ReadOutcome::Nothing;
@@ -180,7 +184,7 @@ impl Reader {
                 }
                 self.state.counters.stale_reads.add(1);
                 contained(|| drop(outcome));
-                // It may have gone on from where the cursor was set to.
+                // The stale read may have advanced the cursor after it was rewound.
                 self.state.cursor.rewind();
                 ReadOutcome::Nothing
             }
@@ -190,7 +194,7 @@ impl Reader {
                     self.is_ledger_closed = true;
                     self.cancel_retry();
                 } else if is_disowned {
-                    // Whoever gets messages now has not seen a read fail.
+                    // The read was not made for the current consumers, so they get no error and no backoff.
                     self.state.cursor.rewind();
                     return ReadOutcome::Nothing;
                 } else {
@@ -204,39 +208,40 @@ impl Reader {
         }
     }
 
-    /// Takes back the room of what was read.
+    /// Stores a read's buffer for reuse by the next read.
     pub(super) fn recycle(&mut self, buffer: Vec<Message>) {
         self.buffer = buffer;
     }
 
-    /// What is on its way is nobody's.
+    /// Marks the read in flight, if any, so that its entries are dropped.
     pub(super) fn mark_stale(&mut self) {
         if let Some(reading) = &mut self.pending {
             reading.is_stale = true;
         }
     }
 
-    /// All that is not acknowledged comes again.
+    /// Rewinds the cursor, so that all unacknowledged entries are redelivered.
     pub(super) fn rewind(&mut self) {
         self.mark_stale();
         self.state.counters.rewinds.add(1);
         self.state.cursor.rewind();
     }
 
-    /// Has a timer read again, unless one is set already.
+    /// Lowers the batch size to 1, and sets the retry timer unless it is already set.
     fn schedule_retry(&mut self, error: &ReadError) {
         self.batch_size = 1;
         if self.retry_timer.is_none() {
             let retry_in = self.backoff.next();
             // Once per backoff, because every publish can trigger another failing read.
             subscription_event!(warn, self.state, %error, ?retry_in, "read failed");
-            // The notifier forgets the turn as the subscription is closed: the timer keeps nothing alive.
+            // Closing the subscription detaches the notifier, so the timer does not keep the dispatcher
+            // alive.
             let notifier = Arc::clone(&self.state.notifier);
             self.retry_timer = schedule(&*self.state.timers, retry_in, move || notifier.notify(RETRY));
         }
     }
 
-    /// The timer has come.
+    /// Records that the retry timer has fired.
     pub(super) fn on_retry_timer(&mut self) {
         self.retry_timer = None;
     }
@@ -247,7 +252,9 @@ impl Reader {
         }
     }
 
-    /// Nothing more comes here, though it may elsewhere: closes all consumers, if so.
+    /// Closes all consumers and returns `true` if the ledger is closed, fenced or deleted.
+    ///
+    /// This differs from the end of a terminated topic, because the topic may continue once it is reopened.
     pub(super) fn close_consumers_if_ledger_closed(&self) -> bool {
         let Some(why) = CloseReason::for_closed_ledger(self.state.cursor.ledger_state()) else {
             return false;
@@ -259,7 +266,7 @@ impl Reader {
         true
     }
 
-    /// Drops what nobody gets any more.
+    /// Cancels the retry timer, and drops the read result, the consumer events and the buffer.
     pub(super) fn clear(&mut self) {
         self.cancel_retry();
         let result = self.state.read_result.lock().take();

@@ -1,4 +1,4 @@
-//! One consumer that gets all messages.
+//! Dispatches the entries of Exclusive and Failover subscriptions.
 
 use folio_ledger::Wait;
 use folio_sync::Arc;
@@ -12,18 +12,20 @@ use crate::consumer::Message;
 use crate::options::{SubscriptionOptions, SubscriptionType};
 use crate::util::retry::schedule;
 
-/// Who gets all messages, if anybody does.
+/// Delivers all of a cursor's entries to one active consumer.
 #[derive(Default)]
 pub(super) struct SingleActiveDispatcher {
     active: Option<ConsumerFlow>,
-    /// Somebody takes over when a timer says so.
+    /// Whether the takeover timer is set. No consumer is active until it fires.
     is_failover_pending: bool,
-    /// Somebody got messages, who may acknowledge them yet.
+    /// Whether a consumer has been active before, whose acknowledgements may still arrive.
     had_consumer: bool,
 }
 
 impl SingleActiveDispatcher {
-    /// Looks who is to get messages.
+    /// Selects the active consumer and notifies each consumer of its status.
+    ///
+    /// In a Failover subscription, a change waits for the takeover delay unless `delay_elapsed` is set.
     fn select_active(&mut self, reads: &mut Reader, may_switch: bool) {
         let members = reads.state.membership.lock();
         let (options, all, chosen) =
@@ -55,13 +57,13 @@ impl SingleActiveDispatcher {
         }
     }
 
-    /// Nobody gets anything any more; who stays has the permits back that it has not used.
+    /// Stops delivery to the active consumer and gives its unused permits back to it.
     pub(super) fn deactivate(&mut self, reads: &mut Reader) {
         if let Some(outlet) = self.active.take() {
             outlet.consumer.grant(outlet.permits);
         }
         reads.mark_stale();
-        // Whoever comes next reads at once.
+        // The next active consumer does not wait for the backoff.
         reads.cancel_retry();
     }
 
@@ -72,7 +74,7 @@ impl SingleActiveDispatcher {
         reads.rewind();
     }
 
-    /// Gives the messages of a read to the consumer.
+    /// Delivers the entries of a read to the active consumer and charges its permits.
     fn deliver(&mut self, reads: &Reader, messages: &mut Vec<Message>) {
         if let (Some(outlet), false) = (&mut self.active, messages.is_empty()) {
             outlet.take_permits();
@@ -82,7 +84,7 @@ impl SingleActiveDispatcher {
         }
     }
 
-    /// How many entries to read next.
+    /// Returns how many entries to read: 0 unless there is an active consumer that is ready.
     fn entries_to_read(&self, reads: &Reader) -> usize {
         let outlet = self.active.as_ref().filter(|outlet| outlet.is_ready());
         outlet.map_or(0, |outlet| reads.batch_size().min(outlet.entries_for(outlet.permits)))
@@ -109,7 +111,7 @@ impl SingleActiveDispatcher {
                     if let Some(outlet) = &self.active {
                         outlet.consumer.call(|consumer| consumer.read_failed(&error));
                     }
-                    // What failed once may fail again at once: the timer is waited for, or another reason to dispatch.
+                    // An immediate retry would probably fail too, so wait for the retry timer or new demand.
                     return if reads.is_ledger_closed { Next::Again } else { Next::Idle };
                 }
                 _ => {}
@@ -122,7 +124,7 @@ impl SingleActiveDispatcher {
         if let Some(outlet) = &mut self.active {
             outlet.take_permits();
         }
-        // Asked for also without permits: who has all messages is told of the end.
+        // Checked even without permits, so that a caught-up consumer is notified of the end of the topic.
         match reads.wait() {
             Wait::More => match self.entries_to_read(reads) {
                 0 => Next::Idle,
@@ -131,7 +133,7 @@ impl SingleActiveDispatcher {
             },
             Wait::Waiting => Next::Idle,
             Wait::Closed => {
-                // Others are told when they have taken over.
+                // A standby consumer is notified of the end only after it becomes active.
                 if let Some(outlet) = &self.active
                     && !reads.close_consumers_if_ledger_closed()
                 {
@@ -143,7 +145,7 @@ impl SingleActiveDispatcher {
     }
 }
 
-/// Has somebody take over later; false if no timer can be set.
+/// Sets the takeover timer. Returns `false` if it cannot be set.
 fn schedule_failover(reads: &Reader, options: &SubscriptionOptions) -> bool {
     let notifier = Arc::clone(&reads.state.notifier);
     schedule(&*reads.state.timers, options.takeover_delay, move || notifier.notify(FAILOVER)).is_some()

@@ -1,4 +1,4 @@
-//! What the dispatcher of a subscription shares with its handles and listeners.
+//! The state that a dispatcher shares with the subscription's handles and listeners.
 
 use folio_ledger::{ManagedCursor, Position};
 use folio_sync::atomic::{AtomicBool, Ordering};
@@ -16,82 +16,82 @@ use crate::consumer::Message;
 use crate::error::CloseReason;
 use crate::options::{PayloadFormat, SubscriptionOptions};
 
-/// What a subscription counts.
+/// The counters and gauges for a subscription's statistics.
 #[derive(Debug, Default)]
 pub(crate) struct DispatchCounters {
-    /// Entries that were given to consumers.
+    /// Entries delivered to consumers.
     pub(crate) delivered: Counter,
-    /// Entries that are held for consumers without permits.
+    /// Entries currently queued for delivery.
     pub(crate) held: Counter,
-    /// How often all that was not acknowledged came again.
+    /// Rewinds of the cursor to the first unacknowledged entry.
     pub(crate) rewinds: Counter,
-    /// Reads whose messages were nobody's any more as they came.
+    /// Reads whose entries were dropped because the read became stale while in flight.
     pub(crate) stale_reads: Counter,
     pub(crate) failed_reads: Counter,
-    /// How often the executor did not take the dispatcher.
+    /// Times that the executor rejected the dispatcher.
     pub(crate) refusals: Counter,
-    /// Entries that a filter had acknowledged.
+    /// Entries acknowledged because the filter dropped them.
     pub(crate) filtered: Counter,
-    /// Entries that were given back by who did not have them.
+    /// Entries whose redelivery was requested by a consumer that did not have them pending.
     pub(crate) ignored: Counter,
-    /// Messages that were let go since they were too old.
+    /// Entries expired by the message TTL.
     pub(crate) expired: Counter,
-    /// Messages that were let go since there was more to read than may be.
+    /// Entries dropped by the backlog quota.
     pub(crate) dropped: Counter,
-    /// Entries that are not to be delivered yet.
+    /// Entries currently waiting for their delivery time.
     pub(crate) delayed: Counter,
-    /// Messages that consumers have and have not acknowledged, where they share them.
+    /// Delivered messages that are currently unacknowledged. Shared and `Key_Shared` only.
     pub(crate) unacked: Counter,
-    /// Permits of all consumers that share messages.
+    /// Available permits of all consumers. Shared and `Key_Shared` only.
     pub(crate) permits: Counter,
-    /// Reads that are outstanding: of the next entries, and of some that were read before.
+    /// 1 while a read of new entries is in flight, otherwise 0. `replaying` is the same for replays.
     pub(crate) reading: Counter,
     pub(crate) replaying: Counter,
 }
 
-/// So many entries that are done with are noted before the dispatcher is told, though nothing waits for them.
+/// Number of buffered acknowledgements that wakes the dispatcher even if it is not waiting for one.
 const MAX_BUFFERED_ACKS: usize = 10_000;
 
-/// What consumers that share messages have said, and the dispatcher has not read.
+/// Events from Shared and `Key_Shared` consumers that the dispatcher has not yet processed.
 #[derive(Default)]
 pub(crate) struct ConsumerEvents {
-    /// They gave permits, or are ready for more.
+    /// Consumers that have granted permits or completed a deferred write.
     pub(crate) ready: Vec<Arc<ConsumerState>>,
-    /// Entries that are done with.
+    /// Fully acknowledged entries.
     pub(crate) acked: Vec<Position>,
-    /// Entries of which so many messages are left.
+    /// Partially acknowledged entries, each with its number of unacknowledged messages.
     pub(crate) partially_acked: Vec<(Position, u32)>,
-    /// Who would have these come again, or all that it has.
+    /// Redelivery requests. `None` requests all of the consumer's pending entries.
     pub(crate) redeliver: Vec<(Arc<ConsumerState>, Option<Vec<Position>>)>,
-    /// The dispatcher waits for something to be done with.
+    /// Whether the next acknowledgement must wake the dispatcher.
     pub(crate) wake_on_ack: bool,
 }
 
-/// What the dispatcher, the handles and the listener share.
+/// The state shared by a dispatcher, the subscription's handles and the cursor's listener.
 pub(crate) struct DispatchState {
     pub(crate) topic: String,
     pub(crate) subscription: String,
     pub(crate) cursor: ManagedCursor,
     pub(super) format: PayloadFormat,
-    /// Nothing behind this is delivered.
+    /// No entry after this position is delivered.
     pub(super) max_read_position: Arc<Mutex<Position>>,
-    /// Locked for a look.
+    /// The subscription's consumers and options. The lock is held only briefly.
     pub(crate) membership: Mutex<Membership>,
     pub(crate) executor: Arc<dyn Executor>,
     pub(super) timers: Arc<dyn Timers>,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) unacked_limiter: Option<Arc<UnackedLimiter>>,
     pub(super) notifier: Arc<Notifier>,
-    /// Nothing is to be delivered any more.
+    /// Set when the subscription is closed.
     closed: AtomicBool,
-    /// The result of the read that came back.
+    /// The result of a completed read, until the dispatcher takes it.
     pub(super) read_result: Mutex<Option<ReadResult>>,
-    /// Locked to put something in, or to take all out.
+    /// Locked only to add events or to take them all.
     pub(super) events: Mutex<ConsumerEvents>,
     pub(crate) counters: DispatchCounters,
 }
 
-/// What a dispatcher works with.
+/// The names, settings and services that a topic passes to a new dispatcher.
 pub(crate) struct DispatchContext {
     pub(crate) topic: String,
     pub(crate) subscription: String,
@@ -139,9 +139,10 @@ impl DispatchState {
         }
     }
 
-    /// Nothing is delivered any more; CLOSE is recorded after this. Returns `false` if already closed.
+    /// Stops delivery. Returns `false` if already closed. The caller must then record `CLOSE` demand.
     pub(crate) fn close(&self) -> bool {
-        // Relaxed: a flag that publishes nothing; who takes the demand that is recorded after it sees it.
+        // Relaxed: the flag publishes no data, and the demand recorded next makes it visible to the
+        // dispatcher.
         !self.closed.swap(true, Ordering::Relaxed)
     }
 
@@ -156,17 +157,17 @@ impl DispatchState {
     }
 
     pub(super) fn is_closed(&self) -> bool {
-        // Relaxed: as above.
+        // Relaxed: see `close`.
         self.closed.load(Ordering::Relaxed)
     }
 
-    /// How many permits a message uses: one for each that it has and that is not acknowledged.
+    /// Returns the number of permits that an entry uses: one for each unacknowledged message in it.
     #[inline]
     pub(super) fn permits_for(&self, message: &Message) -> i64 {
         if self.format == PayloadFormat::Raw {
             return 1;
         }
-        // What cannot be read is one message to whoever gets it.
+        // A malformed entry counts as one message.
         let entry = folio_wire::Entry::parse_trusted(&message.payload);
         match entry.map_or(1, |entry| entry.metadata.messages()) {
             1 => 1,
@@ -174,22 +175,22 @@ impl DispatchState {
         }
     }
 
-    /// How many of an entry's messages are not acknowledged.
+    /// Returns the number of unacknowledged messages in an entry that contains `messages` in total.
     pub(super) fn unacked_messages(&self, message: &Message, messages: u32) -> u32 {
         let left = self.cursor.ack_set(message.position);
         left.map_or(messages, |left| left.iter().map(|word| word.count_ones()).sum::<u32>().min(messages))
     }
 
-    /// A consumer that shares messages is ready for more.
+    /// Records that a shared consumer has granted permits or completed a deferred write.
     pub(crate) fn push_ready(&self, member: &Arc<ConsumerState>) {
         let mut mail = self.events.lock();
-        // Who has left would be kept.
+        // The event would keep a closed consumer alive.
         if !member.is_closed() {
             mail.ready.push(Arc::clone(member));
         }
     }
 
-    /// A consumer would have these come again, or all that it has.
+    /// Records a request to redeliver `positions`, or all of the consumer's pending entries for `None`.
     pub(crate) fn push_redelivery(&self, member: &Arc<ConsumerState>, positions: Option<Vec<Position>>) {
         let mut mail = self.events.lock();
         if !member.is_closed() {
@@ -197,7 +198,7 @@ impl DispatchState {
         }
     }
 
-    /// Entries are done with, or there is less of them; whether the dispatcher is to be told.
+    /// Records full and partial acknowledgements. Returns `true` if the caller must wake the dispatcher.
     pub(crate) fn push_acks(
         &self,
         member: &ConsumerState,
@@ -207,7 +208,8 @@ impl DispatchState {
         let mut mail = self.events.lock();
         let before = mail.acked.len() + mail.partially_acked.len();
         if member.is_closed() {
-            // They may be others' who are there. If the subscription has gone elsewhere meanwhile they need not be done with any more.
+            // The entries may be pending at other consumers, so the acks still matter. Check the cursor,
+            // because a seek may have undone them.
             mail.acked.extend(done.iter().filter(|position| self.cursor.is_deleted(**position)));
         } else {
             mail.acked.extend_from_slice(done);

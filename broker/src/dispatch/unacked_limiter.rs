@@ -1,4 +1,4 @@
-//! How much consumers of all subscriptions have that is not acknowledged.
+//! Enforces the broker-wide limit on unacknowledged messages.
 
 use folio_sync::atomic::{AtomicU64, Ordering};
 use folio_sync::{Arc, Mutex};
@@ -6,14 +6,14 @@ use folio_sync::{Arc, Mutex};
 use super::notifier::Notifier;
 use crate::dispatch::ENTRIES;
 
-/// A subscription that has more than this part of what there may be, in hundredths, is held when there is too much.
+/// When the limit is reached, subscriptions with more than this percentage of it are blocked.
 const BLOCKING_SHARE_PERCENT: u64 = 16;
 
-/// Messages that consumers who share them have and have not acknowledged, of all subscriptions.
+/// Counts the delivered, unacknowledged messages of all Shared and `Key_Shared` subscriptions.
 pub(crate) struct UnackedLimiter {
     max: u64,
     count: AtomicU64,
-    /// Who reads on when there is less. Locked for a look.
+    /// The dispatchers to wake when the count falls below half of `max`. The lock is held only briefly.
     blocked: Mutex<Vec<Arc<Notifier>>>,
 }
 
@@ -22,9 +22,12 @@ impl UnackedLimiter {
         Self { max: most.max(1), count: AtomicU64::new(0), blocked: Mutex::default() }
     }
 
-    /// A subscription had so many, and has so many now. Who is held is told when that makes it less than half of what there may be.
+    /// Changes one subscription's part of the count from `previous` to `current`.
+    ///
+    /// Wakes the blocked subscriptions if this brings the count below half of the limit.
     pub(crate) fn update(&self, before: u64, now: u64) {
-        // Relaxed: a number. Who takes the lock after this one sees it; who had it before is in the list.
+        // Relaxed: a dispatcher that locks `blocked` after this thread sees the new count, and one that
+        // locked it earlier is in the list.
         let all = self.count.fetch_add(now.wrapping_sub(before), Ordering::Relaxed);
         if now < before
             && self.is_above_resume_level(all)
@@ -37,10 +40,12 @@ impl UnackedLimiter {
         }
     }
 
-    /// Whether a subscription that has so many reads nothing more; then it is told when it does again.
+    /// Returns `true` if a subscription with `unacked` messages must not read new entries.
+    ///
+    /// In that case, `notifier` is woken when the count falls below half of the limit.
     pub(crate) fn block_if_over_limit(&self, is_held: bool, own: u64, notifier: &Arc<Notifier>) -> bool {
         let is_great = own.saturating_mul(100) > self.max.saturating_mul(BLOCKING_SHARE_PERCENT);
-        // Relaxed: a guess, which the look under the lock confirms.
+        // Relaxed: a decision to block is checked again under the lock.
         let count = self.count.load(Ordering::Relaxed);
         if !is_great || !self.is_above_resume_level(count) || count < self.max && !is_held {
             return false;
@@ -49,11 +54,12 @@ impl UnackedLimiter {
         if !held.iter().any(|other| Arc::ptr_eq(other, notifier)) {
             held.push(Arc::clone(notifier));
         }
-        // Relaxed: whoever has made it less since takes the lock after this, or had it before.
+        // Relaxed: a thread that lowers the count either locks later and finds the notifier, or locked
+        // earlier, which makes its update visible here.
         self.is_above_resume_level(self.count.load(Ordering::Relaxed))
     }
 
-    /// Whether it is too much for who is held to go on.
+    /// Returns `true` if `count` is at least half of the limit, which is too high to resume reading.
     fn is_above_resume_level(&self, count: u64) -> bool {
         count.saturating_mul(2) >= self.max
     }

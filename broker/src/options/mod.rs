@@ -12,30 +12,43 @@ pub use self::subscription::{
     ConsumerOptions, InitialPosition, KeyOf, KeyShared, SubscriptionOptions, SubscriptionType,
 };
 
-/// What the payloads of a topic's messages are.
+/// The format of a topic's payloads.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum PayloadFormat {
-    /// Entries of [`folio_wire`], which say who published them, when, and how many messages they have.
+    /// Each payload is an encoded [`folio_wire::Entry`]. This is the default.
+    ///
+    /// Its metadata includes the producer name, the publish time and the number of messages.
     #[default]
     Entries,
-    /// Anything. Each is one message, and nothing can be done that needs to know more, such as [deduplication](TopicOptions::deduplication).
+    /// Each payload is one opaque message.
+    ///
+    /// Features that need metadata, such as [deduplication](TopicOptions::deduplication), are unavailable.
     Raw,
 }
 
-/// How messages are recognised that were published before.
+/// Settings for deduplication by producer name and sequence ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Deduplication {
-    /// After so many entries the numbers of producers are kept, or after sixteen for each name if there are many; 1,000 by default. Entries behind are read again when the topic is opened.
+    /// Number of entries between snapshots of the producers' sequence IDs. Defaults to 1,000.
+    ///
+    /// If 16 entries per tracked name is more, that number is used. Entries after the last snapshot are
+    /// replayed when the topic is opened.
     pub entries: u64,
-    /// After so long they are kept, however few entries there are; 2 minutes by default.
+    /// The interval between periodic snapshots, regardless of the number of entries. Defaults to 2 minutes.
     pub interval: Duration,
-    /// How long a name is remembered by which nobody publishes; 6 hours by default.
+    /// How long the sequence ID of a name is retained while no producer uses the name. Defaults to 6 hours.
     pub inactivity: Duration,
-    /// How many names are remembered at most; 10,000 by default, at least 1, and fewer if they are long: all of them have some 24 KiB. A producer of another name is refused. One that has
-    /// published nothing takes no room once it is gone.
+    /// Maximum number of producer names to track. Must be greater than 0. Defaults to 10,000.
+    ///
+    /// The names must also fit in a 24 KiB snapshot, in which each takes its length plus 26 bytes. This
+    /// allows fewer than 1,000 names. At either limit, a producer with a new name is rejected. A closed
+    /// producer that never published does not count.
     pub max_names: usize,
-    /// Whether numbers whose record is damaged are made anew from the messages that are there; false by default: then the topic [is not opened](crate::TopicError::Cursor). Of a producer
-    /// whose last messages have gone nothing is known then: what it publishes again is stored again.
+    /// Whether to rebuild a damaged snapshot from the retained messages. Defaults to `false`.
+    ///
+    /// If `false`, opening the topic fails with [`TopicError::Cursor`](crate::TopicError::Cursor). A repair
+    /// cannot recover the sequence ID of a producer whose messages have all been trimmed, so messages that it
+    /// republishes are stored again.
     pub repair: bool,
 }
 
@@ -51,50 +64,67 @@ impl Default for Deduplication {
     }
 }
 
-/// What is done when a subscription has more to read than it may.
+/// The action to take when a subscription exceeds the backlog quota.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BacklogQuotaPolicy {
-    /// Producers are [closed](crate::CloseReason::Quota), and who wants to publish waits until there is less.
+    /// [Closes](crate::CloseReason::Quota) all producers. New ones wait until the backlog is within the
+    /// quota.
     HoldProducers,
-    /// Producers are closed, and who wants to publish is refused.
+    /// Closes all producers and rejects new ones.
     RefuseProducers,
-    /// The oldest messages that it has not acknowledged are let go.
+    /// Drops the subscription's oldest unacknowledged messages.
     DropOldest,
 }
 
-/// How much a subscription may have to read.
+/// A limit on the backlog of each durable subscription.
+///
+/// The quota is enforced once a minute, and is also checked when a producer is created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BacklogQuota {
-    /// Bytes of payload from the first message on that is not acknowledged, as far as the ledger [knows](folio_ledger::ManagedLedger::bytes_from) them. What is acknowledged behind that one may count, too.
+    /// Maximum number of payload bytes from the first unacknowledged message to the end of the topic.
+    ///
+    /// The size is an [estimate](folio_ledger::ManagedLedger::bytes_from), and may include individually
+    /// acknowledged messages in that range.
     pub bytes: u64,
-    /// What is done if it has more. It is looked at every minute, and when somebody wants to publish.
+    /// The policy to apply when the quota is exceeded.
     pub then: BacklogQuotaPolicy,
 }
 
-/// Settings of a topic; what it was opened with never changes.
+/// Settings of a topic, which are fixed while it is open.
 #[derive(Clone, Debug)]
 pub struct TopicOptions {
-    /// Those of its ledger. Reads complete [inline](Policy::Inline) by default: a dispatcher has a thread of its own, and goes on there with what is cached. What comes behind a
-    /// message that is not stored is [not stored either](LedgerOptions::stop_after_failure), whatever is said here.
+    /// Settings of the topic's ledger.
+    ///
+    /// Read completion defaults to [`Policy::Inline`], so that a dispatcher handles cached entries on its own
+    /// thread. The topic always enables [`stop_after_failure`](LedgerOptions::stop_after_failure), regardless
+    /// of the value given here.
     pub ledger: LedgerOptions,
-    /// What its payloads are.
+    /// The payload format. Defaults to [`PayloadFormat::Entries`].
     pub contents: PayloadFormat,
-    /// Whether messages are stored once that are published again; not by default. Those that are there when it is turned on are not known.
+    /// Enables deduplication, which stores a republished message only once. Defaults to `None`.
+    ///
+    /// Duplicates of messages that were stored before it was enabled are not detected.
     pub deduplication: Option<Deduplication>,
-    /// How large the payload of a message may be; 5 MiB by default, and no more than storage takes.
+    /// Maximum payload size in bytes. Must be greater than 0. Defaults to 5 MiB.
+    ///
+    /// The storage backend's entry size limit applies if it is lower.
     pub max_message_bytes: usize,
-    /// For how long, from when it is published, a message may be delayed; for any time by default.
+    /// Maximum delivery delay, measured from when the message is published. Defaults to `None` (no limit).
     pub max_delay: Option<Duration>,
-    /// How many messages a producer may have on their way before he is to [wait](crate::Backpressure::Wait); 1,000 by default. He goes on at half.
+    /// Number of in-flight publishes at which a producer is [paused](crate::Backpressure::Wait).
+    ///
+    /// The producer resumes at half of the limit. Must be greater than 0. Defaults to 1,000.
     pub max_pending_messages: u64,
-    /// How many producers there may be; any number by default.
+    /// Maximum number of producers. Must be greater than 0. Defaults to no limit.
     pub max_producers: usize,
-    /// How much may be published in a second before producers are to wait; any amount by default.
+    /// The topic's publish rate above which producers are paused. Defaults to no limit.
     pub publish_rate: PublishRate,
-    /// How long subscriptions have messages before they are let go, from when they were published, as their producers say; for ever by default. It is looked at every minute. How long
-    /// messages are kept that all subscriptions have acknowledged is [the ledger's business](LedgerOptions::retention_time).
+    /// The age at which unacknowledged messages expire. Defaults to `None` (never).
+    ///
+    /// Age is measured from the publish time that the producer set, and is checked once a minute. For
+    /// messages that all subscriptions have acknowledged, see [`LedgerOptions::retention_time`].
     pub message_ttl: Option<Duration>,
-    /// How much a subscription may have to read; any amount by default.
+    /// The limit on each durable subscription's backlog. Defaults to `None` (no limit).
     pub backlog_quota: Option<BacklogQuota>,
 }
 
@@ -116,10 +146,11 @@ impl Default for TopicOptions {
 }
 
 impl TopicOptions {
-    /// Whether they can be.
+    /// Checks that the options are valid.
     ///
     /// # Errors
-    /// [`OptionsError`] with the first that cannot.
+    ///
+    /// Returns an [`OptionsError`] for the first invalid setting.
     pub fn validate(&self) -> Result<(), OptionsError> {
         self.ledger.validate().map_err(OptionsError::Ledger)?;
         if self.max_message_bytes == 0 || self.max_pending_messages == 0 || self.max_producers == 0 {
@@ -148,22 +179,32 @@ impl TopicOptions {
 /// ```
 #[derive(Clone, Debug, Default)]
 pub struct BrokerOptions {
-    /// Those of the topics that are opened from now on.
+    /// Settings for newly opened topics. A change does not affect topics that are already open.
     pub topic: TopicOptions,
-    /// How many bytes of payload may be on their way to storage, of all topics, before producers are to wait; none, the default, for any number. They go on at half. It is the broker's for good.
+    /// Number of in-flight payload bytes, across all topics, above which producers are paused.
+    ///
+    /// They resume at half of the limit. Cannot be changed on a running broker. Defaults to `None` (no
+    /// limit).
     pub max_publish_bytes: Option<u64>,
-    /// How much may be published in a second to all topics; any amount by default. It is the broker's for good.
+    /// The publish rate, across all topics, above which producers are paused.
+    ///
+    /// Cannot be changed on a running broker. Defaults to no limit.
     pub publish_rate: PublishRate,
-    /// How many messages consumers that share them may have and not have acknowledged, of all topics, before subscriptions that have more than 16 hundredths of that read nothing more but what came
-    /// before; none, the default, for any number. They go on below half. It is the broker's for good.
+    /// The limit on unacknowledged messages across all Shared and `Key_Shared` subscriptions.
+    ///
+    /// When it is reached, subscriptions that have more than 16% of the limit stop reading new entries.
+    /// Redeliveries continue. A subscription resumes when the total falls below half of the limit, or its own
+    /// count falls to 16%.
+    ///
+    /// Cannot be changed on a running broker. Defaults to `None` (no limit).
     pub max_unacked: Option<u64>,
 }
 
-/// How much may be published in a second; 0 for any number.
+/// A limit on the average publish rate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PublishRate {
-    /// Messages.
+    /// Maximum number of messages per second. Defaults to 0, which means no limit.
     pub messages: u64,
-    /// Bytes of payload.
+    /// Maximum number of payload bytes per second. Defaults to 0, which means no limit.
     pub bytes: u64,
 }

@@ -6,33 +6,39 @@ use std::time::Duration;
 use crate::consumer::Filter;
 use crate::error::SubscribeError;
 
-/// How a subscription shares its messages out.
+/// Determines how a subscription distributes messages among its consumers.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub enum SubscriptionType {
-    /// There is one consumer, which gets all of them, in order; another one is refused.
+    /// A single consumer receives all messages in order. Additional consumers are rejected.
     ///
-    /// Nothing is read that it has no permits for, so nothing is held for it. It is alone in this subscription only: another one of the same topic has
-    /// all messages, too.
+    /// Entries are read only while the consumer has permits, so none are queued for it. Other subscriptions
+    /// of the topic still receive all messages.
     Exclusive,
-    /// One consumer gets all of them, in order, and the others wait to take over.
+    /// One active consumer receives all messages in order, and the others stand by to take over.
     ///
-    /// It is one of those with the lowest priority number: of a topic whose name ends with `-partition-` and a number, the one of this number, in the order of their names; of another topic, one
-    /// that the hashes of the names choose.
+    /// The candidates are the consumers with the lowest [`priority`](ConsumerOptions::priority) value, sorted
+    /// by name. If the topic's name ends in `-partition-N`, the active one has index `N` modulo the number of
+    /// candidates. Otherwise it is selected by consistent hashing of the topic and consumer names.
     Failover,
-    /// Several consumers share them: each message goes to one that has permits, in turns.
+    /// Messages are distributed round-robin among the consumers that have permits.
     ///
-    /// What a consumer has not acknowledged comes again to others when it leaves, or when it [says so](crate::ConsumerHandle::redeliver_only). All parts of a message that was sent in several go to the same one.
+    /// A consumer's unacknowledged messages are redelivered when it closes or [requests
+    /// redelivery](crate::ConsumerHandle::redeliver_only). All chunks of a chunked message go to the same
+    /// consumer.
     Shared,
-    /// Several consumers share them, and each gets those of its own keys, in order, while they come and go.
+    /// Messages are distributed by key, and stay in order for each key as consumers join and leave.
     ///
-    /// When a key is another consumer's than before, that one gets nothing of it until the one before has acknowledged all that it has, or left. Reading goes on while any of them has permits; what comes for others meanwhile is held, as much as
-    /// [`max_held`](crate::SubscriptionOptions::max_held) and its like say.
+    /// When a key is reassigned, its new consumer receives no messages with it until the previous consumer
+    /// has acknowledged those that it received, requested their redelivery, or closed.
+    ///
+    /// Reading continues while any consumer has permits. Entries for the other consumers are queued, up to
+    /// [`max_held`](SubscriptionOptions::max_held) and the related limits.
     KeyShared(KeyShared),
 }
 
 impl SubscriptionType {
-    /// Whether consumers of the one are consumers of the other.
+    /// Returns `true` if consumers of both types can use a subscription at the same time.
     pub(crate) fn is_compatible_with(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::KeyShared(one), Self::KeyShared(other)) => {
@@ -42,25 +48,32 @@ impl SubscriptionType {
         }
     }
 
-    /// Whether several consumers get messages at a time.
+    /// Returns `true` for Shared and `Key_Shared`, which deliver to several consumers at a time.
     pub(crate) fn is_shared(&self) -> bool {
         matches!(self, Self::Shared | Self::KeyShared(_))
     }
 }
 
-/// How consumers share keys.
+/// The policy of a `Key_Shared` subscription.
 #[derive(Clone, Copy, Debug)]
 pub struct KeyShared {
-    /// Finds the key in a payload, where payloads are [raw](crate::PayloadFormat::Raw). Entries say it themselves: their ordering key, or their partition key; without one each counts as having its own.
+    /// Extracts the key from a [raw](crate::PayloadFormat::Raw) payload. Defaults to the whole payload.
+    ///
+    /// Not used for encoded entries. Their key is the ordering key, else the partition key, else the producer
+    /// name and sequence ID.
     pub key_of: KeyOf,
-    /// Each consumer says which [hashes](ConsumerOptions::hashes) are its own; not by default: then all are split among those who are there, and as few as possible change hands when one comes or goes.
+    /// Whether each consumer declares its own [hash ranges](ConsumerOptions::hashes). Defaults to `false`.
+    ///
+    /// If `false`, consistent hashing divides the keys among the consumers, and moves as few as possible when
+    /// a consumer joins or leaves.
     pub is_sticky: bool,
-    /// Whether the messages of a key come in order, to one consumer at a time, when it changes hands; true by default.
+    /// Whether a key's messages stay in order, with one consumer at a time, when the key is reassigned.
+    /// Defaults to `true`.
     pub is_ordered: bool,
 }
 
 impl KeyShared {
-    /// By the keys that this finds in payloads.
+    /// Returns an ordered, non-sticky policy that extracts keys from raw payloads with `key_of`.
     pub const fn by(key_of: KeyOf) -> Self {
         Self { key_of, is_sticky: false, is_ordered: true }
     }
@@ -72,63 +85,99 @@ impl Default for KeyShared {
     }
 }
 
-/// Finds the key in a payload.
+/// A function that returns the key of a raw payload.
 pub type KeyOf = fn(&[u8]) -> &[u8];
 
-/// Where a subscription begins.
+/// The position at which a new subscription starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum InitialPosition {
-    /// With the first message of the topic that is still there.
+    /// The oldest message that the topic retains.
     Earliest,
-    /// With what is published from now on.
+    /// The next message to be published.
     Latest,
 }
 
-/// Settings of a subscription: those of whoever asks for it while it has no consumers, for as long as it has.
+/// Settings of a subscription.
+///
+/// A subscription adopts the options of a request only while it has no consumers. They then apply for as long
+/// as it has any.
+///
+/// The filter and the settings for queued, unacknowledged and delayed messages apply only to Shared and
+/// `Key_Shared` subscriptions. For `read_batch` and all `max_*` limits, 0 is treated as 1.
 #[derive(Clone, Copy, Debug)]
 pub struct SubscriptionOptions {
-    /// How messages are shared out.
+    /// The subscription type.
     pub kind: SubscriptionType,
-    /// Where it begins if it is new.
+    /// The position at which the subscription starts if it is new. Defaults to [`InitialPosition::Earliest`].
     pub start: InitialPosition,
-    /// Whether it outlives those who use it, and the process; true by default. One that does not has no name: whoever asks for one has another.
+    /// Whether the subscription is persisted, and so outlives its handles and the process. Defaults to
+    /// `true`.
+    ///
+    /// A non-durable subscription is not looked up by name, so each request creates a separate one.
     pub is_durable: bool,
-    /// How many messages are read at a time, at most; 500 by default, and at least 1. It is one after a read that failed, and doubled as reads succeed.
+    /// Maximum number of entries per read. Defaults to 500.
+    ///
+    /// After a failed read, the batch size drops to 1 and doubles with each successful read.
     pub read_batch: usize,
-    /// How many bytes are read at a time, unless the first message alone has more; 5 MiB by default.
+    /// Maximum number of bytes per read, unless the first entry alone is larger. Defaults to 5 MiB.
     pub max_read_bytes: u64,
-    /// How many consumers there may be; any number by default, but that at most 65,000 share messages, and at least 1.
+    /// Maximum number of consumers. Defaults to no limit.
+    ///
+    /// Shared and `Key_Shared` subscriptions never allow more than 65,000, and Exclusive ones allow one.
     pub max_consumers: usize,
-    /// How many entries may wait for consumers without permits before nothing more is read; 20,000 by default, and at least 1.
+    /// Number of entries queued for delivery at which reading pauses. Defaults to 20,000.
+    ///
+    /// Entries are queued while their consumer cannot receive them, for example because it has no permits.
     pub max_held: usize,
-    /// The same for each consumer that there is; 2,000 by default, and at least 1.
+    /// Number of queued entries per consumer at which reading pauses. Defaults to 2,000.
+    ///
+    /// The value is multiplied by the number of consumers and compared with the total of queued entries.
     pub max_held_per_consumer: usize,
-    /// How many bytes of payload may be held before nothing more is read; 64 MiB by default, and at least 1. One read more may be held beyond it.
+    /// Number of queued payload bytes at which reading pauses. Defaults to 64 MiB.
+    ///
+    /// The limit can be exceeded by one read.
     pub max_held_bytes: usize,
-    /// How many messages a consumer that shares them may have and not have acknowledged before it gets nothing more; 50,000 by default, and at least 1. It goes on at half.
+    /// Number of unacknowledged messages at which delivery to a consumer pauses. Defaults to 50,000.
+    ///
+    /// Delivery resumes at half of the limit.
     pub max_unacked_per_consumer: u64,
-    /// How many messages all consumers may have together before nothing more is read but what came before; 200,000 by default, and at least 1. Reading goes on below half.
+    /// Number of unacknowledged messages, across all consumers, at which reading pauses. Defaults to 200,000.
+    ///
+    /// Redeliveries continue. Reading resumes below half of the limit.
     pub max_unacked: u64,
-    /// How long before its time a delayed message may be delivered, so that several come with one look; 1 second by default. Who gets all messages gets those that are delayed at once.
+    /// How early a delayed message may be delivered, so that one wake-up serves several. Defaults to 1
+    /// second.
+    ///
+    /// Exclusive and Failover subscriptions deliver delayed messages immediately.
     pub delay_tick: Duration,
-    /// Whether a delayed message never comes before its time; not by default.
+    /// Whether to ignore `delay_tick` and never deliver a delayed message early. Defaults to `false`.
     pub is_delay_strict: bool,
-    /// How many messages that are delayed alike are known before nothing more is read until the first of them is due; 50,000 by default, and at least 1.
+    /// Number of delayed entries at which reading pauses if they appear to have a fixed delay. Defaults to
+    /// 50,000.
+    ///
+    /// The limit applies while their delivery times are in ascending order. Reading resumes as they become
+    /// due.
     pub max_same_delay: usize,
-    /// How many delayed messages are known, however they are delayed, before nothing more is read; a million by default, and at least 1.
+    /// Number of delayed entries at which reading pauses, whatever their delays. Defaults to 1,000,000.
     pub max_delayed: usize,
-    /// Looks at each message before a consumer gets it, where they are shared; none by default.
+    /// A filter that is applied to each entry before delivery. Defaults to `None`.
     pub filter: Option<Filter>,
-    /// How long a consumer waits before it takes over from another one, so that what that one acknowledges has its time; 1 second by default, and 0 for not at all.
+    /// The delay before another consumer of a Failover subscription becomes active. Defaults to 1 second.
+    ///
+    /// It gives the previous consumer's acknowledgements time to arrive. Zero disables the delay.
     pub takeover_delay: Duration,
-    /// How long after a read that failed it is repeated, unless permits or the like are a reason before; 15 seconds by default. Not 0.
+    /// The initial backoff after a failed read. Must be greater than 0. Defaults to 15 seconds.
+    ///
+    /// An event such as new permits triggers an earlier retry.
     pub retry_first: Duration,
-    /// How long at most, should it fail again: each time it is twice as long, until reads succeed; one minute by default. Not below the first.
+    /// The maximum backoff after a failed read. Must be at least `retry_first`. Defaults to 1 minute.
+    ///
+    /// The backoff doubles while reads fail, and halves with each successful read.
     pub retry_most: Duration,
 }
 
 impl SubscriptionOptions {
-    /// Of this kind, durable, from the first message on, otherwise as by default.
+    /// Returns the default options for type `kind`: a durable subscription from the earliest message.
     pub const fn new(kind: SubscriptionType) -> Self {
         Self {
             kind,
@@ -161,21 +210,28 @@ impl SubscriptionOptions {
     }
 }
 
-/// How a consumer joins a subscription.
+/// Settings of a consumer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ConsumerOptions {
-    /// Its name. It need not be its own.
+    /// The consumer's name, which need not be unique. Defaults to the empty string.
     pub name: String,
-    /// Where others wait to take over, or share messages whatever their keys: only those with the lowest number are chosen from; of those who share, as long as one of them has permits.
+    /// The priority level in a Failover or Shared subscription. Lower values come first. Defaults to 0.
+    ///
+    /// Failover selects the active consumer from the lowest level. Shared delivers to a higher level only
+    /// while no consumer at a lower level can receive messages.
     pub priority: i32,
-    /// Its client's [epoch](crate::ConsumerHandle::redeliver).
+    /// The initial consumer [epoch](crate::ConsumerHandle::redeliver). Defaults to 0.
     pub epoch: u64,
-    /// The hashes that are its own, where each consumer [says so](KeyShared::is_sticky): the lower 16 bits of the key's `MurmurHash3`, and 1 for 0. What is nobody's waits.
+    /// The hash ranges that the consumer owns in a [sticky](KeyShared::is_sticky) subscription. Defaults to
+    /// none.
+    ///
+    /// A key's hash is the low 16 bits of its `MurmurHash3`, with 0 replaced by 1. Entries whose hash has no
+    /// owner stay queued.
     pub hashes: Vec<RangeInclusive<u16>>,
 }
 
 impl ConsumerOptions {
-    /// Of this name.
+    /// Returns the default options with the given name.
     pub fn named(name: impl Into<String>) -> Self {
         Self { name: name.into(), ..Self::default() }
     }

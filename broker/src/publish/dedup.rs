@@ -1,10 +1,13 @@
-//! Which messages are there already: numbers of producers, kept with a place in the log.
+//! Deduplicates messages by producer name and sequence ID.
 //!
-//! Of each producer's name two numbers are known: up to which its messages were given to the ledger, and up to which they are stored. A message is new if its number is above the first; it is
-//! there already if it is not above the second; in between nobody knows yet.
+//! Two sequence IDs are tracked for each name: the highest *pushed* to the ledger, and the highest *stored*.
+//! A message above the pushed ID is new, and one at or below the stored ID is a duplicate. Between the two,
+//! its status is unknown until the appends in flight complete.
 //!
-//! The second numbers are kept as properties of a durable cursor, whose mark is the place up to which they are complete. Whoever opens the topic next reads them, and the entries behind the mark.
-//! Numbers that are kept may be ahead of the mark, never behind it: they are read after the place is.
+//! A *snapshot* persists the stored IDs as the mark-delete properties of a durable cursor. It covers every
+//! entry before the cursor's first unacknowledged position. Recovery loads the snapshot and replays the
+//! entries from that position on. The IDs are read after the position is chosen, so a snapshot may cover
+//! later entries too, but never misses an earlier one.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,21 +21,21 @@ use folio_sync::{Arc, Counter, Mutex};
 
 use crate::options::Deduplication;
 
-/// How many bytes of names and numbers fit into what is kept with the mark of a cursor.
+/// Maximum size of a snapshot, which must fit in a cursor's mark-delete properties.
 const MAX_SNAPSHOT_BYTES: usize = MAX_PROPERTIES_BYTES;
-/// After so many entries for each name the numbers are kept at the earliest, so that each entry pays for little.
+/// Minimum number of entries per producer name that triggers a snapshot. This bounds the cost per entry.
 const MIN_ENTRIES_PER_NAME: u64 = 16;
-/// What a name takes beside its own bytes.
+/// Snapshot bytes reserved for each producer, in addition to the length of its name.
 const NAME_OVERHEAD_BYTES: usize = 26;
 
-/// What is known of the messages of one name. Each number is one above the highest that there is, and 0 if there is none.
+/// The highest pushed and stored sequence IDs of one producer name, each plus 1, or 0 if there is none.
 #[derive(Debug)]
 pub(crate) struct Sequences {
     pushed: AtomicU64,
     stored: AtomicU64,
 }
 
-/// What a number says of a message.
+/// The result of checking a sequence ID for duplication.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DedupStatus {
     New,
@@ -40,13 +43,16 @@ pub(crate) enum DedupStatus {
     Unknown,
 }
 
-// Relaxed, all of them: one producer at a time has a name, and nothing of it is on its way while the numbers are set back; who comes then is let in under a lock.
+// Relaxed throughout: only one producer at a time uses a name, nothing is in flight during a reset, and the
+// next producer is admitted under a lock.
 impl Sequences {
     fn new(next: u64) -> Self {
         Self { pushed: AtomicU64::new(next), stored: AtomicU64::new(next) }
     }
 
-    /// Judges a message by the lowest of its numbers, `next` being one above the highest; one that is new is on its way from now on.
+    /// Returns the status of an entry, and records the entry as pushed if it is new.
+    ///
+    /// `sequence` is its lowest sequence ID, and `next` is its highest plus 1.
     #[inline]
     pub(crate) fn check_and_advance(&self, sequence: u64, next: u64) -> DedupStatus {
         if sequence >= self.pushed.load(Ordering::Relaxed) {
@@ -59,7 +65,7 @@ impl Sequences {
         }
     }
 
-    /// The highest number that was given to the ledger.
+    /// Returns the highest sequence ID that was pushed to the ledger, if any.
     pub(crate) fn last(&self) -> Option<u64> {
         self.pushed.load(Ordering::Relaxed).checked_sub(1)
     }
@@ -71,12 +77,12 @@ impl Sequences {
 
 struct ProducerRecord {
     sequences: Arc<Sequences>,
-    /// Since when nobody has published by this name, as far as was looked.
+    /// The time at which maintenance first found no producer with this name.
     idle_since: Option<Instant>,
 }
 
 impl ProducerRecord {
-    /// Whether a producer has this name.
+    /// Returns `true` if a producer is using this name.
     fn is_in_use(&self) -> bool {
         Arc::strong_count(&self.sequences) > 1
     }
@@ -97,7 +103,7 @@ impl SequenceTable {
         sequences
     }
 
-    /// Forgets those that are not to stay.
+    /// Retains only the records for which `keep` returns `true`.
     fn retain(&mut self, mut stays: impl FnMut(&mut ProducerRecord) -> bool) {
         let mut freed = 0;
         self.by_name.retain(|name, known| {
@@ -108,7 +114,7 @@ impl SequenceTable {
         self.bytes -= freed;
     }
 
-    /// Notes an entry that is stored; false if it cannot be read.
+    /// Records the sequence ID of a stored entry during recovery. Returns `false` if the entry is malformed.
     fn replay(&mut self, entry: &Entry) -> bool {
         let Ok(entry) = folio_wire::Entry::parse_trusted(&entry.payload) else { return false };
         let metadata = entry.metadata;
@@ -125,24 +131,24 @@ impl SequenceTable {
     }
 }
 
-/// The numbers of all producers of a topic.
+/// The deduplication state of a topic.
 pub(crate) struct Dedup {
     options: Deduplication,
     cursor: Arc<ManagedCursor>,
-    /// Locked for a look, and while the numbers are kept.
+    /// Locked briefly for lookups, and while a snapshot is built.
     table: Mutex<SequenceTable>,
-    /// After so many entries the numbers are kept: more if there are many names, so that keeping them costs little for each entry.
+    /// Number of entries that triggers a snapshot. It grows with the number of names to amortize the cost.
     snapshot_threshold: AtomicU64,
-    /// Entries since; written where entries are told to be stored, which is one thread at a time.
+    /// Incremented only by append completions, which run on one thread at a time.
     entries_since_snapshot: AtomicU64,
-    /// Entries that could not be read as the topic was opened.
+    /// Number of entries that could not be parsed during recovery.
     pub(crate) unreadable: u64,
-    /// Times that the numbers were not kept.
+    /// Number of snapshots that the cursor rejected.
     pub(crate) failures: Counter,
 }
 
 impl Dedup {
-    /// Reads the numbers that were kept, and the entries behind.
+    /// Loads the snapshot from `cursor`, replays the entries after it, and calls `done` with the result.
     pub(crate) fn recover(
         options: Deduplication,
         cursor: ManagedCursor,
@@ -180,7 +186,7 @@ impl Dedup {
         });
     }
 
-    /// What is known of a name; none if there is no room for another one.
+    /// Returns the sequence IDs for `name`, adding a record if needed. Returns `None` if the table is full.
     pub(crate) fn sequences(&self, name: &str) -> Option<Arc<Sequences>> {
         let mut names = self.table.lock();
         if let Some(known) = names.by_name.get_mut(name) {
@@ -192,13 +198,15 @@ impl Dedup {
                 && names.by_name.len() < self.options.max_names
         };
         if !has_room(&names) {
-            // Nothing is known by these.
+            // Unused names that never published hold no information, so they can be evicted.
             names.retain(|known| known.is_in_use() || known.sequences.last().is_some());
         }
         has_room(&names).then(|| names.add(name, 0))
     }
 
-    /// An entry is stored, `next` being one above the highest of its numbers, or 0 if they do not count.
+    /// Records a stored entry, and takes a snapshot if one is due.
+    ///
+    /// `next` is the entry's highest sequence ID plus 1, or 0 if it is exempt from deduplication.
     pub(crate) fn record_stored(&self, sequences: &Sequences, next: u64, position: Position) {
         sequences.record_stored(next);
         let since = self.entries_since_snapshot.load(Ordering::Relaxed) + 1;
@@ -208,7 +216,7 @@ impl Dedup {
         }
     }
 
-    /// Keeps the numbers: all entries before this position have been noted.
+    /// Writes the stored sequence IDs to the cursor. All entries before `end` must have been recorded.
     pub(crate) fn snapshot(&self, before: Position) {
         self.entries_since_snapshot.store(0, Ordering::Relaxed);
         let names = self.table.lock();
@@ -224,7 +232,9 @@ impl Dedup {
         }
     }
 
-    /// Messages that were given to the ledger and are not stored are new when they come again; nothing is on its way.
+    /// Resets the pushed sequence IDs to the stored ones, so that failed messages can be published again.
+    ///
+    /// No message may be in flight.
     pub(crate) fn reset_to_stored(&self) {
         for known in self.table.lock().by_name.values() {
             let stored = known.sequences.stored.load(Ordering::Relaxed);
@@ -232,7 +242,7 @@ impl Dedup {
         }
     }
 
-    /// Forgets names by which nobody has published for long.
+    /// Removes the names that have had no producer for [`Deduplication::inactivity`].
     pub(crate) fn remove_inactive(&self, now: Instant) {
         let most: Duration = self.options.inactivity;
         self.table.lock().retain(|known| {
@@ -244,7 +254,7 @@ impl Dedup {
         });
     }
 
-    /// How often the numbers are kept, whether or not there are many entries.
+    /// Returns the interval between periodic snapshots.
     pub(crate) fn interval(&self) -> Duration {
         self.options.interval
     }

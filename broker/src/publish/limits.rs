@@ -1,4 +1,6 @@
-//! Limits that producers share: bytes on their way, and rates. Nothing is refused for them; producers are told to wait, and when to go on.
+//! Limits on in-flight bytes and publish rates, shared between producers.
+//!
+//! These limits never reject a message. They pause producers and resume them later.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -13,11 +15,11 @@ use super::ProducerState;
 use crate::options::PublishRate;
 use crate::util::retry::schedule;
 
-/// Producers that wait, each once.
+/// A set of paused producers, keyed by address.
 #[derive(Default)]
 struct PausedProducers {
     producers: BTreeMap<usize, Arc<ProducerState>>,
-    /// Somebody comes to tell them.
+    /// Whether a timer is set to resume the producers.
     is_resume_scheduled: bool,
 }
 
@@ -27,7 +29,7 @@ impl PausedProducers {
     }
 }
 
-/// Tells those who wait to go on; not under the lock.
+/// Empties the set and resumes its producers, after releasing the lock.
 fn resume(waiting: &Mutex<PausedProducers>) {
     let producers = std::mem::take(&mut waiting.lock().producers);
     for producer in producers.values() {
@@ -35,17 +37,18 @@ fn resume(waiting: &Mutex<PausedProducers>) {
     }
 }
 
-/// How many bytes of payload may be on their way to storage, of all topics together.
+/// Limits the payload bytes in flight to storage, across all topics.
 ///
-/// One word has the bytes, and whether somebody waits for there to be fewer; who takes that mark tells all who wait.
+/// One atomic word holds the byte count and a waiter flag. The thread that clears the flag resumes all paused
+/// producers.
 pub(crate) struct PublishBufferLimiter {
-    /// Twice the bytes, and [`WAITED_FOR`].
+    /// The byte count multiplied by 2, with [`HAS_WAITERS`] in the lowest bit.
     word: AtomicU64,
     max_bytes: u64,
     paused: Mutex<PausedProducers>,
 }
 
-/// Somebody waits.
+/// Set while a producer is paused.
 const HAS_WAITERS: u64 = 1;
 
 impl PublishBufferLimiter {
@@ -53,26 +56,26 @@ impl PublishBufferLimiter {
         Self { word: AtomicU64::new(0), max_bytes: most, paused: Mutex::default() }
     }
 
-    /// So many bytes are on their way; whether these are too many now.
+    /// Adds `bytes` to the in-flight count. Returns `true` if the count then exceeds the limit.
     pub(crate) fn acquire(&self, bytes: usize) -> bool {
-        // Relaxed: a number.
+        // Relaxed: the count publishes no other data.
         let before = self.word.fetch_add(2 * bytes as u64, Ordering::Relaxed);
         before / 2 + bytes as u64 > self.max_bytes
     }
 
-    /// A producer waits until there are half as many as there may be; it is told at once if that is so already.
+    /// Pauses `producer` until at most half of the limit is in flight, which may resume it immediately.
     pub(crate) fn pause(&self, producer: &Arc<ProducerState>) {
         self.paused.lock().add(producer);
-        // Release: who takes the mark finds the producer.
+        // Release: the thread that clears the flag must find the producer in the set.
         let word = step!("budget.hold", self.word.fetch_or(HAS_WAITERS, Ordering::Release));
         if word / 2 <= self.max_bytes / 2 {
             self.resume();
         }
     }
 
-    /// These bytes are not on their way any more.
+    /// Subtracts `bytes` from the in-flight count, and resumes paused producers at half of the limit.
     pub(crate) fn release(&self, bytes: usize) {
-        // Relaxed: a number; the mark is taken by the next operation.
+        // Relaxed: the count publishes no other data, and `resume` synchronizes when it clears the flag.
         let before = self.word.fetch_sub(2 * bytes as u64, Ordering::Relaxed);
         if before & HAS_WAITERS != 0 && before / 2 - bytes as u64 <= self.max_bytes / 2 {
             self.resume();
@@ -80,7 +83,7 @@ impl PublishBufferLimiter {
     }
 
     fn resume(&self) {
-        // Acquire: pairs with the Release of `hold`.
+        // Acquire: pairs with the Release in `pause`.
         if self.word.fetch_and(!HAS_WAITERS, Ordering::Acquire) & HAS_WAITERS != 0 {
             resume(&self.paused);
         }
@@ -89,16 +92,16 @@ impl PublishBufferLimiter {
 
 impl fmt::Debug for PublishBufferLimiter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Budget").field("most", &self.max_bytes).finish_non_exhaustive()
+        f.debug_struct("PublishBufferLimiter").field("max_bytes", &self.max_bytes).finish_non_exhaustive()
     }
 }
 
-/// What may be published at once after a pause: as much as in this time.
+/// The burst allowance after an idle period, expressed as time at the configured rate.
 const BURST: Duration = Duration::from_secs(1);
 
-/// Keeps publishing to a rate, on average.
+/// Limits the average publish rate.
 ///
-/// One word has the time at which all that was published would have been, had it come at the rate exactly.
+/// `due_nanos` is the time at which all messages so far would have been published at exactly that rate.
 pub(crate) struct RateLimiter {
     rate: PublishRate,
     due_nanos: AtomicU64,
@@ -108,7 +111,7 @@ pub(crate) struct RateLimiter {
 }
 
 impl RateLimiter {
-    /// None if there is no limit.
+    /// Creates a limiter, or returns `None` if `rate` is unlimited.
     pub(crate) fn new(
         rate: PublishRate,
         clock: &Arc<dyn Clock>,
@@ -120,7 +123,7 @@ impl RateLimiter {
         })
     }
 
-    /// So much is published; how long to wait, if that was too much.
+    /// Charges a publish against the rate. Returns how long to pause if the burst allowance is exceeded.
     pub(crate) fn acquire(&self, messages: u32, bytes: usize) -> Option<Duration> {
         let nanos = |count: u64, rate: u64| {
             let nanos = u128::from(count) * 1_000_000_000;
@@ -129,14 +132,16 @@ impl RateLimiter {
         let takes = nanos(messages.into(), self.rate.messages).max(nanos(bytes as u64, self.rate.bytes));
         let now = self.clock.now().as_nanos();
         let due = |due: u64| Some(due.max(now).saturating_add(takes));
-        // Relaxed: a number.
+        // Relaxed: the time publishes no other data.
         let before = self.due_nanos.fetch_update(Ordering::Relaxed, Ordering::Relaxed, due);
         let ahead = before.map_or(0, |before| before.max(now).saturating_add(takes) - now);
         let ahead = Instant::from_nanos(ahead).since(Instant::ORIGIN);
         (ahead > BURST).then(|| ahead.saturating_sub(BURST / 2))
     }
 
-    /// A producer waits so long; it is told at once if no timer can be set.
+    /// Pauses `producer` for `wait`, or until the resume timer fires if that is already set.
+    ///
+    /// Resumes the producer immediately if the timer cannot be set.
     pub(crate) fn pause(this: &Arc<Self>, producer: &Arc<ProducerState>, wait: Duration) {
         let mut waiting = this.paused.lock();
         waiting.add(producer);
@@ -158,13 +163,13 @@ impl RateLimiter {
 
 impl fmt::Debug for RateLimiter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Pace").field("rate", &self.rate).finish_non_exhaustive()
+        f.debug_struct("RateLimiter").field("rate", &self.rate).finish_non_exhaustive()
     }
 }
 
-/// Limits that hold back producers.
+/// The shared limiters that apply to the producers of a topic.
 pub(crate) struct PublishLimiters {
     pub(crate) buffer: Option<Arc<PublishBufferLimiter>>,
-    /// The topic's own, and that of all topics.
+    /// The topic's rate limiter and the broker-wide one.
     pub(crate) rates: [Option<Arc<RateLimiter>>; 2],
 }

@@ -1,4 +1,4 @@
-//! What producers are told.
+//! Producer callbacks and publish results.
 
 use folio_ledger::Position;
 use folio_sync::Arc;
@@ -7,51 +7,63 @@ use folio_sync::time::Instant;
 use super::Stored;
 use crate::error::{CloseReason, PublishError};
 
-/// What became of a message that is in the topic.
+/// The result of a successful publish.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Published {
-    /// It is stored here.
+    /// The message was stored at this position.
     At(Position),
-    /// It was there already, by its number, and was not stored again.
+    /// Deduplication found that the sequence ID was already stored, so the message was not stored again.
     Duplicate,
 }
 
-/// Whether a producer may go on at once.
+/// Indicates whether a producer should pause before it publishes more messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[must_use = "whoever goes on though he is to wait fills the memory"]
+#[must_use = "ignoring backpressure can exhaust memory"]
 pub enum Backpressure {
-    /// There is room for more.
+    /// The producer may continue to publish.
     None,
-    /// The message was taken, and the next one is to wait until the producer is told to [go on](ProducerListener::resumed), which may have been already.
+    /// The message was accepted, but the producer should pause until [`ProducerListener::resumed`] is called.
+    ///
+    /// That call may happen before this value is returned.
     Wait,
 }
 
-/// Hears what becomes of a producer and its messages.
+/// Receives the publish results and state changes of a producer.
 ///
-/// Called on the ledger's worker, or on the thread whose call decides it, perhaps before that call returns. It must not block; a panic ends there.
+/// Callbacks run on the ledger's worker or on the thread that triggers them, possibly before the triggering
+/// call returns. They must not block. A panic in a callback is caught.
 pub trait ProducerListener: Send + Sync + 'static {
-    /// What became of the message of this number; `at` is when that was known. Once for each that was published, in their order, but that what is refused, or is there
-    /// already, is told at once.
+    /// Called once for each publish, with its sequence ID, its result and the time of completion.
+    ///
+    /// Results arrive in publish order, except that rejections and duplicates are reported immediately, ahead
+    /// of messages that are still in flight.
     fn published(&self, sequence: u64, told: Result<Published, PublishError>, at: Instant);
 
-    /// Messages that were stored together: told one by one unless this does otherwise, such as to look at the last one only.
+    /// Called with consecutive messages of this producer that were stored together.
     ///
-    /// What it does not take of them counts as told. After a panic those that it has not taken are told once more.
+    /// The default implementation calls [`published`](Self::published) for each. Override it to handle them
+    /// in bulk, for example to use only the last one.
+    ///
+    /// Messages left in `stored` count as reported. If this method panics, the messages that it has not
+    /// consumed are reported again.
     fn all_published(&self, stored: &mut Stored<'_, '_>, at: Instant) {
         for (sequence, position) in stored {
             self.published(sequence, Ok(Published::At(position)), at);
         }
     }
 
-    /// The producer may go on that was to [wait](Backpressure::Wait).
+    /// Called when the producer may publish again after [`Backpressure::Wait`].
     fn resumed(&self) {}
 
-    /// The producer takes nothing any more, for this reason. What was on its way is told all the same.
+    /// Called when the broker closes the producer. Messages in flight still have their results reported.
     fn closed(&self, why: CloseReason) {
         let _ = why;
     }
 
-    /// Whether whoever publishes is still there; if not, another one may have his name.
+    /// Returns `true` if the producer's client is still connected. The default always returns `true`.
+    ///
+    /// If this returns `false`, a new producer with the same name or a conflicting access mode replaces this
+    /// one.
     fn is_alive(&self) -> bool {
         true
     }
@@ -79,7 +91,7 @@ impl<R: ProducerListener + ?Sized> ProducerListener for Arc<R> {
     }
 }
 
-/// Hears nothing: in the place of receipts that go.
+/// A placeholder that lets a producer's destructor move the real listener out.
 pub(super) struct NoopListener;
 
 impl ProducerListener for NoopListener {

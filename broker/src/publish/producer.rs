@@ -1,4 +1,4 @@
-//! Producers: who may publish to a topic, and what becomes of their messages.
+//! The producer handle, its options, and the checks that precede an append.
 
 use std::fmt;
 use std::time::{Duration, UNIX_EPOCH};
@@ -16,65 +16,78 @@ use super::sink::PendingPublish;
 use crate::error::{CloseReason, ProducerError, PublishError};
 use crate::util::gate::{Gate, LeaveOutcome};
 
-/// Who else may publish while a producer does.
+/// Determines whether other producers may publish to the topic at the same time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum AccessMode {
-    /// Others may, too.
+    /// Allows other shared producers. This is the default.
     #[default]
     Shared,
-    /// Nobody else; refused while there is another one.
+    /// Requires exclusive access, and fails with [`ProducerError::Busy`] if the topic has another producer.
     Exclusive,
-    /// Nobody else; the others are closed for it.
+    /// Takes exclusive access by closing all other producers.
     ExclusiveWithFencing,
-    /// Nobody else; told when the others are gone.
+    /// Waits until the topic has no other producers, then takes exclusive access.
     WaitForExclusive,
 }
 
-/// How a producer is made.
+/// Settings of a producer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ProducerOptions {
-    /// Its name, which no other producer of the topic has meanwhile; without one it gets one that none ever had.
+    /// The producer's name, which must be unique among the topic's connected producers.
+    ///
+    /// At most [`MAX_PRODUCER_NAME_BYTES`](crate::MAX_PRODUCER_NAME_BYTES) bytes long. Defaults to `None`,
+    /// for which the topic generates a name that it has never generated before.
     pub name: Option<String>,
-    /// Who else may publish.
+    /// Whether other producers may publish at the same time. Defaults to [`AccessMode::Shared`].
     pub access: AccessMode,
-    /// How often its client has made it: one of the same name with a smaller number is closed for it, instead of refusing this one.
+    /// The number of times that the client has reconnected this producer. Defaults to 0.
+    ///
+    /// A connected producer with the same name and a lower epoch is closed and replaced by this one.
     pub epoch: u64,
-    /// The [epoch of the topic](Producer::topic_epoch) that it had before: refused if somebody has had the topic for himself since.
+    /// The [topic epoch](Producer::topic_epoch) from before the producer reconnected.
+    ///
+    /// Creation fails with [`ProducerError::Fenced`] if another producer has had exclusive access since.
+    /// Defaults to `None`, which skips the check.
     pub topic_epoch: Option<u64>,
 }
 
 impl ProducerOptions {
-    /// Of this name, beside others.
+    /// Returns the options for a shared producer with the given name.
     pub fn named(name: impl Into<String>) -> Self {
         Self { name: Some(name.into()), ..Self::default() }
     }
 }
 
-/// A message to publish, or several that are stored as one.
+/// A message to publish, or a batch of messages that is stored as one entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Publish {
-    /// What is stored: an entry of [`folio_wire`] with the same numbers, unless the topic has other [contents](crate::PayloadFormat).
+    /// The bytes to store.
+    ///
+    /// Unless the topic has [raw](crate::PayloadFormat::Raw) payloads, this must be an encoded
+    /// [`folio_wire::Entry`] whose sequence IDs and message count match the other fields.
     pub payload: Bytes,
-    /// The producer's number for it; of several the lowest. Greater each time.
+    /// The sequence ID of the message, or the lowest one of a batch. Must increase with each new message.
     pub sequence: u64,
-    /// The number of the last one, if there are several.
+    /// The highest sequence ID of a batch. Equal to `sequence` for a single message.
     pub highest_sequence: u64,
-    /// How many messages it has.
+    /// The number of messages in the entry.
     pub messages: u32,
-    /// Whether its number says if it is there already: not that of a marker, and of a message in parts only that of the last part.
+    /// Whether deduplication applies to the sequence ID.
+    ///
+    /// Set this to `false` for markers, and for every chunk of a chunked message except the last.
     pub is_numbered: bool,
 }
 
 impl Publish {
-    /// One message of this number.
+    /// Creates a single message with the given sequence ID.
     pub const fn new(sequence: u64, payload: Bytes) -> Self {
         Self { payload, sequence, highest_sequence: sequence, messages: 1, is_numbered: true }
     }
 }
 
-/// A producer, as long as it has messages on their way.
+/// The state of a producer, which outlives its handle while messages are in flight.
 ///
-/// What each message needs comes first.
+/// The fields that every publish uses come first, for cache locality.
 #[repr(C)]
 pub(crate) struct ProducerState {
     pub(super) gate: Gate,
@@ -82,7 +95,7 @@ pub(crate) struct ProducerState {
     pub(super) publisher: Arc<Publisher>,
     pub(super) listener: Arc<dyn ProducerListener>,
     pub(super) sequences: Option<Arc<Sequences>>,
-    /// Why it is closed, once it is.
+    /// The [`CloseReason`] as a `u8`. It is `ByOwner` while the producer is open.
     pub(super) close_reason: AtomicU8,
     pub(super) access: AccessMode,
     pub(super) epoch: u64,
@@ -90,9 +103,12 @@ pub(crate) struct ProducerState {
 }
 
 impl ProducerState {
-    /// Closes it, under the lock of the roster; whether messages are on their way, or none if it was closed before.
+    /// Closes the producer. The caller must hold the registry lock.
+    ///
+    /// Returns whether messages are in flight, or `None` if the producer was already closed.
     pub(super) fn close(&self, why: CloseReason) -> Option<bool> {
-        // Relaxed: published by the gate. The first reason stays, since only one closes at a time.
+        // Relaxed: closing the gate publishes the reason. The registry lock serializes callers, so the first
+        // reason other than `ByOwner` is never overwritten.
         if self.close_reason() == CloseReason::ByOwner {
             self.close_reason.store(why as u8, Ordering::Relaxed);
         }
@@ -100,22 +116,23 @@ impl ProducerState {
     }
 
     fn close_reason(&self) -> CloseReason {
-        // Relaxed: as above.
+        // Relaxed: see `close`.
         CloseReason::ALL
             .get(usize::from(self.close_reason.load(Ordering::Relaxed)))
             .copied()
             .unwrap_or(CloseReason::ByOwner)
     }
 
-    /// How many messages are on their way.
+    /// Returns the number of publishes in flight.
     pub(crate) fn pending(&self) -> u64 {
         self.gate.count()
     }
 
-    /// Tells of a message that does not go to the ledger.
+    /// Reports the result of a rejected or duplicate message, and drops its payload.
     fn complete_without_append(&self, sequence: u64, payload: Bytes, told: Result<Published, PublishError>) {
         contained(|| self.listener.published(sequence, told, self.publisher.clock.coarse()));
-        // Its destructor may be of a user's own making: the messages beside it are still to be counted and told.
+        // The payload may have a user-defined destructor. If that panics, the other messages must still be
+        // counted and completed.
         contained(|| drop(payload));
     }
 
@@ -127,7 +144,7 @@ impl ProducerState {
         contained(|| self.listener.resumed());
     }
 
-    /// So many messages are not on their way any more.
+    /// Removes `messages` from the in-flight count, which may resume the producer or finish closing it.
     #[inline]
     pub(super) fn finish(self: &Arc<Self>, messages: u64) {
         let left = self.gate.leave(messages, self.publisher.options.max_pending_messages / 2);
@@ -149,7 +166,8 @@ impl ProducerState {
 
 impl Drop for ProducerState {
     fn drop(&mut self) {
-        // Their destructor may panic, and several producers may go at once, or as another panic passes: that would end the process.
+        // The listener's destructor may panic. That would abort the process during unwinding, for example
+        // when several producers are dropped together.
         let receipts = std::mem::replace(&mut self.listener, arc_dyn!(NoopListener => dyn ProducerListener));
         contained(|| drop(receipts));
     }
@@ -157,39 +175,48 @@ impl Drop for ProducerState {
 
 /// Publishes messages to a topic.
 ///
-/// Messages are stored in the order in which they are published; what becomes of each is told to its [`ProducerListener`]. When a message of the topic is not stored, all producers are closed, so
-/// that nothing comes behind what is missing: whoever makes his producer again, and publishes again what was not told to be stored, has all of it in order.
+/// Messages are stored in publish order, and each result is reported to the [`ProducerListener`].
 ///
-/// Dropping it closes it. What is on its way is stored.
+/// If the topic fails to store a message, it closes all of its producers, so that no later message is stored
+/// after the gap. To recover without loss or reordering, create a new producer and republish every message
+/// that was not reported as stored.
+///
+/// Dropping a producer closes it. Messages in flight are still stored.
 pub struct Producer(pub(super) Arc<ProducerState>);
 
 impl Producer {
-    /// Its name.
+    /// Returns the producer's name.
     pub fn name(&self) -> &str {
         &self.0.name
     }
 
-    /// The highest number that the topic has, or is about to have, of a producer of this name; none if there is none, or the topic does not look for duplicates.
+    /// Returns the highest sequence ID that is stored or in flight under this producer's name.
+    ///
+    /// Returns `None` if there is none or deduplication is disabled.
     pub fn last_sequence(&self) -> Option<u64> {
         self.0.sequences.as_ref()?.last()
     }
 
-    /// How often somebody has had the topic for himself; a producer that had it tells this when it [comes back](ProducerOptions::topic_epoch).
+    /// Returns the topic epoch, which is incremented each time a producer gains exclusive access.
+    ///
+    /// An exclusive producer passes it as [`ProducerOptions::topic_epoch`] when it reconnects.
     pub fn topic_epoch(&self) -> u64 {
         self.0.publisher.topic_epoch()
     }
 
-    /// Why the topic has closed it, if it has.
+    /// Returns the reason if the topic has closed this producer.
     pub(crate) fn closed(&self) -> Option<CloseReason> {
         Some(self.0.close_reason()).filter(|why| *why != CloseReason::ByOwner)
     }
 
-    /// How many of its messages are on their way.
+    /// Returns the number of publishes in flight. A batch counts as one.
     pub fn pending(&self) -> u64 {
         self.0.gate.count()
     }
 
-    /// Publishes a message. It is taken, whatever this says of the next one; what becomes of it is told.
+    /// Publishes a message, and returns whether the producer should pause before the next one.
+    ///
+    /// Backpressure never rejects a message. The result is reported to the [`ProducerListener`].
     #[inline]
     pub fn publish(&mut self, message: Publish) -> Backpressure {
         let (producer, topic) = (&self.0, &self.0.publisher);
@@ -205,10 +232,14 @@ impl Producer {
         producer.backpressure(pending, &load)
     }
 
-    /// Publishes messages in their order, as [`publish`](Self::publish) does one by one; it is cheaper. None is left in `messages`, which keeps its room.
+    /// Publishes `messages` in order, and returns whether the producer should pause afterwards.
     ///
-    /// All of them are taken, whatever this says of the next one: whoever is to [wait](Backpressure::Wait) has published too many at once if there were many. More than
-    /// the ledger [queues](folio_ledger::LedgerOptions::max_queued) are not stored, which closes the topic's producers.
+    /// This is cheaper than calling [`publish`](Self::publish) for each message. The vector is left empty and
+    /// retains its capacity.
+    ///
+    /// Backpressure applies only after all messages are submitted, so one large call can overshoot the
+    /// limits. Messages beyond the ledger's [`max_queued`](folio_ledger::LedgerOptions::max_queued) are not
+    /// stored, which closes all producers of the topic.
     pub fn publish_all(&mut self, messages: &mut Vec<Publish>) -> Backpressure {
         let (producer, topic) = (&self.0, &self.0.publisher);
         let Some(pending) = producer.gate.enter(messages.len() as u64) else {
@@ -227,24 +258,24 @@ impl Producer {
         producer.backpressure(pending, &load)
     }
 
-    /// Closes it; `done` is called when all that was on its way has been told.
+    /// Closes the producer, and calls `done` once the results of all in-flight messages have been reported.
     pub fn close(self, done: impl FnOnce() + Send + 'static) {
         Publisher::close_producer(&self.0, Some(Box::new(done)));
     }
 }
 
-/// What messages that were taken mean for the limits that producers share.
+/// Totals of the messages that one publish call admitted, from which backpressure is computed.
 #[derive(Default)]
 struct Admitted {
     entries: u32,
     messages: u32,
     bytes: usize,
-    /// There are too many bytes on their way.
+    /// Whether the broker's limit on in-flight bytes was exceeded.
     is_buffer_full: bool,
 }
 
 impl ProducerState {
-    /// A message comes to a producer that is closed.
+    /// Rejects a message because the producer is closed.
     #[cold]
     fn reject_closed(&self, message: Publish) {
         self.publisher.counters.refused.add(1);
@@ -255,7 +286,9 @@ impl ProducerState {
         );
     }
 
-    /// A message for the ledger; none if it was answered at once.
+    /// Checks a message, adds it to `totals`, and returns the payload and token to append.
+    ///
+    /// Returns `None` for a rejected or duplicate message, after reporting its result.
     #[inline]
     fn admit(&self, message: Publish, load: &mut Admitted) -> Option<(Bytes, PendingPublish)> {
         let Publish { payload, sequence, highest_sequence, messages, is_numbered } = message;
@@ -270,7 +303,7 @@ impl ProducerState {
         load.bytes += bytes;
         load.is_buffer_full |=
             self.publisher.limiters.buffer.as_ref().is_some_and(|budget| budget.acquire(bytes));
-        // The limit on messages is below what fits.
+        // This never saturates, because `max_message_bytes` is at most `u32::MAX`.
         let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
         Some((
             payload,
@@ -278,7 +311,9 @@ impl ProducerState {
         ))
     }
 
-    /// Whether the producer is to wait, with so many messages on their way, after these.
+    /// Applies the limits to a publish call, and returns whether the producer should pause.
+    ///
+    /// `pending` is the number of publishes in flight, including those of this call.
     #[inline]
     fn backpressure(self: &Arc<Self>, pending: u64, load: &Admitted) -> Backpressure {
         let topic = &self.publisher;
@@ -313,7 +348,7 @@ impl ProducerState {
         pressure
     }
 
-    /// Whether a message is not to be delivered for longer than this.
+    /// Returns `true` if the message's delivery time is more than `max_delay` in the future.
     #[cold]
     fn is_delayed_beyond(&self, most: Duration, payload: &[u8]) -> bool {
         let now = self.publisher.clock.wall().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -322,7 +357,9 @@ impl ProducerState {
         at.is_some_and(|at| Duration::from_millis(at) > now.saturating_add(most))
     }
 
-    /// What can be said of a message without the ledger.
+    /// Checks a message's size, delay and sequence ID.
+    ///
+    /// Returns the result of a rejected or duplicate message, or `None` if the message must be appended.
     #[inline]
     fn precheck(&self, sequence: u64, next: u64, payload: &[u8]) -> Option<Result<Published, PublishError>> {
         let (topic, bytes, most) = (&self.publisher, payload.len(), self.publisher.max_message_bytes);
@@ -370,7 +407,7 @@ impl fmt::Debug for Producer {
     }
 }
 
-/// A producer that somebody asks for.
+/// A request to create a producer.
 pub(crate) struct ProducerRequest {
     pub(crate) options: ProducerOptions,
     pub(crate) listener: Arc<dyn ProducerListener>,

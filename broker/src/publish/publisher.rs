@@ -1,13 +1,14 @@
-//! Who may publish to a topic, who waits to, and what follows when a message is not stored.
+//! Admits and closes the producers of a topic, and recovers from failed appends.
 //!
-//! # Protocol
-//! | the topic is | next | by |
-//! |---|---|---|
-//! | open | mending: all producers are closed, and nobody new comes | whoever is told first that a message was not stored |
-//! | mending | open: what had been numbered and is not stored is forgotten, and the ledger appends again | whoever finds that no message is on its way any more, of producers that are gone, too |
-//! | open, mending | ended | whoever closes, terminates or deletes it; or finds another owner |
+//! # State transitions
 //!
-//! A producer whose name is taken over has had all of its messages told before the next one begins: two of a name never have messages on their way.
+//! - `Open` to `Recovering`: the first failed append closes all producers. New producers wait.
+//! - `Recovering` to `Open`: once no message is in flight, including those of dropped producers,
+//!   deduplication is reset to the stored sequence IDs and the ledger resumes appends.
+//! - Either state to `Closed`: the topic is closed, terminated, deleted or fenced.
+//!
+//! A producer that takes over a name is admitted only after all messages of its predecessor have completed.
+//! Two producers with the same name therefore never have messages in flight at the same time.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +28,7 @@ use crate::error::{CloseReason, MAX_PRODUCER_NAME_BYTES, ProducerError, PublishE
 use crate::options::{BacklogQuota, BacklogQuotaPolicy, TopicOptions};
 use crate::util::gate::Gate;
 
-/// What a topic counts beside its ledger.
+/// The publish statistics that a topic collects in addition to those of its ledger.
 #[derive(Debug, Default)]
 pub(crate) struct PublishCounters {
     pub(crate) extra_batch_messages: Counter,
@@ -83,7 +84,7 @@ impl Publisher {
         }
     }
 
-    /// Lets somebody publish, now or when he may.
+    /// Admits or rejects a producer, or queues the request until it can be decided.
     pub(crate) fn add_producer(self: &Arc<Self>, wanted: ProducerRequest) {
         if let Some(name) = &wanted.options.name {
             let bytes = name.len();
@@ -96,7 +97,7 @@ impl Publisher {
         self.admit_waiting();
     }
 
-    /// Removes those who keep out somebody, or would have him wait, and are not there any more.
+    /// Removes the dead producers and waiting requests that could block a new producer with `options`.
     fn remove_dead_conflicts(self: &Arc<Self>, wanted: &ProducerOptions) {
         let is_dead = |receipts: &Arc<dyn ProducerListener>| {
             let mut is_alive = true;
@@ -114,7 +115,7 @@ impl Publisher {
             let waiting = roster.waiting.iter().filter(|other| !is_shared(other.options.access));
             (live, waiting.map(|other| Arc::clone(&other.listener)).collect::<Vec<_>>())
         };
-        // First those who wait: one of them would be let in for the other.
+        // Waiting requests go first. Otherwise, removing a dead producer could admit a dead request.
         for dead in waiting.iter().filter(|receipts| is_dead(receipts)) {
             let mut roster = self.registry.lock();
             let at = roster.waiting.iter().position(|other| Arc::ptr_eq(&other.listener, dead));
@@ -129,7 +130,7 @@ impl Publisher {
         }
     }
 
-    /// Lets in those who wait and need not any more.
+    /// Reconsiders all waiting requests in order, and admits or rejects those that need not wait any longer.
     fn admit_waiting(self: &Arc<Self>) {
         let (mut news, mut raise) = (DeferredCallbacks::default(), None);
         let limits = (self.options.max_producers, over_quota(&self.ledger, self.options.backlog_quota));
@@ -159,7 +160,7 @@ impl Publisher {
         }
     }
 
-    /// The epoch is written, or is not, with which somebody has the topic for himself.
+    /// Continues a request for exclusive access after the write of its topic epoch has succeeded or failed.
     fn on_epoch_written(self: &Arc<Self>, epoch: u64, written: Result<(), LedgerError>) {
         let mut news = DeferredCallbacks::default();
         let mut roster = self.registry.lock();
@@ -212,7 +213,7 @@ impl Publisher {
         Ok(Producer(producer))
     }
 
-    /// Its owner closes a producer.
+    /// Closes a producer at the application's request. Calls `done` once it has no messages in flight.
     pub(crate) fn close_producer(producer: &Arc<ProducerState>, done: Option<DrainCallback>) {
         producer.publisher.remove(producer, CloseReason::ByOwner, done);
     }
@@ -228,7 +229,7 @@ impl Publisher {
         if let Some(is_busy) = producer.close(why) {
             roster.live.remove(&producer.name);
             if roster.live.is_empty() {
-                // Its memory goes, too.
+                // An emptied map retains its root node, so replace it to free the memory.
                 roster.live = BTreeMap::new();
             }
             if is_busy {
@@ -251,7 +252,9 @@ impl Publisher {
         self.admit_waiting();
     }
 
-    /// Nothing of a producer that is closed is on its way any more.
+    /// Removes a closed producer after its last in-flight message has completed.
+    ///
+    /// During recovery, the last producer to drain resumes the ledger's appends.
     pub(crate) fn on_drained(self: &Arc<Self>, producer: &Arc<ProducerState>) {
         let mut roster = self.registry.lock();
         let at = roster.draining.iter().position(|(leaving, _)| Arc::ptr_eq(leaving, producer));
@@ -280,7 +283,8 @@ impl Publisher {
         }
     }
 
-    /// The ledger appends again, or never will.
+    /// Ends recovery: admits producers again if the ledger accepts appends, and otherwise closes the
+    /// publisher.
     fn on_recovered(self: &Arc<Self>, ledger: &Result<LedgerState, LedgerError>) {
         let ended = match ledger {
             Ok(LedgerState::Terminated) => Some(CloseReason::Terminated),
@@ -299,7 +303,9 @@ impl Publisher {
         self.admit_waiting();
     }
 
-    /// A message was not stored: nobody publishes any more until all that is on its way is told. What its producer is told.
+    /// Closes all producers after a failed append, and returns the error to report for the message.
+    ///
+    /// No new producer is admitted until all messages in flight have completed.
     pub(crate) fn on_append_failed(&self, error: AppendError) -> PublishError {
         self.counters.not_stored.add(1);
         let end = match error {
@@ -327,7 +333,9 @@ impl Publisher {
         PublishError::NotStored(error)
     }
 
-    /// Nothing is published any more, for good; the first reason for that.
+    /// Stops publishing permanently: closes all producers and rejects waiting requests.
+    ///
+    /// Returns `reason`, or the earlier reason if the publisher was already closed.
     pub(crate) fn close(&self, why: CloseReason) -> CloseReason {
         let mut news = DeferredCallbacks::default();
         let mut roster = self.registry.lock();
@@ -346,7 +354,7 @@ impl Publisher {
         why
     }
 
-    /// Closes the producers if there is more to read than may be, and lets those in who waited for there to be less.
+    /// Closes all producers if the backlog quota requires it, then reconsiders waiting requests.
     pub(crate) fn enforce_quota(self: &Arc<Self>, quota: BacklogQuota) {
         if quota.then != BacklogQuotaPolicy::DropOldest && over_quota(&self.ledger, Some(quota)).is_some() {
             log_over_quota(&self.ledger, quota);

@@ -10,7 +10,7 @@ use super::{AccessMode, PendingPublish, Producer, ProducerOptions, ProducerReque
 use crate::error::{CloseReason, ProducerError};
 use crate::options::BacklogQuotaPolicy;
 
-/// The property of the ledger that has the topic's epoch.
+/// The ledger property that stores the topic epoch.
 pub(super) const EPOCH_PROPERTY: &str = "folio.topic-epoch";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,36 +20,36 @@ pub(super) enum State {
     Closed(CloseReason),
 }
 
-/// Called when nothing of a producer is on its way any more.
+/// Called when a closed producer has no more messages in flight.
 pub(crate) type DrainCallback = Box<dyn FnOnce() + Send>;
 
 /// The producers of a topic.
 pub(crate) struct ProducerRegistry {
     pub(super) state: State,
     pub(super) live: BTreeMap<String, Arc<ProducerState>>,
-    /// Closed ones that have messages on their way.
+    /// Closed producers that still have messages in flight.
     pub(super) draining: Vec<(Arc<ProducerState>, Option<DrainCallback>)>,
     pub(super) waiting: VecDeque<ProducerRequest>,
-    /// For whom the topic's epoch is being written.
+    /// The request for exclusive access whose topic epoch is being persisted.
     pub(super) awaiting_epoch: Option<Box<ProducerRequest>>,
     pub(super) epoch: u64,
-    /// How many names were made up.
+    /// Number of producer names generated since the topic was opened.
     pub(super) generated_names: u64,
 }
 
-/// What becomes of who wants to publish.
+/// The admission decision for a producer request.
 pub(super) enum Decision {
     Admit,
-    /// He is to have the topic for himself: that is written first.
+    /// Grants exclusive access once the next topic epoch is persisted.
     IncrementEpoch,
     Wait,
     Reject(ProducerError),
 }
 
-/// What is told once the lock is free.
+/// Callbacks and cleanup that must run after the registry lock is released.
 #[derive(Default)]
 pub(super) struct DeferredCallbacks {
-    /// Producers of which nothing is on its way any more.
+    /// Closed producers with no messages in flight, to be removed from the producer table.
     pub(super) removed: Vec<Arc<ProducerState>>,
     pub(super) closed: Vec<(Arc<ProducerState>, CloseReason)>,
     pub(super) replies: Vec<(ProducerRequest, Result<Producer, ProducerError>)>,
@@ -100,12 +100,12 @@ impl ProducerRegistry {
         if let State::Closed(why) = self.state { Some(why) } else { None }
     }
 
-    /// The end that was told could not be written: it is closed for this reason instead.
+    /// Replaces the close reason after the topic's termination could not be persisted.
     pub(crate) fn replace_close_reason(&mut self, why: CloseReason) {
         self.state = State::Closed(why);
     }
 
-    /// The producers that there are, those that are leaving, too.
+    /// Returns the connected and draining producers.
     pub(crate) fn producers(&self) -> impl Iterator<Item = &Arc<ProducerState>> {
         self.live.values().chain(self.draining.iter().map(|(producer, _)| producer))
     }
@@ -118,14 +118,14 @@ impl ProducerRegistry {
         self.draining.iter().any(|(producer, _)| producer.name == name)
     }
 
-    /// Closes those that are live, but for this one.
+    /// Closes all connected producers.
     pub(super) fn close_all(&mut self, why: CloseReason, news: &mut DeferredCallbacks) {
         for (_, producer) in std::mem::take(&mut self.live) {
             self.close(producer, why, news);
         }
     }
 
-    /// Closes one that is not listed as live any more.
+    /// Closes a producer that has already been removed from `live`.
     fn close(&mut self, producer: Arc<ProducerState>, why: CloseReason, news: &mut DeferredCallbacks) {
         match producer.close(why) {
             Some(true) => self.draining.push((Arc::clone(&producer), None)),

@@ -1,4 +1,4 @@
-//! What becomes of messages that are on their way, as the ledger tells it.
+//! Passes the ledger's append results to producers.
 
 use std::fmt;
 
@@ -9,12 +9,12 @@ use folio_sync::time::Instant;
 use super::table::ProducerTable;
 use super::{ProducerState, Published};
 
-/// A message on its way to storage: the token of a topic's ledger, which only the topic makes.
+/// The token that identifies an in-flight publish in a topic's ledger. Only the topic can create one.
 pub struct PendingPublish {
-    /// Its producer's seat.
+    /// The producer's index in the [`ProducerTable`].
     pub(super) producer_index: u32,
     pub(super) sequence: u64,
-    /// One above the highest of its numbers; 0 if they do not count.
+    /// The highest sequence ID plus 1, or 0 if the entry is exempt from deduplication.
     pub(super) next_sequence: u64,
     pub(super) bytes: u32,
     pub(super) messages: u32,
@@ -26,13 +26,13 @@ impl fmt::Debug for PendingPublish {
     }
 }
 
-/// Hears of stored messages, for the topic.
+/// Receives the append results of a topic and reports each to its producer's listener.
 pub(crate) struct PublishSink(pub(crate) ProducerTable);
 
 impl AppendSink<PendingPublish> for PublishSink {
     fn appended(&self, message: PendingPublish, result: Result<Position, AppendError>, at: Instant) {
         let seats = self.0.snapshot();
-        // It sits as long as this is on its way.
+        // The producer stays in the table while it has a message in flight.
         let Some(producer) = seats.producer(message.producer_index) else { return };
         let mut leaving = CompletionGuard::new(producer);
         let told = match result {
@@ -42,7 +42,7 @@ impl AppendSink<PendingPublish> for PublishSink {
             }
             Err(error) => {
                 leaving.record_completed(&message);
-                // No message comes behind this one, whoever's it is, before its producer knows.
+                // Close all producers before reporting the error, so that none publishes after the gap.
                 Err(producer.publisher.on_append_failed(error))
             }
         };
@@ -52,20 +52,22 @@ impl AppendSink<PendingPublish> for PublishSink {
     fn all_appended(&self, messages: &mut Appended<'_, PendingPublish>, at: Instant) {
         let seats = self.0.snapshot();
         while let Some(first) = messages.peek() {
-            // As above.
+            // The producer stays in the table while it has a message in flight.
             let Some(producer) = seats.producer(first.producer_index) else {
                 messages.next();
                 continue;
             };
             let mut stored = Stored { messages, guard: CompletionGuard::new(producer) };
             producer.listener.all_published(&mut stored, at);
-            // What was not looked at counts as told.
+            // Messages that the listener did not consume count as reported.
             stored.for_each(drop);
         }
     }
 }
 
-/// Messages of one producer that were stored together, in their order: the number of each, and its position.
+/// An iterator over messages of one producer that were stored together.
+///
+/// Yields the sequence ID and position of each message, in publish order.
 pub struct Stored<'a, 'm> {
     messages: &'a mut Appended<'m, PendingPublish>,
     guard: CompletionGuard<'a>,
@@ -89,7 +91,9 @@ impl fmt::Debug for Stored<'_, '_> {
     }
 }
 
-/// Messages of one producer that are taken off their way together when all of them have been told, whether that panics or not.
+/// Collects the completed messages of one producer, and removes them from the in-flight counts on drop.
+///
+/// The counts are therefore updated after the listener has run, even if it panics.
 struct CompletionGuard<'a> {
     producer: &'a Arc<ProducerState>,
     messages: u64,

@@ -1,18 +1,20 @@
-//! Producers by number: what a message on its way says of its producer, so that nobody counts references for each message.
+//! A copy-on-write table of producers.
 //!
-//! A producer *sits* before it can publish, and *stands up* when nothing of it is on its way any more, nor ever will be. So whoever is to tell of messages finds all of their producers in a look that it takes then.
+//! An in-flight message refers to its producer by index, which avoids reference counting per message. A
+//! producer is inserted before it can publish, and removed only once it is closed and has nothing in flight.
+//! A snapshot taken when messages complete therefore contains all of their producers.
 
 use folio_sync::unwind::contained;
 use folio_sync::{Arc, Mutex};
 
 use super::ProducerState;
 
-/// How many seats are copied when one of them changes.
+/// Number of slots in a page, which is copied whenever one of its slots changes.
 const PAGE_LEN: usize = 32;
 
 type Page = Arc<Vec<Option<Arc<ProducerState>>>>;
 
-/// Who sits at some moment.
+/// An immutable snapshot of a [`ProducerTable`].
 #[derive(Clone, Default)]
 pub(super) struct TableSnapshot(Option<Arc<Vec<Page>>>);
 
@@ -28,7 +30,7 @@ impl TableSnapshot {
     }
 }
 
-/// The seats of a topic's producers. The lock is held for a look, or to change a row.
+/// The producers of a topic, by index. The lock is held only to take a snapshot or replace a page.
 #[derive(Clone, Default)]
 pub(crate) struct ProducerTable(Arc<Mutex<TableSnapshot>>);
 
@@ -37,7 +39,7 @@ impl ProducerTable {
         self.0.lock().clone()
     }
 
-    /// The first seat that is nobody's, for a producer that sits down next: one at a time.
+    /// Returns the lowest unused index, without reserving it. The caller must serialize insertions.
     pub(super) fn free_index(&self) -> u32 {
         let look = self.snapshot();
         (0..=u32::MAX).find(|seat| look.producer(*seat).is_none()).unwrap_or(u32::MAX)
@@ -47,7 +49,7 @@ impl ProducerTable {
         self.set(producer.index, Some(Arc::clone(producer)));
     }
 
-    /// Not under a lock: the producer may go with that.
+    /// Removes `producer`. Must not be called under a lock, because it may drop the producer.
     pub(super) fn remove(&self, producer: &ProducerState) {
         self.set(producer.index, None);
     }
@@ -65,7 +67,7 @@ impl ProducerTable {
         }
         row[at % PAGE_LEN] = producer;
         rows[at / PAGE_LEN] = Arc::new(row);
-        // Nothing is kept where nobody sits.
+        // An empty table frees all of its pages.
         let is_used = rows.iter().any(|row| row.iter().any(Option::is_some));
         let before = std::mem::replace(&mut *now, TableSnapshot(is_used.then(|| Arc::new(rows))));
         drop(now);

@@ -1,55 +1,60 @@
-//! How many messages of a producer are on their way, and whether more may come: one word decides.
+//! An in-flight counter with closed and paused flags, packed into one atomic word.
+//!
+//! A gate counts the publishes of a producer or the acknowledgements of a consumer.
 //!
 //! # Protocol
-//! | step | from | to | by |
-//! |---|---|---|---|
-//! | `enter` | open | some messages more | the producer, before it is given to the ledger |
-//! | `leave` | any | some messages less | whoever has told the producer what became of them |
-//! | `hold` | any | the same, held | the producer, when there are too many |
-//! | `leave` | held, half as many | not held: the producer is told to go on | whoever brings it there |
-//! | `close` | open | closed, for good | whoever fences the producer, under the lock of the topic's producers |
 //!
-//! Who closes it learns whether messages are on their way; if so, who takes the last of them out learns that it was the last. So the end of a producer is seen once,
-//! whichever comes later.
+//! For a producer, the operations are:
 //!
-//! # Orderings
-//! | operation | ordering | pairs with | why |
+//! | Operation | Effect | Called |
+//! |---|---|---|
+//! | `enter` | Raises the count, unless closed | Before messages are passed to the ledger |
+//! | `leave` | Lowers the count; unpauses at `resume_at` | After the listener has received the results |
+//! | `pause` | Sets the paused flag | When too many messages are in flight |
+//! | `close` | Sets the closed flag permanently | Under the lock of the producer registry |
+//!
+//! Either `close` finds nothing in flight, or the last `leave` reports that the gate has drained. Exactly one
+//! caller therefore observes that the gate is both closed and empty.
+//!
+//! # Memory ordering
+//!
+//! | Operation | Ordering | Pairs with | Purpose |
 //! |---|---|---|---|
-//! | `leave` | `AcqRel` | itself | who finds all out sees what each of them has done, such as numbers that were noted |
-//! | `enter` | Acquire | `close` | who is refused sees why |
-//! | `close` | `AcqRel` | `enter`, `leave` | |
-//! | `hold` | Relaxed | | a wish, which `leave` takes with the count |
+//! | `leave` | `AcqRel` | `leave` | The last caller sees the others' writes, such as stored sequence IDs |
+//! | `enter` | `Acquire` | `close` | A rejected caller sees the close reason |
+//! | `close` | `AcqRel` | `enter`, `leave` | Publishes the close reason, and sees completed work |
+//! | `pause` | `Relaxed` | | `leave` reads the flag and the count from the same word |
 
 use folio_sync::atomic::{AtomicU64, Ordering};
 use folio_sync::step;
 
-/// Nothing more comes.
+/// Set once the gate rejects new operations.
 const CLOSED: u64 = 1 << 63;
-/// The producer waits until it is told to go on.
+/// Set while the producer is waiting to be resumed.
 const PAUSED: u64 = 1 << 62;
 const COUNT: u64 = PAUSED - 1;
 
 #[derive(Debug, Default)]
 pub(crate) struct Gate(AtomicU64);
 
-/// What follows when a message is not on its way any more.
+/// The follow-up work for the caller of [`Gate::leave`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LeaveOutcome {
-    /// It was the last one of a producer that is closed.
+    /// The gate is closed, and this was the last operation in flight.
     pub(crate) drained: bool,
-    /// The producer is to be told to go on.
+    /// The caller must resume the paused producer.
     pub(crate) resumes: bool,
 }
 
 impl Gate {
-    /// So many messages more are on their way; how many there are with them, or none if it is closed.
+    /// Adds `messages` to the in-flight count. Returns the new count, or `None` if the gate is closed.
     #[inline]
     pub(crate) fn enter(&self, messages: u64) -> Option<u64> {
-        // Relaxed: a first guess.
+        // Relaxed: the compare-exchange validates this value.
         let mut word = self.0.load(Ordering::Relaxed);
         loop {
             if word & CLOSED != 0 {
-                // Acquire: the reason was written before.
+                // Acquire: makes the close reason visible, which was written before `close`.
                 self.0.load(Ordering::Acquire);
                 return None;
             }
@@ -62,7 +67,9 @@ impl Gate {
         }
     }
 
-    /// So many are not any more; a producer that is held goes on with `resume_at`.
+    /// Subtracts `messages` from the count, and unpauses the gate if at most `resume_at` remain.
+    ///
+    /// Returns whether this call drained or unpaused the gate.
     #[inline]
     pub(crate) fn leave(&self, messages: u64, resume_at: u64) -> LeaveOutcome {
         let before = step!("gate.leave", self.0.fetch_sub(messages, Ordering::AcqRel));
@@ -71,28 +78,31 @@ impl Gate {
         LeaveOutcome { drained: before & CLOSED != 0 && count == 0, resumes }
     }
 
-    /// The producer is to wait until it is told to go on; false if it need not, since there are no more than so many already.
+    /// Pauses the gate until the count is at most `resume_at`.
+    ///
+    /// Returns `true` if the producer must wait to be resumed, and `false` if the count is already that low.
     pub(crate) fn pause(&self, resume_at: u64) -> bool {
-        // Relaxed, as below: the count decides, which is in the same word.
+        // Relaxed, as in `clear_paused`: the decision depends only on the count, which is in the same word.
         let word = step!("gate.hold", self.0.fetch_or(PAUSED, Ordering::Relaxed));
-        // Who takes the wish back tells nobody; who finds it taken is told, or has been.
+        // If this call clears the flag, no resume follows. If `leave` cleared it first, its caller resumes
+        // the producer or has already done so.
         word & COUNT > resume_at || !self.clear_paused()
     }
 
-    /// Takes the wish to be told; whether it was there.
+    /// Clears the paused flag. Returns `true` if it was set.
     fn clear_paused(&self) -> bool {
         self.0.fetch_and(!PAUSED, Ordering::Relaxed) & PAUSED != 0
     }
 
-    /// Lets nothing more come; whether messages are on their way. None if it was closed before.
+    /// Closes the gate. Returns whether operations are in flight, or `None` if it was already closed.
     pub(crate) fn close(&self) -> Option<bool> {
         let before = step!("gate.close", self.0.fetch_or(CLOSED, Ordering::AcqRel));
         (before & CLOSED == 0).then_some(before & COUNT != 0)
     }
 
-    /// How many messages are on their way.
+    /// Returns the number of operations in flight.
     pub(crate) fn count(&self) -> u64 {
-        // Relaxed: a number.
+        // Relaxed: the count is not used to access other data.
         self.0.load(Ordering::Relaxed) & COUNT
     }
 }
@@ -101,7 +111,7 @@ impl Gate {
 mod tests {
     use super::*;
 
-    /// P3: the last message that leaves a closed gate is told so, once, and a gate that is closed without any has nothing to wait for.
+    /// P3: only the last `leave` of a closed gate reports it drained. Closing an empty gate needs no drain.
     #[test]
     fn the_last_one_out_of_a_closed_gate_is_told() {
         let gate = Gate::default();
@@ -112,7 +122,7 @@ mod tests {
         assert_eq!((gate.count(), Gate::default().close()), (0, Some(false)));
     }
 
-    /// P6: who is held is told to go on once, at half; who need not wait is not told.
+    /// P6: a paused producer is resumed once, at half of the limit, and only if it had to wait.
     #[test]
     fn a_producer_that_is_held_goes_on_at_half() {
         let gate = Gate::default();
@@ -120,7 +130,7 @@ mod tests {
         assert!(gate.pause(2));
         assert_eq!([0; 4].map(|_| gate.leave(1, 2).resumes), [false, true, false, false]);
         assert!(gate.enter(1).is_some());
-        assert!(!gate.pause(2), "there are few already");
+        assert!(!gate.pause(2), "the count is already below the resume level");
         assert!(!gate.leave(1, 2).resumes);
     }
 }

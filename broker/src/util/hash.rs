@@ -1,6 +1,6 @@
-//! The hash that keys are spread by: `MurmurHash3`, 32 bits, as Pulsar's clients compute it.
+//! The 32-bit `MurmurHash3` that routes keys, compatible with Pulsar's clients.
 
-/// `MurmurHash3_x86_32` (Austin Appleby, public domain) of a key, with seed 0.
+/// Returns the `MurmurHash3_x86_32` (Austin Appleby, public domain) of `key`, with seed 0.
 pub(crate) fn murmur3_32(key: &[u8]) -> u32 {
     let mut hash = 0;
     let (blocks, rest) = key.as_chunks::<4>();
@@ -14,8 +14,7 @@ pub(crate) fn murmur3_32(key: &[u8]) -> u32 {
     if !rest.is_empty() {
         hash ^= scramble(tail);
     }
-    // The length counts modulo 2^32.
-    #[expect(clippy::cast_possible_truncation, reason = "as the algorithm has it")]
+    #[expect(clippy::cast_possible_truncation, reason = "the algorithm uses the length modulo 2^32")]
     let length = key.len() as u32;
     hash ^= length;
     hash = (hash ^ hash >> 16).wrapping_mul(0x85eb_ca6b);
@@ -31,7 +30,7 @@ fn scramble(word: u32) -> u32 {
 mod tests {
     use super::murmur3_32;
 
-    /// K2: keys are hashed as Pulsar's clients do, by the published vectors of the hash.
+    /// K2: the hash matches the published `MurmurHash3` test vectors, and therefore Pulsar's clients.
     #[test]
     fn published_vectors() {
         for (key, hash) in [

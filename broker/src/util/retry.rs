@@ -1,11 +1,11 @@
-//! What is tried again later: reads that failed, and a turn that no executor took.
+//! Backoff and timer helpers for retries.
 
 use std::time::Duration;
 
 use folio_sync::timers::{TimerId, Timers};
 use folio_sync::{Job, unwind};
 
-/// How long it is waited before something is tried again: longer each time, and shorter again as it works.
+/// An exponential backoff between an initial and a maximum delay.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Backoff {
     initial: Duration,
@@ -18,25 +18,25 @@ impl Backoff {
         Self { initial: first, max: most, next: first }
     }
 
-    /// How long to wait now; twice as long the next time.
+    /// Returns the current delay, and doubles the next one up to the maximum.
     pub(crate) fn next(&mut self) -> Duration {
         let next = self.next;
         self.next = next.saturating_mul(2).min(self.max);
         next
     }
 
-    /// It worked: half as long the next time.
+    /// Halves the next delay, but not below the initial delay.
     pub(crate) fn halve(&mut self) {
         self.next = (self.next / 2).max(self.initial);
     }
 
-    /// It worked: as at first the next time.
+    /// Resets the next delay to the initial delay.
     pub(crate) fn reset(&mut self) {
         self.next = self.initial;
     }
 }
 
-/// Runs something later; none if these timers do not take it.
+/// Schedules `job` to run after `delay`. Returns its timer, or `None` if `timers` rejects it or panics.
 pub(crate) fn schedule(
     timers: &dyn Timers,
     delay: Duration,
@@ -48,7 +48,7 @@ pub(crate) fn schedule(
     })
 }
 
-/// Takes a timer back, if it is still set.
+/// Cancels `timer` if it has not fired. A panic is caught.
 pub(crate) fn cancel(timers: &dyn Timers, timer: TimerId) {
     unwind::contained(|| drop(timers.cancel(timer)));
 }

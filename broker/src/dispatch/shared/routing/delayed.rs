@@ -1,4 +1,4 @@
-//! Messages that are not to be delivered yet.
+//! Tracks entries whose delivery time has not been reached.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -7,13 +7,13 @@ use folio_ledger::Position;
 
 use super::EntryInfo;
 
-/// Entries by the time from which on they may be delivered, in milliseconds since 1970.
+/// A min-heap of entries by delivery time, in milliseconds since the Unix epoch.
 #[derive(Debug, Default)]
 pub(crate) struct DelayedEntries {
     heap: BinaryHeap<Reverse<(u64, Position, EntryInfo)>>,
-    /// The latest time that was added.
+    /// The latest delivery time added since the heap was last empty.
     latest: u64,
-    /// They were not added in the order of their times.
+    /// Whether an entry was added out of delivery-time order since the heap was last empty.
     is_unordered: bool,
 }
 
@@ -31,17 +31,19 @@ impl DelayedEntries {
         self.heap.push(Reverse((at_ms, position, facts)));
     }
 
-    /// Whether what comes next is due last, as where all have the same delay: then it need not be known yet.
+    /// Returns `true` if the entries were added in delivery-time order, as they are with a fixed delay.
+    ///
+    /// Unread entries are then likely to be due after these, and need not be read yet.
     pub(crate) fn is_in_order(&self) -> bool {
         !self.is_unordered
     }
 
-    /// When the first one is due.
+    /// Returns the earliest delivery time, or `None` if there are no entries.
     pub(crate) fn next_due_ms(&self) -> Option<u64> {
         self.heap.peek().map(|Reverse((at, ..))| *at)
     }
 
-    /// Takes one that is due by then: whoever has it gives it a place.
+    /// Removes and returns the earliest entry if it is due by `cutoff_ms`. The caller must queue it.
     #[must_use]
     pub(crate) fn take_due(&mut self, by_ms: u64) -> Option<(Position, EntryInfo)> {
         if self.next_due_ms()? > by_ms {
@@ -50,7 +52,7 @@ impl DelayedEntries {
         self.heap.pop().map(|Reverse((_, position, facts))| (position, facts))
     }
 
-    /// Forgets those before a position: they are done with.
+    /// Removes the entries before `position`, which have been acknowledged or skipped.
     pub(crate) fn remove_before(&mut self, position: Position) {
         self.heap.retain(|Reverse((_, of, _))| *of >= position);
     }

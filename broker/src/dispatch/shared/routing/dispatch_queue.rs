@@ -1,4 +1,4 @@
-//! Entries that wait for a consumer.
+//! A queue of entries that are waiting for a consumer.
 
 use std::collections::VecDeque;
 
@@ -12,17 +12,17 @@ use super::EntryInfo;
 pub(crate) struct QueuedEntry {
     pub(crate) position: Position,
     pub(crate) info: EntryInfo,
-    /// None if it is to be read again.
+    /// `None` if the entry must be replayed from the ledger.
     pub(crate) payload: Option<Bytes>,
-    /// Somebody had it before, who may have acknowledged it since.
+    /// Whether the entry was delivered before, in which case it may have been acknowledged since.
     pub(crate) was_delivered: bool,
 }
 
-/// Entries that wait, in the order of the topic, whatever order they come in.
+/// A queue that yields entries in position order, regardless of insertion order.
 #[derive(Debug, Default)]
 pub(crate) struct DispatchQueue {
     entries: VecDeque<QueuedEntry>,
-    /// It is to be sorted before the next look.
+    /// Whether `entries` must be sorted before the next access.
     is_unsorted: bool,
 }
 
@@ -31,7 +31,7 @@ impl DispatchQueue {
         self.entries.is_empty()
     }
 
-    /// Puts one in its place.
+    /// Adds an entry. Sorting is deferred until the next access.
     pub(crate) fn push(&mut self, waiting: QueuedEntry) {
         self.is_unsorted |= self.entries.back().is_some_and(|last| last.position > waiting.position);
         self.entries.push_back(waiting);
@@ -39,45 +39,47 @@ impl DispatchQueue {
 
     fn sort(&mut self) {
         if std::mem::take(&mut self.is_unsorted) {
-            // Stable: it finds what is in order already.
+            // The stable sort takes advantage of runs that are already in order.
             self.entries.make_contiguous().sort_by_key(|waiting| waiting.position);
         }
     }
 
-    /// Takes the first one, unless that is to be read again: nothing overtakes it.
+    /// Removes and returns the first entry.
+    ///
+    /// Returns `None` if the queue is empty or the first entry needs a replay, so no entry overtakes it.
     pub(crate) fn pop(&mut self) -> Option<QueuedEntry> {
         self.sort();
         self.entries.front()?.payload.as_ref()?;
         self.entries.pop_front()
     }
 
-    /// Takes them all, in order.
+    /// Removes and returns all entries, in position order.
     pub(crate) fn take(&mut self) -> VecDeque<QueuedEntry> {
         self.sort();
         std::mem::take(&mut self.entries)
     }
 
-    /// Those that are to be read again before anything else can be taken.
+    /// Returns the entries at the front that must be replayed before any later entry can be popped.
     pub(crate) fn leading_replays(&mut self) -> impl Iterator<Item = &QueuedEntry> {
         self.sort();
         self.entries.iter().take_while(|waiting| waiting.payload.is_none())
     }
 
-    /// The one at this position.
+    /// Returns the entry at `position`, if it is queued.
     pub(crate) fn find(&mut self, position: Position) -> Option<&mut QueuedEntry> {
         self.sort();
         let at = self.entries.binary_search_by_key(&position, |waiting| waiting.position).ok()?;
         self.entries.get_mut(at)
     }
 
-    /// Takes out the one at this position.
+    /// Removes and returns the entry at `position`, if it is queued.
     pub(crate) fn remove(&mut self, position: Position) -> Option<QueuedEntry> {
         self.sort();
         let at = self.entries.binary_search_by_key(&position, |waiting| waiting.position).ok()?;
         self.entries.remove(at)
     }
 
-    /// Takes those of which this is so, in order.
+    /// Removes and returns the entries that match `predicate`, in position order.
     pub(crate) fn extract(&mut self, mut is_so: impl FnMut(&QueuedEntry) -> bool) -> Vec<QueuedEntry> {
         self.sort();
         let mut taken = Vec::new();

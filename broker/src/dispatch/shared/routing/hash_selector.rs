@@ -1,4 +1,4 @@
-//! Whom a key belongs to.
+//! Maps the key hashes of a `Key_Shared` subscription to consumers.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt::Write as _;
@@ -7,31 +7,34 @@ use std::ops::RangeInclusive;
 use super::{ConsumerIndex, HASH_RANGE};
 use crate::util::hash::murmur3_32;
 
-/// How many places each consumer has on the ring.
+/// Number of points that each consumer has on the hash ring.
 const RING_POINTS: u32 = 100;
 
-/// A place on the ring: the last hash that belongs to it, which of several in the same place comes first, and whose it is.
+/// A point on the hash ring: the last hash that it covers, a tie-breaker for collisions, and its consumer.
 ///
-/// The order of two does not depend on others, so that one who comes or goes moves nothing between them.
+/// The order of two points does not depend on any other point, so adding or removing a consumer never moves a
+/// hash between two other consumers.
 type RingPoint = (u16, u16, ConsumerIndex);
 
-/// What a consumer has.
+/// The hashes that are assigned to one consumer.
 #[derive(Debug)]
 enum Assignment {
-    /// Its places on the ring, by its name and its number among those of the same name.
+    /// Ring points, derived from the consumer's name and its number among the consumers with that name.
     Ring { name: String, number: u32, places: Vec<RingPoint> },
-    /// The hashes that it asked for.
+    /// The hash ranges that the consumer requested.
     Sticky(Vec<RangeInclusive<u16>>),
 }
 
-/// Whom each hash belongs to: the one whose place on a ring comes next, or who asked for it.
+/// Assigns hashes to consumers, by consistent hashing or by sticky ranges.
+///
+/// On the ring, a hash belongs to the consumer with the first point at or after it.
 #[derive(Debug)]
 pub(crate) struct HashSelector {
-    /// One more than the seat of each hash's owner; 0 if it has none.
+    /// For each hash, the owner's index plus 1, or 0 if it has no owner.
     table: Vec<ConsumerIndex>,
     ring: BTreeSet<RingPoint>,
     assignments: BTreeMap<ConsumerIndex, Assignment>,
-    /// The numbers of those with the same name.
+    /// For each name, the numbers in use by the consumers with that name.
     names: HashMap<String, BTreeSet<u32>>,
 }
 
@@ -41,17 +44,17 @@ impl HashSelector {
         Self { table: vec![0; HASH_RANGE], ring, assignments: shares, names }
     }
 
-    /// The owner of a hash.
+    /// Returns the consumer that owns `hash`, if any.
     #[inline]
     pub(crate) fn owner(&self, hash: u16) -> Option<ConsumerIndex> {
         self.table[usize::from(hash)].checked_sub(1)
     }
 
-    /// A consumer has its share from now on; who had some of that before.
+    /// Adds a consumer to the ring. Returns the consumers that lose hashes to it.
     pub(crate) fn add_to_ring(&mut self, seat: ConsumerIndex, name: &str) -> BTreeSet<ConsumerIndex> {
         let numbers = self.names.entry(name.to_owned()).or_default();
         let next = numbers.last().map_or(0, |last| last + 1);
-        // Many may have one name: a free number is looked for only if there is one.
+        // Many consumers may share a name, so search for a free number only if there is a gap.
         let is_free = |number: &u32| !numbers.contains(number);
         let has_free = u32::try_from(numbers.len()) != Ok(next);
         let number = if has_free { (0..next).find(is_free).unwrap_or(next) } else { next };
@@ -59,7 +62,7 @@ impl HashSelector {
         let mut text = String::new();
         let places = (0..RING_POINTS).map(|place| {
             text.clear();
-            // A string takes all that is written.
+            // Writing to a `String` cannot fail.
             let _ = write!(text, "{name}-{number}-{place}");
             let hash = murmur3_32(text.as_bytes());
             let [high, higher, low, lower] = hash.to_be_bytes();
@@ -80,7 +83,7 @@ impl HashSelector {
         losers
     }
 
-    /// A consumer has these hashes from now on, which are nobody's.
+    /// Assigns `hashes` to a consumer. They must not have an owner.
     pub(crate) fn add_sticky(&mut self, seat: ConsumerIndex, hashes: &[RangeInclusive<u16>]) {
         for range in hashes {
             self.assign(range, Some(seat));
@@ -88,7 +91,7 @@ impl HashSelector {
         self.assignments.insert(seat, Assignment::Sticky(hashes.to_vec()));
     }
 
-    /// A consumer is gone: its hashes are others', or nobody's.
+    /// Removes a consumer. Its ring hashes pass to the next points, and its sticky hashes become unowned.
     pub(crate) fn remove(&mut self, seat: ConsumerIndex) {
         match self.assignments.remove(&seat) {
             Some(Assignment::Sticky(hashes)) => {
@@ -122,9 +125,14 @@ impl HashSelector {
         self.ring.range((hash, 0, 0)..).next().copied().filter(|place| place.0 == hash)
     }
 
-    /// The hashes that belong to this place: those behind the one before it, around the end of the ring.
+    /// Returns the hashes that a point at `hash` covers: those after the previous point, up to `hash`.
+    ///
+    /// The second range is empty unless the span wraps around the end of the ring.
     fn span(&self, hash: u16) -> [RangeInclusive<u16>; 2] {
-        #[expect(clippy::reversed_empty_ranges, reason = "there is no second part")]
+        #[expect(
+            clippy::reversed_empty_ranges,
+            reason = "a span that does not wrap has an empty second range"
+        )]
         let none = 1..=0;
         match (self.ring.range(..(hash, 0, 0)).next_back(), self.ring.last()) {
             (Some(before), _) => [before.0 + 1..=hash, none],

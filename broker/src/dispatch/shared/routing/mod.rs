@@ -1,6 +1,7 @@
-//! The parts by which consumers share messages: plain state of one owner, which knows neither threads nor a dispatcher.
+//! Data structures that route entries to the consumers of Shared and `Key_Shared` subscriptions.
 //!
-//! An entry that was read is in one place at a time: *pending* with the consumer that has it, in a *lane* while it waits for one, or *delayed*. Consumers are known by their *seats*.
+//! These types are single-threaded, do no I/O, and do not depend on the dispatcher. An entry that has been
+//! read is in at most one of [`PendingAcks`], a [`DispatchQueue`] and [`DelayedEntries`].
 
 mod delayed;
 mod dispatch_queue;
@@ -20,28 +21,28 @@ pub(crate) use self::pending_acks::PendingAcks;
 pub(crate) use self::round_robin::PriorityRoundRobin;
 pub(crate) use self::unacked_hashes::UnackedHashes;
 
-/// A consumer, as long as it has joined.
+/// Identifies a consumer while it is attached to a shared dispatcher. Indexes are reused.
 pub(crate) type ConsumerIndex = u16;
 
-/// How many consumers may share messages.
+/// Maximum number of consumers of a Shared or `Key_Shared` subscription.
 pub(crate) const MAX_SHARED_CONSUMERS: usize = 65_000;
 
-/// How many values the hash of a key has; 0 stands for none.
+/// Number of possible hash values, including [`NO_HASH`].
 pub(crate) const HASH_RANGE: usize = 1 << 16;
 
 /// The hash of an entry that any consumer may receive. No key hashes to this value.
 pub(crate) const NO_HASH: u16 = 0;
 
-/// What is known of an entry while its payload may be elsewhere.
+/// The information that the dispatcher retains about an entry, even without its payload.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct EntryInfo {
-    /// The hash by which it belongs to others; 0 if it does not matter who gets it.
+    /// The routing hash, or [`NO_HASH`] if any consumer may receive the entry.
     pub(crate) hash: u16,
-    /// How many of its messages are not acknowledged.
+    /// Number of unacknowledged messages in the entry.
     pub(crate) messages: u32,
-    /// Bytes of payload.
+    /// Payload size in bytes.
     pub(crate) bytes: u32,
-    /// How often it was to come again.
+    /// Number of times that a consumer has requested redelivery of the entry.
     pub(crate) redeliveries: u32,
 }
 

@@ -1,4 +1,4 @@
-//! What a message says about who is to get it, and when.
+//! Extracts the routing hash, message count and delivery time from an entry.
 
 use std::io::Write as _;
 
@@ -12,24 +12,24 @@ use super::NO_HASH;
 use crate::options::{KeyOf, PayloadFormat};
 use crate::util::hash::murmur3_32;
 
-/// What a message says.
+/// The metadata that determines where and when an entry is delivered.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RoutingMetadata {
-    /// The hash of what decides who gets it; 0 if nothing does.
+    /// The hash of the key or chunk UUID, or [`NO_HASH`] if any consumer may receive the entry.
     pub(crate) hash: u16,
-    /// How many messages it has.
+    /// Number of messages in the entry.
     pub(crate) messages: u32,
-    /// Before when it is not to be delivered, in milliseconds since 1970.
+    /// The requested delivery time, in milliseconds since the Unix epoch.
     pub(crate) deliver_at_ms: Option<u64>,
 }
 
-/// Looks at messages.
+/// Parses payloads into [`RoutingMetadata`].
 #[derive(Debug)]
 pub(crate) struct RoutingParser {
     format: PayloadFormat,
-    /// Where the key is in raw payloads; none if keys do not matter.
+    /// Extracts the key from a raw payload. `None` unless the subscription is `Key_Shared`.
     key_of: Option<KeyOf>,
-    /// Room for a key that is not there as such.
+    /// Reused buffer for keys that must be decoded or generated.
     key_buffer: Vec<u8>,
 }
 
@@ -38,7 +38,9 @@ impl RoutingParser {
         Self { format: contents, key_of, key_buffer: Vec::new() }
     }
 
-    /// What a message says. One that cannot be read, or whose key cannot be found, since that panics, counts as having an empty key.
+    /// Returns the routing metadata of `payload`.
+    ///
+    /// If the payload is malformed or `key_of` panics, the entry counts as one message with an empty key.
     pub(crate) fn parse(&mut self, payload: &[u8]) -> RoutingMetadata {
         let alone = RoutingMetadata { messages: 1, ..RoutingMetadata::default() };
         match (self.format, self.key_of) {
@@ -56,7 +58,7 @@ impl RoutingParser {
                 };
                 let hash = match (key_of, metadata.chunk_uuid) {
                     (Some(_), _) => self.key_hash(&metadata),
-                    // All parts of a message go where the first one went.
+                    // All chunks of a message go to the consumer that received the first one.
                     (None, Some(uuid)) => hash_of(uuid.as_bytes()),
                     (None, None) => NO_HASH,
                 };
@@ -69,7 +71,7 @@ impl RoutingParser {
     fn key_hash(&mut self, metadata: &Metadata<'_>) -> u16 {
         match (metadata.ordering_key, metadata.partition_key) {
             (None, Some(key)) if metadata.partition_key_is_base64 => {
-                // What is no base64 is a key as it is.
+                // A key that is not valid base64 is hashed undecoded.
                 if decode_base64(key, &mut self.key_buffer) {
                     hash_of(&self.key_buffer)
                 } else {
@@ -79,7 +81,7 @@ impl RoutingParser {
             (Some(key), _) | (None, Some(key)) => hash_of(key),
             (None, None) => {
                 self.key_buffer.clear();
-                // A vector takes all that is written.
+                // Writing to a `Vec` cannot fail.
                 let _ = write!(self.key_buffer, "{}-{}", metadata.producer_name, metadata.sequence_id);
                 hash_of(&self.key_buffer)
             }
@@ -87,7 +89,7 @@ impl RoutingParser {
     }
 }
 
-/// The hash of a key: never 0, which stands for none.
+/// Returns the low 16 bits of the key's `MurmurHash3`, with [`NO_HASH`] replaced by 1.
 fn hash_of(key: &[u8]) -> u16 {
     let [.., low, lower] = murmur3_32(key).to_be_bytes();
     u16::from_be_bytes([low, lower]).max(1)
@@ -96,7 +98,7 @@ fn hash_of(key: &[u8]) -> u16 {
 /// Ignores non-zero trailing bits, as the Java decoder that Pulsar uses does.
 const BASE64: GeneralPurpose = GeneralPurpose::new(&STANDARD, NO_PAD.with_decode_allow_trailing_bits(true));
 
-/// Decodes base64, with or without padding; false if it is none.
+/// Decodes padded or unpadded base64 into `output`. Returns `false` if `text` is invalid.
 fn decode_base64(text: &[u8], into: &mut Vec<u8>) -> bool {
     into.clear();
     let end = text.iter().rposition(|byte| *byte != b'=').map_or(0, |last| last + 1);

@@ -1,4 +1,4 @@
-//! Entries that consumers have and have not acknowledged.
+//! Tracks entries that are assigned to a consumer and not yet acknowledged.
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasherDefault, Hasher};
@@ -7,7 +7,7 @@ use folio_ledger::Position;
 
 use super::{ConsumerIndex, EntryInfo, NO_HASH};
 
-/// Mixes the numbers of a position, which nobody outside chooses.
+/// A fast hasher for positions. Clients cannot choose the stored keys, so it need not resist hash flooding.
 #[derive(Default)]
 pub(crate) struct PositionHasher(u64);
 
@@ -23,34 +23,35 @@ impl Hasher for PositionHasher {
     }
 
     fn finish(&self) -> u64 {
-        // A table goes by the lower bits, and the upper ones are mixed: others are alike for entries at regular distances.
+        // The map indexes by the low bits, but only the product's high bits are well mixed. Without the
+        // rotation, evenly spaced entries would collide.
         self.0.rotate_left(32)
     }
 }
 
-/// How many entries that follow each other a row has at most.
+/// Maximum number of consecutive entries that a window spans.
 const MAX_WINDOW_LEN: usize = 1 << 16;
-/// How much room a row keeps while nobody has anything of it.
+/// Maximum capacity, in slots, that an empty window retains.
 const MAX_IDLE_CAPACITY: usize = 1 << 12;
-/// How many rows there are at most: consumers may have entries of several small ledgers.
+/// Maximum number of windows. Pending entries may span several small ledgers.
 const MAX_WINDOWS: usize = 8;
-/// A row begins with a multiple of this: consumers need not get its entries in order.
+/// An empty window starts at a multiple of this entry ID, because entries may be assigned out of order.
 const WINDOW_ALIGNMENT: u32 = 1 << 10;
 
-/// Who has an entry: one more than the seat, or 0 for nobody.
+/// The state of one entry. `consumer` is the consumer's index plus 1, or 0 if the entry is not pending.
 #[derive(Clone, Copy, Debug, Default)]
 struct Slot {
     consumer: ConsumerIndex,
     info: EntryInfo,
 }
 
-/// Entries of a ledger that follow each other.
+/// Slots for consecutive entries of one ledger, starting at entry ID `first`.
 #[derive(Debug)]
 struct Window {
     ledger: i64,
     first: i64,
     slots: VecDeque<Slot>,
-    /// How many of them somebody has.
+    /// Number of slots that hold a pending entry.
     occupied: usize,
 }
 
@@ -61,14 +62,14 @@ impl Window {
         Self { ledger, first: entry, slots: VecDeque::new(), occupied: 0 }
     }
 
-    /// Puts an entry in its place; false if that is before the row.
+    /// Stores `slot`, advancing the window if necessary. Returns `false` if `entry` precedes the window.
     fn insert(&mut self, entry: i64, slot: Slot, others: &mut Overflow) -> bool {
         if self.slots.is_empty() {
             self.first = entry - entry % i64::from(WINDOW_ALIGNMENT);
         }
         let Ok(mut at) = usize::try_from(entry - self.first) else { return false };
         if at >= MAX_WINDOW_LEN {
-            // Half of it, so that this is seldom.
+            // Advance by at least half a window, so that spills are rare.
             self.spill((at - MAX_WINDOW_LEN / 2).min(self.slots.len()), others);
             if self.slots.is_empty() {
                 self.first = entry;
@@ -87,7 +88,7 @@ impl Window {
         true
     }
 
-    /// Puts the first entries to the others.
+    /// Removes the first `count` slots and moves their pending entries to `overflow`.
     fn spill(&mut self, count: usize, others: &mut Overflow) {
         for slot in self.slots.drain(..count) {
             if slot.consumer > 0 {
@@ -102,28 +103,28 @@ impl Window {
         (self.first..).map(|entry| Position { ledger: self.ledger, entry }).zip(&self.slots)
     }
 
-    /// An entry that somebody has.
+    /// Returns the slot of `entry` if it is pending.
     fn get(&mut self, entry: i64) -> Option<&mut Slot> {
-        // Anybody may ask for any position.
+        // The position comes from a consumer and can have any value.
         let at = usize::try_from(entry.checked_sub(self.first)?).ok()?;
         self.slots.get_mut(at).filter(|slot| slot.consumer > 0)
     }
 }
 
-/// Entries that consumers have and have not acknowledged, each with one of them.
+/// Maps each assigned, unacknowledged entry to the one consumer that has it.
 #[derive(Debug, Default)]
 pub(crate) struct PendingAcks {
-    /// Those of the last ledgers, in their order: most are acknowledged while they are here.
+    /// Windows over the newest ledgers, oldest first. Most entries are acknowledged before they spill.
     windows: VecDeque<Window>,
     overflow: Overflow,
-    /// How many each consumer has.
+    /// Number of pending entries, by consumer index.
     counts: Vec<usize>,
 }
 
 impl PendingAcks {
-    /// A consumer is given an entry that nobody has.
+    /// Records that an entry is assigned to `consumer`. The entry must not already be pending.
     pub(crate) fn add(&mut self, position: Position, seat: ConsumerIndex, facts: EntryInfo) {
-        debug_assert_eq!(self.consumer_of(position), None, "{position} is with two consumers");
+        debug_assert_eq!(self.consumer_of(position), None, "{position} is already pending");
         let slot = Slot { consumer: seat + 1, info: facts };
         if self.windows.back().is_none_or(|last| last.ledger < position.ledger) {
             if self.windows.len() == MAX_WINDOWS
@@ -145,7 +146,7 @@ impl PendingAcks {
         self.counts[number] += 1;
     }
 
-    /// Where an entry is that somebody has.
+    /// Returns the slot of the entry at `position` if it is pending.
     fn slot(&mut self, position: Position) -> Option<&mut Slot> {
         let row = self.windows.iter_mut().rev().find(|row| row.ledger == position.ledger);
         match row.and_then(|row| row.get(position.entry)) {
@@ -155,7 +156,7 @@ impl PendingAcks {
         }
     }
 
-    /// An entry is nobody's any more: whose it was, once.
+    /// Removes an entry and returns its consumer and information. Returns `None` if it is not pending.
     pub(crate) fn remove(&mut self, position: Position) -> Option<(ConsumerIndex, EntryInfo)> {
         let at = self.windows.iter().rposition(|row| row.ledger == position.ledger);
         let of_row = at.and_then(|at| {
@@ -164,7 +165,7 @@ impl PendingAcks {
             let slot = Slot { consumer: std::mem::take(&mut place.consumer), info: place.info };
             row.occupied -= 1;
             if row.occupied == 0 {
-                // The next ones begin anew, in the same room unless that is much.
+                // Only the newest window is reused, and only if its allocation is small.
                 row.slots.clear();
                 if row.slots.capacity() > MAX_IDLE_CAPACITY || at + 1 < self.windows.len() {
                     self.windows.remove(at);
@@ -181,21 +182,23 @@ impl PendingAcks {
         Some((seat - 1, facts))
     }
 
-    /// Of an entry so many messages are left: who has it, and how many they are fewer.
+    /// Lowers the entry's count of unacknowledged messages to `remaining`.
+    ///
+    /// Returns its consumer and the number of newly acknowledged messages, or `None` if it is not pending.
     pub(crate) fn set_remaining(&mut self, position: Position, left: u32) -> Option<(ConsumerIndex, u32)> {
         let slot = self.slot(position)?;
-        // What was said of two parts at once may come in any order.
+        // Concurrent batch index acks may be reported out of order, so the count must only decrease.
         let less = slot.info.messages.saturating_sub(left);
         slot.info.messages -= less;
         Some((slot.consumer - 1, less))
     }
 
-    /// Who has an entry.
+    /// Returns the consumer that has the entry, or `None` if it is not pending.
     pub(crate) fn consumer_of(&mut self, position: Position) -> Option<ConsumerIndex> {
         self.slot(position).map(|slot| slot.consumer - 1)
     }
 
-    /// Who has an entry of which hash, for each that has one.
+    /// Returns the consumer and hash of every pending entry that has a hash.
     pub(crate) fn hashes(&self) -> impl Iterator<Item = (ConsumerIndex, u16)> {
         let slots = self.windows.iter().flat_map(|row| &row.slots).chain(self.overflow.values());
         slots
@@ -203,7 +206,9 @@ impl PendingAcks {
             .map(|slot| (slot.consumer - 1, slot.info.hash))
     }
 
-    /// What these consumers have, in order, as they are: it looks at what all have.
+    /// Returns the positions that are pending at `consumers`, in ascending order.
+    ///
+    /// `consumers` must be sorted. This may scan the pending entries of all consumers.
     pub(crate) fn positions_of(&self, seats: &[ConsumerIndex]) -> Vec<Position> {
         let count = seats.iter().filter_map(|seat| self.counts.get(usize::from(*seat))).sum();
         let is_theirs =

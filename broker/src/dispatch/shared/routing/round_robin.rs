@@ -1,19 +1,19 @@
-//! Whose turn it is.
+//! Selects the consumers of a Shared subscription by priority and round robin.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use super::ConsumerIndex;
 
-/// Consumers that may be given something: those with the lowest priority number first, and in turns among them.
+/// A round robin over the ready consumers of each priority level. Lower levels are served first.
 #[derive(Debug, Default)]
 pub(crate) struct PriorityRoundRobin {
     levels: BTreeMap<i32, VecDeque<ConsumerIndex>>,
-    /// Who is in one of them.
+    /// Whether each consumer, by index, is in `levels`.
     is_queued: Vec<bool>,
 }
 
 impl PriorityRoundRobin {
-    /// Puts a consumer at the end of those with its priority, unless it is there.
+    /// Appends a consumer to its priority level. Does nothing if it is already queued.
     pub(crate) fn insert(&mut self, priority: i32, seat: ConsumerIndex) {
         let number = usize::from(seat);
         if number >= self.is_queued.len() {
@@ -24,7 +24,7 @@ impl PriorityRoundRobin {
         }
     }
 
-    /// All are gone of whom this is not so.
+    /// Retains only the consumers for which `keep` returns `true`.
     pub(crate) fn retain(&mut self, is_there: impl Fn(ConsumerIndex) -> bool) {
         let is_in = &mut self.is_queued;
         self.levels.retain(|_, level| {
@@ -36,7 +36,9 @@ impl PriorityRoundRobin {
         });
     }
 
-    /// Whose turn it is; those who are not ready any more are left out until they [enter](Self::enter) again.
+    /// Returns the first ready consumer, without advancing past it.
+    ///
+    /// Consumers that are found not to be ready are removed until they are [inserted](Self::insert) again.
     pub(crate) fn next(&mut self, is_ready: impl Fn(ConsumerIndex) -> bool) -> Option<ConsumerIndex> {
         for level in self.levels.values_mut() {
             while let Some(&seat) = level.front() {
@@ -50,7 +52,7 @@ impl PriorityRoundRobin {
         None
     }
 
-    /// The one whose turn it is has had it.
+    /// Moves the current consumer to the back of its priority level.
     pub(crate) fn advance(&mut self) {
         if let Some(level) = self.levels.values_mut().find(|level| !level.is_empty()) {
             level.rotate_left(1);

@@ -1,4 +1,4 @@
-//! Each part against a plain one, by random operations.
+//! Tests the routing types, several of them by comparing random operations against a simple model.
 
 use std::collections::btree_map::OccupiedEntry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,7 +12,7 @@ use super::*;
 use crate::options::PayloadFormat;
 use crate::util::hash::murmur3_32;
 
-/// xorshift64
+/// An xorshift64 random number generator.
 struct Random(u64);
 
 impl Random {
@@ -28,7 +28,7 @@ impl Random {
     }
 
     fn seat(&mut self, bound: u64) -> ConsumerIndex {
-        ConsumerIndex::try_from(self.below(bound)).expect("it is small")
+        ConsumerIndex::try_from(self.below(bound)).expect("the bound should fit in an index")
     }
 }
 
@@ -40,7 +40,7 @@ fn facts(messages: u32) -> EntryInfo {
     EntryInfo { messages, ..EntryInfo::default() }
 }
 
-/// X11: what waits is in the order of the topic, whatever order it came in, and what is to be read again lets nothing overtake it.
+/// X11: entries are dequeued in position order, and none overtakes an entry that needs a replay.
 #[test]
 fn a_lane_is_in_the_order_of_the_topic() {
     for seed in 0..60 {
@@ -78,14 +78,14 @@ fn a_lane_is_in_the_order_of_the_topic() {
     }
 }
 
-/// X2: each entry is with one consumer, and is settled once, whoever says so and however often.
+/// X2: each pending entry belongs to one consumer and is removed once, however often it is acknowledged.
 #[test]
 fn an_entry_that_is_pending_is_settled_once() {
     for seed in 0..40 {
         let (mut random, mut pending) = (Random::new(seed), PendingAcks::default());
         let mut plain: BTreeMap<Position, (ConsumerIndex, EntryInfo)> = BTreeMap::new();
         for step in 0..2_000 {
-            // Near each other, with some far behind, some before, and other ledgers now and then.
+            // Positions are mostly close together and unordered. Some are far ahead or in the next ledger.
             let far = [0, 0, 0, 0, 0, 10_000, 20_000, 500_000][usize::try_from(random.below(8)).unwrap()];
             let entry = (step / 10 + random.below(100) + far).cast_signed();
             let ledger = 3 + (step / 100 + random.below(20) / 19).cast_signed();
@@ -119,7 +119,7 @@ fn an_entry_that_is_pending_is_settled_once() {
     }
 }
 
-/// Entries at regular distances, as those of one key may be, have places of their own.
+/// Evenly spaced positions, such as those of one key, are spread over the hash map's buckets.
 #[test]
 fn positions_at_regular_distances_are_spread() {
     for distance in [1, 3, 64, 1 << 10, 1 << 16, 1 << 20] {
@@ -127,20 +127,20 @@ fn positions_at_regular_distances_are_spread() {
             BuildHasherDefault::<pending_acks::PositionHasher>::default().hash_one(at(n * distance)) & 0xffff
         };
         let places = (0..10_000).map(place).collect::<BTreeSet<_>>().len();
-        assert!(places > 5_000, "{places} at a distance of {distance}");
+        assert!(places > 5_000, "only {places} buckets used at a distance of {distance}");
     }
 }
 
-/// K7, K8, K10: a hash is one consumer's until all that it has of it is done with.
+/// K7, K8, K10: a consumer holds a hash until all of its entries with that hash are acknowledged.
 #[test]
 fn a_hash_has_one_holder() {
     let mut holders = UnackedHashes::new();
     assert!(holders.try_claim(7, 1) && holders.try_claim(7, 1) && holders.try_claim(8, 2));
-    assert!(!holders.try_claim(7, 2), "another one has some");
+    assert!(!holders.try_claim(7, 2), "another consumer holds the hash");
     assert_eq!((holders.holder(7), holders.holder(9)), (Some(1), None));
     assert!(!holders.release(7));
     assert!(!holders.try_claim(7, 2));
-    assert!(holders.release(7), "that was the last one");
+    assert!(holders.release(7), "the last claim should release the hash");
     assert!(holders.try_claim(7, 2));
     assert_eq!(holders.holder(7), Some(2));
 }
@@ -149,7 +149,8 @@ fn owners(all: &HashSelector) -> Vec<Option<ConsumerIndex>> {
     (0..=u16::MAX).map(|hash| all.owner(hash)).collect()
 }
 
-/// K3, K5, K6, G12: one who comes takes hashes from others, and one who leaves gives its own away; nothing moves between those who stay, however their places collide.
+/// K3, K5, K6, G12: hashes move only to a joining consumer or from a leaving one, even if ring points
+/// collide.
 #[test]
 fn who_comes_or_goes_moves_nothing_between_others() {
     for (seed, most) in [(0, 6), (1, 40), (2, 700)] {
@@ -159,7 +160,7 @@ fn who_comes_or_goes_moves_nothing_between_others() {
             let seat = random.seat(most);
             let comes = seats.insert(seat);
             if comes {
-                // Many have the same name.
+                // Many consumers share a name.
                 let losers = all.add_to_ring(seat, if seat % 3 == 0 { "same" } else { "other" });
                 let after = owners(&all);
                 let lost = before.iter().zip(&after).filter(|(before, after)| before != after);
@@ -172,13 +173,16 @@ fn who_comes_or_goes_moves_nothing_between_others() {
             for (before, after) in before.iter().zip(&after).filter(|(before, after)| before != after) {
                 assert_eq!(if comes { *after } else { *before }, Some(seat));
             }
-            assert!(after.iter().all(|owner| owner.is_some() != seats.is_empty()), "all have an owner");
+            assert!(
+                after.iter().all(|owner| owner.is_some() != seats.is_empty()),
+                "a non-empty ring must cover every hash"
+            );
             before = after;
         }
     }
 }
 
-/// K3: each has about its share, and who comes again has what it had.
+/// K3: consumers own roughly equal shares of the hashes, and one that rejoins gets the same hashes.
 #[test]
 fn each_consumer_has_about_its_share_of_the_keys_and_always_the_same() {
     for count in [20, 1_000] {
@@ -191,14 +195,17 @@ fn each_consumer_has_about_its_share_of_the_keys_and_always_the_same() {
         before.iter().flatten().for_each(|seat| shares[usize::from(*seat)] += 1);
         let even = (1 << 16) / i32::from(count);
         let (least, most) = (shares.iter().min().copied(), shares.iter().max().copied());
-        assert!(least > Some(even / 4) && most < Some(even * 2), "{least:?} to {most:?} of {even}");
+        assert!(
+            least > Some(even / 4) && most < Some(even * 2),
+            "shares range from {least:?} to {most:?}, expected about {even}"
+        );
         all.remove(3);
         all.add_to_ring(3, "consumer 3");
         assert_eq!(owners(&all), before);
     }
 }
 
-/// K4: hashes that consumers have asked for are their own, and others are nobody's.
+/// K4: sticky consumers own exactly the ranges that they requested. Other hashes have no owner.
 #[test]
 fn chosen_hashes_are_their_consumers_own() {
     let mut all = HashSelector::new();
@@ -209,7 +216,7 @@ fn chosen_hashes_are_their_consumers_own() {
     assert_eq!([5, 15, 25, 30].map(|hash| all.owner(hash)), [None, Some(1), None, None]);
 }
 
-/// L2, L4: delayed messages come out by their times, each once; it is known whether they were added in that order.
+/// L2, L4: each delayed entry is returned once, in delivery-time order. Out-of-order insertion is detected.
 #[test]
 fn delayed_messages_come_by_their_times() {
     for seed in 0..100 {
@@ -243,7 +250,8 @@ fn delayed_messages_come_by_their_times() {
     assert!(!alike.is_in_order());
 }
 
-/// H2: those with the lowest priority number get messages in turns, and others while none of them is ready.
+/// H2: the lowest priority level is served round-robin, and higher levels only while it has no ready
+/// consumer.
 #[test]
 fn consumers_take_turns_by_priority() {
     let mut rota = PriorityRoundRobin::default();
@@ -270,17 +278,18 @@ fn consumers_take_turns_by_priority() {
     assert_eq!(turns(2, &ready, &mut rota), [2, 2]);
     ready.remove(&2);
     assert_eq!(turns(2, &ready, &mut rota), [6, 6]);
-    assert_eq!(turns(1, &BTreeSet::new(), &mut rota), [0], "nobody is ready");
+    assert_eq!(turns(1, &BTreeSet::new(), &mut rota), [0], "no consumer is ready");
 }
 
-/// K1, K2: the key of an entry is its ordering key, or its partition key, decoded if that is needed, or its own; its hash is never 0.
+/// K1, K2: an entry's key is its ordering key, else its decoded partition key, else its producer name and
+/// sequence ID. The hash is never 0.
 #[test]
 fn a_message_says_its_key() {
     let mut keys = RoutingParser::new(PayloadFormat::Entries, Some(|payload| payload));
     let mut hash = |change: &dyn Fn(&mut Metadata<'static>)| {
         let mut metadata = Metadata::new("shop", 7, 0);
         change(&mut metadata);
-        keys.parse(&Entry::new(metadata, b"").encode().expect("it can be written")).hash
+        keys.parse(&Entry::new(metadata, b"").encode().expect("the entry should encode")).hash
     };
     let of = |key: &[u8]| u16::try_from(murmur3_32(key) & 0x7fff_ffff & 0xffff).unwrap().max(1);
     assert_eq!(hash(&|_| ()), of(b"shop-7"));
@@ -306,5 +315,5 @@ fn a_message_says_its_key() {
         (metadata.partition_key, metadata.ordering_key) = (Some(&b"a key"[..]), Some(&b"another"[..]));
     };
     assert_eq!(hash(&both), of(b"another"));
-    assert_eq!(keys.parse(b"not an entry").hash, 1, "an empty key has the hash 0, which stands for none");
+    assert_eq!(keys.parse(b"not an entry").hash, 1, "an empty key hashes to 0, which must be mapped to 1");
 }

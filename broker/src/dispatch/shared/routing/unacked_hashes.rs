@@ -1,29 +1,29 @@
-//! Who has messages of which keys.
+//! Tracks which consumer has unacknowledged entries with each hash.
 
 use super::{ConsumerIndex, HASH_RANGE, NO_HASH};
 
-/// For each hash the one consumer that has messages of it which are not done with.
+/// Maps each hash to its *holder*, the only consumer that has unacknowledged entries with it.
 ///
-/// As long as it has some nobody else is given any, whoever the hash belongs to meanwhile.
+/// No other consumer can claim a held hash, even if the hash has been reassigned to that consumer.
 #[derive(Debug)]
 pub(crate) struct UnackedHashes {
-    /// How many it has, in the lower half, and its seat in the upper one: one look for both.
+    /// For each hash, the entry count in the low 32 bits and the holder above them, so one load reads both.
     words: Vec<u64>,
 }
 
 impl UnackedHashes {
-    /// Its memory is touched as hashes are used.
+    /// Creates an empty table. It is allocated zeroed, so its pages are touched only as hashes are used.
     pub(crate) fn new() -> Self {
         Self { words: vec![0; HASH_RANGE] }
     }
 
-    /// Who has messages of this hash.
+    /// Returns the consumer that has unacknowledged entries with `hash`, if any.
     pub(crate) fn holder(&self, hash: u16) -> Option<ConsumerIndex> {
         let word = self.words[usize::from(hash)];
         if word & COUNT == 0 { None } else { ConsumerIndex::try_from(word >> 32).ok() }
     }
 
-    /// A consumer is to have one more; false if another one has some.
+    /// Claims `hash` for one more entry of `consumer`. Returns `false` if another consumer holds it.
     #[must_use]
     #[inline]
     pub(crate) fn try_claim(&mut self, hash: u16, seat: ConsumerIndex) -> bool {
@@ -38,16 +38,16 @@ impl UnackedHashes {
         is_its_own
     }
 
-    /// One is done with; whether nobody has any more.
+    /// Releases the claim of one entry. Returns `true` if it was the last claim on `hash`.
     #[must_use]
     #[inline]
     pub(crate) fn release(&mut self, hash: u16) -> bool {
         let word = &mut self.words[usize::from(hash)];
-        debug_assert!(*word & COUNT > 0, "hash {hash} is released more often than it is held");
+        debug_assert!(*word & COUNT > 0, "hash {hash} was released without a claim");
         *word -= u64::from(*word & COUNT > 0);
         *word & COUNT == 0
     }
 }
 
-/// The half of a word that is a count: there are never as many messages.
+/// Mask of the entry count in a word. A hash never has enough pending entries to overflow it.
 const COUNT: u64 = u32::MAX as u64;
