@@ -60,9 +60,9 @@ impl<A: Answers> LogStorage for Numbers<A> {
 
     fn read(&self, ledger: i64, first: i64, limits: ReadLimits, done: Done<Vec<Bytes>>) {
         // Relaxed: the managed ledger under test must provide the ordering.
-        let is_there = ledger >= self.deleted.load(Ordering::Relaxed);
+        let exists = ledger >= self.deleted.load(Ordering::Relaxed);
         let missing = StoreError::NoSuchEntry(Position { ledger, entry: first });
-        done.complete(if is_there { Ok(vec![Bytes::new(); limits.entries]) } else { Err(missing) });
+        done.complete(if exists { Ok(vec![Bytes::new(); limits.entries]) } else { Err(missing) });
     }
 
     fn last_confirmed(&self, ledger: i64, done: Done<i64>) {
@@ -144,8 +144,8 @@ fn open_over(
     let parts = FactoryParts::new(log, metadata, &uncached(), timers, workers);
     let factory = LedgerFactory::new(options, parts).unwrap();
     let opened = Arc::new(Mutex::new(None));
-    let put = Arc::clone(&opened);
-    factory.open("ledger", sink, crate::Done::new(move |ledger| *put.lock() = Some(ledger)));
+    let slot = Arc::clone(&opened);
+    factory.open("ledger", sink, crate::Done::new(move |ledger| *slot.lock() = Some(ledger)));
     worker.run_all();
     let ledger = opened.lock().take().unwrap().unwrap();
     let appender = ledger.appender();
@@ -170,13 +170,13 @@ fn append(appender: &mut Appender<Tracked<()>>) {
 
 /// Returns a cursor at the tail and a counter of the calls to its listener.
 fn at_tail(ledger: &Ledger) -> (ManagedCursor, Arc<AtomicU64>) {
-    let told = Arc::new(AtomicU64::new(0));
-    let tells = Arc::clone(&told);
+    let notified = Arc::new(AtomicU64::new(0));
+    let counter = Arc::clone(&notified);
     let cursor = ledger.cursor(Position::LATEST, move || {
         // Relaxed: read only after all threads are joined.
-        tells.fetch_add(1, Ordering::Relaxed);
+        counter.fetch_add(1, Ordering::Relaxed);
     });
-    (cursor, told)
+    (cursor, notified)
 }
 
 /// I38: a cursor opened at the tail during an append starts after the entry, sees it, or is notified of it.
@@ -184,18 +184,18 @@ fn at_tail(ledger: &Ledger) -> (ManagedCursor, Arc<AtomicU64>) {
 fn open_racing_append() {
     model("open racing append", || {
         let (ledger, mut appender, worker) = ledger();
-        let appends = thread::spawn(move || append(&mut appender));
-        let (cursor, told) = at_tail(&ledger);
-        let begins = cursor.position().entry;
+        let append_thread = thread::spawn(move || append(&mut appender));
+        let (cursor, notified) = at_tail(&ledger);
+        let start = cursor.position().entry;
         let wait = cursor.wait();
-        appends.join().unwrap();
-        let told = told.load(Ordering::Relaxed);
-        match (begins, wait) {
-            (0, Wait::More) | (1, Wait::Waiting) => assert_eq!(told, 0),
-            (0, Wait::Waiting) => assert_eq!(told, 1),
+        append_thread.join().unwrap();
+        let notified = notified.load(Ordering::Relaxed);
+        match (start, wait) {
+            (0, Wait::More) | (1, Wait::Waiting) => assert_eq!(notified, 0),
+            (0, Wait::Waiting) => assert_eq!(notified, 1),
             other => panic!("{other:?}"),
         }
-        assert_eq!(cursor.unread(), u64::try_from(1 - begins).unwrap());
+        assert_eq!(cursor.unread(), u64::try_from(1 - start).unwrap());
         close(ledger, &worker);
     });
 }
@@ -210,23 +210,23 @@ fn open_racing_trim() {
         let slow = ledger.cursor(Position::EARLIEST, || ());
         append(&mut appender);
         worker.run_all();
-        let trims = worker.clone();
-        let goes = thread::spawn(move || {
+        let trim_worker = worker.clone();
+        let trim_thread = thread::spawn(move || {
             drop(slow);
-            trims.run_all();
+            trim_worker.run_all();
         });
         let cursor = ledger.cursor(Position::EARLIEST, || ());
-        let begins = cursor.position();
+        let start = cursor.position();
         let read = Arc::new(AtomicI64::new(-1));
         let count = Arc::clone(&read);
         cursor.read(10, Vec::new(), move |result| {
             // Relaxed: the callback runs inline.
             count.store(i64::try_from(result.unwrap().len()).unwrap(), Ordering::Relaxed);
         });
-        assert_eq!(read.load(Ordering::Relaxed), 1 - begins.ledger);
-        goes.join().unwrap();
+        assert_eq!(read.load(Ordering::Relaxed), 1 - start.ledger);
+        trim_thread.join().unwrap();
         let late = ledger.cursor(Position::EARLIEST, || ()).position();
-        assert_eq!(late, begins, "exactly the ledgers that the cursor needs must be retained");
+        assert_eq!(late, start, "exactly the ledgers that the cursor needs must be retained");
         close(ledger, &worker);
     });
 }
@@ -265,17 +265,18 @@ impl AppendSink<Tracked<()>> for Notes {
 #[test]
 fn answer_racing_append() {
     model("answer racing append", || {
-        let (late, notes) = (Late::default(), Arc::new(Mutex::default()));
-        let (ledger, mut appender, worker) = open(numbers(late.clone()), Notes(Arc::clone(&notes)), 50_000);
+        let (late, completed) = (Late::default(), Arc::new(Mutex::default()));
+        let (ledger, mut appender, worker) =
+            open(numbers(late.clone()), Notes(Arc::clone(&completed)), 50_000);
         append(&mut appender);
-        let appends = thread::spawn(move || append(&mut appender));
+        let append_thread = thread::spawn(move || append(&mut appender));
         late.answer();
-        appends.join().unwrap();
+        append_thread.join().unwrap();
         // The worker sends the second append if the first completed before it was submitted.
         worker.run_all();
         late.answer();
         worker.run_all();
-        assert_eq!(*notes.lock(), [0, 1]);
+        assert_eq!(*completed.lock(), [0, 1]);
         assert_eq!(ledger.last_confirmed().entry, 1);
         close(ledger, &worker);
     });
@@ -288,14 +289,14 @@ fn open_racing_end() {
         let (ledger, appender, worker) = ledger();
         drop(appender);
         let ledger = Arc::new(ledger);
-        let ends = Arc::clone(&ledger);
-        let closer = thread::spawn(move || ends.finish());
-        let (cursor, told) = at_tail(&ledger);
+        let closer_ledger = Arc::clone(&ledger);
+        let closer = thread::spawn(move || closer_ledger.finish());
+        let (cursor, notified) = at_tail(&ledger);
         let wait = cursor.wait();
         closer.join().unwrap();
         match wait {
-            Wait::Closed => assert_eq!(told.load(Ordering::Relaxed), 0),
-            Wait::Waiting => assert_eq!(told.load(Ordering::Relaxed), 1),
+            Wait::Closed => assert_eq!(notified.load(Ordering::Relaxed), 0),
+            Wait::Waiting => assert_eq!(notified.load(Ordering::Relaxed), 1),
             Wait::More => panic!("no entry was appended"),
         }
         assert_eq!(cursor.wait(), Wait::Closed);
@@ -311,22 +312,22 @@ fn read_racing_roll() {
         let (ledger, mut appender, worker) = open(numbers(AtOnce), Deaf, 1);
         let cursor = ledger.cursor(Position::EARLIEST, || ());
         append(&mut appender);
-        let rolls = worker.clone();
-        let appends = thread::spawn(move || {
+        let roll_worker = worker.clone();
+        let append_thread = thread::spawn(move || {
             append(&mut appender);
-            rolls.run_all();
+            roll_worker.run_all();
         });
         let mut read = 0;
         while cursor.wait() == Wait::More {
             let found = Arc::new(Mutex::new(None));
-            let put = Arc::clone(&found);
-            cursor.read(1, Vec::new(), move |result| *put.lock() = Some(result));
+            let slot = Arc::clone(&found);
+            cursor.read(1, Vec::new(), move |result| *slot.lock() = Some(result));
             let entries = found.lock().take().unwrap().unwrap();
             let positions: Vec<_> = entries.iter().map(|entry| entry.position).collect();
             assert_eq!(positions, [Position { ledger: read, entry: 0 }]);
             read += 1;
         }
-        appends.join().unwrap();
+        append_thread.join().unwrap();
         assert_eq!(cursor.unread(), u64::try_from(2 - read).unwrap());
         close(ledger, &worker);
     });

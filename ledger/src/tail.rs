@@ -70,7 +70,7 @@ impl Tail {
                 self.0.compare_exchange_weak(word, next, Ordering::AcqRel, Ordering::Relaxed)
             ) {
                 Ok(_) => return word & WAITING != 0,
-                Err(now) => word = now,
+                Err(actual) => word = actual,
             }
         }
     }
@@ -99,11 +99,11 @@ impl Tail {
 
     /// Sets the waiter flag and returns `Waiting`, unless the entry at `offset` is confirmed (`More`) or the
     /// tail is closed (`Closed`).
-    pub(crate) fn wait(&self, read: i64) -> Wait {
+    pub(crate) fn wait(&self, offset: i64) -> Wait {
         // Acquire: see `confirmed`.
         let mut word = self.0.load(Ordering::Acquire);
         loop {
-            if unpack(word) > read {
+            if unpack(word) > offset {
                 return Wait::More;
             }
             if word & CLOSED != 0 {
@@ -115,7 +115,7 @@ impl Tail {
                 self.0.compare_exchange_weak(word, word | WAITING, Ordering::AcqRel, Ordering::Acquire)
             ) {
                 Ok(_) => return Wait::Waiting,
-                Err(now) => word = now,
+                Err(actual) => word = actual,
             }
         }
     }

@@ -152,29 +152,29 @@ impl PersistState {
     /// Rejects further changes and returns the waiters that the caller must notify.
     ///
     /// If the cursor is already closed, its original reason is retained.
-    pub(crate) fn close(&mut self, why: CursorError) -> AbortedWaiters {
-        let why = self.close_reason.get_or_insert(why).clone();
-        let mut waiting = std::mem::take(&mut self.in_flight_waiters);
-        waiting.append(&mut self.next_write_waiters);
-        AbortedWaiters { waiters: waiting, reset: self.pending_reset.take(), reason: why }
+    pub(crate) fn close(&mut self, reason: CursorError) -> AbortedWaiters {
+        let reason = self.close_reason.get_or_insert(reason).clone();
+        let mut waiters = std::mem::take(&mut self.in_flight_waiters);
+        waiters.append(&mut self.next_write_waiters);
+        AbortedWaiters { waiters, reset: self.pending_reset.take(), reason }
     }
 
     /// Records how many acknowledgements did not fit into a write, and adjusts the ledger-wide `gauge`.
     ///
     /// Logs a warning when the number rises from 0.
-    pub(crate) fn set_unpersisted_acks(&mut self, left_out: u64, count: &Counter) {
+    pub(crate) fn set_unpersisted_acks(&mut self, unpersisted: u64, gauge: &Counter) {
         #[cfg(not(any(loom, shuttle)))]
-        if left_out > 0 && self.unpersisted_acks == 0 {
+        if unpersisted > 0 && self.unpersisted_acks == 0 {
             tracing::warn!(
                 cursor = self.name,
-                left_out,
+                left_out = unpersisted,
                 "cursor state exceeds `max_cursor_bytes`; some acknowledged entries will be redelivered \
                  after a restart"
             );
         }
         // The addition wraps, so it can also decrease the gauge.
-        count.add(left_out.wrapping_sub(self.unpersisted_acks));
-        self.unpersisted_acks = left_out;
+        gauge.add(unpersisted.wrapping_sub(self.unpersisted_acks));
+        self.unpersisted_acks = unpersisted;
     }
 
     /// Returns the status of the last successful write.
@@ -188,7 +188,7 @@ impl PersistState {
     /// Returns an error if the cursor is closed or is being reset.
     pub(super) fn check_writable(&self) -> Result<(), CursorError> {
         match &self.close_reason {
-            Some(why) => Err(why.clone()),
+            Some(reason) => Err(reason.clone()),
             None if self.pending_reset.is_some() => Err(CursorError::Resetting),
             None => Ok(()),
         }
@@ -201,16 +201,16 @@ impl PersistState {
     pub(super) fn request_status(
         &mut self,
         urgent: bool,
-        rests: bool,
+        is_throttling_enabled: bool,
         done: Done<PersistStatus, CursorError>,
     ) -> Reply<PersistStatus> {
-        if let Some(why) = &self.close_reason {
-            return Reply::Ready(done, Err(why.clone()));
+        if let Some(reason) = &self.close_reason {
+            return Reply::Ready(done, Err(reason.clone()));
         }
         match self.phase {
             PersistPhase::Writing if !self.is_dirty => self.in_flight_waiters.push(done),
             _ if !self.is_dirty => return Reply::Ready(done, Ok(self.last_write_status())),
-            PersistPhase::Writing | PersistPhase::Throttled if rests && !urgent => {
+            PersistPhase::Writing | PersistPhase::Throttled if is_throttling_enabled && !urgent => {
                 return Reply::Ready(done, Ok(PersistStatus::InMemory));
             }
             _ => self.next_write_waiters.push(done),
@@ -228,11 +228,12 @@ impl PersistState {
     ///
     /// Returns `true` if the caller must wake the writer.
     pub(crate) fn queue_write(&mut self, urgent: bool) -> bool {
-        let is_asked = self.phase == PersistPhase::Idle || urgent && self.phase == PersistPhase::Throttled;
-        if is_asked {
+        let should_queue =
+            self.phase == PersistPhase::Idle || urgent && self.phase == PersistPhase::Throttled;
+        if should_queue {
             self.phase = PersistPhase::Queued;
         }
-        is_asked
+        should_queue
     }
 }
 
@@ -286,19 +287,19 @@ impl AckStateInner {
 }
 
 impl AckState {
-    pub(crate) fn new(acks: Acks, segment: Arc<LedgerSpan>, keeping: Option<PersistState>) -> Self {
+    pub(crate) fn new(acks: Acks, span: Arc<LedgerSpan>, persist: Option<PersistState>) -> Self {
         let first = acks.first_unacked();
         Self {
             first_unacked: AtomicI64::new(first),
             acked_end: AtomicI64::new(acks.acked_end()),
-            pinned_from: AtomicI64::new(if keeping.is_some() { first } else { i64::MAX }),
+            pinned_from: AtomicI64::new(if persist.is_some() { first } else { i64::MAX }),
             inner: Mutex::new(AckStateInner {
                 acks,
                 evict_at: first.saturating_add(EVICT_INTERVAL_ENTRIES),
-                span: segment,
+                span,
                 properties: Arc::default(),
                 mark_properties: Arc::default(),
-                persist: keeping.map(Box::new),
+                persist: persist.map(Box::new),
             }),
         }
     }
@@ -342,15 +343,15 @@ impl AckState {
     ///
     /// The caller must hold the cursor registry lock.
     pub(crate) fn replace_pin(&self, from: i64) -> i64 {
-        let before = self.first_needed();
+        let previous = self.first_needed();
         // Relaxed: see `first_needed`.
         self.pinned_from.store(from, Ordering::Relaxed);
-        before
+        previous
     }
 
     /// Returns the number of acknowledgements that did not fit into the last write.
     pub(crate) fn unpersisted_acks(&self) -> u64 {
-        self.lock().persist.as_ref().map_or(0, |keeping| keeping.unpersisted_acks)
+        self.lock().persist.as_ref().map_or(0, |persist| persist.unpersisted_acks)
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, AckStateInner> {
@@ -364,34 +365,34 @@ impl AckState {
         &self,
         change: impl FnOnce(&mut AckStateInner) -> Result<u64, CursorError>,
     ) -> Result<(u64, AckEffects), CursorError> {
-        let mut deleted = self.inner.lock();
-        if let Some(keeping) = &deleted.persist {
-            keeping.check_writable()?;
+        let mut inner = self.inner.lock();
+        if let Some(persist) = &inner.persist {
+            persist.check_writable()?;
         }
-        let count = change(&mut deleted)?;
-        let wanted = if count == 0 { AckEffects::default() } else { self.publish_update(&mut deleted) };
-        Ok((count, wanted))
+        let count = change(&mut inner)?;
+        let effects = if count == 0 { AckEffects::default() } else { self.publish_update(&mut inner) };
+        Ok((count, effects))
     }
 
     /// Copies the new bounds to the atomics, marks the cursor dirty and returns the follow-up work.
-    fn publish_update(&self, deleted: &mut AckStateInner) -> AckEffects {
-        let (before, left) = (self.first_unacked(), deleted.acks.first_unacked());
+    fn publish_update(&self, inner: &mut AckStateInner) -> AckEffects {
+        let (previous, first_unacked) = (self.first_unacked(), inner.acks.first_unacked());
         // Relaxed: the offsets publish no other data. Storing them under the lock keeps them monotonic.
-        self.first_unacked.store(left, Ordering::Relaxed);
-        self.acked_end.store(deleted.acks.acked_end(), Ordering::Relaxed);
-        let uncache = left >= deleted.evict_at;
-        if uncache {
-            deleted.evict_at = left.saturating_add(EVICT_INTERVAL_ENTRIES);
+        self.first_unacked.store(first_unacked, Ordering::Relaxed);
+        self.acked_end.store(inner.acks.acked_end(), Ordering::Relaxed);
+        let evict = first_unacked >= inner.evict_at;
+        if evict {
+            inner.evict_at = first_unacked.saturating_add(EVICT_INTERVAL_ENTRIES);
         }
-        let save = deleted.persist.as_deref_mut().is_some_and(PersistState::mark_dirty);
-        AckEffects { persist: save, evict: uncache, mark_move: (before, left) }
+        let persist = inner.persist.as_deref_mut().is_some_and(PersistState::mark_dirty);
+        AckEffects { persist, evict, mark_move: (previous, first_unacked) }
     }
 
     /// Replaces the acknowledgements, so that exactly the entries before `first` are acknowledged.
-    pub(crate) fn reset_to(&self, deleted: &mut AckStateInner, first: i64, segment: Arc<LedgerSpan>) {
-        deleted.acks = Acks::new(first);
-        deleted.span = segment;
-        deleted.evict_at = first.saturating_add(EVICT_INTERVAL_ENTRIES);
+    pub(crate) fn reset_to(&self, inner: &mut AckStateInner, first: i64, span: Arc<LedgerSpan>) {
+        inner.acks = Acks::new(first);
+        inner.span = span;
+        inner.evict_at = first.saturating_add(EVICT_INTERVAL_ENTRIES);
         // Relaxed: see `publish_update`. Only a reset can decrease these offsets.
         self.first_unacked.store(first, Ordering::Relaxed);
         self.acked_end.store(first, Ordering::Relaxed);

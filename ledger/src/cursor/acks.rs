@@ -79,7 +79,7 @@ impl Acks {
     }
 
     /// Acknowledges an entry of `span`. Returns `false` if it was already acknowledged.
-    pub(crate) fn ack(&mut self, offset: i64, segment: &LedgerSpan) -> bool {
+    pub(crate) fn ack(&mut self, offset: i64, span: &LedgerSpan) -> bool {
         if offset < self.first_unacked {
             return false;
         }
@@ -91,33 +91,33 @@ impl Acks {
             self.advance_first_unacked();
             return true;
         }
-        let (high, low) = split_entry_id(offset - segment.base);
-        let first_left = self.first_unacked;
-        let chunk = self.get_or_insert_chunk(segment.ledger, high, segment.base);
-        let least = u32::try_from((first_left - chunk.base).max(0)).unwrap_or(low);
-        let fresh = chunk.acked.insert(low, least);
-        self.individual_count += u64::from(fresh);
+        let (high_bits, low) = split_entry_id(offset - span.base);
+        let first_unacked = self.first_unacked;
+        let chunk = self.get_or_insert_chunk(span.ledger, high_bits, span.base);
+        let min_hint = u32::try_from((first_unacked - chunk.base).max(0)).unwrap_or(low);
+        let is_new = chunk.acked.insert(low, min_hint);
+        self.individual_count += u64::from(is_new);
         self.acked_end = self.acked_end.max(offset + 1);
-        fresh
+        is_new
     }
 
     /// Acknowledges `count` entries of `span` from offset `first`. Returns the number newly acknowledged.
-    pub(crate) fn ack_range(&mut self, first: i64, count: usize, segment: &LedgerSpan) -> u64 {
+    pub(crate) fn ack_range(&mut self, first: i64, count: usize, span: &LedgerSpan) -> u64 {
         let end = first.saturating_add(i64::try_from(count).unwrap_or(i64::MAX));
         if first <= self.first_unacked {
             return self.ack_before(end);
         }
-        (first..end).map(|offset| u64::from(self.ack(offset, segment))).sum()
+        (first..end).map(|offset| u64::from(self.ack(offset, span))).sum()
     }
 
     /// Acknowledges all entries before `end`. Returns the number newly acknowledged.
     pub(crate) fn ack_before(&mut self, end: i64) -> u64 {
         let Ok(count @ 1..) = u64::try_from(end - self.first_unacked) else { return 0 };
-        let mut before = 0;
+        let mut already_acked = 0;
         while let Some(chunk) = self.chunks.front_mut()
             && chunk.base < end
         {
-            before += match u32::try_from(end - chunk.base) {
+            already_acked += match u32::try_from(end - chunk.base) {
                 Ok(low) => chunk.acked.remove_before(low),
                 Err(_) => std::mem::take(&mut chunk.acked).len(),
             };
@@ -127,35 +127,35 @@ impl Acks {
             self.chunks.pop_front();
         }
         self.batch_acks = self.batch_acks.split_off(&end);
-        self.individual_count -= before;
+        self.individual_count -= already_acked;
         self.first_unacked = end;
         self.advance_first_unacked();
-        count - before
+        count - already_acked
     }
 
     /// Acknowledges the messages of a batch entry whose bits are clear in `ack_set`.
     ///
     /// Returns `true` if this call made the entry fully acknowledged.
-    pub(crate) fn ack_batch_indexes(&mut self, offset: i64, left: &[u64], segment: &LedgerSpan) -> bool {
+    pub(crate) fn ack_batch_indexes(&mut self, offset: i64, ack_set: &[u64], span: &LedgerSpan) -> bool {
         if self.is_acked(offset) {
             return false;
         }
-        let mut both: Vec<u64> = match self.batch_acks.get(&offset) {
-            Some(before) => before.ack_set.iter().zip(left).map(|(before, left)| before & left).collect(),
-            None => left.to_vec(),
+        let mut merged: Vec<u64> = match self.batch_acks.get(&offset) {
+            Some(previous) => previous.ack_set.iter().zip(ack_set).map(|(old, new)| old & new).collect(),
+            None => ack_set.to_vec(),
         };
-        let words = both.iter().rposition(|&word| word != 0).map_or(0, |last| last + 1);
+        let words = merged.iter().rposition(|&word| word != 0).map_or(0, |last| last + 1);
         if words == 0 {
-            return self.ack(offset, segment);
+            return self.ack(offset, span);
         }
-        both.truncate(words);
-        self.batch_acks.insert(offset, BatchAck { position: segment.position(offset), ack_set: both.into() });
+        merged.truncate(words);
+        self.batch_acks.insert(offset, BatchAck { position: span.position(offset), ack_set: merged.into() });
         false
     }
 
     /// Returns the ack set of an entry, or `None` if the entry is not partially acknowledged.
     pub(crate) fn ack_set(&self, offset: i64) -> Option<&[u64]> {
-        self.batch_acks.get(&offset).map(|part| &*part.ack_set)
+        self.batch_acks.get(&offset).map(|batch_ack| &*batch_ack.ack_set)
     }
 
     /// Returns `true` if the entry is fully acknowledged.
@@ -189,28 +189,29 @@ impl Acks {
 
     /// Returns a flag for each of the `count` entries from `first`, which is `true` if it is unacknowledged.
     pub(crate) fn unacked_mask(&self, first: i64, count: usize) -> Vec<bool> {
-        let mut left = vec![true; count];
-        let at = |offset: i64| usize::try_from(offset - first).unwrap_or(0).min(count);
-        left[..at(self.first_unacked)].fill(false);
-        let behind = self.chunks.partition_point(|chunk| chunk.base <= first);
-        for chunk in self.chunks.range(behind.saturating_sub(1)..) {
+        let mut mask = vec![true; count];
+        let index_of = |offset: i64| usize::try_from(offset - first).unwrap_or(0).min(count);
+        mask[..index_of(self.first_unacked)].fill(false);
+        let next_chunk = self.chunks.partition_point(|chunk| chunk.base <= first);
+        for chunk in self.chunks.range(next_chunk.saturating_sub(1)..) {
             let Ok(low) = u32::try_from((first - chunk.base).max(0)) else { continue };
             for run in chunk.acked.runs(low) {
-                let [begin, end] = [*run.start(), *run.end()].map(|low| at(chunk.base + i64::from(low)));
+                let [begin, end] =
+                    [*run.start(), *run.end()].map(|low| index_of(chunk.base + i64::from(low)));
                 if begin == count {
-                    return left;
+                    return mask;
                 }
-                left[begin..count.min(end + 1)].fill(false);
+                mask[begin..count.min(end + 1)].fill(false);
             }
         }
-        left
+        mask
     }
 
     /// Returns the exclusive end of the individually acknowledged run at `offset`, or `offset` if there is
     /// none.
     fn acked_run_end(&self, mut offset: i64) -> i64 {
-        let behind = self.chunks.partition_point(|chunk| chunk.base <= offset);
-        for chunk in self.chunks.range(behind.saturating_sub(1)..) {
+        let next_chunk = self.chunks.partition_point(|chunk| chunk.base <= offset);
+        for chunk in self.chunks.range(next_chunk.saturating_sub(1)..) {
             let Ok(low) = u32::try_from(offset - chunk.base) else { break };
             match chunk.acked.next_run(low) {
                 Some(run) if *run.start() == low => offset = chunk.base + i64::from(*run.end()) + 1,
@@ -243,17 +244,17 @@ impl Acks {
     }
 
     /// Returns the chunk for `high_bits` of the ledger that starts at offset `base`, creating it if needed.
-    fn get_or_insert_chunk(&mut self, ledger: i64, high: u32, base: i64) -> &mut AckChunk {
-        let base = base + (i64::from(high) << 32);
+    fn get_or_insert_chunk(&mut self, ledger: i64, high_bits: u32, base: i64) -> &mut AckChunk {
+        let base = base + (i64::from(high_bits) << 32);
         // Most acknowledgements fall into the last chunk.
-        let at = match self.chunks.back() {
+        let index = match self.chunks.back() {
             Some(last) if last.base == base => self.chunks.len() - 1,
             _ => self.chunks.partition_point(|chunk| chunk.base < base),
         };
-        if self.chunks.get(at).is_none_or(|chunk| chunk.base != base) {
-            self.chunks.insert(at, AckChunk { ledger, high_bits: high, base, acked: EntrySet::default() });
+        if self.chunks.get(index).is_none_or(|chunk| chunk.base != base) {
+            self.chunks.insert(index, AckChunk { ledger, high_bits, base, acked: EntrySet::default() });
         }
-        &mut self.chunks[at]
+        &mut self.chunks[index]
     }
 
     /// Returns the chunks in offset order.
@@ -266,19 +267,19 @@ impl Acks {
     ///
     /// If there are no chunks, yields an empty one with all batch acknowledgements.
     pub(crate) fn into_chunks(self) -> impl Iterator<Item = (AckChunk, BTreeMap<i64, BatchAck>)> {
-        let Self { first_unacked: first_left, mut chunks, batch_acks: mut parts, .. } = self;
+        let Self { first_unacked, mut chunks, mut batch_acks, .. } = self;
         if chunks.is_empty() {
             chunks.push_back(AckChunk {
                 ledger: 0,
                 high_bits: 0,
-                base: first_left,
+                base: first_unacked,
                 acked: EntrySet::default(),
             });
         }
         let ends: Vec<_> = chunks.iter().skip(1).map(|chunk| chunk.base).chain([i64::MAX]).collect();
         chunks.into_iter().zip(ends).map(move |(chunk, end)| {
-            let behind = parts.split_off(&end);
-            (chunk, std::mem::replace(&mut parts, behind))
+            let rest = batch_acks.split_off(&end);
+            (chunk, std::mem::replace(&mut batch_acks, rest))
         })
     }
 
@@ -288,29 +289,29 @@ impl Acks {
     }
 
     /// Merges a persisted chunk, ignoring entries that are outside `span` or at or after offset `end`.
-    pub(crate) fn restore(&mut self, segment: &LedgerSpan, end: i64, high: u32, mut deleted: RoaringBitmap) {
-        let base = segment.base + (i64::from(high) << 32);
-        let end = end.min(segment.end());
+    pub(crate) fn restore(&mut self, span: &LedgerSpan, end: i64, high_bits: u32, mut stored: RoaringBitmap) {
+        let base = span.base + (i64::from(high_bits) << 32);
+        let end = end.min(span.end());
         if let Ok(low) = u32::try_from(end - base) {
-            deleted.remove_range(low..);
+            stored.remove_range(low..);
         } else if end < base {
             return;
         }
         match u32::try_from(self.first_unacked - base) {
             Ok(low) => {
-                deleted.remove_range(..low);
+                stored.remove_range(..low);
             }
             Err(_) if self.first_unacked > base => return,
             Err(_) => {}
         }
-        if !deleted.is_empty() {
-            let chunk = self.get_or_insert_chunk(segment.ledger, high, segment.base);
-            let all = chunk.acked.flush_to_bitmap();
-            let before = all.len();
-            *all |= deleted;
-            let (more, last) = (all.len() - before, all.max().map_or(0, i64::from));
+        if !stored.is_empty() {
+            let chunk = self.get_or_insert_chunk(span.ledger, high_bits, span.base);
+            let bitmap = chunk.acked.flush_to_bitmap();
+            let previous = bitmap.len();
+            *bitmap |= stored;
+            let (added, last) = (bitmap.len() - previous, bitmap.max().map_or(0, i64::from));
             self.acked_end = self.acked_end.max(base + last + 1);
-            self.individual_count += more;
+            self.individual_count += added;
             self.advance_first_unacked();
         }
     }

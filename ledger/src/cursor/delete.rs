@@ -15,27 +15,27 @@ use crate::position::Position;
 /// Completes `done` with the persistence status, either immediately or after a write.
 fn report_persist_status(
     ledger: &LedgerCore,
-    marks: &Arc<AckState>,
+    ack_state: &Arc<AckState>,
     urgent: bool,
     done: Done<PersistStatus, CursorError>,
 ) {
-    let rests = !ledger.cursor_interval.is_zero();
-    let mut deleted = marks.lock();
-    let answer = match &mut deleted.persist {
-        Some(keeping) => keeping.request_status(urgent, rests, done),
+    let is_throttling_enabled = !ledger.cursor_interval.is_zero();
+    let mut inner = ack_state.lock();
+    let reply = match &mut inner.persist {
+        Some(persist) => persist.request_status(urgent, is_throttling_enabled, done),
         None => Reply::Ready(done, Ok(PersistStatus::InMemory)),
     };
-    drop(deleted);
-    answer.dispatch(ledger, marks);
+    drop(inner);
+    reply.dispatch(ledger, ack_state);
 }
 
 impl<T> Reply<T> {
     /// Delivers a ready reply, or wakes the writer if needed. Must be called with no lock held.
-    fn dispatch(self, ledger: &LedgerCore, marks: &Arc<AckState>) {
+    fn dispatch(self, ledger: &LedgerCore, ack_state: &Arc<AckState>) {
         match self {
-            Self::Ready(done, answer) => done.complete(answer),
+            Self::Ready(done, result) => done.complete(result),
             Self::Deferred { wake_writer: true } => {
-                ledger.send_request(WriterRequest::PersistCursor(Arc::clone(marks)))
+                ledger.send_request(WriterRequest::PersistCursor(Arc::clone(ack_state)))
             }
             Self::Deferred { wake_writer: false } => {}
         }
@@ -49,34 +49,34 @@ pub(super) fn reset(
     position: Position,
     done: Done<(), CursorError>,
 ) {
-    let marks = &core.ack_state;
+    let ack_state = &core.ack_state;
     // The registry lock prevents the target from being trimmed before the cursor retains it.
     let cursors = ledger.cursors.lock();
-    let segments = ledger.spans.lock();
-    let to = segments.offset_at_or_after(position).min(core.tail.confirmed()).max(cursors.trim_offset);
-    let segment = Arc::clone(segments.span_at(to));
-    drop(segments);
-    let place = segment.position(to);
-    let mut deleted = marks.lock();
-    let answer = match deleted.persist.as_deref_mut().map(|keeping| (keeping.check_writable(), keeping)) {
-        Some((Err(why), _)) => Reply::Ready(done, Err(why)),
-        Some((Ok(()), keeping)) => {
-            keeping.pending_reset = Some(PendingReset { target: to, done });
-            marks.pin_from(to);
-            keeping.is_dirty = true;
-            Reply::Deferred { wake_writer: keeping.queue_write(true) }
+    let spans = ledger.spans.lock();
+    let target = spans.offset_at_or_after(position).min(core.tail.confirmed()).max(cursors.trim_offset);
+    let span = Arc::clone(spans.span_at(target));
+    drop(spans);
+    let target_position = span.position(target);
+    let mut inner = ack_state.lock();
+    let reply = match inner.persist.as_deref_mut().map(|persist| (persist.check_writable(), persist)) {
+        Some((Err(reason), _)) => Reply::Ready(done, Err(reason)),
+        Some((Ok(()), persist)) => {
+            persist.pending_reset = Some(PendingReset { target, done });
+            ack_state.pin_from(target);
+            persist.is_dirty = true;
+            Reply::Deferred { wake_writer: persist.queue_write(true) }
         }
         None => {
-            marks.reset_to(&mut deleted, to, segment);
+            ack_state.reset_to(&mut inner, target, span);
             Reply::Ready(done, Ok(()))
         }
     };
-    drop((deleted, cursors));
-    if matches!(answer, Reply::Ready(_, Ok(()))) {
-        CursorCore::seek_to(core, ledger, to, place);
+    drop((inner, cursors));
+    if matches!(reply, Reply::Ready(_, Ok(()))) {
+        CursorCore::seek_to(core, ledger, target, target_position);
         ledger.send_request(WriterRequest::Trim);
     }
-    answer.dispatch(ledger, marks);
+    reply.dispatch(ledger, ack_state);
 }
 
 impl AckStateInner {
@@ -90,16 +90,16 @@ impl AckStateInner {
         end: i64,
     ) -> Result<Option<i64>, CursorError> {
         if self.span.ledger != position.ledger {
-            let segments = ledger.spans.lock();
-            match segments.by_ledger_id(position.ledger) {
-                Some(segment) => self.span = Arc::clone(segment),
-                None if segments.is_removed(position.ledger) => return Ok(None),
+            let spans = ledger.spans.lock();
+            match spans.by_ledger_id(position.ledger) {
+                Some(span) => self.span = Arc::clone(span),
+                None if spans.is_removed(position.ledger) => return Ok(None),
                 None => return Err(CursorError::NoSuchEntry(position)),
             }
         }
         let offset = self.span.base.saturating_add(position.entry);
-        let is_there = self.span.contains(offset) && offset < end;
-        if is_there { Ok(Some(offset)) } else { Err(CursorError::NoSuchEntry(position)) }
+        let exists = self.span.contains(offset) && offset < end;
+        if exists { Ok(Some(offset)) } else { Err(CursorError::NoSuchEntry(position)) }
     }
 }
 
@@ -128,19 +128,19 @@ impl ManagedCursor {
     pub fn delete(&self, positions: impl AsRef<[Position]>) -> Result<u64, CursorError> {
         let (positions, end) = (positions.as_ref(), self.core.tail.confirmed());
         // A single consumer usually acknowledges consecutive entries, so process them as runs.
-        let runs = || positions.chunk_by(|one, next| *next == one.next());
-        self.update_acks(|deleted| {
+        let runs = || positions.chunk_by(|previous, next| *next == previous.next());
+        self.update_acks(|inner| {
             if let [position] = positions {
-                let offset = deleted.resolve_offset(*position, &self.ledger, end)?;
-                return Ok(offset.map_or(0, |offset| deleted.acks.ack(offset, &deleted.span).into()));
+                let offset = inner.resolve_offset(*position, &self.ledger, end)?;
+                return Ok(offset.map_or(0, |offset| inner.acks.ack(offset, &inner.span).into()));
             }
             for position in runs().flat_map(|run| [run.first(), run.last()]).flatten() {
-                deleted.resolve_offset(*position, &self.ledger, end)?;
+                inner.resolve_offset(*position, &self.ledger, end)?;
             }
             let mut count = 0;
             for run in runs() {
-                if let Some(first) = deleted.resolve_offset(run[0], &self.ledger, end)? {
-                    count += deleted.acks.ack_range(first, run.len(), &deleted.span);
+                if let Some(first) = inner.resolve_offset(run[0], &self.ledger, end)? {
+                    count += inner.acks.ack_range(first, run.len(), &inner.span);
                 }
             }
             Ok(count)
@@ -158,16 +158,16 @@ impl ManagedCursor {
     ///
     /// # Errors
     /// Returns the same errors as [`delete`](Self::delete).
-    pub fn delete_batch_indexes(&self, position: Position, left: &[u64]) -> Result<bool, CursorError> {
+    pub fn delete_batch_indexes(&self, position: Position, ack_set: &[u64]) -> Result<bool, CursorError> {
         let end = self.core.tail.confirmed();
-        let mut is_deleted = false;
-        self.update_acks(|deleted| {
-            if let Some(offset) = deleted.resolve_offset(position, &self.ledger, end)? {
-                is_deleted = deleted.acks.ack_batch_indexes(offset, left, &deleted.span);
+        let mut is_acked = false;
+        self.update_acks(|inner| {
+            if let Some(offset) = inner.resolve_offset(position, &self.ledger, end)? {
+                is_acked = inner.acks.ack_batch_indexes(offset, ack_set, &inner.span);
             }
             Ok(1)
         })?;
-        Ok(is_deleted)
+        Ok(is_acked)
     }
 
     /// Returns the unacknowledged messages of a partially acknowledged batch entry, as set bits.
@@ -210,8 +210,8 @@ impl ManagedCursor {
         properties: Option<Properties>,
     ) -> Result<u64, CursorError> {
         let (end, last) = {
-            let segments = self.ledger.spans.lock();
-            (segments.offset_at_or_after(position), segments.last().ledger)
+            let spans = self.ledger.spans.lock();
+            (spans.offset_at_or_after(position), spans.last().ledger)
         };
         let confirmed = self.core.tail.confirmed();
         if end > confirmed || position.ledger > last {
@@ -222,14 +222,14 @@ impl ManagedCursor {
 
     fn ack_before(&self, end: i64, properties: Option<Properties>) -> Result<u64, CursorError> {
         let (mut properties, mut count) = (properties.map(Arc::new), 0);
-        self.update_acks(|deleted| {
-            let is_new = properties.is_some() && end >= deleted.acks.first_unacked();
-            count = deleted.acks.ack_before(end);
-            if let (Some(properties), true) = (&mut properties, is_new) {
+        self.update_acks(|inner| {
+            let sets_properties = properties.is_some() && end >= inner.acks.first_unacked();
+            count = inner.acks.ack_before(end);
+            if let (Some(properties), true) = (&mut properties, sets_properties) {
                 // Swap, so that the old properties are dropped after the lock is released.
-                std::mem::swap(properties, &mut deleted.mark_properties);
+                std::mem::swap(properties, &mut inner.mark_properties);
             }
-            Ok(count.max(is_new.into()))
+            Ok(count.max(sets_properties.into()))
         })?;
         Ok(count)
     }
@@ -244,9 +244,9 @@ impl ManagedCursor {
     /// Fails if the cursor rejects changes, as described for [`delete`](Self::delete).
     pub fn skip(&self, count: u64) -> Result<u64, CursorError> {
         let confirmed = self.core.tail.confirmed();
-        self.update_acks(|deleted| {
-            let end = deleted.acks.offset_after_unacked(0, count).min(confirmed);
-            Ok(deleted.acks.ack_before(end))
+        self.update_acks(|inner| {
+            let end = inner.acks.offset_after_unacked(0, count).min(confirmed);
+            Ok(inner.acks.ack_before(end))
         })
     }
 
@@ -263,11 +263,11 @@ impl ManagedCursor {
     ///
     /// Returns `false` for any other position that has no entry.
     pub fn is_deleted(&self, position: Position) -> bool {
-        let segments = self.ledger.spans.lock();
-        let has_gone = segments.is_removed(position.ledger);
-        let found = segments.exact_offset(position);
-        drop(segments);
-        has_gone || found.is_some_and(|offset| self.core.ack_state.lock().acks.is_acked(offset))
+        let spans = self.ledger.spans.lock();
+        let is_removed = spans.is_removed(position.ledger);
+        let found = spans.exact_offset(position);
+        drop(spans);
+        is_removed || found.is_some_and(|offset| self.core.ack_state.lock().acks.is_acked(offset))
     }
 
     /// Returns the cursor's properties.
@@ -288,9 +288,9 @@ impl ManagedCursor {
     pub fn set_properties(&self, properties: Properties) -> Result<(), CursorError> {
         check_properties(&properties)?;
         let mut properties = Arc::new(properties);
-        self.update_acks(|deleted| {
+        self.update_acks(|inner| {
             // Swap, so that the old properties are dropped after the lock is released.
-            std::mem::swap(&mut properties, &mut deleted.properties);
+            std::mem::swap(&mut properties, &mut inner.properties);
             Ok(1)
         })?;
         Ok(())
@@ -319,13 +319,13 @@ impl ManagedCursor {
     /// Flushes and closes the cursor, so that it can be opened again. `done` receives the result of the
     /// flush.
     pub fn close(self, done: Done<PersistStatus, CursorError>) {
-        let (ledger, marks) = (Arc::clone(&self.ledger), Arc::clone(&self.core.ack_state));
+        let (ledger, ack_state) = (Arc::clone(&self.ledger), Arc::clone(&self.core.ack_state));
         // The cursor stays open until the flush completes.
-        let done = Done::new(move |kept| {
+        let done = Done::new(move |result| {
             drop(self);
-            done.complete(kept);
+            done.complete(result);
         });
-        report_persist_status(&ledger, &marks, true, done);
+        report_persist_status(&ledger, &ack_state, true, done);
     }
 
     /// Moves the cursor forward or back, so that exactly the entries before `position` are acknowledged.
@@ -350,18 +350,18 @@ impl ManagedCursor {
         &self,
         change: impl FnOnce(&mut AckStateInner) -> Result<u64, CursorError>,
     ) -> Result<u64, CursorError> {
-        let (count, AckEffects { persist: save, evict: uncache, mark_move: (before, left) }) =
+        let (count, AckEffects { persist, evict, mark_move: (previous, first_unacked) }) =
             self.core.ack_state.update(change)?;
-        if save {
+        if persist {
             self.request_persist();
         }
-        if uncache {
+        if evict {
             self.ledger.evict_acked();
         }
         // AcqRel read-modify-write: either the writer sees the new `first_unacked`, or this thread sees the
         // writer's new `trim_at`.
         let trim_at = self.ledger.trim_at.fetch_add(0, Ordering::AcqRel);
-        if before < trim_at && trim_at <= left {
+        if previous < trim_at && trim_at <= first_unacked {
             self.ledger.send_request(WriterRequest::Trim);
         }
         Ok(count)
@@ -369,13 +369,13 @@ impl ManagedCursor {
 
     /// Allows a durable cursor to be opened again, and requests a write of any unpersisted changes.
     pub(super) fn release_durable(&self) {
-        let mut deleted = self.core.ack_state.lock();
-        let saves = deleted.persist.as_deref_mut().is_some_and(|keeping| {
-            keeping.is_open = false;
-            keeping.is_dirty && keeping.close_reason.is_none() && keeping.queue_write(true)
+        let mut inner = self.core.ack_state.lock();
+        let wake_writer = inner.persist.as_deref_mut().is_some_and(|persist| {
+            persist.is_open = false;
+            persist.is_dirty && persist.close_reason.is_none() && persist.queue_write(true)
         });
-        drop(deleted);
-        if saves {
+        drop(inner);
+        if wake_writer {
             self.request_persist();
         }
     }

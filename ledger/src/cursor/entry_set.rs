@@ -39,30 +39,31 @@ impl EntrySet {
     ///
     /// `min_hint` is the lowest entry that is expected later, and is used to place a new window.
     #[inline]
-    pub(crate) fn insert(&mut self, entry: u32, least: u32) -> bool {
+    pub(crate) fn insert(&mut self, entry: u32, min_hint: u32) -> bool {
         let word = entry / u64::BITS;
         if self.window.is_empty() {
-            let behind = self.bitmap.max().map_or(0, |last| last / u64::BITS + 1);
-            self.first_word = (least / u64::BITS).max(word.saturating_sub(MAX_WINDOW_WORDS / 2)).max(behind);
+            let after_bitmap = self.bitmap.max().map_or(0, |last| last / u64::BITS + 1);
+            self.first_word =
+                (min_hint / u64::BITS).max(word.saturating_sub(MAX_WINDOW_WORDS / 2)).max(after_bitmap);
         }
-        let Some(mut at) = word.checked_sub(self.first_word) else {
+        let Some(mut index) = word.checked_sub(self.first_word) else {
             return self.bitmap.insert(entry);
         };
-        if at >= MAX_WINDOW_WORDS {
+        if index >= MAX_WINDOW_WORDS {
             // Free half of the window, so that spills are rare.
-            self.spill_to_bitmap((at - MAX_WINDOW_WORDS / 2).min(self.window_words()));
+            self.spill_to_bitmap((index - MAX_WINDOW_WORDS / 2).min(self.window_words()));
             if self.window.is_empty() {
                 self.first_word = word;
             }
-            at = word - self.first_word;
+            index = word - self.first_word;
         }
-        let at = at as usize;
-        if at >= self.window.len() {
-            self.window.resize(at + 1, 0);
+        let index = index as usize;
+        if index >= self.window.len() {
+            self.window.resize(index + 1, 0);
         }
         let bit = 1 << (entry % u64::BITS);
-        let is_new = self.window[at] & bit == 0;
-        self.window[at] |= bit;
+        let is_new = self.window[index] & bit == 0;
+        self.window[index] |= bit;
         self.window_count += u64::from(is_new);
         is_new
     }
@@ -82,9 +83,9 @@ impl EntrySet {
     fn spill_to_bitmap(&mut self, words: u32) {
         let bytes: Vec<u8> = self.window.drain(..words as usize).flat_map(u64::to_le_bytes).collect();
         if !bytes.is_empty() {
-            let early = RoaringBitmap::from_lsb0_bytes(self.window_start(), &bytes);
-            self.window_count -= early.len();
-            self.bitmap |= early;
+            let spilled = RoaringBitmap::from_lsb0_bytes(self.window_start(), &bytes);
+            self.window_count -= spilled.len();
+            self.bitmap |= spilled;
             self.first_word += words;
         }
     }
@@ -97,37 +98,39 @@ impl EntrySet {
 
     /// Removes all entries before `end`, and returns the number removed.
     pub(crate) fn remove_before(&mut self, end: u32) -> u64 {
-        let early = if self.bitmap.is_empty() { 0 } else { self.bitmap.remove_range(..end) };
-        let (word, before) = (end / u64::BITS, self.window_count);
+        let from_bitmap = if self.bitmap.is_empty() { 0 } else { self.bitmap.remove_range(..end) };
+        let (word, previous_count) = (end / u64::BITS, self.window_count);
         while self.first_word < word
-            && let Some(gone) = self.window.pop_front()
+            && let Some(removed) = self.window.pop_front()
         {
-            self.window_count -= u64::from(gone.count_ones());
+            self.window_count -= u64::from(removed.count_ones());
             self.first_word += 1;
         }
         if self.first_word == word
             && let Some(first) = self.window.front_mut()
         {
-            let gone = *first & !(!0 << (end % u64::BITS));
-            self.window_count -= u64::from(gone.count_ones());
-            *first ^= gone;
+            let removed = *first & !(!0 << (end % u64::BITS));
+            self.window_count -= u64::from(removed.count_ones());
+            *first ^= removed;
         }
-        early + before - self.window_count
+        from_bitmap + previous_count - self.window_count
     }
 
     /// Returns the first run of consecutive entries at or after `from`.
     #[inline]
     pub(crate) fn next_run(&self, from: u32) -> Option<RangeInclusive<u32>> {
-        let first_late = self.window_start();
+        let window_start = self.window_start();
         if !self.bitmap.is_empty()
             && let Some(run) = self.bitmap.range(from..).next_range()
         {
-            let goes_on = run.end().checked_add(1) == Some(first_late);
-            let more = if goes_on { self.next_window_run(first_late) } else { None };
-            let last = more.filter(|more| *more.start() == first_late).map_or(*run.end(), |more| *more.end());
+            let touches_window = run.end().checked_add(1) == Some(window_start);
+            let window_run = if touches_window { self.next_window_run(window_start) } else { None };
+            let last = window_run
+                .filter(|window_run| *window_run.start() == window_start)
+                .map_or(*run.end(), |window_run| *window_run.end());
             return Some(*run.start()..=last);
         }
-        self.next_window_run(from.max(first_late))
+        self.next_window_run(from.max(window_start))
     }
 
     /// Returns all runs of consecutive entries at or after `from`, in order.
@@ -148,10 +151,10 @@ impl EntrySet {
 
     /// Returns the first ID in the window at or after `from` whose bit is set after applying `transform`.
     #[inline]
-    fn find_bit(&self, from: u32, shown: impl Fn(u64) -> u64) -> Option<u32> {
+    fn find_bit(&self, from: u32, transform: impl Fn(u64) -> u64) -> Option<u32> {
         let (mut word, mut mask) = (from / u64::BITS, !0 << (from % u64::BITS));
         while let Some(bits) = self.window.get(word.checked_sub(self.first_word)? as usize) {
-            let found = shown(*bits) & mask;
+            let found = transform(*bits) & mask;
             if found != 0 {
                 return Some(word * u64::BITS + found.trailing_zeros());
             }
@@ -198,30 +201,30 @@ mod tests {
             steps in steps(),
             begin in prop_oneof![Just(0), any::<u32>()],
         ) {
-            let (mut entries, mut plain) = (EntrySet::default(), BTreeSet::new());
-            let (mut next, mut least) = (begin, 0);
+            let (mut entries, mut model) = (EntrySet::default(), BTreeSet::new());
+            let (mut next, mut min_hint) = (begin, 0);
             for step in steps {
                 match step {
                     Step::Near(ahead) => {
                         let entry = next.saturating_add(ahead);
                         next = next.saturating_add(40);
-                        prop_assert_eq!(entries.insert(entry, least), plain.insert(entry));
+                        prop_assert_eq!(entries.insert(entry, min_hint), model.insert(entry));
                     }
-                    Step::Far(entry) => prop_assert_eq!(entries.insert(entry, least), plain.insert(entry)),
-                    Step::RemoveBefore(behind) => {
-                        let end = next.saturating_sub(behind);
-                        let left = plain.split_off(&end);
-                        prop_assert_eq!(entries.remove_before(end), plain.len() as u64);
-                        (plain, least) = (left, end);
+                    Step::Far(entry) => prop_assert_eq!(entries.insert(entry, min_hint), model.insert(entry)),
+                    Step::RemoveBefore(distance) => {
+                        let end = next.saturating_sub(distance);
+                        let retained = model.split_off(&end);
+                        prop_assert_eq!(entries.remove_before(end), model.len() as u64);
+                        (model, min_hint) = (retained, end);
                     }
                     Step::Fold => {
-                        prop_assert!(entries.flush_to_bitmap().iter().eq(plain.iter().copied()));
+                        prop_assert!(entries.flush_to_bitmap().iter().eq(model.iter().copied()));
                     }
                 }
-                prop_assert_eq!((entries.len(), entries.is_empty()), (plain.len() as u64, plain.is_empty()));
+                prop_assert_eq!((entries.len(), entries.is_empty()), (model.len() as u64, model.is_empty()));
             }
             let runs: Vec<_> = entries.runs(0).collect();
-            prop_assert!(runs.iter().cloned().flatten().eq(plain.iter().copied()));
+            prop_assert!(runs.iter().cloned().flatten().eq(model.iter().copied()));
             prop_assert!(
                 runs.windows(2).all(|next| next[0].end() + 1 < *next[1].start()),
                 "adjacent runs must be merged"

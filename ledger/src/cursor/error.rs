@@ -27,7 +27,8 @@ pub enum CursorError {
     /// [`repair`](crate::CursorOptions::repair) resumes from `safe`. All entries from there on are retained
     /// until the cursor is repaired or deleted.
     #[error(
-        "the cursor's stored state is damaged; open it with the `repair` option to resume from {safe} without missing entries"
+        "the cursor's stored state is damaged; open it with the `repair` option to resume from {safe} \
+         without missing entries"
     )]
     Damaged {
         /// A position from which the cursor can resume without skipping an unacknowledged entry.

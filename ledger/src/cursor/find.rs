@@ -35,12 +35,12 @@ impl ManagedCursor {
     /// or on the calling thread if nothing is read. They must not block.
     pub fn find(
         &self,
-        is_behind: impl FnMut(&Entry) -> bool + Send + 'static,
+        predicate: impl FnMut(&Entry) -> bool + Send + 'static,
         done: impl FnOnce(Result<Position, ReadError>) + Send + 'static,
     ) {
         let first = self.ledger.spans.lock().first().base;
-        let (ledger, left) = (Arc::clone(&self.ledger), first..self.core.tail.confirmed());
-        BinarySearch { ledger, range: left, predicate: is_behind, done }.step();
+        let (ledger, range) = (Arc::clone(&self.ledger), first..self.core.tail.confirmed());
+        BinarySearch { ledger, range, predicate, done }.step();
     }
 
     /// [Resets](Self::reset) the cursor to the position that [`find`](Self::find) reports for `predicate`.
@@ -48,11 +48,11 @@ impl ManagedCursor {
     /// To seek by time, use a predicate that compares a timestamp in the entry's payload.
     pub fn reset_to_first(
         &self,
-        is_behind: impl FnMut(&Entry) -> bool + Send + 'static,
+        predicate: impl FnMut(&Entry) -> bool + Send + 'static,
         done: Done<(), CursorError>,
     ) {
         let (ledger, core) = (Arc::clone(&self.ledger), Arc::clone(&self.core));
-        self.find(is_behind, move |found| match found {
+        self.find(predicate, move |found| match found {
             Ok(position) => reset(&ledger, &core, position, done),
             Err(error) => done.complete(Err(error.into())),
         });
@@ -78,16 +78,16 @@ where
 
     /// Reads the entry at `offset` in order to test it.
     fn probe(self, offset: i64) {
-        let segment = self.ledger.span_at(offset);
-        if offset < segment.base {
-            return self.resume_from(segment.base);
+        let span = self.ledger.span_at(offset);
+        if offset < span.base {
+            return self.resume_from(span.base);
         }
-        let Position { ledger, entry } = segment.position(offset);
+        let Position { ledger, entry } = span.position(offset);
         let request = ReadRequest { ledger, first: entry, count: 1, last_confirmed: (ledger, entry) };
-        let (core, completes) = (Arc::clone(&self.ledger), Arc::clone(&self.ledger));
+        let (core, callback_core) = (Arc::clone(&self.ledger), Arc::clone(&self.ledger));
         core.entry_cache().read(request, Vec::new(), move |read: Result<Vec<ReadEntry<_>>, _>| {
             let read = read.map(|read| read.into_iter().next().map(Entry::from)).map_err(ReadError::from);
-            completes.complete_read(read, move |read| self.on_read(offset, read));
+            callback_core.complete_read(read, move |read| self.on_read(offset, read));
         });
     }
 
@@ -99,17 +99,17 @@ where
 
     /// Handles a failed probe: skips a trimmed or lost ledger, and fails the search on any other error.
     fn on_read_error(self, offset: i64, error: ReadError) {
-        let segment = self.ledger.span_at(offset);
-        if offset < segment.base {
+        let span = self.ledger.span_at(offset);
+        if offset < span.base {
             // The entry was trimmed during the search.
-            self.resume_from(segment.base);
+            self.resume_from(span.base);
         } else if !matches!(error, ReadError::Storage(StoreError::NoSuchLedger(_))) {
             self.complete(Err(error));
-        } else if self.range.start < segment.base {
+        } else if self.range.start < span.base {
             // The entry just before a lost ledger determines on which side of it to continue.
-            self.probe(segment.base - 1);
+            self.probe(span.base - 1);
         } else {
-            self.resume_from(segment.end());
+            self.resume_from(span.end());
         }
     }
 
@@ -118,15 +118,15 @@ where
             Ok(entry) => entry,
             Err(error) => return self.on_read_error(offset, error),
         };
-        let is_behind = &mut self.predicate;
+        let predicate = &mut self.predicate;
         // A missing entry or a panic in the predicate counts as no match.
-        let mut behind = false;
+        let mut is_match = false;
         if let Some(entry) = &entry
-            && let Err(payload) = unwind::catch(|| behind = is_behind(entry))
+            && let Err(payload) = unwind::catch(|| is_match = predicate(entry))
         {
             unwind::discard(payload);
         }
-        self.range = if behind { self.range.start..offset } else { offset + 1..self.range.end };
+        self.range = if is_match { self.range.start..offset } else { offset + 1..self.range.end };
         contained(|| drop(entry));
         self.step();
     }

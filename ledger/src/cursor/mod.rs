@@ -119,14 +119,14 @@ impl CursorCore {
         reader.active.advance_to((position.ledger, position.entry));
         drop(reader);
         if core.tail.has_waiter() {
-            let told = Arc::clone(core);
-            let tell = move || {
-                if told.has_more() && told.tail.take_waiter() {
-                    Self::notify_reader(&told);
+            let cursor = Arc::clone(core);
+            let notify = move || {
+                if cursor.has_more() && cursor.tail.take_waiter() {
+                    Self::notify_reader(&cursor);
                 }
             };
             // If the worker rejects the job, no notification can be delivered.
-            let _taken = ledger.worker.submit(Job::new(tell));
+            let _submitted = ledger.worker.submit(Job::new(notify));
         }
     }
 
@@ -222,23 +222,23 @@ impl ManagedCursor {
     pub(crate) fn attach(
         ledger: &Arc<LedgerCore>,
         cursors: &mut CursorRegistry,
-        marks: Arc<AckState>,
+        ack_state: Arc<AckState>,
         confirmed: i64,
-        more: Arc<Listener>,
+        listener: Arc<Listener>,
     ) -> Self {
-        let first = marks.first_unacked();
-        let segment = ledger.span_at(first);
-        let position = segment.position(first);
+        let first = ack_state.first_unacked();
+        let span = ledger.span_at(first);
+        let position = span.position(first);
         let active = ledger.active_cursors.add((position.ledger, position.entry));
         let core = Arc::new(CursorCore {
             tail: Tail::new(confirmed),
-            listener: more,
+            listener,
             read_offset: AtomicI64::new(first),
-            ack_state: marks,
+            ack_state,
             reader: Mutex::new(ReaderState {
                 active,
                 spare_buffer: Vec::new(),
-                span: segment,
+                span,
                 seek_generation: 0,
                 is_closed: false,
             }),
@@ -262,10 +262,10 @@ impl ManagedCursor {
     pub fn scan(
         &self,
         options: ScanOptions,
-        see: impl FnMut(&Entry) -> bool + Send + 'static,
+        visitor: impl FnMut(&Entry) -> bool + Send + 'static,
         done: impl FnOnce(Result<ScanOutcome, ScanError>) + Send + 'static,
     ) {
-        scan::start_scan(&self.ledger, &self.core, options, see, done);
+        scan::start_scan(&self.ledger, &self.core, options, visitor, done);
     }
 
     /// Checks whether there are entries to read, without blocking.
@@ -291,10 +291,10 @@ impl ManagedCursor {
     /// Acknowledgements are unchanged. An in-flight read may still return entries from the old position, but
     /// does not advance the new one.
     pub fn seek(&self, position: Position) {
-        let segments = self.ledger.spans.lock();
-        let next = segments.offset_at_or_after(position).min(self.core.tail.confirmed());
-        let position = segments.span_at(next).position(next);
-        drop(segments);
+        let spans = self.ledger.spans.lock();
+        let next = spans.offset_at_or_after(position).min(self.core.tail.confirmed());
+        let position = spans.span_at(next).position(next);
+        drop(spans);
         CursorCore::seek_to(&self.core, &self.ledger, next, position);
     }
 
@@ -324,7 +324,7 @@ impl ManagedCursor {
 impl Drop for ManagedCursor {
     fn drop(&mut self) {
         // Close first, so that an in-flight read that finds no entries cannot start waiting again.
-        let _told_below = self.core.close();
+        let _had_waiter = self.core.close();
         self.fail_waiting_read();
         self.release_durable();
         self.ledger.unregister_cursor(&self.core);

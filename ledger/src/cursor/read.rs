@@ -76,8 +76,8 @@ impl ManagedCursor {
         done: impl FnOnce(Result<Vec<Entry>, ReadError>) + Send + 'static,
     ) {
         unwind::clear(&mut buffer);
-        let (left, limits) = bounds.into().split();
-        start_read(&self.ledger, &self.core, left, limits, buffer, done);
+        let (max_entries, limits) = bounds.into().split();
+        start_read(&self.ledger, &self.core, max_entries, limits, buffer, done);
     }
 }
 
@@ -86,7 +86,7 @@ impl ManagedCursor {
 pub(super) fn start_read(
     ledger: &Arc<LedgerCore>,
     core: &Arc<CursorCore>,
-    left: i64,
+    max_entries: i64,
     limits: ExtraBounds,
     buffer: Vec<Entry>,
     done: impl FnOnce(Result<Vec<Entry>, ReadError>) + Send + 'static,
@@ -97,15 +97,15 @@ pub(super) fn start_read(
             ledger,
             core,
             seek_generation: None,
-            remaining: left,
+            remaining: max_entries,
             limits,
             buffer,
             callback: DirectCallback(done),
         }
         .read_next(),
-        Some(most) => {
-            let asker = TimedCallback::new(&ledger, most, done);
-            ReadOp { ledger, core, seek_generation: None, remaining: left, limits, buffer, callback: asker }
+        Some(timeout) => {
+            let callback = TimedCallback::new(&ledger, timeout, done);
+            ReadOp { ledger, core, seek_generation: None, remaining: max_entries, limits, buffer, callback }
                 .read_next();
         }
     }
@@ -151,20 +151,20 @@ pub(super) struct TimedCallback {
 impl TimedCallback {
     pub(super) fn new(
         ledger: &Arc<LedgerCore>,
-        most: Duration,
+        timeout: Duration,
         done: impl FnOnce(Result<Vec<Entry>, ReadError>) + Send + 'static,
     ) -> Self {
-        let call: Arc<Mutex<Option<ReadCallback>>> = Arc::new(Mutex::new(Some(Box::new(done))));
-        let (late, core) = (Arc::clone(&call), Arc::clone(ledger));
+        let pending: Arc<Mutex<Option<ReadCallback>>> = Arc::new(Mutex::new(Some(Box::new(done))));
+        let (timer_slot, core) = (Arc::clone(&pending), Arc::clone(ledger));
         let job = Job::new(move || {
-            let call = late.lock().take();
-            if let Some(call) = call {
+            let callback = timer_slot.lock().take();
+            if let Some(callback) = callback {
                 core.counters.failed_reads.add(1);
-                core.complete_read(Err(ReadError::TimedOut), call);
+                core.complete_read(Err(ReadError::TimedOut), callback);
             }
         });
-        let timer = ledger.timers.once(most, job).ok();
-        Self { ledger: Arc::clone(ledger), pending: call, claimed: None, timer }
+        let timer = ledger.timers.once(timeout, job).ok();
+        Self { ledger: Arc::clone(ledger), pending, claimed: None, timer }
     }
 }
 
@@ -174,7 +174,7 @@ impl ReadCompletion for TimedCallback {
     fn claim(&mut self) -> bool {
         self.claimed = self.pending.lock().take();
         if let (Some(timer), true) = (self.timer, self.claimed.is_some()) {
-            let _unrun = self.ledger.timers.cancel(timer);
+            let _cancelled = self.ledger.timers.cancel(timer);
         }
         self.claimed.is_some()
     }
@@ -199,8 +199,8 @@ struct SpanSnapshot {
 
 impl SpanSnapshot {
     #[inline]
-    fn new(segment: &LedgerSpan, moves: u32) -> Self {
-        Self { ledger: segment.ledger, base: segment.base, end: segment.end(), seek_generation: moves }
+    fn new(span: &LedgerSpan, seek_generation: u32) -> Self {
+        Self { ledger: span.ledger, base: span.base, end: span.end(), seek_generation }
     }
 }
 
@@ -241,33 +241,33 @@ impl<A: ReadCompletion> ReadOp<A> {
         if !reader.span.contains(first) {
             reader.span = self.ledger.span_at(first);
         }
-        let place = SpanSnapshot::new(&reader.span, reader.seek_generation);
-        let most = if self.limits.is_some() {
+        let snapshot = SpanSnapshot::new(&reader.span, reader.seek_generation);
+        let max_entries = if self.limits.is_some() {
             self.estimate_max_entries(&reader.span, confirmed)
         } else {
             self.remaining
         };
         // The entry at `first` may have been acknowledged and trimmed concurrently.
-        let first = first.max(place.base);
+        let first = first.max(snapshot.base);
         let spare = std::mem::take(&mut reader.spare_buffer);
         drop(reader);
-        let there = confirmed.min(place.end);
-        let end = there.min(first.saturating_add(most)).max(first);
+        let readable_end = confirmed.min(snapshot.end);
+        let end = readable_end.min(first.saturating_add(max_entries)).max(first);
         let count = u32::try_from(end - first).unwrap_or(u32::MAX);
         let request = ReadRequest {
-            ledger: place.ledger,
-            first: first - place.base,
+            ledger: snapshot.ledger,
+            first: first - snapshot.base,
             count,
-            last_confirmed: (place.ledger, there - 1 - place.base),
+            last_confirmed: (snapshot.ledger, readable_end - 1 - snapshot.base),
         };
         let ledger = Arc::clone(&self.ledger);
         if self.buffer.is_empty() {
-            ledger.entry_cache().read(request, spare, move |result| self.on_read(first, result, place));
+            ledger.entry_cache().read(request, spare, move |result| self.on_read(first, result, snapshot));
         } else {
             // The buffered entries hold a permit that cannot be released while this read waits. If no permit
             // is available, complete with those entries instead.
-            let came = move |result| self.on_read(first, result, place);
-            ledger.entry_cache().read_without_waiting(request, spare, came);
+            let on_read = move |result| self.on_read(first, result, snapshot);
+            ledger.entry_cache().read_without_waiting(request, spare, on_read);
         }
     }
 
@@ -277,10 +277,10 @@ impl<A: ReadCompletion> ReadOp<A> {
         mut self,
         first: i64,
         result: Result<Vec<ReadEntry<Bytes>>, folio_cache::ReadError>,
-        place: SpanSnapshot,
+        snapshot: SpanSnapshot,
     ) {
-        let mut read = match result {
-            Ok(read) => read,
+        let mut entries = match result {
+            Ok(entries) => entries,
             // The entries may have been acknowledged and trimmed concurrently, so retry after them. If the
             // cursor was closed, `read_next` reports that.
             Err(_) if self.core.next_unacked() > first || self.core.reader.lock().is_closed => {
@@ -289,45 +289,45 @@ impl<A: ReadCompletion> ReadOp<A> {
             Err(error) => return self.fail(error.into()),
         };
         if self.limits.is_some() {
-            self.truncate_to_max_bytes(&mut read);
+            self.truncate_to_max_bytes(&mut entries);
         }
-        let count = i64::try_from(read.len()).unwrap_or(0);
+        let count = i64::try_from(entries.len()).unwrap_or(0);
         let next = first + count;
-        let has_deleted = self.core.ack_state.acked_end() > first;
-        if has_deleted && count > 0 && self.core.ack_state.lock().acks.next_unacked(first) >= next {
-            return self.skip_acked(read);
+        let has_acks = self.core.ack_state.acked_end() > first;
+        if has_acks && count > 0 && self.core.ack_state.lock().acks.next_unacked(first) >= next {
+            return self.skip_acked(entries);
         }
         if !self.callback.claim() {
-            return drop_all(read);
+            return drop_all(entries);
         }
-        self.ledger.entry_cache().mark_read(&read);
+        self.ledger.entry_cache().mark_read(&entries);
         self.ledger.counters.read_entries.add(count.cast_unsigned());
-        if has_deleted {
-            self.collect_unacked(first, &mut read);
+        if has_acks {
+            self.collect_unacked(first, &mut entries);
         } else {
-            self.buffer.extend(read.drain(..).map(Entry::from));
+            self.buffer.extend(entries.drain(..).map(Entry::from));
         }
-        self.advance_cursor(next, read, place);
-        if A::CROSSES_LEDGERS && next == place.end && 0 < count && count < self.remaining {
+        self.advance_cursor(next, entries, snapshot);
+        if A::CROSSES_LEDGERS && next == snapshot.end && 0 < count && count < self.remaining {
             self.remaining -= count;
             return self.schedule_next_ledger();
         }
-        let Self { ledger, buffer, callback: asker, .. } = self;
-        if let Some(done) = asker.take() {
+        let Self { ledger, buffer, callback, .. } = self;
+        if let Some(done) = callback.take() {
             ledger.complete_read(Ok(buffer), done);
         }
     }
 
     /// Advances the read position to `next` unless a seek intervened, and saves the buffer for reuse.
     #[inline]
-    fn advance_cursor(&self, next: i64, read: Vec<ReadEntry<Bytes>>, place: SpanSnapshot) {
+    fn advance_cursor(&self, next: i64, spare_buffer: Vec<ReadEntry<Bytes>>, snapshot: SpanSnapshot) {
         let mut reader = self.core.reader.lock();
-        if reader.seek_generation == place.seek_generation {
+        if reader.seek_generation == snapshot.seek_generation {
             // Relaxed: the next read happens after this one.
             self.core.read_offset.store(next, Ordering::Relaxed);
-            reader.active.advance_to((place.ledger, next - place.base));
+            reader.active.advance_to((snapshot.ledger, next - snapshot.base));
         }
-        reader.spare_buffer = read;
+        reader.spare_buffer = spare_buffer;
     }
 
     /// Discards entries that were all acknowledged while the read was in flight, and reads again.
@@ -335,19 +335,19 @@ impl<A: ReadCompletion> ReadOp<A> {
     /// The read position is not advanced: reads skip acknowledged entries anyway, and this read may have
     /// timed out.
     #[cold]
-    fn skip_acked(self, read: Vec<ReadEntry<Bytes>>) {
-        self.ledger.entry_cache().mark_read(&read);
+    fn skip_acked(self, entries: Vec<ReadEntry<Bytes>>) {
+        self.ledger.entry_cache().mark_read(&entries);
         // Release the entries' permit first, because the next read may wait for one.
-        drop_all(read);
+        drop_all(entries);
         self.read_next();
     }
 
     /// Moves the unacknowledged entries into the result buffer and drops the rest.
     #[cold]
-    fn collect_unacked(&mut self, first: i64, read: &mut Vec<ReadEntry<Bytes>>) {
-        let is_left = self.core.ack_state.lock().acks.unacked_mask(first, read.len());
-        for (entry, is_left) in read.drain(..).zip(is_left) {
-            if is_left {
+    fn collect_unacked(&mut self, first: i64, entries: &mut Vec<ReadEntry<Bytes>>) {
+        let mask = self.core.ack_state.lock().acks.unacked_mask(first, entries.len());
+        for (entry, is_unacked) in entries.drain(..).zip(mask) {
+            if is_unacked {
                 self.buffer.push(entry.into());
             } else {
                 contained(|| drop(entry));
@@ -357,9 +357,9 @@ impl<A: ReadCompletion> ReadOp<A> {
 
     /// Estimates how many entries fit into the remaining bytes, from the average entry size of `span`.
     #[cold]
-    fn estimate_max_entries(&self, segment: &LedgerSpan, confirmed: i64) -> i64 {
-        let entries = u64::try_from(confirmed.min(segment.end()) - segment.base).unwrap_or(0);
-        let average = segment.bytes().checked_div(entries).unwrap_or(0);
+    fn estimate_max_entries(&self, span: &LedgerSpan, confirmed: i64) -> i64 {
+        let entries = u64::try_from(confirmed.min(span.end()) - span.base).unwrap_or(0);
+        let average = span.bytes().checked_div(entries).unwrap_or(0);
         let fits = self
             .remaining_bytes()
             .checked_div(average)
@@ -368,22 +368,22 @@ impl<A: ReadCompletion> ReadOp<A> {
     }
 
     fn remaining_bytes(&self) -> u64 {
-        let most = self.limits.as_ref().map_or(u64::MAX, |limits| limits.0);
-        most.saturating_sub(self.buffer.iter().map(|entry| entry.payload.len() as u64).sum())
+        let max_bytes = self.limits.as_ref().map_or(u64::MAX, |limits| limits.0);
+        max_bytes.saturating_sub(self.buffer.iter().map(|entry| entry.payload.len() as u64).sum())
     }
 
     /// Drops the entries that exceed `max_bytes`, except for the first entry of the whole read.
     #[cold]
-    fn truncate_to_max_bytes(&self, read: &mut Vec<ReadEntry<Bytes>>) {
-        let mut left = self.remaining_bytes();
-        let fits = read.iter().take_while(|entry| {
+    fn truncate_to_max_bytes(&self, entries: &mut Vec<ReadEntry<Bytes>>) {
+        let mut remaining = self.remaining_bytes();
+        let fits = entries.iter().take_while(|entry| {
             let bytes = entry.value.len() as u64;
-            let fits = bytes <= left;
-            left = left.saturating_sub(bytes);
+            let fits = bytes <= remaining;
+            remaining = remaining.saturating_sub(bytes);
             fits
         });
         let fits = fits.count().max(self.buffer.is_empty().into());
-        drop_all(read.drain(fits.min(read.len())..));
+        drop_all(entries.drain(fits.min(entries.len())..));
     }
 
     /// Continues into the next ledger on the worker, or completes the read if no confirmed entries remain.
@@ -393,16 +393,16 @@ impl<A: ReadCompletion> ReadOp<A> {
             return self.complete();
         }
         let worker = Arc::clone(&self.ledger.worker);
-        let leg = ReadContinuation(Some(self));
+        let continuation = ReadContinuation(Some(self));
         // A rejected job is dropped, which completes the read with the entries so far.
-        let _taken = worker.submit(Job::new(move || leg.run()));
+        let _submitted = worker.submit(Job::new(move || continuation.run()));
     }
 
     /// Completes the read with the entries so far.
     #[cold]
     fn complete(self) {
-        let Self { ledger, buffer, callback: asker, .. } = self;
-        if let Some(done) = asker.take() {
+        let Self { ledger, buffer, callback, .. } = self;
+        if let Some(done) = callback.take() {
             ledger.complete_read(Ok(buffer), done);
         }
     }
@@ -413,8 +413,8 @@ impl<A: ReadCompletion> ReadOp<A> {
         if !self.buffer.is_empty() {
             return self.complete();
         }
-        let Self { ledger, callback: asker, .. } = self;
-        if let Some(done) = asker.take() {
+        let Self { ledger, callback, .. } = self;
+        if let Some(done) = callback.take() {
             ledger.counters.failed_reads.add(1);
             ledger.complete_read(Err(error), done);
         }
@@ -426,16 +426,16 @@ struct ReadContinuation<A: ReadCompletion>(Option<ReadOp<A>>);
 
 impl<A: ReadCompletion> ReadContinuation<A> {
     fn run(mut self) {
-        if let Some(reading) = self.0.take() {
-            reading.read_next();
+        if let Some(op) = self.0.take() {
+            op.read_next();
         }
     }
 }
 
 impl<A: ReadCompletion> Drop for ReadContinuation<A> {
     fn drop(&mut self) {
-        if let Some(reading) = self.0.take() {
-            reading.complete();
+        if let Some(op) = self.0.take() {
+            op.complete();
         }
     }
 }

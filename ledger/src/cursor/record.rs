@@ -98,8 +98,8 @@ pub(crate) fn cursor_fence_key(id: u64, epoch: u64) -> String {
 
 /// Parses the key of a head or piece into the managed ledger ID, the piece number and the cursor name.
 pub(crate) fn parse_cursor_key(key: &str) -> Option<(u64, usize, &str)> {
-    let (before, name) = key.split_at_checked(KEY_PREFIX_LEN)?;
-    let (id, piece) = before.strip_prefix("cursors/")?.strip_suffix('/')?.split_once('/')?;
+    let (prefix, name) = key.split_at_checked(KEY_PREFIX_LEN)?;
+    let (id, piece) = prefix.strip_prefix("cursors/")?.strip_suffix('/')?.split_once('/')?;
     Some((u64::from_str_radix(id, 16).ok()?, usize::from_str_radix(piece, 16).ok()?, name))
 }
 
@@ -119,8 +119,8 @@ impl CursorHead {
     fn encode(&self) -> Vec<u8> {
         let mut out = vec![VERSION];
         let (ledger, entry) = self.first_unacked;
-        for number in [self.epoch, self.revision, ledger.cast_unsigned(), entry.cast_unsigned()] {
-            put_varint(&mut out, number);
+        for value in [self.epoch, self.revision, ledger.cast_unsigned(), entry.cast_unsigned()] {
+            put_varint(&mut out, value);
         }
         put_properties(&mut out, &self.properties);
         put_properties(&mut out, &self.mark_properties);
@@ -133,14 +133,14 @@ impl CursorHead {
     /// Returns `None` if the value is malformed or has another format version.
     pub(crate) fn decode(value: &[u8]) -> Option<(Self, &[u8])> {
         let (&VERSION, mut rest) = value.split_first()? else { return None };
-        let from = &mut rest;
+        let input = &mut rest;
         let head = Self {
-            epoch: read_varint(from)?,
-            revision: read_varint(from)?,
-            first_unacked: (read_varint_i64(from)?, read_varint_i64(from)?),
-            properties: read_properties(from)?,
-            mark_properties: read_properties(from)?,
-            pieces: usize::try_from(read_varint(from)?).ok()?,
+            epoch: read_varint(input)?,
+            revision: read_varint(input)?,
+            first_unacked: (read_varint_i64(input)?, read_varint_i64(input)?),
+            properties: read_properties(input)?,
+            mark_properties: read_properties(input)?,
+            pieces: usize::try_from(read_varint(input)?).ok()?,
         };
         Some((head, rest))
     }
@@ -153,22 +153,22 @@ impl CursorHead {
         &mut self,
         (id, name): (u64, &str),
         expected: Expected,
-        deleted: &Bytes,
-        before: usize,
+        encoded_acks: &Bytes,
+        previous_pieces: usize,
     ) -> Vec<Change> {
         // Measure the head with the longest possible piece count.
         self.pieces = MAX_PIECES;
-        let room = MAX_VALUE_BYTES.saturating_sub(self.encode().len());
-        let inside = room.min(deleted.len());
-        let pieces = deleted[inside..].chunks(MAX_VALUE_BYTES);
+        let capacity = MAX_VALUE_BYTES.saturating_sub(self.encode().len());
+        let inline_len = capacity.min(encoded_acks.len());
+        let pieces = encoded_acks[inline_len..].chunks(MAX_VALUE_BYTES);
         self.pieces = pieces.len();
-        let head = [&self.encode(), &deleted[..inside]].concat().into();
-        let pieces = pieces.map(|piece| Some(deleted.slice_ref(piece)));
-        let gone = (self.pieces..before).map(|_| None);
+        let head = [&self.encode(), &encoded_acks[..inline_len]].concat().into();
+        let pieces = pieces.map(|piece| Some(encoded_acks.slice_ref(piece)));
+        let deletions = (self.pieces..previous_pieces).map(|_| None);
         let expected = std::iter::once(expected).chain(std::iter::repeat(Expected::Any));
-        let values = std::iter::once(Some(head)).chain(pieces).chain(gone);
+        let values = std::iter::once(Some(head)).chain(pieces).chain(deletions);
         let change =
-            |(number, (expected, value))| Change { key: cursor_key(id, name, number), expected, value };
+            |(piece, (expected, value))| Change { key: cursor_key(id, name, piece), expected, value };
         expected.zip(values).enumerate().map(change).collect()
     }
 }
@@ -176,103 +176,105 @@ impl CursorHead {
 /// Encodes the individual and batch acknowledgements, omitting the highest positions to fit `max_bytes`.
 ///
 /// Returns the encoding and the number of entries omitted.
-pub(crate) fn encode_acks(acks: Acks, most: usize) -> (Bytes, u64) {
+pub(crate) fn encode_acks(acks: Acks, max_bytes: usize) -> (Bytes, u64) {
     if acks.individual_count() == 0 && acks.batch_acks().len() == 0 {
         return (Bytes::new(), 0);
     }
-    let most = most.min(MAX_PIECES * MAX_VALUE_BYTES);
+    let max_bytes = max_bytes.min(MAX_PIECES * MAX_VALUE_BYTES);
     let (mut bitmaps, mut out) = (0, Vec::new());
-    let (mut count, mut parts) = (0, Vec::new());
-    let mut left_out = 0;
-    for (mut chunk, partly) in acks.into_chunks() {
+    let (mut count, mut batch_section) = (0, Vec::new());
+    let mut omitted = 0;
+    for (mut chunk, batch_acks) in acks.into_chunks() {
         let base = chunk.base;
-        let deleted = chunk.acked.flush_to_bitmap();
-        deleted.optimize();
+        let bitmap = chunk.acked.flush_to_bitmap();
+        bitmap.optimize();
         // `ends` records where each batch acknowledgement ends in `batch_section`.
-        let begin = parts.len();
-        let mut ends = Vec::with_capacity(partly.len());
-        for (offset, BatchAck { position, ack_set: left }) in partly {
-            put_batch_ack(&mut parts, position, &left);
-            ends.push((offset, parts.len()));
+        let begin = batch_section.len();
+        let mut ends = Vec::with_capacity(batch_acks.len());
+        for (offset, BatchAck { position, ack_set }) in batch_acks {
+            put_batch_ack(&mut batch_section, position, &ack_set);
+            ends.push((offset, batch_section.len()));
         }
         // Once one acknowledgement is omitted, all later ones are omitted too.
-        let room = if left_out > 0 { 0 } else { most.saturating_sub(out.len() + begin + MAX_HEADER_BYTES) };
-        while !(deleted.is_empty() && ends.is_empty())
-            && deleted.serialized_size() + parts.len() - begin > room
+        let capacity =
+            if omitted > 0 { 0 } else { max_bytes.saturating_sub(out.len() + begin + MAX_HEADER_BYTES) };
+        while !(bitmap.is_empty() && ends.is_empty())
+            && bitmap.serialized_size() + batch_section.len() - begin > capacity
         {
             // Cut at the median of the individual or the batch acknowledgements, whichever are more numerous.
-            let half = u32::try_from(deleted.len() / 2).ok().filter(|_| deleted.len() >= ends.len() as u64);
-            let end = match half.and_then(|half| deleted.select(half)) {
+            let half = u32::try_from(bitmap.len() / 2).ok().filter(|_| bitmap.len() >= ends.len() as u64);
+            let end = match half.and_then(|half| bitmap.select(half)) {
                 Some(entry) => base + i64::from(entry),
                 None => ends[ends.len() / 2].0,
             };
             if let Ok(entry) = u32::try_from((end - base).max(0)) {
-                left_out += deleted.remove_range(entry..);
+                omitted += bitmap.remove_range(entry..);
             }
             let fit = ends.partition_point(|&(offset, _)| offset < end);
-            left_out += (ends.len() - fit) as u64;
+            omitted += (ends.len() - fit) as u64;
             ends.truncate(fit);
-            parts.truncate(ends.last().map_or(begin, |&(_, end)| end));
+            batch_section.truncate(ends.last().map_or(begin, |&(_, end)| end));
         }
         count += ends.len() as u64;
-        if deleted.is_empty() {
+        if bitmap.is_empty() {
             continue;
         }
         bitmaps += 1;
-        put_bitmap(&mut out, chunk.ledger, chunk.high_bits, deleted);
+        put_bitmap(&mut out, chunk.ledger, chunk.high_bits, bitmap);
     }
-    (join_sections([(bitmaps, out), (count, parts)]), left_out)
+    (join_sections([(bitmaps, out), (count, batch_section)]), omitted)
 }
 
-fn put_bitmap(out: &mut Vec<u8>, ledger: i64, high: u32, bitmap: &RoaringBitmap) {
-    for number in [ledger.cast_unsigned(), high.into(), bitmap.serialized_size() as u64] {
-        put_varint(out, number);
+fn put_bitmap(out: &mut Vec<u8>, ledger: i64, high_bits: u32, bitmap: &RoaringBitmap) {
+    for value in [ledger.cast_unsigned(), high_bits.into(), bitmap.serialized_size() as u64] {
+        put_varint(out, value);
     }
     bitmap.serialize_into(out).expect("writing to a vector cannot fail");
 }
 
-fn put_batch_ack(out: &mut Vec<u8>, position: Position, left: &[u64]) {
-    for number in [position.ledger.cast_unsigned(), position.entry.cast_unsigned(), left.len() as u64] {
-        put_varint(out, number);
+fn put_batch_ack(out: &mut Vec<u8>, position: Position, ack_set: &[u64]) {
+    for value in [position.ledger.cast_unsigned(), position.entry.cast_unsigned(), ack_set.len() as u64] {
+        put_varint(out, value);
     }
-    out.extend(left.iter().flat_map(|word| word.to_le_bytes()));
+    out.extend(ack_set.iter().flat_map(|word| word.to_le_bytes()));
 }
 
 /// Joins the encoded bitmaps and the encoded partly acknowledged entries, each preceded by their count.
 fn join_sections(sections: [(u64, Vec<u8>); 2]) -> Bytes {
-    let mut all = Vec::with_capacity(sections[0].1.len() + sections[1].1.len() + MAX_HEADER_BYTES);
+    let mut joined = Vec::with_capacity(sections[0].1.len() + sections[1].1.len() + MAX_HEADER_BYTES);
     for (count, mut section) in sections {
-        put_varint(&mut all, count);
-        all.append(&mut section);
+        put_varint(&mut joined, count);
+        joined.append(&mut section);
     }
-    all.into()
+    joined.into()
 }
 
 /// Re-encodes valid acknowledgements with the entry IDs that `renumber` returns. `None` drops an entry.
 #[cfg(not(any(loom, shuttle)))]
-pub(crate) fn renumber_acks(kept: &[u8], renumber: impl Fn(Position) -> Option<i64>) -> Bytes {
+pub(crate) fn renumber_acks(encoded: &[u8], renumber: impl Fn(Position) -> Option<i64>) -> Bytes {
     let mut ledgers = std::collections::BTreeMap::<i64, roaring::RoaringTreemap>::new();
-    let (mut bitmaps, mut parts) = ((0, Vec::new()), (0, Vec::new()));
-    decode_acks(kept, |deleted| match deleted {
-        StoredAck::Entries(ledger, high, entries) => {
-            let old =
-                entries.iter().map(|low| Position { ledger, entry: i64::from(high) << 32 | i64::from(low) });
+    let (mut bitmaps, mut batch_section) = ((0, Vec::new()), (0, Vec::new()));
+    decode_acks(encoded, |ack| match ack {
+        StoredAck::Entries(ledger, high_bits, entries) => {
+            let old = entries
+                .iter()
+                .map(|low| Position { ledger, entry: i64::from(high_bits) << 32 | i64::from(low) });
             ledgers.entry(ledger).or_default().extend(old.filter_map(&renumber).map(i64::cast_unsigned));
         }
-        StoredAck::BatchIndexes(position, left) => {
+        StoredAck::BatchIndexes(position, ack_set) => {
             if let Some(entry) = renumber(position) {
-                parts.0 += 1;
-                put_batch_ack(&mut parts.1, Position { entry, ..position }, &left);
+                batch_section.0 += 1;
+                put_batch_ack(&mut batch_section.1, Position { entry, ..position }, &ack_set);
             }
         }
     });
     for (ledger, entries) in ledgers {
-        for (high, bitmap) in entries.bitmaps() {
+        for (high_bits, bitmap) in entries.bitmaps() {
             bitmaps.0 += 1;
-            put_bitmap(&mut bitmaps.1, ledger, high, bitmap);
+            put_bitmap(&mut bitmaps.1, ledger, high_bits, bitmap);
         }
     }
-    join_sections([bitmaps, parts])
+    join_sections([bitmaps, batch_section])
 }
 
 /// One decoded item of a cursor's individual acknowledgements.
@@ -286,17 +288,17 @@ enum StoredAck {
 /// Applies encoded acknowledgements to `acks`, for the entries that exist before offset `end`.
 ///
 /// Returns `false` if the encoding is malformed.
-pub(crate) fn restore_acks(acks: &mut Acks, segments: &LedgerSpans, end: i64, kept: &[u8]) -> bool {
-    let restored = decode_acks(kept, |deleted| match deleted {
-        StoredAck::Entries(ledger, high, deleted) => {
+pub(crate) fn restore_acks(acks: &mut Acks, spans: &LedgerSpans, end: i64, encoded: &[u8]) -> bool {
+    let restored = decode_acks(encoded, |ack| match ack {
+        StoredAck::Entries(ledger, high_bits, bitmap) => {
             // A trimmed ledger precedes the first unacknowledged entry, so its bitmap is not needed.
-            if let Some(segment) = segments.by_ledger_id(ledger) {
-                acks.restore(segment, end, high, deleted);
+            if let Some(span) = spans.by_ledger_id(ledger) {
+                acks.restore(span, end, high_bits, bitmap);
             }
         }
-        StoredAck::BatchIndexes(position, left) => {
-            if let Some(offset) = segments.exact_offset(position).filter(|&offset| offset < end) {
-                acks.ack_batch_indexes(offset, &left, segments.span_at(offset));
+        StoredAck::BatchIndexes(position, ack_set) => {
+            if let Some(offset) = spans.exact_offset(position).filter(|&offset| offset < end) {
+                acks.ack_batch_indexes(offset, &ack_set, spans.span_at(offset));
             }
         }
     });
@@ -305,42 +307,42 @@ pub(crate) fn restore_acks(acks: &mut Acks, segments: &LedgerSpans, end: i64, ke
 
 /// Returns the number of fully acknowledged entries in `encoded`, or `None` if it is malformed.
 #[cfg(not(any(loom, shuttle)))]
-pub(crate) fn count_acks(kept: &[u8]) -> Option<u64> {
+pub(crate) fn count_acks(encoded: &[u8]) -> Option<u64> {
     let mut count = 0;
-    decode_acks(kept, |deleted| {
-        if let StoredAck::Entries(_, _, deleted) = deleted {
-            count += deleted.len();
+    decode_acks(encoded, |ack| {
+        if let StoredAck::Entries(_, _, bitmap) = ack {
+            count += bitmap.len();
         }
     })?;
     Some(count)
 }
 
-fn decode_acks(mut kept: &[u8], mut see: impl FnMut(StoredAck)) -> Option<()> {
-    if kept.is_empty() {
+fn decode_acks(mut encoded: &[u8], mut visit: impl FnMut(StoredAck)) -> Option<()> {
+    if encoded.is_empty() {
         return Some(());
     }
-    let from = &mut kept;
-    for _ in 0..read_varint(from)? {
-        let (ledger, high) = (
-            read_varint_i64(from)?,
-            u32::try_from(read_varint(from)?).ok().filter(|&high| high < HIGH_BITS_LIMIT)?,
+    let input = &mut encoded;
+    for _ in 0..read_varint(input)? {
+        let (ledger, high_bits) = (
+            read_varint_i64(input)?,
+            u32::try_from(read_varint(input)?).ok().filter(|&high_bits| high_bits < HIGH_BITS_LIMIT)?,
         );
-        let bytes = usize::try_from(read_varint(from)?).ok()?;
-        let (bitmap, rest) = from.split_at_checked(bytes)?;
-        *from = rest;
-        see(StoredAck::Entries(ledger, high, RoaringBitmap::deserialize_from(bitmap).ok()?));
+        let bytes = usize::try_from(read_varint(input)?).ok()?;
+        let (bitmap, rest) = input.split_at_checked(bytes)?;
+        *input = rest;
+        visit(StoredAck::Entries(ledger, high_bits, RoaringBitmap::deserialize_from(bitmap).ok()?));
     }
-    for _ in 0..read_varint(from)? {
-        let position = Position { ledger: read_varint_i64(from)?, entry: read_varint_i64(from)? };
-        let bytes = usize::try_from(read_varint(from)?).ok()?.checked_mul(8)?;
-        let (words, rest) = from.split_at_checked(bytes)?;
-        *from = rest;
+    for _ in 0..read_varint(input)? {
+        let position = Position { ledger: read_varint_i64(input)?, entry: read_varint_i64(input)? };
+        let bytes = usize::try_from(read_varint(input)?).ok()?.checked_mul(8)?;
+        let (words, rest) = input.split_at_checked(bytes)?;
+        *input = rest;
         let words = words
             .chunks_exact(8)
             .map(|word| u64::from_le_bytes(word.try_into().expect("chunks are 8 bytes")));
-        see(StoredAck::BatchIndexes(position, words.collect()));
+        visit(StoredAck::BatchIndexes(position, words.collect()));
     }
-    kept.is_empty().then_some(())
+    encoded.is_empty().then_some(())
 }
 
 #[cfg(all(test, not(any(loom, shuttle))))]

@@ -43,40 +43,40 @@ impl EntryRange {
     fn read(
         self,
         core: &Arc<LedgerCore>,
-        mut before: Vec<Entry>,
+        mut entries: Vec<Entry>,
         done: impl FnOnce(Result<Vec<Entry>, ReadError>) + Send + 'static,
     ) {
         let Self { ledger, first, count, last_confirmed } = self;
         let request = ReadRequest { ledger, first, count, last_confirmed: (ledger, last_confirmed) };
         // Entries already read hold a permit that cannot be released while this read waits for another.
-        let waits = before.is_empty();
-        let again = Arc::clone(core);
-        let came = move |read: Result<Vec<ReadEntry<_>>, _>| {
+        let may_wait = entries.is_empty();
+        let callback_core = Arc::clone(core);
+        let on_read = move |read: Result<Vec<ReadEntry<_>>, _>| {
             let read = match read {
                 Ok(read) => read,
                 Err(error) => return done(Err(ReadError::from(error))),
             };
-            let there = u32::try_from(read.len()).unwrap_or(u32::MAX);
-            before.extend(read.into_iter().map(Entry::from));
-            let (first, left) = (first + i64::from(there), count.saturating_sub(there));
-            if left == 0 {
-                done(Ok(before));
-            } else if there == 0 {
+            let received = u32::try_from(read.len()).unwrap_or(u32::MAX);
+            entries.extend(read.into_iter().map(Entry::from));
+            let (first, remaining) = (first + i64::from(received), count.saturating_sub(received));
+            if remaining == 0 {
+                done(Ok(entries));
+            } else if received == 0 {
                 done(Err(ReadError::Storage(StoreError::NoSuchEntry(Position { ledger, entry: first }))));
             } else {
-                let rest = Self { ledger, first, count: left, last_confirmed };
-                let core = Arc::clone(&again);
+                let rest = Self { ledger, first, count: remaining, last_confirmed };
+                let core = Arc::clone(&callback_core);
                 // Continue through the completer, which bounds the recursion depth of many short reads.
-                again.complete_read(Ok(before), move |before| match before {
-                    Ok(before) => rest.read(&core, before, done),
+                callback_core.complete_read(Ok(entries), move |entries| match entries {
+                    Ok(entries) => rest.read(&core, entries, done),
                     Err(error) => done(Err(error)),
                 });
             }
         };
-        if waits {
-            core.entry_cache().read(request, Vec::new(), came);
+        if may_wait {
+            core.entry_cache().read(request, Vec::new(), on_read);
         } else {
-            core.entry_cache().read_without_waiting(request, Vec::new(), came);
+            core.entry_cache().read_without_waiting(request, Vec::new(), on_read);
         }
     }
 }
@@ -97,32 +97,29 @@ impl ManagedCursor {
         let mut positions = positions.into();
         positions.sort_unstable();
         positions.dedup();
-        let (runs, deleted) = match self.plan_replay(positions) {
-            Ok(sorted) => sorted,
+        let (ranges, deleted) = match self.plan_replay(positions) {
+            Ok(plan) => plan,
             Err(error) => return self.ledger.complete_read(Err(error), done),
         };
-        if runs.is_empty() {
+        if ranges.is_empty() {
             return self.ledger.complete_read(Ok(Replayed { entries: Vec::new(), deleted }), done);
         }
         let done: ReplayCallback = Box::new(done);
-        let read = runs.iter().map(|_| Vec::new()).collect();
-        let all = ReplayOp {
-            pending_reads: runs.len(),
-            results: read,
-            error: None,
-            completion: Some((deleted, done)),
-        };
-        let all = Arc::new(Mutex::new(all));
-        for (number, run) in runs.into_iter().enumerate() {
-            let (all, core) = (Arc::clone(&all), Arc::clone(&self.ledger));
-            let (ledger, entries) = (run.ledger, run.first..run.first + i64::from(run.count));
-            run.read(&self.ledger, Vec::new(), move |read| {
+        let results = ranges.iter().map(|_| Vec::new()).collect();
+        let op =
+            ReplayOp { pending_reads: ranges.len(), results, error: None, completion: Some((deleted, done)) };
+        let op = Arc::new(Mutex::new(op));
+        for (index, range) in ranges.into_iter().enumerate() {
+            let (op, core) = (Arc::clone(&op), Arc::clone(&self.ledger));
+            let (ledger, entries) = (range.ledger, range.first..range.first + i64::from(range.count));
+            range.read(&self.ledger, Vec::new(), move |read| {
                 // Only acknowledged entries are trimmed, so report a removed ledger's entries as
                 // acknowledged.
-                let has_gone = read.is_err() && core.spans.lock().is_removed(ledger);
-                let gone = entries.filter(|_| has_gone).map(|entry| Position { ledger, entry }).collect();
-                let read = if has_gone { Ok(Vec::new()) } else { read };
-                on_range_read(&core, &all, number, (read, gone));
+                let is_removed = read.is_err() && core.spans.lock().is_removed(ledger);
+                let removed =
+                    entries.filter(|_| is_removed).map(|entry| Position { ledger, entry }).collect();
+                let read = if is_removed { Ok(Vec::new()) } else { read };
+                on_range_read(&core, &op, index, (read, removed));
             });
         }
     }
@@ -134,14 +131,14 @@ impl ManagedCursor {
             return Err(ReadError::Closed);
         }
         let confirmed = self.core.tail.confirmed();
-        let (mut runs, mut deleted): (Vec<EntryRange>, _) = (Vec::new(), Vec::new());
-        let marks = self.core.ack_state.lock();
-        let segments = self.ledger.spans.lock();
+        let (mut ranges, mut deleted): (Vec<EntryRange>, _) = (Vec::new(), Vec::new());
+        let ack_state = self.core.ack_state.lock();
+        let spans = self.ledger.spans.lock();
         for position in positions {
             let Position { ledger, entry } = position;
-            let offset = match segments.exact_offset(position).filter(|&offset| offset < confirmed) {
-                Some(offset) if marks.acks.is_acked(offset) => None,
-                None if segments.is_removed(ledger) => None,
+            let offset = match spans.exact_offset(position).filter(|&offset| offset < confirmed) {
+                Some(offset) if ack_state.acks.is_acked(offset) => None,
+                None if spans.is_removed(ledger) => None,
                 None => return Err(ReadError::Storage(StoreError::NoSuchEntry(position))),
                 found => found,
             };
@@ -149,17 +146,17 @@ impl ManagedCursor {
                 deleted.push(position);
                 continue;
             };
-            match runs.last_mut() {
-                Some(run) if run.ledger == ledger && run.first + i64::from(run.count) == entry => {
-                    run.count += 1;
+            match ranges.last_mut() {
+                Some(range) if range.ledger == ledger && range.first + i64::from(range.count) == entry => {
+                    range.count += 1;
                 }
                 _ => {
-                    let last_confirmed = confirmed.min(segments.span_at(offset).end()) - 1 - offset + entry;
-                    runs.push(EntryRange { ledger, first: entry, count: 1, last_confirmed });
+                    let last_confirmed = confirmed.min(spans.span_at(offset).end()) - 1 - offset + entry;
+                    ranges.push(EntryRange { ledger, first: entry, count: 1, last_confirmed });
                 }
             }
         }
-        Ok((runs, deleted))
+        Ok((ranges, deleted))
     }
 }
 
@@ -168,31 +165,31 @@ impl ManagedCursor {
 /// `removed` holds the range's positions if its ledger was removed during the read.
 fn on_range_read(
     core: &LedgerCore,
-    all: &Mutex<ReplayOp>,
-    number: usize,
-    (read, mut gone): (Result<Vec<Entry>, ReadError>, Vec<Position>),
+    op: &Mutex<ReplayOp>,
+    index: usize,
+    (read, mut removed): (Result<Vec<Entry>, ReadError>, Vec<Position>),
 ) {
-    let mut gathered = all.lock();
-    if let Some((deleted, _)) = &mut gathered.completion
-        && !gone.is_empty()
+    let mut state = op.lock();
+    if let Some((deleted, _)) = &mut state.completion
+        && !removed.is_empty()
     {
-        deleted.append(&mut gone);
+        deleted.append(&mut removed);
         deleted.sort_unstable();
     }
     match read {
-        Ok(entries) => gathered.results[number] = entries,
-        Err(error) => gathered.error = Some(error),
+        Ok(entries) => state.results[index] = entries,
+        Err(error) => state.error = Some(error),
     }
-    gathered.pending_reads -= 1;
-    if gathered.pending_reads > 0 {
+    state.pending_reads -= 1;
+    if state.pending_reads > 0 {
         return;
     }
-    let (read, error, end) =
-        (std::mem::take(&mut gathered.results), gathered.error.take(), gathered.completion.take());
-    drop(gathered);
-    let Some((deleted, done)) = end else { return };
+    let (results, error, completion) =
+        (std::mem::take(&mut state.results), state.error.take(), state.completion.take());
+    drop(state);
+    let Some((deleted, done)) = completion else { return };
     let result = match error {
-        None => Ok(Replayed { entries: read.into_iter().flatten().collect(), deleted }),
+        None => Ok(Replayed { entries: results.into_iter().flatten().collect(), deleted }),
         Some(error) => Err(error),
     };
     core.complete_read(result, done);

@@ -100,7 +100,7 @@ pub(super) fn start_scan<S, D>(
     ledger: &Arc<LedgerCore>,
     core: &Arc<CursorCore>,
     options: ScanOptions,
-    see: S,
+    visitor: S,
     done: D,
 ) where
     S: FnMut(&Entry) -> bool + Send + 'static,
@@ -115,7 +115,7 @@ pub(super) fn start_scan<S, D>(
         remaining: options.max_entries,
         deadline: options.time.map(|time| ledger.clock.now() + time),
         last: None,
-        visitor: see,
+        visitor,
         done,
     };
     // The ledgers of a closed cursor may have been trimmed.
@@ -137,15 +137,15 @@ where
         if self.next_offset >= confirmed {
             return self.complete(ScanOutcome::Completed);
         }
-        if self.remaining == 0 || self.deadline.is_some_and(|until| self.ledger.clock.now() >= until) {
+        if self.remaining == 0 || self.deadline.is_some_and(|deadline| self.ledger.clock.now() >= deadline) {
             return self.complete(ScanOutcome::Aborted);
         }
-        let segment = self.ledger.span_at(self.next_offset);
-        self.next_offset = self.next_offset.max(segment.base);
-        let there = confirmed.min(segment.end());
-        let most = self.batch_size.min(i64::try_from(self.remaining).unwrap_or(i64::MAX));
-        let count = (there - self.next_offset).min(most).max(0);
-        let (first, last) = (segment.position(self.next_offset), segment.position(there - 1));
+        let span = self.ledger.span_at(self.next_offset);
+        self.next_offset = self.next_offset.max(span.base);
+        let readable_end = confirmed.min(span.end());
+        let max_entries = self.batch_size.min(i64::try_from(self.remaining).unwrap_or(i64::MAX));
+        let count = (readable_end - self.next_offset).min(max_entries).max(0);
+        let (first, last) = (span.position(self.next_offset), span.position(readable_end - 1));
         let request = ReadRequest {
             ledger: first.ledger,
             first: first.entry,
@@ -153,11 +153,11 @@ where
             last_confirmed: (last.ledger, last.entry),
         };
         let ledger = Arc::clone(&self.ledger);
-        let completes = Arc::clone(&ledger);
+        let callback_core = Arc::clone(&ledger);
         ledger.entry_cache().read(request, Vec::new(), move |read| {
             let read: Result<Vec<ReadEntry<_>>, _> = read;
             let read = read.map(|read| read.into_iter().map(Entry::from).collect()).map_err(ReadError::from);
-            completes.complete_read(read, move |read| self.on_read(read));
+            callback_core.complete_read(read, move |read| self.on_read(read));
         });
     }
 
@@ -175,18 +175,18 @@ where
             let offset = self.next_offset;
             self.next_offset += 1;
             self.remaining -= 1;
-            let mut seen = Ok(true);
+            let mut visit_result = Ok(true);
             if !self.core.ack_state.lock().acks.is_acked(offset) {
                 self.last = Some(entry.position);
-                let see = &mut self.visitor;
-                seen = unwind::catch(|| see(&entry));
+                let visitor = &mut self.visitor;
+                visit_result = unwind::catch(|| visitor(&entry));
             }
             contained(|| drop(entry));
-            if matches!(seen, Ok(true)) {
+            if matches!(visit_result, Ok(true)) {
                 continue;
             }
             drop_all(entries);
-            let Err(payload) = seen else { return self.complete(ScanOutcome::Stopped) };
+            let Err(payload) = visit_result else { return self.complete(ScanOutcome::Stopped) };
             unwind::discard(payload);
             return self.fail(None);
         }

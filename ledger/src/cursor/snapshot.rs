@@ -37,22 +37,22 @@ impl AckStateInner {
     ///
     /// Later changes belong to the next write. Returns `None` for a non-durable cursor.
     pub(crate) fn begin_persist(&mut self, epoch: u64) -> Option<UnencodedSnapshot> {
-        let keeping = self.persist.as_deref_mut()?;
-        keeping.phase = PersistPhase::Writing;
-        keeping.is_dirty = false;
-        keeping.in_flight_waiters.append(&mut keeping.next_write_waiters);
-        keeping.revision += 1;
+        let persist = self.persist.as_deref_mut()?;
+        persist.phase = PersistPhase::Writing;
+        persist.is_dirty = false;
+        persist.in_flight_waiters.append(&mut persist.next_write_waiters);
+        persist.revision += 1;
         let head = CursorHead {
             epoch,
-            revision: keeping.revision,
+            revision: persist.revision,
             properties: (*self.properties).clone(),
             mark_properties: (*self.mark_properties).clone(),
             ..CursorHead::default()
         };
-        let (is_reset, before) = (keeping.pending_reset.is_some(), keeping.pieces);
+        let (is_reset, previous_pieces) = (persist.pending_reset.is_some(), persist.pieces);
         let acks =
-            keeping.pending_reset.as_ref().map_or_else(|| self.acks.clone(), |reset| Acks::new(reset.target));
-        Some(UnencodedSnapshot { name: keeping.name.clone(), head, acks, previous_pieces: before, is_reset })
+            persist.pending_reset.as_ref().map_or_else(|| self.acks.clone(), |reset| Acks::new(reset.target));
+        Some(UnencodedSnapshot { name: persist.name.clone(), head, acks, previous_pieces, is_reset })
     }
 }
 
@@ -65,19 +65,19 @@ impl UnencodedSnapshot {
     /// Encodes the snapshot, limiting the individual acknowledgements to `max_bytes`.
     ///
     /// `position` is the position of the first unacknowledged entry.
-    pub(crate) fn encode(self, first_left: Position, most: usize) -> CursorSnapshot {
-        let Self { name, mut head, acks, previous_pieces: before, is_reset } = self;
+    pub(crate) fn encode(self, position: Position, max_bytes: usize) -> CursorSnapshot {
+        let Self { name, mut head, acks, previous_pieces, is_reset } = self;
         // The entry ID is negative if the entry's ledger was removed after the snapshot was taken.
-        head.first_unacked = (first_left.ledger, first_left.entry.max(0));
-        let first_left = acks.first_unacked();
-        let (deleted, left_out) = encode_acks(acks, most);
+        head.first_unacked = (position.ledger, position.entry.max(0));
+        let first_unacked = acks.first_unacked();
+        let (encoded_acks, unpersisted_acks) = encode_acks(acks, max_bytes);
         CursorSnapshot {
             name,
-            first_unacked: first_left,
+            first_unacked,
             head,
-            encoded_acks: deleted,
-            previous_pieces: before,
-            unpersisted_acks: left_out,
+            encoded_acks,
+            previous_pieces,
+            unpersisted_acks,
             is_reset,
         }
     }

@@ -47,65 +47,69 @@ impl WaitingRead {
     /// Starts the read if entries are available, and otherwise parks it or completes it if it cannot wait.
     fn read_or_wait(mut self, core: &Arc<CursorCore>) {
         // The lock ensures that the read is in the slot before `notify_reader` looks for it.
-        let mut waiting = core.wait_slot.lock();
-        if waiting.read.is_some() {
-            drop(waiting);
+        let mut slot = core.wait_slot.lock();
+        if slot.read.is_some() {
+            drop(slot);
             return self.complete(Err(ReadError::AlreadyWaiting));
         }
-        let since = *self.missed_cancels_seen.get_or_insert(waiting.missed_cancels);
+        let missed_cancels_seen = *self.missed_cancels_seen.get_or_insert(slot.missed_cancels);
         match core.wait() {
-            Wait::Waiting if since != waiting.missed_cancels || self.reached_max_position(core) => {
-                drop(waiting);
+            Wait::Waiting
+                if missed_cancels_seen != slot.missed_cancels || self.reached_max_position(core) =>
+            {
+                drop(slot);
                 // If another thread has already taken the waiter flag, it calls the listener.
-                let _nobody_waits = core.tail.take_waiter();
-                let nothing = std::mem::take(&mut self.buffer);
-                self.complete(Ok(nothing));
+                let _had_waiter = core.tail.take_waiter();
+                let empty = std::mem::take(&mut self.buffer);
+                self.complete(Ok(empty));
             }
-            Wait::Waiting => waiting.read = Some(self),
+            Wait::Waiting => slot.read = Some(self),
             Wait::More => {
-                drop(waiting);
+                drop(slot);
                 self.read(core);
             }
             Wait::Closed => {
-                drop(waiting);
-                let is_gone = core.reader.lock().is_closed;
-                let end = if is_gone { ReadError::Closed } else { ReadError::NoMoreEntries };
-                let end = self.ledger.check_readable().err().unwrap_or(end);
-                self.complete(Err(end));
+                drop(slot);
+                let is_closed = core.reader.lock().is_closed;
+                let error = if is_closed { ReadError::Closed } else { ReadError::NoMoreEntries };
+                let error = self.ledger.check_readable().err().unwrap_or(error);
+                self.complete(Err(error));
             }
         }
     }
 
     /// Returns `true` if the cursor has passed `max_position`, so that no new entry can satisfy the read.
     fn reached_max_position(&self, core: &CursorCore) -> bool {
-        let Some((_, last)) = self.limits.as_deref() else { return false };
+        let Some((_, max_position)) = self.limits.as_deref() else { return false };
         // `max_position` may be in a ledger that does not exist yet.
-        let is_known = last.ledger <= self.ledger.spans.lock().last().ledger;
-        is_known && self.ledger.offset_after(*last) <= core.next_unacked()
+        let is_known = max_position.ledger <= self.ledger.spans.lock().last().ledger;
+        is_known && self.ledger.offset_after(*max_position) <= core.next_unacked()
     }
 
     fn read(self, core: &Arc<CursorCore>) {
-        let Self { ledger, max_entries: left, limits, buffer, missed_cancels_seen: since, done } = self;
-        let (again, theirs) = (Arc::clone(core), Arc::clone(&ledger));
-        let moves = core.reader.lock().seek_generation;
-        let bounds = limits.clone();
-        super::read::start_read(&ledger, core, left, limits, buffer, move |read| match read {
+        let Self { ledger, max_entries, limits, buffer, missed_cancels_seen, done } = self;
+        let (retry_core, retry_ledger) = (Arc::clone(core), Arc::clone(&ledger));
+        let seek_generation = core.reader.lock().seek_generation;
+        let retry_limits = limits.clone();
+        super::read::start_read(&ledger, core, max_entries, limits, buffer, move |result| match result {
             // The new entries were acknowledged concurrently, so wait again. After a seek, return the empty
             // result instead.
             Ok(buffer)
-                if buffer.is_empty() && !again.has_more() && again.reader.lock().seek_generation == moves =>
+                if buffer.is_empty()
+                    && !retry_core.has_more()
+                    && retry_core.reader.lock().seek_generation == seek_generation =>
             {
                 Self {
-                    ledger: theirs,
-                    max_entries: left,
-                    limits: bounds,
+                    ledger: retry_ledger,
+                    max_entries,
+                    limits: retry_limits,
                     buffer,
-                    missed_cancels_seen: since,
+                    missed_cancels_seen,
                     done,
                 }
-                .read_or_wait(&again);
+                .read_or_wait(&retry_core);
             }
-            read => done(read),
+            result => done(result),
         });
     }
 
@@ -118,9 +122,9 @@ impl WaitingRead {
 impl CursorCore {
     /// Resumes the waiting read, or calls the listener if there is none.
     pub(crate) fn notify_reader(core: &Arc<Self>) {
-        let waiting = core.wait_slot.lock().take();
-        match waiting {
-            Some(waiting) => waiting.read_or_wait(core),
+        let read = core.wait_slot.lock().take();
+        match read {
+            Some(read) => read.read_or_wait(core),
             None => (core.listener)(),
         }
     }
@@ -145,9 +149,9 @@ impl ManagedCursor {
         done: impl FnOnce(Result<Vec<Entry>, ReadError>) + Send + 'static,
     ) {
         unwind::clear(&mut buffer);
-        let (left, limits) = bounds.into().split();
+        let (max_entries, limits) = bounds.into().split();
         let (ledger, done) = (Arc::clone(&self.ledger), Box::new(done));
-        WaitingRead { ledger, max_entries: left, limits, buffer, missed_cancels_seen: None, done }
+        WaitingRead { ledger, max_entries, limits, buffer, missed_cancels_seen: None, done }
             .read_or_wait(&self.core);
     }
 
@@ -158,22 +162,22 @@ impl ManagedCursor {
     ///
     /// After a cancellation, the listener may be called for the entries that the read was waiting for.
     pub fn cancel_read(&self) -> bool {
-        let mut waiting = self.core.wait_slot.lock();
-        let read = waiting.take();
+        let mut slot = self.core.wait_slot.lock();
+        let read = slot.take();
         let is_cancelled = read.is_some();
         if !is_cancelled {
-            waiting.missed_cancels = waiting.missed_cancels.wrapping_add(1);
+            slot.missed_cancels = slot.missed_cancels.wrapping_add(1);
         }
-        drop(waiting);
+        drop(slot);
         contained(|| drop(read));
         is_cancelled
     }
 
     /// Fails the waiting read, if any, with [`ReadError::Closed`].
     pub(super) fn fail_waiting_read(&self) {
-        let waiting = self.core.wait_slot.lock().take();
-        if let Some(waiting) = waiting {
-            waiting.complete(Err(ReadError::Closed));
+        let read = self.core.wait_slot.lock().take();
+        if let Some(read) = read {
+            read.complete(Err(ReadError::Closed));
         }
     }
 }

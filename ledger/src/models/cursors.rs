@@ -14,9 +14,9 @@ use crate::{ReadError, done};
 struct Told(Arc<(AtomicU32, AtomicU32)>);
 
 impl Told {
-    fn note(&self, so: bool) {
+    fn note(&self, is_success: bool) {
         // Relaxed: read only after all threads are joined.
-        if so { &self.0.0 } else { &self.0.1 }.fetch_add(1, Ordering::Relaxed);
+        if is_success { &self.0.0 } else { &self.0.1 }.fetch_add(1, Ordering::Relaxed);
     }
 
     fn counts(&self) -> (u32, u32) {
@@ -26,12 +26,12 @@ impl Told {
 
 /// Starts a waiting read and returns its completion counts. Receiving exactly one entry counts as success.
 fn read_or_wait(cursor: &ManagedCursor) -> Told {
-    let told = Told::default();
-    let tells = told.clone();
+    let completions = Told::default();
+    let recorder = completions.clone();
     cursor.read_or_wait(1, Vec::new(), move |read: Result<Vec<_>, ReadError>| {
-        tells.note(read.is_ok_and(|entries| entries.len() == 1));
+        recorder.note(read.is_ok_and(|entries| entries.len() == 1));
     });
-    told
+    completions
 }
 
 /// I38: a read that starts waiting while an entry is appended receives it exactly once.
@@ -40,10 +40,10 @@ fn wait_racing_arrival() {
     Model::new("wait racing arrival").few_executions("races on one lock and one atomic").check(|| {
         let (ledger, mut appender, worker) = ledger();
         let (cursor, _) = at_tail(&ledger);
-        let appends = thread::spawn(move || append(&mut appender));
-        let told = read_or_wait(&cursor);
-        appends.join().unwrap();
-        assert_eq!(told.counts(), (1, 0));
+        let append_thread = thread::spawn(move || append(&mut appender));
+        let completions = read_or_wait(&cursor);
+        append_thread.join().unwrap();
+        assert_eq!(completions.counts(), (1, 0));
         drop(cursor);
         close(ledger, &worker);
     });
@@ -55,15 +55,15 @@ fn move_racing_wait() {
     model("move racing wait", || {
         let (ledger, mut appender, worker) = ledger();
         append(&mut appender);
-        let (cursor, told) = at_tail(&ledger);
+        let (cursor, notified) = at_tail(&ledger);
         let cursor = Arc::new(cursor);
-        let moves = Arc::clone(&cursor);
-        let other = thread::spawn(move || moves.reset(Position::EARLIEST, done::Done::new(|_| ())));
-        let waits = cursor.wait() == Wait::Waiting;
+        let other_cursor = Arc::clone(&cursor);
+        let other = thread::spawn(move || other_cursor.reset(Position::EARLIEST, done::Done::new(|_| ())));
+        let is_waiting = cursor.wait() == Wait::Waiting;
         other.join().unwrap();
         worker.run_all();
         // Relaxed: all threads are joined.
-        assert_eq!(told.load(Ordering::Relaxed), u64::from(waits));
+        assert_eq!(notified.load(Ordering::Relaxed), u64::from(is_waiting));
         drop(cursor);
         close(ledger, &worker);
     });
@@ -75,11 +75,11 @@ fn cancel_racing_arrival() {
     Model::new("cancel racing arrival").few_executions("races on one lock and one atomic").check(|| {
         let (ledger, mut appender, worker) = ledger();
         let (cursor, _) = at_tail(&ledger);
-        let told = read_or_wait(&cursor);
-        let appends = thread::spawn(move || append(&mut appender));
+        let completions = read_or_wait(&cursor);
+        let append_thread = thread::spawn(move || append(&mut appender));
         let is_cancelled = cursor.cancel_read();
-        appends.join().unwrap();
-        assert_eq!(told.counts(), (u32::from(!is_cancelled), 0));
+        append_thread.join().unwrap();
+        assert_eq!(completions.counts(), (u32::from(!is_cancelled), 0));
         drop(cursor);
         close(ledger, &worker);
     });
@@ -91,12 +91,12 @@ fn drop_racing_arrival() {
     model("drop racing arrival", || {
         let (ledger, mut appender, worker) = ledger();
         let (cursor, _) = at_tail(&ledger);
-        let told = read_or_wait(&cursor);
-        let appends = thread::spawn(move || append(&mut appender));
+        let completions = read_or_wait(&cursor);
+        let append_thread = thread::spawn(move || append(&mut appender));
         drop(cursor);
-        appends.join().unwrap();
-        let (came, did_not) = told.counts();
-        assert_eq!(came + did_not, 1);
+        append_thread.join().unwrap();
+        let (succeeded, failed) = completions.counts();
+        assert_eq!(succeeded + failed, 1);
         close(ledger, &worker);
     });
 }
@@ -106,8 +106,8 @@ fn durable() -> (Ledger, ManagedCursor, ManualExecutor, Arc<MemoryMetadata>) {
     let metadata = Arc::new(MemoryMetadata::new());
     let (ledger, mut appender, worker) = open_over(numbers(AtOnce), Arc::clone(&metadata), Deaf, 50_000);
     let opened = Arc::new(Mutex::new(None));
-    let put = Arc::clone(&opened);
-    let done = done::Done::new(move |cursor| *put.lock() = Some(cursor));
+    let slot = Arc::clone(&opened);
+    let done = done::Done::new(move |cursor| *slot.lock() = Some(cursor));
     ledger.open_cursor("c", CursorOptions::default(), || (), done);
     worker.run_all();
     append(&mut appender);
@@ -119,12 +119,12 @@ fn durable() -> (Ledger, ManagedCursor, ManualExecutor, Arc<MemoryMetadata>) {
 
 /// Returns the cursor's persisted head.
 fn kept(metadata: &MemoryMetadata) -> CursorHead {
-    let kept = Arc::new(Mutex::new(None));
-    let put = Arc::clone(&kept);
-    let done = Done::new(move |found: Result<Option<Versioned>, _>| *put.lock() = found.unwrap());
+    let stored = Arc::new(Mutex::new(None));
+    let slot = Arc::clone(&stored);
+    let done = Done::new(move |found: Result<Option<Versioned>, _>| *slot.lock() = found.unwrap());
     // The ID of the first managed ledger is the first epoch, 1.
     metadata.get(&cursor_key(1, "c", 0), done);
-    let value = kept.lock().take().unwrap().value;
+    let value = stored.lock().take().unwrap().value;
     CursorHead::decode(&value).unwrap().0
 }
 
@@ -136,22 +136,23 @@ fn reset_racing_delete() {
         let (ledger, cursor, worker, metadata) = durable();
         let position = cursor.first_unacked();
         let cursor = Arc::new(cursor);
-        let deletes = Arc::clone(&cursor);
-        let runs = worker.clone();
+        let other_cursor = Arc::clone(&cursor);
+        let other_worker = worker.clone();
         let other = thread::spawn(move || {
-            let count = deletes.delete([position]);
+            let count = other_cursor.delete([position]);
             // This allows a write to be in flight when the reset starts.
-            runs.run_all();
+            other_worker.run_all();
             count
         });
         let end = position.next().next();
-        let told = Told::default();
-        let tells = told.clone();
-        cursor.reset(end, done::Done::new(move |reset: Result<(), CursorError>| tells.note(reset.is_ok())));
+        let completions = Told::default();
+        let recorder = completions.clone();
+        cursor
+            .reset(end, done::Done::new(move |reset: Result<(), CursorError>| recorder.note(reset.is_ok())));
         worker.run_all();
         let count = other.join().unwrap();
         worker.run_all();
-        assert_eq!(told.counts(), (1, 0));
+        assert_eq!(completions.counts(), (1, 0));
         assert!(matches!(count, Ok(0 | 1) | Err(CursorError::Resetting)));
         assert_eq!((cursor.first_unacked(), cursor.backlog()), (end, 0));
         assert_eq!(kept(&metadata).first_unacked, (position.ledger, 2));
@@ -167,21 +168,21 @@ fn properties_racing_delete() {
         let (ledger, cursor, worker, metadata) = durable();
         let position = cursor.first_unacked();
         let cursor = Arc::new(cursor);
-        let changes = Arc::clone(&cursor);
-        let runs = worker.clone();
+        let other_cursor = Arc::clone(&cursor);
+        let other_worker = worker.clone();
         let other = thread::spawn(move || {
-            changes.set_properties(Properties::from([("a".to_owned(), "b".to_owned())])).unwrap();
-            runs.run_all();
+            other_cursor.set_properties(Properties::from([("a".to_owned(), "b".to_owned())])).unwrap();
+            other_worker.run_all();
         });
         assert_eq!(cursor.delete([position]), Ok(1));
         other.join().unwrap();
-        let told = Told::default();
-        let tells = told.clone();
-        cursor.flush(done::Done::new(move |kept| tells.note(kept == Ok(PersistStatus::Persisted))));
+        let completions = Told::default();
+        let recorder = completions.clone();
+        cursor.flush(done::Done::new(move |status| recorder.note(status == Ok(PersistStatus::Persisted))));
         worker.run_all();
-        assert_eq!(told.counts(), (1, 0));
-        let kept = kept(&metadata);
-        assert_eq!((kept.first_unacked, kept.properties.len()), ((position.ledger, 1), 1));
+        assert_eq!(completions.counts(), (1, 0));
+        let stored = kept(&metadata);
+        assert_eq!((stored.first_unacked, stored.properties.len()), ((position.ledger, 1), 1));
         drop(cursor);
         close(ledger, &worker);
     });

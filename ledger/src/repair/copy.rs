@@ -54,15 +54,16 @@ impl<'a> Destination<'a> {
     /// Writes everything. The log is paired first and the metadata last, so an incomplete copy is refused.
     pub(super) fn write(mut self, plan: Plan) -> Result<(), StoreError> {
         let store_id = wait(ask(|done| self.log.pair(Pairing::random_id(), done)))?;
-        let Plan { managed, other_values: mut others, next_ledger_id: mut next_number } = plan;
+        let Plan { managed, mut other_values, mut next_ledger_id } = plan;
         let mut changes = Vec::new();
         for (name, managed) in managed {
-            changes.extend(self.copy_managed(&name, managed, next_number)?);
-            next_number = next_number.saturating_add(1);
+            changes.extend(self.copy_managed(&name, managed, next_ledger_id)?);
+            next_ledger_id = next_ledger_id.saturating_add(1);
         }
-        others.insert(NEXT_LEDGER_KEY.to_owned(), Bytes::copy_from_slice(&next_number.to_le_bytes()));
+        other_values
+            .insert(NEXT_LEDGER_KEY.to_owned(), Bytes::copy_from_slice(&next_ledger_id.to_le_bytes()));
         let put = |(key, value)| Change { key, expected: Expected::Absent, value: Some(value) };
-        changes.extend(others.into_iter().map(put));
+        changes.extend(other_values.into_iter().map(put));
         changes.push(Pairing { store_id, unlisted_below: 0, is_complete: true }.to_change(Expected::Absent));
         wait(ask(|done| self.metadata.commit(changes, done))).map(drop)
     }
@@ -72,9 +73,9 @@ impl<'a> Destination<'a> {
         &mut self,
         name: &str,
         mut plan: ManagedPlan,
-        number: i64,
+        unused_id: i64,
     ) -> Result<Vec<Change>, StoreError> {
-        let epoch = number.cast_unsigned() + 1;
+        let epoch = unused_id.cast_unsigned() + 1;
         let mut copied = Vec::new();
         for (&ledger, ledger_plan) in plan.ledgers.iter().filter(|(_, ledger)| ledger.intact() > 0) {
             copied.push(self.copy_ledger(name, ledger, epoch, ledger_plan)?);
@@ -86,7 +87,7 @@ impl<'a> Destination<'a> {
         if is_terminated && copied.is_empty() {
             // A terminated managed ledger never creates a ledger, so it needs one now.
             let empty = LedgerPlan { entries: 0, lost: Vec::new(), closed_at: 0 };
-            copied.push(self.copy_ledger(name, number, epoch, &empty)?);
+            copied.push(self.copy_ledger(name, unused_id, epoch, &empty)?);
         }
         let end = copied.last().filter(|_| is_terminated);
         let terminated = end.map(|last| Position { ledger: last.ledger, entry: last.entries - 1 });

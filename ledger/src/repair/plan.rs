@@ -64,12 +64,11 @@ impl Plan {
     /// Plans the repair and adds all losses to `report`.
     pub(super) fn new(log: &Source, catalog: Option<Catalog>, report: &mut RepairReport) -> Self {
         let catalog = usable_metadata(log, catalog, report);
-        let (next_number, has_metadata) = (next_ledger_id(log, &catalog), catalog.report.values > 0);
-        let Catalog { report: checked, pairing, records, mut cursors, other_values: mut others, .. } =
-            catalog;
+        let (next_id, has_metadata) = (next_ledger_id(log, &catalog), catalog.report.values > 0);
+        let Catalog { report: checked, pairing, records, mut cursors, mut other_values, .. } = catalog;
         // The remaining keys under `cursors/` fence former owners.
-        others.retain(|key, _| key != NEXT_LEDGER_KEY && !key.starts_with("cursors/"));
-        let mut plan = Self { managed: BTreeMap::new(), other_values: others, next_ledger_id: next_number };
+        other_values.retain(|key, _| key != NEXT_LEDGER_KEY && !key.starts_with("cursors/"));
+        let mut plan = Self { managed: BTreeMap::new(), other_values, next_ledger_id: next_id };
 
         let mut unknown: BTreeMap<_, _> = log.table.ledgers.iter().collect();
         for (name, record) in records {

@@ -29,20 +29,20 @@ impl Scene {
     fn append(&self, entry: usize) -> u64 {
         // Relaxed: `confirm` publishes the store.
         self.stored[entry].store(entry as u64 + 1, Ordering::Relaxed);
-        let tells = self.tail.confirm(i64::try_from(entry).unwrap() + 1);
-        if tells {
+        let must_notify = self.tail.confirm(i64::try_from(entry).unwrap() + 1);
+        if must_notify {
             self.is_prepared();
         }
-        tells.into()
+        must_notify.into()
     }
 
     /// Closes the tail. Returns the number of notifications, 0 or 1.
     fn close(&self) -> u64 {
-        let tells = self.tail.close();
-        if tells {
+        let must_notify = self.tail.close();
+        if must_notify {
             self.is_prepared();
         }
-        tells.into()
+        must_notify.into()
     }
 
     fn is_prepared(&self) {
@@ -72,12 +72,12 @@ impl Scene {
 }
 
 fn confirms_against_a_reader(scene: &Arc<Scene>) {
-    let reads = Arc::clone(scene);
-    let reader = thread::spawn(move || reads.read());
-    let told = scene.append(0) + scene.append(1);
+    let reader_scene = Arc::clone(scene);
+    let reader = thread::spawn(move || reader_scene.read());
+    let notified = scene.append(0) + scene.append(1);
     let (read, wait) = reader.join().unwrap();
     assert_eq!(wait, Wait::Waiting);
-    assert_eq!(told, u64::from(read < 2), "expected one notification if entries remain, else none");
+    assert_eq!(notified, u64::from(read < 2), "expected one notification if entries remain, else none");
     assert_eq!(scene.tail.confirmed(), 2);
 }
 
@@ -101,11 +101,11 @@ fn confirm_racing_wait_with_spurious_failures() {
 fn confirmed_entries_are_stored() {
     Model::new("confirmed entries").few_executions("one atomic, written twice and read once").check(|| {
         let scene = Scene::new();
-        let reads = Arc::clone(&scene);
+        let reader_scene = Arc::clone(&scene);
         let reader = thread::spawn(move || {
-            for entry in 0..usize::try_from(reads.tail.confirmed()).unwrap() {
+            for entry in 0..usize::try_from(reader_scene.tail.confirmed()).unwrap() {
                 // Relaxed: `confirmed` acquired the entry.
-                assert_eq!(reads.stored[entry].load(Ordering::Relaxed), entry as u64 + 1);
+                assert_eq!(reader_scene.stored[entry].load(Ordering::Relaxed), entry as u64 + 1);
             }
         });
         assert_eq!(scene.append(0) + scene.append(1), 0, "no reader is waiting");
@@ -119,16 +119,16 @@ fn confirmed_entries_are_stored() {
 fn closes_racing_wait() {
     model("closes racing wait", || {
         let scene = Scene::new();
-        let (reads, ends) = (Arc::clone(&scene), Arc::clone(&scene));
-        let reader = thread::spawn(move || reads.read());
-        let mut told = scene.append(0);
-        let closer = thread::spawn(move || ends.close());
-        told += scene.close();
-        told += closer.join().unwrap();
+        let (reader_scene, closer_scene) = (Arc::clone(&scene), Arc::clone(&scene));
+        let reader = thread::spawn(move || reader_scene.read());
+        let mut notified = scene.append(0);
+        let closer = thread::spawn(move || closer_scene.close());
+        notified += scene.close();
+        notified += closer.join().unwrap();
         let (read, wait) = reader.join().unwrap();
         match wait {
-            Wait::Waiting => assert_eq!(told, 1, "the reader waited after {read} entries"),
-            Wait::Closed => assert_eq!((told, read), (0, 1), "`Closed` must follow the last entry"),
+            Wait::Waiting => assert_eq!(notified, 1, "the reader waited after {read} entries"),
+            Wait::Closed => assert_eq!((notified, read), (0, 1), "`Closed` must follow the last entry"),
             Wait::More => unreachable!("`read` never returns `More`"),
         }
         assert_eq!(scene.tail.wait(1), Wait::Closed);

@@ -8,8 +8,12 @@ use super::*;
 
 /// Returns the span that contains `offset`, out of nine closed ledgers of 100 entries and an open one.
 fn segment(offset: i64) -> LedgerSpan {
-    let at = offset / 100;
-    if at < 9 { LedgerSpan::closed(3 + 2 * at, at * 100, 100, 0, 1) } else { LedgerSpan::open(21, 900) }
+    let index = offset / 100;
+    if index < 9 {
+        LedgerSpan::closed(3 + 2 * index, index * 100, 100, 0, 1)
+    } else {
+        LedgerSpan::open(21, 900)
+    }
 }
 
 /// The reference model: a set of all acknowledged offsets.
@@ -38,7 +42,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         8 => offset.clone().prop_map(Step::One),
         1 => offset.clone().prop_map(Step::Before),
         2 => (offset.clone(), 1..150_i64).prop_map(|(first, count)| Step::Run(first, count)),
-        2 => (offset, any::<u64>()).prop_map(|(offset, left)| Step::Part(offset, left & 0b111)),
+        2 => (offset, any::<u64>()).prop_map(|(offset, unacked)| Step::Part(offset, unacked & 0b111)),
     ];
     proptest::collection::vec(step, 1..60)
 }
@@ -50,67 +54,67 @@ proptest! {
     /// and its count match the model.
     #[test]
     fn deleted_entries_are_those_of_a_plain_set(steps in steps()) {
-        let (mut acks, mut plain) = (Acks::new(0), Plain::default());
+        let (mut acks, mut model) = (Acks::new(0), Plain::default());
         for step in steps {
-            let before = plain.first_left();
+            let previous = model.first_left();
             match step {
                 Step::One(offset) => {
-                    prop_assert_eq!(acks.ack(offset, &segment(offset)), plain.deleted.insert(offset));
+                    prop_assert_eq!(acks.ack(offset, &segment(offset)), model.deleted.insert(offset));
                 }
                 Step::Run(first, count) => {
-                    let mut first_of = first;
-                    while first_of < first + count {
+                    let mut start = first;
+                    while start < first + count {
                         // Split the run at ledger boundaries.
-                        let end = segment(first_of).end().min(first + count);
-                        let fresh = (first_of..end).filter(|&offset| plain.deleted.insert(offset)).count();
-                        let run = usize::try_from(end - first_of).unwrap();
-                        prop_assert_eq!(acks.ack_range(first_of, run, &segment(first_of)), fresh as u64);
-                        first_of = end;
+                        let end = segment(start).end().min(first + count);
+                        let added = (start..end).filter(|&offset| model.deleted.insert(offset)).count();
+                        let run = usize::try_from(end - start).unwrap();
+                        prop_assert_eq!(acks.ack_range(start, run, &segment(start)), added as u64);
+                        start = end;
                     }
                 }
                 Step::Before(end) => {
-                    let fresh = (0..end).filter(|&offset| plain.deleted.insert(offset)).count();
-                    prop_assert_eq!(acks.ack_before(end), fresh as u64);
+                    let added = (0..end).filter(|&offset| model.deleted.insert(offset)).count();
+                    prop_assert_eq!(acks.ack_before(end), added as u64);
                 }
-                Step::Part(offset, left) => {
-                    let was = acks.ack_set(offset).map_or(u64::MAX, |left| left[0]);
-                    let is_last = was & left == 0 && !plain.deleted.contains(&offset);
-                    prop_assert_eq!(acks.ack_batch_indexes(offset, &[left], &segment(offset)), is_last);
+                Step::Part(offset, unacked) => {
+                    let old_ack_set = acks.ack_set(offset).map_or(u64::MAX, |unacked| unacked[0]);
+                    let is_last = old_ack_set & unacked == 0 && !model.deleted.contains(&offset);
+                    prop_assert_eq!(acks.ack_batch_indexes(offset, &[unacked], &segment(offset)), is_last);
                     if is_last {
-                        plain.deleted.insert(offset);
+                        model.deleted.insert(offset);
                     }
                 }
             }
-            let first_left = plain.first_left();
-            prop_assert_eq!(acks.first_unacked(), first_left);
-            prop_assert!(before <= first_left, "`first_unacked` decreased");
-            prop_assert_eq!(acks.individual_count(), plain.deleted.range(first_left..).count() as u64);
-            let end = plain.deleted.last().map_or(0, |last| last + 1);
+            let first_unacked = model.first_left();
+            prop_assert_eq!(acks.first_unacked(), first_unacked);
+            prop_assert!(previous <= first_unacked, "`first_unacked` decreased");
+            prop_assert_eq!(acks.individual_count(), model.deleted.range(first_unacked..).count() as u64);
+            let end = model.deleted.last().map_or(0, |last| last + 1);
             prop_assert!(acks.acked_end() >= end, "{} exceeds `acked_end` {}", end, acks.acked_end());
             prop_assert!(acks.chunks().all(|chunk| !chunk.acked.is_empty()), "empty chunks must be removed");
-            prop_assert!(acks.batch_acks().all(|part| *part.ack_set != [0]));
+            prop_assert!(acks.batch_acks().all(|batch_ack| *batch_ack.ack_set != [0]));
         }
-        let left: Vec<_> = (0..1_500).filter(|offset| !plain.deleted.contains(offset)).collect();
+        let unacked: Vec<_> = (0..1_500).filter(|offset| !model.deleted.contains(offset)).collect();
         for offset in 0..1_400 {
-            prop_assert_eq!(acks.is_acked(offset), plain.deleted.contains(&offset));
-            let next = left.partition_point(|&left| left < offset);
-            prop_assert_eq!(acks.next_unacked(offset), left[next]);
-            let is_left: Vec<_> = (offset..offset + 130).map(|offset| !acks.is_acked(offset)).collect();
-            prop_assert_eq!(acks.unacked_mask(offset, 130), is_left);
+            prop_assert_eq!(acks.is_acked(offset), model.deleted.contains(&offset));
+            let next = unacked.partition_point(|&unacked| unacked < offset);
+            prop_assert_eq!(acks.next_unacked(offset), unacked[next]);
+            let mask: Vec<_> = (offset..offset + 130).map(|offset| !acks.is_acked(offset)).collect();
+            prop_assert_eq!(acks.unacked_mask(offset, 130), mask);
             for count in [0, 1, 7] {
-                let last = (next + count).checked_sub(1).filter(|_| count > 0).map(|last| left[last]);
+                let last = (next + count).checked_sub(1).filter(|_| count > 0).map(|last| unacked[last]);
                 let after = acks.offset_after_unacked(offset, count as u64);
                 // The result may also skip acknowledged entries after the last counted one.
-                let least = last.map_or(offset.max(acks.first_unacked()), |last| last + 1);
+                let min = last.map_or(offset.max(acks.first_unacked()), |last| last + 1);
                 prop_assert!(
-                    least <= after && after <= left[next + count],
+                    min <= after && after <= unacked[next + count],
                     "{} after {}: {}", count, offset, after
                 );
             }
         }
-        let mut again = Acks::new(acks.first_unacked());
+        let mut restored = Acks::new(acks.first_unacked());
         for chunk in acks.chunks() {
-            again.restore(
+            restored.restore(
                 &segment(chunk.base),
                 1_150,
                 chunk.high_bits,
@@ -118,21 +122,21 @@ proptest! {
             );
         }
         for offset in 0..1_400 {
-            let is_kept = offset < acks.first_unacked() || offset < 1_150;
-            prop_assert_eq!(again.is_acked(offset), is_kept && acks.is_acked(offset));
+            let is_restored = offset < acks.first_unacked() || offset < 1_150;
+            prop_assert_eq!(restored.is_acked(offset), is_restored && acks.is_acked(offset));
         }
-        let ahead = (again.first_unacked()..1_400).filter(|&offset| again.is_acked(offset)).count();
-        prop_assert_eq!(again.individual_count(), ahead as u64);
+        let ahead = (restored.first_unacked()..1_400).filter(|&offset| restored.is_acked(offset)).count();
+        prop_assert_eq!(restored.individual_count(), ahead as u64);
     }
 }
 
 #[test]
 fn entries_beyond_four_billion_are_as_others() {
-    let segment = LedgerSpan::open(1, 10);
+    let span = LedgerSpan::open(1, 10);
     let far = 10 + (5_i64 << 32);
     let mut acks = Acks::new(10);
     for offset in [far, far - 1, far + 1] {
-        assert!(acks.ack(offset, &segment) && !acks.ack(offset, &segment));
+        assert!(acks.ack(offset, &span) && !acks.ack(offset, &span));
     }
     assert_eq!((acks.individual_count(), acks.chunks().len()), (3, 2));
     assert_eq!(acks.next_unacked(far - 1), far + 2);

@@ -13,10 +13,10 @@ fn segments() -> LedgerSpans {
 
 const END: i64 = 300_000;
 
-fn acks(first: i64, deleted: impl IntoIterator<Item = i64>) -> Acks {
-    let (mut acks, segments) = (Acks::new(first), segments());
-    for offset in deleted {
-        acks.ack(offset, segments.span_at(offset));
+fn acks(first: i64, acked: impl IntoIterator<Item = i64>) -> Acks {
+    let (mut acks, spans) = (Acks::new(first), segments());
+    for offset in acked {
+        acks.ack(offset, spans.span_at(offset));
     }
     acks
 }
@@ -37,21 +37,21 @@ fn head() -> CursorHead {
 fn read(changes: &[Change]) -> (CursorHead, Vec<u8>) {
     let value = |change: &Change| change.value.clone().expect("the change has a value");
     let first = value(&changes[0]);
-    let (head, inside) = CursorHead::decode(&first).expect("the head is valid");
+    let (head, inline) = CursorHead::decode(&first).expect("the head is valid");
     let pieces = changes[1..=head.pieces].iter().flat_map(value);
-    (head.clone(), inside.iter().copied().chain(pieces).collect())
+    (head.clone(), inline.iter().copied().chain(pieces).collect())
 }
 
 #[track_caller]
 fn comes_back(acks: &Acks, offsets: std::ops::Range<i64>) {
-    let (deleted, left_out) = encode_acks(acks.clone(), usize::MAX);
-    assert_eq!(left_out, 0);
+    let (encoded, omitted) = encode_acks(acks.clone(), usize::MAX);
+    assert_eq!(omitted, 0);
     let mut head = head();
-    let changes = head.build_changes((7, "c"), Expected::Absent, &deleted, 0);
-    let (again, deleted) = read(&changes);
-    assert_eq!(again, head);
+    let changes = head.build_changes((7, "c"), Expected::Absent, &encoded, 0);
+    let (decoded, encoded) = read(&changes);
+    assert_eq!(decoded, head);
     let mut restored = Acks::new(acks.first_unacked());
-    assert!(restore_acks(&mut restored, &segments(), END, &deleted));
+    assert!(restore_acks(&mut restored, &segments(), END, &encoded));
     assert_eq!(
         (restored.first_unacked(), restored.individual_count()),
         (acks.first_unacked(), acks.individual_count())
@@ -68,11 +68,11 @@ fn what_was_written_is_read() {
     comes_back(&acks(5, [7]), 0..10);
     comes_back(&acks(17, (20..250_000).filter(|n| n % 3 != 0)), 0..250_100);
     comes_back(&acks(17, 20..250_000), 0..250_100);
-    let mut parts = acks(0, [100_001]);
-    for (offset, left) in [(100_000, vec![5]), (7, vec![0, 1 << 63]), (200_003, vec![1])] {
-        assert!(!parts.ack_batch_indexes(offset, &left, segments().span_at(offset)));
+    let mut partial = acks(0, [100_001]);
+    for (offset, ack_set) in [(100_000, vec![5]), (7, vec![0, 1 << 63]), (200_003, vec![1])] {
+        assert!(!partial.ack_batch_indexes(offset, &ack_set, segments().span_at(offset)));
     }
-    comes_back(&parts, 0..200_010);
+    comes_back(&partial, 0..200_010);
 }
 
 #[test]
@@ -88,8 +88,8 @@ fn keys_are_read_as_they_are_written() {
 #[test]
 fn large_states_have_pieces() {
     let every_second = acks(0, (1..299_999).step_by(2).filter(|n| n % 1_000 != 1));
-    let (deleted, _) = encode_acks(every_second, usize::MAX);
-    let long: Vec<u8> = deleted.iter().copied().cycle().take(200_000).collect();
+    let (encoded, _) = encode_acks(every_second, usize::MAX);
+    let long: Vec<u8> = encoded.iter().copied().cycle().take(200_000).collect();
     let mut head = head();
     let changes = head.build_changes((7, "c"), Expected::Version(3), &long.clone().into(), 9);
     assert_eq!((head.pieces, changes.len()), (3, 10));
@@ -106,12 +106,12 @@ fn large_states_have_pieces() {
 #[test]
 fn what_there_is_no_room_for_is_counted() {
     let all = acks(0, (1..250_000).step_by(2));
-    for most in [0, 100, 5_000, 20_000] {
-        let (deleted, left_out) = encode_acks(all.clone(), most);
-        assert!(deleted.len() <= most.max(2), "{} bytes", deleted.len());
+    for max_bytes in [0, 100, 5_000, 20_000] {
+        let (encoded, omitted) = encode_acks(all.clone(), max_bytes);
+        assert!(encoded.len() <= max_bytes.max(2), "{} bytes", encoded.len());
         let mut restored = Acks::new(0);
-        assert!(restore_acks(&mut restored, &segments(), END, &deleted));
-        assert_eq!(restored.individual_count() + left_out, all.individual_count());
+        assert!(restore_acks(&mut restored, &segments(), END, &encoded));
+        assert_eq!(restored.individual_count() + omitted, all.individual_count());
         assert!(
             (0..250_000).all(|offset| all.is_acked(offset) || !restored.is_acked(offset)),
             "an unacknowledged entry was restored as acknowledged"
@@ -122,24 +122,24 @@ fn what_there_is_no_room_for_is_counted() {
 /// Decoding a truncated or bit-flipped value never panics.
 #[test]
 fn what_is_damaged_is_no_panic() {
-    let mut some = acks(0, (1..400).filter(|n| n % 7 != 0));
-    some.ack_batch_indexes(0, &[6], segments().span_at(0));
-    let (deleted, _) = encode_acks(some, usize::MAX);
-    let changes = head().build_changes((7, "c"), Expected::Any, &deleted, 0);
+    let mut sample = acks(0, (1..400).filter(|n| n % 7 != 0));
+    sample.ack_batch_indexes(0, &[6], segments().span_at(0));
+    let (encoded, _) = encode_acks(sample, usize::MAX);
+    let changes = head().build_changes((7, "c"), Expected::Any, &encoded, 0);
     let value = changes[0].value.clone().expect("the change has a value").to_vec();
     let restores = |value: &[u8]| {
-        let Some((_, deleted)) = CursorHead::decode(value) else { return false };
-        restore_acks(&mut Acks::new(0), &segments(), END, deleted)
+        let Some((_, encoded)) = CursorHead::decode(value) else { return false };
+        restore_acks(&mut Acks::new(0), &segments(), END, encoded)
     };
     assert!(restores(&value));
-    let whole = value.len() - deleted.len();
+    let head_len = value.len() - encoded.len();
     for end in 0..value.len() {
-        assert!(!restores(&value[..end]) || end == whole, "{end} bytes");
+        assert!(!restores(&value[..end]) || end == head_len, "{end} bytes");
     }
     for bit in 0..value.len() * 8 {
         let mut flipped = value.clone();
         flipped[bit / 8] ^= 1 << (bit % 8);
-        let _refused_or_not = restores(&flipped);
+        let _is_valid = restores(&flipped);
     }
 }
 
