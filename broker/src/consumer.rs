@@ -88,8 +88,8 @@ pub trait Consumer: Send + Sync + 'static {
     /// Called when the broker closes the consumer. Its unacknowledged messages go to other consumers.
     ///
     /// The consumer may subscribe again if the reason [is retryable](CloseReason::is_retryable).
-    fn closed(&self, why: CloseReason) {
-        let _ = why;
+    fn closed(&self, reason: CloseReason) {
+        let _ = reason;
     }
 
     /// Called when a read fails.
@@ -121,8 +121,8 @@ impl<C: Consumer + ?Sized> Consumer for Arc<C> {
         (**self).ended();
     }
 
-    fn closed(&self, why: CloseReason) {
-        (**self).closed(why);
+    fn closed(&self, reason: CloseReason) {
+        (**self).closed(reason);
     }
 
     fn read_failed(&self, error: &ReadError) {

@@ -12,16 +12,16 @@ use crate::util::gate::Gate;
 pub(crate) struct DeferredSeek(Mutex<Option<Box<dyn FnOnce() + Send>>>);
 
 impl DeferredSeek {
-    pub(crate) fn new(then: impl FnOnce() + Send + 'static) -> Self {
-        Self(Mutex::new(Some(Box::new(then))))
+    pub(crate) fn new(seek: impl FnOnce() + Send + 'static) -> Self {
+        Self(Mutex::new(Some(Box::new(seek))))
     }
 }
 
 impl Drop for DeferredSeek {
     fn drop(&mut self) {
-        let then = self.0.lock().take();
-        if let Some(then) = then {
-            contained(then);
+        let seek = self.0.lock().take();
+        if let Some(seek) = seek {
+            contained(seek);
         }
     }
 }
@@ -44,16 +44,16 @@ impl AckGate {
     }
 
     /// Rejects new acknowledgements, and holds a reference to `seek` until those in flight have finished.
-    pub(crate) fn close(&self, behind: &Arc<DeferredSeek>) {
-        *self.seek.lock() = Some(Arc::clone(behind));
+    pub(crate) fn close(&self, seek: &Arc<DeferredSeek>) {
+        *self.seek.lock() = Some(Arc::clone(seek));
         if self.gate.close() != Some(true) {
             self.release_seek();
         }
     }
 
     fn release_seek(&self) {
-        let behind = self.seek.lock().take();
-        drop(behind);
+        let seek = self.seek.lock().take();
+        drop(seek);
     }
 }
 

@@ -40,9 +40,13 @@ pub(crate) struct ConsumerState {
 // Relaxed throughout: these counters and flags publish no other data. The demand that is recorded after a
 // change provides the ordering.
 impl ConsumerState {
-    pub(crate) fn new(options: ConsumerOptions, consumer: Arc<dyn Consumer>, kind: SubscriptionType) -> Self {
+    pub(crate) fn new(
+        options: ConsumerOptions,
+        callbacks: Arc<dyn Consumer>,
+        kind: SubscriptionType,
+    ) -> Self {
         Self {
-            callbacks: consumer,
+            callbacks,
             granted: AtomicI64::new(0),
             epoch: AtomicU64::new(options.epoch),
             options,
@@ -67,11 +71,14 @@ impl ConsumerState {
     }
 
     pub(crate) fn index(&self) -> Option<ConsumerIndex> {
-        self.index.load(Ordering::Relaxed).checked_sub(1).and_then(|seat| ConsumerIndex::try_from(seat).ok())
+        self.index
+            .load(Ordering::Relaxed)
+            .checked_sub(1)
+            .and_then(|index| ConsumerIndex::try_from(index).ok())
     }
 
-    pub(crate) fn set_index(&self, seat: Option<ConsumerIndex>) {
-        self.index.store(seat.map_or(0, |seat| u32::from(seat) + 1), Ordering::Relaxed);
+    pub(crate) fn set_index(&self, index: Option<ConsumerIndex>) {
+        self.index.store(index.map_or(0, |index| u32::from(index) + 1), Ordering::Relaxed);
     }
 
     pub(crate) fn take_granted(&self) -> i64 {
@@ -108,8 +115,8 @@ impl ConsumerState {
     /// Invokes a callback unless the consumer is closed. A panic is caught and counted.
     pub(crate) fn call(&self, call: impl FnOnce(&dyn Consumer)) {
         if !self.is_closed() {
-            let is_well = unwind::catch(|| call(&*self.callbacks)).map_err(unwind::discard).is_ok();
-            self.panics.add(u64::from(!is_well));
+            let succeeded = unwind::catch(|| call(&*self.callbacks)).map_err(unwind::discard).is_ok();
+            self.panics.add(u64::from(!succeeded));
         }
     }
 
@@ -118,8 +125,8 @@ impl ConsumerState {
     }
 
     pub(crate) fn notify_active(&self, is_active: bool) {
-        let now = 1 + u8::from(is_active);
-        if self.notified_active.swap(now, Ordering::Relaxed) != now {
+        let status = 1 + u8::from(is_active);
+        if self.notified_active.swap(status, Ordering::Relaxed) != status {
             self.call(|consumer| consumer.active(is_active));
         }
     }
@@ -134,8 +141,8 @@ impl ConsumerState {
 impl Drop for ConsumerState {
     /// Catches a panic in the consumer's destructor, so it cannot interrupt the code that drops the state.
     fn drop(&mut self) {
-        let consumer = std::mem::replace(&mut self.callbacks, arc_dyn!(NoopConsumer => dyn Consumer));
-        contained(|| drop(consumer));
+        let callbacks = std::mem::replace(&mut self.callbacks, arc_dyn!(NoopConsumer => dyn Consumer));
+        contained(|| drop(callbacks));
     }
 }
 

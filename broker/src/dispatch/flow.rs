@@ -22,9 +22,9 @@ pub(super) struct ConsumerFlow {
 const SCALE: u64 = 1 << 10;
 
 impl ConsumerFlow {
-    pub(super) fn new(member: Arc<ConsumerState>) -> Self {
-        let epoch = member.epoch.load(Ordering::Relaxed);
-        Self { consumer: member, permits: 0, epoch, messages_per_entry: 0 }
+    pub(super) fn new(consumer: Arc<ConsumerState>) -> Self {
+        let epoch = consumer.epoch.load(Ordering::Relaxed);
+        Self { consumer, permits: 0, epoch, messages_per_entry: 0 }
     }
 
     /// Returns `true` if the consumer has permits and is writable.
@@ -64,11 +64,11 @@ impl ConsumerFlow {
         self.permits += used - i64::from(permits);
         self.consumer.permits.set(self.permits.cast_unsigned());
         let epoch = self.epoch;
-        let mut handed = WriteStatus::On;
+        let mut status = WriteStatus::On;
         self.consumer.call(|consumer| {
-            handed = consumer.deliver(Batch { messages, permits, epoch, redeliveries });
+            status = consumer.deliver(Batch { messages, permits, epoch, redeliveries });
         });
-        if handed == WriteStatus::Later {
+        if status == WriteStatus::Later {
             self.consumer.defer_write();
         }
         contained(|| messages.clear());

@@ -62,11 +62,11 @@ impl Membership {
 
     /// Returns the consumer limit for the subscription's type and options.
     pub(crate) fn max_consumers(&self) -> usize {
-        let most = self.options.max_consumers.max(1);
+        let max = self.options.max_consumers.max(1);
         match self.options.kind {
             SubscriptionType::Exclusive => 1,
-            SubscriptionType::Failover => most,
-            SubscriptionType::Shared | SubscriptionType::KeyShared(_) => most.min(MAX_SHARED_CONSUMERS),
+            SubscriptionType::Failover => max,
+            SubscriptionType::Shared | SubscriptionType::KeyShared(_) => max.min(MAX_SHARED_CONSUMERS),
         }
     }
 
@@ -77,32 +77,36 @@ impl Membership {
         if !matches!(self.options.kind, SubscriptionType::KeyShared(KeyShared { is_sticky: true, .. })) {
             return true;
         }
-        let taken = self.consumers.iter().flat_map(|member| &member.options.hashes);
-        let mut all: Vec<_> = taken.chain(hashes).map(|range| (range.start(), range.end())).collect();
-        all.sort_unstable();
-        let are_apart = all.windows(2).all(|next| next[0].1 < next[1].0);
-        are_apart && !hashes.is_empty() && !hashes.iter().any(RangeInclusive::is_empty)
+        let taken = self.consumers.iter().flat_map(|consumer| &consumer.options.hashes);
+        let mut ranges: Vec<_> = taken.chain(hashes).map(|range| (range.start(), range.end())).collect();
+        ranges.sort_unstable();
+        let are_disjoint = ranges.windows(2).all(|pair| pair[0].1 < pair[1].0);
+        are_disjoint && !hashes.is_empty() && !hashes.iter().any(RangeInclusive::is_empty)
     }
 
     /// Returns the membership changes for a shared dispatcher to apply.
     pub(crate) fn pending_update(&self) -> MembershipUpdate {
         // Consumers without an index joined last, so they are at the end of the list.
-        let last =
-            self.consumers.iter().rev().take_while(|member| member.is_shared && member.index().is_none());
-        let mut joined: Vec<_> = last.filter(|member| !member.is_closed()).map(Arc::clone).collect();
+        let unattached = self
+            .consumers
+            .iter()
+            .rev()
+            .take_while(|consumer| consumer.is_shared && consumer.index().is_none());
+        let mut joined: Vec<_> =
+            unattached.filter(|consumer| !consumer.is_closed()).map(Arc::clone).collect();
         joined.reverse();
         MembershipUpdate { options: self.options, generation: self.generation, joined }
     }
 
     /// Returns `true` if the subscription has no consumer other than `consumer`.
-    pub(crate) fn is_alone(&self, member: &Arc<ConsumerState>) -> bool {
-        self.consumers.iter().all(|other| Arc::ptr_eq(other, member))
+    pub(crate) fn is_alone(&self, consumer: &Arc<ConsumerState>) -> bool {
+        self.consumers.iter().all(|other| Arc::ptr_eq(other, consumer))
     }
 
     /// Removes `consumer`, and starts a new generation if it was the last one.
-    pub(crate) fn remove(&mut self, member: &Arc<ConsumerState>) {
-        if let Some(at) = self.consumers.iter().position(|other| Arc::ptr_eq(other, member)) {
-            self.consumers.remove(at);
+    pub(crate) fn remove(&mut self, consumer: &Arc<ConsumerState>) {
+        if let Some(index) = self.consumers.iter().position(|other| Arc::ptr_eq(other, consumer)) {
+            self.consumers.remove(index);
             self.generation += u64::from(self.consumers.is_empty());
         }
     }
@@ -123,25 +127,25 @@ impl Membership {
     }
 
     fn failover_consumer(&self, topic: &str) -> Option<Arc<ConsumerState>> {
-        let priority = self.consumers.iter().map(|member| member.options.priority).min()?;
-        let first = self.consumers.iter().filter(|member| member.options.priority == priority);
-        let mut first: Vec<_> = first.collect();
+        let priority = self.consumers.iter().map(|consumer| consumer.options.priority).min()?;
+        let candidates = self.consumers.iter().filter(|consumer| consumer.options.priority == priority);
+        let mut candidates: Vec<_> = candidates.collect();
         // The sort is stable, so consumers with the same name stay in join order.
-        first.sort_by(|one, other| one.options.name.cmp(&other.options.name));
+        candidates.sort_by(|left, right| left.options.name.cmp(&right.options.name));
         let partition = topic.rsplit_once("-partition-").and_then(|(_, number)| number.parse::<usize>().ok());
-        let chosen = if let Some(partition) = partition {
-            partition % first.len()
+        let selected = if let Some(partition) = partition {
+            partition % candidates.len()
         } else {
-            let places = |(at, member): (usize, &&Arc<ConsumerState>)| {
-                let name = member.options.name.clone();
-                (0..RING_POINTS).map(move |place| (murmur3_32(format!("{name}{place}").as_bytes()), at))
+            let points_of = |(index, consumer): (usize, &&Arc<ConsumerState>)| {
+                let name = consumer.options.name.clone();
+                (0..RING_POINTS).map(move |point| (murmur3_32(format!("{name}{point}").as_bytes()), index))
             };
-            let ring: Vec<_> = first.iter().enumerate().flat_map(places).collect();
+            let ring: Vec<_> = candidates.iter().enumerate().flat_map(points_of).collect();
             let topic = murmur3_32(topic.as_bytes());
             // Take the first point at or after the topic's hash, wrapping around the end of the ring.
-            let next = ring.iter().filter(|(place, _)| *place >= topic).min();
+            let next = ring.iter().filter(|(point, _)| *point >= topic).min();
             next.or_else(|| ring.iter().min())?.1
         };
-        first.get(chosen).map(|member| Arc::clone(member))
+        candidates.get(selected).map(|consumer| Arc::clone(consumer))
     }
 }

@@ -115,9 +115,9 @@ pub(crate) struct Dispatcher {
 }
 
 impl Dispatcher {
-    pub(crate) fn new(shared: Arc<DispatchState>, options: SubscriptionOptions) -> Self {
+    pub(crate) fn new(state: Arc<DispatchState>, options: SubscriptionOptions) -> Self {
         Self {
-            reader: Reader::new(shared, options),
+            reader: Reader::new(state, options),
             mode: Mode::SingleActive(SingleActiveDispatcher::default()),
         }
     }
@@ -126,18 +126,18 @@ impl Dispatcher {
     ///
     /// The type can change only while the subscription has no consumers.
     fn update_membership(&mut self) {
-        let meeting = self.reader.state.membership.lock().pending_update();
-        let (reads, kind) = (&mut self.reader, meeting.options.kind);
+        let update = self.reader.state.membership.lock().pending_update();
+        let (reader, kind) = (&mut self.reader, update.options.kind);
         match &mut self.mode {
             Mode::SingleActive(single) if kind.is_shared() => {
-                single.deactivate(reads);
-                let mut many = Box::new(SharedDispatcher::new(&reads.state, kind));
-                many.update_membership(reads, &meeting);
-                self.mode = Mode::Shared(many);
+                single.deactivate(reader);
+                let mut shared = Box::new(SharedDispatcher::new(&reader.state, kind));
+                shared.update_membership(reader, &update);
+                self.mode = Mode::Shared(shared);
             }
-            Mode::Shared(many) if kind.is_shared() => many.update_membership(reads, &meeting),
-            Mode::Shared(many) => {
-                many.clear(reads, kind);
+            Mode::Shared(shared) if kind.is_shared() => shared.update_membership(reader, &update),
+            Mode::Shared(shared) => {
+                shared.clear(reader, kind);
                 self.mode = Mode::SingleActive(SingleActiveDispatcher::default());
             }
             Mode::SingleActive(_) => {}
@@ -149,7 +149,7 @@ impl Dispatcher {
         let kind = self.reader.options.kind;
         match std::mem::replace(&mut self.mode, Mode::SingleActive(SingleActiveDispatcher::default())) {
             Mode::SingleActive(mut single) => single.deactivate(&mut self.reader),
-            Mode::Shared(mut many) => many.clear(&mut self.reader, kind),
+            Mode::Shared(mut shared) => shared.clear(&mut self.reader, kind),
         }
         self.reader.clear();
     }
@@ -169,7 +169,7 @@ impl Work for Dispatcher {
         }
         match &mut self.mode {
             Mode::SingleActive(single) => single.step(&mut self.reader, turn, demand),
-            Mode::Shared(many) => many.step(&mut self.reader, turn, demand),
+            Mode::Shared(shared) => shared.step(&mut self.reader, turn, demand),
         }
     }
 
@@ -180,19 +180,19 @@ impl Work for Dispatcher {
 
     fn stranded(stranded: Stranded<Self>) {
         let Stranded { mut ownership, why, .. } = stranded;
-        let (shared, closed) = ownership.with(|dispatch| {
-            let closed = dispatch.reader.state.is_closed();
+        let (state, closed) = ownership.with(|dispatcher| {
+            let closed = dispatcher.reader.state.is_closed();
             if closed {
-                dispatch.clear();
+                dispatcher.clear();
             }
-            (Arc::clone(&dispatch.reader.state), closed)
+            (Arc::clone(&dispatcher.reader.state), closed)
         });
         // The demand stays recorded. Release the turn before setting the timer, so the timer can acquire it.
         drop(ownership);
         // A closed executor never accepts another job, so a retry would be useless.
         if !closed && why != Why::Refused(RejectReason::Closed) {
-            shared.counters.refusals.add(1);
-            Notifier::reschedule_later(&shared.notifier, &*shared.timers);
+            state.counters.refusals.add(1);
+            Notifier::reschedule_later(&state.notifier, &*state.timers);
         }
     }
 }

@@ -37,14 +37,14 @@ struct RetryState {
 impl Notifier {
     /// Creates a notifier that is not attached to a dispatcher.
     pub(crate) fn new() -> Self {
-        let [first, most] = RESCHEDULE_DELAYS;
-        let again = RetryState { is_scheduled: false, backoff: Backoff::new(first, most) };
-        Self { target: Mutex::new(None), retry: Mutex::new(again) }
+        let [initial, max] = RESCHEDULE_DELAYS;
+        let retry = RetryState { is_scheduled: false, backoff: Backoff::new(initial, max) };
+        Self { target: Mutex::new(None), retry: Mutex::new(retry) }
     }
 
     pub(crate) fn attach(&self, turn: Turn<Dispatcher>, executor: Arc<dyn Executor>) {
-        let before = self.target.lock().replace(Target { turn, executor });
-        drop(before);
+        let previous = self.target.lock().replace(Target { turn, executor });
+        drop(previous);
     }
 
     /// Releases the dispatcher. Later notifications do nothing.
@@ -54,10 +54,10 @@ impl Notifier {
     }
 
     /// Records demand for the dispatcher and schedules it. Does nothing if detached.
-    pub(crate) fn notify(&self, what: Demand) {
+    pub(crate) fn notify(&self, flags: Demand) {
         let target = self.target.lock().clone();
         if let Some(Target { turn, executor }) = target {
-            demand(&turn, &*executor, what);
+            demand(&turn, &*executor, flags);
         }
     }
 
@@ -66,15 +66,15 @@ impl Notifier {
     /// If the timer cannot be set, the next demand schedules the turn.
     pub(crate) fn reschedule_later(notifier: &Arc<Self>, timers: &dyn Timers) {
         let delay = {
-            let mut again = notifier.retry.lock();
-            if std::mem::replace(&mut again.is_scheduled, true) {
+            let mut retry = notifier.retry.lock();
+            if std::mem::replace(&mut retry.is_scheduled, true) {
                 // The existing timer clears this flag before it checks the turn, so no wake-up is lost.
                 return;
             }
-            again.backoff.next()
+            retry.backoff.next()
         };
-        let offers = Arc::clone(notifier);
-        if schedule(timers, delay, move || offers.reschedule()).is_none() {
+        let timer_notifier = Arc::clone(notifier);
+        if schedule(timers, delay, move || timer_notifier.reschedule()).is_none() {
             notifier.retry.lock().is_scheduled = false;
         }
     }

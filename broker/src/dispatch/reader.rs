@@ -29,9 +29,9 @@ struct ReadCompletion {
 }
 
 impl ReadCompletion {
-    fn complete(&mut self, brought: ReadResult) {
+    fn complete(&mut self, result: ReadResult) {
         self.is_completed = true;
-        step!("dispatch.post", *self.state.read_result.lock() = Some(brought));
+        step!("dispatch.post", *self.state.read_result.lock() = Some(result));
         demand(&self.turn, &*self.state.executor, READ_DONE);
     }
 }
@@ -39,11 +39,11 @@ impl ReadCompletion {
 impl Drop for ReadCompletion {
     fn drop(&mut self) {
         if !self.is_completed {
-            let lost = ReadError::Rejected(RejectReason::Refused);
+            let error = ReadError::Rejected(RejectReason::Refused);
             self.complete(if self.is_normal {
-                ReadResult::Normal(Err(lost))
+                ReadResult::Normal(Err(error))
             } else {
-                ReadResult::Replay(Err(lost))
+                ReadResult::Replay(Err(error))
             });
         }
     }
@@ -86,9 +86,9 @@ pub(super) struct Reader {
 }
 
 impl Reader {
-    pub(super) fn new(shared: Arc<DispatchState>, options: SubscriptionOptions) -> Self {
+    pub(super) fn new(state: Arc<DispatchState>, options: SubscriptionOptions) -> Self {
         Self {
-            state: shared,
+            state,
             options,
             pending: None,
             retry_timer: None,
@@ -101,9 +101,9 @@ impl Reader {
 
     /// Replaces the options, and resets the backoff if the retry delays have changed.
     pub(super) fn set_options(&mut self, options: SubscriptionOptions) {
-        let (first, most) = (options.retry_first, options.retry_most);
-        if (self.options.retry_first, self.options.retry_most) != (first, most) {
-            self.backoff = Backoff::new(first, most);
+        let (initial, max) = (options.retry_first, options.retry_most);
+        if (self.options.retry_first, self.options.retry_most) != (initial, max) {
+            self.backoff = Backoff::new(initial, max);
         }
         self.options = options;
     }
@@ -127,59 +127,58 @@ impl Reader {
         if self.is_ledger_closed { Wait::Closed } else { self.state.cursor.wait() }
     }
 
-    fn begin_read(&mut self, turn: &Turn<Dispatcher>, began: Option<Position>) -> ReadCompletion {
-        self.pending = Some(PendingRead { start: began, is_stale: false });
-        let pending =
-            if began.is_some() { &self.state.counters.reading } else { &self.state.counters.replaying };
-        pending.set(1);
-        let (turn, shared) = (turn.clone(), Arc::clone(&self.state));
-        ReadCompletion { turn, state: shared, is_normal: began.is_some(), is_completed: false }
+    fn begin_read(&mut self, turn: &Turn<Dispatcher>, start: Option<Position>) -> ReadCompletion {
+        self.pending = Some(PendingRead { start, is_stale: false });
+        let gauge =
+            if start.is_some() { &self.state.counters.reading } else { &self.state.counters.replaying };
+        gauge.set(1);
+        let (turn, state) = (turn.clone(), Arc::clone(&self.state));
+        ReadCompletion { turn, state, is_normal: start.is_some(), is_completed: false }
     }
 
     /// Starts a read of up to `max_entries` new entries, which may complete before this returns.
     ///
     /// Returns `false` without reading if the cursor is past the topic's maximum read position.
-    pub(super) fn read(&mut self, turn: &Turn<Dispatcher>, most: usize) -> bool {
-        let (began, max_position) = (self.state.cursor.position(), *self.state.max_read_position.lock());
-        if began > max_position {
+    pub(super) fn read(&mut self, turn: &Turn<Dispatcher>, max_entries: usize) -> bool {
+        let (start, max_position) = (self.state.cursor.position(), *self.state.max_read_position.lock());
+        if start > max_position {
             return false;
         }
-        let mut courier = self.begin_read(turn, Some(began));
-        let bounds =
-            ReadBounds { max_entries: most, max_bytes: self.options.max_read_bytes.max(1), max_position };
+        let mut completion = self.begin_read(turn, Some(start));
+        let bounds = ReadBounds { max_entries, max_bytes: self.options.max_read_bytes.max(1), max_position };
         self.state.cursor.read(bounds, std::mem::take(&mut self.buffer), move |result| {
-            courier.complete(ReadResult::Normal(result));
+            completion.complete(ReadResult::Normal(result));
         });
         true
     }
 
     /// Starts a replay of the entries at `positions`, which may complete before this returns.
     pub(super) fn replay(&mut self, turn: &Turn<Dispatcher>, positions: Vec<Position>) {
-        let mut courier = self.begin_read(turn, None);
-        self.state.cursor.replay(positions, move |result| courier.complete(ReadResult::Replay(result)));
+        let mut completion = self.begin_read(turn, None);
+        self.state.cursor.replay(positions, move |result| completion.complete(ReadResult::Replay(result)));
     }
 
     /// Takes the result of the completed read and returns its outcome. Updates the backoff and batch size.
     pub(super) fn take_result(&mut self) -> ReadOutcome {
-        let Some(brought) = step!("dispatch.fetch", self.state.read_result.lock().take()) else {
+        let Some(result) = step!("dispatch.fetch", self.state.read_result.lock().take()) else {
             return ReadOutcome::Nothing;
         };
-        let Some(PendingRead { start: began, is_stale: is_disowned }) = self.pending.take() else {
+        let Some(PendingRead { start, is_stale }) = self.pending.take() else {
             return ReadOutcome::Nothing;
         };
         self.state.counters.reading.set(0);
         self.state.counters.replaying.set(0);
-        let brought = match brought {
+        let result = match result {
             ReadResult::Normal(Ok(messages)) => Ok(ReadOutcome::Messages(messages)),
             ReadResult::Replay(Ok(replayed)) => Ok(ReadOutcome::Replayed(replayed)),
             ReadResult::Normal(Err(error)) | ReadResult::Replay(Err(error)) => Err(error),
         };
-        match brought {
+        match result {
             Ok(outcome) => {
                 self.cancel_retry();
                 self.backoff.halve();
                 self.batch_size = self.batch_size.saturating_mul(2);
-                if !is_disowned {
+                if !is_stale {
                     return outcome;
                 }
                 self.state.counters.stale_reads.add(1);
@@ -193,13 +192,13 @@ impl Reader {
                 if let ReadError::Closed | ReadError::Fenced = error {
                     self.is_ledger_closed = true;
                     self.cancel_retry();
-                } else if is_disowned {
+                } else if is_stale {
                     // The read was not made for the current consumers, so they get no error and no backoff.
                     self.state.cursor.rewind();
                     return ReadOutcome::Nothing;
                 } else {
-                    if let Some(began) = began {
-                        self.state.cursor.seek(began);
+                    if let Some(start) = start {
+                        self.state.cursor.seek(start);
                     }
                     self.schedule_retry(&error);
                 }
@@ -215,8 +214,8 @@ impl Reader {
 
     /// Marks the read in flight, if any, so that its entries are dropped.
     pub(super) fn mark_stale(&mut self) {
-        if let Some(reading) = &mut self.pending {
-            reading.is_stale = true;
+        if let Some(pending) = &mut self.pending {
+            pending.is_stale = true;
         }
     }
 
@@ -256,12 +255,12 @@ impl Reader {
     ///
     /// This differs from the end of a terminated topic, because the topic may continue once it is reopened.
     pub(super) fn close_consumers_if_ledger_closed(&self) -> bool {
-        let Some(why) = CloseReason::for_closed_ledger(self.state.cursor.ledger_state()) else {
+        let Some(reason) = CloseReason::for_closed_ledger(self.state.cursor.ledger_state()) else {
             return false;
         };
-        let members = self.state.membership.lock().consumers.clone();
-        for member in members.iter().filter(|member| member.close()) {
-            self.state.notify_closed(member, why);
+        let consumers = self.state.membership.lock().consumers.clone();
+        for consumer in consumers.iter().filter(|consumer| consumer.close()) {
+            self.state.notify_closed(consumer, reason);
         }
         true
     }
@@ -270,8 +269,8 @@ impl Reader {
     pub(super) fn clear(&mut self) {
         self.cancel_retry();
         let result = self.state.read_result.lock().take();
-        let mail = std::mem::take(&mut *self.state.events.lock());
+        let events = std::mem::take(&mut *self.state.events.lock());
         let buffer = std::mem::take(&mut self.buffer);
-        contained(|| drop((result, mail, buffer)));
+        contained(|| drop((result, events, buffer)));
     }
 }

@@ -26,118 +26,122 @@ impl SingleActiveDispatcher {
     /// Selects the active consumer and notifies each consumer of its status.
     ///
     /// In a Failover subscription, a change waits for the takeover delay unless `delay_elapsed` is set.
-    fn select_active(&mut self, reads: &mut Reader, may_switch: bool) {
-        let members = reads.state.membership.lock();
-        let (options, all, chosen) =
-            (members.options, members.consumers.clone(), members.active_consumer(&reads.state.topic));
-        drop(members);
-        let is_chosen =
-            |member: &Arc<ConsumerState>| chosen.as_ref().is_some_and(|one| Arc::ptr_eq(one, member));
-        let stays = match &self.active {
-            Some(outlet) => is_chosen(&outlet.consumer),
-            None => chosen.is_none(),
+    fn select_active(&mut self, reader: &mut Reader, delay_elapsed: bool) {
+        let membership = reader.state.membership.lock();
+        let (options, consumers, selected) = (
+            membership.options,
+            membership.consumers.clone(),
+            membership.active_consumer(&reader.state.topic),
+        );
+        drop(membership);
+        let is_selected = |consumer: &Arc<ConsumerState>| {
+            selected.as_ref().is_some_and(|active| Arc::ptr_eq(active, consumer))
         };
-        if !stays {
-            self.deactivate(reads);
-            let takes_over = matches!(options.kind, SubscriptionType::Failover) && self.had_consumer;
-            let waits = takes_over && !options.takeover_delay.is_zero();
-            if waits && !may_switch && chosen.is_some() {
-                self.is_failover_pending = self.is_failover_pending || schedule_failover(reads, &options);
+        let is_unchanged = match &self.active {
+            Some(flow) => is_selected(&flow.consumer),
+            None => selected.is_none(),
+        };
+        if !is_unchanged {
+            self.deactivate(reader);
+            let is_takeover = matches!(options.kind, SubscriptionType::Failover) && self.had_consumer;
+            let needs_delay = is_takeover && !options.takeover_delay.is_zero();
+            if needs_delay && !delay_elapsed && selected.is_some() {
+                self.is_failover_pending = self.is_failover_pending || schedule_failover(reader, &options);
             }
             if self.is_failover_pending {
                 return;
             }
-            self.had_consumer |= chosen.is_some();
-            reads.set_options(options);
-            self.active = chosen.as_ref().map(|member| ConsumerFlow::new(Arc::clone(member)));
-            self.rewind(reads);
+            self.had_consumer |= selected.is_some();
+            reader.set_options(options);
+            self.active = selected.as_ref().map(|consumer| ConsumerFlow::new(Arc::clone(consumer)));
+            self.rewind(reader);
         }
-        for member in &all {
-            member.notify_active(is_chosen(member));
+        for consumer in &consumers {
+            consumer.notify_active(is_selected(consumer));
         }
     }
 
     /// Stops delivery to the active consumer and gives its unused permits back to it.
-    pub(super) fn deactivate(&mut self, reads: &mut Reader) {
-        if let Some(outlet) = self.active.take() {
-            outlet.consumer.grant(outlet.permits);
+    pub(super) fn deactivate(&mut self, reader: &mut Reader) {
+        if let Some(flow) = self.active.take() {
+            flow.consumer.grant(flow.permits);
         }
-        reads.mark_stale();
+        reader.mark_stale();
         // The next active consumer does not wait for the backoff.
-        reads.cancel_retry();
+        reader.cancel_retry();
     }
 
-    fn rewind(&mut self, reads: &mut Reader) {
-        if let Some(outlet) = &mut self.active {
-            outlet.epoch = outlet.consumer.epoch.load(Ordering::Relaxed);
+    fn rewind(&mut self, reader: &mut Reader) {
+        if let Some(flow) = &mut self.active {
+            flow.epoch = flow.consumer.epoch.load(Ordering::Relaxed);
         }
-        reads.rewind();
+        reader.rewind();
     }
 
     /// Delivers the entries of a read to the active consumer and charges its permits.
-    fn deliver(&mut self, reads: &Reader, messages: &mut Vec<Message>) {
-        if let (Some(outlet), false) = (&mut self.active, messages.is_empty()) {
-            outlet.take_permits();
-            let used = messages.iter().map(|message| reads.state.permits_for(message)).sum();
-            outlet.permits -= used;
-            reads.state.counters.delivered.add(outlet.deliver(messages, used, &[]));
+    fn deliver(&mut self, reader: &Reader, messages: &mut Vec<Message>) {
+        if let (Some(flow), false) = (&mut self.active, messages.is_empty()) {
+            flow.take_permits();
+            let used = messages.iter().map(|message| reader.state.permits_for(message)).sum();
+            flow.permits -= used;
+            reader.state.counters.delivered.add(flow.deliver(messages, used, &[]));
         }
     }
 
     /// Returns how many entries to read: 0 unless there is an active consumer that is ready.
-    fn entries_to_read(&self, reads: &Reader) -> usize {
-        let outlet = self.active.as_ref().filter(|outlet| outlet.is_ready());
-        outlet.map_or(0, |outlet| reads.batch_size().min(outlet.entries_for(outlet.permits)))
+    fn entries_to_read(&self, reader: &Reader) -> usize {
+        let flow = self.active.as_ref().filter(|flow| flow.is_ready());
+        flow.map_or(0, |flow| reader.batch_size().min(flow.entries_for(flow.permits)))
     }
 
-    pub(super) fn step(&mut self, reads: &mut Reader, turn: &Turn<Dispatcher>, demand: Demand) -> Next {
-        let is_time = demand.contains(FAILOVER);
-        if is_time {
+    pub(super) fn step(&mut self, reader: &mut Reader, turn: &Turn<Dispatcher>, demand: Demand) -> Next {
+        let delay_elapsed = demand.contains(FAILOVER);
+        if delay_elapsed {
             self.is_failover_pending = false;
         }
-        if is_time || demand.contains(MEMBERSHIP) {
-            self.select_active(reads, is_time);
+        if delay_elapsed || demand.contains(MEMBERSHIP) {
+            self.select_active(reader, delay_elapsed);
         }
         if demand.contains(REDELIVER) {
-            self.rewind(reads);
+            self.rewind(reader);
         }
         if demand.contains(READ_DONE) {
-            match reads.take_result() {
+            match reader.take_result() {
                 ReadOutcome::Messages(mut messages) => {
-                    self.deliver(reads, &mut messages);
-                    reads.recycle(messages);
+                    self.deliver(reader, &mut messages);
+                    reader.recycle(messages);
                 }
                 ReadOutcome::Failed(error) => {
-                    if let Some(outlet) = &self.active {
-                        outlet.consumer.call(|consumer| consumer.read_failed(&error));
+                    if let Some(flow) = &self.active {
+                        flow.consumer.call(|consumer| consumer.read_failed(&error));
                     }
                     // An immediate retry would probably fail too, so wait for the retry timer or new demand.
-                    return if reads.is_ledger_closed { Next::Again } else { Next::Idle };
+                    return if reader.is_ledger_closed { Next::Again } else { Next::Idle };
                 }
                 _ => {}
             }
             return Next::Again;
         }
-        if reads.is_reading() {
+        if reader.is_reading() {
             return Next::Wait;
         }
-        if let Some(outlet) = &mut self.active {
-            outlet.take_permits();
+        if let Some(flow) = &mut self.active {
+            flow.take_permits();
         }
         // Checked even without permits, so that a caught-up consumer is notified of the end of the topic.
-        match reads.wait() {
-            Wait::More => match self.entries_to_read(reads) {
+        match reader.wait() {
+            Wait::More => match self.entries_to_read(reader) {
                 0 => Next::Idle,
-                most if reads.read(turn, most) => Next::Again,
+                max_entries if reader.read(turn, max_entries) => Next::Again,
                 _ => Next::Idle,
             },
             Wait::Waiting => Next::Idle,
             Wait::Closed => {
                 // A standby consumer is notified of the end only after it becomes active.
-                if let Some(outlet) = &self.active
-                    && !reads.close_consumers_if_ledger_closed()
+                if let Some(flow) = &self.active
+                    && !reader.close_consumers_if_ledger_closed()
                 {
-                    outlet.consumer.notify_end();
+                    flow.consumer.notify_end();
                 }
                 Next::Idle
             }
@@ -146,7 +150,7 @@ impl SingleActiveDispatcher {
 }
 
 /// Sets the takeover timer. Returns `false` if it cannot be set.
-fn schedule_failover(reads: &Reader, options: &SubscriptionOptions) -> bool {
-    let notifier = Arc::clone(&reads.state.notifier);
-    schedule(&*reads.state.timers, options.takeover_delay, move || notifier.notify(FAILOVER)).is_some()
+fn schedule_failover(reader: &Reader, options: &SubscriptionOptions) -> bool {
+    let notifier = Arc::clone(&reader.state.notifier);
+    schedule(&*reader.state.timers, options.takeover_delay, move || notifier.notify(FAILOVER)).is_some()
 }

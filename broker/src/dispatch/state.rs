@@ -105,7 +105,7 @@ pub(crate) struct DispatchContext {
 
 impl DispatchState {
     pub(crate) fn new(
-        around: DispatchContext,
+        context: DispatchContext,
         cursor: ManagedCursor,
         options: SubscriptionOptions,
         notifier: Arc<Notifier>,
@@ -113,24 +113,24 @@ impl DispatchState {
         let DispatchContext {
             topic,
             subscription,
-            format: contents,
-            max_read_position: max_position,
+            format,
+            max_read_position,
             executor,
             timers,
             clock,
-            unacked_limiter: load,
-        } = around;
+            unacked_limiter,
+        } = context;
         Self {
             topic,
             subscription,
             cursor,
-            format: contents,
-            max_read_position: max_position,
+            format,
+            max_read_position,
             membership: Mutex::new(Membership::new(options)),
             executor,
             timers,
             clock,
-            unacked_limiter: load,
+            unacked_limiter,
             notifier,
             closed: AtomicBool::new(false),
             read_result: Mutex::default(),
@@ -177,47 +177,49 @@ impl DispatchState {
 
     /// Returns the number of unacknowledged messages in an entry that contains `messages` in total.
     pub(super) fn unacked_messages(&self, message: &Message, messages: u32) -> u32 {
-        let left = self.cursor.ack_set(message.position);
-        left.map_or(messages, |left| left.iter().map(|word| word.count_ones()).sum::<u32>().min(messages))
+        let ack_set = self.cursor.ack_set(message.position);
+        ack_set.map_or(messages, |ack_set| {
+            ack_set.iter().map(|word| word.count_ones()).sum::<u32>().min(messages)
+        })
     }
 
     /// Records that a shared consumer has granted permits or completed a deferred write.
-    pub(crate) fn push_ready(&self, member: &Arc<ConsumerState>) {
-        let mut mail = self.events.lock();
+    pub(crate) fn push_ready(&self, consumer: &Arc<ConsumerState>) {
+        let mut events = self.events.lock();
         // The event would keep a closed consumer alive.
-        if !member.is_closed() {
-            mail.ready.push(Arc::clone(member));
+        if !consumer.is_closed() {
+            events.ready.push(Arc::clone(consumer));
         }
     }
 
     /// Records a request to redeliver `positions`, or all of the consumer's pending entries for `None`.
-    pub(crate) fn push_redelivery(&self, member: &Arc<ConsumerState>, positions: Option<Vec<Position>>) {
-        let mut mail = self.events.lock();
-        if !member.is_closed() {
-            mail.redeliver.push((Arc::clone(member), positions));
+    pub(crate) fn push_redelivery(&self, consumer: &Arc<ConsumerState>, positions: Option<Vec<Position>>) {
+        let mut events = self.events.lock();
+        if !consumer.is_closed() {
+            events.redeliver.push((Arc::clone(consumer), positions));
         }
     }
 
     /// Records full and partial acknowledgements. Returns `true` if the caller must wake the dispatcher.
     pub(crate) fn push_acks(
         &self,
-        member: &ConsumerState,
-        done: &[Position],
-        less: Option<(Position, u32)>,
+        consumer: &ConsumerState,
+        acked: &[Position],
+        partially_acked: Option<(Position, u32)>,
     ) -> bool {
-        let mut mail = self.events.lock();
-        let before = mail.acked.len() + mail.partially_acked.len();
-        if member.is_closed() {
+        let mut events = self.events.lock();
+        let buffered = events.acked.len() + events.partially_acked.len();
+        if consumer.is_closed() {
             // The entries may be pending at other consumers, so the acks still matter. Check the cursor,
             // because a seek may have undone them.
-            mail.acked.extend(done.iter().filter(|position| self.cursor.is_deleted(**position)));
+            events.acked.extend(acked.iter().filter(|position| self.cursor.is_deleted(**position)));
         } else {
-            mail.acked.extend_from_slice(done);
-            mail.partially_acked.extend(less);
+            events.acked.extend_from_slice(acked);
+            events.partially_acked.extend(partially_acked);
         }
-        let is_much =
-            before < MAX_BUFFERED_ACKS && mail.acked.len() + mail.partially_acked.len() >= MAX_BUFFERED_ACKS;
-        std::mem::take(&mut mail.wake_on_ack) || is_much
+        let reached_limit = buffered < MAX_BUFFERED_ACKS
+            && events.acked.len() + events.partially_acked.len() >= MAX_BUFFERED_ACKS;
+        std::mem::take(&mut events.wake_on_ack) || reached_limit
     }
 }
 

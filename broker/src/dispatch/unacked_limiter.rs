@@ -18,23 +18,23 @@ pub(crate) struct UnackedLimiter {
 }
 
 impl UnackedLimiter {
-    pub(crate) fn new(most: u64) -> Self {
-        Self { max: most.max(1), count: AtomicU64::new(0), blocked: Mutex::default() }
+    pub(crate) fn new(max: u64) -> Self {
+        Self { max: max.max(1), count: AtomicU64::new(0), blocked: Mutex::default() }
     }
 
     /// Changes one subscription's part of the count from `previous` to `current`.
     ///
     /// Wakes the blocked subscriptions if this brings the count below half of the limit.
-    pub(crate) fn update(&self, before: u64, now: u64) {
+    pub(crate) fn update(&self, previous: u64, current: u64) {
         // Relaxed: a dispatcher that locks `blocked` after this thread sees the new count, and one that
         // locked it earlier is in the list.
-        let all = self.count.fetch_add(now.wrapping_sub(before), Ordering::Relaxed);
-        if now < before
-            && self.is_above_resume_level(all)
-            && !self.is_above_resume_level(all - (before - now))
+        let total = self.count.fetch_add(current.wrapping_sub(previous), Ordering::Relaxed);
+        if current < previous
+            && self.is_above_resume_level(total)
+            && !self.is_above_resume_level(total - (previous - current))
         {
-            let held = std::mem::take(&mut *self.blocked.lock());
-            for notifier in held {
+            let blocked = std::mem::take(&mut *self.blocked.lock());
+            for notifier in blocked {
                 notifier.notify(ENTRIES);
             }
         }
@@ -43,16 +43,21 @@ impl UnackedLimiter {
     /// Returns `true` if a subscription with `unacked` messages must not read new entries.
     ///
     /// In that case, `notifier` is woken when the count falls below half of the limit.
-    pub(crate) fn block_if_over_limit(&self, is_held: bool, own: u64, notifier: &Arc<Notifier>) -> bool {
-        let is_great = own.saturating_mul(100) > self.max.saturating_mul(BLOCKING_SHARE_PERCENT);
+    pub(crate) fn block_if_over_limit(
+        &self,
+        was_blocked: bool,
+        unacked: u64,
+        notifier: &Arc<Notifier>,
+    ) -> bool {
+        let exceeds_share = unacked.saturating_mul(100) > self.max.saturating_mul(BLOCKING_SHARE_PERCENT);
         // Relaxed: a decision to block is checked again under the lock.
         let count = self.count.load(Ordering::Relaxed);
-        if !is_great || !self.is_above_resume_level(count) || count < self.max && !is_held {
+        if !exceeds_share || !self.is_above_resume_level(count) || count < self.max && !was_blocked {
             return false;
         }
-        let mut held = self.blocked.lock();
-        if !held.iter().any(|other| Arc::ptr_eq(other, notifier)) {
-            held.push(Arc::clone(notifier));
+        let mut blocked = self.blocked.lock();
+        if !blocked.iter().any(|other| Arc::ptr_eq(other, notifier)) {
+            blocked.push(Arc::clone(notifier));
         }
         // Relaxed: a thread that lowers the count either locks later and finds the notifier, or locked
         // earlier, which makes its update visible here.

@@ -159,8 +159,9 @@ impl TopicOptions {
         if self.deduplication.is_some_and(|deduplication| deduplication.max_names == 0) {
             return Err(OptionsError::Nothing);
         }
-        let reads = self.deduplication.is_some() || self.message_ttl.is_some() || self.max_delay.is_some();
-        if self.contents == PayloadFormat::Raw && reads {
+        let needs_metadata =
+            self.deduplication.is_some() || self.message_ttl.is_some() || self.max_delay.is_some();
+        if self.contents == PayloadFormat::Raw && needs_metadata {
             return Err(OptionsError::RawContents);
         }
         Ok(())

@@ -104,12 +104,12 @@ impl SequenceTable {
     }
 
     /// Retains only the records for which `keep` returns `true`.
-    fn retain(&mut self, mut stays: impl FnMut(&mut ProducerRecord) -> bool) {
+    fn retain(&mut self, mut keep: impl FnMut(&mut ProducerRecord) -> bool) {
         let mut freed = 0;
-        self.by_name.retain(|name, known| {
-            let stays = stays(known);
-            freed += if stays { 0 } else { name.len() + NAME_OVERHEAD_BYTES };
-            stays
+        self.by_name.retain(|name, record| {
+            let is_retained = keep(record);
+            freed += if is_retained { 0 } else { name.len() + NAME_OVERHEAD_BYTES };
+            is_retained
         });
         self.bytes -= freed;
     }
@@ -118,12 +118,13 @@ impl SequenceTable {
     fn replay(&mut self, entry: &Entry) -> bool {
         let Ok(entry) = folio_wire::Entry::parse_trusted(&entry.payload) else { return false };
         let metadata = entry.metadata;
-        let is_last_part =
-            metadata.chunks.is_none_or(|parts| metadata.chunk_id.is_none_or(|part| part + 1 >= parts));
-        if metadata.marker_type.is_none() && is_last_part {
+        let is_last_chunk = metadata
+            .chunks
+            .is_none_or(|chunks| metadata.chunk_id.is_none_or(|chunk_id| chunk_id + 1 >= chunks));
+        if metadata.marker_type.is_none() && is_last_chunk {
             let name = metadata.producer_name;
-            let known = self.by_name.get(name).map(|known| Arc::clone(&known.sequences));
-            known
+            let record = self.by_name.get(name).map(|record| Arc::clone(&record.sequences));
+            record
                 .unwrap_or_else(|| self.add(name, 0))
                 .record_stored(metadata.last_sequence_id().saturating_add(1));
         }
@@ -154,25 +155,25 @@ impl Dedup {
         cursor: ManagedCursor,
         done: impl FnOnce(Result<Self, ScanError>) + Send + 'static,
     ) {
-        let mut names = SequenceTable::default();
+        let mut table = SequenceTable::default();
         for (name, next) in &*cursor.mark_properties() {
-            names.add(name, next.parse().unwrap_or(0));
+            table.add(name, next.parse().unwrap_or(0));
         }
-        let found = Arc::new(Mutex::new((names, 0_u64)));
-        let (seen, cursor) = (Arc::clone(&found), Arc::new(cursor));
-        let see = move |entry: &Entry| {
-            let (names, unreadable) = &mut *seen.lock();
-            *unreadable += u64::from(!names.replay(entry));
+        let recovered = Arc::new(Mutex::new((table, 0_u64)));
+        let (scan_state, cursor) = (Arc::clone(&recovered), Arc::new(cursor));
+        let visit = move |entry: &Entry| {
+            let (table, unreadable) = &mut *scan_state.lock();
+            *unreadable += u64::from(!table.replay(entry));
             true
         };
-        let kept = Arc::clone(&cursor);
-        cursor.scan(ScanOptions::default(), see, move |scanned| {
-            let (names, unreadable) = std::mem::take(&mut *found.lock());
+        let dedup_cursor = Arc::clone(&cursor);
+        cursor.scan(ScanOptions::default(), visit, move |scanned| {
+            let (table, unreadable) = std::mem::take(&mut *recovered.lock());
             let dedup = Self {
                 snapshot_threshold: AtomicU64::new(options.entries),
                 options,
-                cursor: kept,
-                table: Mutex::new(names),
+                cursor: dedup_cursor,
+                table: Mutex::new(table),
                 entries_since_snapshot: AtomicU64::new(0),
                 unreadable,
                 failures: Counter::default(),
@@ -188,20 +189,20 @@ impl Dedup {
 
     /// Returns the sequence IDs for `name`, adding a record if needed. Returns `None` if the table is full.
     pub(crate) fn sequences(&self, name: &str) -> Option<Arc<Sequences>> {
-        let mut names = self.table.lock();
-        if let Some(known) = names.by_name.get_mut(name) {
-            known.idle_since = None;
-            return Some(Arc::clone(&known.sequences));
+        let mut table = self.table.lock();
+        if let Some(record) = table.by_name.get_mut(name) {
+            record.idle_since = None;
+            return Some(Arc::clone(&record.sequences));
         }
-        let has_room = |names: &SequenceTable| {
-            names.bytes + name.len() + NAME_OVERHEAD_BYTES <= MAX_SNAPSHOT_BYTES
-                && names.by_name.len() < self.options.max_names
+        let has_capacity = |table: &SequenceTable| {
+            table.bytes + name.len() + NAME_OVERHEAD_BYTES <= MAX_SNAPSHOT_BYTES
+                && table.by_name.len() < self.options.max_names
         };
-        if !has_room(&names) {
+        if !has_capacity(&table) {
             // Unused names that never published hold no information, so they can be evicted.
-            names.retain(|known| known.is_in_use() || known.sequences.last().is_some());
+            table.retain(|record| record.is_in_use() || record.sequences.last().is_some());
         }
-        has_room(&names).then(|| names.add(name, 0))
+        has_capacity(&table).then(|| table.add(name, 0))
     }
 
     /// Records a stored entry, and takes a snapshot if one is due.
@@ -209,25 +210,25 @@ impl Dedup {
     /// `next` is the entry's highest sequence ID plus 1, or 0 if it is exempt from deduplication.
     pub(crate) fn record_stored(&self, sequences: &Sequences, next: u64, position: Position) {
         sequences.record_stored(next);
-        let since = self.entries_since_snapshot.load(Ordering::Relaxed) + 1;
-        self.entries_since_snapshot.store(since, Ordering::Relaxed);
-        if since >= self.snapshot_threshold.load(Ordering::Relaxed) {
+        let entries = self.entries_since_snapshot.load(Ordering::Relaxed) + 1;
+        self.entries_since_snapshot.store(entries, Ordering::Relaxed);
+        if entries >= self.snapshot_threshold.load(Ordering::Relaxed) {
             self.snapshot(position.next());
         }
     }
 
     /// Writes the stored sequence IDs to the cursor. All entries before `end` must have been recorded.
-    pub(crate) fn snapshot(&self, before: Position) {
+    pub(crate) fn snapshot(&self, end: Position) {
         self.entries_since_snapshot.store(0, Ordering::Relaxed);
-        let names = self.table.lock();
-        let every = self.options.entries.max(MIN_ENTRIES_PER_NAME * names.by_name.len() as u64);
-        self.snapshot_threshold.store(every, Ordering::Relaxed);
-        let next = |known: &ProducerRecord| known.sequences.stored.load(Ordering::Relaxed);
-        let stored = names.by_name.iter().filter(|(_, known)| next(known) > 0);
-        let numbers: Properties =
-            stored.map(|(name, known)| (name.clone(), next(known).to_string())).collect();
-        drop(names);
-        if self.cursor.mark_delete_with(before, numbers).is_err() {
+        let table = self.table.lock();
+        let threshold = self.options.entries.max(MIN_ENTRIES_PER_NAME * table.by_name.len() as u64);
+        self.snapshot_threshold.store(threshold, Ordering::Relaxed);
+        let next = |record: &ProducerRecord| record.sequences.stored.load(Ordering::Relaxed);
+        let stored = table.by_name.iter().filter(|(_, record)| next(record) > 0);
+        let properties: Properties =
+            stored.map(|(name, record)| (name.clone(), next(record).to_string())).collect();
+        drop(table);
+        if self.cursor.mark_delete_with(end, properties).is_err() {
             self.failures.add(1);
         }
     }
@@ -236,21 +237,21 @@ impl Dedup {
     ///
     /// No message may be in flight.
     pub(crate) fn reset_to_stored(&self) {
-        for known in self.table.lock().by_name.values() {
-            let stored = known.sequences.stored.load(Ordering::Relaxed);
-            known.sequences.pushed.store(stored, Ordering::Relaxed);
+        for record in self.table.lock().by_name.values() {
+            let stored = record.sequences.stored.load(Ordering::Relaxed);
+            record.sequences.pushed.store(stored, Ordering::Relaxed);
         }
     }
 
     /// Removes the names that have had no producer for [`Deduplication::inactivity`].
     pub(crate) fn remove_inactive(&self, now: Instant) {
-        let most: Duration = self.options.inactivity;
-        self.table.lock().retain(|known| {
-            if known.is_in_use() {
-                known.idle_since = None;
+        let inactivity: Duration = self.options.inactivity;
+        self.table.lock().retain(|record| {
+            if record.is_in_use() {
+                record.idle_since = None;
                 return true;
             }
-            now.since(*known.idle_since.get_or_insert(now)) < most
+            now.since(*record.idle_since.get_or_insert(now)) < inactivity
         });
     }
 

@@ -30,8 +30,8 @@ impl PausedProducers {
 }
 
 /// Empties the set and resumes its producers, after releasing the lock.
-fn resume(waiting: &Mutex<PausedProducers>) {
-    let producers = std::mem::take(&mut waiting.lock().producers);
+fn resume(paused: &Mutex<PausedProducers>) {
+    let producers = std::mem::take(&mut paused.lock().producers);
     for producer in producers.values() {
         producer.resume();
     }
@@ -52,15 +52,15 @@ pub(crate) struct PublishBufferLimiter {
 const HAS_WAITERS: u64 = 1;
 
 impl PublishBufferLimiter {
-    pub(crate) fn new(most: u64) -> Self {
-        Self { word: AtomicU64::new(0), max_bytes: most, paused: Mutex::default() }
+    pub(crate) fn new(max_bytes: u64) -> Self {
+        Self { word: AtomicU64::new(0), max_bytes, paused: Mutex::default() }
     }
 
     /// Adds `bytes` to the in-flight count. Returns `true` if the count then exceeds the limit.
     pub(crate) fn acquire(&self, bytes: usize) -> bool {
         // Relaxed: the count publishes no other data.
-        let before = self.word.fetch_add(2 * bytes as u64, Ordering::Relaxed);
-        before / 2 + bytes as u64 > self.max_bytes
+        let previous = self.word.fetch_add(2 * bytes as u64, Ordering::Relaxed);
+        previous / 2 + bytes as u64 > self.max_bytes
     }
 
     /// Pauses `producer` until at most half of the limit is in flight, which may resume it immediately.
@@ -76,8 +76,8 @@ impl PublishBufferLimiter {
     /// Subtracts `bytes` from the in-flight count, and resumes paused producers at half of the limit.
     pub(crate) fn release(&self, bytes: usize) {
         // Relaxed: the count publishes no other data, and `resume` synchronizes when it clears the flag.
-        let before = self.word.fetch_sub(2 * bytes as u64, Ordering::Relaxed);
-        if before & HAS_WAITERS != 0 && before / 2 - bytes as u64 <= self.max_bytes / 2 {
+        let previous = self.word.fetch_sub(2 * bytes as u64, Ordering::Relaxed);
+        if previous & HAS_WAITERS != 0 && previous / 2 - bytes as u64 <= self.max_bytes / 2 {
             self.resume();
         }
     }
@@ -129,12 +129,12 @@ impl RateLimiter {
             let nanos = u128::from(count) * 1_000_000_000;
             nanos.checked_div(rate.into()).map_or(0, |nanos| u64::try_from(nanos).unwrap_or(u64::MAX))
         };
-        let takes = nanos(messages.into(), self.rate.messages).max(nanos(bytes as u64, self.rate.bytes));
+        let cost_nanos = nanos(messages.into(), self.rate.messages).max(nanos(bytes as u64, self.rate.bytes));
         let now = self.clock.now().as_nanos();
-        let due = |due: u64| Some(due.max(now).saturating_add(takes));
+        let due = |due: u64| Some(due.max(now).saturating_add(cost_nanos));
         // Relaxed: the time publishes no other data.
-        let before = self.due_nanos.fetch_update(Ordering::Relaxed, Ordering::Relaxed, due);
-        let ahead = before.map_or(0, |before| before.max(now).saturating_add(takes) - now);
+        let previous = self.due_nanos.fetch_update(Ordering::Relaxed, Ordering::Relaxed, due);
+        let ahead = previous.map_or(0, |previous| previous.max(now).saturating_add(cost_nanos) - now);
         let ahead = Instant::from_nanos(ahead).since(Instant::ORIGIN);
         (ahead > BURST).then(|| ahead.saturating_sub(BURST / 2))
     }
@@ -143,16 +143,16 @@ impl RateLimiter {
     ///
     /// Resumes the producer immediately if the timer cannot be set.
     pub(crate) fn pause(this: &Arc<Self>, producer: &Arc<ProducerState>, wait: Duration) {
-        let mut waiting = this.paused.lock();
-        waiting.add(producer);
-        if std::mem::replace(&mut waiting.is_resume_scheduled, true) {
+        let mut paused = this.paused.lock();
+        paused.add(producer);
+        if std::mem::replace(&mut paused.is_resume_scheduled, true) {
             return;
         }
-        drop(waiting);
-        let paced = Arc::clone(this);
+        drop(paused);
+        let limiter = Arc::clone(this);
         let timer = schedule(&*this.timers, wait, move || {
-            paced.paused.lock().is_resume_scheduled = false;
-            resume(&paced.paused);
+            limiter.paused.lock().is_resume_scheduled = false;
+            resume(&limiter.paused);
         });
         if timer.is_none() {
             this.paused.lock().is_resume_scheduled = false;

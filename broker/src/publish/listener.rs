@@ -37,7 +37,7 @@ pub trait ProducerListener: Send + Sync + 'static {
     ///
     /// Results arrive in publish order, except that rejections and duplicates are reported immediately, ahead
     /// of messages that are still in flight.
-    fn published(&self, sequence: u64, told: Result<Published, PublishError>, at: Instant);
+    fn published(&self, sequence: u64, result: Result<Published, PublishError>, at: Instant);
 
     /// Called with consecutive messages of this producer that were stored together.
     ///
@@ -56,8 +56,8 @@ pub trait ProducerListener: Send + Sync + 'static {
     fn resumed(&self) {}
 
     /// Called when the broker closes the producer. Messages in flight still have their results reported.
-    fn closed(&self, why: CloseReason) {
-        let _ = why;
+    fn closed(&self, reason: CloseReason) {
+        let _ = reason;
     }
 
     /// Returns `true` if the producer's client is still connected. The default always returns `true`.
@@ -70,8 +70,8 @@ pub trait ProducerListener: Send + Sync + 'static {
 }
 
 impl<R: ProducerListener + ?Sized> ProducerListener for Arc<R> {
-    fn published(&self, sequence: u64, told: Result<Published, PublishError>, at: Instant) {
-        (**self).published(sequence, told, at);
+    fn published(&self, sequence: u64, result: Result<Published, PublishError>, at: Instant) {
+        (**self).published(sequence, result, at);
     }
 
     fn all_published(&self, stored: &mut Stored<'_, '_>, at: Instant) {
@@ -82,8 +82,8 @@ impl<R: ProducerListener + ?Sized> ProducerListener for Arc<R> {
         (**self).resumed();
     }
 
-    fn closed(&self, why: CloseReason) {
-        (**self).closed(why);
+    fn closed(&self, reason: CloseReason) {
+        (**self).closed(reason);
     }
 
     fn is_alive(&self) -> bool {

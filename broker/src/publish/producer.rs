@@ -106,11 +106,11 @@ impl ProducerState {
     /// Closes the producer. The caller must hold the registry lock.
     ///
     /// Returns whether messages are in flight, or `None` if the producer was already closed.
-    pub(super) fn close(&self, why: CloseReason) -> Option<bool> {
+    pub(super) fn close(&self, reason: CloseReason) -> Option<bool> {
         // Relaxed: closing the gate publishes the reason. The registry lock serializes callers, so the first
         // reason other than `ByOwner` is never overwritten.
         if self.close_reason() == CloseReason::ByOwner {
-            self.close_reason.store(why as u8, Ordering::Relaxed);
+            self.close_reason.store(reason as u8, Ordering::Relaxed);
         }
         self.gate.close()
     }
@@ -129,15 +129,20 @@ impl ProducerState {
     }
 
     /// Reports the result of a rejected or duplicate message, and drops its payload.
-    fn complete_without_append(&self, sequence: u64, payload: Bytes, told: Result<Published, PublishError>) {
-        contained(|| self.listener.published(sequence, told, self.publisher.clock.coarse()));
+    fn complete_without_append(
+        &self,
+        sequence: u64,
+        payload: Bytes,
+        result: Result<Published, PublishError>,
+    ) {
+        contained(|| self.listener.published(sequence, result, self.publisher.clock.coarse()));
         // The payload may have a user-defined destructor. If that panics, the other messages must still be
         // counted and completed.
         contained(|| drop(payload));
     }
 
-    pub(super) fn notify_closed(&self, why: CloseReason) {
-        contained(|| self.listener.closed(why));
+    pub(super) fn notify_closed(&self, reason: CloseReason) {
+        contained(|| self.listener.closed(reason));
     }
 
     pub(super) fn resume(&self) {
@@ -147,18 +152,18 @@ impl ProducerState {
     /// Removes `messages` from the in-flight count, which may resume the producer or finish closing it.
     #[inline]
     pub(super) fn finish(self: &Arc<Self>, messages: u64) {
-        let left = self.gate.leave(messages, self.publisher.options.max_pending_messages / 2);
-        if left.resumes || left.drained {
-            self.resume_or_drain(left);
+        let outcome = self.gate.leave(messages, self.publisher.options.max_pending_messages / 2);
+        if outcome.resumes || outcome.drained {
+            self.resume_or_drain(outcome);
         }
     }
 
     #[cold]
-    fn resume_or_drain(self: &Arc<Self>, left: LeaveOutcome) {
-        if left.resumes {
+    fn resume_or_drain(self: &Arc<Self>, outcome: LeaveOutcome) {
+        if outcome.resumes {
             self.resume();
         }
-        if left.drained {
+        if outcome.drained {
             self.publisher.on_drained(self);
         }
     }
@@ -168,8 +173,8 @@ impl Drop for ProducerState {
     fn drop(&mut self) {
         // The listener's destructor may panic. That would abort the process during unwinding, for example
         // when several producers are dropped together.
-        let receipts = std::mem::replace(&mut self.listener, arc_dyn!(NoopListener => dyn ProducerListener));
-        contained(|| drop(receipts));
+        let listener = std::mem::replace(&mut self.listener, arc_dyn!(NoopListener => dyn ProducerListener));
+        contained(|| drop(listener));
     }
 }
 
@@ -206,7 +211,7 @@ impl Producer {
 
     /// Returns the reason if the topic has closed this producer.
     pub(crate) fn closed(&self) -> Option<CloseReason> {
-        Some(self.0.close_reason()).filter(|why| *why != CloseReason::ByOwner)
+        Some(self.0.close_reason()).filter(|reason| *reason != CloseReason::ByOwner)
     }
 
     /// Returns the number of publishes in flight. A batch counts as one.
@@ -219,17 +224,17 @@ impl Producer {
     /// Backpressure never rejects a message. The result is reported to the [`ProducerListener`].
     #[inline]
     pub fn publish(&mut self, message: Publish) -> Backpressure {
-        let (producer, topic) = (&self.0, &self.0.publisher);
+        let (producer, publisher) = (&self.0, &self.0.publisher);
         let Some(pending) = producer.gate.enter(1) else {
             producer.reject_closed(message);
             return Backpressure::None;
         };
-        let mut load = Admitted::default();
-        match producer.admit(message, &mut load) {
-            Some((payload, message)) => topic.ledger.append(payload, message),
+        let mut totals = Admitted::default();
+        match producer.admit(message, &mut totals) {
+            Some((payload, message)) => publisher.ledger.append(payload, message),
             None => producer.finish(1),
         }
-        producer.backpressure(pending, &load)
+        producer.backpressure(pending, &totals)
     }
 
     /// Publishes `messages` in order, and returns whether the producer should pause afterwards.
@@ -241,21 +246,21 @@ impl Producer {
     /// limits. Messages beyond the ledger's [`max_queued`](folio_ledger::LedgerOptions::max_queued) are not
     /// stored, which closes all producers of the topic.
     pub fn publish_all(&mut self, messages: &mut Vec<Publish>) -> Backpressure {
-        let (producer, topic) = (&self.0, &self.0.publisher);
+        let (producer, publisher) = (&self.0, &self.0.publisher);
         let Some(pending) = producer.gate.enter(messages.len() as u64) else {
             messages.drain(..).for_each(|message| producer.reject_closed(message));
             return Backpressure::None;
         };
-        let (mut load, mut answered) = (Admitted::default(), 0);
-        topic.ledger.append_all(messages.drain(..).filter_map(|message| {
-            let admitted = producer.admit(message, &mut load);
-            answered += u64::from(admitted.is_none());
+        let (mut totals, mut completed) = (Admitted::default(), 0);
+        publisher.ledger.append_all(messages.drain(..).filter_map(|message| {
+            let admitted = producer.admit(message, &mut totals);
+            completed += u64::from(admitted.is_none());
             admitted
         }));
-        if answered > 0 {
-            producer.finish(answered);
+        if completed > 0 {
+            producer.finish(completed);
         }
-        producer.backpressure(pending, &load)
+        producer.backpressure(pending, &totals)
     }
 
     /// Closes the producer, and calls `done` once the results of all in-flight messages have been reported.
@@ -290,24 +295,24 @@ impl ProducerState {
     ///
     /// Returns `None` for a rejected or duplicate message, after reporting its result.
     #[inline]
-    fn admit(&self, message: Publish, load: &mut Admitted) -> Option<(Bytes, PendingPublish)> {
+    fn admit(&self, message: Publish, totals: &mut Admitted) -> Option<(Bytes, PendingPublish)> {
         let Publish { payload, sequence, highest_sequence, messages, is_numbered } = message;
         let bytes = payload.len();
-        let next = if is_numbered { highest_sequence.max(sequence).saturating_add(1) } else { 0 };
-        if let Some(told) = self.precheck(sequence, next, &payload) {
-            self.complete_without_append(sequence, payload, told);
+        let next_sequence = if is_numbered { highest_sequence.max(sequence).saturating_add(1) } else { 0 };
+        if let Some(result) = self.precheck(sequence, next_sequence, &payload) {
+            self.complete_without_append(sequence, payload, result);
             return None;
         }
-        load.entries += 1;
-        load.messages = load.messages.saturating_add(messages);
-        load.bytes += bytes;
-        load.is_buffer_full |=
-            self.publisher.limiters.buffer.as_ref().is_some_and(|budget| budget.acquire(bytes));
+        totals.entries += 1;
+        totals.messages = totals.messages.saturating_add(messages);
+        totals.bytes += bytes;
+        totals.is_buffer_full |=
+            self.publisher.limiters.buffer.as_ref().is_some_and(|limiter| limiter.acquire(bytes));
         // This never saturates, because `max_message_bytes` is at most `u32::MAX`.
         let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
         Some((
             payload,
-            PendingPublish { producer_index: self.index, sequence, next_sequence: next, bytes, messages },
+            PendingPublish { producer_index: self.index, sequence, next_sequence, bytes, messages },
         ))
     }
 
@@ -315,77 +320,84 @@ impl ProducerState {
     ///
     /// `pending` is the number of publishes in flight, including those of this call.
     #[inline]
-    fn backpressure(self: &Arc<Self>, pending: u64, load: &Admitted) -> Backpressure {
-        let topic = &self.publisher;
-        let has_room = pending < topic.options.max_pending_messages && !load.is_buffer_full;
-        if load.entries == 0 || has_room && matches!(topic.limiters.rates, [None, None]) {
+    fn backpressure(self: &Arc<Self>, pending: u64, totals: &Admitted) -> Backpressure {
+        let publisher = &self.publisher;
+        let has_capacity = pending < publisher.options.max_pending_messages && !totals.is_buffer_full;
+        if totals.entries == 0 || has_capacity && matches!(publisher.limiters.rates, [None, None]) {
             return Backpressure::None;
         }
-        self.apply_limits(pending, load)
+        self.apply_limits(pending, totals)
     }
 
-    fn apply_limits(self: &Arc<Self>, pending: u64, load: &Admitted) -> Backpressure {
-        let (limits, most) = (&self.publisher.limiters, self.publisher.options.max_pending_messages);
-        let mut pressure = Backpressure::None;
-        if pending >= most && self.gate.pause(most / 2) {
-            pressure = Backpressure::Wait;
+    fn apply_limits(self: &Arc<Self>, pending: u64, totals: &Admitted) -> Backpressure {
+        let (limiters, max_pending) = (&self.publisher.limiters, self.publisher.options.max_pending_messages);
+        let mut backpressure = Backpressure::None;
+        if pending >= max_pending && self.gate.pause(max_pending / 2) {
+            backpressure = Backpressure::Wait;
         }
-        if load.is_buffer_full
-            && let Some(budget) = &limits.buffer
+        if totals.is_buffer_full
+            && let Some(limiter) = &limiters.buffer
         {
-            budget.pause(self);
-            pressure = Backpressure::Wait;
+            limiter.pause(self);
+            backpressure = Backpressure::Wait;
         }
-        let waits = limits.rates.iter().flatten();
-        let waits = waits.filter_map(|pace| Some((pace, pace.acquire(load.messages, load.bytes)?)));
-        if let Some((pace, wait)) = waits.max_by_key(|(_, wait)| *wait) {
-            RateLimiter::pause(pace, self, wait);
-            pressure = Backpressure::Wait;
+        let waits = limiters.rates.iter().flatten();
+        let waits =
+            waits.filter_map(|limiter| Some((limiter, limiter.acquire(totals.messages, totals.bytes)?)));
+        if let Some((limiter, wait)) = waits.max_by_key(|(_, wait)| *wait) {
+            RateLimiter::pause(limiter, self, wait);
+            backpressure = Backpressure::Wait;
         }
-        if pressure == Backpressure::Wait {
+        if backpressure == Backpressure::Wait {
             self.publisher.counters.held_producers.add(1);
         }
-        pressure
+        backpressure
     }
 
     /// Returns `true` if the message's delivery time is more than `max_delay` in the future.
     #[cold]
-    fn is_delayed_beyond(&self, most: Duration, payload: &[u8]) -> bool {
+    fn is_delayed_beyond(&self, max_delay: Duration, payload: &[u8]) -> bool {
         let now = self.publisher.clock.wall().duration_since(UNIX_EPOCH).unwrap_or_default();
         let entry = folio_wire::Entry::parse_trusted(payload).ok();
-        let at = entry.and_then(|entry| entry.metadata.deliver_at_ms?.try_into().ok());
-        at.is_some_and(|at| Duration::from_millis(at) > now.saturating_add(most))
+        let due_ms = entry.and_then(|entry| entry.metadata.deliver_at_ms?.try_into().ok());
+        due_ms.is_some_and(|due_ms| Duration::from_millis(due_ms) > now.saturating_add(max_delay))
     }
 
     /// Checks a message's size, delay and sequence ID.
     ///
     /// Returns the result of a rejected or duplicate message, or `None` if the message must be appended.
     #[inline]
-    fn precheck(&self, sequence: u64, next: u64, payload: &[u8]) -> Option<Result<Published, PublishError>> {
-        let (topic, bytes, most) = (&self.publisher, payload.len(), self.publisher.max_message_bytes);
-        if bytes > most {
-            topic.counters.refused.add(1);
-            return Some(Err(PublishError::TooLarge { bytes, most }));
+    fn precheck(
+        &self,
+        sequence: u64,
+        next_sequence: u64,
+        payload: &[u8],
+    ) -> Option<Result<Published, PublishError>> {
+        let (publisher, bytes, max_bytes) =
+            (&self.publisher, payload.len(), self.publisher.max_message_bytes);
+        if bytes > max_bytes {
+            publisher.counters.refused.add(1);
+            return Some(Err(PublishError::TooLarge { bytes, most: max_bytes }));
         }
-        if let Some(most) = topic.options.max_delay
-            && self.is_delayed_beyond(most, payload)
+        if let Some(max_delay) = publisher.options.max_delay
+            && self.is_delayed_beyond(max_delay, payload)
         {
-            topic.counters.refused.add(1);
-            return Some(Err(PublishError::DelayedTooLong { most }));
+            publisher.counters.refused.add(1);
+            return Some(Err(PublishError::DelayedTooLong { most: max_delay }));
         }
-        let sequences = self.sequences.as_ref().filter(|_| next > 0)?;
-        if next == u64::MAX {
-            topic.counters.refused.add(1);
+        let sequences = self.sequences.as_ref().filter(|_| next_sequence > 0)?;
+        if next_sequence == u64::MAX {
+            publisher.counters.refused.add(1);
             return Some(Err(PublishError::LastNumber));
         }
-        match sequences.check_and_advance(sequence, next) {
+        match sequences.check_and_advance(sequence, next_sequence) {
             DedupStatus::New => None,
             DedupStatus::Duplicate => {
-                topic.counters.duplicates.add(1);
+                publisher.counters.duplicates.add(1);
                 Some(Ok(Published::Duplicate))
             }
             DedupStatus::Unknown => {
-                topic.counters.undecided.add(1);
+                publisher.counters.undecided.add(1);
                 Some(Err(PublishError::Unknown))
             }
         }
@@ -417,9 +429,9 @@ pub(crate) struct ProducerRequest {
 impl ProducerRequest {
     pub(crate) fn new(
         options: ProducerOptions,
-        receipts: impl ProducerListener,
+        listener: impl ProducerListener,
         done: folio_ledger::Done<Producer, ProducerError>,
     ) -> Self {
-        Self { options, listener: arc_dyn!(receipts => dyn ProducerListener), done }
+        Self { options, listener: arc_dyn!(listener => dyn ProducerListener), done }
     }
 }

@@ -85,44 +85,44 @@ impl Publisher {
     }
 
     /// Admits or rejects a producer, or queues the request until it can be decided.
-    pub(crate) fn add_producer(self: &Arc<Self>, wanted: ProducerRequest) {
-        if let Some(name) = &wanted.options.name {
+    pub(crate) fn add_producer(self: &Arc<Self>, request: ProducerRequest) {
+        if let Some(name) = &request.options.name {
             let bytes = name.len();
             if bytes > MAX_PRODUCER_NAME_BYTES {
-                return wanted.done.complete(Err(ProducerError::Name { bytes }));
+                return request.done.complete(Err(ProducerError::Name { bytes }));
             }
         }
-        self.remove_dead_conflicts(&wanted.options);
-        self.registry.lock().waiting.push_back(wanted);
+        self.remove_dead_conflicts(&request.options);
+        self.registry.lock().waiting.push_back(request);
         self.admit_waiting();
     }
 
     /// Removes the dead producers and waiting requests that could block a new producer with `options`.
-    fn remove_dead_conflicts(self: &Arc<Self>, wanted: &ProducerOptions) {
-        let is_dead = |receipts: &Arc<dyn ProducerListener>| {
+    fn remove_dead_conflicts(self: &Arc<Self>, options: &ProducerOptions) {
+        let is_dead = |listener: &Arc<dyn ProducerListener>| {
             let mut is_alive = true;
-            contained(|| is_alive = receipts.is_alive());
+            contained(|| is_alive = listener.is_alive());
             !is_alive
         };
         let is_shared = |access| access == AccessMode::Shared;
         let (live, waiting) = {
-            let roster = self.registry.lock();
-            let is_in_the_way = |other: &&Arc<ProducerState>| {
-                let has_name = wanted.name.as_deref() == Some(&other.name);
-                has_name || !is_shared(wanted.access) || !is_shared(other.access)
+            let registry = self.registry.lock();
+            let conflicts = |other: &&Arc<ProducerState>| {
+                let has_same_name = options.name.as_deref() == Some(&other.name);
+                has_same_name || !is_shared(options.access) || !is_shared(other.access)
             };
-            let live: Vec<_> = roster.live.values().filter(is_in_the_way).map(Arc::clone).collect();
-            let waiting = roster.waiting.iter().filter(|other| !is_shared(other.options.access));
+            let live: Vec<_> = registry.live.values().filter(conflicts).map(Arc::clone).collect();
+            let waiting = registry.waiting.iter().filter(|other| !is_shared(other.options.access));
             (live, waiting.map(|other| Arc::clone(&other.listener)).collect::<Vec<_>>())
         };
         // Waiting requests go first. Otherwise, removing a dead producer could admit a dead request.
-        for dead in waiting.iter().filter(|receipts| is_dead(receipts)) {
-            let mut roster = self.registry.lock();
-            let at = roster.waiting.iter().position(|other| Arc::ptr_eq(&other.listener, dead));
-            let gone = at.and_then(|at| roster.waiting.remove(at));
-            drop(roster);
-            if let Some(gone) = gone {
-                gone.done.complete(Err(ProducerError::Closed(CloseReason::Replaced)));
+        for dead in waiting.iter().filter(|listener| is_dead(listener)) {
+            let mut registry = self.registry.lock();
+            let index = registry.waiting.iter().position(|other| Arc::ptr_eq(&other.listener, dead));
+            let removed = index.and_then(|index| registry.waiting.remove(index));
+            drop(registry);
+            if let Some(removed) = removed {
+                removed.done.complete(Err(ProducerError::Closed(CloseReason::Replaced)));
             }
         }
         for dead in live.iter().filter(|producer| is_dead(&producer.listener)) {
@@ -132,26 +132,26 @@ impl Publisher {
 
     /// Reconsiders all waiting requests in order, and admits or rejects those that need not wait any longer.
     fn admit_waiting(self: &Arc<Self>) {
-        let (mut news, mut raise) = (DeferredCallbacks::default(), None);
+        let (mut deferred, mut next_epoch) = (DeferredCallbacks::default(), None);
         let limits = (self.options.max_producers, over_quota(&self.ledger, self.options.backlog_quota));
-        let mut roster = self.registry.lock();
-        for wanted in std::mem::take(&mut roster.waiting) {
-            match roster.decide(&wanted.options, limits, &mut news) {
-                Decision::Wait => roster.waiting.push_back(wanted),
-                Decision::Reject(error) => news.replies.push((wanted, Err(error))),
+        let mut registry = self.registry.lock();
+        for request in std::mem::take(&mut registry.waiting) {
+            match registry.decide(&request.options, limits, &mut deferred) {
+                Decision::Wait => registry.waiting.push_back(request),
+                Decision::Reject(error) => deferred.replies.push((request, Err(error))),
                 Decision::Admit => {
-                    let admitted = self.admit_one(&mut roster, &wanted);
-                    news.replies.push((wanted, admitted));
+                    let admitted = self.admit_one(&mut registry, &request);
+                    deferred.replies.push((request, admitted));
                 }
                 Decision::IncrementEpoch => {
-                    roster.awaiting_epoch = Some(Box::new(wanted));
-                    raise = Some(roster.epoch + 1);
+                    registry.awaiting_epoch = Some(Box::new(request));
+                    next_epoch = Some(registry.epoch + 1);
                 }
             }
         }
-        drop(roster);
-        news.run(self.ledger.name());
-        if let Some(epoch) = raise {
+        drop(registry);
+        deferred.run(self.ledger.name());
+        if let Some(epoch) = next_epoch {
             let mut properties = (*self.ledger.properties()).clone();
             properties.insert(EPOCH_PROPERTY.to_owned(), epoch.to_string());
             let publisher = Arc::clone(self);
@@ -162,36 +162,36 @@ impl Publisher {
 
     /// Continues a request for exclusive access after the write of its topic epoch has succeeded or failed.
     fn on_epoch_written(self: &Arc<Self>, epoch: u64, written: Result<(), LedgerError>) {
-        let mut news = DeferredCallbacks::default();
-        let mut roster = self.registry.lock();
+        let mut deferred = DeferredCallbacks::default();
+        let mut registry = self.registry.lock();
         if written.is_ok() {
-            roster.epoch = epoch;
+            registry.epoch = epoch;
         }
-        if let Some(wanted) = roster.awaiting_epoch.take().map(|wanted| *wanted) {
-            match (written, roster.state) {
+        if let Some(request) = registry.awaiting_epoch.take().map(|request| *request) {
+            match (written, registry.state) {
                 (Ok(()), State::Open) => {
-                    let admitted = self.admit_one(&mut roster, &wanted);
-                    news.replies.push((wanted, admitted));
+                    let admitted = self.admit_one(&mut registry, &request);
+                    deferred.replies.push((request, admitted));
                 }
-                (Ok(()), _) => roster.waiting.push_front(wanted),
+                (Ok(()), _) => registry.waiting.push_front(request),
                 (Err(error), _) => {
-                    news.replies.push((wanted, Err(ProducerError::Storage(error.to_string()))));
+                    deferred.replies.push((request, Err(ProducerError::Storage(error.to_string()))));
                 }
             }
         }
-        drop(roster);
-        news.run(self.ledger.name());
+        drop(registry);
+        deferred.run(self.ledger.name());
         self.admit_waiting();
     }
 
     fn admit_one(
         self: &Arc<Self>,
-        roster: &mut ProducerRegistry,
-        wanted: &ProducerRequest,
+        registry: &mut ProducerRegistry,
+        request: &ProducerRequest,
     ) -> Result<Producer, ProducerError> {
-        let name = wanted.options.name.clone().unwrap_or_else(|| {
-            roster.generated_names += 1;
-            format!("folio-{}-{}", self.open_id, roster.generated_names)
+        let name = request.options.name.clone().unwrap_or_else(|| {
+            registry.generated_names += 1;
+            format!("folio-{}-{}", self.open_id, registry.generated_names)
         });
         let sequences = match &self.dedup {
             Some(dedup) => Some(dedup.sequences(&name).ok_or(ProducerError::TooMany)?),
@@ -199,9 +199,9 @@ impl Publisher {
         };
         let producer = Arc::new(ProducerState {
             name: name.clone(),
-            epoch: wanted.options.epoch,
-            access: wanted.options.access,
-            listener: Arc::clone(&wanted.listener),
+            epoch: request.options.epoch,
+            access: request.options.access,
+            listener: Arc::clone(&request.listener),
             gate: Gate::default(),
             index: self.producers.free_index(),
             close_reason: AtomicU8::new(CloseReason::ByOwner as u8),
@@ -209,7 +209,7 @@ impl Publisher {
             publisher: Arc::clone(self),
         });
         self.producers.insert(&producer);
-        roster.live.insert(name, Arc::clone(&producer));
+        registry.live.insert(name, Arc::clone(&producer));
         Ok(Producer(producer))
     }
 
@@ -221,34 +221,34 @@ impl Publisher {
     fn remove(
         self: &Arc<Self>,
         producer: &Arc<ProducerState>,
-        why: CloseReason,
+        reason: CloseReason,
         mut done: Option<DrainCallback>,
     ) {
-        let mut news = DeferredCallbacks::default();
-        let mut roster = self.registry.lock();
-        if let Some(is_busy) = producer.close(why) {
-            roster.live.remove(&producer.name);
-            if roster.live.is_empty() {
+        let mut deferred = DeferredCallbacks::default();
+        let mut registry = self.registry.lock();
+        if let Some(has_in_flight) = producer.close(reason) {
+            registry.live.remove(&producer.name);
+            if registry.live.is_empty() {
                 // An emptied map retains its root node, so replace it to free the memory.
-                roster.live = BTreeMap::new();
+                registry.live = BTreeMap::new();
             }
-            if is_busy {
-                roster.draining.push((Arc::clone(producer), done.take()));
+            if has_in_flight {
+                registry.draining.push((Arc::clone(producer), done.take()));
             } else {
-                news.removed.push(Arc::clone(producer));
+                deferred.removed.push(Arc::clone(producer));
             }
-            news.closed.push((Arc::clone(producer), why));
+            deferred.closed.push((Arc::clone(producer), reason));
         } else {
-            let mut leaving = roster.draining.iter_mut();
-            if let Some((_, waits)) = leaving.find(|(leaving, _)| Arc::ptr_eq(leaving, producer))
-                && waits.is_none()
+            let mut draining = registry.draining.iter_mut();
+            if let Some((_, callback)) = draining.find(|(draining, _)| Arc::ptr_eq(draining, producer))
+                && callback.is_none()
             {
-                *waits = done.take();
+                *callback = done.take();
             }
         }
-        drop(roster);
-        news.drained.extend(done);
-        news.run(self.ledger.name());
+        drop(registry);
+        deferred.drained.extend(done);
+        deferred.run(self.ledger.name());
         self.admit_waiting();
     }
 
@@ -256,22 +256,22 @@ impl Publisher {
     ///
     /// During recovery, the last producer to drain resumes the ledger's appends.
     pub(crate) fn on_drained(self: &Arc<Self>, producer: &Arc<ProducerState>) {
-        let mut roster = self.registry.lock();
-        let at = roster.draining.iter().position(|(leaving, _)| Arc::ptr_eq(leaving, producer));
-        let left = at.map(|at| roster.draining.swap_remove(at));
-        if roster.draining.is_empty() {
-            roster.draining = Vec::new();
+        let mut registry = self.registry.lock();
+        let index = registry.draining.iter().position(|(draining, _)| Arc::ptr_eq(draining, producer));
+        let removed = index.map(|index| registry.draining.swap_remove(index));
+        if registry.draining.is_empty() {
+            registry.draining = Vec::new();
         }
-        let is_mended = roster.draining.is_empty() && roster.state == State::Recovering;
-        if let (true, Some(dedup)) = (is_mended, &self.dedup) {
+        let can_resume = registry.draining.is_empty() && registry.state == State::Recovering;
+        if let (true, Some(dedup)) = (can_resume, &self.dedup) {
             dedup.reset_to_stored();
         }
-        drop(roster);
+        drop(registry);
         self.producers.remove(producer);
-        if let Some((_, Some(drained))) = left {
+        if let Some((_, Some(drained))) = removed {
             contained(drained);
         }
-        if is_mended {
+        if can_resume {
             // No publish is in flight. On a full disk the deduplication cursor must not hold back trimming.
             if let Some(dedup) = &self.dedup {
                 dedup.snapshot(self.ledger.last_confirmed().next());
@@ -285,21 +285,21 @@ impl Publisher {
 
     /// Ends recovery: admits producers again if the ledger accepts appends, and otherwise closes the
     /// publisher.
-    fn on_recovered(self: &Arc<Self>, ledger: &Result<LedgerState, LedgerError>) {
-        let ended = match ledger {
+    fn on_recovered(self: &Arc<Self>, result: &Result<LedgerState, LedgerError>) {
+        let close_reason = match result {
             Ok(LedgerState::Terminated) => Some(CloseReason::Terminated),
             Ok(state) => CloseReason::for_closed_ledger(*state),
             Err(_) => Some(CloseReason::Unloaded),
         };
-        if let Some(reason) = ended {
+        if let Some(reason) = close_reason {
             self.close(reason);
             return;
         }
-        let mut roster = self.registry.lock();
-        if roster.state == State::Recovering {
-            roster.state = State::Open;
+        let mut registry = self.registry.lock();
+        if registry.state == State::Recovering {
+            registry.state = State::Open;
         }
-        drop(roster);
+        drop(registry);
         self.admit_waiting();
     }
 
@@ -308,59 +308,59 @@ impl Publisher {
     /// No new producer is admitted until all messages in flight have completed.
     pub(crate) fn on_append_failed(&self, error: AppendError) -> PublishError {
         self.counters.not_stored.add(1);
-        let end = match error {
+        let close_reason = match error {
             AppendError::Closed => Some(CloseReason::Unloaded),
             AppendError::Terminated => Some(CloseReason::Terminated),
             AppendError::Fenced => Some(CloseReason::Fenced),
             _ => None,
         };
-        if let Some(why) = end {
-            return PublishError::Closed(self.close(why));
+        if let Some(reason) = close_reason {
+            return PublishError::Closed(self.close(reason));
         }
-        let mut news = DeferredCallbacks::default();
-        let mut roster = self.registry.lock();
-        let is_first = roster.state == State::Open;
+        let mut deferred = DeferredCallbacks::default();
+        let mut registry = self.registry.lock();
+        let is_first = registry.state == State::Open;
         if is_first {
-            roster.state = State::Recovering;
+            registry.state = State::Recovering;
             self.counters.fences.add(1);
-            roster.close_all(CloseReason::NotStored, &mut news);
+            registry.close_all(CloseReason::NotStored, &mut deferred);
         }
-        drop(roster);
+        drop(registry);
         if is_first {
             tracing::warn!(topic = self.ledger.name(), %error, "append failed; closing all producers");
         }
-        news.run(self.ledger.name());
+        deferred.run(self.ledger.name());
         PublishError::NotStored(error)
     }
 
     /// Stops publishing permanently: closes all producers and rejects waiting requests.
     ///
     /// Returns `reason`, or the earlier reason if the publisher was already closed.
-    pub(crate) fn close(&self, why: CloseReason) -> CloseReason {
-        let mut news = DeferredCallbacks::default();
-        let mut roster = self.registry.lock();
-        let is_newly_fenced = why == CloseReason::Fenced && roster.close_reason().is_none();
-        let why = roster.close_reason().unwrap_or(why);
-        roster.state = State::Closed(why);
-        roster.close_all(why, &mut news);
-        for wanted in std::mem::take(&mut roster.waiting) {
-            news.replies.push((wanted, Err(ProducerError::Closed(why))));
+    pub(crate) fn close(&self, reason: CloseReason) -> CloseReason {
+        let mut deferred = DeferredCallbacks::default();
+        let mut registry = self.registry.lock();
+        let is_newly_fenced = reason == CloseReason::Fenced && registry.close_reason().is_none();
+        let reason = registry.close_reason().unwrap_or(reason);
+        registry.state = State::Closed(reason);
+        registry.close_all(reason, &mut deferred);
+        for request in std::mem::take(&mut registry.waiting) {
+            deferred.replies.push((request, Err(ProducerError::Closed(reason))));
         }
-        drop(roster);
+        drop(registry);
         if is_newly_fenced {
             tracing::warn!(topic = self.ledger.name(), "topic fenced by another owner");
         }
-        news.run(self.ledger.name());
-        why
+        deferred.run(self.ledger.name());
+        reason
     }
 
     /// Closes all producers if the backlog quota requires it, then reconsiders waiting requests.
     pub(crate) fn enforce_quota(self: &Arc<Self>, quota: BacklogQuota) {
         if quota.then != BacklogQuotaPolicy::DropOldest && over_quota(&self.ledger, Some(quota)).is_some() {
             log_over_quota(&self.ledger, quota);
-            let mut news = DeferredCallbacks::default();
-            self.registry.lock().close_all(CloseReason::Quota, &mut news);
-            news.run(self.ledger.name());
+            let mut deferred = DeferredCallbacks::default();
+            self.registry.lock().close_all(CloseReason::Quota, &mut deferred);
+            deferred.run(self.ledger.name());
         }
         self.admit_waiting();
     }

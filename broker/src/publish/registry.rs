@@ -61,20 +61,20 @@ impl DeferredCallbacks {
         for producer in self.removed {
             producer.publisher.producers.remove(&producer);
         }
-        for (producer, why) in self.closed {
-            tracing::debug!(topic, producer = producer.name, reason = ?why, "producer closed");
-            if why != CloseReason::ByOwner {
-                producer.notify_closed(why);
+        for (producer, reason) in self.closed {
+            tracing::debug!(topic, producer = producer.name, reason = ?reason, "producer closed");
+            if reason != CloseReason::ByOwner {
+                producer.notify_closed(reason);
             }
         }
-        for (wanted, answer) in self.replies {
-            match &answer {
+        for (request, result) in self.replies {
+            match &result {
                 Ok(producer) => tracing::debug!(topic, producer = producer.name(), "producer connected"),
                 Err(error) => {
-                    tracing::debug!(topic, producer = wanted.options.name, %error, "producer rejected")
+                    tracing::debug!(topic, producer = request.options.name, %error, "producer rejected")
                 }
             }
-            wanted.done.complete(answer);
+            request.done.complete(result);
         }
         for drained in self.drained {
             contained(drained);
@@ -97,12 +97,12 @@ impl ProducerRegistry {
     }
 
     pub(crate) fn close_reason(&self) -> Option<CloseReason> {
-        if let State::Closed(why) = self.state { Some(why) } else { None }
+        if let State::Closed(reason) = self.state { Some(reason) } else { None }
     }
 
     /// Replaces the close reason after the topic's termination could not be persisted.
-    pub(crate) fn replace_close_reason(&mut self, why: CloseReason) {
-        self.state = State::Closed(why);
+    pub(crate) fn replace_close_reason(&mut self, reason: CloseReason) {
+        self.state = State::Closed(reason);
     }
 
     /// Returns the connected and draining producers.
@@ -119,30 +119,30 @@ impl ProducerRegistry {
     }
 
     /// Closes all connected producers.
-    pub(super) fn close_all(&mut self, why: CloseReason, news: &mut DeferredCallbacks) {
+    pub(super) fn close_all(&mut self, reason: CloseReason, deferred: &mut DeferredCallbacks) {
         for (_, producer) in std::mem::take(&mut self.live) {
-            self.close(producer, why, news);
+            self.close(producer, reason, deferred);
         }
     }
 
     /// Closes a producer that has already been removed from `live`.
-    fn close(&mut self, producer: Arc<ProducerState>, why: CloseReason, news: &mut DeferredCallbacks) {
-        match producer.close(why) {
+    fn close(&mut self, producer: Arc<ProducerState>, reason: CloseReason, deferred: &mut DeferredCallbacks) {
+        match producer.close(reason) {
             Some(true) => self.draining.push((Arc::clone(&producer), None)),
-            Some(false) => news.removed.push(Arc::clone(&producer)),
+            Some(false) => deferred.removed.push(Arc::clone(&producer)),
             None => {}
         }
-        news.closed.push((producer, why));
+        deferred.closed.push((producer, reason));
     }
 
     pub(super) fn decide(
         &mut self,
         options: &ProducerOptions,
-        (most, quota): (usize, Option<BacklogQuotaPolicy>),
-        news: &mut DeferredCallbacks,
+        (max_producers, quota): (usize, Option<BacklogQuotaPolicy>),
+        deferred: &mut DeferredCallbacks,
     ) -> Decision {
-        if let State::Closed(why) = self.state {
-            return Decision::Reject(ProducerError::Closed(why));
+        if let State::Closed(reason) = self.state {
+            return Decision::Reject(ProducerError::Closed(reason));
         }
         match quota {
             Some(BacklogQuotaPolicy::HoldProducers) => return Decision::Wait,
@@ -159,26 +159,27 @@ impl ProducerRegistry {
         }
         let name = options.name.as_deref();
         let mut others = self.live.values().filter(|other| Some(other.name.as_str()) != name).peekable();
-        let is_refused = match options.access {
+        let has_conflict = match options.access {
             AccessMode::Shared => {
-                let waits = |wanted: &ProducerRequest| wanted.options.access != AccessMode::Shared;
-                others.any(|other| other.access != AccessMode::Shared) || self.waiting.iter().any(waits)
+                let is_exclusive = |request: &ProducerRequest| request.options.access != AccessMode::Shared;
+                others.any(|other| other.access != AccessMode::Shared)
+                    || self.waiting.iter().any(is_exclusive)
             }
             AccessMode::Exclusive => others.peek().is_some(),
             AccessMode::ExclusiveWithFencing | AccessMode::WaitForExclusive => false,
         };
-        let before = name.and_then(|name| self.live.get(name));
-        if is_refused || before.is_some_and(|before| before.epoch >= options.epoch) {
+        let existing = name.and_then(|name| self.live.get(name));
+        if has_conflict || existing.is_some_and(|existing| existing.epoch >= options.epoch) {
             return Decision::Reject(ProducerError::Busy);
         }
-        if before.is_none() && self.live.len() + self.draining.len() >= most {
+        if existing.is_none() && self.live.len() + self.draining.len() >= max_producers {
             return Decision::Reject(ProducerError::TooMany);
         }
-        if let Some(before) = name.and_then(|name| self.live.remove(name)) {
-            self.close(before, CloseReason::Replaced, news);
+        if let Some(existing) = name.and_then(|name| self.live.remove(name)) {
+            self.close(existing, CloseReason::Replaced, deferred);
         }
         if options.access == AccessMode::ExclusiveWithFencing {
-            self.close_all(CloseReason::Replaced, news);
+            self.close_all(CloseReason::Replaced, deferred);
         }
         match options.access {
             AccessMode::Shared if name.is_some_and(|name| self.is_draining(name)) => Decision::Wait,

@@ -31,29 +31,29 @@ pub(crate) struct PublishSink(pub(crate) ProducerTable);
 
 impl AppendSink<PendingPublish> for PublishSink {
     fn appended(&self, message: PendingPublish, result: Result<Position, AppendError>, at: Instant) {
-        let seats = self.0.snapshot();
+        let snapshot = self.0.snapshot();
         // The producer stays in the table while it has a message in flight.
-        let Some(producer) = seats.producer(message.producer_index) else { return };
-        let mut leaving = CompletionGuard::new(producer);
-        let told = match result {
+        let Some(producer) = snapshot.producer(message.producer_index) else { return };
+        let mut guard = CompletionGuard::new(producer);
+        let outcome = match result {
             Ok(position) => {
-                leaving.record_stored(&message, position);
+                guard.record_stored(&message, position);
                 Ok(Published::At(position))
             }
             Err(error) => {
-                leaving.record_completed(&message);
+                guard.record_completed(&message);
                 // Close all producers before reporting the error, so that none publishes after the gap.
                 Err(producer.publisher.on_append_failed(error))
             }
         };
-        producer.listener.published(message.sequence, told, at);
+        producer.listener.published(message.sequence, outcome, at);
     }
 
     fn all_appended(&self, messages: &mut Appended<'_, PendingPublish>, at: Instant) {
-        let seats = self.0.snapshot();
+        let snapshot = self.0.snapshot();
         while let Some(first) = messages.peek() {
             // The producer stays in the table while it has a message in flight.
-            let Some(producer) = seats.producer(first.producer_index) else {
+            let Some(producer) = snapshot.producer(first.producer_index) else {
                 messages.next();
                 continue;
             };
@@ -107,12 +107,12 @@ impl<'a> CompletionGuard<'a> {
 
     #[inline]
     fn record_stored(&mut self, message: &PendingPublish, position: Position) {
-        let topic = &self.producer.publisher;
-        if let (Some(dedup), Some(sequences)) = (&topic.dedup, &self.producer.sequences) {
+        let publisher = &self.producer.publisher;
+        if let (Some(dedup), Some(sequences)) = (&publisher.dedup, &self.producer.sequences) {
             dedup.record_stored(sequences, message.next_sequence, position);
         }
         if message.messages != 1 {
-            topic.counters.extra_batch_messages.add(u64::from(message.messages).wrapping_sub(1));
+            publisher.counters.extra_batch_messages.add(u64::from(message.messages).wrapping_sub(1));
         }
         self.record_completed(message);
     }
@@ -126,8 +126,8 @@ impl<'a> CompletionGuard<'a> {
 
 impl Drop for CompletionGuard<'_> {
     fn drop(&mut self) {
-        if let Some(budget) = &self.producer.publisher.limiters.buffer {
-            budget.release(self.bytes);
+        if let Some(limiter) = &self.producer.publisher.limiters.buffer {
+            limiter.release(self.bytes);
         }
         self.producer.finish(self.messages);
     }

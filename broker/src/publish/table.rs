@@ -20,13 +20,13 @@ pub(super) struct TableSnapshot(Option<Arc<Vec<Page>>>);
 
 impl TableSnapshot {
     fn pages(&self) -> &[Page] {
-        self.0.as_ref().map_or(&[], |rows| rows)
+        self.0.as_ref().map_or(&[], |pages| pages)
     }
 
     #[inline]
-    pub(super) fn producer(&self, seat: u32) -> Option<&Arc<ProducerState>> {
-        let seat = seat as usize;
-        self.pages().get(seat / PAGE_LEN)?.get(seat % PAGE_LEN)?.as_ref()
+    pub(super) fn producer(&self, index: u32) -> Option<&Arc<ProducerState>> {
+        let index = index as usize;
+        self.pages().get(index / PAGE_LEN)?.get(index % PAGE_LEN)?.as_ref()
     }
 }
 
@@ -41,8 +41,8 @@ impl ProducerTable {
 
     /// Returns the lowest unused index, without reserving it. The caller must serialize insertions.
     pub(super) fn free_index(&self) -> u32 {
-        let look = self.snapshot();
-        (0..=u32::MAX).find(|seat| look.producer(*seat).is_none()).unwrap_or(u32::MAX)
+        let snapshot = self.snapshot();
+        (0..=u32::MAX).find(|index| snapshot.producer(*index).is_none()).unwrap_or(u32::MAX)
     }
 
     pub(super) fn insert(&self, producer: &Arc<ProducerState>) {
@@ -54,23 +54,23 @@ impl ProducerTable {
         self.set(producer.index, None);
     }
 
-    fn set(&self, seat: u32, producer: Option<Arc<ProducerState>>) {
-        let at = seat as usize;
-        let mut now = self.0.lock();
-        let mut rows = now.pages().to_vec();
-        if rows.len() <= at / PAGE_LEN {
-            rows.resize_with(at / PAGE_LEN + 1, Page::default);
+    fn set(&self, index: u32, producer: Option<Arc<ProducerState>>) {
+        let slot = index as usize;
+        let mut current = self.0.lock();
+        let mut pages = current.pages().to_vec();
+        if pages.len() <= slot / PAGE_LEN {
+            pages.resize_with(slot / PAGE_LEN + 1, Page::default);
         }
-        let mut row = (*rows[at / PAGE_LEN]).clone();
-        if row.len() <= at % PAGE_LEN {
-            row.resize_with(at % PAGE_LEN + 1, || None);
+        let mut page = (*pages[slot / PAGE_LEN]).clone();
+        if page.len() <= slot % PAGE_LEN {
+            page.resize_with(slot % PAGE_LEN + 1, || None);
         }
-        row[at % PAGE_LEN] = producer;
-        rows[at / PAGE_LEN] = Arc::new(row);
+        page[slot % PAGE_LEN] = producer;
+        pages[slot / PAGE_LEN] = Arc::new(page);
         // An empty table frees all of its pages.
-        let is_used = rows.iter().any(|row| row.iter().any(Option::is_some));
-        let before = std::mem::replace(&mut *now, TableSnapshot(is_used.then(|| Arc::new(rows))));
-        drop(now);
-        contained(|| drop(before));
+        let is_used = pages.iter().any(|page| page.iter().any(Option::is_some));
+        let previous = std::mem::replace(&mut *current, TableSnapshot(is_used.then(|| Arc::new(pages))));
+        drop(current);
+        contained(|| drop(previous));
     }
 }

@@ -62,7 +62,7 @@ impl Gate {
                 self.0.compare_exchange_weak(word, word + messages, Ordering::Acquire, Ordering::Relaxed);
             match step!("gate.enter", entered) {
                 Ok(_) => return Some((word & COUNT) + messages),
-                Err(now) => word = now,
+                Err(current) => word = current,
             }
         }
     }
@@ -72,10 +72,10 @@ impl Gate {
     /// Returns whether this call drained or unpaused the gate.
     #[inline]
     pub(crate) fn leave(&self, messages: u64, resume_at: u64) -> LeaveOutcome {
-        let before = step!("gate.leave", self.0.fetch_sub(messages, Ordering::AcqRel));
-        let count = (before & COUNT) - messages;
-        let resumes = before & PAUSED != 0 && count <= resume_at && self.clear_paused();
-        LeaveOutcome { drained: before & CLOSED != 0 && count == 0, resumes }
+        let previous = step!("gate.leave", self.0.fetch_sub(messages, Ordering::AcqRel));
+        let count = (previous & COUNT) - messages;
+        let resumes = previous & PAUSED != 0 && count <= resume_at && self.clear_paused();
+        LeaveOutcome { drained: previous & CLOSED != 0 && count == 0, resumes }
     }
 
     /// Pauses the gate until the count is at most `resume_at`.
@@ -96,8 +96,8 @@ impl Gate {
 
     /// Closes the gate. Returns whether operations are in flight, or `None` if it was already closed.
     pub(crate) fn close(&self) -> Option<bool> {
-        let before = step!("gate.close", self.0.fetch_or(CLOSED, Ordering::AcqRel));
-        (before & CLOSED == 0).then_some(before & COUNT != 0)
+        let previous = step!("gate.close", self.0.fetch_or(CLOSED, Ordering::AcqRel));
+        (previous & CLOSED == 0).then_some(previous & COUNT != 0)
     }
 
     /// Returns the number of operations in flight.

@@ -14,8 +14,8 @@ pub(crate) struct Backoff {
 }
 
 impl Backoff {
-    pub(crate) const fn new(first: Duration, most: Duration) -> Self {
-        Self { initial: first, max: most, next: first }
+    pub(crate) const fn new(initial: Duration, max: Duration) -> Self {
+        Self { initial, max, next: initial }
     }
 
     /// Returns the current delay, and doubles the next one up to the maximum.
@@ -61,8 +61,8 @@ mod tests {
     fn it_is_waited_longer_each_time_and_shorter_again_as_it_works() {
         let seconds = Duration::from_secs;
         let mut backoff = Backoff::new(seconds(15), seconds(60));
-        let mut waits = |count| (0..count).map(|_| backoff.next().as_secs()).collect::<Vec<_>>();
-        assert_eq!(waits(5), [15, 30, 60, 60, 60]);
+        let mut delays = |count| (0..count).map(|_| backoff.next().as_secs()).collect::<Vec<_>>();
+        assert_eq!(delays(5), [15, 30, 60, 60, 60]);
         backoff.halve();
         assert_eq!(backoff.next(), seconds(30));
         (0..5).for_each(|_| backoff.halve());

@@ -22,13 +22,13 @@ impl DelayedEntries {
         self.heap.len()
     }
 
-    pub(crate) fn add(&mut self, at_ms: u64, position: Position, facts: EntryInfo) {
+    pub(crate) fn add(&mut self, due_ms: u64, position: Position, info: EntryInfo) {
         if self.heap.is_empty() {
             (self.latest, self.is_unordered) = (0, false);
         }
-        self.is_unordered |= at_ms < self.latest;
-        self.latest = self.latest.max(at_ms);
-        self.heap.push(Reverse((at_ms, position, facts)));
+        self.is_unordered |= due_ms < self.latest;
+        self.latest = self.latest.max(due_ms);
+        self.heap.push(Reverse((due_ms, position, info)));
     }
 
     /// Returns `true` if the entries were added in delivery-time order, as they are with a fixed delay.
@@ -40,20 +40,20 @@ impl DelayedEntries {
 
     /// Returns the earliest delivery time, or `None` if there are no entries.
     pub(crate) fn next_due_ms(&self) -> Option<u64> {
-        self.heap.peek().map(|Reverse((at, ..))| *at)
+        self.heap.peek().map(|Reverse((due_ms, ..))| *due_ms)
     }
 
     /// Removes and returns the earliest entry if it is due by `cutoff_ms`. The caller must queue it.
     #[must_use]
-    pub(crate) fn take_due(&mut self, by_ms: u64) -> Option<(Position, EntryInfo)> {
-        if self.next_due_ms()? > by_ms {
+    pub(crate) fn take_due(&mut self, cutoff_ms: u64) -> Option<(Position, EntryInfo)> {
+        if self.next_due_ms()? > cutoff_ms {
             return None;
         }
-        self.heap.pop().map(|Reverse((_, position, facts))| (position, facts))
+        self.heap.pop().map(|Reverse((_, position, info))| (position, info))
     }
 
     /// Removes the entries before `position`, which have been acknowledged or skipped.
     pub(crate) fn remove_before(&mut self, position: Position) {
-        self.heap.retain(|Reverse((_, of, _))| *of >= position);
+        self.heap.retain(|Reverse((_, entry, _))| *entry >= position);
     }
 }

@@ -32,15 +32,15 @@ impl DispatchQueue {
     }
 
     /// Adds an entry. Sorting is deferred until the next access.
-    pub(crate) fn push(&mut self, waiting: QueuedEntry) {
-        self.is_unsorted |= self.entries.back().is_some_and(|last| last.position > waiting.position);
-        self.entries.push_back(waiting);
+    pub(crate) fn push(&mut self, entry: QueuedEntry) {
+        self.is_unsorted |= self.entries.back().is_some_and(|last| last.position > entry.position);
+        self.entries.push_back(entry);
     }
 
     fn sort(&mut self) {
         if std::mem::take(&mut self.is_unsorted) {
             // The stable sort takes advantage of runs that are already in order.
-            self.entries.make_contiguous().sort_by_key(|waiting| waiting.position);
+            self.entries.make_contiguous().sort_by_key(|entry| entry.position);
         }
     }
 
@@ -62,30 +62,30 @@ impl DispatchQueue {
     /// Returns the entries at the front that must be replayed before any later entry can be popped.
     pub(crate) fn leading_replays(&mut self) -> impl Iterator<Item = &QueuedEntry> {
         self.sort();
-        self.entries.iter().take_while(|waiting| waiting.payload.is_none())
+        self.entries.iter().take_while(|entry| entry.payload.is_none())
     }
 
     /// Returns the entry at `position`, if it is queued.
     pub(crate) fn find(&mut self, position: Position) -> Option<&mut QueuedEntry> {
         self.sort();
-        let at = self.entries.binary_search_by_key(&position, |waiting| waiting.position).ok()?;
-        self.entries.get_mut(at)
+        let index = self.entries.binary_search_by_key(&position, |entry| entry.position).ok()?;
+        self.entries.get_mut(index)
     }
 
     /// Removes and returns the entry at `position`, if it is queued.
     pub(crate) fn remove(&mut self, position: Position) -> Option<QueuedEntry> {
         self.sort();
-        let at = self.entries.binary_search_by_key(&position, |waiting| waiting.position).ok()?;
-        self.entries.remove(at)
+        let index = self.entries.binary_search_by_key(&position, |entry| entry.position).ok()?;
+        self.entries.remove(index)
     }
 
     /// Removes and returns the entries that match `predicate`, in position order.
-    pub(crate) fn extract(&mut self, mut is_so: impl FnMut(&QueuedEntry) -> bool) -> Vec<QueuedEntry> {
+    pub(crate) fn extract(&mut self, mut predicate: impl FnMut(&QueuedEntry) -> bool) -> Vec<QueuedEntry> {
         self.sort();
         let mut taken = Vec::new();
-        if self.entries.iter().any(&mut is_so) {
-            for waiting in std::mem::take(&mut self.entries) {
-                if is_so(&waiting) { taken.push(waiting) } else { self.entries.push_back(waiting) }
+        if self.entries.iter().any(&mut predicate) {
+            for entry in std::mem::take(&mut self.entries) {
+                if predicate(&entry) { taken.push(entry) } else { self.entries.push_back(entry) }
             }
         }
         taken

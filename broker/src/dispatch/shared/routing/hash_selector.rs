@@ -40,8 +40,8 @@ pub(crate) struct HashSelector {
 
 impl HashSelector {
     pub(crate) fn new() -> Self {
-        let (ring, shares, names) = (BTreeSet::new(), BTreeMap::new(), HashMap::new());
-        Self { table: vec![0; HASH_RANGE], ring, assignments: shares, names }
+        let (ring, assignments, names) = (BTreeSet::new(), BTreeMap::new(), HashMap::new());
+        Self { table: vec![0; HASH_RANGE], ring, assignments, names }
     }
 
     /// Returns the consumer that owns `hash`, if any.
@@ -51,7 +51,7 @@ impl HashSelector {
     }
 
     /// Adds a consumer to the ring. Returns the consumers that lose hashes to it.
-    pub(crate) fn add_to_ring(&mut self, seat: ConsumerIndex, name: &str) -> BTreeSet<ConsumerIndex> {
+    pub(crate) fn add_to_ring(&mut self, consumer: ConsumerIndex, name: &str) -> BTreeSet<ConsumerIndex> {
         let numbers = self.names.entry(name.to_owned()).or_default();
         let next = numbers.last().map_or(0, |last| last + 1);
         // Many consumers may share a name, so search for a free number only if there is a gap.
@@ -60,60 +60,60 @@ impl HashSelector {
         let number = if has_free { (0..next).find(is_free).unwrap_or(next) } else { next };
         numbers.insert(number);
         let mut text = String::new();
-        let places = (0..RING_POINTS).map(|place| {
+        let points = (0..RING_POINTS).map(|point| {
             text.clear();
             // Writing to a `String` cannot fail.
-            let _ = write!(text, "{name}-{number}-{place}");
+            let _ = write!(text, "{name}-{number}-{point}");
             let hash = murmur3_32(text.as_bytes());
             let [high, higher, low, lower] = hash.to_be_bytes();
-            (u16::from_be_bytes([low, lower]), u16::from_be_bytes([high, higher]), seat)
+            (u16::from_be_bytes([low, lower]), u16::from_be_bytes([high, higher]), consumer)
         });
-        let places: Vec<_> = places.collect();
-        let mut losers = BTreeSet::new();
-        for place in &places {
-            self.ring.insert(*place);
-            if self.first_at(place.0) == Some(*place) {
-                for range in self.span(place.0) {
-                    losers.extend(self.assign(&range, Some(seat)));
+        let points: Vec<_> = points.collect();
+        let mut previous_owners = BTreeSet::new();
+        for point in &points {
+            self.ring.insert(*point);
+            if self.first_at(point.0) == Some(*point) {
+                for range in self.span(point.0) {
+                    previous_owners.extend(self.assign(&range, Some(consumer)));
                 }
             }
         }
-        self.assignments.insert(seat, Assignment::Ring { name: name.to_owned(), number, places });
-        losers.remove(&seat);
-        losers
+        self.assignments.insert(consumer, Assignment::Ring { name: name.to_owned(), number, places: points });
+        previous_owners.remove(&consumer);
+        previous_owners
     }
 
     /// Assigns `hashes` to a consumer. They must not have an owner.
-    pub(crate) fn add_sticky(&mut self, seat: ConsumerIndex, hashes: &[RangeInclusive<u16>]) {
+    pub(crate) fn add_sticky(&mut self, consumer: ConsumerIndex, hashes: &[RangeInclusive<u16>]) {
         for range in hashes {
-            self.assign(range, Some(seat));
+            self.assign(range, Some(consumer));
         }
-        self.assignments.insert(seat, Assignment::Sticky(hashes.to_vec()));
+        self.assignments.insert(consumer, Assignment::Sticky(hashes.to_vec()));
     }
 
     /// Removes a consumer. Its ring hashes pass to the next points, and its sticky hashes become unowned.
-    pub(crate) fn remove(&mut self, seat: ConsumerIndex) {
-        match self.assignments.remove(&seat) {
+    pub(crate) fn remove(&mut self, consumer: ConsumerIndex) {
+        match self.assignments.remove(&consumer) {
             Some(Assignment::Sticky(hashes)) => {
                 for range in hashes {
                     self.assign(&range, None);
                 }
             }
-            Some(Assignment::Ring { name, number, places }) => {
+            Some(Assignment::Ring { name, number, places: points }) => {
                 if let Some(numbers) = self.names.get_mut(&name) {
                     numbers.remove(&number);
                     if numbers.is_empty() {
                         self.names.remove(&name);
                     }
                 }
-                for place in places {
-                    let spans = self.span(place.0);
-                    let was_first = self.first_at(place.0) == Some(place);
-                    self.ring.remove(&place);
-                    let heir = self.ring.range((place.0, 0, 0)..).next().or_else(|| self.ring.first());
-                    let heir = heir.map(|(.., seat)| *seat);
+                for point in points {
+                    let spans = self.span(point.0);
+                    let was_first = self.first_at(point.0) == Some(point);
+                    self.ring.remove(&point);
+                    let successor = self.ring.range((point.0, 0, 0)..).next().or_else(|| self.ring.first());
+                    let successor = successor.map(|(.., consumer)| *consumer);
                     for range in spans.into_iter().filter(|_| was_first) {
-                        self.assign(&range, heir);
+                        self.assign(&range, successor);
                     }
                 }
             }
@@ -122,7 +122,7 @@ impl HashSelector {
     }
 
     fn first_at(&self, hash: u16) -> Option<RingPoint> {
-        self.ring.range((hash, 0, 0)..).next().copied().filter(|place| place.0 == hash)
+        self.ring.range((hash, 0, 0)..).next().copied().filter(|point| point.0 == hash)
     }
 
     /// Returns the hashes that a point at `hash` covers: those after the previous point, up to `hash`.
@@ -133,19 +133,23 @@ impl HashSelector {
             clippy::reversed_empty_ranges,
             reason = "a span that does not wrap has an empty second range"
         )]
-        let none = 1..=0;
+        let empty = 1..=0;
         match (self.ring.range(..(hash, 0, 0)).next_back(), self.ring.last()) {
-            (Some(before), _) => [before.0 + 1..=hash, none],
+            (Some(before), _) => [before.0 + 1..=hash, empty],
             (None, Some(last)) if last.0 < u16::MAX => [0..=hash, last.0 + 1..=u16::MAX],
-            _ => [0..=hash, none],
+            _ => [0..=hash, empty],
         }
     }
 
     /// Assigns a range of hashes that all have the same owner, and returns that previous owner.
-    fn assign(&mut self, hashes: &RangeInclusive<u16>, to: Option<ConsumerIndex>) -> Option<ConsumerIndex> {
+    fn assign(
+        &mut self,
+        hashes: &RangeInclusive<u16>,
+        owner: Option<ConsumerIndex>,
+    ) -> Option<ConsumerIndex> {
         let slots = self.table.get_mut(usize::from(*hashes.start())..=usize::from(*hashes.end()))?;
         let previous = slots.first()?.checked_sub(1);
-        slots.fill(to.map_or(0, |seat| seat + 1));
+        slots.fill(owner.map_or(0, |consumer| consumer + 1));
         previous
     }
 }

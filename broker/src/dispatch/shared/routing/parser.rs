@@ -34,27 +34,27 @@ pub(crate) struct RoutingParser {
 }
 
 impl RoutingParser {
-    pub(crate) fn new(contents: PayloadFormat, key_of: Option<KeyOf>) -> Self {
-        Self { format: contents, key_of, key_buffer: Vec::new() }
+    pub(crate) fn new(format: PayloadFormat, key_of: Option<KeyOf>) -> Self {
+        Self { format, key_of, key_buffer: Vec::new() }
     }
 
     /// Returns the routing metadata of `payload`.
     ///
     /// If the payload is malformed or `key_of` panics, the entry counts as one message with an empty key.
     pub(crate) fn parse(&mut self, payload: &[u8]) -> RoutingMetadata {
-        let alone = RoutingMetadata { messages: 1, ..RoutingMetadata::default() };
+        let single = RoutingMetadata { messages: 1, ..RoutingMetadata::default() };
         match (self.format, self.key_of) {
-            (PayloadFormat::Raw, None) => alone,
+            (PayloadFormat::Raw, None) => single,
             (PayloadFormat::Raw, Some(key_of)) => {
                 let key = unwind::catch(|| key_of(payload)).unwrap_or_else(|payload| {
                     unwind::discard(payload);
                     &[]
                 });
-                RoutingMetadata { hash: hash_of(key), ..alone }
+                RoutingMetadata { hash: hash_of(key), ..single }
             }
             (PayloadFormat::Entries, key_of) => {
                 let Ok(Entry { metadata, .. }) = Entry::parse_trusted(payload) else {
-                    return RoutingMetadata { hash: key_of.map_or(NO_HASH, |_| hash_of(&[])), ..alone };
+                    return RoutingMetadata { hash: key_of.map_or(NO_HASH, |_| hash_of(&[])), ..single };
                 };
                 let hash = match (key_of, metadata.chunk_uuid) {
                     (Some(_), _) => self.key_hash(&metadata),
@@ -62,7 +62,7 @@ impl RoutingParser {
                     (None, Some(uuid)) => hash_of(uuid.as_bytes()),
                     (None, None) => NO_HASH,
                 };
-                let deliver_at_ms = metadata.deliver_at_ms.and_then(|at| u64::try_from(at).ok());
+                let deliver_at_ms = metadata.deliver_at_ms.and_then(|millis| u64::try_from(millis).ok());
                 RoutingMetadata { hash, messages: metadata.messages(), deliver_at_ms }
             }
         }
@@ -99,8 +99,8 @@ fn hash_of(key: &[u8]) -> u16 {
 const BASE64: GeneralPurpose = GeneralPurpose::new(&STANDARD, NO_PAD.with_decode_allow_trailing_bits(true));
 
 /// Decodes padded or unpadded base64 into `output`. Returns `false` if `text` is invalid.
-fn decode_base64(text: &[u8], into: &mut Vec<u8>) -> bool {
-    into.clear();
+fn decode_base64(text: &[u8], output: &mut Vec<u8>) -> bool {
+    output.clear();
     let end = text.iter().rposition(|byte| *byte != b'=').map_or(0, |last| last + 1);
-    BASE64.decode_vec(&text[..end], into).is_ok()
+    BASE64.decode_vec(&text[..end], output).is_ok()
 }

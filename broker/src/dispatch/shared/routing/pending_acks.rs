@@ -12,8 +12,8 @@ use super::{ConsumerIndex, EntryInfo, NO_HASH};
 pub(crate) struct PositionHasher(u64);
 
 impl Hasher for PositionHasher {
-    fn write_i64(&mut self, number: i64) {
-        self.0 = (self.0.rotate_left(32) ^ number.cast_unsigned()).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    fn write_i64(&mut self, value: i64) {
+        self.0 = (self.0.rotate_left(32) ^ value.cast_unsigned()).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     }
 
     fn write(&mut self, bytes: &[u8]) {
@@ -63,36 +63,36 @@ impl Window {
     }
 
     /// Stores `slot`, advancing the window if necessary. Returns `false` if `entry` precedes the window.
-    fn insert(&mut self, entry: i64, slot: Slot, others: &mut Overflow) -> bool {
+    fn insert(&mut self, entry: i64, slot: Slot, overflow: &mut Overflow) -> bool {
         if self.slots.is_empty() {
             self.first = entry - entry % i64::from(WINDOW_ALIGNMENT);
         }
-        let Ok(mut at) = usize::try_from(entry - self.first) else { return false };
-        if at >= MAX_WINDOW_LEN {
+        let Ok(mut index) = usize::try_from(entry - self.first) else { return false };
+        if index >= MAX_WINDOW_LEN {
             // Advance by at least half a window, so that spills are rare.
-            self.spill((at - MAX_WINDOW_LEN / 2).min(self.slots.len()), others);
+            self.spill((index - MAX_WINDOW_LEN / 2).min(self.slots.len()), overflow);
             if self.slots.is_empty() {
                 self.first = entry;
             }
-            at = usize::try_from(entry - self.first).unwrap_or(0);
+            index = usize::try_from(entry - self.first).unwrap_or(0);
         }
-        if at > self.slots.len() {
-            self.slots.resize(at, Slot::default());
+        if index > self.slots.len() {
+            self.slots.resize(index, Slot::default());
         }
-        if at == self.slots.len() {
+        if index == self.slots.len() {
             self.slots.push_back(slot);
         } else {
-            self.slots[at] = slot;
+            self.slots[index] = slot;
         }
         self.occupied += 1;
         true
     }
 
     /// Removes the first `count` slots and moves their pending entries to `overflow`.
-    fn spill(&mut self, count: usize, others: &mut Overflow) {
+    fn spill(&mut self, count: usize, overflow: &mut Overflow) {
         for slot in self.slots.drain(..count) {
             if slot.consumer > 0 {
-                others.insert(Position { ledger: self.ledger, entry: self.first }, slot);
+                overflow.insert(Position { ledger: self.ledger, entry: self.first }, slot);
                 self.occupied -= 1;
             }
             self.first += 1;
@@ -106,8 +106,8 @@ impl Window {
     /// Returns the slot of `entry` if it is pending.
     fn get(&mut self, entry: i64) -> Option<&mut Slot> {
         // The position comes from a consumer and can have any value.
-        let at = usize::try_from(entry.checked_sub(self.first)?).ok()?;
-        self.slots.get_mut(at).filter(|slot| slot.consumer > 0)
+        let index = usize::try_from(entry.checked_sub(self.first)?).ok()?;
+        self.slots.get_mut(index).filter(|slot| slot.consumer > 0)
     }
 }
 
@@ -123,9 +123,9 @@ pub(crate) struct PendingAcks {
 
 impl PendingAcks {
     /// Records that an entry is assigned to `consumer`. The entry must not already be pending.
-    pub(crate) fn add(&mut self, position: Position, seat: ConsumerIndex, facts: EntryInfo) {
+    pub(crate) fn add(&mut self, position: Position, consumer: ConsumerIndex, info: EntryInfo) {
         debug_assert_eq!(self.consumer_of(position), None, "{position} is already pending");
-        let slot = Slot { consumer: seat + 1, info: facts };
+        let slot = Slot { consumer: consumer + 1, info };
         if self.windows.back().is_none_or(|last| last.ledger < position.ledger) {
             if self.windows.len() == MAX_WINDOWS
                 && let Some(mut oldest) = self.windows.pop_front()
@@ -134,22 +134,22 @@ impl PendingAcks {
             }
             self.windows.push_back(Window::new(position));
         }
-        let others = &mut self.overflow;
-        let row = self.windows.iter_mut().rev().find(|row| row.ledger == position.ledger);
-        if !row.is_some_and(|row| row.insert(position.entry, slot, others)) {
-            others.insert(position, slot);
+        let overflow = &mut self.overflow;
+        let window = self.windows.iter_mut().rev().find(|window| window.ledger == position.ledger);
+        if !window.is_some_and(|window| window.insert(position.entry, slot, overflow)) {
+            overflow.insert(position, slot);
         }
-        let number = usize::from(seat);
-        if number >= self.counts.len() {
-            self.counts.resize(number + 1, 0);
+        let index = usize::from(consumer);
+        if index >= self.counts.len() {
+            self.counts.resize(index + 1, 0);
         }
-        self.counts[number] += 1;
+        self.counts[index] += 1;
     }
 
     /// Returns the slot of the entry at `position` if it is pending.
     fn slot(&mut self, position: Position) -> Option<&mut Slot> {
-        let row = self.windows.iter_mut().rev().find(|row| row.ledger == position.ledger);
-        match row.and_then(|row| row.get(position.entry)) {
+        let window = self.windows.iter_mut().rev().find(|window| window.ledger == position.ledger);
+        match window.and_then(|window| window.get(position.entry)) {
             None if self.overflow.is_empty() => None,
             None => self.overflow.get_mut(&position),
             found => found,
@@ -158,39 +158,43 @@ impl PendingAcks {
 
     /// Removes an entry and returns its consumer and information. Returns `None` if it is not pending.
     pub(crate) fn remove(&mut self, position: Position) -> Option<(ConsumerIndex, EntryInfo)> {
-        let at = self.windows.iter().rposition(|row| row.ledger == position.ledger);
-        let of_row = at.and_then(|at| {
-            let row = &mut self.windows[at];
-            let place = row.get(position.entry)?;
-            let slot = Slot { consumer: std::mem::take(&mut place.consumer), info: place.info };
-            row.occupied -= 1;
-            if row.occupied == 0 {
+        let index = self.windows.iter().rposition(|window| window.ledger == position.ledger);
+        let from_window = index.and_then(|index| {
+            let window = &mut self.windows[index];
+            let occupied = window.get(position.entry)?;
+            let slot = Slot { consumer: std::mem::take(&mut occupied.consumer), info: occupied.info };
+            window.occupied -= 1;
+            if window.occupied == 0 {
                 // Only the newest window is reused, and only if its allocation is small.
-                row.slots.clear();
-                if row.slots.capacity() > MAX_IDLE_CAPACITY || at + 1 < self.windows.len() {
-                    self.windows.remove(at);
+                window.slots.clear();
+                if window.slots.capacity() > MAX_IDLE_CAPACITY || index + 1 < self.windows.len() {
+                    self.windows.remove(index);
                 }
             }
             Some(slot)
         });
-        let Slot { consumer: seat, info: facts } = match of_row {
+        let Slot { consumer, info } = match from_window {
             None if self.overflow.is_empty() => return None,
             None => self.overflow.remove(&position)?,
             Some(slot) => slot,
         };
-        self.counts[usize::from(seat - 1)] -= 1;
-        Some((seat - 1, facts))
+        self.counts[usize::from(consumer - 1)] -= 1;
+        Some((consumer - 1, info))
     }
 
     /// Lowers the entry's count of unacknowledged messages to `remaining`.
     ///
     /// Returns its consumer and the number of newly acknowledged messages, or `None` if it is not pending.
-    pub(crate) fn set_remaining(&mut self, position: Position, left: u32) -> Option<(ConsumerIndex, u32)> {
+    pub(crate) fn set_remaining(
+        &mut self,
+        position: Position,
+        remaining: u32,
+    ) -> Option<(ConsumerIndex, u32)> {
         let slot = self.slot(position)?;
         // Concurrent batch index acks may be reported out of order, so the count must only decrease.
-        let less = slot.info.messages.saturating_sub(left);
-        slot.info.messages -= less;
-        Some((slot.consumer - 1, less))
+        let acked = slot.info.messages.saturating_sub(remaining);
+        slot.info.messages -= acked;
+        Some((slot.consumer - 1, acked))
     }
 
     /// Returns the consumer that has the entry, or `None` if it is not pending.
@@ -200,7 +204,7 @@ impl PendingAcks {
 
     /// Returns the consumer and hash of every pending entry that has a hash.
     pub(crate) fn hashes(&self) -> impl Iterator<Item = (ConsumerIndex, u16)> {
-        let slots = self.windows.iter().flat_map(|row| &row.slots).chain(self.overflow.values());
+        let slots = self.windows.iter().flat_map(|window| &window.slots).chain(self.overflow.values());
         slots
             .filter(|slot| slot.consumer > 0 && slot.info.hash != NO_HASH)
             .map(|slot| (slot.consumer - 1, slot.info.hash))
@@ -209,15 +213,20 @@ impl PendingAcks {
     /// Returns the positions that are pending at `consumers`, in ascending order.
     ///
     /// `consumers` must be sorted. This may scan the pending entries of all consumers.
-    pub(crate) fn positions_of(&self, seats: &[ConsumerIndex]) -> Vec<Position> {
-        let count = seats.iter().filter_map(|seat| self.counts.get(usize::from(*seat))).sum();
-        let is_theirs =
-            |slot: &Slot| slot.consumer.checked_sub(1).is_some_and(|seat| seats.binary_search(&seat).is_ok());
-        let others = self.overflow.iter().map(|(position, slot)| (*position, slot));
-        let own =
-            self.windows.iter().flat_map(Window::entries).chain(others).filter(|(_, slot)| is_theirs(slot));
-        let mut own: Vec<_> = own.map(|(position, _)| position).take(count).collect();
-        own.sort_unstable();
-        own
+    pub(crate) fn positions_of(&self, consumers: &[ConsumerIndex]) -> Vec<Position> {
+        let count = consumers.iter().filter_map(|consumer| self.counts.get(usize::from(*consumer))).sum();
+        let is_selected = |slot: &Slot| {
+            slot.consumer.checked_sub(1).is_some_and(|consumer| consumers.binary_search(&consumer).is_ok())
+        };
+        let overflow = self.overflow.iter().map(|(position, slot)| (*position, slot));
+        let positions = self
+            .windows
+            .iter()
+            .flat_map(Window::entries)
+            .chain(overflow)
+            .filter(|(_, slot)| is_selected(slot));
+        let mut positions: Vec<_> = positions.map(|(position, _)| position).take(count).collect();
+        positions.sort_unstable();
+        positions
     }
 }

@@ -14,23 +14,23 @@ pub(crate) struct PriorityRoundRobin {
 
 impl PriorityRoundRobin {
     /// Appends a consumer to its priority level. Does nothing if it is already queued.
-    pub(crate) fn insert(&mut self, priority: i32, seat: ConsumerIndex) {
-        let number = usize::from(seat);
-        if number >= self.is_queued.len() {
-            self.is_queued.resize(number + 1, false);
+    pub(crate) fn insert(&mut self, priority: i32, consumer: ConsumerIndex) {
+        let index = usize::from(consumer);
+        if index >= self.is_queued.len() {
+            self.is_queued.resize(index + 1, false);
         }
-        if !std::mem::replace(&mut self.is_queued[number], true) {
-            self.levels.entry(priority).or_default().push_back(seat);
+        if !std::mem::replace(&mut self.is_queued[index], true) {
+            self.levels.entry(priority).or_default().push_back(consumer);
         }
     }
 
     /// Retains only the consumers for which `keep` returns `true`.
-    pub(crate) fn retain(&mut self, is_there: impl Fn(ConsumerIndex) -> bool) {
-        let is_in = &mut self.is_queued;
+    pub(crate) fn retain(&mut self, keep: impl Fn(ConsumerIndex) -> bool) {
+        let is_queued = &mut self.is_queued;
         self.levels.retain(|_, level| {
-            level.retain(|seat| {
-                is_in[usize::from(*seat)] = is_there(*seat);
-                is_in[usize::from(*seat)]
+            level.retain(|consumer| {
+                is_queued[usize::from(*consumer)] = keep(*consumer);
+                is_queued[usize::from(*consumer)]
             });
             !level.is_empty()
         });
@@ -41,12 +41,12 @@ impl PriorityRoundRobin {
     /// Consumers that are found not to be ready are removed until they are [inserted](Self::insert) again.
     pub(crate) fn next(&mut self, is_ready: impl Fn(ConsumerIndex) -> bool) -> Option<ConsumerIndex> {
         for level in self.levels.values_mut() {
-            while let Some(&seat) = level.front() {
-                if is_ready(seat) {
-                    return Some(seat);
+            while let Some(&consumer) = level.front() {
+                if is_ready(consumer) {
+                    return Some(consumer);
                 }
                 level.pop_front();
-                self.is_queued[usize::from(seat)] = false;
+                self.is_queued[usize::from(consumer)] = false;
             }
         }
         None

@@ -44,37 +44,37 @@ fn facts(messages: u32) -> EntryInfo {
 #[test]
 fn a_lane_is_in_the_order_of_the_topic() {
     for seed in 0..60 {
-        let (mut random, mut lane, mut plain) =
+        let (mut random, mut queue, mut model) =
             (Random::new(seed), DispatchQueue::default(), BTreeMap::new());
         for _ in 0..300 {
             let entry = random.below(60);
             match random.below(6) {
-                0..3 if !plain.contains_key(&entry) => {
+                0..3 if !model.contains_key(&entry) => {
                     let payload = (random.below(3) > 0).then(|| Bytes::from_static(b"here"));
-                    let waiting =
+                    let queued =
                         QueuedEntry { position: at(entry), info: facts(1), payload, was_delivered: false };
-                    lane.push(waiting.clone());
-                    plain.insert(entry, waiting);
+                    queue.push(queued.clone());
+                    model.insert(entry, queued);
                 }
                 3 => {
-                    let first = plain.first_entry().filter(|first| first.get().payload.is_some());
-                    assert_eq!(lane.pop(), first.map(OccupiedEntry::remove));
+                    let first = model.first_entry().filter(|first| first.get().payload.is_some());
+                    assert_eq!(queue.pop(), first.map(OccupiedEntry::remove));
                 }
-                4 => assert_eq!(lane.remove(at(entry)), plain.remove(&entry)),
+                4 => assert_eq!(queue.remove(at(entry)), model.remove(&entry)),
                 5 if random.below(4) == 0 => {
-                    let gone: Vec<_> =
-                        plain.extract_if(.., |of, _| of % 3 == 0).map(|(_, gone)| gone).collect();
-                    assert_eq!(lane.extract(|waiting| waiting.position.entry % 3 == 0), gone);
+                    let extracted: Vec<_> =
+                        model.extract_if(.., |id, _| id % 3 == 0).map(|(_, extracted)| extracted).collect();
+                    assert_eq!(queue.extract(|queued| queued.position.entry % 3 == 0), extracted);
                 }
                 _ => {
-                    let missing = plain.values().take_while(|waiting| waiting.payload.is_none());
-                    assert!(lane.leading_replays().eq(missing));
-                    assert_eq!(lane.find(at(entry)).map(|found| &*found), plain.get(&entry));
+                    let missing = model.values().take_while(|queued| queued.payload.is_none());
+                    assert!(queue.leading_replays().eq(missing));
+                    assert_eq!(queue.find(at(entry)).map(|found| &*found), model.get(&entry));
                 }
             }
-            assert_eq!(lane.is_empty(), plain.is_empty());
+            assert_eq!(queue.is_empty(), model.is_empty());
         }
-        assert!(lane.take().iter().eq(plain.values()));
+        assert!(queue.take().iter().eq(model.values()));
     }
 }
 
@@ -83,37 +83,43 @@ fn a_lane_is_in_the_order_of_the_topic() {
 fn an_entry_that_is_pending_is_settled_once() {
     for seed in 0..40 {
         let (mut random, mut pending) = (Random::new(seed), PendingAcks::default());
-        let mut plain: BTreeMap<Position, (ConsumerIndex, EntryInfo)> = BTreeMap::new();
+        let mut model: BTreeMap<Position, (ConsumerIndex, EntryInfo)> = BTreeMap::new();
         for step in 0..2_000 {
             // Positions are mostly close together and unordered. Some are far ahead or in the next ledger.
-            let far = [0, 0, 0, 0, 0, 10_000, 20_000, 500_000][usize::try_from(random.below(8)).unwrap()];
-            let entry = (step / 10 + random.below(100) + far).cast_signed();
+            let offset = [0, 0, 0, 0, 0, 10_000, 20_000, 500_000][usize::try_from(random.below(8)).unwrap()];
+            let entry = (step / 10 + random.below(100) + offset).cast_signed();
             let ledger = 3 + (step / 100 + random.below(20) / 19).cast_signed();
-            let (position, seat) = (Position { ledger, entry }, random.seat(4));
+            let (position, consumer) = (Position { ledger, entry }, random.seat(4));
             match random.below(16) {
-                0..8 if !plain.contains_key(&position) => {
-                    pending.add(position, seat, facts(5));
-                    plain.insert(position, (seat, facts(5)));
+                0..8 if !model.contains_key(&position) => {
+                    pending.add(position, consumer, facts(5));
+                    model.insert(position, (consumer, facts(5)));
                 }
-                8..13 => assert_eq!(pending.remove(position), plain.remove(&position)),
+                8..13 => assert_eq!(pending.remove(position), model.remove(&position)),
                 13 | 14 => {
-                    let left = u32::try_from(random.below(6)).unwrap();
-                    let less = plain.get_mut(&position).map(|(seat, facts)| {
-                        let less = facts.messages.saturating_sub(left);
-                        facts.messages -= less;
-                        (*seat, less)
+                    let remaining = u32::try_from(random.below(6)).unwrap();
+                    let acked = model.get_mut(&position).map(|(consumer, info)| {
+                        let acked = info.messages.saturating_sub(remaining);
+                        info.messages -= acked;
+                        (*consumer, acked)
                     });
-                    assert_eq!(pending.set_remaining(position, left), less);
+                    assert_eq!(pending.set_remaining(position, remaining), acked);
                 }
                 15 if random.below(10) == 0 => {
-                    let of = plain.iter().filter(|(_, (of, _))| *of == seat).map(|(position, _)| *position);
-                    let of: Vec<_> = of.collect();
-                    assert_eq!(pending.positions_of(&[seat]), of);
-                    for position in of {
-                        assert_eq!(pending.remove(position), plain.remove(&position));
+                    let expected = model
+                        .iter()
+                        .filter(|(_, (holder, _))| *holder == consumer)
+                        .map(|(position, _)| *position);
+                    let expected: Vec<_> = expected.collect();
+                    assert_eq!(pending.positions_of(&[consumer]), expected);
+                    for position in expected {
+                        assert_eq!(pending.remove(position), model.remove(&position));
                     }
                 }
-                _ => assert_eq!(pending.consumer_of(position), plain.get(&position).map(|(seat, _)| *seat)),
+                _ => assert_eq!(
+                    pending.consumer_of(position),
+                    model.get(&position).map(|(consumer, _)| *consumer)
+                ),
             }
         }
     }
@@ -123,58 +129,60 @@ fn an_entry_that_is_pending_is_settled_once() {
 #[test]
 fn positions_at_regular_distances_are_spread() {
     for distance in [1, 3, 64, 1 << 10, 1 << 16, 1 << 20] {
-        let place = |n: u64| {
+        let bucket = |n: u64| {
             BuildHasherDefault::<pending_acks::PositionHasher>::default().hash_one(at(n * distance)) & 0xffff
         };
-        let places = (0..10_000).map(place).collect::<BTreeSet<_>>().len();
-        assert!(places > 5_000, "only {places} buckets used at a distance of {distance}");
+        let buckets = (0..10_000).map(bucket).collect::<BTreeSet<_>>().len();
+        assert!(buckets > 5_000, "only {buckets} buckets used at a distance of {distance}");
     }
 }
 
 /// K7, K8, K10: a consumer holds a hash until all of its entries with that hash are acknowledged.
 #[test]
 fn a_hash_has_one_holder() {
-    let mut holders = UnackedHashes::new();
-    assert!(holders.try_claim(7, 1) && holders.try_claim(7, 1) && holders.try_claim(8, 2));
-    assert!(!holders.try_claim(7, 2), "another consumer holds the hash");
-    assert_eq!((holders.holder(7), holders.holder(9)), (Some(1), None));
-    assert!(!holders.release(7));
-    assert!(!holders.try_claim(7, 2));
-    assert!(holders.release(7), "the last claim should release the hash");
-    assert!(holders.try_claim(7, 2));
-    assert_eq!(holders.holder(7), Some(2));
+    let mut hashes = UnackedHashes::new();
+    assert!(hashes.try_claim(7, 1) && hashes.try_claim(7, 1) && hashes.try_claim(8, 2));
+    assert!(!hashes.try_claim(7, 2), "another consumer holds the hash");
+    assert_eq!((hashes.holder(7), hashes.holder(9)), (Some(1), None));
+    assert!(!hashes.release(7));
+    assert!(!hashes.try_claim(7, 2));
+    assert!(hashes.release(7), "the last claim should release the hash");
+    assert!(hashes.try_claim(7, 2));
+    assert_eq!(hashes.holder(7), Some(2));
 }
 
-fn owners(all: &HashSelector) -> Vec<Option<ConsumerIndex>> {
-    (0..=u16::MAX).map(|hash| all.owner(hash)).collect()
+fn owners(selector: &HashSelector) -> Vec<Option<ConsumerIndex>> {
+    (0..=u16::MAX).map(|hash| selector.owner(hash)).collect()
 }
 
 /// K3, K5, K6, G12: hashes move only to a joining consumer or from a leaving one, even if ring points
 /// collide.
 #[test]
 fn who_comes_or_goes_moves_nothing_between_others() {
-    for (seed, most) in [(0, 6), (1, 40), (2, 700)] {
-        let (mut random, mut all, mut seats) = (Random::new(seed), HashSelector::new(), BTreeSet::new());
-        let mut before = owners(&all);
+    for (seed, max) in [(0, 6), (1, 40), (2, 700)] {
+        let (mut random, mut selector, mut attached) =
+            (Random::new(seed), HashSelector::new(), BTreeSet::new());
+        let mut before = owners(&selector);
         for _ in 0..30 {
-            let seat = random.seat(most);
-            let comes = seats.insert(seat);
-            if comes {
+            let consumer = random.seat(max);
+            let joins = attached.insert(consumer);
+            if joins {
                 // Many consumers share a name.
-                let losers = all.add_to_ring(seat, if seat % 3 == 0 { "same" } else { "other" });
-                let after = owners(&all);
+                let previous_owners =
+                    selector.add_to_ring(consumer, if consumer % 3 == 0 { "same" } else { "other" });
+                let after = owners(&selector);
                 let lost = before.iter().zip(&after).filter(|(before, after)| before != after);
-                assert_eq!(lost.filter_map(|(before, _)| *before).collect::<BTreeSet<_>>(), losers);
+                assert_eq!(lost.filter_map(|(before, _)| *before).collect::<BTreeSet<_>>(), previous_owners);
             } else {
-                seats.remove(&seat);
-                all.remove(seat);
+                attached.remove(&consumer);
+                selector.remove(consumer);
             }
-            let after = owners(&all);
+            let after = owners(&selector);
             for (before, after) in before.iter().zip(&after).filter(|(before, after)| before != after) {
-                assert_eq!(if comes { *after } else { *before }, Some(seat));
+                assert_eq!(if joins { *after } else { *before }, Some(consumer));
             }
             assert!(
-                after.iter().all(|owner| owner.is_some() != seats.is_empty()),
+                after.iter().all(|owner| owner.is_some() != attached.is_empty()),
                 "a non-empty ring must cover every hash"
             );
             before = after;
@@ -186,34 +194,34 @@ fn who_comes_or_goes_moves_nothing_between_others() {
 #[test]
 fn each_consumer_has_about_its_share_of_the_keys_and_always_the_same() {
     for count in [20, 1_000] {
-        let mut all = HashSelector::new();
-        for seat in 0..count {
-            all.add_to_ring(seat, &format!("consumer {seat}"));
+        let mut selector = HashSelector::new();
+        for consumer in 0..count {
+            selector.add_to_ring(consumer, &format!("consumer {consumer}"));
         }
         let mut shares = vec![0; usize::from(count)];
-        let before = owners(&all);
-        before.iter().flatten().for_each(|seat| shares[usize::from(*seat)] += 1);
+        let before = owners(&selector);
+        before.iter().flatten().for_each(|consumer| shares[usize::from(*consumer)] += 1);
         let even = (1 << 16) / i32::from(count);
-        let (least, most) = (shares.iter().min().copied(), shares.iter().max().copied());
+        let (min, max) = (shares.iter().min().copied(), shares.iter().max().copied());
         assert!(
-            least > Some(even / 4) && most < Some(even * 2),
-            "shares range from {least:?} to {most:?}, expected about {even}"
+            min > Some(even / 4) && max < Some(even * 2),
+            "shares range from {min:?} to {max:?}, expected about {even}"
         );
-        all.remove(3);
-        all.add_to_ring(3, "consumer 3");
-        assert_eq!(owners(&all), before);
+        selector.remove(3);
+        selector.add_to_ring(3, "consumer 3");
+        assert_eq!(owners(&selector), before);
     }
 }
 
 /// K4: sticky consumers own exactly the ranges that they requested. Other hashes have no owner.
 #[test]
 fn chosen_hashes_are_their_consumers_own() {
-    let mut all = HashSelector::new();
-    all.add_sticky(0, &[0..=9, 20..=29]);
-    all.add_sticky(1, &[10..=19]);
-    assert_eq!([5, 15, 25, 30].map(|hash| all.owner(hash)), [Some(0), Some(1), Some(0), None]);
-    all.remove(0);
-    assert_eq!([5, 15, 25, 30].map(|hash| all.owner(hash)), [None, Some(1), None, None]);
+    let mut selector = HashSelector::new();
+    selector.add_sticky(0, &[0..=9, 20..=29]);
+    selector.add_sticky(1, &[10..=19]);
+    assert_eq!([5, 15, 25, 30].map(|hash| selector.owner(hash)), [Some(0), Some(1), Some(0), None]);
+    selector.remove(0);
+    assert_eq!([5, 15, 25, 30].map(|hash| selector.owner(hash)), [None, Some(1), None, None]);
 }
 
 /// L2, L4: each delayed entry is returned once, in delivery-time order. Out-of-order insertion is detected.
@@ -221,79 +229,82 @@ fn chosen_hashes_are_their_consumers_own() {
 fn delayed_messages_come_by_their_times() {
     for seed in 0..100 {
         let (mut random, mut delayed) = (Random::new(seed), DelayedEntries::default());
-        let (mut plain, mut entry) = (BTreeSet::new(), 0);
+        let (mut model, mut entry) = (BTreeSet::new(), 0);
         for now in 0..300 {
             for _ in 0..random.below(3) {
                 let due = now + random.below(40);
                 delayed.add(due, at(entry), facts(1));
-                plain.insert((due, at(entry)));
+                model.insert((due, at(entry)));
                 entry += 1;
             }
-            assert_eq!(delayed.next_due_ms(), plain.first().map(|(due, _)| *due));
+            assert_eq!(delayed.next_due_ms(), model.first().map(|(due, _)| *due));
             if random.below(5) == 0 {
                 while let Some((position, _)) = delayed.take_due(now) {
-                    assert_eq!(plain.pop_first().map(|(due, of)| (due <= now, of)), Some((true, position)));
+                    assert_eq!(
+                        model.pop_first().map(|(due, expected)| (due <= now, expected)),
+                        Some((true, position))
+                    );
                 }
-                assert!(plain.first().is_none_or(|(due, _)| *due > now));
+                assert!(model.first().is_none_or(|(due, _)| *due > now));
             }
             if random.below(50) == 0 {
                 delayed.remove_before(at(entry / 2));
-                plain.retain(|(_, position)| *position >= at(entry / 2));
+                model.retain(|(_, position)| *position >= at(entry / 2));
             }
-            assert_eq!(delayed.len(), plain.len());
+            assert_eq!(delayed.len(), model.len());
         }
     }
-    let mut alike = DelayedEntries::default();
-    (0..10).for_each(|n| alike.add(n, at(n), facts(1)));
-    assert!(alike.is_in_order());
-    alike.add(3, at(10), facts(1));
-    assert!(!alike.is_in_order());
+    let mut fixed_delay = DelayedEntries::default();
+    (0..10).for_each(|n| fixed_delay.add(n, at(n), facts(1)));
+    assert!(fixed_delay.is_in_order());
+    fixed_delay.add(3, at(10), facts(1));
+    assert!(!fixed_delay.is_in_order());
 }
 
 /// H2: the lowest priority level is served round-robin, and higher levels only while it has no ready
 /// consumer.
 #[test]
 fn consumers_take_turns_by_priority() {
-    let mut rota = PriorityRoundRobin::default();
-    for (priority, seat) in [(1, 5), (0, 1), (0, 2), (0, 3), (1, 6), (0, 2)] {
-        rota.insert(priority, seat);
+    let mut round_robin = PriorityRoundRobin::default();
+    for (priority, consumer) in [(1, 5), (0, 1), (0, 2), (0, 3), (1, 6), (0, 2)] {
+        round_robin.insert(priority, consumer);
     }
     let mut ready = BTreeSet::from([1, 2, 3, 5, 6]);
-    let turns = |count: usize, ready: &BTreeSet<ConsumerIndex>, rota: &mut PriorityRoundRobin| {
+    let turns = |count: usize, ready: &BTreeSet<ConsumerIndex>, round_robin: &mut PriorityRoundRobin| {
         let turn = |_| {
-            let seat = rota.next(|seat| ready.contains(&seat));
-            rota.advance();
-            seat.unwrap_or(0)
+            let consumer = round_robin.next(|consumer| ready.contains(&consumer));
+            round_robin.advance();
+            consumer.unwrap_or(0)
         };
         (0..count).map(turn).collect::<Vec<_>>()
     };
-    assert_eq!(turns(4, &ready, &mut rota), [1, 2, 3, 1]);
+    assert_eq!(turns(4, &ready, &mut round_robin), [1, 2, 3, 1]);
     ready.remove(&2);
-    assert_eq!(turns(3, &ready, &mut rota), [3, 1, 3]);
+    assert_eq!(turns(3, &ready, &mut round_robin), [3, 1, 3]);
     ready = BTreeSet::from([5, 6]);
-    assert_eq!(turns(3, &ready, &mut rota), [5, 6, 5]);
-    rota.insert(0, 2);
-    rota.retain(|seat| seat != 5);
+    assert_eq!(turns(3, &ready, &mut round_robin), [5, 6, 5]);
+    round_robin.insert(0, 2);
+    round_robin.retain(|consumer| consumer != 5);
     ready.insert(2);
-    assert_eq!(turns(2, &ready, &mut rota), [2, 2]);
+    assert_eq!(turns(2, &ready, &mut round_robin), [2, 2]);
     ready.remove(&2);
-    assert_eq!(turns(2, &ready, &mut rota), [6, 6]);
-    assert_eq!(turns(1, &BTreeSet::new(), &mut rota), [0], "no consumer is ready");
+    assert_eq!(turns(2, &ready, &mut round_robin), [6, 6]);
+    assert_eq!(turns(1, &BTreeSet::new(), &mut round_robin), [0], "no consumer is ready");
 }
 
 /// K1, K2: an entry's key is its ordering key, else its decoded partition key, else its producer name and
 /// sequence ID. The hash is never 0.
 #[test]
 fn a_message_says_its_key() {
-    let mut keys = RoutingParser::new(PayloadFormat::Entries, Some(|payload| payload));
+    let mut parser = RoutingParser::new(PayloadFormat::Entries, Some(|payload| payload));
     let mut hash = |change: &dyn Fn(&mut Metadata<'static>)| {
         let mut metadata = Metadata::new("shop", 7, 0);
         change(&mut metadata);
-        keys.parse(&Entry::new(metadata, b"").encode().expect("the entry should encode")).hash
+        parser.parse(&Entry::new(metadata, b"").encode().expect("the entry should encode")).hash
     };
-    let of = |key: &[u8]| u16::try_from(murmur3_32(key) & 0x7fff_ffff & 0xffff).unwrap().max(1);
-    assert_eq!(hash(&|_| ()), of(b"shop-7"));
-    assert_eq!(hash(&|metadata| metadata.partition_key = Some(b"a key")), of(b"a key"));
+    let key_hash = |key: &[u8]| u16::try_from(murmur3_32(key) & 0x7fff_ffff & 0xffff).unwrap().max(1);
+    assert_eq!(hash(&|_| ()), key_hash(b"shop-7"));
+    assert_eq!(hash(&|metadata| metadata.partition_key = Some(b"a key")), key_hash(b"a key"));
     let encoded = |text: &'static [u8]| {
         move |metadata: &mut Metadata<'static>| {
             (metadata.partition_key, metadata.partition_key_is_base64) = (Some(text), true);
@@ -308,12 +319,12 @@ fn a_message_says_its_key() {
         (b"Y", b"Y"),
         (b"YQ==YQ", b"YQ==YQ"),
     ] {
-        assert_eq!(hash(&encoded(text)), of(key), "{text:?}");
+        assert_eq!(hash(&encoded(text)), key_hash(key), "{text:?}");
     }
-    assert_eq!(hash(&encoded(b"no base64")), of(b"no base64"));
+    assert_eq!(hash(&encoded(b"no base64")), key_hash(b"no base64"));
     let both = |metadata: &mut Metadata<'static>| {
         (metadata.partition_key, metadata.ordering_key) = (Some(&b"a key"[..]), Some(&b"another"[..]));
     };
-    assert_eq!(hash(&both), of(b"another"));
-    assert_eq!(keys.parse(b"not an entry").hash, 1, "an empty key hashes to 0, which must be mapped to 1");
+    assert_eq!(hash(&both), key_hash(b"another"));
+    assert_eq!(parser.parse(b"not an entry").hash, 1, "an empty key hashes to 0, which must be mapped to 1");
 }

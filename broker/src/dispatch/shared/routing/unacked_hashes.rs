@@ -26,16 +26,16 @@ impl UnackedHashes {
     /// Claims `hash` for one more entry of `consumer`. Returns `false` if another consumer holds it.
     #[must_use]
     #[inline]
-    pub(crate) fn try_claim(&mut self, hash: u16, seat: ConsumerIndex) -> bool {
+    pub(crate) fn try_claim(&mut self, hash: u16, consumer: ConsumerIndex) -> bool {
         debug_assert_ne!(hash, NO_HASH);
-        let (word, seat) = (&mut self.words[usize::from(hash)], u64::from(seat) << 32);
+        let (word, holder_bits) = (&mut self.words[usize::from(hash)], u64::from(consumer) << 32);
         if *word & COUNT == 0 {
-            *word = seat | 1;
+            *word = holder_bits | 1;
             return true;
         }
-        let is_its_own = *word & !COUNT == seat;
-        *word += u64::from(is_its_own);
-        is_its_own
+        let is_holder = *word & !COUNT == holder_bits;
+        *word += u64::from(is_holder);
+        is_holder
     }
 
     /// Releases the claim of one entry. Returns `true` if it was the last claim on `hash`.
