@@ -38,7 +38,7 @@ mod example {
     /// Counts successful and failed appends. It does not identify them, so the token is `()`.
     #[derive(Clone, Default)]
     struct CountingSink {
-        statistics: Arc<AtomicU64>,
+        appended: Arc<AtomicU64>,
         failed: Arc<AtomicU64>,
     }
 
@@ -80,7 +80,7 @@ mod example {
                 .map(|producer| {
                     let ledger = &ledger;
                     scope.spawn(move || {
-                        (0..each).for_each(|sequence| ledger.append(encode(producer, sequence), ()));
+                        (0..per_producer).for_each(|sequence| ledger.append(encode(producer, sequence), ()));
                     })
                 })
                 .collect();
@@ -152,7 +152,7 @@ mod example {
 
     fn decode(payload: &[u8]) -> (usize, u32) {
         let field = |offset: usize| {
-            let bytes = payload[offset..at + 4].try_into().expect("the slice should be 4 bytes long");
+            let bytes = payload[offset..offset + 4].try_into().expect("the slice should be 4 bytes long");
             u32::from_le_bytes(bytes)
         };
         (field(0) as usize, field(4))
