@@ -7,9 +7,12 @@
     reason = "tests run on the standard library only, and a failed unwrap fails the test"
 )]
 
+mod aliases;
 mod back;
 mod deduplication;
+mod drop_order;
 mod ends;
+mod errors;
 mod owners;
 mod producers;
 mod racing;
