@@ -78,14 +78,19 @@ impl fmt::Display for CloseReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::ByOwner => "closed by the application",
-            Self::NotStored => "the producer was closed because the topic failed to store a message; check for a full disk, a storage error or a full append queue",
+            Self::NotStored => {
+                "the producer was closed because the topic failed to store a message; check for a full \
+                 disk, a storage error or a full append queue"
+            }
             Self::Replaced => "replaced by another producer or consumer",
             Self::Unloaded => "the topic was unloaded; open it again",
             Self::Fenced => "the topic is fenced: another broker has opened it",
             Self::Terminated => "the topic is terminated and accepts no more messages",
             Self::Deleted => "the topic or subscription was deleted",
             Self::Moved => "the consumer was closed by a seek; subscribe again",
-            Self::Quota => "a subscription exceeds the backlog quota; consume its backlog or raise `backlog_quota`",
+            Self::Quota => {
+                "a subscription exceeds the backlog quota; consume its backlog or raise `backlog_quota`"
+            }
         })
     }
 }
@@ -331,12 +336,14 @@ pub enum OptionsError {
     Cache(#[source] CacheOptionsError),
     /// A limit that must be greater than 0 is 0.
     #[error(
-        "`max_message_bytes`, `max_pending_messages`, `deduplication.max_names` and `max_producers` must be greater than 0"
+        "`max_message_bytes`, `max_pending_messages`, `deduplication.max_names` and `max_producers` must \
+         be greater than 0"
     )]
     Nothing,
     /// A setting needs message metadata, but the topic has [raw](crate::PayloadFormat::Raw) payloads.
     #[error(
-        "`deduplication`, `message_ttl` and `max_delay` need message metadata, which raw payloads lack; set `contents` to `PayloadFormat::Entries`"
+        "`deduplication`, `message_ttl` and `max_delay` need message metadata, which raw payloads lack; \
+         set `contents` to `PayloadFormat::Entries`"
     )]
     RawContents,
     /// The named setting cannot be changed on a running broker.

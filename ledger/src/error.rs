@@ -106,7 +106,7 @@ pub enum ReadError {
     #[error("the cursor already has a waiting read; await or cancel it first")]
     AlreadyWaiting,
     /// The cursor has read all entries, and no more will be appended.
-    #[error("no more entries: the cursor has reached the end of the ledger or of the read's bounds")]
+    #[error("no more entries: the cursor has reached the end of the managed ledger")]
     NoMoreEntries,
 }
 
@@ -270,7 +270,8 @@ pub enum Mismatch {
     ForeignMetadata,
     /// The log has a non-empty ledger that the metadata does not list.
     #[error(
-        "the metadata is older than the log: it does not list ledger {ledger} of {name:?}, which holds entries"
+        "the metadata is older than the log: it does not list ledger {ledger} of {name:?}, which holds \
+         entries"
     )]
     OlderMetadata {
         /// The name of the managed ledger.
@@ -318,7 +319,8 @@ pub enum ConfigError {
     },
     /// `metadata_timeout`, `append_timeout` or `read_timeout` is 0.
     #[error(
-        "`metadata_timeout`, `append_timeout` and `read_timeout` must be greater than 0; use `None` to disable the last two"
+        "`metadata_timeout`, `append_timeout` and `read_timeout` must be greater than 0; use `None` to \
+         disable the last two"
     )]
     NoTime,
 }

@@ -27,25 +27,25 @@ mod cursors;
 type Ledger = ManagedLedger<Tracked<()>>;
 
 /// Controls when the stub store completes appends.
-trait Answers: Send + Sync + 'static {
+trait AppendBehavior: Send + Sync + 'static {
     fn append(&self, done: Done<Appended>);
 }
 
 /// A stub log store that tracks only which ledgers have been deleted.
-struct Numbers<A> {
+struct StubLog<A> {
     /// Ledgers with a lower ID count as deleted.
     deleted: AtomicI64,
     answers: A,
 }
 
-fn numbers<A>(answers: A) -> Numbers<A> {
-    Numbers { deleted: AtomicI64::new(0), answers }
+fn numbers<A>(answers: A) -> StubLog<A> {
+    StubLog { deleted: AtomicI64::new(0), answers }
 }
 
 /// The stub store's result for every append.
-const KEPT: Appended = Appended { last: 0, durability: Durability::Memory };
+const APPENDED: Appended = Appended { last: 0, durability: Durability::Memory };
 
-impl<A: Answers> LogStorage for Numbers<A> {
+impl<A: AppendBehavior> LogStorage for StubLog<A> {
     fn capabilities(&self) -> Capabilities {
         Capabilities::new(Durability::Memory, FenceScope::Group, 1_000, 1_000)
     }
@@ -89,18 +89,18 @@ impl<A: Answers> LogStorage for Numbers<A> {
 }
 
 /// Completes every append immediately and successfully.
-struct AtOnce;
+struct Immediate;
 
-impl Answers for AtOnce {
+impl AppendBehavior for Immediate {
     fn append(&self, done: Done<Appended>) {
-        done.complete(Ok(KEPT));
+        done.complete(Ok(APPENDED));
     }
 }
 
 /// A sink that only asserts that each append succeeded.
-struct Deaf;
+struct AssertingSink;
 
-impl AppendSink<Tracked<()>> for Deaf {
+impl AppendSink<Tracked<()>> for AssertingSink {
     fn appended(&self, token: Tracked<()>, result: Result<Position, AppendError>, _at: Instant) {
         token.get();
         assert!(result.is_ok());
@@ -154,7 +154,7 @@ fn open_over(
 
 /// Opens a managed ledger whose appends succeed immediately.
 fn ledger() -> (Ledger, Appender<Tracked<()>>, ManualExecutor) {
-    open(numbers(AtOnce), Deaf, 50_000)
+    open(numbers(Immediate), AssertingSink, 50_000)
 }
 
 /// Drops the ledger and runs its remaining jobs.
@@ -206,7 +206,7 @@ fn open_racing_append() {
 fn open_racing_trim() {
     model("open racing trim", || {
         // With one entry per ledger, the append leaves the first ledger closed and the second empty.
-        let (ledger, mut appender, worker) = open(numbers(AtOnce), Deaf, 1);
+        let (ledger, mut appender, worker) = open(numbers(Immediate), AssertingSink, 1);
         let slow = ledger.cursor(Position::EARLIEST, || ());
         append(&mut appender);
         worker.run_all();
@@ -233,27 +233,27 @@ fn open_racing_trim() {
 
 /// Holds append completions until the test releases them.
 #[derive(Clone, Default)]
-struct Late(Arc<Mutex<Vec<Done<Appended>>>>);
+struct Deferred(Arc<Mutex<Vec<Done<Appended>>>>);
 
-impl Answers for Late {
+impl AppendBehavior for Deferred {
     fn append(&self, done: Done<Appended>) {
         self.0.lock().push(done);
     }
 }
 
-impl Late {
+impl Deferred {
     fn answer(&self) {
         let held = std::mem::take(&mut *self.0.lock());
         for done in held {
-            done.complete(Ok(KEPT));
+            done.complete(Ok(APPENDED));
         }
     }
 }
 
 /// A sink that records entry IDs in completion order.
-struct Notes(Arc<Mutex<Vec<i64>>>);
+struct RecordingSink(Arc<Mutex<Vec<i64>>>);
 
-impl AppendSink<Tracked<()>> for Notes {
+impl AppendSink<Tracked<()>> for RecordingSink {
     fn appended(&self, token: Tracked<()>, result: Result<Position, AppendError>, _at: Instant) {
         token.get();
         self.0.lock().push(result.unwrap().entry);
@@ -265,9 +265,9 @@ impl AppendSink<Tracked<()>> for Notes {
 #[test]
 fn answer_racing_append() {
     model("answer racing append", || {
-        let (late, completed) = (Late::default(), Arc::new(Mutex::default()));
+        let (late, completed) = (Deferred::default(), Arc::new(Mutex::default()));
         let (ledger, mut appender, worker) =
-            open(numbers(late.clone()), Notes(Arc::clone(&completed)), 50_000);
+            open(numbers(late.clone()), RecordingSink(Arc::clone(&completed)), 50_000);
         append(&mut appender);
         let append_thread = thread::spawn(move || append(&mut appender));
         late.answer();
@@ -309,7 +309,7 @@ fn open_racing_end() {
 #[test]
 fn read_racing_roll() {
     model("read racing roll", || {
-        let (ledger, mut appender, worker) = open(numbers(AtOnce), Deaf, 1);
+        let (ledger, mut appender, worker) = open(numbers(Immediate), AssertingSink, 1);
         let cursor = ledger.cursor(Position::EARLIEST, || ());
         append(&mut appender);
         let roll_worker = worker.clone();

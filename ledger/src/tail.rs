@@ -88,13 +88,13 @@ impl Tail {
     /// If it is not, the reader sees the caller's earlier writes when it next sets the flag.
     pub(crate) fn has_waiter(&self) -> bool {
         // AcqRel: a read-modify-write, so that a later exchange in `wait` synchronises with it.
-        step!("tail.is_waited_for", self.0.fetch_or(0, Ordering::AcqRel)) & WAITING != 0
+        step!("tail.has_waiter", self.0.fetch_or(0, Ordering::AcqRel)) & WAITING != 0
     }
 
     /// Clears the waiter flag. Returns `true` if it was set.
     pub(crate) fn take_waiter(&self) -> bool {
         // AcqRel: see `confirm`.
-        step!("tail.take_wish", self.0.fetch_and(!WAITING, Ordering::AcqRel)) & WAITING != 0
+        step!("tail.take_waiter", self.0.fetch_and(!WAITING, Ordering::AcqRel)) & WAITING != 0
     }
 
     /// Sets the waiter flag and returns `Waiting`, unless the entry at `offset` is confirmed (`More`) or the

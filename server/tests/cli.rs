@@ -247,7 +247,7 @@ fn a_store_is_looked_at() {
     let (code, out, err) = folio(&["inspect", at]);
     assert_eq!((code, err.as_str()), (Some(0), ""), "{out}");
     assert!(out.contains("orders") && out.trim_end().ends_with("sound"), "{out}");
-    assert!(out.contains("metadata") && out.contains("cursor billing: all before 7:1 deleted"), "{out}");
+    assert!(out.contains("metadata") && out.contains("cursor billing: first unacknowledged 7:1,"), "{out}");
     let (code, out, _) = folio(&["inspect", at, "--json"]);
     assert_eq!(code, Some(0));
     assert!(out.starts_with('{') && out.trim_end().ends_with('}'), "{out}");

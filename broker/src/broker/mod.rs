@@ -95,8 +95,8 @@ enum TopicSlot {
     /// The topic is being closed or deleted. `closes` waits for that to finish. `asked` holds the open
     /// requests that arrived meanwhile; if there are any, the topic is reopened.
     Closing {
-        asked: Vec<OpenCallback>,
-        closes: Vec<Done<(), TopicError>>,
+        open_waiters: Vec<OpenCallback>,
+        close_waiters: Vec<Done<(), TopicError>>,
     },
 }
 
@@ -170,7 +170,7 @@ impl Broker {
     }
 
     /// Returns the executor that runs the dispatchers of `topic`.
-    pub(crate) fn dispatcher(&self, topic: &str) -> Arc<dyn Executor> {
+    pub(crate) fn dispatch_executor(&self, topic: &str) -> Arc<dyn Executor> {
         self.0.context.dispatchers.executor_for(topic)
     }
 
@@ -245,8 +245,8 @@ impl Broker {
                 drop(registry);
                 self.open(name.to_owned());
             }
-            Some(TopicSlot::Opening(waiters) | TopicSlot::Closing { asked: waiters, .. }) => {
-                waiters.push(done)
+            Some(TopicSlot::Opening(waiters) | TopicSlot::Closing { open_waiters: waiters, .. }) => {
+                waiters.push(done);
             }
             Some(TopicSlot::Open(topic)) if topic.is_usable() => {
                 let topic = topic.clone();
@@ -255,7 +255,7 @@ impl Broker {
             }
             Some(slot) => {
                 // The topic was fenced or its ledger was closed, so close it and then reopen it.
-                let closing = TopicSlot::Closing { asked: vec![done], closes: Vec::new() };
+                let closing = TopicSlot::Closing { open_waiters: vec![done], close_waiters: Vec::new() };
                 let previous = std::mem::replace(slot, closing);
                 drop(registry);
                 if let TopicSlot::Open(topic) = previous {
@@ -310,9 +310,9 @@ impl Broker {
                 let (broker, name) = (self.clone(), name.to_owned());
                 waiters.push(Done::new(move |_| broker.unload(&name, done)));
             }
-            TopicSlot::Closing { closes, .. } => closes.push(done),
+            TopicSlot::Closing { close_waiters, .. } => close_waiters.push(done),
             TopicSlot::Open(_) => {
-                let closing = TopicSlot::Closing { asked: Vec::new(), closes: vec![done] };
+                let closing = TopicSlot::Closing { open_waiters: Vec::new(), close_waiters: vec![done] };
                 let previous = std::mem::replace(slot, closing);
                 drop(registry);
                 if let TopicSlot::Open(topic) = previous {
@@ -331,7 +331,8 @@ impl Broker {
     /// meanwhile.
     fn on_closed(&self, name: &str, result: &Result<(), TopicError>) {
         let mut registry = self.0.registry.lock();
-        let Some(TopicSlot::Closing { asked: waiters, closes }) = registry.by_name.remove(name) else {
+        let Some(TopicSlot::Closing { open_waiters: waiters, close_waiters }) = registry.by_name.remove(name)
+        else {
             return;
         };
         let should_reopen = !waiters.is_empty() && !registry.is_shut_down;
@@ -342,7 +343,7 @@ impl Broker {
             rejected = waiters;
         }
         drop(registry);
-        for done in closes {
+        for done in close_waiters {
             done.complete(result.clone());
         }
         for done in rejected {
@@ -379,7 +380,10 @@ impl Broker {
             drop(registry);
             return done.complete(Err(TopicError::InUse));
         };
-        let previous = std::mem::replace(slot, TopicSlot::Closing { asked: Vec::new(), closes: vec![done] });
+        let previous = std::mem::replace(
+            slot,
+            TopicSlot::Closing { open_waiters: Vec::new(), close_waiters: vec![done] },
+        );
         drop(registry);
         drop(previous);
         let (broker, closing_topic) = (self.clone(), topic.clone());

@@ -128,7 +128,7 @@ impl Producer {
     /// error.
     pub fn new(broker: &Broker, topic: &str, settings: ProducerSettings) -> Self {
         let inbox: Arc<Mutex<ProducerInbox>> = Arc::default();
-        let executor = broker.dispatcher(topic);
+        let executor = broker.dispatch_executor(topic);
         let max_pending = settings.max_pending.max(1);
         let driver = ProducerDriver::new(broker, topic, settings, Arc::clone(&inbox));
         let turn = Turn::builder(driver).yield_to(Arc::clone(&executor));

@@ -107,7 +107,7 @@ impl ProducerDriver {
     }
 
     fn event_sender(&self, turn: &Turn<Self>) -> EventSender {
-        let executor = self.broker.dispatcher(&self.topic);
+        let executor = self.broker.dispatch_executor(&self.topic);
         EventSender { inbox: Arc::clone(&self.inbox), turn: turn.clone(), executor }
     }
 
@@ -122,7 +122,7 @@ impl ProducerDriver {
         let sender = self.event_sender(turn);
         let (timeout_sender, epoch) = (sender.clone(), self.epoch);
         let timer = schedule(self.broker.timers(), self.retry_timeout, move || {
-            timeout_sender.submit(ProducerEvent::ConnectTimeout(epoch))
+            timeout_sender.submit(ProducerEvent::ConnectTimeout(epoch));
         });
         self.connect_timer = timer.map(|timer| (epoch, timer));
         self.broker.topic_while_draining(

@@ -166,7 +166,7 @@ impl ConsumerInner {
                 topic.subscribe(&name, options, done);
             }
             Err(error) if !reconnect::after_topic_error(&error) => {
-                inner.close_with_error(ReceiveError::Topic(error))
+                inner.close_with_error(ReceiveError::Topic(error));
             }
             Err(_) => Self::schedule_resubscribe(&inner),
         };

@@ -71,7 +71,7 @@ impl DeferredCallbacks {
             match &result {
                 Ok(producer) => tracing::debug!(topic, producer = producer.name(), "producer connected"),
                 Err(error) => {
-                    tracing::debug!(topic, producer = request.options.name, %error, "producer rejected")
+                    tracing::debug!(topic, producer = request.options.name, %error, "producer rejected");
                 }
             }
             request.done.complete(result);

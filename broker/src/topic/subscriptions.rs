@@ -272,7 +272,7 @@ impl TopicState {
         let (topic, owned_name) = (Arc::clone(this), name.to_owned());
         let done = Done::new(move |result: Result<(), CursorError>| match result {
             Ok(()) | Err(CursorError::NotFound) => {
-                Self::open_subscription(&topic, &owned_name, Some(options))
+                Self::open_subscription(&topic, &owned_name, Some(options));
             }
             Err(error) => topic.on_subscription_opened(owned_name, Err(SubscribeError::Cursor(error))),
         });

@@ -29,7 +29,7 @@ pub(crate) struct Acks {
     /// The individual acknowledgements, in offset order.
     chunks: VecDeque<AckChunk>,
     /// The partially acknowledged batch entries, by offset.
-    batch_acks: BTreeMap<i64, BatchAck>,
+    partial_batches: BTreeMap<i64, BatchAck>,
 }
 
 /// A partially acknowledged batch entry.
@@ -59,7 +59,7 @@ impl Acks {
             individual_count: 0,
             acked_end: first,
             chunks: VecDeque::new(),
-            batch_acks: BTreeMap::new(),
+            partial_batches: BTreeMap::new(),
         }
     }
 
@@ -83,8 +83,8 @@ impl Acks {
         if offset < self.first_unacked {
             return false;
         }
-        if !self.batch_acks.is_empty() {
-            self.batch_acks.remove(&offset);
+        if !self.partial_batches.is_empty() {
+            self.partial_batches.remove(&offset);
         }
         if offset == self.first_unacked {
             self.first_unacked += 1;
@@ -126,7 +126,7 @@ impl Acks {
             }
             self.chunks.pop_front();
         }
-        self.batch_acks = self.batch_acks.split_off(&end);
+        self.partial_batches = self.partial_batches.split_off(&end);
         self.individual_count -= already_acked;
         self.first_unacked = end;
         self.advance_first_unacked();
@@ -140,7 +140,7 @@ impl Acks {
         if self.is_acked(offset) {
             return false;
         }
-        let mut merged: Vec<u64> = match self.batch_acks.get(&offset) {
+        let mut merged: Vec<u64> = match self.partial_batches.get(&offset) {
             Some(previous) => previous.ack_set.iter().zip(ack_set).map(|(old, new)| old & new).collect(),
             None => ack_set.to_vec(),
         };
@@ -149,13 +149,14 @@ impl Acks {
             return self.ack(offset, span);
         }
         merged.truncate(words);
-        self.batch_acks.insert(offset, BatchAck { position: span.position(offset), ack_set: merged.into() });
+        self.partial_batches
+            .insert(offset, BatchAck { position: span.position(offset), ack_set: merged.into() });
         false
     }
 
     /// Returns the ack set of an entry, or `None` if the entry is not partially acknowledged.
     pub(crate) fn ack_set(&self, offset: i64) -> Option<&[u64]> {
-        self.batch_acks.get(&offset).map(|batch_ack| &*batch_ack.ack_set)
+        self.partial_batches.get(&offset).map(|batch_ack| &*batch_ack.ack_set)
     }
 
     /// Returns `true` if the entry is fully acknowledged.
@@ -267,7 +268,7 @@ impl Acks {
     ///
     /// If there are no chunks, yields an empty one with all batch acknowledgements.
     pub(crate) fn into_chunks(self) -> impl Iterator<Item = (AckChunk, BTreeMap<i64, BatchAck>)> {
-        let Self { first_unacked, mut chunks, mut batch_acks, .. } = self;
+        let Self { first_unacked, mut chunks, mut partial_batches, .. } = self;
         if chunks.is_empty() {
             chunks.push_back(AckChunk {
                 ledger: 0,
@@ -278,14 +279,14 @@ impl Acks {
         }
         let ends: Vec<_> = chunks.iter().skip(1).map(|chunk| chunk.base).chain([i64::MAX]).collect();
         chunks.into_iter().zip(ends).map(move |(chunk, end)| {
-            let rest = batch_acks.split_off(&end);
-            (chunk, std::mem::replace(&mut batch_acks, rest))
+            let rest = partial_batches.split_off(&end);
+            (chunk, std::mem::replace(&mut partial_batches, rest))
         })
     }
 
     /// Returns the partially acknowledged entries in offset order.
     pub(crate) fn batch_acks(&self) -> impl ExactSizeIterator<Item = &BatchAck> {
-        self.batch_acks.values()
+        self.partial_batches.values()
     }
 
     /// Merges a persisted chunk, ignoring entries that are outside `span` or at or after offset `end`.

@@ -35,7 +35,7 @@ impl<T> Reply<T> {
         match self {
             Self::Ready(done, result) => done.complete(result),
             Self::Deferred { wake_writer: true } => {
-                ledger.send_request(WriterRequest::PersistCursor(Arc::clone(ack_state)))
+                ledger.send_request(WriterRequest::PersistCursor(Arc::clone(ack_state)));
             }
             Self::Deferred { wake_writer: false } => {}
         }

@@ -101,7 +101,7 @@ impl CursorRegistry {
     }
 
     /// Returns the open cursor that uses `ack_state`, if any.
-    pub(crate) fn reader_of(&self, ack_state: &Arc<AckState>) -> Option<Arc<CursorCore>> {
+    pub(crate) fn find_open(&self, ack_state: &Arc<AckState>) -> Option<Arc<CursorCore>> {
         // Take the newest match, because an older cursor may still be closing.
         self.open.iter().rfind(|cursor| Arc::ptr_eq(&cursor.ack_state, ack_state)).cloned()
     }

@@ -4,7 +4,7 @@ use folio_sync::Counter;
 
 use super::state::LedgerState;
 
-macro_rules! counts {
+macro_rules! counters {
     ($($(#[$doc:meta])* $name:ident: Counter),* $(,)?) => {
         /// The live counters, which the writer and readers update and any thread may read.
         #[derive(Debug, Default)]
@@ -31,7 +31,7 @@ macro_rules! counts {
     };
 }
 
-counts! {
+counters! {
     /// The number of entries appended.
     appended_entries: Counter,
     /// The number of payload bytes appended.

@@ -96,7 +96,7 @@ impl<T: Send + 'static> OpenOp<T> {
             }
             WriterRequest::Reclaim => request_target.post(&*worker, LedgerWriter::reclaim),
             WriterRequest::PersistCursor(ack_state) => {
-                request_target.post(&*worker, move |writer, turn| writer.persist_cursor(turn, ack_state))
+                request_target.post(&*worker, move |writer, turn| writer.persist_cursor(turn, ack_state));
             }
         };
         *core.request_handler.lock() = Some(folio_sync::arc_dyn!(handler => RequestHandler));

@@ -167,7 +167,7 @@ impl LedgerIdAllocator {
             Ok(_) => ids.finish_refill(request_id, &Ok((first, end))),
             // Another request reserved this block first.
             Err(StoreError::Conflict { .. }) if attempts < MAX_ATTEMPTS => {
-                ids.refill(request_id, attempts + 1)
+                ids.refill(request_id, attempts + 1);
             }
             Err(error) => ids.finish_refill(request_id, &Err(error)),
         });

@@ -89,14 +89,13 @@ impl LedgerState {
     pub(crate) fn next_state(self, event: StateEvent) -> Option<Self> {
         let to = match (self, event) {
             (Self::Opened, StateEvent::Roll) => Self::ClosingLedger,
-            (Self::ClosingLedger, StateEvent::LedgerClosed) | (Self::WriteFailed, StateEvent::Resume) => {
+            (Self::ClosingLedger, StateEvent::LedgerClosed)
+            | (Self::WriteFailed, StateEvent::Resume)
+            | (Self::CreatingLedger, StateEvent::CreateFailed { has_pending_appends: false }) => {
                 Self::ClosedLedger
             }
             (Self::ClosedLedger, StateEvent::Create) => Self::CreatingLedger,
             (Self::CreatingLedger, StateEvent::Created) => Self::Opened,
-            (Self::CreatingLedger, StateEvent::CreateFailed { has_pending_appends: false }) => {
-                Self::ClosedLedger
-            }
             (Self::CreatingLedger, StateEvent::CreateFailed { has_pending_appends: true })
             | (Self::ClosedLedger, StateEvent::RetriesExhausted) => Self::WriteFailed,
             (from, StateEvent::Terminate) if from.is_live() => Self::Terminated,

@@ -115,7 +115,7 @@ impl<T: Send + 'static> AppendSubmitter<T> {
                 }
             }
             SubmitMode::Single(state) => {
-                requests.drain(..).for_each(|request| self.submit_single(state, request))
+                requests.drain(..).for_each(|request| self.submit_single(state, request));
             }
         }
     }

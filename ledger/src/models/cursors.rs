@@ -11,9 +11,9 @@ use crate::{ReadError, done};
 
 /// Counts successful and unsuccessful completions.
 #[derive(Clone, Default)]
-struct Told(Arc<(AtomicU32, AtomicU32)>);
+struct CompletionCounts(Arc<(AtomicU32, AtomicU32)>);
 
-impl Told {
+impl CompletionCounts {
     fn note(&self, is_success: bool) {
         // Relaxed: read only after all threads are joined.
         if is_success { &self.0.0 } else { &self.0.1 }.fetch_add(1, Ordering::Relaxed);
@@ -25,8 +25,8 @@ impl Told {
 }
 
 /// Starts a waiting read and returns its completion counts. Receiving exactly one entry counts as success.
-fn read_or_wait(cursor: &ManagedCursor) -> Told {
-    let completions = Told::default();
+fn read_or_wait(cursor: &ManagedCursor) -> CompletionCounts {
+    let completions = CompletionCounts::default();
     let recorder = completions.clone();
     cursor.read_or_wait(1, Vec::new(), move |read: Result<Vec<_>, ReadError>| {
         recorder.note(read.is_ok_and(|entries| entries.len() == 1));
@@ -104,7 +104,8 @@ fn drop_racing_arrival() {
 /// Returns a ledger with two unacknowledged entries, its durable cursor, its worker and the metadata store.
 fn durable() -> (Ledger, ManagedCursor, ManualExecutor, Arc<MemoryMetadata>) {
     let metadata = Arc::new(MemoryMetadata::new());
-    let (ledger, mut appender, worker) = open_over(numbers(AtOnce), Arc::clone(&metadata), Deaf, 50_000);
+    let (ledger, mut appender, worker) =
+        open_over(numbers(Immediate), Arc::clone(&metadata), AssertingSink, 50_000);
     let opened = Arc::new(Mutex::new(None));
     let slot = Arc::clone(&opened);
     let done = done::Done::new(move |cursor| *slot.lock() = Some(cursor));
@@ -118,7 +119,7 @@ fn durable() -> (Ledger, ManagedCursor, ManualExecutor, Arc<MemoryMetadata>) {
 }
 
 /// Returns the cursor's persisted head.
-fn kept(metadata: &MemoryMetadata) -> CursorHead {
+fn persisted_head(metadata: &MemoryMetadata) -> CursorHead {
     let stored = Arc::new(Mutex::new(None));
     let slot = Arc::clone(&stored);
     let done = Done::new(move |found: Result<Option<Versioned>, _>| *slot.lock() = found.unwrap());
@@ -145,7 +146,7 @@ fn reset_racing_delete() {
             count
         });
         let end = position.next().next();
-        let completions = Told::default();
+        let completions = CompletionCounts::default();
         let recorder = completions.clone();
         cursor
             .reset(end, done::Done::new(move |reset: Result<(), CursorError>| recorder.note(reset.is_ok())));
@@ -155,7 +156,7 @@ fn reset_racing_delete() {
         assert_eq!(completions.counts(), (1, 0));
         assert!(matches!(count, Ok(0 | 1) | Err(CursorError::Resetting)));
         assert_eq!((cursor.first_unacked(), cursor.backlog()), (end, 0));
-        assert_eq!(kept(&metadata).first_unacked, (position.ledger, 2));
+        assert_eq!(persisted_head(&metadata).first_unacked, (position.ledger, 2));
         drop(cursor);
         close(ledger, &worker);
     });
@@ -176,12 +177,12 @@ fn properties_racing_delete() {
         });
         assert_eq!(cursor.delete([position]), Ok(1));
         other.join().unwrap();
-        let completions = Told::default();
+        let completions = CompletionCounts::default();
         let recorder = completions.clone();
         cursor.flush(done::Done::new(move |status| recorder.note(status == Ok(PersistStatus::Persisted))));
         worker.run_all();
         assert_eq!(completions.counts(), (1, 0));
-        let stored = kept(&metadata);
+        let stored = persisted_head(&metadata);
         assert_eq!((stored.first_unacked, stored.properties.len()), ((position.ledger, 1), 1));
         drop(cursor);
         close(ledger, &worker);

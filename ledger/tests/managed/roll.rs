@@ -150,7 +150,7 @@ fn after_a_failed_roll_nothing_is_appended_until_the_owner_is_ready() {
     world.stores.plan(Op::Append, Fault::Fails(broken()));
     world.stores.plan(Op::Create, Fault::Fails(StoreError::Full));
     world.append(&ledger, 1..2);
-    let failed = StoreError::Failed(format!("no ledger was made: {}", StoreError::Full));
+    let failed = StoreError::Failed(format!("could not create a ledger: {}", StoreError::Full));
     let failed = Err(AppendError::Storage(failed));
     assert_eq!(ledger.state(), LedgerState::WriteFailed);
     assert_eq!(world.heard.take(), [(0, Ok(at(0, 0))), (1, failed.clone())]);

@@ -9,9 +9,9 @@ use super::run::Run;
 
 /// Time-outs that an append hears of, and what it hears.
 const LATE: [(&str, &str); 3] = [
-    ("late: append", "an append was not answered"),
-    ("late: metadata", "the metadata store did not answer"),
-    ("late: ledger", "no ledger was made within"),
+    ("late: append", "an append timed out"),
+    ("late: metadata", "a metadata request timed out"),
+    ("late: ledger", "creating a ledger timed out"),
 ];
 
 /// Whether a store may have said so.

@@ -72,7 +72,7 @@ fn a_sound_store_is_told_with_its_ledgers_and_its_metadata() {
     assert!(json.contains("\"group\":\"b \\\"quoted\\\"\""), "{json}");
     assert!(json.ends_with("\"damages\":[]}\n"), "{json}");
     let text = report.to_string();
-    assert!(text.contains("ledger 1 of a: 0..=99, 100 sound entries"), "{text}");
+    assert!(text.contains("ledger 1 of a: 100 entries, "), "{text}");
     assert!(text.ends_with("\nsound"), "{text}");
     let store = FileStorage::open(RealDirectory::new(temp.path()), options()).unwrap();
     assert!(matches!(inspect(temp.path()).unwrap_err(), OpenError::Locked { .. }));
@@ -120,8 +120,10 @@ fn managed_ledgers_are_told_with_their_cursors() {
     assert_eq!(cursors, [("audit", 1, Some(3), 0), ("billing", 3, Some(0), 1)]);
     assert!(orders.cursors.iter().all(|cursor| cursor.epoch == orders.epoch));
     let (ledger, text, json) = (orders.cursors[0].mark_deleted.ledger, report.to_string(), report.to_json());
-    assert!(text.contains("\nmanaged ledger orders: 1 ledgers, 0 properties, number "), "{text}");
-    let line = format!("\n  cursor audit: all before {ledger}:1 deleted, 3 behind it, 0 properties, epoch ");
+    assert!(text.contains("\nmanaged ledger orders (ID 1): 1 ledger, 0 properties, epoch "), "{text}");
+    let line = format!(
+        "\n  cursor audit: first unacknowledged {ledger}:1, 3 later entries acknowledged, 0 properties, epoch "
+    );
     assert!(text.contains(&line), "{text}");
     let cursor = format!("{{\"name\":\"audit\",\"ledger\":{ledger},\"entry\":1,\"deleted_behind\":3,");
     assert!(json.contains(&cursor) && json.contains("\"strays\":[],\"damages\":[]"), "{json}");
@@ -211,7 +213,7 @@ fn what_has_the_name_of_a_file_and_is_none_is_told() {
             };
             for error in [inspect(temp.path()).unwrap_err(), opened.unwrap_err()] {
                 assert!(matches!(error, OpenError::Io { .. }), "{error}");
-                assert!(error.to_string().ends_with(&format!("{name} is no regular file")), "{error}");
+                assert!(error.to_string().ends_with(&format!("{name} is not a regular file")), "{error}");
             }
             std::fs::remove_file(&path).or_else(|_| std::fs::remove_dir(&path)).unwrap();
         }

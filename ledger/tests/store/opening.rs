@@ -65,7 +65,7 @@ fn refusals_name_the_folder() {
         assert!(text.contains(&format!("{path}/{name}")), "{text}");
         text
     };
-    assert!(refused("none", small()).contains("folder has to be there"));
+    assert!(refused("none", small()).contains("check that the directory exists"));
     refused("none", read_only());
     std::fs::create_dir(temp.path().join("other")).unwrap();
     refused("other", read_only());

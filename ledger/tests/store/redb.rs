@@ -151,7 +151,7 @@ const VALUES: usize = 300;
 /// Names what detected the damage.
 fn fate(words: &str) -> &'static str {
     match words {
-        "the checksum of a value is wrong" | "the checksum is wrong" => "our checksum",
+        "checksum mismatch" => "our checksum",
         "redb panicked" => "a panic of redb",
         _ => "redb",
     }

@@ -287,7 +287,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
         };
         match (op, result) {
             (MetadataOp::Roll { request_id, ledger }, Ok(())) => {
-                self.on_roll_committed(turn, request_id, ledger)
+                self.on_roll_committed(turn, request_id, ledger);
             }
             (MetadataOp::Roll { request_id, ledger }, Err(CommitFailure { error, is_definite })) => {
                 if is_definite {
@@ -303,7 +303,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
                 done.complete(Ok(()));
             }
             (MetadataOp::Properties(_, done), Err(failure)) => {
-                done.complete(Err(LedgerError::Storage(failure.error)))
+                done.complete(Err(LedgerError::Storage(failure.error)));
             }
             (MetadataOp::ReleaseRescued(done), Ok(())) => {
                 self.update_gauges_and_trim_at();
@@ -323,10 +323,10 @@ impl<T: Send + 'static> LedgerWriter<T> {
             }
             (MetadataOp::Terminate, result) => self.finish_terminate(result.map_err(|failure| failure.error)),
             (MetadataOp::Close, result) => {
-                self.finish_close(result.map_err(|failure| LedgerError::Storage(failure.error)))
+                self.finish_close(result.map_err(|failure| LedgerError::Storage(failure.error)));
             }
             (MetadataOp::Delete, result) => {
-                self.on_marked_deleted(turn, result.map_err(|failure| failure.error))
+                self.on_marked_deleted(turn, result.map_err(|failure| failure.error));
             }
         }
         self.start_next_commit(turn);
@@ -344,7 +344,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
         for op in in_flight.into_iter().chain(queued) {
             match op {
                 MetadataOp::Properties(_, done) | MetadataOp::ReleaseRescued(done) => {
-                    done.complete(Err(error.clone()))
+                    done.complete(Err(error.clone()));
                 }
                 MetadataOp::Cursor(op) => op.fail(error),
                 MetadataOp::Roll { ledger, .. }

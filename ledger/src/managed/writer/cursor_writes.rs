@@ -256,14 +256,14 @@ impl<T: Send + 'static> LedgerWriter<T> {
         match (stored, write.ambiguous_error.take()) {
             (Some((epoch, _)), _) if epoch > self.metadata_writer.record.epoch => self.fence(),
             (Some((_, revision)), _) if revision == write.snapshot.head.revision => {
-                self.finish_cursor_write(turn, write, Ok(version))
+                self.finish_cursor_write(turn, write, Ok(version));
             }
             (_, None | Some(StoreError::Conflict { .. })) if write.attempts < MAX_ATTEMPTS => {
                 self.write_cursor(turn, write, version);
             }
             // The write may still be applied. The next write rereads the head first.
             (_, ambiguous_error) => {
-                self.finish_cursor_write(turn, write, Err(ambiguous_error.unwrap_or(StoreError::Dropped)))
+                self.finish_cursor_write(turn, write, Err(ambiguous_error.unwrap_or(StoreError::Dropped)));
             }
         }
     }
@@ -328,7 +328,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
             let position = span.position(reset.target);
             ack_state.reset_to(&mut inner, reset.target, span);
             // Move the current reader, which may not be the handle that requested the reset.
-            seek = cursors.reader_of(&ack_state).map(|reader| (reader, reset.target, position));
+            seek = cursors.find_open(&ack_state).map(|reader| (reader, reset.target, position));
         }
         drop((inner, cursors));
         if let Some((reader, offset, position)) = seek {

@@ -135,7 +135,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
             drop(cursors);
             return done.complete(Err(CursorError::NotFound));
         };
-        let reader = cursors.reader_of(&ack_state);
+        let reader = cursors.find_open(&ack_state);
         drop(cursors);
         let mut inner = ack_state.lock();
         let Some(persist) = inner.persist.as_deref_mut() else { return };

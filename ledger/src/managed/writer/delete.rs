@@ -152,7 +152,7 @@ fn delete_with_retry(
             let delay = INITIAL_BACKOFF.saturating_mul(1 << (attempt - 1));
             let core = Arc::clone(&callback_core);
             DeletionTracker::schedule_retry(&callback_core, delay, move || {
-                delete_with_retry(&core, epoch, ledger, attempt + 1, on_complete)
+                delete_with_retry(&core, epoch, ledger, attempt + 1, on_complete);
             });
         }
     });

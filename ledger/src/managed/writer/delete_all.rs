@@ -132,7 +132,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
     fn verify_deleted(&mut self, turn: &Turn<Self>, commit_error: StoreError) {
         let error = commit_error.clone();
         let request_id = self.begin_request(turn, self.options.metadata_timeout, move |writer, _| {
-            writer.finish_delete(Err(error))
+            writer.finish_delete(Err(error));
         });
         let done = self.store_callback(turn, move |writer, _, found: Result<Option<_>, _>| {
             if writer.is_current_request(request_id) {

@@ -332,11 +332,11 @@ impl<T: Send + 'static> LedgerWriter<T> {
                 self.transition(StateEvent::Roll);
             }
             LedgerState::ClosingLedger if in_flight_batches == 0 && !self.rollover.has_pending_request() => {
-                self.close_ledger(turn)
+                self.close_ledger(turn);
             }
             LedgerState::ClosedLedger if unsent_entries > 0 => self.create_ledger(turn),
             LedgerState::Terminated if in_flight_batches == 0 && self.lifecycle.is_terminate_pending() => {
-                self.close_ledger_for_terminate(turn)
+                self.close_ledger_for_terminate(turn);
             }
             _ => return Next::Idle,
         }

@@ -137,7 +137,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
             )));
         });
         let done = self.store_callback(turn, move |writer, turn, ledger| {
-            writer.on_id_reserved(turn, request_id, ledger)
+            writer.on_id_reserved(turn, request_id, ledger);
         });
         self.factory.ids().reserve(self.rollover.span.ledger, self.options.metadata_timeout, done);
     }

@@ -137,7 +137,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
         self.core.counters.failed_appends.add(len as u64);
         drop_all(batch.payloads.drain(..));
         for_each_contained(batch.tokens.drain(..), |token| {
-            self.sink.appended(token, Err(error.clone()), now)
+            self.sink.appended(token, Err(error.clone()), now);
         });
         self.queue.lock().release_batch(len, batch);
     }

@@ -21,7 +21,7 @@ use crate::storage::{Damage, StoreError};
 
 /// The outcome of a bit flip.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Fate {
+enum Outcome {
     /// Opening the store fails and reports the damage.
     AtOpen,
     /// Reading the entries of one record fails. All other entries are readable.
@@ -31,10 +31,10 @@ enum Fate {
     /// All data is readable, and no damage is reported.
     Harmless,
 }
-use Fate::{AtOpen, AtRead, Harmless, Inspected};
+use Outcome::{AtOpen, AtRead, Harmless, Inspected};
 
 /// A field name, and the expected outcome of a flip in the newest segment and in a sealed segment.
-type Row = (&'static str, Fate, Fate);
+type Row = (&'static str, Outcome, Outcome);
 
 /// Expected outcomes for a record of entries. The length and generation are also used to find the next
 /// record.
@@ -69,7 +69,7 @@ const CONTROL: [Row; 12] = [
     ("padding", Harmless, Harmless),
 ];
 /// Expected outcomes for the payload of a snapshot record.
-const LIST: [Row; 12] = [
+const SNAPSHOT: [Row; 12] = [
     ("groups", AtOpen, Inspected),
     ("epoch of a group", AtOpen, Inspected),
     ("length of a name", AtOpen, Inspected),
@@ -117,26 +117,26 @@ const INDEX: [Row; 14] = [
 
 /// The location of a field in a file, and the expected outcome of a flip in it.
 #[derive(Clone, Debug)]
-struct Place {
+struct FieldLocation {
     /// The name of the structure that contains the field.
     of: &'static str,
     field: &'static str,
     file: String,
     bytes: Range<usize>,
-    fate: Fate,
+    fate: Outcome,
 }
 
 /// Splits an encoded structure into its fields.
-struct Cutter<'a> {
+struct FieldSplitter<'a> {
     of: &'static str,
     file: &'a str,
     rows: &'a [Row],
     newest: bool,
     at: usize,
-    places: Vec<Place>,
+    places: Vec<FieldLocation>,
 }
 
-impl<'a> Cutter<'a> {
+impl<'a> FieldSplitter<'a> {
     fn new(of: &'static str, file: &'a str, at: usize, rows: &'a [Row], newest: bool) -> Self {
         Self { of, file, rows, newest, at, places: Vec::new() }
     }
@@ -148,7 +148,7 @@ impl<'a> Cutter<'a> {
         let fate = if self.newest { newest } else { sealed };
         if bytes > 0 {
             let bytes = self.at..self.at + bytes;
-            self.places.push(Place { of: self.of, field, file: self.file.to_owned(), bytes, fate });
+            self.places.push(FieldLocation { of: self.of, field, file: self.file.to_owned(), bytes, fate });
         }
         self.at += bytes;
     }
@@ -164,9 +164,9 @@ fn u32_at(bytes: &[u8], at: usize) -> usize {
     u32::from_le_bytes(bytes[at..at + 4].try_into().unwrap()) as usize
 }
 
-fn header(file: &str, offset: u64, structure: &'static str, newest: bool) -> Vec<Place> {
+fn header(file: &str, offset: u64, structure: &'static str, newest: bool) -> Vec<FieldLocation> {
     let start = usize::try_from(offset).unwrap();
-    let mut cutter = Cutter::new(structure, file, start, &HEADER, newest);
+    let mut cutter = FieldSplitter::new(structure, file, start, &HEADER, newest);
     cutter.fields(&segment::FIELDS);
     assert_eq!(cutter.at, start + segment::HEADER_BYTES, "the fields must cover the segment header");
     cutter.field("padding after the header", 8);
@@ -179,7 +179,7 @@ fn record(
     at: usize,
     (record, size): (&Record<'_>, usize),
     newest: bool,
-) -> Vec<Place> {
+) -> Vec<FieldLocation> {
     let (structure, rows): (_, &[Row]) = match record.kind {
         RecordKind::Entries | RecordKind::Moved => ("entries", &ENTRIES),
         RecordKind::Create => ("creation", &CONTROL),
@@ -190,7 +190,7 @@ fn record(
         RecordKind::Pair => ("pairing", &CONTROL),
         RecordKind::SyncMarker => ("sync marker", &CONTROL),
     };
-    let mut cutter = Cutter::new(structure, file, at, rows, newest);
+    let mut cutter = FieldSplitter::new(structure, file, at, rows, newest);
     cutter.fields(&record::FIELDS);
     assert_eq!(cutter.at, at + record::HEADER_BYTES, "the fields must cover the record header");
     match record.kind {
@@ -211,8 +211,8 @@ fn record(
     cutter.places
 }
 
-fn list(cutter: &mut Cutter<'_>, bytes: &[u8]) {
-    let rows = std::mem::replace(&mut cutter.rows, &LIST);
+fn list(cutter: &mut FieldSplitter<'_>, bytes: &[u8]) {
+    let rows = std::mem::replace(&mut cutter.rows, &SNAPSHOT);
     let [groups, group, ledgers, ledger] = snapshot::FIELDS;
     let count = u32_at(bytes, cutter.at);
     cutter.fields(groups);
@@ -227,8 +227,8 @@ fn list(cutter: &mut Cutter<'_>, bytes: &[u8]) {
     cutter.rows = rows;
 }
 
-fn index_file(file: &str, bytes: &[u8]) -> Vec<Place> {
-    let mut cutter = Cutter::new("index", file, 0, &INDEX, false);
+fn index_file(file: &str, bytes: &[u8]) -> Vec<FieldLocation> {
+    let mut cutter = FieldSplitter::new("index", file, 0, &INDEX, false);
     let [head, run, point, tail] = index::FIELDS;
     cutter.fields(head);
     for _ in 0..u32_at(bytes, cutter.at - 4) {
@@ -242,7 +242,7 @@ fn index_file(file: &str, bytes: &[u8]) -> Vec<Place> {
 }
 
 /// Returns every field of every segment and index file.
-fn places(directory: &SimDirectory) -> Vec<Place> {
+fn places(directory: &SimDirectory) -> Vec<FieldLocation> {
     let names = directory.list().unwrap();
     let mut segments = Vec::new();
     for name in names.iter().filter(|name| name.starts_with("segment-")) {
@@ -329,7 +329,7 @@ fn store() -> SimDirectory {
     directory
 }
 
-type Truth = Vec<(LedgerInfo, Vec<Bytes>)>;
+type Expected = Vec<(LedgerInfo, Vec<Bytes>)>;
 
 /// Returns a store's ledgers, its readable entries, and the number of entries reported as damaged.
 fn contents(store: &FileStorage<SimDirectory>) -> (Vec<LedgerInfo>, BTreeMap<(i64, i64), Bytes>, usize) {
@@ -358,7 +358,7 @@ fn contents(store: &FileStorage<SimDirectory>) -> (Vec<LedgerInfo>, BTreeMap<(i6
     (ledgers, entries, damaged_count)
 }
 
-fn truth(directory: &SimDirectory) -> Truth {
+fn truth(directory: &SimDirectory) -> Expected {
     let (store, _, report) = FileStorage::open_stepped(copy(directory), options()).unwrap();
     assert!(report.damages.is_empty() && report.cut.is_none());
     let (ledgers, entries, damaged_count) = contents(&store);
@@ -378,7 +378,7 @@ fn copy(directory: &SimDirectory) -> SimDirectory {
 }
 
 /// Flips one bit of a field in a copy of the store, and returns the outcome.
-fn fate(original: &SimDirectory, truth: &Truth, place: &Place, bit: usize) -> Fate {
+fn fate(original: &SimDirectory, truth: &Expected, place: &FieldLocation, bit: usize) -> Outcome {
     let directory = copy(original);
     let mut bytes = directory.bytes(&place.file);
     bytes[place.bytes.start + bit / 8] ^= 1 << (bit % 8);
@@ -436,12 +436,12 @@ fn fate(original: &SimDirectory, truth: &Truth, place: &Place, bit: usize) -> Fa
 }
 
 /// Returns the first and last occurrence of each combination of structure, field and expected outcome.
-fn chosen(all: Vec<Place>) -> Vec<Place> {
-    let mut by_name: BTreeMap<_, Vec<Place>> = BTreeMap::new();
+fn chosen(all: Vec<FieldLocation>) -> Vec<FieldLocation> {
+    let mut by_name: BTreeMap<_, Vec<FieldLocation>> = BTreeMap::new();
     for place in all {
         by_name.entry((place.of, place.field, place.fate)).or_default().push(place);
     }
-    let ends = |places: Vec<Place>| {
+    let ends = |places: Vec<FieldLocation>| {
         let first = places.first().cloned();
         let last = places.last().cloned().filter(|_| places.len() > 1);
         first.into_iter().chain(last)
@@ -457,7 +457,7 @@ fn a_flipped_bit_of_any_field_is_told_or_harmless() {
     let all = places(&original);
     // The store must contain every listed field, and each of these record kinds in more than one segment.
     let present: BTreeSet<_> = all.iter().map(|place| place.field).collect();
-    for row in ENTRIES.iter().chain(&CONTROL).chain(&LIST).chain(&HEADER).chain(&INDEX) {
+    for row in ENTRIES.iter().chain(&CONTROL).chain(&SNAPSHOT).chain(&HEADER).chain(&INDEX) {
         assert!(present.contains(row.0), "no field {}", row.0);
     }
     for structure in ["entries", "creation", "recovery", "close", "deletion", "snapshot"] {

@@ -182,7 +182,8 @@ impl Cut {
 pub enum OpenError {
     /// The store is open in another process, or a factory, ledger or cursor in this process still uses it.
     #[error(
-        "{path} is open elsewhere; stop the other process, or drop this process's factory, ledgers and cursors first"
+        "{path} is open elsewhere; stop the other process, or drop this process's factory, ledgers and \
+         cursors first"
     )]
     Locked {
         /// The path of the directory or the metadata file.
@@ -196,7 +197,8 @@ pub enum OpenError {
     },
     /// The directory contains unrelated files, so no store was created in it.
     #[error(
-        "{path} is not a store: it contains the unrelated file {file}; use an empty directory, and name a metadata file in it {METADATA_FILE}"
+        "{path} is not a store: it contains the unrelated file {file}; use an empty directory, and name a \
+         metadata file in it {METADATA_FILE}"
     )]
     NotAStore {
         /// The path of the directory.
@@ -231,7 +233,8 @@ pub enum OpenError {
     },
     /// The directory holds a paired log, but its metadata file is missing or empty.
     #[error(
-        "{path} is missing or empty, but the log beside it needs its metadata; restore the file, or run `folio repair`"
+        "{path} is missing or empty, but the log beside it needs its metadata; restore the file, or run \
+         `folio repair`"
     )]
     MetadataMissing {
         /// The path of the metadata file.

@@ -240,6 +240,8 @@ pub struct Linger {
     /// The number of spin-loop hints. Defaults to 30.
     pub spins: u32,
     /// The number of times the thread yields after spinning. Defaults to 1.
+    ///
+    /// Without a yield, producers that share a core with the worker cannot run during the pause.
     pub yields: u32,
 }
 

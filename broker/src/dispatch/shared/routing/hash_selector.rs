@@ -20,7 +20,7 @@ type RingPoint = (u16, u16, ConsumerIndex);
 #[derive(Debug)]
 enum Assignment {
     /// Ring points, derived from the consumer's name and its number among the consumers with that name.
-    Ring { name: String, number: u32, places: Vec<RingPoint> },
+    Ring { name: String, number: u32, points: Vec<RingPoint> },
     /// The hash ranges that the consumer requested.
     Sticky(Vec<RangeInclusive<u16>>),
 }
@@ -78,7 +78,7 @@ impl HashSelector {
                 }
             }
         }
-        self.assignments.insert(consumer, Assignment::Ring { name: name.to_owned(), number, places: points });
+        self.assignments.insert(consumer, Assignment::Ring { name: name.to_owned(), number, points });
         previous_owners.remove(&consumer);
         previous_owners
     }
@@ -99,7 +99,7 @@ impl HashSelector {
                     self.assign(&range, None);
                 }
             }
-            Some(Assignment::Ring { name, number, places: points }) => {
+            Some(Assignment::Ring { name, number, points }) => {
                 if let Some(numbers) = self.names.get_mut(&name) {
                     numbers.remove(&number);
                     if numbers.is_empty() {

@@ -27,7 +27,7 @@ impl Random {
         self.0 % bound
     }
 
-    fn seat(&mut self, bound: u64) -> ConsumerIndex {
+    fn consumer(&mut self, bound: u64) -> ConsumerIndex {
         ConsumerIndex::try_from(self.below(bound)).expect("the bound should fit in an index")
     }
 }
@@ -36,7 +36,7 @@ fn at(entry: u64) -> Position {
     Position { ledger: 3, entry: entry.cast_signed() }
 }
 
-fn facts(messages: u32) -> EntryInfo {
+fn entry_info(messages: u32) -> EntryInfo {
     EntryInfo { messages, ..EntryInfo::default() }
 }
 
@@ -51,8 +51,12 @@ fn a_lane_is_in_the_order_of_the_topic() {
             match random.below(6) {
                 0..3 if !model.contains_key(&entry) => {
                     let payload = (random.below(3) > 0).then(|| Bytes::from_static(b"here"));
-                    let queued =
-                        QueuedEntry { position: at(entry), info: facts(1), payload, was_delivered: false };
+                    let queued = QueuedEntry {
+                        position: at(entry),
+                        info: entry_info(1),
+                        payload,
+                        was_delivered: false,
+                    };
                     queue.push(queued.clone());
                     model.insert(entry, queued);
                 }
@@ -89,11 +93,11 @@ fn an_entry_that_is_pending_is_settled_once() {
             let offset = [0, 0, 0, 0, 0, 10_000, 20_000, 500_000][usize::try_from(random.below(8)).unwrap()];
             let entry = (step / 10 + random.below(100) + offset).cast_signed();
             let ledger = 3 + (step / 100 + random.below(20) / 19).cast_signed();
-            let (position, consumer) = (Position { ledger, entry }, random.seat(4));
+            let (position, consumer) = (Position { ledger, entry }, random.consumer(4));
             match random.below(16) {
                 0..8 if !model.contains_key(&position) => {
-                    pending.add(position, consumer, facts(5));
-                    model.insert(position, (consumer, facts(5)));
+                    pending.add(position, consumer, entry_info(5));
+                    model.insert(position, (consumer, entry_info(5)));
                 }
                 8..13 => assert_eq!(pending.remove(position), model.remove(&position)),
                 13 | 14 => {
@@ -164,7 +168,7 @@ fn who_comes_or_goes_moves_nothing_between_others() {
             (Random::new(seed), HashSelector::new(), BTreeSet::new());
         let mut before = owners(&selector);
         for _ in 0..30 {
-            let consumer = random.seat(max);
+            let consumer = random.consumer(max);
             let joins = attached.insert(consumer);
             if joins {
                 // Many consumers share a name.
@@ -233,7 +237,7 @@ fn delayed_messages_come_by_their_times() {
         for now in 0..300 {
             for _ in 0..random.below(3) {
                 let due = now + random.below(40);
-                delayed.add(due, at(entry), facts(1));
+                delayed.add(due, at(entry), entry_info(1));
                 model.insert((due, at(entry)));
                 entry += 1;
             }
@@ -255,9 +259,9 @@ fn delayed_messages_come_by_their_times() {
         }
     }
     let mut fixed_delay = DelayedEntries::default();
-    (0..10).for_each(|n| fixed_delay.add(n, at(n), facts(1)));
+    (0..10).for_each(|n| fixed_delay.add(n, at(n), entry_info(1)));
     assert!(fixed_delay.is_in_order());
-    fixed_delay.add(3, at(10), facts(1));
+    fixed_delay.add(3, at(10), entry_info(1));
     assert!(!fixed_delay.is_in_order());
 }
 
