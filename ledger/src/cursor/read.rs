@@ -224,7 +224,6 @@ impl<A: ReadCompletion> ReadOp<A> {
         if let Err(error) = self.ledger.check_readable() {
             return self.fail(error);
         }
-        let first = self.core.next_unacked();
         let mut confirmed = self.core.tail.confirmed();
         if let Some(limits) = &self.limits {
             confirmed = confirmed.min(self.ledger.offset_after(limits.1));
@@ -238,6 +237,8 @@ impl<A: ReadCompletion> ReadOp<A> {
             drop(reader);
             return self.complete();
         }
+        // Loaded under the lock, so that the position belongs to this seek generation.
+        let first = self.core.next_unacked();
         if !reader.span.contains(first) {
             reader.span = self.ledger.span_at(first);
         }

@@ -69,6 +69,25 @@ fn move_racing_wait() {
     });
 }
 
+/// A rewind that races with the start of a read is not lost: that read or the next returns the first entry.
+#[test]
+fn rewind_racing_read() {
+    Model::new("rewind racing read").few_executions("races on one lock").check(|| {
+        let (ledger, mut appender, worker) = ledger();
+        let cursor = Arc::new(ledger.cursor(Position::EARLIEST, || ()));
+        append(&mut appender);
+        append(&mut appender);
+        cursor.seek(cursor.position().next());
+        let other_cursor = Arc::clone(&cursor);
+        let other = thread::spawn(move || other_cursor.rewind());
+        cursor.read(1, Vec::new(), |read| assert!(read.is_ok()));
+        other.join().unwrap();
+        assert!(cursor.position().entry <= 1, "the read overwrote the rewind");
+        drop(cursor);
+        close(ledger, &worker);
+    });
+}
+
 /// I24, bug 28: if a cancellation races with an append, the read is either cancelled or receives the entry.
 #[test]
 fn cancel_racing_arrival() {
