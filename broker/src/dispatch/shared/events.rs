@@ -38,10 +38,11 @@ impl SharedDispatcher {
         // Consecutive acknowledgements mostly come from one consumer, whose count is updated once per run.
         let mut run = None;
         for position in positions {
-            let Some((consumer, info)) = self.remove_pending(position) else {
+            let Some((consumer, info)) = self.pending.remove(position) else {
                 self.has_unmatched_acks = true;
                 continue;
             };
+            self.release_hash(consumer, info.hash);
             match &mut run {
                 Some((current, messages)) if *current == consumer => *messages += u64::from(info.messages),
                 run => {
@@ -65,9 +66,10 @@ impl SharedDispatcher {
         let max_unacked = reader.options.max_unacked_per_consumer;
         for position in positions.unwrap_or_else(|| self.pending.positions_of(&[consumer])) {
             if self.pending.consumer_of(position) == Some(consumer)
-                && let Some((_, mut info)) = self.remove_pending(position)
+                && let Some((_, mut info)) = self.pending.remove(position)
             {
                 self.consumers.subtract_unacked(consumer, info.messages.into(), max_unacked);
+                self.release_hash(consumer, info.hash);
                 info.redeliveries = info.redeliveries.saturating_add(1);
                 self.enqueue(QueuedEntry { position, info, payload: None, was_delivered: true });
             } else {

@@ -27,9 +27,7 @@ use folio_turn::{Demand, Next, Turn};
 use self::consumers::Consumers;
 use self::delay::DelayTimer;
 use self::redelivery_queue::RedeliveryQueue;
-use self::routing::{
-    DelayedEntries, EntryInfo, KeyRouter, PendingAcks, QueuedEntry, RoutingMetadata, RoutingParser,
-};
+use self::routing::{DelayedEntries, KeyRouter, PendingAcks, QueuedEntry, RoutingMetadata, RoutingParser};
 use self::unacked_limits::UnackedLimits;
 use super::reader::{ReadOutcome, Reader};
 use super::state::{ConsumerEvents, DispatchState};
@@ -146,14 +144,12 @@ impl SharedDispatcher {
         self.queue.push(entry, &self.router, &mut self.consumers);
     }
 
-    /// Removes a pending entry and releases its hash. Returns `None` if the entry is not pending.
+    /// Releases the hash of an entry that is no longer pending at `consumer`.
     #[inline]
-    fn remove_pending(&mut self, position: Position) -> Option<(ConsumerIndex, EntryInfo)> {
-        let (consumer, info) = self.pending.remove(position)?;
-        if self.router.release_hash(info.hash) {
-            self.queue.on_hash_released(consumer, info.hash, &self.router, &mut self.consumers);
+    fn release_hash(&mut self, consumer: ConsumerIndex, hash: u16) {
+        if self.router.release_hash(hash) {
+            self.queue.on_hash_released(consumer, hash, &self.router, &mut self.consumers);
         }
-        Some((consumer, info))
     }
 
     /// Closes the consumers if the ledger is closed, or reports the end once nothing can be redelivered.

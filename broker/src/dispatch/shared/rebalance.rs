@@ -110,7 +110,8 @@ impl SharedDispatcher {
     fn take_pending_acks(&mut self, consumers: &[ConsumerIndex]) -> Vec<QueuedEntry> {
         let mut entries = Vec::new();
         for position in self.pending.positions_of(consumers) {
-            if let Some((_, info)) = self.remove_pending(position) {
+            if let Some((consumer, info)) = self.pending.remove(position) {
+                self.release_hash(consumer, info.hash);
                 entries.push(QueuedEntry { position, info, payload: None, was_delivered: true });
             }
         }
