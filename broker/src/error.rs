@@ -131,11 +131,13 @@ pub enum ProducerError {
 
 impl ProducerError {
     /// Returns `true` if creating the producer may succeed later, after getting the topic again.
+    ///
+    /// Returns `false` for [`Storage`](Self::Storage), because its cause may be that the topic is fenced.
     pub fn is_retryable(&self) -> bool {
         match self {
             Self::Closed(reason) => reason.is_retryable(),
-            Self::Busy | Self::TooMany | Self::Storage(_) | Self::Unanswered => true,
-            Self::Fenced | Self::Name { .. } => false,
+            Self::Busy | Self::TooMany | Self::Unanswered => true,
+            Self::Fenced | Self::Name { .. } | Self::Storage(_) => false,
         }
     }
 }
@@ -210,7 +212,7 @@ pub enum SubscribeError {
     #[error("`retry_first` must be greater than 0, and `retry_most` must be at least `retry_first`")]
     RetryDelays,
     /// The subscription has reached its consumer limit, or cannot be deleted because it has consumers.
-    #[error("the subscription is in use by other consumers; close them first")]
+    #[error("the subscription is in use by other consumers, or is still being opened")]
     Busy,
     /// The subscription has consumers with a different subscription type or `Key_Shared` policy.
     #[error("the subscription has consumers of another subscription type or Key_Shared policy")]

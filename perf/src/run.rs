@@ -80,7 +80,7 @@ struct Play<'a> {
     watched: Arc<Watched>,
     began: Instant,
     restarted: Instant,
-    /// A takeover was in progress when the last restart was due.
+    /// Whether the last consumer restart was postponed to let a Failover takeover finish.
     awaited_takeover: bool,
     ending: Ending,
     /// The longest sleep of the run loop, used to detect process pauses.

@@ -119,7 +119,9 @@ type Gaps = BTreeMap<(u32, u32), u32>;
 pub struct Orders {
     words: Box<[AtomicU64]>,
     rule: Rule,
-    /// A thread must hold the stream's shard lock to advance its word past missing numbers. Under that lock,
+    /// The sequence numbers that were skipped and not yet received, sharded by stream.
+    ///
+    /// A stream's expected number jumps ahead only under its shard's lock. Under that lock,
     /// every number below the expected one has therefore been received or is in a gap.
     gaps: [Mutex<Gaps>; PARTS],
 }

@@ -55,6 +55,8 @@ enum Command {
     /// Copy everything intact from a damaged store into a new one, and report what was lost.
     Repair(repair::Repair),
     /// Allow entries that `repair` rescued to be deleted without being consumed.
+    ///
+    /// Exits with code 1 if a named topic or managed ledger holds no rescued entries.
     Release(repair::Release),
 }
 

@@ -25,7 +25,8 @@ impl Failure {
 
     /// Prints the error and returns the exit code.
     ///
-    /// A broken pipe is not reported: the exit code is then 0 if `good`, and 1 otherwise.
+    /// A broken pipe is not reported: the exit code is then 0 if the command's checks passed (`good`),
+    /// and 1 otherwise.
     pub(crate) fn exit(self, good: bool) -> ExitCode {
         let (code, why) = match self {
             Self::Output(error) if error.kind() == io::ErrorKind::BrokenPipe => {

@@ -66,9 +66,14 @@ impl Release {
         for name in &released {
             print(&format_args!("released {name:?}"))?;
         }
-        let others: Vec<_> = self.names.iter().filter(|name| !released.contains(name)).collect();
+        let others: Vec<_> = self
+            .names
+            .iter()
+            .filter(|name| !released.contains(name))
+            .map(|name| format!("{name:?}"))
+            .collect();
         if !others.is_empty() {
-            return Err(Failure::Wrong(format!("no rescued entries are held for {others:?}")));
+            return Err(Failure::Wrong(format!("no rescued entries are held for {}", others.join(", "))));
         }
         if released.is_empty() { print(&"no rescued entries are held") } else { Ok(()) }
     }

@@ -92,8 +92,7 @@ type OpenCallback = Done<Topic, TopicError>;
 enum TopicSlot {
     Opening(Vec<OpenCallback>),
     Open(Topic),
-    /// The topic is being closed or deleted. `closes` waits for that to finish. `asked` holds the open
-    /// requests that arrived meanwhile; if there are any, the topic is reopened.
+    /// The topic is being closed or deleted. It is reopened afterwards if there are `open_waiters`.
     Closing {
         open_waiters: Vec<OpenCallback>,
         close_waiters: Vec<Done<(), TopicError>>,

@@ -16,7 +16,7 @@ const RESCHEDULE_DELAYS: [Duration; 2] = [Duration::from_millis(1), Duration::fr
 ///
 /// Both locks are held only briefly.
 pub(crate) struct Notifier {
-    /// `None` while detached.
+    /// The dispatcher to wake. `None` before the subscription opens and after it closes.
     target: Mutex<Option<Target>>,
     retry: Mutex<RetryState>,
 }

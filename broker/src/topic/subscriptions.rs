@@ -133,7 +133,14 @@ impl Topic {
         if let Some(SubscriptionSlot::Open(subscription)) = removed {
             subscription.close(CloseReason::Deleted);
         }
-        let done = Done::new(|result: Result<_, _>| done.complete(result.map_err(SubscribeError::Cursor)));
+        let (topic, subscription) = (self.0.name.clone(), name.to_owned());
+        let done = Done::new(move |result: Result<(), CursorError>| {
+            match &result {
+                Ok(()) => tracing::info!(topic, subscription, "subscription deleted"),
+                Err(error) => tracing::warn!(topic, subscription, %error, "failed to delete subscription"),
+            }
+            done.complete(result.map_err(SubscribeError::Cursor));
+        });
         self.0.ledger.delete_cursor(name, done);
     }
 

@@ -19,7 +19,7 @@ pub enum CursorError {
     #[error("no cursor has this name")]
     NotFound,
     /// The cursor is already open or is being created.
-    #[error("the cursor is already open; drop its other handle first")]
+    #[error("the cursor is already open elsewhere, or its name is reserved")]
     AlreadyOpen,
     /// The cursor's stored state cannot be decoded.
     ///
@@ -27,8 +27,8 @@ pub enum CursorError {
     /// [`repair`](crate::CursorOptions::repair) resumes from `safe`. All entries from there on are retained
     /// until the cursor is repaired or deleted.
     #[error(
-        "the cursor's stored state is damaged; open it with the `repair` option to resume from {safe} \
-         without missing entries"
+        "the cursor's stored state is damaged; run `folio repair`, or open the cursor with the `repair` \
+         option, to resume from {safe} without missing entries"
     )]
     Damaged {
         /// A position from which the cursor can resume without skipping an unacknowledged entry.

@@ -51,7 +51,8 @@ pub(crate) struct LedgerRecord {
     /// Ledgers that were removed from the list and may still be in the log. Unless `is_deleted` is set, a
     /// ledger with entries is deleted only if it is recorded here.
     pub(crate) garbage: BTreeSet<i64>,
-    /// Unlisted ledgers below this ID may have been left by a release that did not record `garbage`.
+    /// Unlisted ledgers below this ID are tolerated, because metadata format 1 did not record which
+    /// ledgers were awaiting deletion.
     pub(crate) unlisted_below: i64,
     pub(crate) rescued: Option<Box<Rescued>>,
 }

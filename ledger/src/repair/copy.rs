@@ -10,6 +10,7 @@ use super::plan::{LedgerPlan, ManagedPlan, Plan, is_consumer};
 use super::report::{RepairError, RepairReport};
 use crate::catalog::StoredCursor;
 use crate::cursor::renumber_acks;
+use crate::future::ask;
 use crate::managed::{
     LedgerList, LedgerRecord, ListedLedger, NEXT_LEDGER_KEY, Pairing, Rescued, wall_millis,
 };
@@ -19,7 +20,7 @@ use crate::storage::{
     Append, Change, Durability, ENTRY_OVERHEAD, Expected, FileOptions, FileStorage, LogStorage,
     METADATA_FILE, MetadataStore, ReadLimits, RedbMetadata, RedbOptions, StoreError,
 };
-use crate::{ask, wait};
+use crate::wait::wait;
 
 /// The new store.
 pub(super) struct Destination<'a> {

@@ -3,11 +3,12 @@
 use std::io;
 use std::path::Path;
 
+use crate::future::ask;
 use crate::managed::{LedgerRecord, parse_record_key, record_key};
 use crate::storage::{
     Expected, METADATA_FILE, MetadataStore, OpenError, RedbMetadata, RedbOptions, StoreError,
 };
-use crate::{ask, wait};
+use crate::wait::wait;
 
 /// Releases the rescued entries of the managed ledgers whose names `select` accepts, and returns those names.
 ///

@@ -71,10 +71,10 @@ pub enum RepairError {
     #[error("{0}")]
     Open(#[from] OpenError),
     /// The destination is not empty.
-    #[error("{0} is not empty; repair needs a new or empty folder")]
+    #[error("{0} is not empty; repair needs a new or empty directory")]
     NotEmpty(PathBuf),
     /// The destination is inside the source.
-    #[error("{0} is inside the store to repair; choose a folder outside it")]
+    #[error("{0} is inside the store to repair; choose a directory outside it")]
     InsideSource(PathBuf),
     /// Copying failed. The incomplete destination is refused by a factory, and must be removed before a
     /// retry.

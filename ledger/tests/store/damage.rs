@@ -24,7 +24,7 @@ fn a_newer_format_is_refused_with_both_versions() {
     for options in [small(), read_only()] {
         let error = FileStorage::open(directory.clone(), options).unwrap_err();
         assert!(matches!(error, OpenError::Format { found: 9, supported: 4, .. }), "{error}");
-        assert_eq!(error.to_string(), "the directory is of format 9; this program knows format 4");
+        assert_eq!(error.to_string(), "the directory has format 9, but this release supports format 4");
     }
 }
 

@@ -119,7 +119,7 @@ fn a_newer_format_is_refused_with_both_versions() {
     for error in [open(&temp).unwrap_err(), RedbMetadata::check(&path).unwrap_err()] {
         assert!(matches!(error, OpenError::Format { found: 9, supported: 2, .. }), "{error}");
         assert!(
-            error.to_string().ends_with("metadata.redb is of format 9; this program knows format 2"),
+            error.to_string().ends_with("metadata.redb has format 9, but this release supports format 2"),
             "{error}"
         );
     }

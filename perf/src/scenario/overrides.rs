@@ -23,7 +23,7 @@ pub(super) fn set(root: &mut Node, setting: &str) -> Result<(), ScenarioError> {
             Some(found) if matches!(found.value, Value::Section(_)) => found,
             _ => {
                 let near = suggestion(near.as_deref());
-                return Err(origin.wrong(format!("unknown section `{name}{near}`")));
+                return Err(origin.wrong(format!("unknown section `{name}`{near}")));
             }
         };
     }

@@ -122,7 +122,7 @@ impl Word {
         }
     }
 
-    /// Acquires ownership of a runnable turn and returns the token (idle or waiting to running).
+    /// Acquires ownership of an unowned turn that has demand to run, and returns the ownership token.
     pub(crate) fn own(&self) -> Result<Held, NotOwned> {
         // Relaxed: the CAS validates this value. It is at least as recent as the caller's `record`, so any
         // owner observed here will see that demand.

@@ -24,8 +24,9 @@ pub(super) struct Raw {
     bytes: u64,
     offset: u64,
     buffer: Vec<u8>,
-    /// The start offset of the current ledger, and whether writes have wrapped around since it started.
+    /// The start offset of the current ledger in the file.
     begin: u64,
+    /// Whether writes have wrapped around the file since the current ledger started.
     wrapped: bool,
     /// The ID and offset of the last entry read, from which sequential reads resume scanning.
     last: (i64, u64),

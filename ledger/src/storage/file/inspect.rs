@@ -79,7 +79,13 @@ impl LogScan {
                 match cause {
                     Some((_, damage)) => damage.position = position,
                     None => {
-                        self.add_damage(generation, &file, offsets.0, position, "missing entries");
+                        self.add_damage(
+                            generation,
+                            &file,
+                            offsets.0,
+                            position,
+                            "entries are missing before the record",
+                        );
                     }
                 }
             }

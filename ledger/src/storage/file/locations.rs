@@ -99,7 +99,7 @@ impl LocationIndex {
         live
     }
 
-    /// Adds the result of [`live_runs`](Self::live_runs).
+    /// Records that `segment` stores the entry ranges in `runs`, as returned by [`Self::live_runs`].
     pub(super) fn add_runs(&mut self, segment: &Arc<Segment>, generation: u64, runs: SegmentIndex) {
         for (ledger, runs) in runs.0 {
             for run in runs {

@@ -413,7 +413,7 @@ fn report_missing_entries(
         return;
     }
     let (file, offset) = before.clone();
-    let (offset, what) = (offset.into(), "missing entries");
+    let (offset, what) = (offset.into(), "entries are missing before the record");
     damages.push(Damage { position, key: None, file, offset, what });
 }
 
