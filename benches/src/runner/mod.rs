@@ -13,9 +13,9 @@
 //!
 //! # Targets
 //!
-//! A [`Target`] sets up to two thresholds on a ratio or an absolute value. A missed *gate* fails the command,
-//! and a missed *goal* is only reported. Smoke runs and runs of fewer than 15 timed rounds check only
-//! allocation targets. The targets of all groups are printed in one table at the end.
+//! A [`Target`] sets up to two thresholds on the median of a ratio or an absolute value. A missed *gate*
+//! fails the command, and a missed *goal* is only reported. Smoke runs and runs of fewer than 15 timed rounds
+//! check only allocation targets. The targets of all groups are printed in one table at the end.
 //!
 //! # Hangs
 //!

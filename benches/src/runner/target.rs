@@ -128,9 +128,7 @@ impl Target {
 pub enum Verdict {
     /// The median meets the threshold.
     Met,
-    /// The median misses a ratio gate within 15% of 1, but at least one round meets it.
-    ///
-    /// This counts as met, because the difference is indistinguishable from noise.
+    /// Never returned by [`judge`], which checks only the median. Retained for source compatibility.
     Overlaps,
     /// The median misses the threshold.
     Missed,
@@ -146,7 +144,7 @@ impl Verdict {
     fn label(self) -> &'static str {
         match self {
             Self::Met => "met",
-            Self::Overlaps => "met (ranges overlap)",
+            Self::Overlaps => "ranges overlap",
             Self::Missed => "MISSED",
             Self::NotMeasured => "not measured",
             Self::NotJudged => "not checked",
@@ -170,9 +168,6 @@ pub struct Judged {
     pub verdict: Verdict,
 }
 
-/// Ratios within this distance of 1 are indistinguishable from 1 on a shared machine.
-const INDISTINCT: f64 = 0.15;
-
 /// Checks `targets` and returns one result per gate, per goal and per target without thresholds.
 pub fn judge(report: &Report, targets: &[Target], settings: &Settings) -> Vec<Judged> {
     let mut judged = Vec::new();
@@ -186,7 +181,7 @@ pub fn judge(report: &Report, targets: &[Target], settings: &Settings) -> Vec<Ju
         let worth = |judged: bool| judged || target.metric.is_counted() || settings.effort == Effort::Full;
         for (is_gate, value) in [(true, target.gate), (false, target.goal)] {
             let Some(value) = value else { continue };
-            let verdict = verdict(target, is_gate, value, spread, settings);
+            let verdict = verdict(target, value, spread, settings);
             let spread = spread.filter(|_| worth(verdict != Verdict::NotJudged));
             judged.push(Judged { name: name.clone(), is_gate, value: Some(value), spread, verdict });
         }
@@ -220,30 +215,16 @@ fn ratios(report: &Report, target: &Target) -> Option<(Vec<f64>, Option<String>)
     Some((values.iter().zip(&against).map(|(value, against)| value / against).collect(), best))
 }
 
-fn verdict(
-    target: &Target,
-    is_gate: bool,
-    value: f64,
-    spread: Option<Spread>,
-    settings: &Settings,
-) -> Verdict {
+fn verdict(target: &Target, value: f64, spread: Option<Spread>, settings: &Settings) -> Verdict {
     let Some(spread) = spread else { return Verdict::NotMeasured };
     if !settings.judges_times() && !target.metric.is_counted() {
         return Verdict::NotJudged;
     }
-    let (met, reached) = match target.better {
-        Better::Lower => (spread.median <= value, spread.min <= value),
-        Better::Higher => (spread.median >= value, spread.max >= value),
+    let met = match target.better {
+        Better::Lower => spread.median <= value,
+        Better::Higher => spread.median >= value,
     };
-    let is_ratio = !matches!(target.against, Against::Nothing);
-    let near_one = (1.0 - INDISTINCT..=1.0 + INDISTINCT).contains(&value);
-    if met {
-        Verdict::Met
-    } else if is_gate && is_ratio && near_one && reached {
-        Verdict::Overlaps
-    } else {
-        Verdict::Missed
-    }
+    if met { Verdict::Met } else { Verdict::Missed }
 }
 
 /// Returns `true` if any gate was missed.

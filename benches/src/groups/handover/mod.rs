@@ -111,9 +111,10 @@ fn targets() -> Vec<Target> {
         mean(OURS),
         best,
         Metric::Cpu,
-        1.15,
-        0.75,
+        0.9,
+        0.6,
     )];
+    let oversubscribed = Setting { producers: 64, regime: Regime::Outstanding512 };
     for setting in Setting::ALL {
         let name = setting.name();
         targets.push(Target::lower(
@@ -121,7 +122,7 @@ fn targets() -> Vec<Target> {
             Row::case(&name, OURS),
             Against::Row(Row::case(&name, CROSSBEAM)),
             Metric::Cpu,
-            1.25,
+            if setting == oversubscribed { 1.0 } else { 1.25 },
             0.8,
         ));
     }

@@ -67,18 +67,22 @@ fn a_missed_goal_alone_is_no_failure() {
 }
 
 #[test]
-fn near_one_a_gate_is_met_when_the_range_reaches_it() {
-    let report = report(&[(0, 0, &[10.5, 12.0, 12.0]), (0, 1, &[10.0, 10.0, 10.0])]);
-    assert_eq!(gate_of(&report, ours_of_peer(1.15)).verdict, Verdict::Overlaps);
-    assert_eq!(gate_of(&report, ours_of_peer(1.0)).verdict, Verdict::Missed, "no round meets the gate");
-    let goal = &judge(&report, &[ours_of_peer(2.3)], &Settings::full())[1];
-    assert_eq!(goal.verdict, Verdict::Missed, "only the median counts for a goal");
+fn one_good_round_does_not_meet_a_gate() {
+    let report = report(&[(0, 0, &[8.0, 10.0, 12.0]), (0, 1, &[10.0, 10.0, 10.0])]);
+    for (better, gate) in [(Better::Lower, 0.9), (Better::Higher, 1.1)] {
+        let judged = gate_of(&report, Target { better, ..ours_of_peer(gate) });
+        assert_eq!(judged.verdict, Verdict::Missed, "{better:?}");
+        assert!(any_gate_missed(&[judged], true));
+    }
 }
 
 #[test]
-fn far_from_one_only_the_median_counts() {
-    let report = report(&[(0, 0, &[1.0, 9.0, 9.0]), (0, 1, &[10.0, 10.0, 10.0])]);
-    assert_eq!(gate_of(&report, ours_of_peer(0.5)).verdict, Verdict::Missed);
+fn a_median_equal_to_the_gate_meets_it() {
+    let report = report(&[(0, 0, &[8.0, 10.0, 12.0]), (0, 1, &[10.0, 10.0, 10.0])]);
+    for better in [Better::Lower, Better::Higher] {
+        let judged = gate_of(&report, Target { better, ..ours_of_peer(1.0) });
+        assert_eq!(judged.verdict, Verdict::Met, "{better:?}");
+    }
 }
 
 #[test]
