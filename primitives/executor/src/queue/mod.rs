@@ -241,6 +241,7 @@ impl<T, const N: usize> Queue<T, N> {
         let head_slot = block.claimed_slot(claimed.ticket());
         let mut items = items.take(count as usize).zip(weights);
         let Some((head, weight)) = items.next() else { return Ok(Pushed::Joined) };
+        head_slot.write(head);
         for (ticket, (item, weight)) in (1..).map(|more| claimed.ticket().wrapping_add(more)).zip(items) {
             if !block.holds(ticket) {
                 block = self.claimed_block(ticket);
@@ -251,7 +252,7 @@ impl<T, const N: usize> Queue<T, N> {
             // also publishes this store.
             slot.state.store(full(*weight), Ordering::Relaxed);
         }
-        Ok(self.publish(claimed, head_slot, head, *weight))
+        Ok(self.publish(claimed, &head_slot.state, *weight))
     }
 
     #[inline]
@@ -259,7 +260,8 @@ impl<T, const N: usize> Queue<T, N> {
         match self.claim(barred, 1, most) {
             Ok((claimed, _)) => {
                 let slot = self.claimed_block(claimed.ticket()).claimed_slot(claimed.ticket());
-                Ok(self.publish(claimed, slot, item, weight))
+                slot.write(item);
+                Ok(self.publish(claimed, &slot.state, weight))
             }
             Err(reason) => Err(Rejected::new(item, reason)),
         }
@@ -302,13 +304,16 @@ impl<T, const N: usize> Queue<T, N> {
 
     /// Publishes the first item of a claim and returns whether the caller must schedule a consumer.
     ///
-    /// The claim's other items must already be written. `claimed` is the state word before the claim.
+    /// All items of the claim must already be written. `claimed` is the state word before the claim.
+    ///
+    /// The consumer may free the block as soon as the swap completes. A reference argument must stay valid
+    /// until the function returns, except for bytes in an `UnsafeCell`. This therefore takes only the slot's
+    /// atomic `state`, not the slot, which can contain padding.
     #[inline]
-    fn publish(&self, claimed: Word, slot: &Slot<T>, item: T, weight: u64) -> Pushed {
-        slot.write(item);
+    fn publish(&self, claimed: Word, state: &AtomicU64, weight: u64) -> Pushed {
         // AcqRel: Release publishes the value to `Turn::next`. If the slot is awaited, Acquire orders the
         // offer below after the end of the consumer's turn.
-        let before = step!("queue.publish", slot.state.swap(full(weight), Ordering::AcqRel));
+        let before = step!("queue.publish", state.swap(full(weight), Ordering::AcqRel));
         if before == AWAITED {
             self.offer_turn();
             Pushed::MustSchedule(claimed.ticket())
