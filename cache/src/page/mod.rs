@@ -368,7 +368,7 @@ impl<T> Page<T> {
     /// calls retired.
     ///
     /// # Panics
-    /// Panics if `removed` is not empty.
+    /// Panics if `removed` is not empty. A panic in `owner` propagates after the values have been removed.
     pub fn remove(&self, mask: u64, owner: &impl Owner<T>, removed: &mut Values<T>) -> u64 {
         assert!(removed.mask() == 0, "`removed` must be empty");
         // Relaxed: a miss accesses no value and is a valid result as of this load.

@@ -1,7 +1,7 @@
 //! Pinning and reclamation. A removed value is moved out immediately, or once the last reader has left.
 
 use folio_sync::atomic::Ordering;
-use folio_sync::step;
+use folio_sync::{step, unwind};
 
 use super::{Owner, Page, Values};
 use crate::bits::Bits;
@@ -37,7 +37,7 @@ impl<T> Page<T> {
             self.take_out(won, false, owner, removed);
             return;
         }
-        owner.retiring(Bits(won).map(|slot| {
+        let values = Bits(won).map(|slot| {
             self.slots[slot as usize].with(|place| {
                 // SAFETY: this thread won the slot. No other thread can move the value out until it is
                 // retired below.
@@ -45,11 +45,16 @@ impl<T> Page<T> {
                 // SAFETY: the slot was present, so it is initialized.
                 unsafe { place.assume_init_ref() }
             })
-        }));
+        });
+        // If the callback panics, the slots must still be retired, or their values would leak.
+        let reported = unwind::catch(|| owner.retiring(values));
         // Release: pairs with the Acquire in `reclaim`, so the removal and the `retiring` callback happen
         // before another thread takes these slots.
         step!("page.retire", self.retired.fetch_or(won, Ordering::Release));
         self.reclaim(owner, removed);
+        if let Err(payload) = reported {
+            std::panic::resume_unwind(payload);
+        }
     }
 
     /// Moves all retired values into `removed`, unless the page is pinned.

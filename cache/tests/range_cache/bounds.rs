@@ -105,3 +105,25 @@ fn what_a_page_cannot_do_is_refused_before_anything_happens() {
     assert!(unwind::catch(|| page.read(2, |_, _| (), &Nobody, &mut values)).is_err());
     assert_eq!(page.present(u64::MAX), 2, "the second value is still there");
 }
+
+struct PanicsWhenRetiring;
+
+impl Owner<u32> for PanicsWhenRetiring {
+    fn retiring<'a>(&self, _: impl Iterator<Item = &'a u32>) {
+        panic!("retiring failed");
+    }
+
+    fn released(&self, _: &Values<u32>, _: bool, _: Fate) {}
+}
+
+#[test]
+fn value_is_reclaimed_after_a_panic_in_retiring() {
+    let (page, mut reclaimed) = (Page::boxed(1), Values::new());
+    page.insert(0, 7).unwrap();
+    let remove = |_, _: &u32| {
+        let result = folio_sync::unwind::catch(|| page.remove(1, &PanicsWhenRetiring, &mut Values::new()));
+        assert!(result.is_err(), "the panic must reach the caller");
+    };
+    page.read(1, remove, &PanicsWhenRetiring, &mut reclaimed);
+    assert_eq!((reclaimed.take(0), page.is_sealed()), (Some(7), true));
+}
