@@ -126,10 +126,23 @@ fn sealed_leaf_met_once() {
 /// I13: a reader misses if its leaf is reused for another region during the lookup.
 #[test]
 fn leaf_reused_under_a_reader() {
-    Model::new("leaf re-used under a reader").at_every_step().check(|| {
+    check_leaf_reuse("leaf re-used under a reader", |shelf| shelf.look(AT));
+}
+
+/// I13: the same holds for the prefetching lookup that single-entry reads use.
+#[test]
+fn leaf_reused_under_a_prefetching_reader() {
+    check_leaf_reuse("leaf re-used under a prefetching reader", |shelf| {
+        let key = shelf.0.find_to_read(AT, 0).map(|page| page.key);
+        assert!(key.is_none_or(|key| key == AT), "found a page with the wrong key");
+    });
+}
+
+fn check_leaf_reuse(name: &'static str, lookup: fn(&Shelf)) {
+    Model::new(name).at_every_step().check(move || {
         let (shelf, beside) = with([BESIDE, BESIDE_ELSEWHERE]);
         let page = shelf.open(AT);
-        let reads = spawn(&shelf, |shelf| shelf.look(AT));
+        let reads = spawn(&shelf, lookup);
         shelf.close(&page);
         let elsewhere = shelf.open(ELSEWHERE);
         assert_eq!(page.leaf, elsewhere.leaf, "the leaf should be reused");

@@ -254,6 +254,22 @@ fn tail_moved_under_a_producer() {
     });
 }
 
+/// Producers race into the block in which tickets wrap from `u32::MAX` to 0.
+#[test]
+fn tickets_wrap_around() {
+    const START: u32 = u32::MAX - 1;
+    model("tickets wrap around", || {
+        let (queue, log) = small();
+        queue.word.store(u64::from(START) * super::TICKET, Ordering::Relaxed);
+        // SAFETY: the queue is empty and not shared yet.
+        queue.consumer.with_mut(|place| unsafe { (*place).head = START });
+        // SAFETY: as above, and `first` returns a live block.
+        unsafe { (*queue.first()).start = START };
+        push(&queue, &log, 90, 8);
+        race(&queue, &log, &[&[1], &[2]], 8);
+    });
+}
+
 /// Dropping a queue drops each remaining item exactly once.
 #[test]
 fn dropped_queue_drops_its_items() {
