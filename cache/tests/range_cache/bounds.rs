@@ -109,7 +109,10 @@ fn what_a_page_cannot_do_is_refused_before_anything_happens() {
 struct PanicsWhenRetiring;
 
 impl Owner<u32> for PanicsWhenRetiring {
-    fn retiring<'a>(&self, _: impl Iterator<Item = &'a u32>) {
+    fn retiring<'a>(&self, _: impl Iterator<Item = &'a u32>)
+    where
+        u32: 'a,
+    {
         panic!("retiring failed");
     }
 
@@ -121,7 +124,7 @@ fn value_is_reclaimed_after_a_panic_in_retiring() {
     let (page, mut reclaimed) = (Page::boxed(1), Values::new());
     page.insert(0, 7).unwrap();
     let remove = |_, _: &u32| {
-        let result = folio_sync::unwind::catch(|| page.remove(1, &PanicsWhenRetiring, &mut Values::new()));
+        let result = unwind::catch(|| page.remove(1, &PanicsWhenRetiring, &mut Values::new()));
         assert!(result.is_err(), "the panic must reach the caller");
     };
     page.read(1, remove, &PanicsWhenRetiring, &mut reclaimed);
