@@ -6,7 +6,7 @@ use std::vec::Drain;
 
 use folio_sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use folio_sync::cell::UnsafeCell;
-use folio_sync::{Arc, Job, RejectReason, Rejected, SerialExecutor, SharedJob, hint, thread, unwind};
+use folio_sync::{Arc, Job, RejectReason, Rejected, SerialExecutor, SharedJob, unwind};
 
 use super::delegate::Delegate;
 use super::flush::Waiters;
@@ -261,12 +261,8 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
             return batch;
         }
         if progress.found_all && progress.items < self.limits.linger.below {
-            for _ in 0..self.limits.linger.spins {
-                hint::spin_loop();
-            }
-            for _ in 0..self.limits.linger.yields {
-                thread::yield_now();
-            }
+            // This batch's tasks count as pending until the turn ends.
+            self.limits.linger.pause(|| self.queue.word().pending() - progress.items);
         }
         let (ended, word) = turn.end();
         self.complete_flushes(word);

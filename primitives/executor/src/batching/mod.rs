@@ -4,6 +4,7 @@ mod core;
 mod delegate;
 mod flush;
 mod frame;
+mod linger;
 
 use std::fmt;
 use std::sync::atomic::Ordering;
@@ -15,6 +16,7 @@ use folio_sync::{Arc, RejectReason, Rejected, SerialExecutor, SharedJob, arc_dyn
 use self::core::{Batches, Core, Handlers, Weigher};
 use delegate::Delegate;
 pub use flush::{Flush, WouldDeadlock};
+pub use linger::Linger;
 
 use crate::queue::Queue;
 use crate::queue::word::{CLOSED, MOST};
@@ -222,38 +224,6 @@ impl<T: Send + 'static, const BLOCK: usize> fmt::Debug for BatchingExecutor<T, B
             .field("queued", &self.queued())
             .field("closed", &self.is_closed())
             .finish_non_exhaustive()
-    }
-}
-
-/// A short pause after a small batch, which lets more tasks accumulate for the next one.
-///
-/// After a batch of fewer than `below` tasks, the thread issues `spins` spin-loop hints and yields `yields`
-/// times before it checks for more tasks. A batch that reached its item or weight limit does not linger.
-///
-/// The pause comes after the batch's tasks have run, so it does not delay them. Under load, it stops the
-/// worker from pulling each task out of its producer's CPU cache as soon as it is written, which costs both
-/// threads more than the task itself.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Linger {
-    /// Only batches with fewer tasks than this linger. Defaults to 256.
-    pub below: u32,
-    /// The number of spin-loop hints. Defaults to 30.
-    pub spins: u32,
-    /// The number of times the thread yields after spinning. Defaults to 1.
-    ///
-    /// Without a yield, producers that share a core with the worker cannot run during the pause.
-    pub yields: u32,
-}
-
-impl Linger {
-    /// Disables lingering.
-    pub const OFF: Self = Self { below: 0, spins: 0, yields: 0 };
-}
-
-impl Default for Linger {
-    /// Returns a pause of 30 spin-loop hints and one yield after a batch of fewer than 256 tasks.
-    fn default() -> Self {
-        Self { below: 256, spins: 30, yields: 1 }
     }
 }
 

@@ -1,0 +1,79 @@
+//! The pause that lets tasks accumulate after a small batch.
+
+use folio_sync::{hint, thread};
+
+/// The maximum number of spin rounds in one pause, which bounds the delay of the delegate's other jobs.
+const MAX_ROUNDS: u32 = 8;
+
+/// A short pause after a small batch, which lets more tasks accumulate for the next one.
+///
+/// After a batch of fewer than `below` tasks, the thread issues a round of `spins` spin-loop hints. It spins
+/// again, for up to eight rounds in all, while at least two tasks arrive per five hints and fewer than
+/// `below` are waiting. If no task arrives at all, it yields `yields` times, in case the producers are
+/// waiting for its core. A batch that reached its item or weight limit does not linger.
+///
+/// The pause comes after the batch's tasks have run, so it does not delay them. Under load, it stops the
+/// worker from pulling each task out of its producer's CPU cache as soon as it is written, which costs both
+/// threads more than the task itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Linger {
+    /// Only batches with fewer tasks than this linger. Defaults to 256.
+    pub below: u32,
+    /// The number of spin-loop hints per round. Defaults to 30.
+    pub spins: u32,
+    /// The number of times the thread yields if no task arrived while it was spinning. Defaults to 1.
+    pub yields: u32,
+}
+
+impl Linger {
+    /// Disables lingering.
+    pub const OFF: Self = Self { below: 0, spins: 0, yields: 0 };
+
+    /// Pauses the thread. `waiting` returns the number of tasks for the next batch, which must not decrease.
+    pub(super) fn pause(self, mut waiting: impl FnMut() -> u32) {
+        let initial = waiting();
+        let mut current = initial;
+        for _ in 0..MAX_ROUNDS {
+            for _ in 0..self.spins {
+                hint::spin_loop();
+            }
+            let previous = std::mem::replace(&mut current, waiting());
+            // Slow arrivals suggest that the producers are waiting for their earlier tasks to run.
+            let is_slow = u64::from(current - previous) * 5 < u64::from(self.spins.max(1)) * 2;
+            if is_slow || current >= self.below {
+                break;
+            }
+        }
+        // An arrival shows that a producer runs on another core. A yield would then only put this thread
+        // behind every other runnable one.
+        if current == initial {
+            for _ in 0..self.yields {
+                thread::yield_now();
+            }
+        }
+    }
+}
+
+impl Default for Linger {
+    /// Returns rounds of 30 spin-loop hints and at most one yield, after a batch of fewer than 256 tasks.
+    fn default() -> Self {
+        Self { below: 256, spins: 30, yields: 1 }
+    }
+}
+
+#[cfg(all(test, not(any(loom, shuttle))))]
+mod tests {
+    use folio_sync::test_util::idled;
+
+    use super::Linger;
+
+    #[test]
+    fn pause_adapts_to_the_arrival_rate() {
+        for (arrivals_per_round, rounds, yields) in [(0, 1, 1), (11, 1, 0), (12, 8, 0), (128, 2, 0)] {
+            let (before, mut round) = (idled(), 0..);
+            Linger::default().pause(|| round.next().unwrap() * arrivals_per_round);
+            let spent = (idled().spins - before.spins, idled().yields - before.yields);
+            assert_eq!(spent, (30 * rounds, yields), "{arrivals_per_round} arrivals per round");
+        }
+    }
+}
