@@ -106,7 +106,7 @@ fn what_stays_is_met() {
         let beside = PageKey { number: below.number + 1, ..below };
         let pages = [above, beside, below].map(|key| shelf.open(key));
         let walks = spawn(&shelf, move |shelf| {
-            assert!(shelf.met(Span::ALL).contains(&below), "the walk missed a linked page")
+            assert!(shelf.met(Span::ALL).contains(&below), "the walk missed a linked page");
         });
         shelf.close(&pages[0]);
         shelf.close(&pages[1]);
