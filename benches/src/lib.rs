@@ -10,11 +10,13 @@
 //! cargo run --release -p folio-benches -- open-large --dir DIR  # recovery of 1 GiB and 10 GiB logs
 //! cargo run --release -p folio-benches -- cold-read --dir DIR   # publish latency during backlog reads
 //! cargo run --release -p folio-benches -- callgrind             # instruction counts against baselines
-//! cargo bench -p folio-benches                                  # Criterion benchmarks, without targets
+//! cargo bench                                                   # Criterion benchmarks, without targets
+//! cargo bench -- cache                                          # those whose name contains "cache"
+//! cargo bench -- --test                                         # one short trial of each
 //! ```
 //!
-//! Build with `-p folio-benches` and no other package. A workspace build can enable the other crates' test
-//! features in the measured code, and then `callgrind` and timed `ratios` runs refuse to start.
+//! Do not add `--workspace`. It can enable the other crates' test features in the measured code, and then
+//! `cargo bench`, `callgrind` and timed `ratios` runs refuse to start.
 #![forbid(unsafe_code)]
 #![allow(
     clippy::disallowed_types,

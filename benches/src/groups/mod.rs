@@ -11,12 +11,13 @@ pub mod floors;
 pub mod handover;
 pub mod ledger;
 pub mod storage;
+pub mod turn;
 
 use crate::runner::Group;
 
 /// The names of all groups, in the order in which they run.
-pub const NAMES: [&str; 8] =
-    ["floors", "handover", "completion", "cache", "storage", "ledger", "cursors", "broker"];
+pub const NAMES: [&str; 9] =
+    ["floors", "handover", "completion", "turn", "cache", "storage", "ledger", "cursors", "broker"];
 
 /// Returns the group called `name`, or `None` if there is no such group.
 pub fn by_name(name: &str) -> Option<Group> {
@@ -24,6 +25,7 @@ pub fn by_name(name: &str) -> Option<Group> {
         "floors" => Some(floors::group()),
         "handover" => Some(handover::group()),
         "completion" => Some(completion::group()),
+        "turn" => Some(turn::group()),
         "cache" => Some(cache::group()),
         "storage" => Some(storage::group()),
         "ledger" => Some(ledger::group()),

@@ -31,7 +31,7 @@ pub fn group() -> Group {
     Group { name: "completion", blocks, targets, floor: Some(floors::scale_floor()) }
 }
 
-/// The inline workloads, for the Criterion benchmarks and the callgrind kernels.
+/// The inline workloads, for the callgrind kernels.
 pub mod bodies {
     pub use super::inline::{Counted, Payload, Plain, boxed_call, guarded_call, inline_completer};
 }

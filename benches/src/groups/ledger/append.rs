@@ -2,7 +2,12 @@
 //!
 //! There are no readers, and entries are not cached. Like the producers of the end-to-end scenarios, each
 //! thread has at most [`UNDER_WAY`] appends of 128 bytes in flight. It parks at that limit.
+//!
+//! The in-memory peer, `channel and Vec`, sends each entry through crossbeam-channel to a writer thread,
+//! which pushes it to a vector and acknowledges it. It has the same producers, flow control and rollover
+//! size, but no metadata, fencing or cursors. The `storage` group has the peers for synced writes.
 
+use std::hint::black_box;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, Thread};
@@ -12,7 +17,7 @@ use folio_ledger::{AppendError, AppendSink, ManagedLedger, Position};
 use folio_sync::time::Instant;
 
 use super::beside;
-use super::world::{Storage, World};
+use super::world::{ENTRIES_PER_LEDGER, Storage, World};
 use crate::groups::storage::with_rate;
 use crate::runner::{Block, Case, Effort, Mark, Sample, Target, sample_between};
 
@@ -26,22 +31,36 @@ fn name(threads: usize) -> String {
     if threads == 1 { "1 thread".to_owned() } else { format!("{threads} threads") }
 }
 
+fn peer_name(threads: usize) -> String {
+    format!("{}, channel and Vec", name(threads))
+}
+
 pub(super) fn blocks() -> Vec<Block> {
     ENTRIES
         .into_iter()
         .map(|(storage, block, entries)| {
             let case =
                 |threads| Case::new(name(threads), move |effort| trial(storage, threads, entries, effort));
-            Block::new(block, THREADS.map(case).into())
+            let mut cases = Vec::from(THREADS.map(case));
+            if storage == Storage::Memory {
+                cases.extend(THREADS.map(|threads| {
+                    Case::new(peer_name(threads), move |effort| peer_trial(threads, effort.scale(entries)))
+                }));
+            }
+            Block::new(block, cases)
         })
         .collect()
 }
 
 pub(super) fn targets() -> Vec<Target> {
-    let blocks = ENTRIES.iter().map(|(_, block, _)| *block);
-    blocks
-        .flat_map(|block| THREADS[1..].iter().map(move |&threads| beside(block, &name(threads), &name(1))))
-        .collect()
+    let mut targets = Vec::new();
+    for (storage, block, _) in ENTRIES {
+        targets.extend(THREADS[1..].iter().map(|&threads| beside(block, &name(threads), &name(1))));
+        if storage == Storage::Memory {
+            targets.extend(THREADS.map(|threads| beside(block, &name(threads), &peer_name(threads))));
+        }
+    }
+    targets
 }
 
 /// The completion count and wake-up state of an appending thread.
@@ -52,23 +71,35 @@ pub(super) struct Producer {
     thread: Thread,
 }
 
+impl Producer {
+    /// Counts one completed append and unparks the thread if it is waiting.
+    fn acknowledge(&self) {
+        // SeqCst here and in `produce_with`: either the producer sees the new count, or this thread sees its
+        // `sleeps` flag.
+        self.told.fetch_add(1, Ordering::SeqCst);
+        if self.sleeps.load(Ordering::SeqCst) && self.sleeps.swap(false, Ordering::SeqCst) {
+            self.thread.unpark();
+        }
+    }
+}
+
 /// An append sink that counts a producer's completions and unparks it if necessary.
 pub(super) struct Told;
 
 impl AppendSink<Arc<Producer>> for Told {
     fn appended(&self, producer: Arc<Producer>, result: Result<Position, AppendError>, _at: Instant) {
         assert!(result.is_ok(), "the append should succeed");
-        // SeqCst here and in `produce`: either the producer sees the new count, or this thread sees its
-        // `sleeps` flag.
-        producer.told.fetch_add(1, Ordering::SeqCst);
-        if producer.sleeps.load(Ordering::SeqCst) && producer.sleeps.swap(false, Ordering::SeqCst) {
-            producer.thread.unpark();
-        }
+        producer.acknowledge();
     }
 }
 
 /// Appends `entries` entries from the calling thread and waits for all of them to complete.
 pub(super) fn produce(ledger: &ManagedLedger<Arc<Producer>>, payload: &Bytes, entries: u64) {
+    produce_with(entries, |producer| ledger.append(payload.clone(), producer));
+}
+
+/// Calls `append` once per entry, within the in-flight limit, and waits until all are acknowledged.
+fn produce_with(entries: u64, append: impl Fn(Arc<Producer>)) {
     let producer = Arc::new(Producer {
         told: AtomicU64::new(0),
         sleeps: AtomicBool::new(false),
@@ -85,7 +116,7 @@ pub(super) fn produce(ledger: &ManagedLedger<Arc<Producer>>, payload: &Bytes, en
     };
     for entry in 0..entries {
         wait_for((entry + 1).saturating_sub(UNDER_WAY));
-        ledger.append(payload.clone(), Arc::clone(&producer));
+        append(Arc::clone(&producer));
     }
     wait_for(entries);
 }
@@ -93,17 +124,47 @@ pub(super) fn produce(ledger: &ManagedLedger<Arc<Producer>>, payload: &Bytes, en
 fn trial(storage: Storage, threads: usize, entries: u64, effort: Effort) -> Sample {
     // With few threads, each sync covers few entries, so shorten the trial.
     let slow = if storage == Storage::Synced && threads < 64 { 8 } else { 1 };
-    let each = (effort.scale(entries) / slow).div_ceil(threads as u64);
     let world = World::open(storage, 0, effort, Told);
+    let sample = measure(threads, effort.scale(entries) / slow, |payload, producer| {
+        world.ledger.append(payload, producer);
+    });
+    world.shut();
+    sample
+}
+
+/// Runs one trial of the `channel and Vec` peer.
+fn peer_trial(threads: usize, entries: u64) -> Sample {
+    let (sender, receiver) = crossbeam_channel::unbounded::<(Bytes, Arc<Producer>)>();
+    let writer = thread::spawn(move || {
+        let mut log = Vec::new();
+        for (payload, producer) in receiver {
+            if log.len() as u64 == ENTRIES_PER_LEDGER {
+                log.clear();
+            }
+            log.push(payload);
+            producer.acknowledge();
+        }
+        black_box(log);
+    });
+    let sample = measure(threads, entries, |payload, producer| {
+        sender.send((payload, producer)).expect("the writer exited early");
+    });
+    drop(sender);
+    writer.join().expect("the writer panicked");
+    sample
+}
+
+/// Warms up, divides `entries` appends among `threads` threads, and returns the cost per acknowledged append.
+fn measure(threads: usize, entries: u64, append: impl Fn(Bytes, Arc<Producer>) + Sync) -> Sample {
+    let each = entries.div_ceil(threads as u64);
     let payload = Bytes::from(vec![7; 128]);
-    produce(&world.ledger, &payload, each.div_ceil(8).min(10_000));
+    let run = |entries| produce_with(entries, |producer| append(payload.clone(), producer));
+    run(each.div_ceil(8).min(10_000));
     let start = Mark::now();
     thread::scope(|scope| {
         for _ in 0..threads {
-            scope.spawn(|| produce(&world.ledger, &payload, each));
+            scope.spawn(|| run(each));
         }
     });
-    let sample = sample_between(start, Mark::now(), each * threads as u64);
-    world.shut();
-    with_rate(sample)
+    with_rate(sample_between(start, Mark::now(), each * threads as u64))
 }

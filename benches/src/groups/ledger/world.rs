@@ -16,6 +16,9 @@ use folio_sync::timers::ThreadTimers;
 use crate::groups::storage::{Folder, open_store};
 use crate::runner::Effort;
 
+/// The number of entries at which a ledger rolls over.
+pub(super) const ENTRIES_PER_LEDGER: u64 = 1_000_000;
+
 /// The storage backend of a trial.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::groups) enum Storage {
@@ -43,7 +46,7 @@ pub(in crate::groups) struct World<T: Send + 'static> {
 impl<T: Send + 'static> World<T> {
     /// Opens a managed ledger with a cache budget of `cached` bytes that rolls over at one million entries.
     pub(super) fn open(storage: Storage, cached: u64, effort: Effort, sink: impl AppendSink<T>) -> Self {
-        Self::of(1_000_000, storage, cached, effort, sink)
+        Self::of(ENTRIES_PER_LEDGER, storage, cached, effort, sink)
     }
 
     /// Opens a managed ledger with a cache budget of `cached` bytes and the given rollover size.

@@ -1,0 +1,98 @@
+//! Criterion benchmarks of Folio and its peers, on a selection of the ratio runner's workloads.
+//!
+//! Benchmarks are named `group/block (clock)/case` and report the time per operation. The modules of
+//! [`folio_benches::groups`] define each operation. `CPU` is the CPU time of the whole process, except in the
+//! catch-up blocks, which time each thread separately. `wall` is elapsed time.
+//!
+//! Criterion runs the cases one after another and checks no targets. To compare close results, use the ratio
+//! runner, which interleaves them.
+#![forbid(unsafe_code)]
+
+mod adapter;
+
+use std::env;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use criterion::Criterion;
+use folio_benches::groups::{self, handover::Setting};
+use folio_benches::runner::Effort;
+use mimalloc::MiMalloc;
+
+use self::adapter::{Adapter, Clock, PerOperation};
+
+/// The ratio runner's allocator, without allocation counting.
+#[global_allocator]
+static ALLOCATOR: MiMalloc = MiMalloc;
+
+fn main() -> ExitCode {
+    // Criterion does not expose its mode. `cargo bench` passes `--bench`, and `cargo test` does not.
+    let has_flag = |flag: &str| env::args_os().any(|argument| argument == flag);
+    // This also rejects `cargo bench -- --test`, so that CI fails whenever `cargo bench` would.
+    if folio_sync::pause::COMPILED_IN && has_flag("--bench") {
+        eprintln!("cannot measure a build with test pause points: run `cargo bench -p folio-benches`");
+        return ExitCode::from(2);
+    }
+    let effort = if has_flag("--bench") && !has_flag("--test") { Effort::Full } else { Effort::Smoke };
+    let criterion = Criterion::default()
+        .with_measurement(PerOperation)
+        .sample_size(10)
+        .warm_up_time(Duration::from_millis(200))
+        .measurement_time(Duration::from_secs(2))
+        .configure_from_args();
+
+    let mut adapter = Adapter::new(criterion, effort);
+    handover(&mut adapter);
+    completion(&mut adapter);
+    turn(&mut adapter);
+    cache(&mut adapter);
+    ledger(&mut adapter);
+    adapter.finish();
+    ExitCode::SUCCESS
+}
+
+fn handover(adapter: &mut Adapter) {
+    let mut group = groups::handover::group();
+    let cases: Vec<&str> = groups::handover::explored().map(|(name, _)| name).collect();
+    for setting in Setting::ALL {
+        adapter.bench(&mut group, &setting.name(), Clock::Cpu, &cases);
+    }
+}
+
+fn completion(adapter: &mut Adapter) {
+    let mut group = groups::completion::group();
+    let inline = ["InlineCompleter", "plain boxed call", "typed call, hand-written guard"];
+    adapter.bench(&mut group, "inline, plain value", Clock::Cpu, &inline);
+    let chained = ["InlineCompleter, limit 10", "hand-written guard, limit 10"];
+    adapter.bench(&mut group, "chain of 20,000", Clock::Wall, &chained);
+}
+
+fn turn(adapter: &mut Adapter) {
+    let mut group = groups::turn::group();
+    for block in ["uncontended", "2 threads", "8 threads"] {
+        adapter.bench(&mut group, block, Clock::Cpu, &["Turn", "Mutex", "atomic drain loop"]);
+    }
+}
+
+fn cache(adapter: &mut Adapter) {
+    const IN_SLOT: &str = "RangeCache";
+    const IN_ARC: &str = "RangeCache, Arc entries";
+    const SKIP_MAP: &str = "crossbeam SkipMap";
+    const TREE: &str = "RwLock<BTreeMap>";
+    const DASH_MAP: &str = "DashMap";
+
+    let mut group = groups::cache::group();
+    let mut bench = |block, cases: &[&str]| adapter.bench(&mut group, block, Clock::Cpu, cases);
+    for block in ["tail, 1k cached", "catch-up: tail", "catch-up: run of 100", "insert and evict 1000"] {
+        bench(block, &[IN_SLOT, IN_ARC, SKIP_MAP, TREE, DASH_MAP]);
+    }
+    for block in ["range of 100, all hits", "range of 100, 10 % hits"] {
+        bench(block, &[IN_ARC, SKIP_MAP, TREE]);
+    }
+    bench("get", &[IN_ARC, TREE, DASH_MAP, "quick_cache"]);
+}
+
+fn ledger(adapter: &mut Adapter) {
+    let cases = ["1 thread", "1 thread, channel and Vec", "64 threads", "64 threads, channel and Vec"];
+    adapter.bench(&mut groups::ledger::group(), "appends in memory", Clock::Wall, &cases);
+}
