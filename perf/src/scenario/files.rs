@@ -7,7 +7,7 @@ use super::{Changes, Node, Origin, ScenarioError, ScenarioFile, Value, known};
 
 macro_rules! shipped {
     ($($name:literal)*) => {
-        [$(($name, include_str!(concat!("../../../scenarios/", $name, ".yaml")))),*]
+        [$(($name, include_str!(concat!("../../scenarios/", $name, ".yaml")))),*]
     };
 }
 
