@@ -30,3 +30,8 @@ pub mod groups;
 pub mod open_large;
 pub mod runner;
 pub mod selftest;
+
+/// Includes the examples in `docs/storage.md` as doctests.
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/storage.md")]
+struct Storage;

@@ -55,8 +55,3 @@ pub use scenario::{Changes, Scenario, ScenarioError};
 pub use settings::Settings;
 pub use verdict::{Delivery, Ending, Verdict};
 pub use window::{Sample, Window};
-
-/// Includes the examples in `docs/storage.md` as doctests.
-#[cfg(doctest)]
-#[doc = include_str!("../../docs/storage.md")]
-struct Storage;
