@@ -19,7 +19,7 @@ macro_rules! step {
 
 /// Whether pause points are enabled in this build.
 ///
-/// They add overhead to every step, so benchmarks reject builds in which this is `true`.
+/// If `true`, every step costs two relaxed loads and branches, and more after a test creates a `Stop`.
 pub const COMPILED_IN: bool = cfg!(all(feature = "test-util", not(any(loom, shuttle))));
 
 /// Blocks if a test has asked the current thread to pause before `step`.

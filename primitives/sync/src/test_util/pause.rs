@@ -1,7 +1,7 @@
 //! Pauses a thread at a named step of the code under test.
 
 use std::cell::RefCell;
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::time::Duration;
 
 use crate::{Arc, OnceLock};
@@ -68,6 +68,9 @@ impl Shared {
     }
 }
 
+/// Whether the process has ever created a [`Stop`]. Until then, pause points skip the lookup in `STOP`.
+static ENABLED: AtomicBool = AtomicBool::new(false);
+
 std::thread_local! {
     static STOP: RefCell<Option<Arc<Shared>>> = const { RefCell::new(None) };
 }
@@ -99,6 +102,8 @@ pub struct Stop {
 impl Stop {
     /// Creates a stop before or after `step`. It is inactive until [`Stop::run`] or [`Stop::arm`] is called.
     pub fn new(step: &'static str, when: When) -> Self {
+        // Relaxed: passing the stop to another thread orders this store before that thread's loads.
+        ENABLED.store(true, Ordering::Relaxed);
         Self { shared: Shared::new(step, when) }
     }
 
@@ -216,7 +221,17 @@ impl Drop for Leave<'_> {
 }
 
 /// Blocks until released if the current thread has an armed [`Stop`] for this step.
+#[inline]
 pub(crate) fn reached(name: &'static str, when: When) {
+    // Relaxed: a thread arms its own stop, so the store in `Stop::new` happens before any load that needs it.
+    if ENABLED.load(Ordering::Relaxed) {
+        pause_if_armed(name, when);
+    }
+}
+
+#[cold]
+#[inline(never)]
+fn pause_if_armed(name: &'static str, when: When) {
     // The thread-local may already be destroyed during thread exit, in which case the thread does not pause.
     let Some(stop) = STOP.try_with(|current| current.borrow().clone()).ok().flatten() else { return };
     if stop.step == name && stop.when == when && stop.leave(ARMED, STOPPED) {
