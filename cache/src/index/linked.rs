@@ -142,7 +142,8 @@ impl<T> Linked<T> {
                 word.compare_exchange_weak(found, 0, Ordering::AcqRel, Ordering::Relaxed)
             ) {
                 Ok(_) => {
-                    // SAFETY: only the thread that wins the CAS releases the index's references.
+                    // SAFETY: only the thread that wins the CAS releases the index's references. `self` is
+                    // borrowed from a `Counted` or `Owned`, so the page outlives this call.
                     unsafe { release(page, BIAS - (found & READERS)) };
                     return true;
                 }

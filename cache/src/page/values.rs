@@ -42,10 +42,10 @@ impl<T> Values<T> {
         self.mask |= 1 << slot;
     }
 
-    /// Removes and returns the value in `slot`, or returns `None` if the slot is empty.
+    /// Removes and returns the value in `slot`, or returns `None` if the slot is empty or out of range.
     #[inline]
     pub fn take(&mut self, slot: u32) -> Option<T> {
-        if self.mask >> slot & 1 == 0 {
+        if self.mask.checked_shr(slot)? & 1 == 0 {
             return None;
         }
         self.mask &= !(1 << slot);
@@ -92,5 +92,18 @@ impl<T> Drop for Values<T> {
 impl<T> fmt::Debug for Values<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Values({:#x})", self.mask)
+    }
+}
+
+#[cfg(all(test, not(any(loom, shuttle))))]
+mod tests {
+    use super::Values;
+
+    #[test]
+    fn take_out_of_range_returns_none_and_keeps_all_values() {
+        let mut values = Values::new();
+        values.put(0, 'a');
+        values.put(63, 'b');
+        assert_eq!([64, u32::MAX, 0, 63].map(|slot| values.take(slot)), [None, None, Some('a'), Some('b')]);
     }
 }
