@@ -241,13 +241,15 @@ impl<T, const N: usize> Queue<T, N> {
         let head_slot = block.claimed_slot(claimed.ticket());
         let mut items = items.take(count as usize).zip(weights);
         let Some((head, weight)) = items.next() else { return Ok(Pushed::Joined) };
-        head_slot.write(head);
+        // SAFETY: this thread claimed the slot and publishes it below.
+        unsafe { head_slot.write(head) };
         for (ticket, (item, weight)) in (1..).map(|more| claimed.ticket().wrapping_add(more)).zip(items) {
             if !block.holds(ticket) {
                 block = self.claimed_block(ticket);
             }
             let slot = block.claimed_slot(ticket);
-            slot.write(item);
+            // SAFETY: `take(count)` keeps the ticket within this thread's unpublished claim.
+            unsafe { slot.write(item) };
             // Relaxed: the consumer cannot reach this slot until the first item is published below, which
             // also publishes this store.
             slot.state.store(full(*weight), Ordering::Relaxed);
@@ -260,7 +262,8 @@ impl<T, const N: usize> Queue<T, N> {
         match self.claim(barred, 1, most) {
             Ok((claimed, _)) => {
                 let slot = self.claimed_block(claimed.ticket()).claimed_slot(claimed.ticket());
-                slot.write(item);
+                // SAFETY: this thread claimed the slot and publishes it below.
+                unsafe { slot.write(item) };
                 Ok(self.publish(claimed, &slot.state, weight))
             }
             Err(reason) => Err(Rejected::new(item, reason)),
@@ -437,7 +440,8 @@ impl<T, const N: usize> Drop for Queue<T, N> {
             for (offset, slot) in (0..).zip(&here.slots) {
                 let ticket = here.start.wrapping_add(offset);
                 if reached(ticket, head) && slot.state.load(Ordering::Relaxed) & FULL != 0 {
-                    rest.push(take(slot));
+                    // SAFETY: the slot is `FULL` and not before the head, so it still holds its value.
+                    rest.push(unsafe { take(slot) });
                 }
             }
             let next = here.next.load(Ordering::Relaxed);
@@ -496,8 +500,8 @@ impl<T, const N: usize> Turn<'_, T, N> {
         if state & FULL == 0 {
             return Next::Unwritten;
         }
-        // Advancing the head ensures that the value is taken only once.
-        let item = take(slot);
+        // SAFETY: this thread holds the turn and saw `FULL`. Advancing the head prevents a second take.
+        let item = unsafe { take(slot) };
         self.place.head = self.place.head.wrapping_add(1);
         Next::Item(item, state >> WEIGHT_SHIFT)
     }
@@ -553,9 +557,12 @@ fn full(weight: u64) -> u64 {
 }
 
 impl<T> Slot<T> {
-    /// Writes the value. The caller must have claimed this slot and not yet published it.
+    /// Writes the value.
+    ///
+    /// # Safety
+    /// The caller must have claimed this slot and not yet published it.
     #[inline]
-    fn write(&self, item: T) {
+    unsafe fn write(&self, item: T) {
         self.value.with_mut(|value| {
             // SAFETY: the caller owns the ticket, so it is the only writer, and the value is not read until
             // the slot is `FULL`.
@@ -564,8 +571,11 @@ impl<T> Slot<T> {
     }
 }
 
-/// Moves the value out of a published slot. Only the consumer may call this, once per slot.
-fn take<T>(slot: &Slot<T>) -> T {
+/// Moves the value out of a published slot.
+///
+/// # Safety
+/// The slot's publication must happen before this call, and each slot may be taken only once.
+unsafe fn take<T>(slot: &Slot<T>) -> T {
     // SAFETY: the caller saw `FULL`, so the write is complete, and the single consumer reads each slot once.
     let value = slot.value.with(|value| unsafe { value.read() });
     // SAFETY: a slot that is `FULL` has been written.
