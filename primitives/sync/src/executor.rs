@@ -1,9 +1,15 @@
 //! Executor traits and job types.
 
+use std::cell::Cell;
 use std::error::Error;
 use std::fmt;
 
 use crate::Arc;
+
+crate::thread_local! {
+    /// The number of `Job::isolate` calls on this thread's stack.
+    static ISOLATION_DEPTH: Cell<u32> = Cell::new(0);
+}
 
 /// A job that can be submitted repeatedly without allocating.
 ///
@@ -19,6 +25,13 @@ pub trait SharedJob: Send + Sync {
     ///
     /// This is called on the thread that drops the [`Job`], possibly during unwinding, so it must not panic.
     fn abandoned(&self, this: &Arc<dyn SharedJob>);
+
+    /// Handles a submission that was passed to [`Job::abandon`]. Must not panic.
+    ///
+    /// The default implementation ignores the reason and calls [`abandoned`](Self::abandoned).
+    fn abandoned_with(&self, this: &Arc<dyn SharedJob>, _reason: RejectReason) {
+        self.abandoned(this);
+    }
 }
 
 /// A unit of work for an [`Executor`].
@@ -63,6 +76,46 @@ impl Job {
     /// Use this when the submitter already knows that the job will not run, such as after a rejection.
     pub fn forget(mut self) {
         self.0 = None;
+    }
+
+    /// Drops the job without running it, passing `reason` to [`SharedJob::abandoned_with`].
+    pub fn abandon(mut self, reason: RejectReason) {
+        if let Some(Work::Shared(job)) = self.0.take() {
+            job.abandoned_with(&job, reason);
+        }
+    }
+
+    /// Calls `work`, marking it as unrelated to the jobs already running on this thread.
+    ///
+    /// A work-stealing pool can start a job on the stack of a blocked one. An executor for such a pool should
+    /// run each job as `Job::isolate(|| job.run())`, so that it is not treated as part of the blocked job.
+    ///
+    /// ```
+    /// use folio_sync::Job;
+    ///
+    /// assert_eq!(Job::isolate(Job::isolation_depth), 1);
+    /// assert_eq!(Job::isolation_depth(), 0);
+    /// ```
+    pub fn isolate<R>(work: impl FnOnce() -> R) -> R {
+        struct Restore(u32);
+
+        impl Drop for Restore {
+            fn drop(&mut self) {
+                let _gone = ISOLATION_DEPTH.try_with(|depth| depth.set(self.0));
+            }
+        }
+
+        let _restore = ISOLATION_DEPTH.try_with(|depth| Restore(depth.replace(depth.get() + 1)));
+        work()
+    }
+
+    /// Returns the number of [`isolate`](Self::isolate) calls on this thread's stack.
+    ///
+    /// A serial executor that runs on a work-stealing pool should be [current](SerialExecutor::is_current)
+    /// only at the depth at which its job started.
+    #[inline]
+    pub fn isolation_depth() -> u32 {
+        ISOLATION_DEPTH.try_with(Cell::get).unwrap_or(0)
     }
 }
 
