@@ -19,7 +19,7 @@ pub(crate) fn spawn(job: Job) -> Result<(), Job> {
         return Err(job);
     }
     rayon::spawn_fifo(move || {
-        if let Err(payload) = unwind::catch(|| job.run()) {
+        if let Err(payload) = unwind::catch(|| Job::isolate(|| job.run())) {
             // The job reports panics in its completion. Any other panic cannot be reported, and rayon would
             // abort the process if it escaped.
             unwind::discard(payload);

@@ -6,45 +6,103 @@ pub use self::rayon::RayonExecutor;
 pub use self::tokio::TokioExecutor;
 
 #[cfg(feature = "rayon")]
+#[allow(clippy::disallowed_types, reason = "rayon's threads do not run under loom or shuttle")]
 mod rayon {
     use std::fmt;
+    use std::sync::{Arc as StdArc, Mutex, PoisonError, Weak};
 
+    use crossbeam_queue::SegQueue;
     use folio_sync::{Arc, Executor, Job, Rejected, unwind};
+
+    /// The queue of each pool that has an executor, by the pool's address. Locked only on construction.
+    static POOLS: Mutex<Vec<(usize, Weak<Shared>)>> = Mutex::new(Vec::new());
+
+    /// State shared by all executors on one pool.
+    struct Shared {
+        /// `None` selects the global pool. Holding the pool prevents reuse of its address.
+        pool: Option<Arc<rayon::ThreadPool>>,
+        /// Jobs that have not started. Each push is followed by spawning a task that runs the oldest job.
+        ///
+        /// Rayon prefers tasks spawned by its own workers, so a job tied to one task could starve.
+        jobs: StdArc<SegQueue<Job>>,
+    }
 
     /// An [`Executor`] that runs jobs on a rayon thread pool.
     ///
-    /// Jobs are spawned in FIFO order and may run concurrently. Wrap the executor in
-    /// [`Serial`](crate::Serial) to run them one at a time. Panics in jobs are caught, because rayon would
-    /// otherwise abort the process.
+    /// Jobs may run concurrently. Wrap the executor in [`Serial`](crate::Serial) to run them one at a time.
+    /// Panics in jobs are caught, because rayon would otherwise abort the process.
+    ///
+    /// # Fairness
+    /// All executors on a pool share one FIFO queue, so a job waits for at most one queued batch of each busy
+    /// `Serial`. Work spawned directly on the pool bypasses the queue, and can starve or be starved by it.
     ///
     /// # Memory
-    /// The pool allocates once per job.
+    /// The pool allocates once per job, and the queue allocates in blocks.
     #[derive(Clone)]
     pub struct RayonExecutor {
-        /// `None` selects the global pool.
-        pool: Option<Arc<rayon::ThreadPool>>,
+        shared: StdArc<Shared>,
     }
 
     impl RayonExecutor {
         /// Creates an executor that runs jobs on rayon's global pool.
+        ///
+        /// As with [`rayon::spawn_fifo`], a job submitted from a rayon worker goes to that worker's local
+        /// queue, even in another pool. That pool is first offered the oldest job of the shared queue.
         pub fn global() -> Self {
-            Self { pool: None }
+            Self::for_pool(None)
         }
 
         /// Creates an executor that runs jobs on `pool`.
         pub fn new(pool: Arc<rayon::ThreadPool>) -> Self {
-            Self { pool: Some(pool) }
+            Self::for_pool(Some(pool))
         }
+
+        fn for_pool(pool: Option<Arc<rayon::ThreadPool>>) -> Self {
+            let address = pool.as_ref().map_or(0, |pool| Arc::as_ptr(pool).addr());
+            let mut pools = POOLS.lock().unwrap_or_else(PoisonError::into_inner);
+            pools.retain(|(_, shared)| shared.strong_count() > 0);
+            let existing =
+                pools.iter().find(|(key, _)| *key == address).and_then(|(_, shared)| shared.upgrade());
+            let shared = existing.unwrap_or_else(|| {
+                let shared = StdArc::new(Shared { pool, jobs: StdArc::default() });
+                pools.push((address, StdArc::downgrade(&shared)));
+                shared
+            });
+            Self { shared }
+        }
+
+        /// Returns a task that runs the oldest queued job, if any.
+        fn task(&self) -> impl FnOnce() + Send + use<> {
+            let jobs = StdArc::clone(&self.shared.jobs);
+            move || {
+                if let Some(job) = jobs.pop() {
+                    run(job);
+                }
+            }
+        }
+    }
+
+    fn run(job: Job) {
+        Job::isolate(|| unwind::contained(|| job.run()));
     }
 
     impl Executor for RayonExecutor {
         fn submit(&self, job: Job) -> Result<(), Rejected<Job>> {
-            let run = move || {
-                unwind::contained(|| job.run());
-            };
-            match &self.pool {
-                Some(pool) => pool.spawn_fifo(run),
-                None => rayon::spawn_fifo(run),
+            let Shared { pool, jobs } = &*self.shared;
+            if let Some(pool) = pool {
+                jobs.push(job);
+                pool.spawn_fifo(self.task());
+            } else if rayon::current_thread_index().is_none() {
+                // Starting the global pool can panic, which must not leave a queued job without a task.
+                rayon::current_num_threads();
+                jobs.push(job);
+                rayon::spawn_fifo(self.task());
+            } else {
+                // This worker may belong to another pool, so queued jobs must not depend on its tasks.
+                if !jobs.is_empty() {
+                    rayon::spawn_fifo(self.task());
+                }
+                rayon::spawn_fifo(move || run(job));
             }
             Ok(())
         }
@@ -52,40 +110,123 @@ mod rayon {
 
     impl fmt::Debug for RayonExecutor {
         fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            f.debug_struct("RayonExecutor").field("global", &self.pool.is_none()).finish()
+            f.debug_struct("RayonExecutor").field("global", &self.shared.pool.is_none()).finish()
         }
     }
 }
 
 #[cfg(feature = "tokio")]
 mod tokio {
-    use folio_sync::{Executor, Job, Rejected};
+    use std::cell::Cell;
+    use std::collections::VecDeque;
+    use std::fmt;
+
+    use folio_sync::{Arc, Executor, Job, Mutex, RejectReason, Rejected, unwind};
+
+    folio_sync::thread_local! {
+        /// Set while `submit` spawns a task, and cleared if the runtime drops the task during that call.
+        ///
+        /// Tokio has no shutdown query, but a runtime that has shut down drops new tasks inside `spawn`.
+        static SPAWNING: Cell<bool> = Cell::new(false);
+    }
+
+    /// Jobs that have not started, oldest first. There is one `Task` per job.
+    ///
+    /// The queue uses a lock because a failed `submit` must remove its own job from the middle.
+    #[derive(Default)]
+    struct Queue {
+        jobs: VecDeque<(u64, Job)>,
+        next_id: u64,
+    }
+
+    /// Runs the oldest queued job, or abandons it if dropped first.
+    struct Task(Option<Arc<Mutex<Queue>>>);
+
+    impl Task {
+        /// Removes and returns the oldest job. Later calls return `None`.
+        fn take_job(&mut self) -> Option<Job> {
+            self.0.take()?.lock().jobs.pop_front().map(|(_, job)| job)
+        }
+    }
+
+    impl Drop for Task {
+        fn drop(&mut self) {
+            // During `spawn`, `submit` removes the job instead.
+            if self.0.is_some()
+                && !SPAWNING.with(Cell::take)
+                && let Some(job) = self.take_job()
+            {
+                unwind::contained(|| job.abandon(RejectReason::Closed));
+            }
+        }
+    }
 
     /// An [`Executor`] that runs jobs on a tokio runtime.
     ///
-    /// Each job is spawned as a task that never yields, and a panic ends only that task. Wrap the executor in
-    /// [`Serial`](crate::Serial) to run jobs one at a time. When the runtime shuts down it drops the jobs
-    /// that have not started, which calls [`abandoned`](folio_sync::SharedJob::abandoned) on shared jobs.
+    /// Each job runs in a task that never yields, so it must not block. A panic ends only that task. Wrap the
+    /// executor in [`Serial`](crate::Serial) to run jobs one at a time.
+    ///
+    /// # Fairness
+    /// Clones share one FIFO queue, so a job waits for at most one queued batch of each busy `Serial`. Between
+    /// separately constructed executors, the runtime's `global_queue_interval` bounds the wait instead.
+    ///
+    /// # Shutdown
+    /// When the runtime shuts down, jobs that have not started are [abandoned](Job::abandon) with
+    /// [`RejectReason::Closed`], and later submissions fail with that reason. A [`Flush`](crate::Flush)
+    /// completes successfully once its tasks have been rejected.
     ///
     /// # Memory
-    /// The runtime allocates once per job.
-    #[derive(Clone, Debug)]
+    /// The runtime allocates once per job. The queue retains the capacity of its largest backlog.
+    ///
+    /// # Progress
+    /// Submitting and starting a job each lock the queue briefly.
+    #[derive(Clone)]
     pub struct TokioExecutor {
         handle: tokio::runtime::Handle,
+        queue: Arc<Mutex<Queue>>,
     }
 
     impl TokioExecutor {
         /// Creates an executor that spawns jobs on the runtime of `handle`.
         pub fn new(handle: tokio::runtime::Handle) -> Self {
-            Self { handle }
+            Self { handle, queue: Arc::new(Mutex::new(Queue::default())) }
         }
     }
 
     impl Executor for TokioExecutor {
         fn submit(&self, job: Job) -> Result<(), Rejected<Job>> {
+            let mut queue = self.queue.lock();
+            let id = queue.next_id;
+            queue.next_id += 1;
+            queue.jobs.push_back((id, job));
+            drop(queue);
+
+            let mut task = Task(Some(Arc::clone(&self.queue)));
+            let outer = SPAWNING.with(|spawning| spawning.replace(true));
             // Detach the task. A job reports its own outcome.
-            drop(self.handle.spawn(async move { job.run() }));
+            drop(self.handle.spawn(async move { task.take_job().map(Job::run) }));
+            if SPAWNING.with(|spawning| spawning.replace(outer)) {
+                return Ok(());
+            }
+
+            // If an earlier task took this job during shutdown, another job now has no task.
+            let mut queue = self.queue.lock();
+            let index = queue.jobs.binary_search_by_key(&id, |(id, _)| *id).unwrap_or(0);
+            let removed = queue.jobs.remove(index);
+            drop(queue);
+            if let Some((removed_id, job)) = removed {
+                if removed_id == id {
+                    return Err(Rejected::new(job, RejectReason::Closed));
+                }
+                unwind::contained(|| job.abandon(RejectReason::Closed));
+            }
             Ok(())
+        }
+    }
+
+    impl fmt::Debug for TokioExecutor {
+        fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            f.debug_struct("TokioExecutor").field("handle", &self.handle).finish_non_exhaustive()
         }
     }
 }

@@ -17,9 +17,18 @@ use crate::{BatchingExecutor, Failure, Linger};
 /// # Progress
 /// Submitting is lock-free. A submission that finds the queue empty also submits to the underlying executor.
 ///
+/// # Work stealing
+/// While a job is blocked in a call such as `rayon::join`, its thread may run unrelated work.
+/// [`is_current`](SerialExecutor::is_current) returns `false` in that work if it runs in [`Job::isolate`], as
+/// all jobs of `RayonExecutor` and `folio-completer`'s default overflow pool do.
+///
+/// Closures passed directly to rayon, including parts of another job's `join` or parallel iterator, cannot be
+/// distinguished from the blocked job. If they depend on `is_current`, for example for affine completions,
+/// wrap either those closures or the blocking call: `Job::isolate(|| rayon::join(a, b))`.
+///
 /// # Dropping
-/// Queued jobs are dropped without running, which calls [`abandoned`](folio_sync::SharedJob::abandoned) on
-/// shared jobs. A job that has already started runs to completion.
+/// Queued jobs are [abandoned](Job::abandon) with the reason `Closed`. A job that has already started runs to
+/// completion.
 pub struct Serial {
     jobs: BatchingExecutor<Job>,
 }
@@ -32,6 +41,7 @@ impl Serial {
     pub fn new(executor: impl Executor + 'static, failed: impl Fn(Failure) + Send + Sync + 'static) -> Self {
         let jobs = BatchingExecutor::builder(Job::run)
             .linger(Linger::OFF)
+            .on_rejected(|rejected| rejected.value.abandon(rejected.reason))
             .on_failure(failed)
             .build(Below(executor))
             .expect("the fixed settings are valid");
@@ -47,7 +57,7 @@ impl Executor for Serial {
 
 impl SerialExecutor for Serial {
     fn is_current(&self) -> bool {
-        self.jobs.is_inside()
+        self.jobs.is_current()
     }
 }
 

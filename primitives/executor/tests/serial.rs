@@ -216,7 +216,7 @@ mod tokio_runtime {
         drop(runtime);
         assert_eq!(counted.abandoned.load(Ordering::Relaxed), 5);
         assert_eq!((handed.take(), batching.queued()), (vec![0, 1, 2, 3, 4], 0));
-        // From now on every batch is dropped as it is submitted.
+        // From now on every batch is rejected as it is submitted.
         for task in 5..8 {
             drop(serial.submit(Job::shared(Arc::clone(&handle))));
             if let Err(rejected) = batching.submit(task) {

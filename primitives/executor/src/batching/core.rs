@@ -69,9 +69,16 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
     }
 
     /// Returns `true` if this thread is running or rejecting tasks, or is running a job on the delegate.
+    ///
+    /// This includes jobs that are blocked while the thread runs a stolen job.
     pub(super) fn is_inside(&self) -> bool {
         Frame::is_inside(self.identity())
-            || matches!(self.use_delegate(|delegate| delegate.is_current()), Some(true))
+            || self.use_delegate(|delegate| Frame::ignoring_isolation(|| delegate.is_current())) == Some(true)
+    }
+
+    /// Returns `true` if this thread is running or rejecting tasks, and is not in a stolen job.
+    pub(super) fn is_current(&self) -> bool {
+        Frame::is_current(self.identity())
     }
 
     /// Calls `f` with the delegate. Returns `None` if the delegate has been released or `f` panics.
@@ -438,5 +445,9 @@ impl<T: Send + 'static, const N: usize> SharedJob for Batches<T, N> {
 
     fn abandoned(&self, _this: &Arc<dyn SharedJob>) {
         self.0.give_all_back(RejectReason::Refused);
+    }
+
+    fn abandoned_with(&self, _this: &Arc<dyn SharedJob>, reason: RejectReason) {
+        self.0.give_all_back(reason);
     }
 }

@@ -3,6 +3,11 @@
 use std::cell::Cell;
 use std::ptr;
 
+use folio_sync::Job;
+
+/// The executor identity of the marker frame that `Frame::ignoring_isolation` links.
+const IGNORE_ISOLATION: *const () = ptr::null();
+
 folio_sync::thread_local! {
     /// This thread's innermost frame, or null if there is none.
     static INNERMOST: Cell<*const Frame> = Cell::new(ptr::null());
@@ -15,6 +20,8 @@ folio_sync::thread_local! {
 pub(crate) struct Frame {
     executor: *const (),
     outer: *const Frame,
+    /// The value of [`Job::isolation_depth`] when the frame was created.
+    depth: u32,
     /// Set while tasks are being rejected. Re-entrant submissions fail.
     rejecting: Cell<bool>,
     /// Set when a re-entrant batch has been deferred to this frame's owner.
@@ -35,7 +42,8 @@ impl Frame {
         }
 
         let outer = INNERMOST.try_with(Cell::get).unwrap_or(ptr::null());
-        let frame = Self { executor, outer, rejecting: Cell::new(rejecting), again: Cell::new(false) };
+        let depth = Job::isolation_depth();
+        let frame = Self { executor, outer, depth, rejecting: Cell::new(rejecting), again: Cell::new(false) };
         let leave = Leave(outer);
         let _gone = INNERMOST.try_with(|innermost| innermost.set(&raw const frame));
         let result = body(&frame);
@@ -78,6 +86,20 @@ impl Frame {
     /// Returns `true` if this thread is running or rejecting tasks of `executor`.
     pub(crate) fn is_inside(executor: *const ()) -> bool {
         Self::find(executor, |_| true)
+    }
+
+    /// Returns `true` if this thread has a frame for `executor` that [`Job::isolate`] does not hide.
+    pub(crate) fn is_current(executor: *const ()) -> bool {
+        Self::find(executor, |frame| {
+            frame.depth == Job::isolation_depth() || Self::is_inside(IGNORE_ISOLATION)
+        })
+    }
+
+    /// Calls `query` with all of this thread's frames visible to [`is_current`](Self::is_current).
+    ///
+    /// The marker is per thread, so it also reaches a `Serial` inside a user's `SerialExecutor` wrapper.
+    pub(crate) fn ignoring_isolation(query: impl FnOnce() -> bool) -> bool {
+        Self::within(IGNORE_ISOLATION, false, |_| query())
     }
 
     /// Sets whether this frame is rejecting tasks, and returns the previous value.

@@ -190,9 +190,15 @@ impl<T: Send + 'static, const BLOCK: usize> BatchingExecutor<T, BLOCK> {
     /// Returns `true` if called from this executor's handler or reject handler, or from a job on its
     /// delegate.
     ///
-    /// Blocking on a flush in any of these contexts would deadlock.
+    /// This includes a job that the thread steals while one of those is blocked. Blocking on a flush in any
+    /// of these contexts would deadlock.
     pub fn is_inside(&self) -> bool {
         self.core.is_inside()
+    }
+
+    /// Returns `true` if called from the handler or reject handler, excluding stolen jobs.
+    pub(crate) fn is_current(&self) -> bool {
+        self.core.is_current()
     }
 
     /// Returns `true` if the executor has been closed or shut down.
