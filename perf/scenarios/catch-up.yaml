@@ -1,8 +1,6 @@
 description: Consumers start with a 1 GiB backlog while about as much again is published
 messages: 2000000
 payloadBytes: 1024
-producers:
-  unread: 0
 consumers:
   kind: key-shared
   count: 20

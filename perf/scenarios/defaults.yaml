@@ -25,7 +25,8 @@ producers:
   # Maximum in-flight messages across all producers (at least one per thread); 0 for no limit.
   allOutstanding: 0
   # Pause publishing while a subscription has more unread entries than this; 0 for no limit.
-  unread: 50000
+  # A run with a limit is reported as throttled and has no keep-up verdict.
+  unread: 0
   # Maximum messages per entry (1 to 65,536). All messages of an entry have the same key.
   batch: 1
   # Number of producer threads (1 to 64, and at most count).
@@ -99,7 +100,10 @@ broker:
   # With files, 0 selects the default rollover policy, which keeps a ledger open for several minutes.
   # In memory, the default and maximum is 10,000, so that memory is reused.
   ledgerEntries: 0
-  # Store messages in Pulsar's entry format and deduplicate them by sequence ID.
+  # entries: Pulsar's entry format, with metadata and a checksum, which topics use by default.
+  # raw: payloads without metadata. Requires producers.batch: 1 and no deduplication.
+  format: entries
+  # Deduplicate messages by sequence ID.
   deduplication: false
   # inline: reads complete on the thread that has the result, which is the caller's on a cache hit.
   # affine: reads complete on the ledger's worker.
@@ -112,6 +116,8 @@ broker:
   # Number of threads in each of the ledger and dispatcher pools (1 to 64).
   threads: 1
 
+# Measure the disk's sync latency during the run, with a write and fdatasync loop. Requires file storage.
+syncProbe: false
 # Count allocations, which slows them down.
 allocations: false
 # Fault to inject, to test verification: none, duplicate, swap, loss, corruption or stall.

@@ -9,7 +9,6 @@ producers:
   count: 100
   outstanding: 1000
   allOutstanding: 20000
-  unread: 0
   batch: 1000
   threads: 8
 keys:

@@ -1,8 +1,6 @@
 extends: key-shared-500x20
-description: 2 applications, one of which takes 10 microseconds per message, without producer backpressure
+description: 2 applications, one of which takes 10 microseconds per message
 messages: 4000000
-producers:
-  unread: 0
 consumers:
   applications: 2
   slowApplications: 1

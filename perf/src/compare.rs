@@ -148,6 +148,11 @@ impl Comparison {
         (disturbed > 0).then(|| format!("System noise was detected in {disturbed} of {} runs.", runs.count()))
     }
 
+    /// Returns a line for each side that describes its workload, including any throttling.
+    fn workloads(&self) -> impl Iterator<Item = String> {
+        self.sides.iter().filter_map(|side| Some(format!("{}: {}", side.name, side.runs.first()?.headline)))
+    }
+
     /// Returns the metric names in display order.
     fn names(&self) -> Vec<&'static str> {
         let run = self.sides.iter().find_map(|side| side.runs.first());
@@ -185,7 +190,7 @@ impl Comparison {
         let is_one = runs.clone().all(|run| run.name == first.name);
         let title =
             if is_one { format!("Comparison: {}", first.name) } else { "Scenario comparison".to_owned() };
-        let lead = if is_one { first.headline.clone() } else { names.join(", ") };
+        let lead = names.join(", ");
         let mut page = Page::new(&title, &lead, &format!("{}, {}", first.began, first.machine));
         let mut says: Vec<_> = (1..self.sides.len())
             .filter_map(|side| {
@@ -196,6 +201,9 @@ impl Comparison {
             self.sides.iter().flat_map(|side| &side.rejected).map(|why| format!("Run excluded. {why}")),
         );
         page.verdict(self.is_good(), &says.join("\n"));
+        for workload in self.workloads() {
+            page.put(&format!(r#"<p class="note">{}</p>"#, escape(&workload)));
+        }
         if let Some(disturbed) = self.disturbed() {
             page.put(&format!(r#"<p class="note">{disturbed}</p>"#));
         }
@@ -306,6 +314,9 @@ impl fmt::Display for Comparison {
                     format!("  {:<width$}  {:>9}  {range:<24}  {says}", side.name, unit.show(spread.median));
                 writeln!(f, "{}", line.trim_end())?;
             }
+        }
+        for workload in self.workloads() {
+            writeln!(f, "{workload}")?;
         }
         for side in &self.sides {
             for why in &side.rejected {

@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::thread;
 use std::time::Duration;
 
-use folio_broker::{Batch, CloseReason, Consumer, ConsumerHandle, Message, WriteStatus};
+use folio_broker::{Batch, CloseReason, Consumer, ConsumerHandle, Message, PayloadFormat, WriteStatus};
 use folio_executor::Worker;
 use folio_ledger::Position;
 use folio_sync::Mutex;
@@ -28,10 +28,10 @@ const SLOW_FOR: Duration = Duration::from_millis(20);
 /// Number of payloads prefetched into the CPU cache at a time.
 const AHEAD: usize = 16;
 
-/// Prefetches the first two cache lines of `payload` by reading a byte of each.
+/// Prefetches the first three cache lines of `payload` by reading a byte of each.
 #[inline]
 fn touch(payload: &[u8]) -> u8 {
-    payload.first().unwrap_or(&0) ^ payload.get(64).unwrap_or(&0)
+    payload.first().unwrap_or(&0) ^ payload.get(64).unwrap_or(&0) ^ payload.get(128).unwrap_or(&0)
 }
 
 /// Counters of consumer-side failures.
@@ -147,6 +147,7 @@ pub(crate) struct Around {
     pub(crate) applications: Box<[Application]>,
     pub(crate) trouble: Trouble,
     pub(crate) settings: Settings,
+    pub(crate) format: PayloadFormat,
 }
 
 impl Around {
@@ -242,7 +243,7 @@ impl Receiver {
     fn check(&mut self, messages: &[Message]) {
         let application = &self.around.applications[self.seat.application];
         let lane = &application.lanes[self.manner.lane];
-        let entries = self.around.settings.has_entries();
+        let entries = self.around.format == PayloadFormat::Entries;
         let now = self.around.clock.now().as_nanos();
         let mut latency = lane.latency.lock();
         let mut recorder = latency.at(now, &application.latency);

@@ -1,18 +1,16 @@
 //! In-process benchmarks for the Folio broker that verify every delivery.
 //!
-//! A [`Scenario`] is loaded from a [built-in](scenario::shipped) or custom YAML file. [`run()`] executes it
+//! A [`Scenario`] is loaded from a [built-in](scenario::shipped) or custom YAML file. A [`Runner`] executes it
 //! and returns the measurements and the verification result. The [`compare`] module compares runs of several
 //! scenarios or builds, and [`stages`] measures each stage of the message pipeline.
 //!
 //! ```
-//! use std::sync::atomic::AtomicBool;
-//!
-//! use folio_perf::{Changes, Scenario, run};
+//! use folio_perf::{Changes, Runner, Scenario};
 //!
 //! let changes = Changes::set(["messages=2000", "broker.storage=memory"]).small();
 //! let scenario = Scenario::find("key-shared-500x20", &changes)?;
-//! let report = run(&scenario, &AtomicBool::new(false), &mut |_progress| ())?;
-//! assert!(report.verdict.is_good(), "{report}");
+//! let outcome = Runner::new(&scenario).run()?;
+//! assert!(outcome.report.verdict.is_good(), "{outcome}");
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 #![forbid(unsafe_code)]
@@ -31,11 +29,13 @@ mod kind;
 mod machine;
 pub mod payload;
 mod place;
+mod probe;
 mod producers;
 mod progress;
 mod random;
 pub mod report;
 mod run;
+mod runner;
 pub mod scenario;
 pub mod settings;
 pub mod stages;
@@ -49,8 +49,9 @@ mod window;
 pub use kind::Sharing;
 pub use machine::{Before, Beside};
 pub use progress::Progress;
-pub use report::Report;
-pub use run::{RunError, run};
+pub use report::{Outcome, Report};
+pub use run::RunError;
+pub use runner::{Runner, run};
 pub use scenario::{Changes, Scenario, ScenarioError};
 pub use settings::Settings;
 pub use verdict::{Delivery, Ending, Verdict};

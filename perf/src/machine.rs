@@ -25,6 +25,18 @@ pub(crate) fn cpu_time() -> Duration {
     Duration::new(u64::try_from(time.tv_sec).unwrap_or(0), u32::try_from(time.tv_nsec).unwrap_or(0))
 }
 
+/// Returns the CPU time used by the calling thread.
+#[cfg(windows)]
+pub(crate) fn thread_cpu_time() -> Duration {
+    cpu_time::ThreadTime::now().as_duration()
+}
+
+/// Returns the CPU time used by the calling thread.
+#[cfg(unix)]
+pub(crate) fn thread_cpu_time() -> Duration {
+    rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime).try_into().unwrap_or_default()
+}
+
 /// Returns this process's CPU time grouped by thread name, ignoring numeric suffixes.
 pub(crate) fn cpu_by_thread() -> BTreeMap<String, Duration> {
     let mut all = BTreeMap::new();

@@ -118,6 +118,46 @@ pub fn entry(producer: &str, first: u64, wall_ms: u64, key: u32, messages: &[Byt
     Entry::new(metadata, payload).encode().unwrap_or_default().into()
 }
 
+/// Encodes single-message entries, reusing one message buffer.
+pub(crate) struct EntryEncoder {
+    message: Vec<u8>,
+}
+
+impl EntryEncoder {
+    /// Creates an encoder for messages of `bytes` bytes, or [`LEAST`] bytes if that is larger.
+    pub(crate) fn new(bytes: usize) -> Self {
+        Self { message: vec![FILL; bytes.max(LEAST)] }
+    }
+
+    /// Returns the same bytes as [`entry`] does for one message.
+    ///
+    /// A small entry shares one allocation with its reference count, so cloning it never allocates.
+    #[inline]
+    pub(crate) fn encode(&mut self, producer: &str, sequence: u64, wall_ms: u64, fields: &Fields) -> Bytes {
+        write(fields, &mut self.message);
+        let key = fields.key.to_le_bytes();
+        let mut metadata = Metadata::new(producer, sequence, wall_ms);
+        metadata.partition_key = Some(&key);
+        let encoded =
+            Entry::new(metadata, &self.message).encode().expect("the metadata is small and has no counts");
+        match encoded.len() {
+            ..=128 => copy_inline::<128>(&encoded),
+            129..=192 => copy_inline::<192>(&encoded),
+            _ => encoded.into(),
+        }
+    }
+}
+
+/// Copies `bytes`, which must be at most `N` long, into one allocation that also holds the reference count.
+#[inline]
+fn copy_inline<const N: usize>(bytes: &[u8]) -> Bytes {
+    let mut buffer = [0; N];
+    buffer[..bytes.len()].copy_from_slice(bytes);
+    let mut copy = Bytes::from_owner(buffer);
+    copy.truncate(bytes.len());
+    copy
+}
+
 /// Decodes a Pulsar entry and calls `each` with the fields of every message.
 ///
 /// Passes `None` for a message that is corrupt or has the wrong key, and once if the entry cannot be parsed.
@@ -167,6 +207,18 @@ mod tests {
             }
             assert_eq!(decode(&bytes[1..]), None);
             assert_eq!(key_of(&bytes), 7_u32.to_le_bytes());
+        }
+    }
+
+    #[test]
+    fn reused_encoder_matches_the_general_encoder_at_every_size() {
+        for size in LEAST..300 {
+            let mut encoder = EntryEncoder::new(size);
+            for fields in [FIELDS, Fields { key: 8, sequence: 0, ..FIELDS }] {
+                let bytes = encoder.encode("gateway", 5, 6, &fields);
+                assert_eq!(bytes, entry("gateway", 5, 6, fields.key, &[encode(&fields, size)]));
+                assert!(Entry::parse(&bytes).is_ok());
+            }
         }
     }
 

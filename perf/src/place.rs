@@ -70,13 +70,14 @@ impl Pools {
 pub(crate) struct Place {
     pub(crate) topics: Vec<Topic>,
     broker: Broker,
-    folder: Option<TempDir>,
+    pub(crate) folder: Option<TempDir>,
 }
 
 impl Place {
     /// Starts a broker on new stores and opens the topics.
     pub(crate) fn open(
         settings: &Settings,
+        format: PayloadFormat,
         pools: &Pools,
         clock: &Arc<SystemClock>,
     ) -> Result<Self, RunError> {
@@ -89,7 +90,7 @@ impl Place {
         let refused = |error: &dyn fmt::Display| RunError::Settings(error.to_string());
         let factory = LedgerFactory::new(LedgerOptions::default(), parts).map_err(|error| refused(&error))?;
         let mut options = BrokerOptions::default();
-        options.topic = topic_options(settings);
+        options.topic = topic_options(settings, format);
         let dispatchers = Dispatchers::ordered(&pools.dispatch);
         let parts = BrokerParts::new(&factory, dispatchers, ThreadTimers::new(), Arc::clone(clock));
         let broker = Broker::new(options, parts).map_err(|error| refused(&error))?;
@@ -115,11 +116,11 @@ impl Place {
     }
 }
 
-/// Returns the topic options for a run. Payloads are raw unless batching or deduplication is enabled.
-pub(crate) fn topic_options(settings: &Settings) -> TopicOptions {
+/// Returns the topic options for a run.
+pub(crate) fn topic_options(settings: &Settings, format: PayloadFormat) -> TopicOptions {
     let mut options = TopicOptions::default();
     options.ledger = ledger_options(settings);
-    options.contents = if settings.has_entries() { PayloadFormat::Entries } else { PayloadFormat::Raw };
+    options.contents = format;
     if settings.broker.deduplication {
         let mut deduplication = Deduplication::default();
         deduplication.max_names = deduplication.max_names.max(settings.producers.count as usize);

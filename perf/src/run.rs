@@ -13,9 +13,10 @@ use crate::audience::Audience;
 use crate::consumers::{Around, Trouble};
 use crate::machine::{self, Watch};
 use crate::place::{Place, Pools};
+use crate::probe::{self, SyncProbe};
 use crate::producers::{Driver, Part, Watched};
 use crate::progress::Progress;
-use crate::report::Report;
+use crate::report::{Outcome, Report};
 use crate::scenario::Scenario;
 use crate::timeline::Timeline;
 use crate::verdict::{Delivery, Ending, Verdict};
@@ -47,21 +48,19 @@ pub enum RunError {
     Wrong(String),
 }
 
-/// Runs a scenario and returns its report.
-///
-/// Setting `stop` ends the run gracefully. `tell` is called with the progress about every 100 ms.
-///
-/// # Errors
-/// Returns an error if setup, a consumer restart or shutdown fails, or if a producer thread exits
-/// unexpectedly. Verification failures and timeouts are reported in [`Report::verdict`] instead.
-pub fn run(
+/// Sets up a broker, runs `scenario` on it and shuts it down.
+pub(crate) fn execute(
     scenario: &Scenario,
     stop: &AtomicBool,
     tell: &mut dyn FnMut(&Progress),
-) -> Result<Report, RunError> {
+) -> Result<Outcome, RunError> {
+    // The caller may have changed the public settings since the scenario was loaded.
+    if let Some((path, why)) = scenario.extra.conflict(&scenario.settings) {
+        return Err(RunError::Settings(format!("`{path}` {why}")));
+    }
     let clock = Arc::new(SystemClock::new());
     let pools = Pools::start(&scenario.settings)?;
-    let place = Place::open(&scenario.settings, &pools, &clock)?;
+    let place = Place::open(&scenario.settings, scenario.extra.format, &pools, &clock)?;
     // Drop the producers and consumers before shutting down the broker.
     let report = Play::new(scenario, &clock, &pools, &place).and_then(|mut play| play.run(stop, tell));
     place.end(pools).and(report)
@@ -117,13 +116,15 @@ impl<'a> Play<'a> {
             clock: Arc::clone(clock),
             applications: applications.map(|_| Application::new(settings, senders, threads)).collect(),
             trouble: Trouble::default(),
+            format: scenario.extra.format,
             settings: settings.clone(),
         });
         // Subscribe before the first message is published.
         let audience = Audience::open(&around, &place.topics, pools)?;
         let watched = Arc::new(Watched::new(settings.producers.threads));
         let threads = 0..u32::try_from(settings.producers.threads).unwrap_or(1);
-        let driver = |thread| Driver::new(settings, thread, clock, &place.topics, &watched);
+        let driver =
+            |thread| Driver::new(settings, scenario.extra.format, thread, clock, &place.topics, &watched);
         let drivers = threads.map(driver).collect::<Result<_, _>>()?;
         let now = Instant::now();
         let (has_audience, ending) = (false, Ending::default());
@@ -145,7 +146,7 @@ impl<'a> Play<'a> {
         })
     }
 
-    fn run(&mut self, stop: &AtomicBool, tell: &mut dyn FnMut(&Progress)) -> Result<Report, RunError> {
+    fn run(&mut self, stop: &AtomicBool, tell: &mut dyn FnMut(&Progress)) -> Result<Outcome, RunError> {
         let settings = &self.scenario.settings;
         let (began_at, watch) = (SystemTime::now(), Watch::begin());
         let rounds = settings.warm_up.rounds;
@@ -160,6 +161,9 @@ impl<'a> Play<'a> {
                 thread::sleep(LOOK);
             }
         }
+        let probe_failed = |error| RunError::Storage(format!("the sync probe failed: {error}"));
+        let folder = self.place.folder.as_ref().filter(|_| self.scenario.extra.sync_probe);
+        let probe = folder.map(|folder| SyncProbe::start(folder.path())).transpose().map_err(probe_failed)?;
         let jobs = || self.pools.ledger.workers().iter().map(folio_executor::Worker::jobs).sum::<u64>();
         let before = (jobs(), self.watched.stored(), machine::cpu_time(), machine::cpu_by_thread());
         let allocations = machine::Allocations::begin(settings.allocations);
@@ -168,17 +172,22 @@ impl<'a> Play<'a> {
             application.begin(now);
         }
         let seen =
-            if self.ending == Ending::default() { self.part(None, stop, tell)? } else { Seen::default() };
+            if self.ending == Ending::default() { self.part(None, stop, tell) } else { Ok(Seen::default()) };
+        // Join the probe even if the run failed, so that its file is closed before the directory is removed.
+        let probed = probe.map(SyncProbe::finish).transpose();
+        let seen = seen?;
+        let (syncs, probe_cpu) = probed.map_err(probe_failed)?.unzip();
 
         let messages = self.watched.stored() - before.1;
         let a_message = |nanos: f64| nanos / messages.max(1) as f64;
         let allocations = allocations.end().map(|count| a_message(count as f64));
-        let cpu = a_message(machine::cpu_time().saturating_sub(before.2).as_secs_f64() * 1e9);
+        let cpu = machine::cpu_time().saturating_sub(before.2 + probe_cpu.unwrap_or_default());
+        let cpu = a_message(cpu.as_secs_f64() * 1e9);
         let threads = machine::cpu_by_thread().into_iter().map(|(name, time)| {
             let time = time.saturating_sub(before.3.get(&name).copied().unwrap_or_default());
             (name, a_message(time.as_secs_f64() * 1e9))
         });
-        let threads = threads.filter(|(_, nanos)| *nanos > 0.0).collect();
+        let threads = threads.filter(|(name, nanos)| *nanos > 0.0 && name != probe::NAME).collect();
         let mut publish = Timeline::default();
         for driver in &mut self.drivers {
             publish.add(std::mem::take(&mut driver.latency));
@@ -189,7 +198,7 @@ impl<'a> Play<'a> {
             reads = (reads.0 + cache.entries_hit, reads.1 + cache.storage_entries);
             ledgers = (ledgers.0 + of.created_ledgers, ledgers.1 + of.trimmed_ledgers);
         }
-        Ok(Report {
+        let report = Report {
             name: self.scenario.name.clone(),
             settings: settings.clone(),
             began_at,
@@ -214,7 +223,8 @@ impl<'a> Play<'a> {
             restarts: self.audience.restarts,
             publish,
             applications: self.around.applications.iter().map(Application::latency).collect(),
-        })
+        };
+        Ok(Outcome { report, format: Some(self.scenario.extra.format), syncs })
     }
 
     /// Returns the number of messages received by the slowest application.

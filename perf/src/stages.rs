@@ -13,8 +13,8 @@ use std::time::Instant;
 use bytes::Bytes;
 use folio_broker::{
     Batch, Broker, BrokerOptions, BrokerParts, Consumer, ConsumerOptions, Dispatchers, KeyShared, Message,
-    Producer, ProducerListener, ProducerOptions, Publish, PublishError, Published, SubscriptionOptions,
-    SubscriptionType, Topic, WriteStatus,
+    PayloadFormat, Producer, ProducerListener, ProducerOptions, Publish, PublishError, Published,
+    SubscriptionOptions, SubscriptionType, Topic, WriteStatus,
 };
 use folio_ledger::storage::{
     self, Append, Appended, Capabilities, LedgerInfo, LogStorage, MemoryMetadata, MemoryStorage, ReadLimits,
@@ -385,7 +385,7 @@ fn open(
     settings.broker.ledger_entries = Some(ledger_entries);
     let factory = LedgerFactory::new(LedgerOptions::default(), parts).map_err(|error| refused(&error))?;
     let mut options = BrokerOptions::default();
-    options.topic = topic_options(&settings);
+    options.topic = topic_options(&settings, PayloadFormat::Raw);
     let dispatchers = Dispatchers::one(dispatcher.clone());
     let parts = BrokerParts::new(&factory, dispatchers, ThreadTimers::new(), SystemClock::new());
     let broker = Broker::new(options, parts).map_err(|error| refused(&error))?;

@@ -14,7 +14,8 @@ const INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum number of intervals in a timeline.
 const MOST: usize = 120;
 
-fn empty() -> Latencies {
+/// Returns an empty histogram that resizes automatically.
+pub(crate) fn empty() -> Latencies {
     Latencies::new(3).expect("3 significant digits is a valid precision")
 }
 

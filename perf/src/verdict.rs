@@ -102,16 +102,16 @@ impl Verdict {
     pub fn duplicates(&self) -> u64 {
         self.deliveries.iter().map(|delivery| delivery.violations.duplicates).sum()
     }
-}
 
-impl fmt::Display for Verdict {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    /// Writes the verdict as text. A pass mentions order only if `order_checked` is set.
+    pub(crate) fn describe(&self, f: &mut impl fmt::Write, order_checked: bool) -> fmt::Result {
         let sent = crate::text::count(self.sent);
         if self.ending.stopped {
             f.write_str("INCOMPLETE: the run was interrupted. ")?;
         }
         if self.is_good() {
-            write!(f, "PASSED: all {sent} messages arrived once, intact and in order")?;
+            let checked = if order_checked { "once, intact and in order" } else { "once and intact" };
+            write!(f, "PASSED: all {sent} messages arrived {checked}")?;
             if self.deliveries.len() > 1 {
                 write!(f, ", at each of {} applications", self.deliveries.len())?;
             }
@@ -142,6 +142,13 @@ impl fmt::Display for Verdict {
     }
 }
 
+/// A pass does not mention order, because only the [`Report`](crate::Report) knows whether it was checked.
+impl fmt::Display for Verdict {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.describe(f, false)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -150,7 +157,7 @@ mod tests {
     fn a_verdict_says_what_is_wrong_and_where() {
         let good = Delivery { unique: 1_000, ..Delivery::default() };
         let mut verdict = Verdict { sent: 1_000, deliveries: vec![good.clone(); 2], ..Verdict::default() };
-        let says = "PASSED: all 1,000 messages arrived once, intact and in order, at each of 2 applications.";
+        let says = "PASSED: all 1,000 messages arrived once and intact, at each of 2 applications.";
         assert_eq!((verdict.is_good(), verdict.to_string().as_str()), (true, says));
         verdict.deliveries[1].violations.duplicates = 3;
         assert!(!verdict.is_good());

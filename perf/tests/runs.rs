@@ -56,6 +56,7 @@ fn each_switch_is_correct() {
         );
         assert_eq!(report.reads.0 + report.reads.1, 20_000, "each message is read once");
         correct(name, &["broker.completion=affine"]);
+        correct(name, &["broker.format=raw"]);
         let batch = correct(name, &["broker.handover=single"]).batch;
         assert!((0.9..=1.0).contains(&batch), "{batch} messages per job");
         assert_eq!(correct(name, &["broker.cache=0"]).reads, (0, 20_000));

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use folio_perf::stages::{BATCHES, stages};
-use folio_perf::{Before, Changes, Scenario, report, run, scenario};
+use folio_perf::{Before, Changes, Runner, Scenario, report, scenario};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag;
 
@@ -160,18 +160,20 @@ impl Run {
             tell(format_args!("warning: system noise may affect the results: {what}"));
         }
         let mut teller = Teller::new(self.quiet);
-        let result = run(&scenario, &stop, &mut |progress| teller.hear(progress));
+        let result =
+            Runner::new(&scenario).stop_flag(&stop).on_progress(|progress| teller.hear(progress)).run();
         drop(teller);
-        let mut report = result?;
+        let mut outcome = result?;
+        let report = &mut outcome.report;
         report.before = before;
         *good = report.verdict.is_good() && !report.verdict.ending.stopped;
         if let Some(folder) = &self.out {
             let refused = |error| {
                 Failure::begin(format_args!("cannot write the report to {}: {error}", folder.display()))
             };
-            report::write(&report, &scenario, folder).map_err(refused)?;
+            outcome.write(&scenario, folder).map_err(refused)?;
         }
-        print(&report)?;
+        print(&outcome)?;
         self.out.map_or(Ok(()), |folder| {
             print(&format_args!("\nReport: {}", folder.join("report.html").display()))
         })

@@ -39,7 +39,10 @@ fn small(command: &str, more: &[&str]) -> (Option<i32>, String, String) {
 fn a_run_prints_its_figures_and_exits_well() {
     let (code, out, err) = small("run", &[]);
     assert_eq!((code, err.as_str()), (Some(0), ""), "{out}");
-    assert!(out.starts_with("key-shared-500x20\n500 producers, 20 key-shared consumers, 128 bytes"), "{out}");
+    assert!(
+        out.starts_with("key-shared-500x20\n500 producers on 1 thread, 20 key-shared consumers, 128 bytes"),
+        "{out}"
+    );
     for row in ["delivered", "publish latency", "end-to-end latency", "CPU time", "peak backlog"] {
         assert!(out.contains(&format!("\n  {row} ")), "no {row:?} in:\n{out}");
     }

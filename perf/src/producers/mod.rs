@@ -1,5 +1,6 @@
 //! Simulated producers, multiplexed on a few threads, each with a limit on in-flight messages.
 
+mod generate;
 mod watched;
 
 use std::sync::Arc;
@@ -8,11 +9,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use crossbeam_utils::CachePadded;
-use folio_broker::{ProducerOptions, Publish, Topic};
+use folio_broker::{PayloadFormat, ProducerOptions, Publish, Topic};
 use folio_ledger::{ask, wait};
 use folio_sync::time::{Clock, Instant, SystemClock};
 
-use crate::payload::{Fields, encode, encode_exactly, entry};
+use crate::payload::EntryEncoder;
 use crate::random::Random;
 use crate::run::RunError;
 use crate::settings::{Fault, Keys, Settings};
@@ -71,6 +72,8 @@ const BUSY: u32 = 1 << 31;
 /// Drives the producers of one thread.
 pub(crate) struct Driver {
     settings: Settings,
+    format: PayloadFormat,
+    encoder: EntryEncoder,
     clock: Arc<SystemClock>,
     /// The clock's origin, in milliseconds since the Unix epoch.
     origin_ms: u64,
@@ -95,6 +98,7 @@ impl Driver {
     /// Creates the driver for `thread` and attaches its producers.
     pub(crate) fn new(
         settings: &Settings,
+        format: PayloadFormat,
         thread: u32,
         clock: &Arc<SystemClock>,
         topics: &[Topic],
@@ -111,6 +115,8 @@ impl Driver {
         };
         let mut driver = Self {
             settings: settings.clone(),
+            format,
+            encoder: EntryEncoder::new(settings.payload_bytes),
             clock: Arc::clone(clock),
             origin_ms: u64::try_from(wall.saturating_sub(since).as_millis()).unwrap_or(0),
             topics: topics.to_vec(),
@@ -327,120 +333,6 @@ impl Driver {
         }
         *seen = told;
         true
-    }
-
-    /// Queues up to `most` messages of `key` as one entry, or injects a due fault. Returns the message count.
-    ///
-    /// Returns 0 if a due fault does not fit in the producer's in-flight window. The driver then sends
-    /// nothing until it fits in one.
-    fn send(&mut self, at: usize, key: Key, most: u64, now: u64, sending: &mut Sending) -> u64 {
-        let sent = match sending.fault {
-            Some(fault) if sending.left <= sending.fault_at => {
-                let needs = u64::from(fault.needs());
-                if self.room(at) < needs {
-                    return 0;
-                }
-                sending.fault = None;
-                self.plant(at, key, now, fault);
-                needs
-            }
-            // End the batch before the message at which the fault is due.
-            fault => {
-                let before = if fault.is_some() { sending.left - sending.fault_at } else { u64::MAX };
-                let count = most.min(before).min(self.settings.producers.batch.into());
-                let bytes = self.settings.payload_bytes;
-                if count == 1 && bytes == 128 && !self.settings.has_entries() {
-                    let message = encode_exactly::<128>(&self.next(at, key, now));
-                    self.put(at, key, now, 1, message);
-                } else {
-                    for _ in 0..count {
-                        let message = encode(&self.next(at, key, now), bytes);
-                        self.batch.push(message);
-                    }
-                    self.put_batch(at, key, now, u32::try_from(count).unwrap_or(1));
-                }
-                count
-            }
-        };
-        sending.left = sending.left.saturating_sub(sent);
-        sending.sent += sent;
-        sent
-    }
-
-    /// Generates the next messages of `key` and injects `fault` into them.
-    fn plant(&mut self, at: usize, key: Key, now: u64, fault: Fault) {
-        let bytes = self.settings.payload_bytes;
-        let first = encode(&self.next(at, key, now), bytes);
-        match fault {
-            Fault::Duplicate => {
-                self.batch.push(first.clone());
-                self.put_batch(at, key, now, 1);
-                self.batch.push(first);
-                self.put_batch(at, key, now, 0);
-            }
-            Fault::Swap => {
-                let second = encode(&self.next(at, key, now), bytes);
-                for message in [second, first] {
-                    self.batch.push(message);
-                    self.put_batch(at, key, now, 1);
-                }
-            }
-            Fault::Corruption => {
-                let mut changed = first.to_vec();
-                changed[bytes / 2] ^= 1;
-                self.batch.push(changed.into());
-                self.put_batch(at, key, now, 1);
-            }
-            Fault::Loss | Fault::Stall => {}
-        }
-    }
-
-    /// Returns the fields of the next message, and advances the producer's and the key's sequence numbers.
-    #[inline]
-    fn next(&mut self, at: usize, key: Key, now: u64) -> Fields {
-        let (sender, of_key) = (&mut self.senders[at], &mut self.keys[key.at as usize]);
-        let fields = Fields {
-            key: key.name,
-            producer: sender.number,
-            sequence: sender.messages,
-            key_sequence: *of_key & !BUSY,
-            sent_nanos: now,
-        };
-        *of_key += 1;
-        sender.messages += 1;
-        fields
-    }
-
-    /// Encodes and queues the current batch as one entry, counting `messages` messages as in flight.
-    fn put_batch(&mut self, at: usize, key: Key, now: u64, messages: u32) {
-        let message = if self.settings.has_entries() {
-            let sender = &self.senders[at];
-            let (sequence, wall_ms) = (sender.entries << self.shift, self.origin_ms + now / 1_000_000);
-            entry(sender.broker.name(), sequence, wall_ms, key.name, &self.batch)
-        } else {
-            self.batch.pop().unwrap_or_default()
-        };
-        self.put(at, key, now, messages, message);
-        self.batch.clear();
-    }
-
-    /// Adds `entry` to the outbox, counting `messages` messages as in flight.
-    #[expect(clippy::inline_always, reason = "avoids passing the new entry through memory")]
-    #[inline(always)]
-    fn put(&mut self, at: usize, key: Key, now: u64, messages: u32, entry: Bytes) {
-        let sender = &mut self.senders[at];
-        let sequence = sender.entries << self.shift;
-        let slots = sender.ring.len();
-        sender.ring[slot(sender.entries, slots)] = OnItsWay { sent_nanos: now, key: key.at, messages };
-        sender.entries += 1;
-        sender.outstanding += messages;
-        self.outstanding += u64::from(messages);
-        let mut publish = Publish::new(sequence, entry);
-        if let stored @ 2.. = self.batch.len() {
-            publish.messages = u32::try_from(stored).unwrap_or(u32::MAX);
-            publish.highest_sequence = sequence + stored as u64 - 1;
-        }
-        self.outbox.push(publish);
     }
 
     /// Publishes the outbox in one call, as a server would after reading several messages from a connection.

@@ -8,8 +8,10 @@ use std::time::Duration;
 use hdrhistogram::serialization::V2DeflateSerializer;
 use hdrhistogram::serialization::interval_log::{IntervalLogWriterBuilder, Tag};
 
-use super::info::{FILE, POINTS, RunInfo};
-use super::{Axis, Chart, Line, PERCENTILES, Page, Report, Scale, Style, Unit, is_load, percentiles};
+use super::info::{FILE, POINTS, RunInfo, SETTINGS_FILE};
+use super::{
+    Axis, Chart, Line, Outcome, PERCENTILES, Page, Report, Scale, Style, Unit, is_load, percentiles,
+};
 use crate::scenario::Scenario;
 use crate::text::{date, micros, seconds, short};
 use crate::timeline::{Latencies, Timeline};
@@ -29,20 +31,27 @@ pub fn claim(folder: &Path) -> io::Result<()> {
 
 /// Writes all report files to `folder`, which [`claim`] prepares.
 ///
+/// Use [`Outcome::write`] to include the payload format and the results of the sync probe.
+///
 /// # Errors
 /// Returns an error if a file cannot be written. The directory may then contain a partial report.
 pub fn write(report: &Report, scenario: &Scenario, folder: &Path) -> io::Result<()> {
+    Outcome { report: report.clone(), format: None, syncs: None }.write(scenario, folder)
+}
+
+pub(super) fn write_outcome(outcome: &Outcome, scenario: &Scenario, folder: &Path) -> io::Result<()> {
+    let report = &outcome.report;
     let put = |name: &str, text: &str| std::fs::write(folder.join(name), text);
     let charts = charts(report);
     for (name, chart) in &charts {
         put(&format!("{name}.svg"), &chart.file())?;
     }
-    put("report.html", &page(report, scenario, &charts))?;
-    put("README.md", &readme(report, &charts))?;
+    put("report.html", &page(outcome, scenario, &charts))?;
+    put("README.md", &readme(outcome, &charts))?;
     put("samples.csv", &samples(report))?;
     put("latency.csv", &latency(report))?;
-    put("resolved-config.yaml", &scenario.to_yaml())?;
-    put(FILE, &RunInfo::of(report).to_json())?;
+    put(SETTINGS_FILE, &scenario.to_yaml())?;
+    put(FILE, &outcome.info().to_json())?;
     std::fs::write(folder.join("latency.hlog"), histograms(report)?)?;
     std::fs::create_dir(folder.join("scenario"))?;
     for (number, file) in scenario.files.iter().enumerate() {
@@ -154,9 +163,10 @@ fn percentile_rows(report: &Report) -> Vec<Vec<String>> {
     rows
 }
 
-fn page(report: &Report, scenario: &Scenario, charts: &[(&str, Chart)]) -> String {
-    let mut page = Page::new(&report.name, &report.headline(), &date(report.began_at));
-    page.verdict(report.verdict.is_good() && !report.verdict.ending.stopped, &report.verdict.to_string());
+fn page(outcome: &Outcome, scenario: &Scenario, charts: &[(&str, Chart)]) -> String {
+    let report = &outcome.report;
+    let mut page = Page::new(&report.name, &outcome.headline(), &date(report.began_at));
+    page.verdict(report.verdict.is_good() && !report.verdict.ending.stopped, &report.verdict_text());
     let disturbed = report.disturbed();
     if !disturbed.is_empty() {
         let what = super::escape(&disturbed.join("; "));
@@ -164,9 +174,10 @@ fn page(report: &Report, scenario: &Scenario, charts: &[(&str, Chart)]) -> Strin
     }
     let publish = percentiles(&report.publish.total());
     let arrival = report.slowest().map(|latency| percentiles(&latency.total())).unwrap_or_default();
-    let kept_up = report.kept_up().map_or("whole run".to_owned(), |kept_up| {
-        format!("{:.1}% of the publish rate", kept_up.egress * 100.0)
-    });
+    let caption = if report.settings.producers.unread > 0 { "producers throttled" } else { "whole run" };
+    let kept_up = report
+        .kept_up()
+        .map_or(caption.to_owned(), |kept_up| format!("{:.1}% of the publish rate", kept_up.egress * 100.0));
     let load =
         report.load_share().map_or(String::new(), |load| format!(", {:.0}% in load generator", load * 100.0));
     page.tiles(&[
@@ -196,7 +207,7 @@ fn page(report: &Report, scenario: &Scenario, charts: &[(&str, Chart)]) -> Strin
         page.bars(&report.threads_by_time().into_iter().map(bar).collect::<Vec<_>>());
     }
     page.put("<h2>All measurements</h2>");
-    let mut facts = report.rows();
+    let mut facts = outcome.rows();
     facts.push(("machine".to_owned(), report.machine.clone()));
     facts.push(("scenario".to_owned(), scenario.settings.description.clone()));
     page.facts(&facts);
@@ -209,11 +220,12 @@ fn page(report: &Report, scenario: &Scenario, charts: &[(&str, Chart)]) -> Strin
     page.finish()
 }
 
-fn readme(report: &Report, charts: &[(&str, Chart)]) -> String {
-    let mut text = format!("# {}\n\n{}\n\n{}\n\n", report.name, report.headline(), report.verdict);
+fn readme(outcome: &Outcome, charts: &[(&str, Chart)]) -> String {
+    let report = &outcome.report;
+    let mut text = format!("# {}\n\n{}\n\n{}\n\n", report.name, outcome.headline(), report.verdict_text());
     let mut put = |line: String| text.push_str(&line);
     put(format!("{}, {}\n\n| | |\n|---|---|\n", date(report.began_at), report.machine));
-    for (name, value) in report.rows() {
+    for (name, value) in outcome.rows() {
         put(format!("| {name} | {value} |\n"));
     }
     for (at, row) in percentile_rows(report).iter().enumerate() {

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::{Metric, Report, Unit};
+use super::{Metric, Report, Unit, throttle_note};
 use crate::scenario::{Node, ScenarioError, Value};
 use crate::text::date;
 use crate::timeline::{Latencies, Timeline};
@@ -10,9 +10,11 @@ use crate::window::fewer;
 
 /// Name of the summary file in a report directory.
 pub(super) const FILE: &str = "run-info.json";
+/// Name of the resolved settings in a report directory.
+pub(super) const SETTINGS_FILE: &str = "resolved-config.yaml";
 
 /// The JSON keys and units of the metrics. The keys must be the same in all builds.
-const METRICS: [(&str, Unit); 7] = [
+const METRICS: [(&str, Unit); 8] = [
     ("delivered", Unit::Rate),
     ("processor time a message", Unit::Nanos),
     ("publish p50", Unit::Micros),
@@ -20,6 +22,19 @@ const METRICS: [(&str, Unit); 7] = [
     ("end to end p50", Unit::Micros),
     ("end to end p99", Unit::Micros),
     ("most backlog", Unit::Messages),
+    (BROKER_CPU, Unit::Nanos),
+];
+
+pub(super) const BROKER_CPU: &str = "broker CPU time per message";
+
+/// The JSON keys of the sync probe's metrics, which are in microseconds.
+pub(super) const PROBE_METRICS: [&str; 6] = [
+    "probe sync p50",
+    "probe sync p99",
+    "probe sync max",
+    "probe group commit p50",
+    "probe group commit p99",
+    "probe group commit max",
 ];
 
 /// Maximum number of samples in a chart series.
@@ -61,6 +76,15 @@ pub(crate) fn by_nines(publish: &Latencies, arrival: &Latencies) -> Vec<[f64; 3]
     steps.map(|nines| [nines, at(publish, nines), at(arrival, nines)]).collect()
 }
 
+/// Returns `producers.unread` from the resolved settings in a report directory, if they are readable.
+fn unread_limit(folder: &Path) -> Option<u64> {
+    let text = std::fs::read_to_string(folder.join(SETTINGS_FILE)).ok()?;
+    match Node::parse(&SETTINGS_FILE.into(), &text).ok()?.get("producers.unread")?.value {
+        Value::Whole(limit) => limit.try_into().ok(),
+        _ => None,
+    }
+}
+
 impl RunInfo {
     /// Returns the summary of `report`.
     pub fn of(report: &Report) -> Self {
@@ -73,10 +97,10 @@ impl RunInfo {
         let arrival = report.slowest().map_or_else(|| report.publish.total(), Timeline::total);
         Self {
             name: report.name.clone(),
-            headline: report.headline(),
+            headline: report.headline(None),
             began: date(report.began_at),
             machine: report.machine.clone(),
-            verdict: report.verdict.to_string(),
+            verdict: report.verdict_text(),
             is_good: report.verdict.is_good(),
             is_complete: !report.verdict.ending.stopped,
             disturbed: report.disturbed(),
@@ -125,7 +149,13 @@ impl RunInfo {
             file: crate::scenario::Origin::new(&shown, 0),
             why: error.to_string(),
         })?;
-        Self::parse(&Node::parse(&shown, &text)?)
+        let mut info = Self::parse(&Node::parse(&shown, &text)?)?;
+        // Another build may record throttling only in its resolved settings.
+        let note = throttle_note(unread_limit(folder).unwrap_or(0));
+        if !info.headline.contains(&note) {
+            info.headline.push_str(&note);
+        }
+        Ok(info)
     }
 
     fn parse(all: &Node) -> Result<Self, ScenarioError> {
@@ -146,9 +176,10 @@ impl RunInfo {
             };
             Ok::<Vec<[f64; 3]>, ScenarioError>(list(get(name)?).iter().map(point).collect())
         };
-        let metrics = METRICS.iter().filter_map(|(name, unit)| {
+        let known = METRICS.into_iter().chain(PROBE_METRICS.map(|name| (name, Unit::Micros)));
+        let metrics = known.filter_map(|(name, unit)| {
             let value = number(all.get("metrics")?.get(name)?);
-            Some(Metric { name, value, unit: *unit })
+            Some(Metric { name, value, unit })
         });
         let disturbed = list(get("disturbed")?).into_iter().map(|node| node.value);
         Ok(Self {

@@ -3,15 +3,19 @@
 mod chart;
 mod directory;
 mod info;
+mod outcome;
 mod page;
 
 use std::fmt;
 use std::time::{Duration, SystemTime};
 
+use folio_broker::PayloadFormat;
+
 pub(crate) use self::chart::{Axis, Chart, Line, Scale, Style, hue};
 pub(crate) use self::directory::percentile;
 pub use self::directory::{claim, write};
 pub use self::info::RunInfo;
+pub use self::outcome::Outcome;
 pub(crate) use self::page::{Page, escape};
 
 use crate::machine::{Before, Beside};
@@ -54,7 +58,7 @@ pub struct Report {
     pub most_backlog: u64,
     /// Message counts, sampled every 100 ms.
     pub samples: Vec<Sample>,
-    /// CPU time of the whole process, in nanoseconds per message.
+    /// CPU time of the process, excluding the sync probe, in nanoseconds per message.
     pub cpu: f64,
     /// CPU time by thread name, in nanoseconds per message. Empty if the platform does not report it.
     pub threads: Vec<(String, f64)>,
@@ -155,9 +159,11 @@ impl Unit {
 }
 
 impl Report {
-    /// Returns how well consumers kept up, or `None` if the run has no steady-state window.
+    /// Returns how well consumers kept up.
+    ///
+    /// Returns `None` if the run has no steady-state window or `producers.unread` throttles the producers.
     pub fn kept_up(&self) -> Option<KeptUp> {
-        let window = self.window?;
+        let window = self.window.filter(|_| self.settings.producers.unread == 0)?;
         #[expect(
             clippy::cast_possible_truncation,
             clippy::cast_sign_loss,
@@ -196,6 +202,11 @@ impl Report {
             all.push(Metric { name: "end to end p99", value: at(&arrival, 0.99), unit: Unit::Micros });
         }
         all.push(Metric { name: "most backlog", value: self.most_backlog as f64, unit: Unit::Messages });
+        all.extend(self.broker_cpu().map(|value| Metric {
+            name: info::BROKER_CPU,
+            value,
+            unit: Unit::Nanos,
+        }));
         all
     }
 
@@ -224,8 +235,36 @@ impl Report {
         (sum > 0.0).then_some(load / sum)
     }
 
+    /// Returns the CPU time of the broker's threads in nanoseconds per message, if available.
+    fn broker_cpu(&self) -> Option<f64> {
+        let broker = self.threads.iter().filter(|(name, _)| is_broker(name));
+        broker.map(|(_, nanos)| *nanos).reduce(|sum, nanos| sum + nanos)
+    }
+
+    /// Returns the verdict as text, which mentions order only if the run checked it.
+    fn verdict_text(&self) -> String {
+        let mut text = String::new();
+        // Writing to a string cannot fail.
+        let _written =
+            self.verdict.describe(&mut text, self.settings.consumers.sharing.keeps_keys_in_order());
+        text
+    }
+
+    fn write_text(
+        &self,
+        f: &mut fmt::Formatter<'_>,
+        headline: &str,
+        rows: &[(String, String)],
+    ) -> fmt::Result {
+        writeln!(f, "{}\n{headline}\n", self.name)?;
+        for (name, value) in rows {
+            writeln!(f, "  {name:<21} {value}")?;
+        }
+        write!(f, "\n{}", self.verdict_text())
+    }
+
     /// Returns a one-line description of the workload.
-    pub(crate) fn headline(&self) -> String {
+    fn headline(&self, format: Option<PayloadFormat>) -> String {
         let Settings { producers, consumers, payload_bytes, broker, topics, keys, .. } = &self.settings;
         let devices = if let Keys::Devices(count) = keys {
             format!("{} devices, ", short((*count).into()))
@@ -243,9 +282,18 @@ impl Report {
             Storage::Written => "written to disk",
             Storage::Memory => "in memory",
         };
+        let format = match format {
+            Some(PayloadFormat::Raw) => ", raw format",
+            Some(_) => ", entries format",
+            None => "",
+        };
+        let throttled = throttle_note(producers.unread);
         format!(
-            "{devices}{} producers, {applications}{} {} consumer{}{topics}, {} bytes per message, {storage}",
+            "{devices}{} producers on {} thread{}, {applications}{} {} consumer{}{topics}, \
+             {} bytes per message{format}, {storage}{throttled}",
             producers.count,
+            producers.threads,
+            if producers.threads > 1 { "s" } else { "" },
             consumers.count,
             consumers.sharing.name(),
             if consumers.count > 1 { "s" } else { "" },
@@ -259,15 +307,18 @@ impl Report {
         let mut row = |name: &str, value: String| rows.push((name.to_owned(), value));
         let stored = match self.window {
             Some(window) => format!(
-                "{} messages/s over {:.1} s of steady state, {:.3}x the publish rate",
+                "{} messages/s over {:.1} s of steady state",
                 count(whole(window.egress)),
                 window.seconds,
-                window.egress / window.ingress
             ),
             None => format!("{} messages/s (run too short for steady state)", count(whole(self.egress()))),
         };
         row("delivered", stored);
-        let kept_up = self.kept_up().map_or("unknown".to_owned(), |kept_up| kept_up.to_string());
+        let kept_up = match (self.kept_up(), self.settings.producers.unread) {
+            (Some(kept_up), _) => kept_up.to_string(),
+            (None, 0) => "unknown".to_owned(),
+            (None, _) => "not assessed: producers.unread throttles the producers".to_owned(),
+        };
         row("consumers kept up", kept_up);
         row(
             "peak backlog",
@@ -285,6 +336,9 @@ impl Report {
             .load_share()
             .map_or(String::new(), |load| format!(", {:.0}% in producers and consumers", load * 100.0));
         row("CPU time", format!("{} per message{load}", Unit::Nanos.show(self.cpu)));
+        if let Some(nanos) = self.broker_cpu() {
+            row("broker CPU time", format!("{} per message", Unit::Nanos.show(nanos)));
+        }
         let threads = self.threads_by_time().into_iter().map(|(name, nanos)| format!("{name} {nanos:.0}"));
         let threads: Vec<_> = threads.take(6).collect();
         if !threads.is_empty() {
@@ -318,6 +372,16 @@ impl Report {
     }
 }
 
+/// Returns the suffix of a headline for a `producers.unread` limit, or an empty string if it is 0.
+fn throttle_note(unread: u64) -> String {
+    if unread == 0 { String::new() } else { format!(", throttled at {} unread entries", count(unread)) }
+}
+
+/// Returns `true` if `name` is the name of a broker pool, or of a storage or timer thread.
+fn is_broker(name: &str) -> bool {
+    matches!(name, "ledger" | "dispatch" | "eviction") || name.starts_with("folio-")
+}
+
 /// Returns `true` if `name` is the name of a load generator (producer or consumer) thread.
 pub(crate) fn is_load(name: &str) -> bool {
     name.starts_with("producer") || name.starts_with("consumer")
@@ -334,11 +398,7 @@ fn whole(rate: f64) -> u64 {
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "{}\n{}\n", self.name, self.headline())?;
-        for (name, value) in self.rows() {
-            writeln!(f, "  {name:<21} {value}")?;
-        }
-        write!(f, "\n{}", self.verdict)
+        self.write_text(f, &self.headline(None), &self.rows())
     }
 }
 

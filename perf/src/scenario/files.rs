@@ -12,10 +12,11 @@ macro_rules! shipped {
 }
 
 /// The names and YAML sources of the built-in scenarios.
-static SHIPPED: [(&str, &str); 23] = shipped![
+static SHIPPED: [(&str, &str); 24] = shipped![
     "defaults"
     "key-shared-500x20"
     "key-shared-restarts"
+    "moderate-load"
     "read-completion-isolation"
     "read-completion-isolation-shared"
     "read-completion-isolation-failover"

@@ -13,7 +13,7 @@ pub use self::files::shipped;
 pub use self::tree::Origin;
 pub(crate) use self::tree::{Node, Value};
 
-use crate::settings::Settings;
+use crate::settings::{ExtraSettings, Settings};
 
 /// An error from loading a scenario or a run summary.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -126,6 +126,7 @@ pub struct Scenario {
     pub settings: Settings,
     /// The source files in merge order, starting with the defaults.
     pub files: Vec<ScenarioFile>,
+    pub(crate) extra: ExtraSettings,
     resolved: Node,
 }
 
@@ -154,7 +155,8 @@ impl Scenario {
         }
         known::fit(&known, &mut complete)?;
         let settings = Settings::read(&complete)?;
-        Ok(Self { name: source, settings, files: files.into_files(), resolved: complete })
+        let extra = ExtraSettings::read(&complete, &settings)?;
+        Ok(Self { name: source, settings, extra, files: files.into_files(), resolved: complete })
     }
 
     /// Returns the resolved settings as a runnable YAML scenario.

@@ -196,7 +196,7 @@ fn files_of_the_users_extend_those_that_are_shipped() {
 
 #[test]
 fn each_file_in_the_folder_is_shipped_and_is_a_scenario() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scenarios");
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("scenarios");
     let files: Vec<_> = std::fs::read_dir(folder).unwrap().map(|file| file.unwrap().path()).collect();
     let mut names: Vec<_> = shipped().map(|(name, _)| name).collect();
     names.sort_unstable();

@@ -7,6 +7,8 @@ mod read;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use folio_broker::PayloadFormat;
+
 use crate::kind::Sharing;
 
 /// The thread on which reads complete.
@@ -83,7 +85,7 @@ pub struct Producers {
     /// Maximum in-flight messages across all producers. Defaults to `u32::MAX`.
     pub all_outstanding: u32,
     /// Producers pause while a subscription has more unread entries than this; 0 disables the limit. Defaults
-    /// to 50,000.
+    /// to 0. A run with a limit has no keep-up verdict.
     pub unread: u64,
     /// Maximum messages per entry. All messages of an entry have the same key. Defaults to 1.
     pub batch: u32,
@@ -207,12 +209,30 @@ pub struct Settings {
     pub fault: Option<Fault>,
 }
 
-impl Settings {
-    /// Returns `true` if messages are published as Pulsar entries instead of raw payloads.
-    pub(crate) fn has_entries(&self) -> bool {
-        self.broker.deduplication || self.producers.batch > 1
-    }
+/// The settings that are not fields of [`Settings`], which is exhaustive.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ExtraSettings {
+    pub(crate) format: PayloadFormat,
+    pub(crate) sync_probe: bool,
+}
 
+impl ExtraSettings {
+    /// Returns the path of a setting that is incompatible with `settings`, and the reason.
+    pub(crate) fn conflict(self, settings: &Settings) -> Option<(&'static str, &'static str)> {
+        let is_raw = self.format == PayloadFormat::Raw;
+        if is_raw && settings.producers.batch > 1 {
+            Some(("broker.format", "must be entries if `producers.batch` is greater than 1, got raw"))
+        } else if is_raw && settings.broker.deduplication {
+            Some(("broker.format", "must be entries if `broker.deduplication` is true, got raw"))
+        } else if self.sync_probe && settings.broker.storage == Storage::Memory {
+            Some(("syncProbe", "must be false if `broker.storage` is memory"))
+        } else {
+            None
+        }
+    }
+}
+
+impl Settings {
     /// Returns the total number of keys.
     pub(crate) fn all_keys(&self) -> u32 {
         match self.keys {

@@ -4,9 +4,11 @@ use std::fmt::Display;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use folio_broker::PayloadFormat;
+
 use super::{
-    Acknowledge, BrokerSettings, Completion, Consumers, Fault, Handover, Keys, Producers, Restarts, Settings,
-    Storage, WarmUp,
+    Acknowledge, BrokerSettings, Completion, Consumers, ExtraSettings, Fault, Handover, Keys, Producers,
+    Restarts, Settings, Storage, WarmUp,
 };
 use crate::kind::Sharing;
 use crate::payload;
@@ -77,6 +79,17 @@ impl Look<'_> {
             let names: Vec<_> = known.iter().map(|(name, _)| *name).collect();
             self.invalid(path, &format!("one of [{}]", names.join(", ")))
         })
+    }
+}
+
+impl ExtraSettings {
+    /// Reads the extra settings of a resolved scenario and checks them against `settings`.
+    pub(crate) fn read(scenario: &Node, settings: &Settings) -> Result<Self, ScenarioError> {
+        let look = Look(scenario);
+        let formats = [("entries", PayloadFormat::Entries), ("raw", PayloadFormat::Raw)];
+        let extra =
+            Self { format: look.one_of("broker.format", &formats)?, sync_probe: look.flag("syncProbe")? };
+        extra.conflict(settings).map_or(Ok(extra), |(path, why)| Err(look.wrong(path, why)))
     }
 }
 
