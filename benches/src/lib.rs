@@ -15,8 +15,8 @@
 //! cargo bench -- --test                                         # one short trial of each
 //! ```
 //!
-//! Do not add `--workspace`. It can enable the other crates' test features in the measured code, and then
-//! `cargo bench`, `callgrind` and timed `ratios` runs refuse to start.
+//! Without `-p folio-benches`, the other crates can enable test pause points in the measured code. `cargo bench`
+//! then prints a note, and `callgrind` and timed `ratios` runs refuse to start.
 #![forbid(unsafe_code)]
 #![allow(
     clippy::disallowed_types,
