@@ -61,10 +61,11 @@ impl Side {
     }
 }
 
-/// Returns `true` if `named` is an existing file without the `.yaml` extension.
+/// Returns `true` if `named` is an existing file without a YAML or JSON extension.
 fn is_program(named: &str) -> bool {
     let path = Path::new(named);
-    path.is_file() && path.extension().is_none_or(|ending| ending != "yaml")
+    let extension = path.extension().unwrap_or_default();
+    path.is_file() && !["yaml", "yml", "json"].iter().any(|known| extension.eq_ignore_ascii_case(known))
 }
 
 /// Splits `named` at commas. A piece without `=` continues the previous value, as in `c=[1,2]`.
@@ -159,6 +160,17 @@ impl Compare {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn scenario_files_are_not_programs() {
+        let folder = TempDir::new().unwrap();
+        for (name, expected) in [("a.yml", false), ("b.YAML", false), ("c.json", false), ("folio-0.1", true)]
+        {
+            let path = folder.path().join(name);
+            std::fs::write(&path, "").unwrap();
+            assert_eq!(is_program(path.to_str().unwrap()), expected, "{name}");
+        }
+    }
 
     #[test]
     fn sides_are_scenarios_settings_or_programs() {

@@ -102,7 +102,7 @@ fn what_makes_no_run_is_told_with_its_place_and_exits_with_2() {
     for (arguments, says) in [
         (&["run", "key-shared"][..], "folio: scenario: no file or built-in scenario named `key-shared`"),
         (&["run", "--set", "storage=memory"], "unknown setting `storage`; did you mean `broker.storage`?"),
-        (&["run", "--set", "topics=many"], "folio: --set topics=many: expected an integer"),
+        (&["run", "--set", "topics=many"], "folio: --set topics=many: `topics` must be an integer"),
         (&["run", "--extends", "nowhere"], "folio: --extends: no file or built-in scenario named `nowhere`"),
         (&["compare", "key-shared-500x20"], "error: "),
         (

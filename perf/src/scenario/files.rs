@@ -3,7 +3,10 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::{Changes, Node, Origin, ScenarioError, ScenarioFile, Value, known};
+use super::{Changes, Node, Origin, ScenarioError, ScenarioFile, Value, input, known};
+
+/// Maximum number of `extends` references followed for one scenario, counting repeats. Also bounds recursion.
+const MAX_EXTENDS: usize = 256;
 
 macro_rules! shipped {
     ($($name:literal)*) => {
@@ -67,11 +70,12 @@ enum Source {
 }
 
 impl Source {
-    /// Looks for `name`, then `name.yaml`, in `folder`. Returns `None` if neither is a file.
+    /// Looks for `name`, `name.yaml` and `name.yml` in `folder`, and returns the first that is a file.
     fn file(folder: &Path, name: &str) -> Option<Self> {
-        let path = folder.join(name);
-        let with_ending = folder.join(format!("{name}.yaml"));
-        let path = [path, with_ending].into_iter().find(|path| path.is_file())?;
+        // `catch-up.yml` may extend the built-in `catch-up`, so it must not shadow that name.
+        let endings = ["", ".yaml"].into_iter().chain(find_shipped(name).is_none().then_some(".yml"));
+        let path =
+            endings.map(|ending| folder.join(format!("{name}{ending}"))).find(|path| path.is_file())?;
         let real = path.canonicalize().ok()?;
         Some(Self::File(path, real))
     }
@@ -110,6 +114,8 @@ pub(super) struct Files {
     read: Vec<(Source, ScenarioFile)>,
     /// The current `extends` chain, for cycle detection.
     open: Vec<Source>,
+    /// Number of `extends` references followed so far.
+    extended: usize,
 }
 
 impl Files {
@@ -146,16 +152,14 @@ impl Files {
         let shown: Arc<str> = source.shown().into();
         let text = match source {
             Source::Shipped(_, text) => (*text).to_owned(),
-            Source::File(_, real) => std::fs::read_to_string(real).map_err(|error| {
-                ScenarioError::Unreadable { file: Origin::new(&shown, 0), why: error.to_string() }
+            Source::File(_, real) => input::read(real).map_err(|error| ScenarioError::Unreadable {
+                file: Origin::new(&shown, 0),
+                why: error.to_string(),
             })?,
         };
-        let mut own = Node::parse(&shown, &text)?;
-        let Value::Section(_) = own.value else {
-            return Err(own.origin.wrong(format!("a scenario must be a mapping, got {}", own.value.is_a())));
-        };
+        let mut own = input::parse(&shown, &text, &defaults()?)?;
         self.open.push(source.clone());
-        let mut all = Node { value: Value::Section(Vec::new()), origin: own.origin.clone() };
+        let mut all = Node::new(Value::Section(Vec::new()), own.origin.clone());
         if let Some(extends) = own.take("extends") {
             for (name, at) in parents(&extends)? {
                 let beside = source.folder().and_then(|folder| Source::file(folder, &name));
@@ -166,6 +170,11 @@ impl Files {
                     let mut files: Vec<_> = self.open[first..].iter().map(Source::shown).collect();
                     files.push(parent.shown());
                     return Err(ScenarioError::Circle { at, files });
+                }
+                self.extended += 1;
+                if self.extended > MAX_EXTENDS {
+                    let why = format!("`extends` must load at most {MAX_EXTENDS} files, counting repeats");
+                    return Err(at.wrong(why));
                 }
                 all.merge(self.read(&parent)?);
             }

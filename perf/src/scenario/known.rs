@@ -1,8 +1,8 @@
 //! Checks setting names and types, using `defaults.yaml` as the schema.
 
-use super::{Node, ScenarioError, Value};
+use super::{Node, ScenarioError, Value, scalar};
 
-/// Checks `written` against the schema `known`, converting integers where floats are expected.
+/// Checks `written` against the schema `known`, and converts each scalar to its setting's type.
 pub(super) fn fit(known: &Node, written: &mut Node) -> Result<(), ScenarioError> {
     let Value::Section(_) = written.value else {
         return Err(written
@@ -24,9 +24,10 @@ fn fit_section(all: &Node, known: &Node, written: &mut Node, path: &str) -> Resu
         };
         match (&expected.value, &node.value) {
             (Value::Section(_), Value::Section(_)) => fit_section(all, expected, node, &path)?,
-            #[expect(clippy::cast_precision_loss, reason = "valid float settings are far below 2^53")]
-            (Value::Number(_), Value::Whole(whole)) => node.value = Value::Number(*whole as f64),
-            (one, other) if std::mem::discriminant(one) == std::mem::discriminant(other) => {}
+            (like, _) if node.typed.is_some() => {
+                node.value =
+                    scalar::parse(&path, like, node.typed.as_deref().unwrap_or_default(), &node.origin)?;
+            }
             (one, other) => {
                 let why = format!("`{path}` must be {}, got {}", one.is_a(), other.is_a());
                 return Err(node.origin.wrong(why));

@@ -2,14 +2,17 @@
 //!
 //! A scenario overrides the files named by its `extends` key, which are looked up in its directory and then
 //! among the [built-in scenarios](shipped). Mappings are merged, other values are replaced, and `null` resets
-//! an inherited setting to its default. [`Changes`] are applied last.
+//! an inherited setting to its default. An empty section changes nothing. [`Changes`] are applied last.
 
 mod files;
+mod input;
 mod known;
 mod overrides;
+mod scalar;
 mod tree;
 
 pub use self::files::shipped;
+pub(crate) use self::scalar::unit;
 pub use self::tree::Origin;
 pub(crate) use self::tree::{Node, Value};
 
@@ -135,7 +138,8 @@ impl Scenario {
     ///
     /// # Errors
     /// Returns an error with its source location if a file is missing, unreadable or malformed, if `extends`
-    /// forms a cycle, or if a setting is unknown or invalid.
+    /// forms a cycle or loads more than 256 files, if a file exceeds 1 MiB, or if a setting is unknown or
+    /// invalid.
     pub fn find(name: &str, changes: &Changes) -> Result<Self, ScenarioError> {
         let mut files = files::Files::default();
         let (mut all, source) = files.load(name, changes)?;
@@ -148,6 +152,10 @@ impl Scenario {
             all.merge(small);
         }
         let mut complete = known.clone();
+        if let Some(description) = complete.get_mut("description") {
+            description.value = Value::Text(source.clone());
+            description.typed = Some(source.clone());
+        }
         complete.merge(all);
         overrides::from_environment(&mut complete, &changes.environment)?;
         for setting in &changes.set {

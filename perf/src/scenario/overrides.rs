@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{Node, Origin, ScenarioError, Value, known, suggestion};
+use super::{Node, Origin, ScenarioError, Value, files, known, scalar, suggestion};
 
 /// Prefix of the environment variables. The all-lowercase form is also accepted.
 const PREFIX: &str = "FOLIO_PERF_";
@@ -15,6 +15,7 @@ pub(super) fn set(root: &mut Node, setting: &str) -> Result<(), ScenarioError> {
     let Some((path, text)) = setting.split_once('=') else {
         return Err(origin.wrong("expected PATH=VALUE"));
     };
+    let path = path.trim();
     let (sections, name) = path.rsplit_once('.').unwrap_or(("", path));
     let near = known::near(root, path);
     let mut section = root;
@@ -27,24 +28,41 @@ pub(super) fn set(root: &mut Node, setting: &str) -> Result<(), ScenarioError> {
             }
         };
     }
-    let value = match section.get_mut(name).map(|found| &found.value) {
-        Some(before @ (Value::Flag(_) | Value::Whole(_) | Value::Number(_) | Value::Text(_))) => {
-            keep_kind(before, text, &origin)?
-        }
-        _ => Node::parse(&Arc::from(format!("--set {setting}")), text)?.value,
-    };
-    let new = Node { value, origin };
     if let Some(found) = section.get_mut(name) {
-        *found = new;
-    } else if let Value::Section(all) = &mut section.value {
-        all.push((name.to_owned(), new));
+        return assign(found, path, text, origin);
+    }
+    if let Value::Section(all) = &mut section.value {
+        all.push((name.to_owned(), parse_yaml(text, origin)?));
     }
     Ok(())
 }
 
-fn keep_kind(before: &Value, text: &str, origin: &Origin) -> Result<Value, ScenarioError> {
-    let refused = || origin.wrong(format!("expected {}, got {text:?}", before.is_a()));
-    before.same_kind(text).ok_or_else(refused)
+fn parse_yaml(text: &str, origin: Origin) -> Result<Node, ScenarioError> {
+    let node = Node::parse(&Arc::from(origin.to_string()), text)?;
+    Ok(Node { origin, ..node })
+}
+
+/// Applies `text` to the existing setting or section `node`, which is at `path`.
+fn assign(node: &mut Node, path: &str, text: &str, origin: Origin) -> Result<(), ScenarioError> {
+    let is_null = !text.is_empty() && Value::plain(text) == Value::Null && !scalar::is_free_text(path);
+    let defaults = files::defaults()?;
+    if is_null && let Some(default) = defaults.get(path) {
+        *node = Node { origin, ..default.clone() };
+    } else if matches!(node.value, Value::Section(_) | Value::List(_)) {
+        let new = parse_yaml(text, origin)?;
+        if !new.is_blank() {
+            node.merge(new);
+        }
+        // Restore the defaults of the keys that a nested `null` removed.
+        if let Some(default) = defaults.get(path) {
+            let merged = std::mem::replace(node, default.clone());
+            node.merge(merged);
+        }
+    } else {
+        let value = scalar::parse(path, &node.value, text, &origin)?;
+        *node = Node { value, origin, typed: Some(text.to_owned()) };
+    }
+    Ok(())
 }
 
 /// Applies overrides from environment variables. Each must name an existing scalar and match its type.
@@ -58,14 +76,14 @@ pub(super) fn from_environment(root: &mut Node, variables: &[(String, String)]) 
         let path = path.to_lowercase();
         let parts: Vec<_> = path.split('_').collect();
         let names = find(root, &parts);
+        let setting = names.as_deref().unwrap_or_default().join(".");
         let found =
             names.and_then(|names| names.iter().try_fold(&mut *root, |node, name| node.get_mut(name)));
         let Some(found) = found else {
             let near = known::near(root, &parts.join("."));
             return Err(ScenarioError::Unknown { at: origin, path, near });
         };
-        let value = keep_kind(&found.value, text, &origin)?;
-        *found = Node { value, origin };
+        assign(found, &setting, text, origin)?;
     }
     Ok(())
 }

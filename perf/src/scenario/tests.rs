@@ -52,7 +52,7 @@ fn overrides_keep_the_kind_of_what_they_replace() {
     };
     assert_eq!(
         refused("FOLIO_PERF_MESSAGES", "many"),
-        "FOLIO_PERF_MESSAGES: expected an integer, got \"many\""
+        "FOLIO_PERF_MESSAGES: `messages` must be an integer such as 500, 10k or 1e6, got \"many\""
     );
     assert_eq!(refused("FOLIO_PERF_BROKER", "1"), "FOLIO_PERF_BROKER: unknown setting `broker`");
     assert_eq!(
@@ -63,8 +63,11 @@ fn overrides_keep_the_kind_of_what_they_replace() {
         ("messages", "expected PATH=VALUE"),
         ("nowhere.messages=1", "unknown section `nowhere`; did you mean `messages`?"),
         ("messages.more=1", "unknown section `messages`"),
-        ("quiet=1", "expected true or false, got \"1\""),
-        ("rate=fast", "expected a number, got \"fast\""),
+        ("quiet=1", "`quiet` must be true or false, got \"1\""),
+        (
+            "rate=fast",
+            "`rate` must be a whole number of messages per second such as 500 or 30k, got \"fast\"",
+        ),
     ] {
         let error = overrides::set(&mut all, setting).unwrap_err();
         assert_eq!(error.to_string(), format!("--set {setting}: {why}"));
@@ -129,7 +132,7 @@ fn errors_name_file_and_line() {
         ("extends: 5", "run.yaml:1: `extends` requires non-blank file names, got an integer"),
         ("extends:\n- \" \"", "run.yaml:2: `extends` requires non-blank file names, got a string"),
         ("- a\n- b", "run.yaml:1: a scenario must be a mapping, got a list"),
-        ("", "run.yaml:1: a scenario must be a mapping, got null"),
+        ("", "run.yaml:1: the file has no settings"),
         ("messages: 1\nmessages: 2", "run.yaml:2: duplicate key `messages`, first defined at run.yaml:1"),
         ("messages: 1\n---\nmessages: 2", "run.yaml:2: multiple YAML documents are not supported"),
         ("topics: &a 1\nseed: *a", "run.yaml:2: YAML aliases are not supported; use `extends` instead"),
@@ -140,7 +143,7 @@ fn errors_name_file_and_line() {
         ("zebra: 1", "run.yaml:1: unknown setting `zebra`"),
         ("broker.cache: 1", "run.yaml:1: dotted key `broker.cache` is not supported; use nested keys"),
         ("small:\n  broker:\n    zebra: 1", "run.yaml:3: unknown setting `broker.zebra`"),
-        ("messages: lots", "run.yaml:1: `messages` must be an integer, got a string"),
+        ("messages: lots", "run.yaml:1: `messages` must be an integer such as 500, 10k or 1e6, got \"lots\""),
         ("broker:\n  - 1", "run.yaml:1: `broker` must be a mapping, got a list"),
         ("broker:\n  storage: tape", "run.yaml:2: `broker.storage` must be one of [synced, written, memory], got \"tape\""),
         ("topics: 0", "run.yaml:1: `topics` must be an integer from 1 to 100000, got 0"),

@@ -10,6 +10,8 @@ use super::ScenarioError;
 
 /// Maximum nesting depth of mappings and lists.
 const MOST_DEPTH: usize = 32;
+/// Maximum number of keys in a mapping. Keys are searched linearly.
+const MAX_KEYS: usize = 1_000;
 
 /// The source location of a value: a file and line, a command-line option or an environment variable.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,7 +68,7 @@ impl Value {
     }
 
     /// Parses an unquoted scalar, inferring its type.
-    fn plain(text: &str) -> Self {
+    pub(super) fn plain(text: &str) -> Self {
         match text {
             "" | "~" | "null" | "Null" | "NULL" => return Self::Null,
             "true" | "True" | "TRUE" => return Self::Flag(true),
@@ -84,19 +86,6 @@ impl Value {
         }
         Self::Text(text.to_owned())
     }
-
-    /// Parses `text` as a scalar of the same type as `self`. Returns `None` on a type mismatch.
-    pub(crate) fn same_kind(&self, text: &str) -> Option<Self> {
-        match (self, Self::plain(text)) {
-            (Self::Text(_), _) => Some(Self::Text(text.to_owned())),
-            (Self::Flag(_), value @ Self::Flag(_))
-            | (Self::Whole(_), value @ Self::Whole(_))
-            | (Self::Number(_), value @ Self::Number(_)) => Some(value),
-            #[expect(clippy::cast_precision_loss, reason = "valid float settings are far below 2^53")]
-            (Self::Number(_), Self::Whole(whole)) => Some(Self::Number(whole as f64)),
-            _ => None,
-        }
-    }
 }
 
 /// A value with its source location.
@@ -104,16 +93,28 @@ impl Value {
 pub(crate) struct Node {
     pub(crate) value: Value,
     pub(crate) origin: Origin,
+    /// The source text of a scalar.
+    pub(crate) typed: Option<String>,
 }
 
 impl Node {
+    /// Creates a node without source text.
+    pub(super) fn new(value: Value, origin: Origin) -> Self {
+        Self { value, origin, typed: None }
+    }
+
+    /// Returns `true` if the value was omitted, as opposed to an explicit `null`.
+    pub(super) fn is_blank(&self) -> bool {
+        self.value == Value::Null && self.typed.as_deref().is_none_or(str::is_empty)
+    }
+
     /// Parses a single YAML or JSON document. `source` names it in errors.
     pub(crate) fn parse(source: &Arc<str>, text: &str) -> Result<Self, ScenarioError> {
         let mut events = Events { parser: Parser::new_from_str(text), source };
         let node = loop {
             match events.next()? {
                 (Event::StreamStart | Event::DocumentStart(_), _) => {}
-                (Event::StreamEnd, origin) => return Ok(Self { value: Value::Null, origin }),
+                (Event::StreamEnd, origin) => return Ok(Self::new(Value::Null, origin)),
                 (event, origin) => break events.node(event, origin, 0)?,
             }
         };
@@ -128,7 +129,7 @@ impl Node {
 
     /// Creates a node with a placeholder location.
     pub(crate) fn made(value: Value) -> Self {
-        Self { value, origin: Origin::of("<generated>") }
+        Self::new(value, Origin::of("<generated>"))
     }
 
     /// Returns the entries of a mapping, or an empty slice for any other type.
@@ -157,12 +158,12 @@ impl Node {
 
     /// Merges `over` into `self`. Mappings merge recursively, null removes a key, and other values replace.
     pub(crate) fn merge(&mut self, over: Self) {
-        let Self { value: Value::Section(above), origin } = over else {
+        let Self { value: Value::Section(above), origin, .. } = over else {
             *self = over;
             return;
         };
         if !matches!(self.value, Value::Section(_)) {
-            *self = Self { value: Value::Section(Vec::new()), origin };
+            *self = Self::new(Value::Section(Vec::new()), origin);
         }
         let Value::Section(below) = &mut self.value else { return };
         for (name, node) in above {
@@ -173,7 +174,7 @@ impl Node {
                 None if node.value == Value::Null => {}
                 None => {
                     // Merge into an empty node to strip nested nulls.
-                    let mut new = Self { value: Value::Null, origin: node.origin.clone() };
+                    let mut new = Self::new(Value::Null, node.origin.clone());
                     new.merge(node);
                     below.push((name, new));
                 }
@@ -257,6 +258,7 @@ impl<'a> Events<'a> {
         if depth > MOST_DEPTH {
             return Err(origin.wrong(format!("nesting exceeds {MOST_DEPTH} levels")));
         }
+        let typed = if let Event::Scalar(text, ..) = &event { Some(text.to_string()) } else { None };
         let value = match event {
             Event::Scalar(.., Some(_))
             | Event::SequenceStart(_, Some(_))
@@ -280,7 +282,7 @@ impl<'a> Events<'a> {
             }
             _ => return Err(origin.wrong("expected a value")),
         };
-        Ok(Node { value, origin })
+        Ok(Node { value, origin, typed })
     }
 
     fn section(&mut self, depth: usize) -> Result<Vec<(String, Node)>, ScenarioError> {
@@ -292,6 +294,9 @@ impl<'a> Events<'a> {
                 Event::Scalar(name, ..) => name.into_owned(),
                 _ => return Err(origin.wrong("expected a scalar key")),
             };
+            if all.len() == MAX_KEYS {
+                return Err(origin.wrong(format!("a mapping must have at most {MAX_KEYS} keys")));
+            }
             if let Some((_, first)) = all.iter().find(|(other, _)| *other == name) {
                 return Err(
                     origin.wrong(format!("duplicate key `{name}`, first defined at {}", first.origin))

@@ -12,7 +12,7 @@ use super::{
 };
 use crate::kind::Sharing;
 use crate::payload;
-use crate::scenario::{Node, ScenarioError, Value};
+use crate::scenario::{Node, ScenarioError, Value, unit};
 
 /// Maximum entries per in-memory ledger, so that a trimmed ledger's memory is reused while still CPU-cached.
 const LEDGER_ENTRIES_IN_MEMORY: u64 = 10_000;
@@ -39,7 +39,11 @@ impl Look<'_> {
     /// Returns an error that states the `expected` and the actual value of a setting.
     fn invalid(&self, path: &str, expected: &str) -> ScenarioError {
         match self.node(path) {
-            Ok(node) => self.wrong(path, &format!("must be {expected}, got {}", node.to_json())),
+            Ok(node) => {
+                let typed = node.typed.as_deref().unwrap_or_default();
+                let quote = if matches!(node.value, Value::Text(_)) { "\"" } else { "" };
+                self.wrong(path, &format!("must be {expected}, got {quote}{}{quote}", typed.escape_debug()))
+            }
             Err(error) => error,
         }
     }
@@ -52,7 +56,7 @@ impl Look<'_> {
         let value =
             if let Value::Whole(value) = self.node(path)?.value { T::try_from(value).ok() } else { None };
         value.filter(|value| range.contains(value)).ok_or_else(|| {
-            self.invalid(path, &format!("an integer from {} to {}", range.start(), range.end()))
+            self.invalid(path, &format!("an integer from {} to {}{}", range.start(), range.end(), unit(path)))
         })
     }
 
