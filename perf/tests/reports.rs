@@ -3,7 +3,7 @@
 
 use folio_perf::compare::Comparison;
 use folio_perf::report::RunInfo;
-use folio_perf::{Changes, Outcome, Runner, Scenario, Window, scenario};
+use folio_perf::{Changes, Outcome, Runner, Sample, Scenario, Window, scenario};
 use tempfile::TempDir;
 
 /// Runs a short scenario with one setting changed, and writes its report to a temporary directory.
@@ -91,4 +91,21 @@ fn incompatible_settings_are_rejected_by_name() {
         let error = Scenario::find("defaults", &Changes::set(settings)).unwrap_err().to_string();
         assert!(settings.iter().all(|setting| error.contains(setting.split_once('=').unwrap().0)), "{error}");
     }
+}
+
+#[test]
+fn throughput_chart_omits_the_last_partial_sample() {
+    let mut report = run("broker.storage=memory").0.report;
+    let samples = [(1.0, 10), (2.0, 20), (2.01, 20)];
+    report.samples = samples.map(|(at, stored)| Sample { at, stored, received: stored }).into();
+    assert_eq!(RunInfo::of(&report).rates, [[1.0, 10.0, 10.0], [2.0, 10.0, 10.0]]);
+}
+
+#[test]
+fn scenario_name_is_escaped_in_markdown() {
+    let (mut outcome, _) = run("broker.storage=memory");
+    outcome.report.name = "<img src=x>![](y)".to_owned();
+    let folder = TempDir::new().unwrap();
+    outcome.write(&Scenario::find("defaults", &Changes::default()).unwrap(), folder.path()).unwrap();
+    assert!(read(&folder, "README.md").starts_with(r"# &lt;img src=x&gt;!\[\](y)"));
 }

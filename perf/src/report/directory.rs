@@ -220,9 +220,26 @@ fn page(outcome: &Outcome, scenario: &Scenario, charts: &[(&str, Chart)]) -> Str
     page.finish()
 }
 
+/// Escapes HTML and inline Markdown syntax in a line of text.
+fn escape_markdown(text: &str) -> String {
+    let mut escaped = String::new();
+    for character in super::escape(text).chars() {
+        if "\\`*_[]".contains(character) {
+            escaped.push('\\');
+        }
+        escaped.push(if character.is_control() { ' ' } else { character });
+    }
+    escaped
+}
+
 fn readme(outcome: &Outcome, charts: &[(&str, Chart)]) -> String {
     let report = &outcome.report;
-    let mut text = format!("# {}\n\n{}\n\n{}\n\n", report.name, outcome.headline(), report.verdict_text());
+    let mut text = format!(
+        "# {}\n\n{}\n\n{}\n\n",
+        escape_markdown(&report.name),
+        outcome.headline(),
+        report.verdict_text()
+    );
     let mut put = |line: String| text.push_str(&line);
     put(format!("{}, {}\n\n| | |\n|---|---|\n", date(report.began_at), report.machine));
     for (name, value) in outcome.rows() {

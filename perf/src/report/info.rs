@@ -88,7 +88,10 @@ fn unread_limit(folder: &Path) -> Option<u64> {
 impl RunInfo {
     /// Returns the summary of `report`.
     pub fn of(report: &Report) -> Self {
-        let samples = fewer(&report.samples, POINTS);
+        // The last sample marks the end of the run and covers only part of an interval. Omit it, unless that
+        // would leave too few points for a line.
+        let full = report.samples.len() - usize::from(report.samples.len() > 2);
+        let samples = fewer(&report.samples[..full], POINTS);
         let rates = samples.windows(2).map(|two| {
             let seconds = (two[1].at - two[0].at).max(1e-9);
             let rate = |from: u64, to: u64| to.saturating_sub(from) as f64 / seconds;
