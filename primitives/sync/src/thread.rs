@@ -1,9 +1,12 @@
 //! Thread spawning, parking and yielding for the active backend (std, loom or shuttle).
 
+#[cfg(loom)]
+mod loom_backend;
+
 use std::fmt;
 
 #[cfg(loom)]
-use loom::thread as raw;
+use loom_backend as raw;
 #[cfg(shuttle)]
 use shuttle::thread as raw;
 #[cfg(not(any(loom, shuttle)))]
