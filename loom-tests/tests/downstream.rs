@@ -1,0 +1,112 @@
+//! Examples of testing each Folio primitive with loom, using only public APIs.
+//!
+//! Copy this file into your crate's `tests` directory. The `folio-sync` README describes the setup.
+//! Run it with `LOOM_MAX_PREEMPTIONS=3`, because loom's search is unbounded by default.
+#![cfg(loom)]
+
+use folio_cache::{EvictionOptions, EvictionQueue, RangeCache};
+use folio_completer::{InlineCompleter, Policy};
+use folio_executor::{BatchingExecutor, OrderedExecutor};
+use folio_sync::time::Instant;
+use folio_sync::{Executor, Job, Rejected};
+use folio_turn::{Demand, Next, Stranded, Turn, Work};
+use loom::sync::Arc;
+use loom::sync::atomic::AtomicU32;
+// The counters are Relaxed, so the assertions rely on the ordering that the primitives provide.
+use loom::sync::atomic::Ordering::Relaxed;
+use loom::thread;
+
+#[test]
+fn executor_flush_waits_for_submitted_tasks() {
+    loom::model(|| {
+        let written = Arc::new(AtomicU32::new(0));
+        let output = Arc::clone(&written);
+        let pool = OrderedExecutor::builder().threads(1).build().unwrap();
+        let writer = BatchingExecutor::builder(move |value: u32| output.store(value, Relaxed))
+            .build(pool.worker("log").clone())
+            .unwrap();
+
+        writer.submit(7).unwrap();
+        writer.close();
+        writer.flush().wait().unwrap();
+        assert_eq!(written.load(Relaxed), 7);
+
+        drop(writer);
+        assert!(pool.join().unwrap().is_empty());
+    });
+}
+
+#[test]
+fn completer_runs_an_affine_completion_on_its_worker() {
+    loom::model(|| {
+        let pool = OrderedExecutor::builder().threads(1).build().unwrap();
+        let completer = InlineCompleter::builder(Policy::Affine, pool.worker("log").clone()).build();
+        let (sender, receiver) = loom::sync::mpsc::channel();
+
+        completer.complete(move || sender.send(thread::current().id()).unwrap()).unwrap();
+
+        assert_ne!(receiver.recv().unwrap(), thread::current().id());
+        assert!(pool.join().unwrap().is_empty());
+    });
+}
+
+/// Runs every job immediately on the submitting thread.
+struct CallerRuns;
+
+impl Executor for CallerRuns {
+    fn submit(&self, job: Job) -> Result<(), Rejected<Job>> {
+        job.run();
+        Ok(())
+    }
+}
+
+/// Resets a count of pending requests in each step.
+struct Drain(Arc<AtomicU32>);
+
+impl Work for Drain {
+    fn step(&mut self, _turn: &Turn<Self>, _demand: Demand) -> Next {
+        self.0.swap(0, Relaxed);
+        Next::Idle
+    }
+
+    fn stranded(_: Stranded<Self>) {
+        unreachable!("`CallerRuns` never rejects a job");
+    }
+}
+
+#[test]
+fn turn_serves_every_request() {
+    loom::model(|| {
+        let pending = Arc::new(AtomicU32::new(0));
+        let turn = Turn::builder(Drain(Arc::clone(&pending))).yield_to(CallerRuns);
+        let requests = Arc::clone(&pending);
+        let request = move || {
+            requests.fetch_add(1, Relaxed);
+            if turn.record(Demand::soft(0)).must_run() {
+                turn.join().unwrap();
+            }
+        };
+
+        let other = thread::spawn(request.clone());
+        request();
+        other.join().unwrap();
+
+        assert_eq!(pending.load(Relaxed), 0);
+    });
+}
+
+#[test]
+fn cache_read_racing_a_removal_returns_the_value_or_nothing() {
+    loom::model(|| {
+        let queue = EvictionQueue::new(EvictionOptions::default());
+        let cache = Arc::new(RangeCache::new(&queue));
+        cache.inserter().insert((1, 0), String::from("entry"), 0, Instant::ORIGIN).unwrap();
+
+        let shared = Arc::clone(&cache);
+        let reader = thread::spawn(move || shared.get((1, 0)));
+        assert_eq!(cache.remove_range(..(1, 1)).entries, 1);
+
+        assert!(reader.join().unwrap().is_none_or(|value| value == "entry"));
+        assert_eq!(cache.get((1, 0)), None);
+    });
+}
