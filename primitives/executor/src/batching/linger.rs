@@ -56,8 +56,10 @@ impl Linger {
 
 impl Default for Linger {
     /// Returns rounds of 30 spin-loop hints and at most one yield, after a batch of fewer than 256 tasks.
+    ///
+    /// Returns [`Linger::OFF`] under loom, where every spin-loop hint is a scheduling point.
     fn default() -> Self {
-        Self { below: 256, spins: 30, yields: 1 }
+        if cfg!(loom) { Self::OFF } else { Self { below: 256, spins: 30, yields: 1 } }
     }
 }
 

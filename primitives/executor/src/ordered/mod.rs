@@ -212,7 +212,7 @@ impl OrderedBuilder {
             threads: std::thread::available_parallelism().map_or(1, usize::from),
             name: "folio".into(),
             capacity: None,
-            spins: 100,
+            spins: if cfg!(loom) { 0 } else { 100 },
             clock: system_clock(),
             panicked: arc_dyn!(drop => dyn Fn(JobPanic) + Send + Sync),
         }
@@ -244,7 +244,7 @@ impl OrderedBuilder {
 
     /// Sets how many times an idle worker polls its queue before parking.
     ///
-    /// The worker issues a spin-loop hint after each poll. Defaults to 100.
+    /// The worker issues a spin-loop hint after each poll. Defaults to 100, or 0 under loom.
     pub fn spins(mut self, spins: u32) -> Self {
         self.spins = spins;
         self
