@@ -52,8 +52,6 @@
 //! The re-exports listed below are older names that keep existing programs compiling. In new code, use the
 //! names they refer to, such as [`SubscriptionType`] instead of `Kind`.
 #![forbid(unsafe_code)]
-// The crate is empty under loom, whose `Arc` has no `Weak` and cannot be a method receiver.
-#![cfg(not(loom))]
 
 mod backlog;
 mod broker;

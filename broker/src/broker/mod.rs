@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
+#[cfg(not(any(loom, shuttle)))]
 use folio_executor::OrderedExecutor;
 use folio_ledger::{Done, LedgerError, LedgerFactory, LedgerOptions};
 use folio_sync::atomic::{AtomicU64, Ordering};
@@ -18,6 +19,7 @@ use crate::error::{OptionsError, TopicError};
 use crate::options::BrokerOptions;
 use crate::publish::{PublishBufferLimiter, RateLimiter};
 use crate::topic::{Dispatchers, SharedOptions, Topic, TopicContext, TopicState};
+use crate::util::StdArc;
 use crate::util::retry::schedule;
 
 #[cfg(not(any(loom, shuttle)))]
@@ -136,7 +138,7 @@ impl Options {
 /// Topics stay open until they are [unloaded](Self::unload) or the broker is [shut down](Self::shutdown).
 /// Cloning is cheap, and clones refer to the same broker.
 #[derive(Clone)]
-pub struct Broker(Arc<Inner>);
+pub struct Broker(StdArc<Inner>);
 
 impl Broker {
     /// Creates a broker with no open topics.
@@ -159,7 +161,7 @@ impl Broker {
             rate_limiter,
             unacked_limiter,
         };
-        Ok(Self(Arc::new(Inner {
+        Ok(Self(StdArc::new(Inner {
             context,
             options: Mutex::new(Options::new(options)),
             registry: Mutex::default(),
@@ -443,7 +445,7 @@ impl Broker {
         }
         registry.is_maintenance_scheduled = true;
         drop(registry);
-        let inner = Arc::downgrade(&self.0);
+        let inner = StdArc::downgrade(&self.0);
         let timer = schedule(&*self.0.context.timers, MAINTENANCE_INTERVAL, move || {
             if let Some(inner) = inner.upgrade() {
                 Self(inner).run_maintenance();

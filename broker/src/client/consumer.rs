@@ -14,13 +14,14 @@ use super::wake_all;
 use crate::broker::Broker;
 use crate::error::AckError;
 use crate::subscription::{ConsumerHandle, Subscription};
+use crate::util::StdArc;
 use crate::util::retry::{Backoff, schedule};
 
 /// A consumer that prefetches a subscription's messages into a receiver queue.
 ///
 /// After a seek or a topic unload, the consumer clears its queue and resubscribes, and unacknowledged
 /// messages are redelivered. Dropping the consumer detaches it from the subscription.
-pub struct Consumer(Arc<ConsumerInner>);
+pub struct Consumer(StdArc<ConsumerInner>);
 
 impl Consumer {
     /// Creates a consumer of `subscription` on `topic`, creating both if necessary.
@@ -28,7 +29,7 @@ impl Consumer {
     /// The consumer subscribes in the background and retries after storage errors. A permanent failure is
     /// returned by [`receive`](Self::receive) and [`joined`](Self::joined).
     pub fn join(broker: &Broker, topic: &str, subscription: &str, settings: ConsumerSettings) -> Self {
-        let inner = Arc::new(ConsumerInner {
+        let inner = StdArc::new(ConsumerInner {
             broker: broker.clone(),
             topic: topic.to_owned(),
             subscription: subscription.to_owned(),
@@ -126,7 +127,7 @@ impl Consumer {
     /// subscriptions redeliver all unacknowledged messages, to preserve order.
     pub fn negative_acknowledge(&self, message: &Received) {
         // Use a weak reference, so that the timer does not keep the consumer alive.
-        let (inner, position) = (Arc::downgrade(&self.0), message.position);
+        let (inner, position) = (StdArc::downgrade(&self.0), message.position);
         let redeliver = move || {
             if let Some(inner) = inner.upgrade() {
                 inner.redeliver_nacked(position);

@@ -16,6 +16,7 @@ use crate::consumer::{Batch, Consumer, Message, WriteStatus};
 use crate::error::{CloseReason, SubscribeError, TopicError};
 use crate::subscription::{ConsumerHandle, Subscription};
 use crate::topic::Topic;
+use crate::util::StdArc;
 use crate::util::retry::{Backoff, schedule};
 
 #[derive(Default)]
@@ -50,7 +51,7 @@ pub(super) struct ConsumerInner {
 
 /// The dispatcher callbacks for one connection of a client consumer.
 struct DeliveryListener {
-    inner: Arc<ConsumerInner>,
+    inner: StdArc<ConsumerInner>,
     connection_id: u64,
     seek_count: u64,
 }
@@ -155,8 +156,8 @@ impl ConsumerInner {
         grant_permits(&handle, permits);
     }
 
-    pub(super) fn subscribe(this: &Arc<Self>) {
-        let inner = Arc::clone(this);
+    pub(super) fn subscribe(this: &StdArc<Self>) {
+        let inner = StdArc::clone(this);
         let on_topic = move |topic: Result<Topic, TopicError>| match topic {
             Ok(topic) => {
                 let (name, options) = (inner.subscription.clone(), inner.settings.subscription);
@@ -173,7 +174,7 @@ impl ConsumerInner {
         this.broker.topic(&this.topic, Done::new(on_topic));
     }
 
-    fn on_subscribe_result(this: &Arc<Self>, subscription: Result<Subscription, SubscribeError>) {
+    fn on_subscribe_result(this: &StdArc<Self>, subscription: Result<Subscription, SubscribeError>) {
         let mut options = this.settings.consumer.clone();
         let (connection_id, seek_count) = {
             let mut queue = this.queue.lock();
@@ -181,7 +182,7 @@ impl ConsumerInner {
             queue.connection_id += 1;
             (queue.connection_id, queue.seek_count)
         };
-        let listener = DeliveryListener { inner: Arc::clone(this), connection_id, seek_count };
+        let listener = DeliveryListener { inner: StdArc::clone(this), connection_id, seek_count };
         let result = subscription.and_then(|subscription| subscription.consumer(options, listener));
         let handle = match result {
             Ok(handle) => Arc::new(handle),
@@ -204,8 +205,8 @@ impl ConsumerInner {
         handle.flow(this.settings.queue.max(1));
     }
 
-    fn schedule_resubscribe(this: &Arc<Self>) {
-        let (delay, inner) = (this.backoff.lock().next(), Arc::clone(this));
+    fn schedule_resubscribe(this: &StdArc<Self>) {
+        let (delay, inner) = (this.backoff.lock().next(), StdArc::clone(this));
         if this.queue.lock().is_dropped {
             return;
         }

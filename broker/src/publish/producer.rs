@@ -151,20 +151,20 @@ impl ProducerState {
 
     /// Removes `messages` from the in-flight count, which may resume the producer or finish closing it.
     #[inline]
-    pub(super) fn finish(self: &Arc<Self>, messages: u64) {
-        let outcome = self.gate.leave(messages, self.publisher.options.max_pending_messages / 2);
+    pub(super) fn finish(this: &Arc<Self>, messages: u64) {
+        let outcome = this.gate.leave(messages, this.publisher.options.max_pending_messages / 2);
         if outcome.resumes || outcome.drained {
-            self.resume_or_drain(outcome);
+            Self::resume_or_drain(this, outcome);
         }
     }
 
     #[cold]
-    fn resume_or_drain(self: &Arc<Self>, outcome: LeaveOutcome) {
+    fn resume_or_drain(this: &Arc<Self>, outcome: LeaveOutcome) {
         if outcome.resumes {
-            self.resume();
+            this.resume();
         }
         if outcome.drained {
-            self.publisher.on_drained(self);
+            Publisher::on_drained(&this.publisher, this);
         }
     }
 }
@@ -232,9 +232,9 @@ impl Producer {
         let mut totals = Admitted::default();
         match producer.admit(message, &mut totals) {
             Some((payload, message)) => publisher.ledger.append(payload, message),
-            None => producer.finish(1),
+            None => ProducerState::finish(producer, 1),
         }
-        producer.backpressure(pending, &totals)
+        ProducerState::backpressure(producer, pending, &totals)
     }
 
     /// Publishes `messages` in order, and returns whether the producer should pause afterwards.
@@ -258,9 +258,9 @@ impl Producer {
             admitted
         }));
         if completed > 0 {
-            producer.finish(completed);
+            ProducerState::finish(producer, completed);
         }
-        producer.backpressure(pending, &totals)
+        ProducerState::backpressure(producer, pending, &totals)
     }
 
     /// Closes the producer, and calls `done` once the results of all in-flight messages have been reported.
@@ -320,36 +320,36 @@ impl ProducerState {
     ///
     /// `pending` is the number of publishes in flight, including those of this call.
     #[inline]
-    fn backpressure(self: &Arc<Self>, pending: u64, totals: &Admitted) -> Backpressure {
-        let publisher = &self.publisher;
+    fn backpressure(this: &Arc<Self>, pending: u64, totals: &Admitted) -> Backpressure {
+        let publisher = &this.publisher;
         let has_capacity = pending < publisher.options.max_pending_messages && !totals.is_buffer_full;
         if totals.entries == 0 || has_capacity && matches!(publisher.limiters.rates, [None, None]) {
             return Backpressure::None;
         }
-        self.apply_limits(pending, totals)
+        Self::apply_limits(this, pending, totals)
     }
 
-    fn apply_limits(self: &Arc<Self>, pending: u64, totals: &Admitted) -> Backpressure {
-        let (limiters, max_pending) = (&self.publisher.limiters, self.publisher.options.max_pending_messages);
+    fn apply_limits(this: &Arc<Self>, pending: u64, totals: &Admitted) -> Backpressure {
+        let (limiters, max_pending) = (&this.publisher.limiters, this.publisher.options.max_pending_messages);
         let mut backpressure = Backpressure::None;
-        if pending >= max_pending && self.gate.pause(max_pending / 2) {
+        if pending >= max_pending && this.gate.pause(max_pending / 2) {
             backpressure = Backpressure::Wait;
         }
         if totals.is_buffer_full
             && let Some(limiter) = &limiters.buffer
         {
-            limiter.pause(self);
+            limiter.pause(this);
             backpressure = Backpressure::Wait;
         }
         let waits = limiters.rates.iter().flatten();
         let waits =
             waits.filter_map(|limiter| Some((limiter, limiter.acquire(totals.messages, totals.bytes)?)));
         if let Some((limiter, wait)) = waits.max_by_key(|(_, wait)| *wait) {
-            RateLimiter::pause(limiter, self, wait);
+            RateLimiter::pause(limiter, this, wait);
             backpressure = Backpressure::Wait;
         }
         if backpressure == Backpressure::Wait {
-            self.publisher.counters.held_producers.add(1);
+            this.publisher.counters.held_producers.add(1);
         }
         backpressure
     }

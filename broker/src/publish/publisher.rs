@@ -85,20 +85,20 @@ impl Publisher {
     }
 
     /// Admits or rejects a producer, or queues the request until it can be decided.
-    pub(crate) fn add_producer(self: &Arc<Self>, request: ProducerRequest) {
+    pub(crate) fn add_producer(this: &Arc<Self>, request: ProducerRequest) {
         if let Some(name) = &request.options.name {
             let bytes = name.len();
             if bytes > MAX_PRODUCER_NAME_BYTES {
                 return request.done.complete(Err(ProducerError::Name { bytes }));
             }
         }
-        self.remove_dead_conflicts(&request.options);
-        self.registry.lock().waiting.push_back(request);
-        self.admit_waiting();
+        Self::remove_dead_conflicts(this, &request.options);
+        this.registry.lock().waiting.push_back(request);
+        Self::admit_waiting(this);
     }
 
     /// Removes the dead producers and waiting requests that could block a new producer with `options`.
-    fn remove_dead_conflicts(self: &Arc<Self>, options: &ProducerOptions) {
+    fn remove_dead_conflicts(this: &Arc<Self>, options: &ProducerOptions) {
         let is_dead = |listener: &Arc<dyn ProducerListener>| {
             let mut is_alive = true;
             contained(|| is_alive = listener.is_alive());
@@ -106,7 +106,7 @@ impl Publisher {
         };
         let is_shared = |access| access == AccessMode::Shared;
         let (live, waiting) = {
-            let registry = self.registry.lock();
+            let registry = this.registry.lock();
             let conflicts = |other: &&Arc<ProducerState>| {
                 let has_same_name = options.name.as_deref() == Some(&other.name);
                 has_same_name || !is_shared(options.access) || !is_shared(other.access)
@@ -117,7 +117,7 @@ impl Publisher {
         };
         // Waiting requests go first. Otherwise, removing a dead producer could admit a dead request.
         for dead in waiting.iter().filter(|listener| is_dead(listener)) {
-            let mut registry = self.registry.lock();
+            let mut registry = this.registry.lock();
             let index = registry.waiting.iter().position(|other| Arc::ptr_eq(&other.listener, dead));
             let removed = index.and_then(|index| registry.waiting.remove(index));
             drop(registry);
@@ -126,21 +126,21 @@ impl Publisher {
             }
         }
         for dead in live.iter().filter(|producer| is_dead(&producer.listener)) {
-            self.remove(dead, CloseReason::Replaced, None);
+            Self::remove(this, dead, CloseReason::Replaced, None);
         }
     }
 
     /// Reconsiders all waiting requests in order, and admits or rejects those that need not wait any longer.
-    fn admit_waiting(self: &Arc<Self>) {
+    fn admit_waiting(this: &Arc<Self>) {
         let (mut deferred, mut next_epoch) = (DeferredCallbacks::default(), None);
-        let limits = (self.options.max_producers, over_quota(&self.ledger, self.options.backlog_quota));
-        let mut registry = self.registry.lock();
+        let limits = (this.options.max_producers, over_quota(&this.ledger, this.options.backlog_quota));
+        let mut registry = this.registry.lock();
         for request in std::mem::take(&mut registry.waiting) {
             match registry.decide(&request.options, limits, &mut deferred) {
                 Decision::Wait => registry.waiting.push_back(request),
                 Decision::Reject(error) => deferred.replies.push((request, Err(error))),
                 Decision::Admit => {
-                    let admitted = self.admit_one(&mut registry, &request);
+                    let admitted = Self::admit_one(this, &mut registry, &request);
                     deferred.replies.push((request, admitted));
                 }
                 Decision::IncrementEpoch => {
@@ -150,27 +150,27 @@ impl Publisher {
             }
         }
         drop(registry);
-        deferred.run(self.ledger.name());
+        deferred.run(this.ledger.name());
         if let Some(epoch) = next_epoch {
-            let mut properties = (*self.ledger.properties()).clone();
+            let mut properties = (*this.ledger.properties()).clone();
             properties.insert(EPOCH_PROPERTY.to_owned(), epoch.to_string());
-            let publisher = Arc::clone(self);
-            let done = Done::new(move |written| publisher.on_epoch_written(epoch, written));
-            self.ledger.set_properties(properties, done);
+            let publisher = Arc::clone(this);
+            let done = Done::new(move |written| Self::on_epoch_written(&publisher, epoch, written));
+            this.ledger.set_properties(properties, done);
         }
     }
 
     /// Continues a request for exclusive access after the write of its topic epoch has succeeded or failed.
-    fn on_epoch_written(self: &Arc<Self>, epoch: u64, written: Result<(), LedgerError>) {
+    fn on_epoch_written(this: &Arc<Self>, epoch: u64, written: Result<(), LedgerError>) {
         let mut deferred = DeferredCallbacks::default();
-        let mut registry = self.registry.lock();
+        let mut registry = this.registry.lock();
         if written.is_ok() {
             registry.epoch = epoch;
         }
         if let Some(request) = registry.awaiting_epoch.take().map(|request| *request) {
             match (written, registry.state) {
                 (Ok(()), State::Open) => {
-                    let admitted = self.admit_one(&mut registry, &request);
+                    let admitted = Self::admit_one(this, &mut registry, &request);
                     deferred.replies.push((request, admitted));
                 }
                 (Ok(()), _) => registry.waiting.push_front(request),
@@ -180,20 +180,20 @@ impl Publisher {
             }
         }
         drop(registry);
-        deferred.run(self.ledger.name());
-        self.admit_waiting();
+        deferred.run(this.ledger.name());
+        Self::admit_waiting(this);
     }
 
     fn admit_one(
-        self: &Arc<Self>,
+        this: &Arc<Self>,
         registry: &mut ProducerRegistry,
         request: &ProducerRequest,
     ) -> Result<Producer, ProducerError> {
         let name = request.options.name.clone().unwrap_or_else(|| {
             registry.generated_names += 1;
-            format!("folio-{}-{}", self.open_id, registry.generated_names)
+            format!("folio-{}-{}", this.open_id, registry.generated_names)
         });
-        let sequences = match &self.dedup {
+        let sequences = match &this.dedup {
             Some(dedup) => Some(dedup.sequences(&name).ok_or(ProducerError::TooMany)?),
             None => None,
         };
@@ -203,29 +203,29 @@ impl Publisher {
             access: request.options.access,
             listener: Arc::clone(&request.listener),
             gate: Gate::default(),
-            index: self.producers.free_index(),
+            index: this.producers.free_index(),
             close_reason: AtomicU8::new(CloseReason::ByOwner as u8),
             sequences,
-            publisher: Arc::clone(self),
+            publisher: Arc::clone(this),
         });
-        self.producers.insert(&producer);
+        this.producers.insert(&producer);
         registry.live.insert(name, Arc::clone(&producer));
         Ok(Producer(producer))
     }
 
     /// Closes a producer at the application's request. Calls `done` once it has no messages in flight.
     pub(crate) fn close_producer(producer: &Arc<ProducerState>, done: Option<DrainCallback>) {
-        producer.publisher.remove(producer, CloseReason::ByOwner, done);
+        Self::remove(&producer.publisher, producer, CloseReason::ByOwner, done);
     }
 
     fn remove(
-        self: &Arc<Self>,
+        this: &Arc<Self>,
         producer: &Arc<ProducerState>,
         reason: CloseReason,
         mut done: Option<DrainCallback>,
     ) {
         let mut deferred = DeferredCallbacks::default();
-        let mut registry = self.registry.lock();
+        let mut registry = this.registry.lock();
         if let Some(has_in_flight) = producer.close(reason) {
             registry.live.remove(&producer.name);
             if registry.live.is_empty() {
@@ -248,59 +248,59 @@ impl Publisher {
         }
         drop(registry);
         deferred.drained.extend(done);
-        deferred.run(self.ledger.name());
-        self.admit_waiting();
+        deferred.run(this.ledger.name());
+        Self::admit_waiting(this);
     }
 
     /// Removes a closed producer after its last in-flight message has completed.
     ///
     /// During recovery, the last producer to drain resumes the ledger's appends.
-    pub(crate) fn on_drained(self: &Arc<Self>, producer: &Arc<ProducerState>) {
-        let mut registry = self.registry.lock();
+    pub(crate) fn on_drained(this: &Arc<Self>, producer: &Arc<ProducerState>) {
+        let mut registry = this.registry.lock();
         let index = registry.draining.iter().position(|(draining, _)| Arc::ptr_eq(draining, producer));
         let removed = index.map(|index| registry.draining.swap_remove(index));
         if registry.draining.is_empty() {
             registry.draining = Vec::new();
         }
         let can_resume = registry.draining.is_empty() && registry.state == State::Recovering;
-        if let (true, Some(dedup)) = (can_resume, &self.dedup) {
+        if let (true, Some(dedup)) = (can_resume, &this.dedup) {
             dedup.reset_to_stored();
         }
         drop(registry);
-        self.producers.remove(producer);
+        this.producers.remove(producer);
         if let Some((_, Some(drained))) = removed {
             contained(drained);
         }
         if can_resume {
             // No publish is in flight. On a full disk the deduplication cursor must not hold back trimming.
-            if let Some(dedup) = &self.dedup {
-                dedup.snapshot(self.ledger.last_confirmed().next());
+            if let Some(dedup) = &this.dedup {
+                dedup.snapshot(this.ledger.last_confirmed().next());
             }
-            let publisher = Arc::clone(self);
-            self.ledger.resume_appends(Done::new(move |state| publisher.on_recovered(&state)));
+            let publisher = Arc::clone(this);
+            this.ledger.resume_appends(Done::new(move |state| Self::on_recovered(&publisher, &state)));
         } else {
-            self.admit_waiting();
+            Self::admit_waiting(this);
         }
     }
 
     /// Ends recovery: admits producers again if the ledger accepts appends, and otherwise closes the
     /// publisher.
-    fn on_recovered(self: &Arc<Self>, result: &Result<LedgerState, LedgerError>) {
+    fn on_recovered(this: &Arc<Self>, result: &Result<LedgerState, LedgerError>) {
         let close_reason = match result {
             Ok(LedgerState::Terminated) => Some(CloseReason::Terminated),
             Ok(state) => CloseReason::for_closed_ledger(*state),
             Err(_) => Some(CloseReason::Unloaded),
         };
         if let Some(reason) = close_reason {
-            self.close(reason);
+            this.close(reason);
             return;
         }
-        let mut registry = self.registry.lock();
+        let mut registry = this.registry.lock();
         if registry.state == State::Recovering {
             registry.state = State::Open;
         }
         drop(registry);
-        self.admit_waiting();
+        Self::admit_waiting(this);
     }
 
     /// Closes all producers after a failed append, and returns the error to report for the message.
@@ -355,14 +355,14 @@ impl Publisher {
     }
 
     /// Closes all producers if the backlog quota requires it, then reconsiders waiting requests.
-    pub(crate) fn enforce_quota(self: &Arc<Self>, quota: BacklogQuota) {
-        if quota.then != BacklogQuotaPolicy::DropOldest && over_quota(&self.ledger, Some(quota)).is_some() {
-            log_over_quota(&self.ledger, quota);
+    pub(crate) fn enforce_quota(this: &Arc<Self>, quota: BacklogQuota) {
+        if quota.then != BacklogQuotaPolicy::DropOldest && over_quota(&this.ledger, Some(quota)).is_some() {
+            log_over_quota(&this.ledger, quota);
             let mut deferred = DeferredCallbacks::default();
-            self.registry.lock().close_all(CloseReason::Quota, &mut deferred);
-            deferred.run(self.ledger.name());
+            this.registry.lock().close_all(CloseReason::Quota, &mut deferred);
+            deferred.run(this.ledger.name());
         }
-        self.admit_waiting();
+        Self::admit_waiting(this);
     }
 
     pub(crate) fn topic_epoch(&self) -> u64 {

@@ -129,6 +129,6 @@ impl Drop for CompletionGuard<'_> {
         if let Some(limiter) = &self.producer.publisher.limiters.buffer {
             limiter.release(self.bytes);
         }
-        self.producer.finish(self.messages);
+        ProducerState::finish(self.producer, self.messages);
     }
 }

@@ -18,6 +18,7 @@ use crate::dispatch::{
 };
 use crate::error::{CloseReason, SubscribeError};
 use crate::options::{ConsumerOptions, SubscriptionOptions};
+use crate::util::StdArc;
 
 pub(crate) use self::expiry::BytesFrom;
 pub use self::handle::ConsumerHandle;
@@ -36,7 +37,7 @@ pub(crate) struct Inner {
 ///
 /// Cloning is cheap. A non-durable subscription ends when all its clones and consumer handles are dropped.
 #[derive(Clone)]
-pub struct Subscription(pub(crate) Arc<Inner>, Option<Arc<SubscriptionOptions>>);
+pub struct Subscription(pub(crate) StdArc<Inner>, Option<Arc<SubscriptionOptions>>);
 
 impl Subscription {
     /// Creates a subscription and its dispatcher. `cursor` must signal new entries through `notifier`.
@@ -52,11 +53,11 @@ impl Subscription {
             Turn::builder(Dispatcher::new(Arc::clone(&state), options)).yield_to(Arc::clone(&executor));
         notifier.attach(turn.clone(), executor);
         subscription_event!(info, state, durable = options.is_durable, "subscription opened");
-        Self(Arc::new(Inner { state, turn, notifier }), None)
+        Self(StdArc::new(Inner { state, turn, notifier }), None)
     }
 
     /// Creates a handle to an existing subscription, without requesting any options.
-    pub(crate) const fn from_inner(inner: Arc<Inner>) -> Self {
+    pub(crate) const fn from_inner(inner: StdArc<Inner>) -> Self {
         Self(inner, None)
     }
 
@@ -269,7 +270,7 @@ impl Inner {
 
     /// Closes all consumers, and calls `reset_cursor` once their in-flight acknowledgements have finished.
     fn seek_with(
-        self: &Arc<Self>,
+        self: &StdArc<Self>,
         done: Done<(), SubscribeError>,
         reset_cursor: impl FnOnce(&ManagedCursor, Done<(), CursorError>) + Send + 'static,
     ) {
@@ -280,7 +281,7 @@ impl Inner {
                 _ => SubscribeError::Moving,
             }));
         };
-        let subscription = Arc::clone(self);
+        let subscription = StdArc::clone(self);
         let on_reset = Done::new(move |result: Result<(), _>| {
             let mut membership = subscription.state.membership.lock();
             if membership.phase == SubscriptionPhase::Seeking {

@@ -133,7 +133,7 @@ impl Topic {
             options,
             ledger,
         }));
-        topic.0.delete_stale_dedup_cursor();
+        TopicState::delete_stale_dedup_cursor(&topic.0);
         topic
     }
 
@@ -161,7 +161,7 @@ impl Topic {
         listener: impl ProducerListener,
         done: Done<Producer, ProducerError>,
     ) {
-        self.0.publisher.add_producer(ProducerRequest::new(options, listener, done));
+        Publisher::add_producer(&self.0.publisher, ProducerRequest::new(options, listener, done));
     }
 
     /// Returns the reason why the topic is closed to producers, or `None` if it is open.
@@ -302,10 +302,10 @@ impl TopicState {
     /// Expires messages, enforces the backlog quota, and prunes and snapshots the deduplication state.
     pub(crate) fn run_maintenance(this: &Arc<Self>) {
         let now = this.clock.now();
-        this.delete_stale_dedup_cursor();
+        Self::delete_stale_dedup_cursor(this);
         Self::expire_and_evict(this);
         if let Some(quota) = this.options.backlog_quota {
-            this.publisher.enforce_quota(quota);
+            Publisher::enforce_quota(&this.publisher, quota);
         }
         let Some(dedup) = &this.publisher.dedup else { return };
         dedup.remove_inactive(now);
@@ -331,15 +331,15 @@ impl TopicState {
     }
 
     /// Deletes the deduplication cursor if deduplication is disabled.
-    fn delete_stale_dedup_cursor(self: &Arc<Self>) {
-        if !self.has_stale_dedup_cursor() {
+    fn delete_stale_dedup_cursor(this: &Arc<Self>) {
+        if !this.has_stale_dedup_cursor() {
             return;
         }
-        let topic = Arc::clone(self);
+        let topic = Arc::clone(this);
         let done = Done::new(move |result: Result<(), CursorError>| {
             topic.publisher.counters.failed_cleanups.add(result.is_err().into());
         });
-        self.ledger.delete_cursor(DEDUP_CURSOR, done);
+        this.ledger.delete_cursor(DEDUP_CURSOR, done);
     }
 }
 

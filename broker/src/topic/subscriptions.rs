@@ -14,6 +14,7 @@ use crate::options::{
 };
 use crate::subscription::{BytesFrom, Subscription, SubscriptionStatistics};
 use crate::topic::{Topic, TopicState};
+use crate::util::StdArc;
 
 /// A request for a durable subscription. Maintenance passes no options, so that it neither creates nor
 /// reconfigures the subscription.
@@ -98,7 +99,7 @@ impl Topic {
         let (notifier, on_entries) = new_notifier();
         let cursor = this.ledger.cursor(initial_position(options), on_entries);
         let subscription = Subscription::new(this.dispatch_context(name), *options, notifier, cursor);
-        let weak = Arc::downgrade(&subscription.0);
+        let weak = StdArc::downgrade(&subscription.0);
         let upgrade: WeakSubscription = Box::new(move || weak.upgrade().map(Subscription::from_inner));
         // An upgraded reference may be the last one, so keep them all until the lock is released.
         let mut registry = this.subscriptions.lock();

@@ -3,3 +3,10 @@
 pub(crate) mod gate;
 pub(crate) mod hash;
 pub(crate) mod retry;
+
+// The `Arc` for values that need weak references, which loom's `Arc` does not support.
+#[cfg(loom)]
+pub(crate) use std::sync::Arc as StdArc;
+
+#[cfg(not(loom))]
+pub(crate) use folio_sync::Arc as StdArc;
