@@ -34,6 +34,7 @@ pub struct Entry<'a> {
 
 impl<'a> Entry<'a> {
     /// Creates an entry from its metadata and payload.
+    #[inline]
     pub fn new(metadata: Metadata<'a>, payload: &'a [u8]) -> Self {
         Self { metadata, payload }
     }
@@ -59,10 +60,12 @@ impl<'a> Entry<'a> {
     /// # Errors
     ///
     /// Returns an error if the header or metadata is malformed.
+    #[inline(always)]
     pub fn parse_trusted(bytes: &'a [u8]) -> Result<Self, EntryError> {
         Self::covered(head(bytes)?.1)
     }
 
+    #[inline(always)]
     fn covered(bytes: &'a [u8]) -> Result<Self, EntryError> {
         let Some((size, rest)) = bytes.split_first_chunk() else {
             return Err(EntryError::CutOff { bytes: bytes.len() + UNCOVERED, needed: HEAD });
@@ -103,6 +106,7 @@ impl<'a> Entry<'a> {
 }
 
 /// Checks the magic number and splits `bytes` after the checksum.
+#[inline]
 fn head(bytes: &[u8]) -> Result<(&[u8; UNCOVERED], &[u8]), EntryError> {
     match bytes {
         [first, second, ..] if [*first, *second] != MAGIC => {

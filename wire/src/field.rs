@@ -18,6 +18,7 @@ enum Value<'a> {
 }
 
 impl<'a> Field<'a> {
+    #[inline]
     pub(crate) fn bytes(self) -> Result<&'a [u8], EntryError> {
         match self.value {
             Value::Bytes(bytes) => Ok(bytes),
@@ -25,10 +26,12 @@ impl<'a> Field<'a> {
         }
     }
 
+    #[inline]
     pub(crate) fn text(self) -> Result<&'a str, EntryError> {
         std::str::from_utf8(self.bytes()?).map_err(|_| EntryError::Text { field: self.number })
     }
 
+    #[inline]
     pub(crate) fn u64(self) -> Result<u64, EntryError> {
         match self.value {
             Value::Varint(number) => Ok(number),
@@ -36,32 +39,53 @@ impl<'a> Field<'a> {
         }
     }
 
+    #[inline]
     pub(crate) fn bool(self) -> Result<bool, EntryError> {
         Ok(self.u64()? != 0)
     }
 
     /// Returns the varint truncated to 32 bits, as protobuf specifies.
+    #[inline]
     pub(crate) fn u32(self) -> Result<u32, EntryError> {
         let [.., a, b, c, d] = self.u64()?.to_be_bytes();
         Ok(u32::from_be_bytes([a, b, c, d]))
     }
 
+    #[inline]
     pub(crate) fn i32(self) -> Result<i32, EntryError> {
         self.u32().map(u32::cast_signed)
     }
 
     /// Returns an `int32` field as a `u32`, or an error if it is negative.
+    #[inline]
     pub(crate) fn count(self) -> Result<u32, EntryError> {
         u32::try_from(self.i32()?).map_err(|_| EntryError::Number { field: self.number })
     }
 }
 
 /// A reader over the remaining fields of an encoded protobuf message.
+///
+/// Its position is unspecified after a read has failed.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Fields<'a>(pub(crate) &'a [u8]);
 
 impl<'a> Fields<'a> {
-    #[inline]
+    /// Reads the next field if it is length-delimited and has `number`, which must be less than 16.
+    #[inline(always)]
+    pub(crate) fn next_bytes(&mut self, number: u32) -> Option<Field<'a>> {
+        self.0.split_off_first().filter(|key| u32::from(**key) == number << 3 | 2)?;
+        let length = self.varint().ok()?;
+        Some(Field { number, value: Value::Bytes(self.take(length).ok()?) })
+    }
+
+    /// Reads the next field if it is a varint and has `number`, which must be less than 16.
+    #[inline(always)]
+    pub(crate) fn next_number(&mut self, number: u32) -> Option<u64> {
+        self.0.split_off_first().filter(|key| u32::from(**key) == number << 3)?;
+        self.varint().ok()
+    }
+
+    #[inline(always)]
     pub(crate) fn next(&mut self) -> Result<Option<Field<'a>>, EntryError> {
         if self.0.is_empty() {
             return Ok(None);
@@ -87,6 +111,7 @@ impl<'a> Fields<'a> {
         Ok(Some(Field { number, value }))
     }
 
+    #[inline]
     fn take(&mut self, bytes: u64) -> Result<&'a [u8], EntryError> {
         let taken = usize::try_from(bytes).ok().and_then(|length| self.0.split_at_checked(length));
         let Some((taken, rest)) = taken else {
@@ -96,7 +121,7 @@ impl<'a> Fields<'a> {
         Ok(taken)
     }
 
-    #[inline]
+    #[inline(always)]
     fn varint(&mut self) -> Result<u64, EntryError> {
         match self.0 {
             [byte @ ..0x80, rest @ ..] => {
@@ -107,18 +132,14 @@ impl<'a> Fields<'a> {
         }
     }
 
+    #[inline(always)]
     fn long_varint(&mut self) -> Result<u64, EntryError> {
         let mut number = 0;
-        let mut rest = self.0;
-        for shift in (0..64).step_by(7) {
-            let Some((&byte, after)) = rest.split_first() else { break };
-            rest = after;
-            if shift == 63 && byte > 1 {
-                break;
-            }
-            number |= u64::from(byte & 0x7f) << shift;
-            if byte < 0x80 {
-                self.0 = rest;
+        for (index, &byte) in self.0.iter().take(10).enumerate() {
+            number |= u64::from(byte & 0x7f) << (7 * index);
+            // The tenth byte holds only the highest bit.
+            if byte < 0x80 && (index < 9 || byte <= 1) {
+                self.0 = &self.0[index + 1..];
                 return Ok(number);
             }
         }
@@ -150,45 +171,43 @@ impl<'a> Iterator for Repeated<'a> {
 pub(crate) trait Out {
     fn put(&mut self, bytes: &[u8]);
 
+    #[inline]
     fn varint(&mut self, mut number: u64) {
-        let mut bytes = [0; 10];
-        let mut length = 0;
-        for byte in &mut bytes {
-            length += 1;
-            let [.., low] = number.to_be_bytes();
+        while number >= 0x80 {
+            self.put(&[number.to_le_bytes()[0] | 0x80]);
             number >>= 7;
-            if number == 0 {
-                *byte = low;
-                break;
-            }
-            *byte = low | 0x80;
         }
-        self.put(&bytes[..length]);
+        self.put(&[number.to_le_bytes()[0]]);
     }
 
+    #[inline]
     fn number(&mut self, field: u32, number: u64) {
         self.varint(u64::from(field) << 3);
         self.varint(number);
     }
 
+    #[inline]
     fn bytes(&mut self, field: u32, bytes: &[u8]) {
         self.varint(u64::from(field) << 3 | 2);
         self.varint(bytes.len() as u64);
         self.put(bytes);
     }
 
+    #[inline]
     fn flag(&mut self, field: u32, flag: bool) {
         if flag {
             self.number(field, 1);
         }
     }
 
+    #[inline]
     fn number_if(&mut self, field: u32, number: Option<impl Into<u64>>) {
         if let Some(number) = number {
             self.number(field, number.into());
         }
     }
 
+    #[inline]
     fn bytes_if(&mut self, field: u32, bytes: Option<&[u8]>) {
         if let Some(bytes) = bytes {
             self.bytes(field, bytes);
@@ -209,6 +228,7 @@ pub(crate) trait Out {
 }
 
 impl Out for Vec<u8> {
+    #[inline]
     fn put(&mut self, bytes: &[u8]) {
         self.extend_from_slice(bytes);
     }
@@ -219,6 +239,7 @@ impl Out for Vec<u8> {
 pub(crate) struct Length(pub(crate) usize);
 
 impl Out for Length {
+    #[inline]
     fn put(&mut self, bytes: &[u8]) {
         self.0 = self.0.saturating_add(bytes.len());
     }

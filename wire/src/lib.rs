@@ -20,6 +20,10 @@
 //! Entries without a checksum, entries prefixed with broker entry metadata, and protobuf groups are rejected.
 //! Payloads are not decompressed or decrypted.
 #![forbid(unsafe_code)]
+#![expect(
+    clippy::inline_always,
+    reason = "an inlined parser neither stores nor copies the fields that its caller ignores"
+)]
 
 mod batch;
 mod entry;

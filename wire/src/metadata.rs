@@ -95,6 +95,7 @@ pub struct Metadata<'a> {
 
 impl<'a> Metadata<'a> {
     /// Creates metadata with only the required fields set.
+    #[inline]
     pub fn new(producer_name: &'a str, sequence_id: u64, publish_time_ms: u64) -> Self {
         Self { producer_name, sequence_id, publish_time_ms, ..Self::default() }
     }
@@ -120,25 +121,34 @@ impl<'a> Metadata<'a> {
         named.filter_map(|name| std::str::from_utf8(name).ok())
     }
 
+    #[inline(always)]
     pub(crate) fn parse(bytes: &'a [u8]) -> Result<Self, EntryError> {
         let read = Fields(bytes);
         let properties = Properties::in_message(read, PROPERTIES);
         let mut metadata = Self { properties, read, ..Self::default() };
-        let mut required = [(PRODUCER_NAME, false), (SEQUENCE_ID, false), (PUBLISH_TIME, false)];
         let mut fields = read;
+        // One bit per required field, by field number.
+        let mut missing: u32 = 1 << PRODUCER_NAME | 1 << SEQUENCE_ID | 1 << PUBLISH_TIME;
+        // Encoders write fields in numerical order, so the required ones usually come first.
+        let mut rest = read;
+        if let Some(name) = rest.next_bytes(PRODUCER_NAME)
+            && let Some(sequence_id) = rest.next_number(SEQUENCE_ID)
+            && let Some(publish_time_ms) = rest.next_number(PUBLISH_TIME)
+        {
+            metadata.producer_name = name.text()?;
+            (metadata.sequence_id, metadata.publish_time_ms) = (sequence_id, publish_time_ms);
+            (fields, missing) = (rest, 0);
+        }
         while let Some(field) = fields.next()? {
-            for (number, seen) in &mut required {
-                *seen |= *number == field.number;
+            if field.number <= PUBLISH_TIME {
+                missing &= !(1 << field.number);
             }
             metadata.take(field)?;
         }
-        match required.into_iter().find(|&(_, seen)| !seen) {
-            Some((field, _)) => Err(EntryError::Missing { field }),
-            None => Ok(metadata),
-        }
+        if missing == 0 { Ok(metadata) } else { Err(EntryError::Missing { field: missing.trailing_zeros() }) }
     }
 
-    #[inline]
+    #[inline(always)]
     fn take(&mut self, field: Field<'a>) -> Result<(), EntryError> {
         match field.number {
             PRODUCER_NAME => self.producer_name = field.text()?,

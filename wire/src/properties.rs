@@ -41,7 +41,11 @@ impl<'a> Properties<'a> {
         Self { given: &[], read, field }
     }
 
+    #[inline]
     pub(crate) fn encode(&self, field: u32, out: &mut impl Out) {
+        if self.given.is_empty() && self.read.0.is_empty() {
+            return;
+        }
         for (name, value) in self.iter() {
             let mut length = Length::default();
             put(&mut length, name, value);
