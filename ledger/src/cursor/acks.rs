@@ -51,6 +51,41 @@ pub(crate) struct AckChunk {
     pub(crate) acked: EntrySet,
 }
 
+/// Positions that belong to one chunk, in any order and possibly repeated.
+#[derive(Clone, Copy)]
+pub(crate) struct AckGroup<'a> {
+    positions: &'a [Position],
+    pub(crate) min: Position,
+    pub(crate) max: Position,
+    /// Whether each position directly follows the previous one.
+    is_consecutive: bool,
+}
+
+impl<'a> AckGroup<'a> {
+    /// Removes and returns the longest group at the start of `positions`, or `None` if there are none.
+    #[inline]
+    pub(crate) fn take_first(positions: &mut &'a [Position]) -> Option<Self> {
+        let first = *positions.first()?;
+        let (mut min, mut max, mut expected, mut mismatch) = (first, first, first.entry, 0);
+        let len = positions.iter().position(|&Position { ledger, entry }| {
+            if ledger != first.ledger || (entry ^ first.entry) >> 32 != 0 {
+                return true;
+            }
+            (min.entry, max.entry) = (min.entry.min(entry), max.entry.max(entry));
+            mismatch |= entry ^ expected;
+            expected = expected.wrapping_add(1);
+            false
+        });
+        let positions = positions.split_off(..len.unwrap_or(positions.len()))?;
+        Some(Self { positions, min, max, is_consecutive: mismatch == 0 })
+    }
+
+    /// Splits `positions` into groups.
+    pub(crate) fn split(mut positions: &'a [Position]) -> impl Iterator<Item = Self> {
+        std::iter::from_fn(move || Self::take_first(&mut positions))
+    }
+}
+
 impl Acks {
     /// Creates a set in which exactly the entries before `first` are acknowledged.
     pub(crate) fn new(first: i64) -> Self {
@@ -101,13 +136,28 @@ impl Acks {
         is_new
     }
 
-    /// Acknowledges `count` entries of `span` from offset `first`. Returns the number newly acknowledged.
-    pub(crate) fn ack_range(&mut self, first: i64, count: usize, span: &LedgerSpan) -> u64 {
-        let end = first.saturating_add(i64::try_from(count).unwrap_or(i64::MAX));
-        if first <= self.first_unacked {
+    /// Acknowledges a group of entries of `span`. Returns the number newly acknowledged.
+    pub(crate) fn ack_group(&mut self, group: &AckGroup<'_>, span: &LedgerSpan) -> u64 {
+        let (first, end) = (span.base + group.min.entry, span.base + group.max.entry + 1);
+        let first_unacked = self.first_unacked;
+        if end <= first_unacked || first <= first_unacked && group.is_consecutive {
             return self.ack_before(end);
         }
-        (first..end).map(|offset| u64::from(self.ack(offset, span))).sum()
+        if !self.partial_batches.is_empty() {
+            for position in group.positions {
+                self.partial_batches.remove(&(span.base + position.entry));
+            }
+        }
+        let chunk = self.get_or_insert_chunk(span.ledger, split_entry_id(group.min.entry).0, span.base);
+        let (_, min) = split_entry_id((first_unacked - chunk.base).max(0));
+        let entries = group.positions.iter().map(|position| split_entry_id(position.entry).1);
+        let added = chunk.acked.insert_all(entries.filter(|entry| *entry >= min), min);
+        self.individual_count += added;
+        self.acked_end = self.acked_end.max(end);
+        if first <= first_unacked {
+            self.advance_first_unacked();
+        }
+        added
     }
 
     /// Acknowledges all entries before `end`. Returns the number newly acknowledged.

@@ -4,6 +4,7 @@ use folio_sync::Arc;
 use folio_sync::atomic::Ordering;
 
 use super::ack_state::{AckEffects, AckState, AckStateInner, PendingReset, PersistStatus, Reply};
+use super::acks::AckGroup;
 use super::error::CursorError;
 use super::record::check_properties;
 use super::{CursorCore, ManagedCursor};
@@ -127,20 +128,24 @@ impl ManagedCursor {
     /// On error, no entry is acknowledged.
     pub fn delete(&self, positions: impl AsRef<[Position]>) -> Result<u64, CursorError> {
         let (positions, end) = (positions.as_ref(), self.core.tail.confirmed());
-        // A single consumer usually acknowledges consecutive entries, so process them as runs.
-        let runs = || positions.chunk_by(|previous, next| *next == previous.next());
-        self.update_acks(|inner| {
-            if let [position] = positions {
+        if let [position] = positions {
+            return self.update_acks(|inner| {
                 let offset = inner.resolve_offset(*position, &self.ledger, end)?;
-                return Ok(offset.map_or(0, |offset| inner.acks.ack(offset, &inner.span).into()));
-            }
-            for position in runs().flat_map(|run| [run.first(), run.last()]).flatten() {
-                inner.resolve_offset(*position, &self.ledger, end)?;
+                Ok(offset.map_or(0, |offset| inner.acks.ack(offset, &inner.span).into()))
+            });
+        }
+        // There is usually only one group, which is scanned once and outside the lock.
+        let mut rest = positions;
+        let first = AckGroup::take_first(&mut rest);
+        self.update_acks(|inner| {
+            for group in first.into_iter().chain(AckGroup::split(rest)) {
+                inner.resolve_offset(group.min, &self.ledger, end)?;
+                inner.resolve_offset(group.max, &self.ledger, end)?;
             }
             let mut count = 0;
-            for run in runs() {
-                if let Some(first) = inner.resolve_offset(run[0], &self.ledger, end)? {
-                    count += inner.acks.ack_range(first, run.len(), &inner.span);
+            for group in first.into_iter().chain(AckGroup::split(rest)) {
+                if inner.resolve_offset(group.min, &self.ledger, end)?.is_some() {
+                    count += inner.acks.ack_group(&group, &inner.span);
                 }
             }
             Ok(count)

@@ -1,6 +1,5 @@
 //! A set of entry IDs, optimised for insertions near its maximum.
 
-use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 
 use roaring::RoaringBitmap;
@@ -21,7 +20,7 @@ pub(crate) struct EntrySet {
     bitmap: RoaringBitmap,
     /// The start of the window, as an entry ID divided by 64.
     first_word: u32,
-    window: VecDeque<u64>,
+    window: Vec<u64>,
     /// The number of bits set in `window`.
     window_count: u64,
 }
@@ -68,6 +67,27 @@ impl EntrySet {
         is_new
     }
 
+    /// Adds entries as [`insert`](Self::insert) does, and returns the number that were not yet present.
+    #[inline]
+    pub(crate) fn insert_all(&mut self, mut entries: impl Iterator<Item = u32>, min_hint: u32) -> u64 {
+        let mut added = 0;
+        loop {
+            let (first_word, window, mut in_window) = (self.first_word, self.window.as_mut_slice(), 0);
+            let outside = entries.find(|entry| {
+                let index = (entry / u64::BITS).wrapping_sub(first_word);
+                let Some(word) = window.get_mut(index as usize) else { return true };
+                let bit = 1 << (entry % u64::BITS);
+                in_window += u64::from(*word & bit == 0);
+                *word |= bit;
+                false
+            });
+            self.window_count += in_window;
+            added += in_window;
+            let Some(entry) = outside else { return added };
+            added += u64::from(self.insert(entry, min_hint));
+        }
+    }
+
     /// Returns the length of the window in words.
     fn window_words(&self) -> u32 {
         u32::try_from(self.window.len()).unwrap_or(MAX_WINDOW_WORDS)
@@ -100,14 +120,13 @@ impl EntrySet {
     pub(crate) fn remove_before(&mut self, end: u32) -> u64 {
         let from_bitmap = if self.bitmap.is_empty() { 0 } else { self.bitmap.remove_range(..end) };
         let (word, previous_count) = (end / u64::BITS, self.window_count);
-        while self.first_word < word
-            && let Some(removed) = self.window.pop_front()
-        {
+        let words = word.saturating_sub(self.first_word).min(self.window_words());
+        for removed in self.window.drain(..words as usize) {
             self.window_count -= u64::from(removed.count_ones());
             self.first_word += 1;
         }
         if self.first_word == word
-            && let Some(first) = self.window.front_mut()
+            && let Some(first) = self.window.first_mut()
         {
             let removed = *first & !(!0 << (end % u64::BITS));
             self.window_count -= u64::from(removed.count_ones());
@@ -208,7 +227,9 @@ mod tests {
                     Step::Near(ahead) => {
                         let entry = next.saturating_add(ahead);
                         next = next.saturating_add(40);
-                        prop_assert_eq!(entries.insert(entry, min_hint), model.insert(entry));
+                        let several = [entry, entry.saturating_sub(ahead * ahead), entry];
+                        let added = several.iter().filter(|entry| model.insert(**entry)).count();
+                        prop_assert_eq!(entries.insert_all(several.into_iter(), min_hint), added as u64);
                     }
                     Step::Far(entry) => prop_assert_eq!(entries.insert(entry, min_hint), model.insert(entry)),
                     Step::RemoveBefore(distance) => {

@@ -16,6 +16,13 @@ fn segment(offset: i64) -> LedgerSpan {
     }
 }
 
+fn ack_all(acks: &mut Acks, offsets: &[i64]) -> u64 {
+    let positions: Vec<_> = offsets.iter().map(|&offset| segment(offset).position(offset)).collect();
+    AckGroup::split(&positions)
+        .map(|group| acks.ack_group(&group, &segment((group.min.ledger - 3) * 50)))
+        .sum()
+}
+
 /// The reference model: a set of all acknowledged offsets.
 #[derive(Default)]
 struct Plain {
@@ -32,7 +39,7 @@ impl Plain {
 enum Step {
     One(i64),
     Before(i64),
-    Run(i64, i64),
+    Many(Vec<i64>),
     Part(i64, u64),
 }
 
@@ -41,7 +48,9 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     let step = prop_oneof![
         8 => offset.clone().prop_map(Step::One),
         1 => offset.clone().prop_map(Step::Before),
-        2 => (offset.clone(), 1..150_i64).prop_map(|(first, count)| Step::Run(first, count)),
+        2 => (offset.clone(), 1..150_i64).prop_map(|(first, count)| Step::Many((first..first + count).collect())),
+        4 => (prop_oneof![0..20_i64, offset.clone()], proptest::collection::vec(0..12_i64, 0..20))
+            .prop_map(|(base, near)| Step::Many(near.iter().map(|near| base + near).collect())),
         2 => (offset, any::<u64>()).prop_map(|(offset, unacked)| Step::Part(offset, unacked & 0b111)),
     ];
     proptest::collection::vec(step, 1..60)
@@ -61,16 +70,9 @@ proptest! {
                 Step::One(offset) => {
                     prop_assert_eq!(acks.ack(offset, &segment(offset)), model.deleted.insert(offset));
                 }
-                Step::Run(first, count) => {
-                    let mut start = first;
-                    while start < first + count {
-                        // Split the run at ledger boundaries.
-                        let end = segment(start).end().min(first + count);
-                        let added = (start..end).filter(|&offset| model.deleted.insert(offset)).count();
-                        let run = usize::try_from(end - start).unwrap();
-                        prop_assert_eq!(acks.ack_range(start, run, &segment(start)), added as u64);
-                        start = end;
-                    }
+                Step::Many(offsets) => {
+                    let added = offsets.iter().filter(|offset| model.deleted.insert(**offset)).count();
+                    prop_assert_eq!(ack_all(&mut acks, &offsets), added as u64);
                 }
                 Step::Before(end) => {
                     let added = (0..end).filter(|&offset| model.deleted.insert(offset)).count();
@@ -145,8 +147,18 @@ fn entries_beyond_four_billion_are_as_others() {
 }
 
 #[test]
+fn groups_end_at_chunk_boundaries() {
+    let (span, boundary) = (LedgerSpan::open(1, 0), 1 << 32);
+    let mut acks = Acks::new(boundary - 2);
+    let positions = [3, -1, 0, -2, -3, 3].map(|near| span.position(boundary + near));
+    assert_eq!(AckGroup::split(&positions).map(|group| acks.ack_group(&group, &span)).sum::<u64>(), 4);
+    assert_eq!((acks.first_unacked(), acks.individual_count()), (boundary + 1, 1));
+    assert!(acks.is_acked(boundary + 3));
+}
+
+#[test]
 fn run_just_after_the_first_unacked_entry_leaves_it_unacked() {
     let mut acks = Acks::new(10);
-    assert_eq!(acks.ack_range(11, 3, &segment(11)), 3);
+    assert_eq!(ack_all(&mut acks, &[11, 12, 13]), 3);
     assert_eq!((acks.first_unacked(), acks.next_unacked(11)), (10, 14));
 }
