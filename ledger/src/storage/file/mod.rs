@@ -65,6 +65,7 @@ mod inspect;
 mod locations;
 mod opening;
 mod options;
+mod pacer;
 mod pack;
 mod read;
 mod read_pool;
@@ -268,6 +269,9 @@ fn run_writer<D: Directory>(mut writer: LogWriter<D>) {
     let result = unwind::catch(move || {
         let mut requests = Vec::new();
         let (clock, mut appended_bytes) = (SystemClock::new(), 0);
+        let FileOptions { durability, linger, .. } = writer.shared().options;
+        let mut pacer = (durability == super::log::Durability::Synced && linger.is_zero())
+            .then(pacer::CommitPacer::default);
         loop {
             let now = clock.now();
             let delays = [writer.compact_if_due(now, appended_bytes), writer.trim_free_segments(now)];
@@ -280,7 +284,13 @@ fn run_writer<D: Directory>(mut writer: LogWriter<D>) {
             }
             writer.shared().linger(&mut requests);
             appended_bytes = requests.iter().map(WriteRequest::weight).sum();
+            let pacer = pacer.as_mut().filter(|_| !requests.is_empty());
+            let next_commit =
+                pacer.and_then(|pacer| pacer.on_commit(clock.now(), requests.len(), appended_bytes));
             writer.process_requests(&mut requests);
+            if let Some(next_commit) = next_commit {
+                folio_sync::thread::sleep(next_commit.since(clock.now()));
+            }
         }
         writer.shutdown();
     });

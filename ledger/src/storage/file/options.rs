@@ -55,7 +55,11 @@ pub struct FileOptions {
     /// The maximum time that the writer waits for more appends before it writes.
     ///
     /// The wait ends early when a write limit or a queue limit is reached. Batching works without it, because
-    /// appends that arrive during one sync share the next. Defaults to 0.
+    /// appends that arrive during one sync share the next.
+    ///
+    /// Defaults to 0, with which a synced store paces itself: it starts small commits 0.4 ms apart for as
+    /// long as that costs no throughput. Any other value turns pacing off, so 1 ns gives the lowest median
+    /// latency.
     pub linger: Duration,
     /// The maximum number of open segment files.
     ///
