@@ -244,7 +244,8 @@ impl OrderedBuilder {
 
     /// Sets how many times an idle worker polls its queue before parking.
     ///
-    /// The worker issues a spin-loop hint after each poll. Defaults to 100, or 0 under loom.
+    /// The worker issues a spin-loop hint after each poll. While polling keeps finding no work, it polls only
+    /// before every eighth park. Defaults to 100, or 0 under loom.
     pub fn spins(mut self, spins: u32) -> Self {
         self.spins = spins;
         self

@@ -20,6 +20,9 @@ const BLOCK: usize = 64;
 /// The maximum number of jobs that an unbounded worker runs before updating the queue's pending count.
 const BATCH: u32 = 64;
 
+/// After this many unsuccessful spins in a row, a worker spins only once per this many parks.
+const SPIN_PERIOD: u32 = 8;
+
 folio_sync::thread_local! {
     /// The identity of the worker that runs on this thread, or null.
     static CURRENT: Cell<*const ()> = Cell::new(ptr::null());
@@ -100,12 +103,17 @@ impl Shared {
     pub(super) fn work(&self) {
         CURRENT.with(|current| current.set(self.identity()));
         self.begin_busy();
+        // The number of times that the worker has parked since a spin last found work.
+        let mut parks = 0_u32;
         loop {
             if let Some(turn) = self.queue.begin() {
                 self.run(turn);
             } else if self.is_over() {
                 break;
-            } else if !self.spin() {
+            } else if (parks < SPIN_PERIOD || parks.is_multiple_of(SPIN_PERIOD)) && self.spin() {
+                parks = 0;
+            } else {
+                parks = parks.wrapping_add(1);
                 self.park();
             }
         }
