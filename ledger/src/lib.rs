@@ -88,7 +88,7 @@ mod wait;
 pub use append::{AppendSink, Appended, Callbacks};
 pub use cursor::{
     CursorError, MAX_CURSOR_NAME_BYTES, MAX_PROPERTIES_BYTES, ManagedCursor, PersistStatus, ReadBounds,
-    Replayed, ScanError, ScanOptions, ScanOutcome,
+    Replayed, ScanError, ScanOptions, ScanOutcome, WritePause,
 };
 pub use done::{Done, Unanswered};
 pub use encoding::Properties;

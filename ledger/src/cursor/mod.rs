@@ -8,6 +8,7 @@ mod delete;
 mod entry_set;
 mod error;
 mod find;
+mod pause;
 mod read;
 mod record;
 mod replay;
@@ -39,6 +40,7 @@ use self::wait::WaitSlot;
 
 pub use self::ack_state::PersistStatus;
 pub use self::error::CursorError;
+pub use self::pause::WritePause;
 pub use self::read::ReadBounds;
 pub use self::record::{MAX_CURSOR_NAME_BYTES, MAX_PROPERTIES_BYTES};
 pub use self::replay::Replayed;

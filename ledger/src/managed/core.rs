@@ -31,6 +31,10 @@ pub(crate) enum WriterRequest {
     Reclaim,
     /// Persists a durable cursor's changes.
     PersistCursor(Arc<AckState>),
+    /// Starts the write pause with this ID and time limit.
+    Pause(Arc<()>, Duration),
+    /// Ends the write pause with this ID, unless it has expired.
+    EndPause(Arc<()>),
 }
 
 pub(crate) type RequestHandler = dyn Fn(WriterRequest) + Send + Sync;

@@ -94,6 +94,12 @@ impl<T: Send + 'static> OpenOp<T> {
                     writer.request_trim(turn);
                 });
             }
+            WriterRequest::Pause(id, limit) => {
+                request_target.post(&*worker, move |writer, turn| writer.start_pause(turn, id, limit));
+            }
+            WriterRequest::EndPause(id) => {
+                request_target.post(&*worker, move |writer, _| writer.end_pause(&id));
+            }
             WriterRequest::Reclaim => request_target.post(&*worker, LedgerWriter::reclaim),
             WriterRequest::PersistCursor(ack_state) => {
                 request_target.post(&*worker, move |writer, turn| writer.persist_cursor(turn, ack_state));

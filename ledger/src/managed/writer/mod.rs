@@ -71,6 +71,8 @@ pub(crate) struct LedgerWriter<T: Send + 'static> {
     ///
     /// Set when the store rejects a batch for lack of capacity, because the batches sent after it fail too.
     is_draining_rejected: bool,
+    /// The ID and timer of each [`WritePause`](crate::WritePause) in effect.
+    pauses: Vec<(Arc<()>, TimerId)>,
     /// A reusable buffer of the cursors to wake. Empty between steps.
     cursors_to_notify: Vec<Arc<CursorCore>>,
     rollover: Rollover,
@@ -117,6 +119,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
             sent_bytes: 0,
             confirmed,
             is_draining_rejected: false,
+            pauses: Vec::new(),
             cursors_to_notify: Vec::new(),
             rollover: Rollover::new(last, core.clock.now()),
             lifecycle: Lifecycle::new(record.terminated),
@@ -234,9 +237,10 @@ impl<T: Send + 'static> Work for LedgerWriter<T> {
             // Recompute the capacity, because the ledger may no longer be full.
             return Next::Again;
         }
+        let can_send = !self.is_draining_rejected && !self.is_paused(queue.unsent_entries);
         let action = match (ready, capacity) {
             (Some(item), _) => Action::Complete(item),
-            (None, Some(capacity)) if !self.is_draining_rejected => match queue.begin_send(capacity, now) {
+            (None, Some(capacity)) if can_send => match queue.begin_send(capacity, now) {
                 Some(outgoing) => Action::Send(outgoing),
                 None => Action::Idle {
                     in_flight_batches: queue.in_flight_batches,
