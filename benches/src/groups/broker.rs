@@ -1,7 +1,8 @@
 //! Benchmarks of message dispatch, acknowledgement and consumer membership changes.
 //!
 //! In the dispatch cases, one operation reads an already published message from the cache and acknowledges
-//! it. Consumers acknowledge inside the delivery callback.
+//! it. Consumers acknowledge inside the delivery callback. Each case runs with raw payloads and with
+//! Pulsar entries, whose metadata the dispatcher parses.
 //!
 //! - `cursor`: the baseline, which reads and acknowledges directly on a cursor, on one thread.
 //! - `consumer`: an Exclusive subscription.
@@ -31,55 +32,85 @@ use folio_ledger::{
 };
 use folio_sync::time::{Instant, SystemClock};
 use folio_sync::timers::ThreadTimers;
+use folio_wire::Metadata;
 
 use crate::groups::ledger::answer;
 use crate::groups::storage::with_rate;
-use crate::runner::{Block, Case, Effort, Group, Mark, Metric, Row, Sample, Target, sample_between};
+use crate::runner::{Against, Block, Case, Effort, Group, Mark, Metric, Row, Sample, Target, sample_between};
 
 const DISPATCH: &str = "dispatched and acknowledged";
+const DISPATCH_ENTRIES: &str = "dispatched and acknowledged, entries";
 const KEYS: &str = "by key, 20 consumers";
 const MEMBERS: &str = "a consumer comes and goes";
 /// Messages per full trial, and messages per read.
 const MESSAGES: u64 = 400_000;
 const BATCH: usize = 1_000;
 
-/// Returns the `broker` group. It has no gates: dispatch is covered by the end-to-end targets.
+/// Returns the `broker` group.
 pub fn group() -> Group {
-    let by_key = |consumers: usize, keys| {
-        move |effort| {
-            by_consumers(effort, SubscriptionType::KeyShared(KeyShared::by(key_of)), consumers, keys)
+    let by_key = SubscriptionType::KeyShared(KeyShared::by(key_of));
+    let (mut blocks, mut targets) = (Vec::new(), Vec::new());
+    for (block, format) in [(DISPATCH, PayloadFormat::Raw), (DISPATCH_ENTRIES, PayloadFormat::Entries)] {
+        let cases = [
+            ("consumer", SubscriptionType::Exclusive, 1, 1_000),
+            ("20 in turns", SubscriptionType::Shared, 20, 1_000),
+            ("1 by key", by_key, 1, 1_000),
+            ("20 by key", by_key, 20, 1_000),
+            ("1000 by key", by_key, 1_000, 100_000),
+        ];
+        let mut cases = Vec::from(cases.map(|(name, kind, consumers, keys)| {
+            Case::new(name, move |effort| by_consumers(effort, format, kind, consumers, keys))
+        }));
+        cases.push(Case::new("cursor", move |effort| by_cursor(effort, format)));
+        blocks.push(Block::new(block, cases));
+        let row = |case| Row::case(block, case);
+        targets.push(Target::shown(
+            format!("{block}: Exclusive vs cursor"),
+            row("consumer"),
+            row("cursor"),
+            Metric::Cpu,
+        ));
+        for (kind, case) in [("Shared", "20 in turns"), ("Key_Shared", "20 by key")] {
+            let name = format!("{block}: 20 {kind} consumers vs Exclusive");
+            targets.push(Target::lower(
+                name,
+                row(case),
+                Against::Row(row("consumer")),
+                Metric::Cpu,
+                2.5,
+                1.5,
+            ));
         }
-    };
-    let dispatch = vec![
-        Case::new("cursor", by_cursor),
-        Case::new("consumer", |effort| by_consumers(effort, SubscriptionType::Exclusive, 1, 1_000)),
-        Case::new("20 in turns", |effort| by_consumers(effort, SubscriptionType::Shared, 20, 1_000)),
-        Case::new("1 by key", by_key(1, 1_000)),
-        Case::new("20 by key", by_key(20, 1_000)),
-        Case::new("1000 by key", by_key(1_000, 100_000)),
-    ];
-    let keys = [1, 1_000, 1_000_000].map(|keys| Case::new(format!("{keys} keys"), by_key(20, keys)));
+    }
+    let keys = [1, 1_000, 1_000_000].map(|keys| {
+        Case::new(format!("{keys} keys"), move |effort| {
+            by_consumers(effort, PayloadFormat::Raw, by_key, 20, keys)
+        })
+    });
     let members = [10, 1_000]
         .map(|others| Case::new(format!("among {others}"), move |effort| comes_and_goes(effort, others)));
-    let (consumer, cursor) = (Row::case(DISPATCH, "consumer"), Row::case(DISPATCH, "cursor"));
-    let shared = Row::case(DISPATCH, "20 by key");
-    let targets = vec![
-        Target::shown(
-            format!("{DISPATCH}: Exclusive consumer vs cursor"),
-            consumer.clone(),
-            cursor,
-            Metric::Cpu,
-        ),
-        Target::shown(
-            format!("{DISPATCH}: 20 Key_Shared consumers vs Exclusive"),
-            shared,
-            consumer,
-            Metric::Cpu,
-        ),
-    ];
-    let blocks = [(DISPATCH, dispatch), (KEYS, keys.into()), (MEMBERS, members.into())];
-    let blocks = blocks.into_iter().map(|(name, cases)| Block::new(name, cases)).collect();
+    blocks.extend([Block::new(KEYS, keys.into()), Block::new(MEMBERS, members.into())]);
     Group { name: "broker", blocks, targets, floor: None }
+}
+
+/// Returns a 128-byte message for each of `keys` keys. All are slices of one buffer.
+fn payloads(format: PayloadFormat, keys: u32) -> Vec<Bytes> {
+    let keys = (0..keys).map(u32::to_le_bytes);
+    let count = keys.len();
+    let (buffer, stride, len): (Bytes, _, _) = if format == PayloadFormat::Raw {
+        // The payloads overlap, so that each starts with its key.
+        (keys.flatten().chain([7; 128]).collect(), 4, 128)
+    } else {
+        let entries = keys.flat_map(|key| {
+            let mut metadata = Metadata::new("standalone-12-345", 1_000_000, 1_790_000_000_000);
+            (metadata.partition_key, metadata.uncompressed_bytes) = (Some(&key[..]), 128);
+            folio_wire::Entry::new(metadata, &[7; 128]).encode().expect("the metadata should be valid")
+        });
+        let buffer: Bytes = entries.collect();
+        let len = buffer.len() / count;
+        (buffer, len, len)
+    };
+    (0..count).map(|key| buffer.slice(key * stride..key * stride + len)).collect()
 }
 
 /// Returns the message key, which is the first four bytes of the payload.
@@ -107,7 +138,7 @@ struct World {
 }
 
 impl World {
-    fn open(messages: u64, keys: u32) -> Self {
+    fn open(format: PayloadFormat, messages: u64, keys: u32) -> Self {
         let pool = OrderedExecutor::builder().threads(3).build().expect("failed to spawn the workers");
         let [appends, dispatches, evicts] = [0, 1, 2].map(|thread| pool.workers()[thread].clone());
         let (timers, clock) = (Arc::new(ThreadTimers::new()), Arc::new(SystemClock::new()));
@@ -119,8 +150,7 @@ impl World {
         let factory =
             LedgerFactory::new(LedgerOptions::default(), parts).expect("the options should be valid");
         let mut options = BrokerOptions::default();
-        (options.topic.contents, options.topic.ledger.max_entries_per_ledger) =
-            (PayloadFormat::Raw, 1_000_000);
+        (options.topic.contents, options.topic.ledger.max_entries_per_ledger) = (format, 1_000_000);
         let parts = BrokerParts::new(&factory, Dispatchers::one(dispatches), timers, clock);
         let broker = Broker::new(options, parts).expect("the options should be valid");
         let topic = answer(|done| broker.topic("benchmark", done));
@@ -128,11 +158,8 @@ impl World {
         let stored = Arc::new(Stored(AtomicU64::new(0)));
         let mut producer =
             answer(|done| topic.producer(ProducerOptions::default(), Arc::clone(&stored), done));
-        let payloads = Bytes::from((0..keys).flat_map(u32::to_le_bytes).chain([7; 128]).collect::<Vec<_>>());
-        for n in 0..messages {
-            // Each payload starts with its key.
-            let key = usize::try_from(n % u64::from(keys)).expect("the key should fit in usize") * 4;
-            if producer.publish(Publish::new(n, payloads.slice(key..key + 128))) == Backpressure::Wait {
+        for (n, payload) in (0..messages).zip(payloads(format, keys).iter().cycle()) {
+            if producer.publish(Publish::new(n, payload.clone())) == Backpressure::Wait {
                 while stored.0.load(Ordering::Acquire) + 500 < n {
                     thread::yield_now();
                 }
@@ -187,9 +214,15 @@ fn subscribe(world: &World, kind: SubscriptionType) -> Subscription {
     answer(|done| world.topic.subscribe("", options, done))
 }
 
-fn by_consumers(effort: Effort, kind: SubscriptionType, consumers: usize, keys: u32) -> Sample {
+fn by_consumers(
+    effort: Effort,
+    format: PayloadFormat,
+    kind: SubscriptionType,
+    consumers: usize,
+    keys: u32,
+) -> Sample {
     let messages = effort.scale(MESSAGES);
-    let world = World::open(messages, keys);
+    let world = World::open(format, messages, keys);
     let subscription = subscribe(&world, kind);
     let [joined, received] = [0; 2].map(|none| Arc::new(AtomicU64::new(none)));
     let handles: Vec<_> = (0..consumers)
@@ -240,7 +273,7 @@ impl Consumer for Guest {
 
 fn comes_and_goes(effort: Effort, others: usize) -> Sample {
     let times = effort.scale(2_000);
-    let world = World::open(1, 1);
+    let world = World::open(PayloadFormat::Raw, 1, 1);
     let subscription = subscribe(&world, SubscriptionType::KeyShared(KeyShared::by(key_of)));
     let join = |name: String| {
         let guest = Arc::new(Guest(thread::current(), AtomicBool::new(false)));
@@ -259,9 +292,9 @@ fn comes_and_goes(effort: Effort, others: usize) -> Sample {
     sample
 }
 
-fn by_cursor(effort: Effort) -> Sample {
+fn by_cursor(effort: Effort, format: PayloadFormat) -> Sample {
     let messages = effort.scale(MESSAGES);
-    let world = World::open(messages, 1);
+    let world = World::open(format, messages, 1);
     let cursor = world.topic.ledger().cursor(Position::EARLIEST, || ());
     let (tell, told) = channel();
     let (mut buffer, mut left) = (Vec::new(), messages);
