@@ -49,6 +49,7 @@ mod consumer_state;
 mod flow;
 mod membership;
 mod notifier;
+mod priority;
 mod reader;
 mod shared;
 mod single_active;
@@ -167,10 +168,14 @@ impl Work for Dispatcher {
         if demand.contains(MEMBERSHIP) {
             self.update_membership();
         }
-        match &mut self.mode {
+        let next = match &mut self.mode {
             Mode::SingleActive(single) => single.step(&mut self.reader, turn, demand),
             Mode::Shared(shared) => shared.step(&mut self.reader, turn, demand),
+        };
+        if !matches!(next, Next::Again) && !self.reader.is_reading() {
+            self.reader.priority.on_idle(&self.reader.state);
         }
+        next
     }
 
     fn panicked(&mut self, _turn: &Turn<Self>, panicked: Panicked<'_>) -> Recovery {
@@ -181,6 +186,7 @@ impl Work for Dispatcher {
     fn stranded(stranded: Stranded<Self>) {
         let Stranded { mut ownership, why, .. } = stranded;
         let (state, closed) = ownership.with(|dispatcher| {
+            dispatcher.reader.priority.end_pause();
             let closed = dispatcher.reader.state.is_closed();
             if closed {
                 dispatcher.clear();

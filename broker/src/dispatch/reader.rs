@@ -6,6 +6,7 @@ use folio_sync::unwind::contained;
 use folio_sync::{Arc, RejectReason, step};
 use folio_turn::Turn;
 
+use super::priority::DispatchPriority;
 use super::{DispatchState, Dispatcher, READ_DONE, RETRY, demand, subscription_event};
 use crate::consumer::Message;
 use crate::error::CloseReason;
@@ -83,6 +84,7 @@ pub(super) struct Reader {
     buffer: Vec<Message>,
     /// Set once a read finds the ledger closed or fenced.
     pub(super) is_ledger_closed: bool,
+    pub(super) priority: DispatchPriority,
 }
 
 impl Reader {
@@ -96,6 +98,7 @@ impl Reader {
             batch_size: usize::MAX,
             buffer: Vec::new(),
             is_ledger_closed: false,
+            priority: DispatchPriority::CatchingUp,
         }
     }
 
@@ -144,6 +147,7 @@ impl Reader {
         if start > max_position {
             return false;
         }
+        self.priority.before_read(&self.state);
         let mut completion = self.begin_read(turn, Some(start));
         let bounds = ReadBounds { max_entries, max_bytes: self.options.max_read_bytes.max(1), max_position };
         self.state.cursor.read(bounds, std::mem::take(&mut self.buffer), move |result| {
@@ -154,6 +158,7 @@ impl Reader {
 
     /// Starts a replay of the entries at `positions`, which may complete before this returns.
     pub(super) fn replay(&mut self, turn: &Turn<Dispatcher>, positions: Vec<Position>) {
+        self.priority.end_pause();
         let mut completion = self.begin_read(turn, None);
         self.state.cursor.replay(positions, move |result| completion.complete(ReadResult::Replay(result)));
     }
@@ -214,6 +219,8 @@ impl Reader {
 
     /// Marks the read in flight, if any, so that its entries are dropped.
     pub(super) fn mark_stale(&mut self) {
+        // The next consumers start by catching up.
+        self.priority = DispatchPriority::CatchingUp;
         if let Some(pending) = &mut self.pending {
             pending.is_stale = true;
         }

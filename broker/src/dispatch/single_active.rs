@@ -79,12 +79,14 @@ impl SingleActiveDispatcher {
     }
 
     /// Delivers the entries of a read to the active consumer and charges its permits.
-    fn deliver(&mut self, reader: &Reader, messages: &mut Vec<Message>) {
+    fn deliver(&mut self, reader: &mut Reader, messages: &mut Vec<Message>) {
         if let (Some(flow), false) = (&mut self.active, messages.is_empty()) {
             flow.take_permits();
             let used = messages.iter().map(|message| reader.state.permits_for(message)).sum();
             flow.permits -= used;
-            reader.state.counters.delivered.add(flow.deliver(messages, used, &[]));
+            let delivered =
+                reader.priority.time_delivery(&reader.state, || flow.deliver(messages, used, &[]));
+            reader.state.counters.delivered.add(delivered);
         }
     }
 

@@ -30,6 +30,8 @@ pub(crate) struct DispatchCounters {
     pub(crate) failed_reads: Counter,
     /// Times that the executor rejected the dispatcher.
     pub(crate) refusals: Counter,
+    /// Times that the dispatcher paused the topic's writes.
+    pub(crate) write_pauses: Counter,
     /// Entries acknowledged because the filter dropped them.
     pub(crate) filtered: Counter,
     /// Entries whose redelivery was requested by a consumer that did not have them pending.

@@ -192,6 +192,7 @@ impl Subscription {
             disowned_reads: counters.stale_reads.get(),
             failed_reads: counters.failed_reads.get(),
             refusals: counters.refusals.get(),
+            write_pauses: counters.write_pauses.get(),
             filtered: counters.filtered.get(),
             ignored: counters.ignored.get(),
             expired: counters.expired.get(),

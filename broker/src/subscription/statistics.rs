@@ -23,6 +23,9 @@ pub struct SubscriptionStatistics {
     pub failed_reads: u64,
     /// Number of times the executor rejected the dispatcher, which is then resubmitted later.
     pub refusals: u64,
+    /// Number of times the dispatcher paused the topic's writes, because it fell behind while its consumers
+    /// had permits.
+    pub write_pauses: u64,
     /// Number of entries that the [filter](crate::SubscriptionOptions::filter) acknowledged without delivery.
     pub filtered: u64,
     /// Number of entries ignored in redelivery requests, because the requesting consumer did not hold them.

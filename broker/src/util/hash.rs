@@ -1,6 +1,7 @@
 //! The 32-bit `MurmurHash3` that routes keys, compatible with Pulsar's clients.
 
 /// Returns the `MurmurHash3_x86_32` (Austin Appleby, public domain) of `key`, with seed 0.
+#[inline]
 pub(crate) fn murmur3_32(key: &[u8]) -> u32 {
     let mut hash = 0;
     let (blocks, rest) = key.as_chunks::<4>();

@@ -15,6 +15,7 @@ mod handovers;
 mod keys;
 mod order;
 mod permits;
+mod priority;
 mod retries;
 mod sharing;
 // Channels of the standard library report themselves under ThreadSanitizer.

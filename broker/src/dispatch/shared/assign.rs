@@ -16,6 +16,8 @@ impl SharedDispatcher {
     /// Delays or drops the entry if its delivery time or the filter requires that.
     ///
     /// Returns the entry's information if it is to be delivered now.
+    #[expect(clippy::inline_always, reason = "avoids passing each entry through memory")]
+    #[inline(always)]
     fn apply_delay_and_filter(
         &mut self,
         reader: &Reader,
@@ -30,23 +32,36 @@ impl SharedDispatcher {
         let bytes = u32::try_from(message.payload.len()).unwrap_or(u32::MAX);
         let info = EntryInfo { hash, messages, bytes, redeliveries };
         self.router.track_if_chunk(hash);
+        let is_unconditional = deliver_at_ms.is_none() && reader.options.filter.is_none();
+        (is_unconditional || self.is_due_and_accepted(reader, message, info, deliver_at_ms)).then_some(info)
+    }
+
+    /// Returns `true` if the entry is due and the filter accepts it. Otherwise, delays or drops the entry.
+    #[cold]
+    fn is_due_and_accepted(
+        &mut self,
+        reader: &Reader,
+        message: &Message,
+        info: EntryInfo,
+        deliver_at_ms: Option<u64>,
+    ) -> bool {
         if let Some(due_ms) = deliver_at_ms
             && due_ms > due_cutoff_ms(reader)
         {
             self.delayed.add(due_ms, message.position, info);
-            return None;
+            return false;
         }
         let mut filtered = Filtered::Accept;
         if let Some(filter) = reader.options.filter {
             contained(|| filtered = filter(message));
         }
         match filtered {
-            Filtered::Accept => Some(info),
+            Filtered::Accept => true,
             Filtered::Drop => {
                 // If the acknowledgement fails, the entry is filtered again when it is next read.
                 let acked = reader.state.cursor.delete([message.position]);
                 reader.state.counters.filtered.add(acked.unwrap_or(0));
-                None
+                false
             }
             Filtered::Later => {
                 // Counted from the cutoff, so that the entry is not due again in this step.
@@ -55,16 +70,16 @@ impl SharedDispatcher {
                     message.position,
                     info,
                 );
-                None
+                false
             }
         }
     }
 
     /// Assigns newly read entries to ready consumers and queues the rest. Leaves `messages` empty.
     pub(super) fn assign_new(&mut self, reader: &Reader, messages: &mut Vec<Message>) {
-        // Parsing all payloads in one loop lets the CPU overlap their cache misses.
         let mut parsed = std::mem::take(&mut self.parsed);
         parsed.clear();
+        // Parsing all payloads in one loop lets the CPU overlap their cache misses.
         parsed.extend(messages.iter().map(|message| self.parser.parse(&message.payload)));
         for (message, metadata) in messages.drain(..).zip(&parsed) {
             let Some(info) = self.apply_delay_and_filter(reader, &message, *metadata, 0) else {
@@ -174,6 +189,8 @@ impl SharedDispatcher {
     }
 
     /// Adds an entry to the batch of `consumer`, which must be ready and have claimed the entry's hash.
+    #[expect(clippy::inline_always, reason = "avoids passing each entry through memory")]
+    #[inline(always)]
     fn assign(&mut self, reader: &Reader, consumer: ConsumerIndex, message: Message, info: EntryInfo) {
         // Recorded before delivery, so that the entry is redelivered if the consumer closes in between.
         self.pending.add(message.position, consumer, info);

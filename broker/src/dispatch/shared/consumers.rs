@@ -50,7 +50,7 @@ pub(super) struct Consumers {
     totals: Totals,
 }
 
-/// Sums over all attached consumers.
+/// Sums over all attached consumers. A batch counts once it is delivered.
 #[derive(Default)]
 pub(super) struct Totals {
     pub(super) attached: usize,
@@ -176,7 +176,15 @@ impl Consumers {
     }
 
     /// Selects the consumer for the next entry of a Shared subscription. Returns `None` if none is ready.
+    #[inline]
     pub(super) fn select_round_robin(&mut self) -> Option<ConsumerIndex> {
+        match self.round {
+            Some((current, 1..)) if self.is_ready(current) => Some(current),
+            _ => self.start_round(),
+        }
+    }
+
+    fn start_round(&mut self) -> Option<ConsumerIndex> {
         if self.round.is_some_and(|(_, remaining)| remaining == 0) {
             self.end_round();
         }
@@ -187,14 +195,15 @@ impl Consumers {
         Some(index)
     }
 
-    fn end_round(&mut self) {
+    pub(super) fn end_round(&mut self) {
         if self.round.take().is_some() {
             self.round_robin.advance();
         }
     }
 
     /// Adds an entry to the consumer's batch and charges its permits. Blocks the consumer at `max_unacked`.
-    #[inline]
+    #[expect(clippy::inline_always, reason = "avoids passing each entry through memory")]
+    #[inline(always)]
     pub(super) fn add_to_batch(
         &mut self,
         index: ConsumerIndex,
@@ -204,13 +213,11 @@ impl Consumers {
     ) {
         let Some(Some(slot)) = self.slots.get_mut(usize::from(index)) else { return };
         slot.unacked += u64::from(info.messages);
-        self.totals.unacked += u64::from(info.messages);
         if !slot.is_blocked && slot.unacked >= max_unacked.max(1) {
             slot.is_blocked = true;
             self.totals.blocked += 1;
         }
         slot.flow.permits -= i64::from(info.messages);
-        self.totals.permits -= i64::from(info.messages);
         slot.batch_permits += i64::from(info.messages);
         if slot.batch.is_empty() {
             self.outgoing.push(index);
@@ -240,6 +247,10 @@ impl Consumers {
         }
     }
 
+    pub(super) fn has_batches(&self) -> bool {
+        !self.outgoing.is_empty()
+    }
+
     /// Calls each consumer with its batch. Returns the number of entries delivered.
     pub(super) fn deliver_batches(&mut self) -> u64 {
         self.end_round();
@@ -250,7 +261,8 @@ impl Consumers {
             let (used, permits_before) = (std::mem::take(&mut slot.batch_permits), slot.flow.permits);
             delivered += slot.flow.deliver(&mut slot.batch, used, &slot.redeliveries);
             // Delivery refunds the permits that exceed what a batch can report.
-            self.totals.permits += slot.flow.permits - permits_before;
+            self.totals.permits += slot.flow.permits - permits_before - used;
+            self.totals.unacked += used.unsigned_abs();
             slot.redeliveries.clear();
         }
         delivered

@@ -13,7 +13,8 @@ impl SharedDispatcher {
         let mut events = std::mem::take(&mut self.spare_events);
         std::mem::swap(&mut *reader.state.events.lock(), &mut events);
         let max_unacked = reader.options.max_unacked_per_consumer;
-        self.apply_acks(events.acked.drain(..), max_unacked);
+        self.apply_acks(&events.acked, max_unacked);
+        events.acked.clear();
         for (position, remaining) in events.partially_acked.drain(..) {
             if let Some((consumer, acked)) = self.pending.set_remaining(position, remaining) {
                 self.consumers.subtract_unacked(consumer, acked.into(), max_unacked);
@@ -34,27 +35,29 @@ impl SharedDispatcher {
         self.spare_events = events;
     }
 
-    fn apply_acks(&mut self, positions: impl Iterator<Item = Position>, max_unacked: u64) {
-        // Consecutive acknowledgements mostly come from one consumer, whose count is updated once per run.
-        let mut run = None;
-        for position in positions {
-            let Some((consumer, info)) = self.pending.remove(position) else {
-                self.has_unmatched_acks = true;
-                continue;
-            };
-            self.release_hash(consumer, info.hash);
-            match &mut run {
-                Some((current, messages)) if *current == consumer => *messages += u64::from(info.messages),
-                run => {
-                    if let Some((previous, messages)) = run.replace((consumer, u64::from(info.messages))) {
-                        self.consumers.subtract_unacked(previous, messages, max_unacked);
-                    }
-                }
+    fn apply_acks(&mut self, positions: &[Position], max_unacked: u64) {
+        if self.router.tracks_hashes() {
+            for &position in positions {
+                let Some((consumer, info)) = self.pending.remove(position) else {
+                    self.has_unmatched_acks = true;
+                    continue;
+                };
+                self.release_hash(consumer, info.hash);
+                self.consumers.subtract_unacked(consumer, info.messages.into(), max_unacked);
             }
+            return;
         }
-        if let Some((consumer, messages)) = run {
-            self.consumers.subtract_unacked(consumer, messages, max_unacked);
-        }
+        // Consecutive acknowledgements mostly come from one consumer, whose count is updated once per run.
+        let (mut current, mut messages) = (0, 0);
+        let all_pending = self.pending.remove_all(positions, |consumer, info| {
+            if consumer != current {
+                self.consumers.subtract_unacked(current, messages, max_unacked);
+                (current, messages) = (consumer, 0);
+            }
+            messages += u64::from(info.messages);
+        });
+        self.consumers.subtract_unacked(current, messages, max_unacked);
+        self.has_unmatched_acks |= !all_pending;
     }
 
     /// Queues the consumer's pending entries at `positions` for redelivery, or all of them for `None`.
@@ -64,7 +67,9 @@ impl SharedDispatcher {
             flow.epoch = flow.consumer.epoch.load(Ordering::Relaxed);
         }
         let max_unacked = reader.options.max_unacked_per_consumer;
-        for position in positions.unwrap_or_else(|| self.pending.positions_of(&[consumer])) {
+        // Finding a consumer's entries scans those of all consumers.
+        let holders = (flow.consumer.unacked.get() > 0).then_some(consumer);
+        for position in positions.unwrap_or_else(|| self.pending.positions_of(holders.as_slice())) {
             if self.pending.consumer_of(position) == Some(consumer)
                 && let Some((_, mut info)) = self.pending.remove(position)
             {

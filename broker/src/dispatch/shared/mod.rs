@@ -121,7 +121,12 @@ impl SharedDispatcher {
         }
         self.enqueue_due(reader);
         self.assign_queued(reader);
-        reader.state.counters.delivered.add(self.consumers.deliver_batches());
+        if self.consumers.has_batches() {
+            let delivered = reader.priority.time_delivery(&reader.state, || self.consumers.deliver_batches());
+            reader.state.counters.delivered.add(delivered);
+        } else {
+            self.consumers.end_round();
+        }
         if let Some(error) = read_error {
             for (_, flow) in self.consumers.iter() {
                 flow.consumer.call(|consumer| consumer.read_failed(&error));

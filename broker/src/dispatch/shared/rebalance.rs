@@ -58,7 +58,8 @@ impl SharedDispatcher {
             matches!(reader.options.kind, SubscriptionType::KeyShared(policy) if !policy.is_sticky);
         let departed = self.consumers.remove_all(closed);
         // Pending acks refer to consumer indexes, so they are taken before any index is reused.
-        let mut displaced = self.take_pending_acks(closed);
+        let holders = departed.iter().filter(|(_, consumer)| consumer.unacked.get() > 0);
+        let mut displaced = self.take_pending_acks(&holders.map(|(index, _)| *index).collect::<Vec<_>>());
 
         let mut by_name = HashMap::<_, Vec<_>>::new();
         for consumer in joined.iter().filter(|_| uses_ring) {

@@ -33,6 +33,12 @@ impl KeyRouter {
         self.selector.is_some()
     }
 
+    /// Returns `true` if each entry must claim its hash and release it.
+    #[inline]
+    pub(crate) fn tracks_hashes(&self) -> bool {
+        self.unacked_hashes.is_some()
+    }
+
     /// Returns the consumer that must receive entries with `hash`, if there is one.
     #[inline]
     pub(crate) fn destination(&self, hash: u16) -> Option<ConsumerIndex> {

@@ -41,6 +41,8 @@ impl RoutingParser {
     /// Returns the routing metadata of `payload`.
     ///
     /// If the payload is malformed or `key_of` panics, the entry counts as one message with an empty key.
+    #[expect(clippy::inline_always, reason = "avoids passing each entry through memory")]
+    #[inline(always)]
     pub(crate) fn parse(&mut self, payload: &[u8]) -> RoutingMetadata {
         let single = RoutingMetadata { messages: 1, ..RoutingMetadata::default() };
         match (self.format, self.key_of) {
@@ -68,6 +70,8 @@ impl RoutingParser {
         }
     }
 
+    #[expect(clippy::inline_always, reason = "lets the parser omit the fields that are not used")]
+    #[inline(always)]
     fn key_hash(&mut self, metadata: &Metadata<'_>) -> u16 {
         match (metadata.ordering_key, metadata.partition_key) {
             (None, Some(key)) if metadata.partition_key_is_base64 => {
@@ -80,9 +84,10 @@ impl RoutingParser {
             }
             (Some(key), _) | (None, Some(key)) => hash_of(key),
             (None, None) => {
+                let Metadata { producer_name, sequence_id, .. } = *metadata;
                 self.key_buffer.clear();
                 // Writing to a `Vec` cannot fail.
-                let _ = write!(self.key_buffer, "{}-{}", metadata.producer_name, metadata.sequence_id);
+                let _ = write!(self.key_buffer, "{producer_name}-{sequence_id}");
                 hash_of(&self.key_buffer)
             }
         }
@@ -90,6 +95,7 @@ impl RoutingParser {
 }
 
 /// Returns the low 16 bits of the key's `MurmurHash3`, with [`NO_HASH`] replaced by 1.
+#[inline]
 fn hash_of(key: &[u8]) -> u16 {
     let [.., low, lower] = murmur3_32(key).to_be_bytes();
     u16::from_be_bytes([low, lower]).max(1)

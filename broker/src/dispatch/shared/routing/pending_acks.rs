@@ -1,6 +1,6 @@
 //! Tracks entries that are assigned to a consumer and not yet acknowledged.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
 
 use folio_ledger::Position;
@@ -29,157 +29,181 @@ impl Hasher for PositionHasher {
     }
 }
 
-/// Maximum number of consecutive entries that a window spans.
-const MAX_WINDOW_LEN: usize = 1 << 16;
-/// Maximum capacity, in slots, that an empty window retains.
-const MAX_IDLE_CAPACITY: usize = 1 << 12;
-/// Maximum number of windows. Pending entries may span several small ledgers.
-const MAX_WINDOWS: usize = 8;
-/// An empty window starts at a multiple of this entry ID, because entries may be assigned out of order.
-const WINDOW_ALIGNMENT: u32 = 1 << 10;
+/// Number of consecutive entries that a page covers.
+const PAGE_LEN: usize = 512;
+/// Maximum number of pages, which bounds the memory that scattered entries can waste to 1 MiB.
+const MAX_PAGES: usize = 128;
+/// Maximum number of empty pages that are retained for reuse.
+const MAX_SPARE_PAGES: usize = 8;
 
-/// The state of one entry. `consumer` is the consumer's index plus 1, or 0 if the entry is not pending.
+/// The consumer and [`EntryInfo`] of one entry, flattened into 16 bytes.
 #[derive(Clone, Copy, Debug, Default)]
 struct Slot {
+    /// The consumer's index plus 1, or 0 if the entry is not pending.
     consumer: ConsumerIndex,
-    info: EntryInfo,
+    hash: u16,
+    messages: u32,
+    bytes: u32,
+    redeliveries: u32,
 }
 
-/// Slots for consecutive entries of one ledger, starting at entry ID `first`.
+impl Slot {
+    #[inline]
+    fn new(consumer: ConsumerIndex, EntryInfo { hash, messages, bytes, redeliveries }: EntryInfo) -> Self {
+        Self { consumer: consumer + 1, hash, messages, bytes, redeliveries }
+    }
+
+    /// Vacates the slot, and returns its contents if the entry was pending.
+    #[inline]
+    fn take(&mut self) -> Option<(ConsumerIndex, EntryInfo)> {
+        let consumer = std::mem::take(&mut self.consumer).checked_sub(1)?;
+        let Self { hash, messages, bytes, redeliveries, .. } = *self;
+        Some((consumer, EntryInfo { hash, messages, bytes, redeliveries }))
+    }
+}
+
+/// The slots of consecutive entries of one ledger.
 #[derive(Debug)]
-struct Window {
-    ledger: i64,
-    first: i64,
-    slots: VecDeque<Slot>,
+struct Page {
+    first: Position,
     /// Number of slots that hold a pending entry.
     occupied: usize,
+    slots: Box<[Slot; PAGE_LEN]>,
 }
 
-type Overflow = HashMap<Position, Slot, BuildHasherDefault<PositionHasher>>;
-
-impl Window {
-    fn new(Position { ledger, entry }: Position) -> Self {
-        Self { ledger, first: entry, slots: VecDeque::new(), occupied: 0 }
+impl Page {
+    fn pending(&self) -> impl Iterator<Item = (Position, Slot)> {
+        let positions = std::iter::successors(Some(self.first), |position| Some(position.next()));
+        positions.zip(self.slots.iter().copied()).filter(|(_, slot)| slot.consumer > 0).take(self.occupied)
     }
+}
 
-    /// Stores `slot`, advancing the window if necessary. Returns `false` if `entry` precedes the window.
-    fn insert(&mut self, entry: i64, slot: Slot, overflow: &mut Overflow) -> bool {
-        if self.slots.is_empty() {
-            self.first = entry - entry % i64::from(WINDOW_ALIGNMENT);
-        }
-        let Ok(mut index) = usize::try_from(entry - self.first) else { return false };
-        if index >= MAX_WINDOW_LEN {
-            // Advance by at least half a window, so that spills are rare.
-            self.spill((index - MAX_WINDOW_LEN / 2).min(self.slots.len()), overflow);
-            if self.slots.is_empty() {
-                self.first = entry;
-            }
-            index = usize::try_from(entry - self.first).unwrap_or(0);
-        }
-        if index > self.slots.len() {
-            self.slots.resize(index, Slot::default());
-        }
-        if index == self.slots.len() {
-            self.slots.push_back(slot);
-        } else {
-            self.slots[index] = slot;
-        }
-        self.occupied += 1;
-        true
-    }
-
-    /// Removes the first `count` slots and moves their pending entries to `overflow`.
-    fn spill(&mut self, count: usize, overflow: &mut Overflow) {
-        for slot in self.slots.drain(..count) {
-            if slot.consumer > 0 {
-                overflow.insert(Position { ledger: self.ledger, entry: self.first }, slot);
-                self.occupied -= 1;
-            }
-            self.first += 1;
-        }
-    }
-
-    fn entries(&self) -> impl Iterator<Item = (Position, &Slot)> {
-        (self.first..).map(|entry| Position { ledger: self.ledger, entry }).zip(&self.slots)
-    }
-
-    /// Returns the slot of `entry` if it is pending.
-    fn get(&mut self, entry: i64) -> Option<&mut Slot> {
-        // The position comes from a consumer and can have any value.
-        let index = usize::try_from(entry.checked_sub(self.first)?).ok()?;
-        self.slots.get_mut(index).filter(|slot| slot.consumer > 0)
-    }
+/// Returns the first position of the page that covers `position`, and the index of its slot.
+#[inline]
+#[expect(
+    clippy::cast_possible_wrap,
+    clippy::cast_possible_truncation,
+    reason = "both are at most `PAGE_LEN`"
+)]
+fn locate(position: Position) -> (Position, usize) {
+    let index = position.entry & (PAGE_LEN as i64 - 1);
+    (Position { entry: position.entry - index, ..position }, index.cast_unsigned() as usize)
 }
 
 /// Maps each assigned, unacknowledged entry to the one consumer that has it.
 #[derive(Debug, Default)]
 pub(crate) struct PendingAcks {
-    /// Windows over the newest ledgers, oldest first. Most entries are acknowledged before they spill.
-    windows: VecDeque<Window>,
-    overflow: Overflow,
-    /// Number of pending entries, by consumer index.
-    counts: Vec<usize>,
+    /// The non-empty pages, in position order.
+    pages: Vec<Page>,
+    /// Index of the page that is checked first, because it was used last.
+    recent: usize,
+    spare_pages: Vec<Page>,
+    /// The entries of pages that were dissolved to stay within [`MAX_PAGES`].
+    overflow: HashMap<Position, Slot, BuildHasherDefault<PositionHasher>>,
 }
 
 impl PendingAcks {
+    /// Returns the index of the page that starts at `first`.
+    #[inline]
+    fn find_page(&mut self, first: Position) -> Option<usize> {
+        if self.pages.get(self.recent).is_some_and(|page| page.first == first) {
+            return Some(self.recent);
+        }
+        self.search_page(first)
+    }
+
+    #[inline(never)]
+    fn search_page(&mut self, first: Position) -> Option<usize> {
+        self.recent += 1;
+        if self.pages.get(self.recent).is_none_or(|next| next.first != first) {
+            self.recent = self.pages.partition_point(|page| page.first < first);
+        }
+        (self.pages.get(self.recent)?.first == first).then_some(self.recent)
+    }
+
+    /// Inserts an empty page and returns its index. At the limit, dissolves the sparsest page first.
+    #[cold]
+    fn insert_page(&mut self, first: Position) -> usize {
+        if self.pages.len() == MAX_PAGES
+            && let Some(sparsest) = (0..MAX_PAGES).min_by_key(|index| self.pages[*index].occupied)
+        {
+            self.overflow.extend(self.pages.remove(sparsest).pending());
+        }
+        let slots =
+            self.spare_pages.pop().map_or_else(|| Box::new([Slot::default(); PAGE_LEN]), |page| page.slots);
+        self.recent = self.pages.partition_point(|page| page.first < first);
+        self.pages.insert(self.recent, Page { first, occupied: 0, slots });
+        self.recent
+    }
+
+    #[cold]
+    fn remove_empty_page(&mut self, index: usize) {
+        let page = self.pages.remove(index);
+        if self.spare_pages.len() < MAX_SPARE_PAGES {
+            self.spare_pages.push(page);
+        }
+    }
+
     /// Records that an entry is assigned to `consumer`. The entry must not already be pending.
+    #[inline]
     pub(crate) fn add(&mut self, position: Position, consumer: ConsumerIndex, info: EntryInfo) {
         debug_assert_eq!(self.consumer_of(position), None, "{position} is already pending");
-        let slot = Slot { consumer: consumer + 1, info };
-        if self.windows.back().is_none_or(|last| last.ledger < position.ledger) {
-            if self.windows.len() == MAX_WINDOWS
-                && let Some(mut oldest) = self.windows.pop_front()
-            {
-                oldest.spill(oldest.slots.len(), &mut self.overflow);
-            }
-            self.windows.push_back(Window::new(position));
-        }
-        let overflow = &mut self.overflow;
-        let window = self.windows.iter_mut().rev().find(|window| window.ledger == position.ledger);
-        if !window.is_some_and(|window| window.insert(position.entry, slot, overflow)) {
-            overflow.insert(position, slot);
-        }
-        let index = usize::from(consumer);
-        if index >= self.counts.len() {
-            self.counts.resize(index + 1, 0);
-        }
-        self.counts[index] += 1;
+        let (first, slot) = locate(position);
+        let index = self.find_page(first).unwrap_or_else(|| self.insert_page(first));
+        let page = &mut self.pages[index];
+        page.slots[slot] = Slot::new(consumer, info);
+        page.occupied += 1;
     }
 
     /// Returns the slot of the entry at `position` if it is pending.
     fn slot(&mut self, position: Position) -> Option<&mut Slot> {
-        let window = self.windows.iter_mut().rev().find(|window| window.ledger == position.ledger);
-        match window.and_then(|window| window.get(position.entry)) {
-            None if self.overflow.is_empty() => None,
-            None => self.overflow.get_mut(&position),
-            found => found,
-        }
+        let (first, slot) = locate(position);
+        let in_page = self.find_page(first).map(|index| &mut self.pages[index].slots[slot]);
+        in_page.filter(|slot| slot.consumer > 0).or_else(|| self.overflow.get_mut(&position))
     }
 
     /// Removes an entry and returns its consumer and information. Returns `None` if it is not pending.
     pub(crate) fn remove(&mut self, position: Position) -> Option<(ConsumerIndex, EntryInfo)> {
-        let index = self.windows.iter().rposition(|window| window.ledger == position.ledger);
-        let from_window = index.and_then(|index| {
-            let window = &mut self.windows[index];
-            let occupied = window.get(position.entry)?;
-            let slot = Slot { consumer: std::mem::take(&mut occupied.consumer), info: occupied.info };
-            window.occupied -= 1;
-            if window.occupied == 0 {
-                // Only the newest window is reused, and only if its allocation is small.
-                window.slots.clear();
-                if window.slots.capacity() > MAX_IDLE_CAPACITY || index + 1 < self.windows.len() {
-                    self.windows.remove(index);
+        let mut removed = None;
+        self.remove_all(&[position], |consumer, info| removed = Some((consumer, info)));
+        removed
+    }
+
+    /// Removes entries, and passes the consumer and information of each to `on_removed`.
+    ///
+    /// Returns `false` if any of them was not pending.
+    #[inline]
+    pub(crate) fn remove_all(
+        &mut self,
+        mut positions: &[Position],
+        mut on_removed: impl FnMut(ConsumerIndex, EntryInfo),
+    ) -> bool {
+        let mut all_pending = true;
+        while let Some(position) = positions.first() {
+            let ((first, _), mut count) = (locate(*position), 0);
+            if let Some(index) = self.find_page(first) {
+                let page = &mut self.pages[index];
+                let slots = &mut *page.slots;
+                for (_, slot) in positions.iter().copied().map(locate).take_while(|(page, _)| *page == first)
+                {
+                    let Some((consumer, info)) = slots[slot].take() else { break };
+                    on_removed(consumer, info);
+                    count += 1;
+                }
+                page.occupied -= count;
+                if page.occupied == 0 {
+                    self.remove_empty_page(index);
                 }
             }
-            Some(slot)
-        });
-        let Slot { consumer, info } = match from_window {
-            None if self.overflow.is_empty() => return None,
-            None => self.overflow.remove(&position)?,
-            Some(slot) => slot,
-        };
-        self.counts[usize::from(consumer - 1)] -= 1;
-        Some((consumer - 1, info))
+            if count == 0 {
+                match self.overflow.remove(position).and_then(|mut slot| slot.take()) {
+                    Some((consumer, info)) => on_removed(consumer, info),
+                    None => all_pending = false,
+                }
+            }
+            positions = &positions[count.max(1)..];
+        }
+        all_pending
     }
 
     /// Lowers the entry's count of unacknowledged messages to `remaining`.
@@ -192,8 +216,8 @@ impl PendingAcks {
     ) -> Option<(ConsumerIndex, u32)> {
         let slot = self.slot(position)?;
         // Concurrent batch index acks may be reported out of order, so the count must only decrease.
-        let acked = slot.info.messages.saturating_sub(remaining);
-        slot.info.messages -= acked;
+        let acked = slot.messages.saturating_sub(remaining);
+        slot.messages -= acked;
         Some((slot.consumer - 1, acked))
     }
 
@@ -202,30 +226,26 @@ impl PendingAcks {
         self.slot(position).map(|slot| slot.consumer - 1)
     }
 
+    fn entries(&self) -> impl Iterator<Item = (Position, Slot)> {
+        let overflow = self.overflow.iter().map(|(position, slot)| (*position, *slot));
+        self.pages.iter().flat_map(Page::pending).chain(overflow)
+    }
+
     /// Returns the consumer and hash of every pending entry that has a hash.
     pub(crate) fn hashes(&self) -> impl Iterator<Item = (ConsumerIndex, u16)> {
-        let slots = self.windows.iter().flat_map(|window| &window.slots).chain(self.overflow.values());
-        slots
-            .filter(|slot| slot.consumer > 0 && slot.info.hash != NO_HASH)
-            .map(|slot| (slot.consumer - 1, slot.info.hash))
+        self.entries().map(|(_, slot)| (slot.consumer - 1, slot.hash)).filter(|(_, hash)| *hash != NO_HASH)
     }
 
     /// Returns the positions that are pending at `consumers`, in ascending order.
     ///
-    /// `consumers` must be sorted. This may scan the pending entries of all consumers.
+    /// `consumers` must be sorted. Unless it is empty, this scans the pending entries of all consumers.
     pub(crate) fn positions_of(&self, consumers: &[ConsumerIndex]) -> Vec<Position> {
-        let count = consumers.iter().filter_map(|consumer| self.counts.get(usize::from(*consumer))).sum();
-        let is_selected = |slot: &Slot| {
-            slot.consumer.checked_sub(1).is_some_and(|consumer| consumers.binary_search(&consumer).is_ok())
-        };
-        let overflow = self.overflow.iter().map(|(position, slot)| (*position, slot));
-        let positions = self
-            .windows
-            .iter()
-            .flat_map(Window::entries)
-            .chain(overflow)
-            .filter(|(_, slot)| is_selected(slot));
-        let mut positions: Vec<_> = positions.map(|(position, _)| position).take(count).collect();
+        if consumers.is_empty() {
+            return Vec::new();
+        }
+        let selected =
+            self.entries().filter(|(_, slot)| consumers.binary_search(&(slot.consumer - 1)).is_ok());
+        let mut positions: Vec<_> = selected.map(|(position, _)| position).collect();
         positions.sort_unstable();
         positions
     }

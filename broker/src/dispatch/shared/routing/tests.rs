@@ -332,3 +332,21 @@ fn a_message_says_its_key() {
     assert_eq!(hash(&both), key_hash(b"another"));
     assert_eq!(parser.parse(b"not an entry").hash, 1, "an empty key hashes to 0, which must be mapped to 1");
 }
+
+#[test]
+fn scattered_pending_entries_survive_the_page_limit() {
+    let mut pending = PendingAcks::default();
+    let positions: Vec<_> = (0..3).flat_map(|offset| (0..400).map(move |n| at(n * 700 + offset))).collect();
+    for (&position, messages) in positions.iter().zip(1..) {
+        pending.add(position, 1, entry_info(messages));
+    }
+    let mut expected: Vec<_> = positions.into_iter().zip(1..).collect();
+    expected.sort_unstable();
+    let (positions, messages): (Vec<_>, Vec<_>) = expected.into_iter().unzip();
+    assert_eq!(pending.positions_of(&[1]), positions);
+    let mut removed = Vec::new();
+    assert!(pending.remove_all(&positions[..700], |_, info| removed.push(info.messages)));
+    assert!(!pending.remove_all(&positions, |_, info| removed.push(info.messages)));
+    assert_eq!(removed, messages);
+    assert_eq!(pending.positions_of(&[1]), []);
+}
