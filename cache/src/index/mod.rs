@@ -112,6 +112,8 @@ mod linked;
 mod models;
 mod node;
 mod pool;
+#[cfg(all(test, not(any(loom, shuttle))))]
+mod tests;
 mod walk;
 
 pub(crate) use key::PageKey;

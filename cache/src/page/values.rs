@@ -106,4 +106,11 @@ mod tests {
         values.put(63, 'b');
         assert_eq!([64, u32::MAX, 0, 63].map(|slot| values.take(slot)), [None, None, Some('a'), Some('b')]);
     }
+
+    #[test]
+    fn take_from_an_empty_slot_returns_none() {
+        let mut values = Values::new();
+        values.put(1, 'a');
+        assert_eq!([1, 1, 0].map(|slot| values.take(slot)), [Some('a'), None, None]);
+    }
 }
