@@ -86,6 +86,8 @@
 mod block;
 #[cfg(all(test, loom))]
 mod models;
+#[cfg(all(test, not(any(loom, shuttle))))]
+mod tests;
 pub(crate) mod word;
 
 use std::mem::MaybeUninit;
