@@ -8,6 +8,7 @@ pub use self::tokio::TokioExecutor;
 #[cfg(feature = "rayon")]
 #[allow(clippy::disallowed_types, reason = "rayon's threads do not run under loom or shuttle")]
 mod rayon {
+    use std::cell::Cell;
     use std::fmt;
     use std::sync::{Arc as StdArc, Mutex, PoisonError, Weak};
 
@@ -16,6 +17,11 @@ mod rayon {
 
     /// The queue of each pool that has an executor, by the pool's address. Locked only on construction.
     static POOLS: Mutex<Vec<(usize, Weak<Shared>)>> = Mutex::new(Vec::new());
+
+    std::thread_local! {
+        /// Set once this thread is known to be a worker of the global pool, which rayon cannot tell.
+        static IS_GLOBAL_WORKER: Cell<bool> = const { Cell::new(false) };
+    }
 
     /// State shared by all executors on one pool.
     struct Shared {
@@ -46,8 +52,8 @@ mod rayon {
     impl RayonExecutor {
         /// Creates an executor that runs jobs on rayon's global pool.
         ///
-        /// As with [`rayon::spawn_fifo`], a job submitted from a rayon worker goes to that worker's local
-        /// queue, even in another pool. That pool is first offered the oldest job of the shared queue.
+        /// As with [`rayon::spawn_fifo`], a job submitted from another pool's worker runs on that pool and
+        /// bypasses the FIFO queue. So does a job from a global worker that has not yet served that queue.
         pub fn global() -> Self {
             Self::for_pool(None)
         }
@@ -74,7 +80,9 @@ mod rayon {
         /// Returns a task that runs the oldest queued job, if any.
         fn task(&self) -> impl FnOnce() + Send + use<> {
             let jobs = StdArc::clone(&self.shared.jobs);
+            let is_global = self.shared.pool.is_none();
             move || {
+                IS_GLOBAL_WORKER.set(is_global);
                 if let Some(job) = jobs.pop() {
                     run(job);
                 }
@@ -92,16 +100,13 @@ mod rayon {
             if let Some(pool) = pool {
                 jobs.push(job);
                 pool.spawn_fifo(self.task());
-            } else if rayon::current_thread_index().is_none() {
+            } else if rayon::current_thread_index().is_none() || IS_GLOBAL_WORKER.get() {
                 // Starting the global pool can panic, which must not leave a queued job without a task.
                 rayon::current_num_threads();
                 jobs.push(job);
                 rayon::spawn_fifo(self.task());
             } else {
-                // This worker may belong to another pool, so queued jobs must not depend on its tasks.
-                if !jobs.is_empty() {
-                    rayon::spawn_fifo(self.task());
-                }
+                // This worker may belong to another pool, which must not run other callers' jobs.
                 rayon::spawn_fifo(move || run(job));
             }
             Ok(())
@@ -130,7 +135,7 @@ mod tokio {
         static SPAWNING: Cell<bool> = Cell::new(false);
     }
 
-    /// Jobs that have not started, oldest first. There is one `Task` per job.
+    /// Jobs that have not started, oldest first.
     ///
     /// The queue uses a lock because a failed `submit` must remove its own job from the middle.
     #[derive(Default)]
@@ -139,31 +144,40 @@ mod tokio {
         next_id: u64,
     }
 
-    /// Runs the oldest queued job, or abandons it if dropped first.
-    struct Task(Option<Arc<Mutex<Queue>>>);
+    /// The task that was spawned for job `id`. It abandons its jobs if it is dropped without running.
+    struct Task {
+        queue: Option<Arc<Mutex<Queue>>>,
+        id: u64,
+    }
 
     impl Task {
-        /// Removes and returns the oldest job. Later calls return `None`.
-        fn take_job(&mut self) -> Option<Job> {
-            self.0.take()?.lock().jobs.pop_front().map(|(_, job)| job)
+        /// Passes the oldest job to `handle`, and then any others up to job `id`. Later calls do nothing.
+        ///
+        /// An earlier job's task may be stuck behind a busy worker, so this task's job must not depend on it.
+        fn take_jobs(&mut self, handle: fn(Job)) {
+            let Some(queue) = self.queue.take() else { return };
+            let mut next = queue.lock().jobs.pop_front();
+            while let Some((_, job)) = next {
+                unwind::contained(|| handle(job));
+                let jobs = &mut queue.lock().jobs;
+                next =
+                    if jobs.front().is_some_and(|(id, _)| *id <= self.id) { jobs.pop_front() } else { None };
+            }
         }
     }
 
     impl Drop for Task {
         fn drop(&mut self) {
             // During `spawn`, `submit` removes the job instead.
-            if self.0.is_some()
-                && !SPAWNING.with(Cell::take)
-                && let Some(job) = self.take_job()
-            {
-                unwind::contained(|| job.abandon(RejectReason::Closed));
+            if self.queue.is_some() && !SPAWNING.with(Cell::take) {
+                self.take_jobs(|job| job.abandon(RejectReason::Closed));
             }
         }
     }
 
     /// An [`Executor`] that runs jobs on a tokio runtime.
     ///
-    /// Each job runs in a task that never yields, so it must not block. A panic ends only that task. Wrap the
+    /// Each job runs in a task that never yields, so it must not block. A panic ends only that job. Wrap the
     /// executor in [`Serial`](crate::Serial) to run jobs one at a time.
     ///
     /// # Fairness
@@ -201,26 +215,19 @@ mod tokio {
             queue.jobs.push_back((id, job));
             drop(queue);
 
-            let mut task = Task(Some(Arc::clone(&self.queue)));
+            let mut task = Task { queue: Some(Arc::clone(&self.queue)), id };
             let outer = SPAWNING.with(|spawning| spawning.replace(true));
             // Detach the task. A job reports its own outcome.
-            drop(self.handle.spawn(async move { task.take_job().map(Job::run) }));
+            drop(self.handle.spawn(async move { task.take_jobs(Job::run) }));
             if SPAWNING.with(|spawning| spawning.replace(outer)) {
                 return Ok(());
             }
 
-            // If an earlier task took this job during shutdown, another job now has no task.
-            let mut queue = self.queue.lock();
-            let index = queue.jobs.binary_search_by_key(&id, |(id, _)| *id).unwrap_or(0);
-            let removed = queue.jobs.remove(index);
-            drop(queue);
-            if let Some((removed_id, job)) = removed {
-                if removed_id == id {
-                    return Err(Rejected::new(job, RejectReason::Closed));
-                }
-                unwind::contained(|| job.abandon(RejectReason::Closed));
-            }
-            Ok(())
+            // An earlier task may have taken this job during shutdown.
+            let jobs = &mut self.queue.lock().jobs;
+            let removed =
+                jobs.binary_search_by_key(&id, |(id, _)| *id).ok().and_then(|index| jobs.remove(index));
+            removed.map_or(Ok(()), |(_, job)| Err(Rejected::new(job, RejectReason::Closed)))
         }
     }
 

@@ -181,9 +181,23 @@ mod on_rayon {
 
     /// No other test in this file may use the global pool.
     #[test]
-    fn global_executors_share_the_bound() {
+    fn global_executors_share_the_bound_and_keep_their_jobs() {
         rayon::ThreadPoolBuilder::new().num_threads(1).build_global().unwrap();
         assert_eq!(jobs_ahead_of_outside_job(&RayonExecutor::global(), &RayonExecutor::global()), 2);
+
+        // While the global worker is busy, a private pool runs only the job that it submitted itself.
+        let ((release, released), (report, names)) = (channel(), channel());
+        RayonExecutor::global().submit(Job::new(move || receive(&released))).unwrap();
+        let submit = |name| {
+            let report = report.clone();
+            RayonExecutor::global().submit(Job::new(move || report.send(name).unwrap())).unwrap();
+        };
+        submit("global");
+        let private = pool(1);
+        private.install(|| submit("private"));
+        assert_eq!(receive(&names), "private");
+        release.send(()).unwrap();
+        assert_eq!(receive(&names), "global");
     }
 }
 
@@ -202,6 +216,21 @@ mod on_tokio {
             Builder::new_multi_thread().worker_threads(1).global_queue_interval(61).build().unwrap();
         let executor = TokioExecutor::new(runtime.handle().clone());
         assert_eq!(jobs_ahead_of_outside_job(&executor, &executor), 2);
+    }
+
+    #[test]
+    fn outside_job_does_not_wait_for_a_blocked_worker() {
+        let runtime = Builder::new_multi_thread().worker_threads(2).build().unwrap();
+        let executor = TokioExecutor::new(runtime.handle().clone());
+        let ((start, started), (report, result), inner) = (channel(), channel(), executor.clone());
+        let blocked = runtime.spawn(async move {
+            inner.submit(Job::new(|| ())).unwrap();
+            start.send(()).unwrap();
+            receive(&result)
+        });
+        receive(&started);
+        executor.submit(Job::new(move || report.send(7).unwrap())).unwrap();
+        assert_eq!(runtime.block_on(blocked).unwrap(), 7);
     }
 
     #[test]

@@ -101,7 +101,7 @@ impl Job {
 
         impl Drop for Restore {
             fn drop(&mut self) {
-                let _gone = ISOLATION_DEPTH.try_with(|depth| depth.set(self.0));
+                let _updated = ISOLATION_DEPTH.try_with(|depth| depth.set(self.0));
             }
         }
 
