@@ -6,6 +6,14 @@ use folio_ledger::{CursorError, CursorOptions, Properties};
 use folio_sync::Arc;
 use folio_test_support::TempDir;
 
+/// Closes the file on this thread, after the callbacks on other threads have released the store.
+fn close(mut metadata: Arc<RedbMetadata>) {
+    while let Err(shared) = Arc::try_unwrap(metadata) {
+        metadata = shared;
+        std::thread::yield_now();
+    }
+}
+
 /// A cursor whose value is damaged on the disk is told as such, and repaired; the ledger and its other values are as they were.
 #[test]
 fn a_cursor_that_the_disk_has_damaged_is_repaired() {
@@ -22,7 +30,7 @@ fn a_cursor_that_the_disk_has_damaged_is_repaired() {
     let safe = cursor.first_unacked();
     drop(cursor);
     first.end();
-    drop(metadata);
+    close(metadata);
 
     let mut bytes = std::fs::read(&file).unwrap();
     let mut flipped = 0;
@@ -46,7 +54,7 @@ fn a_cursor_that_the_disk_has_damaged_is_repaired() {
     second.flush(&cursor);
     drop(cursor);
     second.end();
-    drop(metadata);
+    close(metadata);
     let metadata = open();
     let third = Process::begin(log, &metadata);
     assert_eq!(third.cursor().properties().len(), 0);
