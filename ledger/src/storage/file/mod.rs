@@ -269,9 +269,7 @@ fn run_writer<D: Directory>(mut writer: LogWriter<D>) {
     let result = unwind::catch(move || {
         let mut requests = Vec::new();
         let (clock, mut appended_bytes) = (SystemClock::new(), 0);
-        let FileOptions { durability, linger, .. } = writer.shared().options;
-        let mut pacer = (durability == super::log::Durability::Synced && linger.is_zero())
-            .then(pacer::CommitPacer::default);
+        let mut pacer = pacer::CommitPacer::for_store(&writer.shared().options);
         loop {
             let now = clock.now();
             let delays = [writer.compact_if_due(now, appended_bytes), writer.trim_free_segments(now)];
@@ -284,7 +282,9 @@ fn run_writer<D: Directory>(mut writer: LogWriter<D>) {
             }
             writer.shared().linger(&mut requests);
             appended_bytes = requests.iter().map(WriteRequest::weight).sum();
-            let pacer = pacer.as_mut().filter(|_| !requests.is_empty());
+            // Other requests come in sequences, such as a rollover, that appends wait for.
+            let only_appends = requests.iter().all(|request| matches!(request, WriteRequest::Append { .. }));
+            let pacer = pacer.as_mut().filter(|_| only_appends && !requests.is_empty());
             let next_commit =
                 pacer.and_then(|pacer| pacer.on_commit(clock.now(), requests.len(), appended_bytes));
             writer.process_requests(&mut requests);

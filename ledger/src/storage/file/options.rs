@@ -57,9 +57,9 @@ pub struct FileOptions {
     /// The wait ends early when a write limit or a queue limit is reached. Batching works without it, because
     /// appends that arrive during one sync share the next.
     ///
-    /// Defaults to 0, with which a synced store paces itself: it starts small commits 0.4 ms apart for as
-    /// long as that costs no throughput. Any other value turns pacing off, so 1 ns gives the lowest median
-    /// latency.
+    /// Defaults to 0, with which a synced store paces a steady stream of small commits 0.4 ms apart, as long
+    /// as its total throughput stays within 10%. That saves CPU time and raises the median latency. Any other
+    /// value, such as 1 ns, turns pacing off. So does a queue limit below its default.
     pub linger: Duration,
     /// The maximum number of open segment files.
     ///

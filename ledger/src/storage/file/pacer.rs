@@ -3,15 +3,20 @@
 //! On a fast disk, syncing as soon as possible commits only a few entries at a time, and most CPU time goes
 //! to the syncs and to waking threads. Fewer, larger commits are cheaper. However, they would slow down
 //! writers that wait for one append before they send the next. The pacer therefore measures throughput
-//! without delays, and keeps delaying commits only while throughput stays at that level.
+//! without delays, and keeps delaying commits only while throughput stays near that level.
+//!
+//! Only the store's total is measured. A waiting writer with a small share of it is still delayed.
 
 use std::time::Duration;
 
 use folio_sync::time::Instant;
 
+use super::FileOptions;
+use crate::storage::log::Durability;
+
 /// The minimum time between the starts of two paced commits.
 const INTERVAL: Duration = Duration::from_micros(400);
-/// A commit of this many bytes is already efficient, and is not followed by a delay.
+/// A commit of this many bytes is already efficient, and ends pacing.
 const LARGE_COMMIT_BYTES: usize = 32 << 10;
 /// The number of commits over which throughput is measured without delays.
 const BASELINE_COMMITS: u32 = 128;
@@ -31,8 +36,9 @@ pub(super) struct CommitPacer {
     period: Period,
     /// The baseline throughput in bytes per second, while commits are paced.
     baseline: Option<f64>,
-    /// The number of baselines still to skip. `backoff` is its value after the next failure.
+    /// The number of baselines still to skip.
     skip: u32,
+    /// The number of baselines to skip when pacing next reduces throughput.
     backoff: u32,
 }
 
@@ -49,13 +55,25 @@ struct Period {
 }
 
 impl CommitPacer {
+    /// Returns a pacer if the store is synced, has no `linger`, and has room to queue requests meanwhile.
+    pub(super) fn for_store(options: &FileOptions) -> Option<Self> {
+        let defaults = FileOptions::default();
+        let has_room = options.max_queued >= defaults.max_queued
+            && options.max_queued_bytes >= defaults.max_queued_bytes;
+        (options.durability == Durability::Synced && options.linger.is_zero() && has_room).then(Self::default)
+    }
+
     /// Records the start of a commit of `requests` that total `bytes`.
     ///
     /// Returns the earliest start of the next commit, or `None` if it need not wait.
     pub(super) fn on_commit(&mut self, now: Instant, requests: usize, bytes: usize) -> Option<Instant> {
         let elapsed = now.since(self.previous_start.replace(now)?);
         // Disk stalls and idle times, and the bursts after them, say nothing about the effect of pacing.
-        if elapsed > 4 * INTERVAL || bytes >= LARGE_COMMIT_BYTES {
+        if elapsed > 4 * INTERVAL {
+            return None;
+        }
+        if bytes >= LARGE_COMMIT_BYTES {
+            (self.baseline, self.period) = (None, Period::default());
             return None;
         }
         let (period, bytes) = (&mut self.period, f64::from(u32::try_from(bytes).ok()?));
@@ -97,7 +115,7 @@ mod tests {
     /// Simulates ten seconds and returns the number of commits.
     ///
     /// `arrivals` maps the microseconds since the previous commit to a number of 200-byte appends.
-    fn commits(pacer: &mut CommitPacer, sync_micros: u64, arrivals: impl Fn(u128) -> u128) -> u64 {
+    fn commits(pacer: &mut CommitPacer, sync_micros: u64, mut arrivals: impl FnMut(u128) -> u128) -> u64 {
         let start = pacer.previous_start.unwrap_or(Instant::ORIGIN);
         let (mut previous, mut now, mut commits) = (start, start, 0);
         while now.since(start) < Duration::from_secs(10) {
@@ -120,6 +138,26 @@ mod tests {
         for (writers, min_commits) in [(1, 100_000), (2, 99_000), (40, 99_000), (1_000, 100_000)] {
             let commits = commits(&mut CommitPacer::default(), 100, |_| writers);
             assert!(commits >= min_commits, "{commits} commits with {writers} writers");
+        }
+    }
+
+    #[test]
+    fn occasional_large_commits_prevent_pacing() {
+        let mut sizes = [2, 2, 2, 400].into_iter().cycle();
+        assert_eq!(commits(&mut CommitPacer::default(), 100, |_| sizes.next().unwrap()), 100_000);
+    }
+
+    #[test]
+    fn options_turn_pacing_off() {
+        let defaults = FileOptions::default;
+        assert!(CommitPacer::for_store(&defaults()).is_some());
+        for options in [
+            FileOptions { linger: Duration::from_nanos(1), ..defaults() },
+            FileOptions { durability: Durability::Written, ..defaults() },
+            FileOptions { max_queued: 100, ..defaults() },
+            FileOptions { max_queued_bytes: 1 << 20, ..defaults() },
+        ] {
+            assert!(CommitPacer::for_store(&options).is_none(), "{options:?}");
         }
     }
 
