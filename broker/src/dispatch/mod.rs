@@ -172,8 +172,10 @@ impl Work for Dispatcher {
             Mode::SingleActive(single) => single.step(&mut self.reader, turn, demand),
             Mode::Shared(shared) => shared.step(&mut self.reader, turn, demand),
         };
-        if !matches!(next, Next::Again) && !self.reader.is_reading() {
-            self.reader.priority.on_idle(&self.reader.state);
+        match next {
+            Next::Again => {}
+            _ if self.reader.is_reading() => self.reader.priority.start_wait(&self.reader.state),
+            _ => self.reader.priority.on_idle(&self.reader.state),
         }
         next
     }

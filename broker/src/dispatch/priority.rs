@@ -1,14 +1,16 @@
-//! Gives a dispatcher priority over new publishes while it is what keeps its consumers behind.
+//! Pauses a topic's writes while its dispatcher is the bottleneck.
 //!
 //! Before a read for which consumers have permits, the dispatcher pauses the topic's writes if more than
 //! [`PAUSE_ABOVE`] entries are unread, unless:
 //!
 //! - it has not been at the tail for [`TAILING_PERIOD`], so the subscription is catching up;
-//! - it has spent over nine tenths of the time since then waiting for consumers, so they are slow;
-//! - the callbacks of the last delivery took longer than its own work, so they are slow too.
+//! - it has spent over nine tenths of the time since then waiting for permits or for storage;
+//! - the callbacks of the last delivery took longer than its own work;
+//! - slow callbacks of any subscription have recently occupied its thread: see [`CALLBACK_DEBT`].
 //!
-//! The pause ends when one of these applies, at the tail, when permits run out, or after [`MAX_PAUSE`].
+//! The pause ends when one of these applies, at the tail, when permits run out, or at the ledger's limit.
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use folio_ledger::WritePause;
@@ -22,8 +24,17 @@ const PAUSE_ABOVE: u64 = 8_192;
 const TAIL_ENTRIES: u64 = PAUSE_ABOVE / 4;
 /// Time away from the tail after which a subscription counts as catching up.
 const TAILING_PERIOD: Duration = Duration::from_secs(1);
-/// Maximum duration of a pause, which also applies if the dispatcher's thread is blocked.
-const MAX_PAUSE: Duration = Duration::from_millis(50);
+/// Time that the callbacks of one delivery may take without adding to the debt, enough to wake a thread.
+const CALLBACK_ALLOWANCE: Duration = Duration::from_micros(50);
+/// Limit of the debt, so that priority returns soon after a slow consumer has left.
+const MAX_CALLBACK_DEBT: Duration = Duration::from_millis(100);
+
+folio_sync::thread_local! {
+    /// Time that this thread has spent in callbacks, less four times the dispatch work that it did since.
+    ///
+    /// The factor leaves room for preemption, which is likely when a callback wakes a thread.
+    static CALLBACK_DEBT: Cell<Duration> = Cell::new(Duration::ZERO);
+}
 
 /// Decides when a dispatcher pauses its topic's writes.
 pub(super) enum DispatchPriority {
@@ -40,8 +51,10 @@ pub(super) struct Tailing {
     /// Time spent idle with unread entries since `at_tail`, up to `idle_since`.
     waited: Duration,
     idle_since: Option<Instant>,
-    /// When the current read started, if the subscription was behind then.
-    read_at: Option<Instant>,
+    /// When the dispatcher started to issue a read, or to process its result. Other jobs may run in between.
+    busy_since: Option<Instant>,
+    /// How long it took to issue the current read, which includes a cache hit.
+    read_time: Duration,
     /// Whether the last delivery was timed, and its callbacks were no slower than the dispatcher.
     has_fast_callbacks: bool,
     pause: Option<WritePause>,
@@ -53,10 +66,16 @@ impl Tailing {
             at_tail,
             waited: Duration::ZERO,
             idle_since: None,
-            read_at: None,
+            busy_since: None,
+            read_time: Duration::ZERO,
             has_fast_callbacks: false,
             pause: None,
         }
+    }
+
+    fn resume(&mut self, now: Instant) {
+        self.waited += self.idle_since.take().map_or(Duration::ZERO, |since| now.since(since));
+        self.busy_since = Some(now);
     }
 }
 
@@ -73,24 +92,57 @@ impl DispatchPriority {
             *self = Self::CatchingUp;
             return;
         }
-        tailing.waited += tailing.idle_since.take().map_or(Duration::ZERO, |since| now.since(since));
-        tailing.read_at = (unread > TAIL_ENTRIES).then_some(now);
-        if !tailing.has_fast_callbacks || tailing.waited * 10 > elapsed * 9 {
+        tailing.resume(now);
+        let has_debt = CALLBACK_DEBT.try_with(Cell::get).is_ok_and(|debt| !debt.is_zero());
+        if has_debt || !tailing.has_fast_callbacks || tailing.waited * 10 > elapsed * 9 {
             tailing.pause = None;
         } else if tailing.pause.is_none() && unread > PAUSE_ABOVE {
             state.counters.write_pauses.add(1);
-            tailing.pause = Some(state.cursor.pause_writes(MAX_PAUSE));
+            tailing.pause = Some(state.cursor.pause_writes());
         }
     }
 
-    /// Runs `deliver`, which calls the consumers, and compares its duration with the time since the read.
+    /// Records that the read has been issued.
+    pub(super) fn after_read(&mut self, state: &DispatchState) {
+        if let Self::Tailing(tailing) = self
+            && let Some(since) = tailing.busy_since.take()
+        {
+            tailing.read_time = state.clock.now().since(since);
+        }
+    }
+
+    /// Runs `deliver`, which calls the consumers, and compares its duration with the dispatcher's work.
     pub(super) fn time_delivery<R>(&mut self, state: &DispatchState, deliver: impl FnOnce() -> R) -> R {
-        let Self::Tailing(tailing) = self else { return deliver() };
-        let Some(read_at) = tailing.read_at.take() else { return deliver() };
         let start = state.clock.now();
         let result = deliver();
-        tailing.has_fast_callbacks = state.clock.now().since(start) <= start.since(read_at);
+        let (in_callbacks, mut own) = (state.clock.now().since(start), Duration::ZERO);
+        if let Self::Tailing(tailing) = self
+            && let Some(since) = tailing.busy_since.take()
+        {
+            own = std::mem::take(&mut tailing.read_time) + start.since(since);
+            tailing.has_fast_callbacks = in_callbacks <= own;
+        }
+        // A thread that is exiting has no debt to track.
+        let _updated = CALLBACK_DEBT.try_with(|debt| {
+            let total = debt.get().saturating_add(in_callbacks.saturating_sub(CALLBACK_ALLOWANCE));
+            debt.set(total.saturating_sub(own.saturating_mul(4)).min(MAX_CALLBACK_DEBT));
+        });
         result
+    }
+
+    /// Starts counting time as waiting. A pause continues, because a read may need the ledger's worker.
+    pub(super) fn start_wait(&mut self, state: &DispatchState) {
+        if let Self::Tailing(tailing) = self {
+            tailing.busy_since = None;
+            tailing.idle_since.get_or_insert_with(|| state.clock.now());
+        }
+    }
+
+    /// Records that the dispatcher starts to process the result of a read.
+    pub(super) fn on_result(&mut self, state: &DispatchState) {
+        if let Self::Tailing(tailing) = self {
+            tailing.resume(state.clock.now());
+        }
     }
 
     /// Ends the pause, because there is nothing to read or the consumers cannot take new entries.
@@ -102,10 +154,8 @@ impl DispatchPriority {
         if matches!(self, Self::Waiting) {
             *self = Self::Tailing(Tailing::new(state.clock.now()));
         }
-        if let Self::Tailing(tailing) = self {
-            tailing.pause = None;
-            tailing.idle_since.get_or_insert_with(|| state.clock.now());
-        }
+        self.end_pause();
+        self.start_wait(state);
     }
 
     /// Ends the pause, because the dispatcher does something other than reading new entries.

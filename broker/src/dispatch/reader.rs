@@ -153,6 +153,7 @@ impl Reader {
         self.state.cursor.read(bounds, std::mem::take(&mut self.buffer), move |result| {
             completion.complete(ReadResult::Normal(result));
         });
+        self.priority.after_read(&self.state);
         true
     }
 
@@ -171,6 +172,7 @@ impl Reader {
         let Some(PendingRead { start, is_stale }) = self.pending.take() else {
             return ReadOutcome::Nothing;
         };
+        self.priority.on_result(&self.state);
         self.state.counters.reading.set(0);
         self.state.counters.replaying.set(0);
         let result = match result {

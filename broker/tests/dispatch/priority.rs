@@ -2,14 +2,16 @@
 
 use std::time::Duration;
 
-use folio_broker::{ConsumerOptions, Producer, Subscription, SubscriptionType, Topic, TopicOptions};
-use folio_ledger::Position;
+use folio_broker::{
+    ConsumerHandle, ConsumerOptions, Producer, Subscription, SubscriptionType, Topic, TopicOptions,
+};
+use folio_ledger::{Policy, Position};
 
 use crate::support::house::{Ear, House, join, producer, publish};
 use crate::support::{Inbox, KEY_SHARED, raw};
 
 const TYPES: [SubscriptionType; 3] = [SubscriptionType::Exclusive, SubscriptionType::Shared, KEY_SHARED];
-const BURST: u32 = 20_000;
+const BURST: u32 = 45_000;
 const MAX_PAUSE: Duration = Duration::from_millis(50);
 
 struct Fixture {
@@ -22,7 +24,7 @@ struct Fixture {
 
 impl Fixture {
     fn new(kind: SubscriptionType, options: TopicOptions) -> Self {
-        let house = House::new(options);
+        let house = House::with_cache(options, 64 << 20);
         let topic = house.topic();
         let (subscription, (receipts, producer)) = (house.subscribe(&topic, kind), producer(&topic, "one"));
         Self { house, topic, subscription, receipts, producer }
@@ -42,7 +44,7 @@ impl Fixture {
         assert!(self.publish(BURST) >= BURST as usize);
     }
 
-    /// Runs the dispatcher until it is idle, and asserts that publishes are stored throughout.
+    /// Runs the dispatcher, and asserts that publishes are stored throughout.
     #[track_caller]
     fn assert_not_throttled(&mut self) {
         for _ in 0..20 {
@@ -55,7 +57,7 @@ impl Fixture {
 
 #[test]
 fn publishes_wait_until_the_dispatcher_catches_up_or_runs_out_of_permits() {
-    for (kind, permits) in TYPES.into_iter().flat_map(|kind| [(kind, BURST + 1), (kind, 8_000)]) {
+    for (kind, permits) in TYPES.into_iter().flat_map(|kind| [(kind, BURST + 1), (kind, 36_000)]) {
         let mut fixture = Fixture::new(kind, raw());
         let (consumer, _handle) = join(&fixture.subscription, "fast", permits);
         fixture.burst();
@@ -126,36 +128,86 @@ fn consumer_that_is_slow_to_grant_permits_does_not_throttle() {
     }
 }
 
+/// Attaches a consumer whose callback takes `delay(entry)` for a batch that starts at `entry`.
+fn join_slow(house: &House, subscription: &Subscription, delay: fn(i64) -> Duration) -> ConsumerHandle {
+    let (consumer, clock) = (Inbox::new(), house.clock.clone());
+    consumer.on_deliver(move |messages| clock.advance(delay(messages[0].position.entry)));
+    let handle = subscription.consumer(ConsumerOptions::default(), consumer).unwrap();
+    handle.flow(BURST);
+    handle
+}
+
 #[test]
-fn slow_callback_does_not_throttle_and_neither_does_its_catch_up() {
-    for kind in TYPES {
+fn slow_callbacks_do_not_throttle() {
+    let always = |_| Duration::from_micros(40);
+    let sometimes = |entry| Duration::from_millis(if entry % 5_000 == 0 { 20 } else { 0 });
+    for (delay, kind) in [always, sometimes].into_iter().flat_map(|delay| TYPES.map(|kind| (delay, kind))) {
         let mut fixture = Fixture::new(kind, raw());
-        let (consumer, clock) = (Inbox::new(), fixture.house.clock.clone());
-        // The consumer is slow for two seconds, and then fast.
-        consumer.on_deliver(move |messages| {
-            if messages[0].position.entry < 2_000 {
-                clock.advance(Duration::from_millis(messages.len() as u64));
-            }
-        });
-        let handle = fixture.subscription.consumer(ConsumerOptions::default(), consumer.clone()).unwrap();
-        handle.flow(BURST);
+        let _consumer = join_slow(&fixture.house, &fixture.subscription, delay);
         fixture.burst();
         fixture.assert_not_throttled();
-        assert_eq!(consumer.count(), BURST as usize);
+        assert_eq!(fixture.subscription.statistics().delivered, u64::from(BURST));
     }
 }
 
 #[test]
-fn writes_resume_after_the_last_pause() {
+fn slow_callback_does_not_throttle_through_another_subscription() {
+    let mut fixture = Fixture::new(KEY_SHARED, raw());
+    let other = fixture.house.subscribe_to(&fixture.topic, "other", SubscriptionType::Exclusive);
+    let _slow = join_slow(&fixture.house, &other, |_| Duration::from_millis(1));
+    let (fast, _handle) = join(&fixture.subscription, "fast", BURST);
+    fixture.publish(1);
+    fixture.burst();
+    fixture.assert_not_throttled();
+    assert_eq!(fast.entries().len(), BURST as usize);
+}
+
+#[test]
+fn subscription_that_is_behind_for_over_a_second_loses_priority() {
+    let mut fixture = Fixture::new(SubscriptionType::Exclusive, raw());
+    let _consumer = join(&fixture.subscription, "fast", 2 * BURST);
+    fixture.burst();
+    fixture.house.dispatcher.run_next();
+    assert_eq!(fixture.publish(1), 0);
+    // No timer fires, so only the dispatcher can end the pause.
+    fixture.house.clock.advance(Duration::from_secs(2));
+    fixture.house.dispatcher.run_next();
+    assert!(fixture.subscription.unread() > 10_000);
+    assert_eq!(fixture.publish(0), 1);
+}
+
+#[test]
+fn slow_reads_do_not_throttle() {
+    let mut options = raw();
+    options.ledger.completion = Policy::Affine;
+    let mut fixture = Fixture::new(KEY_SHARED, options);
+    let (consumer, _handle) = join(&fixture.subscription, "fast", BURST);
+    fixture.burst();
+    for _ in 0..5 {
+        fixture.house.dispatcher.run_all();
+        // The read is in flight until the worker runs.
+        fixture.house.clock.advance(Duration::from_millis(5));
+        assert_eq!(fixture.publish(1), 1);
+    }
+    assert_eq!(consumer.entries().len(), 2_000);
+}
+
+#[test]
+fn writes_resume_after_the_last_pause_or_at_the_limit_of_the_first() {
     let mut fixture = Fixture::new(KEY_SHARED, raw());
     let cursor = fixture.topic.ledger().cursor(Position::EARLIEST, || ());
-    let [expired, first, last] = [1, 5, 5].map(|factor| cursor.pause_writes(factor * MAX_PAUSE));
-    assert_eq!(fixture.publish(1), 0);
-    fixture.house.wait(MAX_PAUSE);
+    let expired = [(); 2].map(|()| {
+        let pause = cursor.pause_writes();
+        assert_eq!(fixture.publish(1), 0);
+        fixture.house.wait(MAX_PAUSE / 2);
+        pause
+    });
+    assert_eq!(fixture.publish(0), 2);
+    let [first, last] = [(); 2].map(|()| cursor.pause_writes());
     drop((expired, first));
     assert_eq!(fixture.publish(1), 0);
     drop(last);
-    assert_eq!(fixture.publish(0), 2);
+    assert_eq!(fixture.publish(0), 1);
 }
 
 #[test]
@@ -165,9 +217,9 @@ fn pause_is_ignored_without_a_timer_or_with_a_half_full_queue() {
     let mut fixture = Fixture::new(KEY_SHARED, options);
     let cursor = fixture.topic.ledger().cursor(Position::EARLIEST, || ());
     fixture.house.timers.refuse_next(1);
-    let _without_timer = cursor.pause_writes(MAX_PAUSE);
+    let _without_timer = cursor.pause_writes();
     assert_eq!(fixture.publish(1), 1);
-    let _pause = cursor.pause_writes(MAX_PAUSE);
+    let _pause = cursor.pause_writes();
     assert_eq!([fixture.publish(4), fixture.publish(1)], [0, 5]);
     assert_eq!(fixture.topic.statistics().not_stored, 0);
 }

@@ -285,9 +285,13 @@ impl House {
 
     /// Nothing is cached.
     pub(crate) fn uncached(topic: TopicOptions) -> Self {
+        Self::with_cache(topic, 0)
+    }
+
+    pub(crate) fn with_cache(topic: TopicOptions, bytes: u64) -> Self {
         let mut options = BrokerOptions::default();
         options.topic = topic;
-        Self::over((Shelf::default(), Arc::new(MemoryMetadata::new())), 0, options)
+        Self::over((Shelf::default(), Arc::new(MemoryMetadata::new())), bytes, options)
     }
 
     fn over(

@@ -1,7 +1,6 @@
 //! Lets a reader that is falling behind pause the ledger's writes.
 
 use std::fmt;
-use std::time::Duration;
 
 use folio_sync::Arc;
 
@@ -17,16 +16,17 @@ pub struct WritePause {
 }
 
 impl ManagedCursor {
-    /// Stops sending appends to storage until the returned guard is dropped or `limit` has elapsed.
+    /// Stops sending appends to storage until the returned guard is dropped, for at most 50 ms.
     ///
     /// A reader that is falling behind for lack of CPU time can use this to catch up. Appends are still
-    /// accepted, and writes in flight still complete. With several pauses, writes resume after the last.
+    /// accepted, and writes in flight still complete. A flush or close waits for the paused appends.
+    /// Overlapping pauses share one time limit, which starts with the first.
     ///
-    /// The pause starts when the ledger's worker receives the request. It is ignored while half of
+    /// The pause starts when the ledger's worker receives the request. It is ignored while at least half of
     /// [`max_queued`](crate::LedgerOptions::max_queued) appends are waiting, or if its timer cannot be set.
-    pub fn pause_writes(&self, limit: Duration) -> WritePause {
+    pub fn pause_writes(&self) -> WritePause {
         let id = Arc::new(());
-        self.ledger.send_request(WriterRequest::Pause(Arc::clone(&id), limit));
+        self.ledger.send_request(WriterRequest::Pause(Arc::clone(&id)));
         WritePause { ledger: Arc::clone(&self.ledger), id }
     }
 }

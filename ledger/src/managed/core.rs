@@ -31,8 +31,8 @@ pub(crate) enum WriterRequest {
     Reclaim,
     /// Persists a durable cursor's changes.
     PersistCursor(Arc<AckState>),
-    /// Starts the write pause with this ID and time limit.
-    Pause(Arc<()>, Duration),
+    /// Starts the write pause with this ID.
+    Pause(Arc<()>),
     /// Ends the write pause with this ID, unless it has expired.
     EndPause(Arc<()>),
 }

@@ -94,8 +94,8 @@ impl<T: Send + 'static> OpenOp<T> {
                     writer.request_trim(turn);
                 });
             }
-            WriterRequest::Pause(id, limit) => {
-                request_target.post(&*worker, move |writer, turn| writer.start_pause(turn, id, limit));
+            WriterRequest::Pause(id) => {
+                request_target.post(&*worker, move |writer, turn| writer.start_pause(turn, id));
             }
             WriterRequest::EndPause(id) => {
                 request_target.post(&*worker, move |writer, _| writer.end_pause(&id));

@@ -13,6 +13,7 @@ mod delete;
 mod delete_all;
 mod lifecycle;
 mod metadata_op;
+mod pause;
 mod reclaim;
 mod rescued;
 mod roll;
@@ -33,6 +34,7 @@ use folio_turn::{Demand, Next, Panicked, Recovery, Stranded, Turn, Work};
 use self::commit::MetadataWriter;
 use self::cursor_writes::CursorWrites;
 use self::lifecycle::Lifecycle;
+use self::pause::Pauses;
 use self::reclaim::ReclaimState;
 use self::roll::Rollover;
 use super::core::LedgerCore;
@@ -71,8 +73,8 @@ pub(crate) struct LedgerWriter<T: Send + 'static> {
     ///
     /// Set when the store rejects a batch for lack of capacity, because the batches sent after it fail too.
     is_draining_rejected: bool,
-    /// The ID and timer of each [`WritePause`](crate::WritePause) in effect.
-    pauses: Vec<(Arc<()>, TimerId)>,
+    /// Set while a reader has paused writes.
+    pauses: Option<Box<Pauses>>,
     /// A reusable buffer of the cursors to wake. Empty between steps.
     cursors_to_notify: Vec<Arc<CursorCore>>,
     rollover: Rollover,
@@ -119,7 +121,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
             sent_bytes: 0,
             confirmed,
             is_draining_rejected: false,
-            pauses: Vec::new(),
+            pauses: None,
             cursors_to_notify: Vec::new(),
             rollover: Rollover::new(last, core.clock.now()),
             lifecycle: Lifecycle::new(record.terminated),

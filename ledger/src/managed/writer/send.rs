@@ -48,24 +48,6 @@ impl<T: Send + 'static> LedgerWriter<T> {
         step!("ledger.append", contained(|| self.core.log.append(append, done)));
     }
 
-    /// Returns `true` if a reader has paused writes and the queue has room for more appends.
-    pub(super) fn is_paused(&self, unsent_entries: usize) -> bool {
-        !self.pauses.is_empty() && unsent_entries < self.options.max_queued / 2
-    }
-
-    pub(crate) fn start_pause(&mut self, turn: &Turn<Self>, id: Arc<()>, limit: Duration) {
-        let expired = Arc::clone(&id);
-        if let Some(timer) = self.set_timer(turn, limit, move |writer, _| writer.end_pause(&expired)) {
-            self.pauses.push((id, timer));
-        }
-    }
-
-    pub(crate) fn end_pause(&mut self, id: &Arc<()>) {
-        let index = self.pauses.iter().position(|(other, _)| Arc::ptr_eq(other, id));
-        let mut timer = index.map(|index| self.pauses.swap_remove(index).1);
-        self.cancel_timer(&mut timer);
-    }
-
     /// Inserts a batch into the cache if a cursor is expected to read it.
     fn cache_batch(&mut self, batch: &mut Batch<T>, now: Instant) {
         let active = &self.core.active_cursors;
