@@ -4,6 +4,8 @@ use std::fmt;
 use std::io;
 use std::path::Path;
 
+use folio_broker::PayloadFormat;
+
 use crate::report::{Axis, Chart, Line, Metric, Page, RunInfo, Scale, Style, Unit, escape, hue, percentile};
 use crate::text::{micros, seconds, short};
 
@@ -148,6 +150,17 @@ impl Comparison {
         (disturbed > 0).then(|| format!("System noise was detected in {disturbed} of {} runs.", runs.count()))
     }
 
+    /// Returns a warning with the payload format of each side, if they differ.
+    fn format_warning(&self) -> Option<String> {
+        let sides_with = |format| {
+            let sides = self.sides.iter().filter(|side| side.runs.iter().any(|run| run.has_format(format)));
+            let names: Vec<_> = sides.map(|side| side.name.as_str()).collect();
+            (!names.is_empty()).then(|| names.join(", "))
+        };
+        let (entries, raw) = (sides_with(PayloadFormat::Entries)?, sides_with(PayloadFormat::Raw)?);
+        Some(format!("The sides ran different payload formats: entries ({entries}) and raw ({raw})."))
+    }
+
     /// Returns a line for each side that describes its workload, including any throttling.
     fn workloads(&self) -> impl Iterator<Item = String> {
         self.sides.iter().filter_map(|side| Some(format!("{}: {}", side.name, side.runs.first()?.headline)))
@@ -200,6 +213,7 @@ impl Comparison {
         says.extend(
             self.sides.iter().flat_map(|side| &side.rejected).map(|why| format!("Run excluded. {why}")),
         );
+        says.extend(self.format_warning());
         page.verdict(self.is_good(), &says.join("\n"));
         for workload in self.workloads() {
             page.put(&format!(r#"<p class="note">{}</p>"#, escape(&workload)));
@@ -317,6 +331,9 @@ impl fmt::Display for Comparison {
         }
         for workload in self.workloads() {
             writeln!(f, "{workload}")?;
+        }
+        if let Some(warning) = self.format_warning() {
+            writeln!(f, "{warning}")?;
         }
         for side in &self.sides {
             for why in &side.rejected {

@@ -32,6 +32,9 @@ fn values_mean_the_same_in_every_source() {
         ("consumers.count", "null", "1"),
         ("messages", "1e6", "1000000"),
         ("messages", "1.1k", "1100"),
+        ("messages", "1.000e3", "1000"),
+        ("broker.cache", "0.125GiB", "128"),
+        ("consumers.slowMicros", "1.500ms", "1500"),
         ("messages", "\"100\"", "100"),
         ("seed", "9223372036854775807", "9223372036854775807"),
         ("rate", "30k/s", "30000"),
@@ -62,7 +65,10 @@ fn errors_name_the_setting_the_input_and_the_unit() {
         ("messages", "1.000", "10k"),
         ("messages", "1,000", "10k"),
         ("messages", "1e-1", "10k"),
-        ("messages", "1e99", "10k"),
+        ("messages", "1e99", "too large"),
+        ("messages", "1e14", "too large"),
+        ("messages", "1.000k", "ambiguous"),
+        ("broker.cache", "1.000GiB", "ambiguous"),
         ("messages", "30s", "10k"),
         ("rate", "30.000/s", "per second"),
         ("seconds", "1,5", "500ms"),
@@ -80,16 +86,25 @@ fn errors_name_the_setting_the_input_and_the_unit() {
 }
 
 #[test]
-fn empty_sections_change_nothing_and_null_resets() {
+fn blank_values_change_nothing_and_null_resets() {
     let base = "extends: key-shared-500x20\n";
     let with = |more: &str| show(format!("{base}{more}"), &Changes::default().small()).unwrap();
-    for empty in ["consumers:\n#  count: 5\n", "consumers: {}", "small:", "small:\n  broker:\n"] {
+    for empty in [
+        "consumers:\n#  count: 5\n",
+        "consumers:\n  count:  # 5",
+        "messages:",
+        "small:\n  messages:",
+        "consumers: {}",
+        "small:",
+        "small:\n  broker:\n",
+    ] {
         assert_eq!(with(empty), with(""), "{empty}");
     }
     for null in ["null", "~"] {
+        assert_eq!(with(&format!("consumers:\n  count: {null}")), with("consumers:\n  count: 1"));
         assert!(with(&format!("consumers: {null}")).contains("kind: exclusive"));
     }
-    for value in ["", "null", "{count: 1k}", "{count: null}"] {
+    for value in ["", "null", "{count: 1k}", "{count: null}", "{count: }"] {
         let set = Changes::set([&format!("consumers={value}")]).small();
         assert_eq!(show(base, &set).unwrap(), with(&format!("consumers: {value}")));
     }
@@ -111,6 +126,13 @@ fn malformed_and_oversized_files_are_rejected_with_the_cause() {
         ("rate:5", "mine.yaml:1: expected `name: value`, with a space"),
         ("seed: 1\nrate = 5\ntopics: 2", "mine.yaml:2: expected `name: value`"),
         ("consumers:\n  count:5", "with a space"),
+        ("consumers:\n  count:5", "mine.yaml:2: "),
+        ("consumers:\n  count:5\n  kind: shared", "mine.yaml:2: expected `name: value`"),
+        ("small:\n  consumers:\n\n    # five\n    count:5", "mine.yaml:5: "),
+        ("description: |\n  rate=5 test\nrate: 1\nrate: 2", "mine.yaml:4: duplicate key"),
+        ("description:\n  rate=5 test\nrate: 1\nrate: 2", "mine.yaml:4: duplicate key"),
+        ("description: |\n  rate=5 test\nrate:1\nseed: 2", "mine.yaml:3: expected `name: value`"),
+        ("rate: 1\nrate: 2\ntopics: 1\nseed=2", "mine.yaml:2: duplicate key"),
         ("# nothing yet", "the file has no settings"),
         (&keys.join("\n"), "at most 1000 keys"),
         (&"#".repeat((1 << 20) + 1), "at most 1 MiB"),
@@ -131,4 +153,19 @@ fn exponential_extends_is_rejected() {
     let find = |number| Scenario::find(path(number).to_str().unwrap(), &Changes::default());
     assert_eq!(find(22).unwrap().settings.seed, 7);
     assert!(find(0).unwrap_err().to_string().contains("at most 256 files"));
+}
+
+#[test]
+fn null_in_an_extends_option_file_keeps_the_scenario_value() {
+    let folder = TempDir::new().unwrap();
+    let path = folder.path().join("more.yaml");
+    std::fs::write(&path, "topics: null").unwrap();
+    let changes = Changes { extends: vec![path.display().to_string()], ..Changes::default() };
+    assert!(show("topics: 7", &changes).unwrap().contains("topics: 7\n"));
+}
+
+#[test]
+fn sync_probe_conflict_suggests_disabling_the_probe() {
+    let error = show("extends: moderate-load", &Changes::set(["broker.storage=memory"])).unwrap_err();
+    assert!(error.contains("--set syncProbe=false"), "{error}");
 }

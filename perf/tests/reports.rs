@@ -61,6 +61,8 @@ fn every_form_states_the_workload_and_what_was_checked() {
         ("consumers.kind=shared", "arrived once and intact", "in order"),
         ("producers.threads=2", "5 producers on 2 threads", "throttled at"),
         ("broker.format=raw", "raw format", "entries format"),
+        ("producers.count=1", "1 producer on 1 thread", "target rate"),
+        ("rate=30k", "target rate 30,000/s", "throttled at"),
         ("seed=2", "entries format", "group commit"),
         ("syncProbe=true", "group commit p99", "sync-probe"),
     ] {
@@ -108,4 +110,26 @@ fn scenario_name_is_escaped_in_markdown() {
     let folder = TempDir::new().unwrap();
     outcome.write(&Scenario::find("defaults", &Changes::default()).unwrap(), folder.path()).unwrap();
     assert!(read(&folder, "README.md").starts_with(r"# &lt;img src=x&gt;!\[\](y)"));
+}
+
+#[test]
+fn comparison_warns_if_an_older_build_ran_another_format() {
+    let (outcome, folder) = run("broker.storage=memory");
+    let old = RunInfo { headline: "workload".to_owned(), ..outcome.info() };
+    std::fs::write(folder.path().join("run-info.json"), old.to_json()).unwrap();
+    for (settings, note, differs) in [
+        ("rate: 5\nproducers: {batch: 1}", "raw format, target rate 5/s", true),
+        ("producers: {batch: 2}", "entries format", false),
+        ("broker: {deduplication: true}", "entries format", false),
+    ] {
+        std::fs::write(folder.path().join("resolved-config.yaml"), settings).unwrap();
+        let mut comparison = Comparison::new(["new", "old"].map(str::to_owned));
+        comparison.add(0, outcome.info());
+        comparison.add(1, RunInfo::read(folder.path()).unwrap());
+        comparison.write(folder.path()).unwrap();
+        for text in [comparison.to_string(), read(&folder, "report.html")] {
+            assert!(text.contains(&format!("old: workload, {note}")), "{text}");
+            assert_eq!(text.contains("formats: entries (new) and raw (old)"), differs, "{text}");
+        }
+    }
 }

@@ -152,7 +152,13 @@ impl Compare {
         RunInfo::read(out).map_err(|error| {
             let said = String::from_utf8_lossy(&ended.stderr);
             let said = said.trim().trim_start_matches("folio: ");
-            if said.is_empty() { Failure::begin(error) } else { Failure::begin(said) }
+            let cause = if said.is_empty() { error.to_string() } else { said.to_owned() };
+            let hint = if cause.contains("unknown setting") {
+                "\nTo apply a setting to this build only, write its side as SCENARIO,PATH=VALUE."
+            } else {
+                ""
+            };
+            Failure::begin(format_args!("{}: {cause}{hint}", side.program.display()))
         })
     }
 }

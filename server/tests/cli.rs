@@ -147,6 +147,21 @@ fn sides_are_compared_in_turns() {
     );
 }
 
+#[test]
+#[cfg(unix)]
+fn comparison_names_the_binary_that_failed() {
+    // The shell stands in for another build: it runs its first argument, `perf`, as a script.
+    let folder = TempDir::new("cli-other-build");
+    std::fs::write(folder.path().join("perf"), "echo 'folio: unknown setting' >&2; exit 2").unwrap();
+    let shell = std::fs::canonicalize("/bin/sh").unwrap();
+    let mut command = Command::new(env!("CARGO_BIN_EXE_folio"));
+    command.args(["perf", "compare", "/bin/sh", "topics=1"]).current_dir(folder.path());
+    let output = command.output().unwrap();
+    let error = String::from_utf8(output.stderr).unwrap();
+    assert_eq!(output.status.code(), Some(2));
+    assert!(error.starts_with(&format!("folio: {}: ", shell.display())), "{error}");
+}
+
 /// Sends SIGINT with the shell's builtin, because minimal systems have no `kill` program.
 #[cfg(unix)]
 fn interrupt(child: &std::process::Child) {

@@ -2,7 +2,9 @@
 
 use std::path::Path;
 
-use super::{Metric, Report, Unit, throttle_note};
+use folio_broker::PayloadFormat;
+
+use super::{Metric, Report, Unit, format_note, rate_note, throttle_note};
 use crate::scenario::{Node, ScenarioError, Value};
 use crate::text::date;
 use crate::timeline::{Latencies, Timeline};
@@ -76,13 +78,10 @@ pub(crate) fn by_nines(publish: &Latencies, arrival: &Latencies) -> Vec<[f64; 3]
     steps.map(|nines| [nines, at(publish, nines), at(arrival, nines)]).collect()
 }
 
-/// Returns `producers.unread` from the resolved settings in a report directory, if they are readable.
-fn unread_limit(folder: &Path) -> Option<u64> {
+/// Returns the resolved settings in a report directory, if they are readable.
+fn read_settings(folder: &Path) -> Option<Node> {
     let text = std::fs::read_to_string(folder.join(SETTINGS_FILE)).ok()?;
-    match Node::parse(&SETTINGS_FILE.into(), &text).ok()?.get("producers.unread")?.value {
-        Value::Whole(limit) => limit.try_into().ok(),
-        _ => None,
-    }
+    Node::parse(&SETTINGS_FILE.into(), &text).ok()
 }
 
 impl RunInfo {
@@ -153,12 +152,36 @@ impl RunInfo {
             why: error.to_string(),
         })?;
         let mut info = Self::parse(&Node::parse(&shown, &text)?)?;
-        // Another build may record throttling only in its resolved settings.
-        let note = throttle_note(unread_limit(folder).unwrap_or(0));
-        if !info.headline.contains(&note) {
-            info.headline.push_str(&note);
+        if let Some(settings) = read_settings(folder) {
+            info.complete_headline(&settings);
         }
         Ok(info)
+    }
+
+    /// Appends the format, rate and throttling, which another build may omit from its headline.
+    fn complete_headline(&mut self, settings: &Node) {
+        let get = |path| settings.get(path).map(|node| &node.value);
+        let integer = |path| match get(path) {
+            Some(Value::Whole(value)) => u64::try_from(*value).unwrap_or(0),
+            _ => 0,
+        };
+        // A build without `broker.format` uses entries only to batch or deduplicate.
+        if get("broker.format").is_none() {
+            let uses_entries =
+                integer("producers.batch") > 1 || get("broker.deduplication") == Some(&Value::Flag(true));
+            let format = if uses_entries { PayloadFormat::Entries } else { PayloadFormat::Raw };
+            self.headline.push_str(format_note(format));
+        }
+        for note in [rate_note(integer("rate")), throttle_note(integer("producers.unread"))] {
+            if !self.headline.contains(&note) {
+                self.headline.push_str(&note);
+            }
+        }
+    }
+
+    /// Returns `true` if the headline states that the run used `format`.
+    pub(crate) fn has_format(&self, format: PayloadFormat) -> bool {
+        self.headline.contains(format_note(format))
     }
 
     fn parse(all: &Node) -> Result<Self, ScenarioError> {

@@ -282,16 +282,14 @@ impl Report {
             Storage::Written => "written to disk",
             Storage::Memory => "in memory",
         };
-        let format = match format {
-            Some(PayloadFormat::Raw) => ", raw format",
-            Some(_) => ", entries format",
-            None => "",
-        };
+        let format = format.map_or("", format_note);
+        let rate = rate_note(self.settings.rate.unwrap_or(0));
         let throttled = throttle_note(producers.unread);
         format!(
-            "{devices}{} producers on {} thread{}, {applications}{} {} consumer{}{topics}, \
-             {} bytes per message{format}, {storage}{throttled}",
+            "{devices}{} producer{} on {} thread{}, {applications}{} {} consumer{}{topics}, \
+             {} bytes per message{format}, {storage}{rate}{throttled}",
             producers.count,
+            if producers.count > 1 { "s" } else { "" },
             producers.threads,
             if producers.threads > 1 { "s" } else { "" },
             consumers.count,
@@ -370,6 +368,16 @@ impl Report {
         }
         rows
     }
+}
+
+/// Returns the part of a headline that states the payload format. It must be the same in all builds.
+fn format_note(format: PayloadFormat) -> &'static str {
+    if format == PayloadFormat::Raw { ", raw format" } else { ", entries format" }
+}
+
+/// Returns the part of a headline that states `rate`, or an empty string if it is 0.
+fn rate_note(rate: u64) -> String {
+    if rate == 0 { String::new() } else { format!(", target rate {}/s", count(rate)) }
 }
 
 /// Returns the suffix of a headline for a `producers.unread` limit, or an empty string if it is 0.

@@ -2,7 +2,7 @@
 //!
 //! A scenario overrides the files named by its `extends` key, which are looked up in its directory and then
 //! among the [built-in scenarios](shipped). Mappings are merged, other values are replaced, and `null` resets
-//! an inherited setting to its default. An empty section changes nothing. [`Changes`] are applied last.
+//! an inherited setting to its default. A blank value changes nothing. [`Changes`] are applied last.
 
 mod files;
 mod input;

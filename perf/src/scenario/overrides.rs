@@ -49,7 +49,8 @@ fn assign(node: &mut Node, path: &str, text: &str, origin: Origin) -> Result<(),
     if is_null && let Some(default) = defaults.get(path) {
         *node = Node { origin, ..default.clone() };
     } else if matches!(node.value, Value::Section(_) | Value::List(_)) {
-        let new = parse_yaml(text, origin)?;
+        let mut new = parse_yaml(text, origin)?;
+        new.remove_blanks();
         if !new.is_blank() {
             node.merge(new);
         }

@@ -93,7 +93,19 @@ pub(super) fn parse(path: &str, like: &Value, typed: &str, origin: &Origin) -> R
     let value = match like {
         Value::Text(_) => Ok(Value::Text(choice(text))),
         Value::Flag(_) => flag(&text).map(Value::Flag).ok_or(like.is_a()),
-        Value::Whole(_) => integer(&text, quantity).map(Value::Whole).ok_or(quantity.description()),
+        Value::Whole(_) => match integer(&text, quantity) {
+            None if number(&text, quantity).is_some_and(|number| number > MAX_SCALED) => {
+                return Err(origin.wrong(format!("`{path}` is too large, got {typed:?}")));
+            }
+            _ if is_ambiguous(&text, quantity) => {
+                let expected = quantity.description();
+                return Err(origin.wrong(format!(
+                    "`{path}` must be {expected}, got {typed:?}, which is ambiguous: the point could be a \
+                     thousands separator"
+                )));
+            }
+            whole => whole.map(Value::Whole).ok_or(quantity.description()),
+        },
         Value::Number(_) => number(&text, quantity).map(Value::Number).ok_or(quantity.description()),
         _ => Err("a mapping of `name: value` lines, with a space after the colon"),
     };
@@ -119,6 +131,16 @@ fn number(text: &str, quantity: Quantity) -> Option<f64> {
     let end = text.find(|c: char| !c.is_ascii_digit() && !"+-._e".contains(c)).unwrap_or(text.len());
     let (digits, suffix) = text.split_at(end);
     quantity.scale(digits.replace('_', "").parse().ok()?, suffix.trim()).filter(|number| number.is_finite())
+}
+
+/// Returns `true` if the point in a count or size could be a thousands separator, as in `1.000k`.
+fn is_ambiguous(text: &str, quantity: Quantity) -> bool {
+    let Some((whole, rest)) = text.trim_start_matches('+').split_once('.') else { return false };
+    let suffix = rest.trim_start_matches(|c: char| c.is_ascii_digit());
+    !matches!(quantity, Quantity::Micros)
+        && matches!(whole.parse::<u16>(), Ok(1..=999))
+        && rest.len() - suffix.len() == 3
+        && !suffix.starts_with('e')
 }
 
 #[expect(clippy::cast_possible_truncation, reason = "the value is checked to be a small integer")]

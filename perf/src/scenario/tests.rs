@@ -148,7 +148,7 @@ fn errors_name_file_and_line() {
         ("broker:\n  storage: tape", "run.yaml:2: `broker.storage` must be one of [synced, written, memory], got \"tape\""),
         ("topics: 0", "run.yaml:1: `topics` must be an integer from 1 to 100000, got 0"),
         ("messages: 0", "run.yaml:1: `messages` or `seconds` must be greater than 0"),
-        ("rate: 100", "defaults.yaml:10: `timeoutSeconds` must exceed the minimum run time of 10000.0 s"),
+        ("rate: 100", "defaults.yaml:10: `timeoutSeconds` must exceed the minimum run time of 10000.0 s for `messages` (1000000) at `rate` (100/s)"),
         ("warmUp:\n  rounds: 1\n  seconds: 1", "run.yaml:3: `warmUp.seconds` requires a nonzero `rate`"),
         ("consumers:\n  count: 2", "run.yaml:2: `consumers.count` must be 1 for an exclusive subscription"),
     ]

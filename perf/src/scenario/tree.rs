@@ -18,7 +18,7 @@ const MAX_KEYS: usize = 1_000;
 pub struct Origin {
     source: Arc<str>,
     /// The one-based line number, or 0 if there is none.
-    line: usize,
+    pub(super) line: usize,
 }
 
 impl Origin {
@@ -106,6 +106,15 @@ impl Node {
     /// Returns `true` if the value was omitted, as opposed to an explicit `null`.
     pub(super) fn is_blank(&self) -> bool {
         self.value == Value::Null && self.typed.as_deref().is_none_or(str::is_empty)
+    }
+
+    /// Recursively removes keys with blank values, which [`Self::merge`] would treat as `null`.
+    pub(super) fn remove_blanks(&mut self) {
+        let Value::Section(entries) = &mut self.value else { return };
+        entries.retain_mut(|(_, node)| {
+            node.remove_blanks();
+            !node.is_blank()
+        });
     }
 
     /// Parses a single YAML or JSON document. `source` names it in errors.

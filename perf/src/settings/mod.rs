@@ -225,7 +225,7 @@ impl ExtraSettings {
         } else if is_raw && settings.broker.deduplication {
             Some(("broker.format", "must be entries if `broker.deduplication` is true, got raw"))
         } else if self.sync_probe && settings.broker.storage == Storage::Memory {
-            Some(("syncProbe", "must be false if `broker.storage` is memory"))
+            Some(("syncProbe", "must be false if `broker.storage` is memory; use `--set syncProbe=false`"))
         } else {
             None
         }

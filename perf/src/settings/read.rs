@@ -273,9 +273,16 @@ impl Settings {
         if self.patience.is_zero() {
             return Err(look.wrong("patienceSeconds", "must be greater than 0"));
         }
+        if self.timeout.is_zero() {
+            return Err(look.wrong("timeoutSeconds", "must be greater than 0"));
+        }
         let least = self.least_time();
         if self.timeout <= least {
-            let why = format!("must exceed the minimum run time of {:.1} s", least.as_secs_f64());
+            let why = format!(
+                "must exceed the minimum run time of {:.1} s for {}",
+                least.as_secs_f64(),
+                self.least_time_causes()
+            );
             return Err(look.wrong("timeoutSeconds", &why));
         }
         if let Some(fault) = self.fault {
@@ -299,6 +306,16 @@ impl Settings {
             return Err(look.wrong("consumers.after", why));
         }
         Ok(())
+    }
+
+    /// Returns a description of the settings that determine [`Self::least_time`].
+    fn least_time_causes(&self) -> String {
+        let Some(rate) = self.rate else { return "`warmUp.rounds` and `warmUp.delaySeconds`".to_owned() };
+        let messages = self.messages.map(|messages| format!("`messages` ({messages}) at `rate` ({rate}/s)"));
+        let seconds = self.seconds.map(|time| format!("`seconds` ({})", time.as_secs_f64()));
+        let limits: Vec<_> = messages.into_iter().chain(seconds).collect();
+        let warm_up = if self.warm_up.rounds > 0 { ", plus `warmUp`" } else { "" };
+        format!("{}{warm_up}", limits.join(", limited by "))
     }
 
     /// Returns the minimum duration of the run, given its rate limit and warm-up.

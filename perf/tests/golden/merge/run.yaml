@@ -8,4 +8,4 @@ section:
 scalar:
   is: a section now
   not: null
-gone:
+gone: null
