@@ -91,9 +91,9 @@ fn closing_the_consumer_or_the_executor_ends_the_pause() {
         fixture.house.dispatcher.run_next();
         assert_eq!(fixture.publish(1), 0);
         if closes_executor {
-            fixture.house.dispatcher.close()
+            fixture.house.dispatcher.close();
         } else {
-            handle.close()
+            handle.close();
         }
         fixture.house.dispatcher.run_next();
         assert_eq!(fixture.publish(0), 1, "{kind:?}");
