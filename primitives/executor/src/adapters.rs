@@ -9,10 +9,10 @@ pub use self::tokio::TokioExecutor;
 #[allow(clippy::disallowed_types, reason = "rayon's threads do not run under loom or shuttle")]
 mod rayon {
     use std::cell::Cell;
+    use std::collections::VecDeque;
     use std::fmt;
     use std::sync::{Arc as StdArc, Mutex, PoisonError, Weak};
 
-    use crossbeam_queue::SegQueue;
     use folio_sync::{Arc, Executor, Job, Rejected, unwind};
 
     /// The queue of each pool that has an executor, by the pool's address. Locked only on construction.
@@ -30,7 +30,7 @@ mod rayon {
         /// Jobs that have not started. Each push is followed by spawning a task that runs the oldest job.
         ///
         /// Rayon prefers tasks spawned by its own workers, so a job tied to one task could starve.
-        jobs: StdArc<SegQueue<Job>>,
+        jobs: StdArc<folio_sync::Mutex<VecDeque<Job>>>,
     }
 
     /// An [`Executor`] that runs jobs on a rayon thread pool.
@@ -43,7 +43,10 @@ mod rayon {
     /// `Serial`. Work spawned directly on the pool bypasses the queue, and can starve or be starved by it.
     ///
     /// # Memory
-    /// The pool allocates once per job, and the queue allocates in blocks.
+    /// The pool allocates once per job. The queue retains the capacity of its largest backlog.
+    ///
+    /// # Progress
+    /// Submitting and starting a job each lock the queue briefly.
     #[derive(Clone)]
     pub struct RayonExecutor {
         shared: StdArc<Shared>,
@@ -83,7 +86,8 @@ mod rayon {
             let is_global = self.shared.pool.is_none();
             move || {
                 IS_GLOBAL_WORKER.set(is_global);
-                if let Some(job) = jobs.pop() {
+                let oldest = jobs.lock().pop_front();
+                if let Some(job) = oldest {
                     run(job);
                 }
             }
@@ -98,12 +102,12 @@ mod rayon {
         fn submit(&self, job: Job) -> Result<(), Rejected<Job>> {
             let Shared { pool, jobs } = &*self.shared;
             if let Some(pool) = pool {
-                jobs.push(job);
+                jobs.lock().push_back(job);
                 pool.spawn_fifo(self.task());
             } else if rayon::current_thread_index().is_none() || IS_GLOBAL_WORKER.get() {
                 // Starting the global pool can panic, which must not leave a queued job without a task.
                 rayon::current_num_threads();
-                jobs.push(job);
+                jobs.lock().push_back(job);
                 rayon::spawn_fifo(self.task());
             } else {
                 // This worker may belong to another pool, which must not run other callers' jobs.
