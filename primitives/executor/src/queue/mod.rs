@@ -294,7 +294,7 @@ impl<T, const N: usize> Queue<T, N> {
             let tried = step!(
                 "queue.claim",
                 // Acquire: a claim after a block's release must see the moved tail. Pairs with the
-                // `fetch_or(0)` in `claimed_block`.
+                // `fetch_or(0)` in `walk_from`.
                 self.word.compare_exchange_weak(seen.0, claim, Ordering::Acquire, Ordering::Relaxed)
             );
             match tried {
@@ -341,9 +341,20 @@ impl<T, const N: usize> Queue<T, N> {
     }
 
     /// Returns the block for a claimed, unpublished ticket, linking blocks and moving the tail as needed.
+    #[inline]
     fn claimed_block(&self, ticket: u32) -> &Block<T, N> {
         // Acquire: makes the block's fields visible. Pairs with the Release that moves the tail.
-        let mut tail = self.tail.block.load(Ordering::Acquire);
+        let tail = self.tail.block.load(Ordering::Acquire);
+        // SAFETY: the tail is the first block that `walk_from` visits, and is live for the reason given there.
+        match unsafe { tail.as_ref() } {
+            Some(block) if block.visit(ticket) => block,
+            _ => self.walk_from(tail, ticket),
+        }
+    }
+
+    /// Finds the block for `ticket`, starting at `tail`, which must have been loaded after the claim.
+    #[cold]
+    fn walk_from(&self, mut tail: *mut Block<T, N>, ticket: u32) -> &Block<T, N> {
         let mut block = if tail.is_null() { self.first() } else { tail };
         let mut at_tail = true;
         loop {
