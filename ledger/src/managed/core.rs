@@ -41,6 +41,7 @@ pub(crate) type RequestHandler = dyn Fn(WriterRequest) + Send + Sync;
 
 pub(crate) struct LedgerCore {
     pub(crate) name: Box<str>,
+    pub(crate) id: u64,
     pub(crate) epoch: u64,
     pub(crate) log: Arc<dyn LogStorage>,
     pub(crate) metadata: Arc<dyn MetadataStore>,

@@ -50,6 +50,8 @@ pub struct CursorInfo {
     pub left_out: u64,
     /// The error that makes the cursor unusable, if any.
     pub error: Option<CursorError>,
+    /// The cursor's [properties](ManagedCursor::properties). Empty if they cannot be decoded.
+    pub properties: Arc<Properties>,
 }
 
 /// A pending call to [`ManagedLedger::open_cursor`].
@@ -138,9 +140,10 @@ impl<T: Send + 'static> ManagedLedger<T> {
             let persist = inner.persist.as_deref()?;
             let (is_open, left_out, error) =
                 (persist.is_open, persist.unpersisted_acks, persist.close_reason.clone());
+            let properties = Arc::clone(&inner.properties);
             drop(inner);
             let mark_deleted = core.position_of(first);
-            Some(CursorInfo { name, mark_deleted, backlog, is_open, left_out, error })
+            Some(CursorInfo { name, mark_deleted, backlog, is_open, left_out, error, properties })
         };
         durable.into_iter().filter_map(info).collect()
     }

@@ -133,6 +133,7 @@ fn build_core(
     };
     let core = LedgerCore {
         name: name.into(),
+        id: record.id,
         epoch: record.epoch,
         log,
         metadata,

@@ -13,7 +13,7 @@ use super::factory::{CloseFn, Registration};
 use super::span::LedgerSpan;
 use super::state::LedgerState;
 use super::submit::AppendSubmitter;
-use super::writer::LedgerWriter;
+use super::writer::{LedgerWriter, PropertyChange};
 use crate::append::{AppendRequest, AppendSink};
 use crate::cursor::{AckState, Acks, Listener, ManagedCursor};
 use crate::done::Done;
@@ -220,7 +220,16 @@ impl<T: Send + 'static> ManagedLedger<T> {
 
     /// Replaces all properties, and completes `done` once they are persisted.
     pub fn set_properties(&self, properties: Properties, done: Done<(), LedgerError>) {
-        self.post(|writer, turn| writer.set_properties(turn, properties, done));
+        let change = PropertyChange::ReplaceAll(properties);
+        self.post(|writer, turn| writer.change_properties(turn, change, done));
+    }
+
+    /// Sets one property, and completes `done` once it is persisted.
+    ///
+    /// The other properties are unchanged, including those that earlier calls are still persisting.
+    pub fn set_property(&self, name: &str, value: &str, done: Done<(), LedgerError>) {
+        let change = PropertyChange::Set { name: name.to_owned(), value: value.to_owned() };
+        self.post(|writer, turn| writer.change_properties(turn, change, done));
     }
 
     /// Returns the most recently persisted properties.
@@ -241,6 +250,14 @@ impl<T: Send + 'static> ManagedLedger<T> {
     /// cursor has consumed them. Succeeds if there are none.
     pub fn release_rescued(&self, done: Done<(), LedgerError>) {
         self.post(|writer, turn| writer.release_rescued(turn, done));
+    }
+
+    /// Returns the managed ledger's ID, which is unique on these stores.
+    ///
+    /// The ID survives restarts. It changes when positions change their meaning: when the name is deleted
+    /// and created again, and in the copy that [`repair`](crate::repair()) makes.
+    pub fn id(&self) -> u64 {
+        self.core.id
     }
 
     /// Returns this owner's epoch, which is unique across all opens of all managed ledgers on these stores.

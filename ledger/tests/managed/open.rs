@@ -413,3 +413,28 @@ fn a_shutdown_tells_what_went_wrong() {
     world.worker.run_all();
     assert_eq!(shut.once(), Err(LedgerError::Storage(broken())));
 }
+
+#[test]
+fn concurrent_property_changes_do_not_overwrite_each_other() {
+    let world = World::new();
+    let ledger = world.small();
+    ledger.set_property("a", "1", Done::new(drop));
+    assert_eq!(world.ask(|done| ledger.set_property("b", "2", done)).once(), Ok(()));
+    assert!(world.ask(|done| ledger.set_property("c", &"x".repeat(64 << 10), done)).once().is_err());
+    let expected = [("a", "1"), ("b", "2")].map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+    assert_eq!(*ledger.properties(), expected);
+    drop(ledger);
+    world.worker.run_all();
+    assert_eq!(*world.small().properties(), expected);
+}
+
+#[test]
+fn id_survives_a_reopen_but_not_a_deletion() {
+    let world = World::new();
+    let id = world.small().id();
+    world.worker.run_all();
+    let ledger = world.small();
+    assert_eq!(ledger.id(), id);
+    assert_eq!(world.ask(|done| ledger.delete(done)).once(), Ok(()));
+    assert_ne!(world.small().id(), id);
+}

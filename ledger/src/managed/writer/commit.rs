@@ -298,8 +298,8 @@ impl<T: Send + 'static> LedgerWriter<T> {
                 self.on_roll_failed(request_id, error);
             }
             (MetadataOp::Trim, result) => self.finish_trim(turn, result),
-            (MetadataOp::Properties(properties, done), Ok(())) => {
-                *self.core.properties.lock() = Arc::new(properties);
+            (MetadataOp::Properties(_, done), Ok(())) => {
+                *self.core.properties.lock() = Arc::new(self.metadata_writer.record.properties.clone());
                 done.complete(Ok(()));
             }
             (MetadataOp::Properties(_, done), Err(failure)) => {

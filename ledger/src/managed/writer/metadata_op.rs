@@ -12,6 +12,12 @@ use crate::managed::list::ListedLedger;
 use crate::managed::record::LedgerRecord;
 use crate::storage;
 
+/// A change to a managed ledger's properties.
+pub(crate) enum PropertyChange {
+    ReplaceAll(Properties),
+    Set { name: String, value: String },
+}
+
 /// An update to a managed ledger's record.
 pub(super) enum MetadataOp {
     /// Adds a newly created ledger to the ledger list.
@@ -21,7 +27,7 @@ pub(super) enum MetadataOp {
     },
     /// Removes the oldest ledgers from the ledger list.
     Trim,
-    Properties(Properties, Done<(), LedgerError>),
+    Properties(PropertyChange, Done<(), LedgerError>),
     /// Makes rescued entries subject to trimming.
     ReleaseRescued(Done<(), LedgerError>),
     /// Creates or deletes a durable cursor.
@@ -35,15 +41,15 @@ pub(super) enum MetadataOp {
 }
 
 impl<T: Send + 'static> LedgerWriter<T> {
-    /// Replaces the managed ledger's properties, and completes `done` with the result of the commit.
-    pub(crate) fn set_properties(
+    /// Changes the managed ledger's properties, and completes `done` with the result of the commit.
+    pub(crate) fn change_properties(
         &mut self,
         turn: &Turn<Self>,
-        properties: Properties,
+        change: PropertyChange,
         done: Done<(), LedgerError>,
     ) {
         if self.accepts_changes() {
-            self.enqueue_metadata_op(turn, MetadataOp::Properties(properties, done));
+            self.enqueue_metadata_op(turn, MetadataOp::Properties(change, done));
         } else {
             done.complete(Err(self.rejection_error()));
         }
@@ -77,7 +83,12 @@ impl<T: Send + 'static> LedgerWriter<T> {
                 record.garbage.extend(record.ledgers.iter().take(count).map(|listed| listed.ledger));
                 record.ledgers.trim(count);
             }
-            MetadataOp::Properties(properties, _) => record.properties.clone_from(properties),
+            MetadataOp::Properties(PropertyChange::ReplaceAll(properties), _) => {
+                record.properties.clone_from(properties);
+            }
+            MetadataOp::Properties(PropertyChange::Set { name, value }, _) => {
+                record.properties.insert(name.clone(), value.clone());
+            }
             MetadataOp::ReleaseRescued(_) => record.rescued = None,
             // The record is written even if it is unchanged, so that a fenced owner cannot change cursors.
             MetadataOp::Cursor(op) => self.update_rescued_consumers(&mut record, op),

@@ -51,6 +51,7 @@ use crate::cursor::CursorCore;
 use crate::storage::{self, StoreError};
 
 pub(crate) use self::delete::{DeletionTracker, delete_ledger};
+pub(crate) use self::metadata_op::PropertyChange;
 
 /// The state machine of a managed ledger, driven by a [`Turn`].
 pub(crate) struct LedgerWriter<T: Send + 'static> {
