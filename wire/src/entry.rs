@@ -6,9 +6,9 @@ use crate::metadata::Metadata;
 
 const MAGIC: [u8; 2] = [0x0e, 0x01];
 /// The combined length of the magic number and checksum, which the checksum does not cover.
-const UNCOVERED: usize = 6;
+pub(crate) const UNCOVERED: usize = 6;
 /// The length of the header: magic number, checksum and metadata size.
-const HEAD: usize = 10;
+pub(crate) const HEAD: usize = 10;
 
 /// A stored entry, consisting of metadata and a payload.
 ///
@@ -67,14 +67,7 @@ impl<'a> Entry<'a> {
 
     #[inline(always)]
     fn covered(bytes: &'a [u8]) -> Result<Self, EntryError> {
-        let Some((size, rest)) = bytes.split_first_chunk() else {
-            return Err(EntryError::CutOff { bytes: bytes.len() + UNCOVERED, needed: HEAD });
-        };
-        let size = u32::from_be_bytes(*size);
-        let parts = usize::try_from(size).ok().and_then(|size| rest.split_at_checked(size));
-        let Some((metadata, payload)) = parts else {
-            return Err(EntryError::Length { bytes: size.into(), left: rest.len() });
-        };
+        let (metadata, payload) = split(bytes)?;
         Ok(Self { metadata: Metadata::parse(metadata)?, payload })
     }
 
@@ -99,15 +92,32 @@ impl<'a> Entry<'a> {
         bytes.extend_from_slice(&size.to_be_bytes());
         self.metadata.encode(&mut bytes);
         bytes.extend_from_slice(self.payload);
-        let checksum = crc32c::crc32c(&bytes[UNCOVERED..]);
-        bytes[MAGIC.len()..UNCOVERED].copy_from_slice(&checksum.to_be_bytes());
+        write_checksum(&mut bytes);
         Ok(bytes)
     }
 }
 
+/// Computes the checksum of an encoded entry and stores it in the header.
+#[inline]
+pub(crate) fn write_checksum(entry: &mut [u8]) {
+    let checksum = crc32c::crc32c(&entry[UNCOVERED..]);
+    entry[MAGIC.len()..UNCOVERED].copy_from_slice(&checksum.to_be_bytes());
+}
+
+/// Splits the bytes after the checksum into the encoded metadata and the payload.
+#[inline(always)]
+pub(crate) fn split(covered: &[u8]) -> Result<(&[u8], &[u8]), EntryError> {
+    let Some((size, rest)) = covered.split_first_chunk() else {
+        return Err(EntryError::CutOff { bytes: covered.len() + UNCOVERED, needed: HEAD });
+    };
+    let size = u32::from_be_bytes(*size);
+    let parts = usize::try_from(size).ok().and_then(|size| rest.split_at_checked(size));
+    parts.ok_or(EntryError::Length { bytes: size.into(), left: rest.len() })
+}
+
 /// Checks the magic number and splits `bytes` after the checksum.
 #[inline]
-fn head(bytes: &[u8]) -> Result<(&[u8; UNCOVERED], &[u8]), EntryError> {
+pub(crate) fn head(bytes: &[u8]) -> Result<(&[u8; UNCOVERED], &[u8]), EntryError> {
     match bytes {
         [first, second, ..] if [*first, *second] != MAGIC => {
             Err(EntryError::Magic { found: [*first, *second] })

@@ -157,6 +157,7 @@ pub(crate) struct Repeated<'a> {
 impl<'a> Iterator for Repeated<'a> {
     type Item = &'a [u8];
 
+    #[inline]
     fn next(&mut self) -> Option<&'a [u8]> {
         while let Ok(Some(field)) = self.fields.next() {
             if field.number == self.number {
@@ -171,13 +172,15 @@ impl<'a> Iterator for Repeated<'a> {
 pub(crate) trait Out {
     fn put(&mut self, bytes: &[u8]);
 
+    fn byte(&mut self, byte: u8);
+
     #[inline]
     fn varint(&mut self, mut number: u64) {
         while number >= 0x80 {
-            self.put(&[number.to_le_bytes()[0] | 0x80]);
+            self.byte(number.to_le_bytes()[0] | 0x80);
             number >>= 7;
         }
-        self.put(&[number.to_le_bytes()[0]]);
+        self.byte(number.to_le_bytes()[0]);
     }
 
     #[inline]
@@ -232,6 +235,11 @@ impl Out for Vec<u8> {
     fn put(&mut self, bytes: &[u8]) {
         self.extend_from_slice(bytes);
     }
+
+    #[inline]
+    fn byte(&mut self, byte: u8) {
+        self.push(byte);
+    }
 }
 
 /// A sink that counts encoded bytes without storing them.
@@ -242,5 +250,10 @@ impl Out for Length {
     #[inline]
     fn put(&mut self, bytes: &[u8]) {
         self.0 = self.0.saturating_add(bytes.len());
+    }
+
+    #[inline]
+    fn byte(&mut self, byte: u8) {
+        self.put(&[byte]);
     }
 }

@@ -31,12 +31,14 @@ mod error;
 mod field;
 mod metadata;
 mod properties;
+mod replica;
 
 pub use batch::{Batch, BatchMessage};
 pub use entry::Entry;
 pub use error::EntryError;
 pub use metadata::Metadata;
 pub use properties::Properties;
+pub use replica::ReplicaBuffer;
 
 /// Runs the README example as a doctest.
 #[cfg(doctest)]

@@ -7,8 +7,8 @@ use crate::properties::{self, Properties};
 const PRODUCER_NAME: u32 = 1;
 const SEQUENCE_ID: u32 = 2;
 const PUBLISH_TIME: u32 = 3;
-const PROPERTIES: u32 = 4;
-const REPLICATED_FROM: u32 = 5;
+pub(crate) const PROPERTIES: u32 = 4;
+pub(crate) const REPLICATED_FROM: u32 = 5;
 const PARTITION_KEY: u32 = 6;
 const REPLICATE_TO: u32 = 7;
 const COMPRESSION: u32 = 8;
@@ -89,8 +89,18 @@ pub struct Metadata<'a> {
     /// The zero-based index of this chunk.
     pub chunk_id: Option<u32>,
     encrypted: bool,
+    replicate_to: ReplicateTo<'a>,
     /// The original encoded metadata, including unknown fields. Empty unless the metadata was parsed.
     read: Fields<'a>,
+}
+
+/// Where the `replicate_to` list of a [`Metadata`] is.
+#[derive(Clone, Copy, Debug, Default)]
+enum ReplicateTo<'a> {
+    #[default]
+    Absent,
+    Parsed,
+    Given(&'a [&'a str]),
 }
 
 impl<'a> Metadata<'a> {
@@ -116,9 +126,20 @@ impl<'a> Metadata<'a> {
     }
 
     /// Returns an iterator over the clusters that the producer selected for replication, if any.
+    #[inline]
     pub fn replicate_to(&self) -> impl Iterator<Item = &'a str> + use<'a> {
-        let named = Repeated { fields: self.read, number: REPLICATE_TO };
-        named.filter_map(|name| std::str::from_utf8(name).ok())
+        let (given, fields) = match self.replicate_to {
+            ReplicateTo::Absent => (&[][..], Fields::default()),
+            ReplicateTo::Parsed => (&[][..], self.read),
+            ReplicateTo::Given(clusters) => (clusters, Fields::default()),
+        };
+        let parsed = Repeated { fields, number: REPLICATE_TO };
+        given.iter().copied().chain(parsed.filter_map(|name| std::str::from_utf8(name).ok()))
+    }
+
+    /// Restricts geo-replication of the entry to `clusters`. An empty list allows all clusters.
+    pub fn set_replicate_to(&mut self, clusters: &'a [&'a str]) {
+        self.replicate_to = ReplicateTo::Given(clusters);
     }
 
     #[inline(always)]
@@ -157,7 +178,10 @@ impl<'a> Metadata<'a> {
             PROPERTIES => drop(properties::parse(field.bytes()?)?),
             REPLICATED_FROM => self.replicated_from = Some(field.text()?),
             PARTITION_KEY => self.partition_key = Some(field.bytes()?),
-            REPLICATE_TO => drop(field.text()?),
+            REPLICATE_TO => {
+                field.text()?;
+                self.replicate_to = ReplicateTo::Parsed;
+            }
             COMPRESSION => self.compression = field.i32()?,
             UNCOMPRESSED_SIZE => self.uncompressed_bytes = field.u32()?,
             MESSAGES_IN_BATCH => match field.count()? {
@@ -210,6 +234,11 @@ impl<'a> Metadata<'a> {
         self.properties.encode(PROPERTIES, out);
         out.bytes_if(REPLICATED_FROM, self.replicated_from.map(str::as_bytes));
         out.bytes_if(PARTITION_KEY, self.partition_key);
+        if let ReplicateTo::Given(clusters) = self.replicate_to {
+            for cluster in clusters {
+                out.bytes(REPLICATE_TO, cluster.as_bytes());
+            }
+        }
         out.number_if(COMPRESSION, (self.compression != 0).then(|| signed(self.compression)));
         out.number_if(UNCOMPRESSED_SIZE, Some(self.uncompressed_bytes).filter(|&bytes| bytes != 0));
         out.number_if(MESSAGES_IN_BATCH, self.messages_in_batch);
@@ -236,7 +265,7 @@ impl<'a> Metadata<'a> {
                     | EVENT_TIME
                     | PARTITION_KEY_IS_BASE64..=MARKER_TYPE
                     | TXN_LEAST_BITS..=CHUNK_ID
-            )
+            ) || field == REPLICATE_TO && matches!(self.replicate_to, ReplicateTo::Given(_))
         };
         out.others(self.read, written);
     }

@@ -47,21 +47,29 @@ impl<'a> Properties<'a> {
             return;
         }
         for (name, value) in self.iter() {
-            let mut length = Length::default();
-            put(&mut length, name, value);
-            out.varint(u64::from(field) << 3 | 2);
-            out.varint(length.0 as u64);
-            put(out, name, value);
+            put_field(out, field, name, value);
         }
     }
 }
 
+/// Writes one property as the field `field`.
+#[inline]
+pub(crate) fn put_field(out: &mut impl Out, field: u32, name: &[u8], value: &[u8]) {
+    let mut length = Length::default();
+    put(&mut length, name, value);
+    out.varint(u64::from(field) << 3 | 2);
+    out.varint(length.0 as u64);
+    put(out, name, value);
+}
+
+#[inline]
 fn put(out: &mut impl Out, name: &[u8], value: &[u8]) {
     out.bytes(1, name);
     out.bytes(2, value);
 }
 
 /// Parses a property and returns its name and value. Either is empty if absent.
+#[inline]
 pub(crate) fn parse(property: &[u8]) -> Result<(&[u8], &[u8]), EntryError> {
     let (mut name, mut value): (&[u8], &[u8]) = (&[], &[]);
     let mut fields = Fields(property);

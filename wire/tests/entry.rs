@@ -1,7 +1,7 @@
 //! Entries and batches made by hand: whole, damaged, cut off, and such as nobody writes.
 #![allow(clippy::unwrap_used, reason = "the helpers of tests unwrap as they do")]
 
-use folio_wire::{Batch, BatchMessage, Entry, EntryError, Metadata, Properties};
+use folio_wire::{Batch, BatchMessage, Entry, EntryError, Metadata, Properties, ReplicaBuffer};
 
 /// Producer `p`, number 300, time 5; payload `hi`.
 const WRITTEN: &[u8] = &[
@@ -205,4 +205,38 @@ fn a_batch_ends_with_its_first_error() {
     assert_eq!(read(1, &[0, 0, 0, 2, 0x18, 0x80]), (0, Some(EntryError::Varint)));
     let negative = [0, 0, 0, 6, 0x18, 255, 255, 255, 255, 15];
     assert_eq!(read(1, &negative), (0, Some(EntryError::Number { field: 3 })));
+}
+
+#[test]
+fn replicate_to_is_written_and_replaces_the_parsed_list() {
+    let mut metadata = Metadata::new("p", 1, 0);
+    metadata.set_replicate_to(&["eu", "asia"]);
+    let bytes = Entry::new(metadata, b"").encode().unwrap();
+    let mut entry = Entry::parse(&bytes).unwrap();
+    assert_eq!(entry.encode().unwrap(), bytes);
+    assert!(metadata.replicate_to().eq(["eu", "asia"]) && entry.metadata.replicate_to().eq(["eu", "asia"]));
+    for clusters in [&["us"][..], &[]] {
+        entry.metadata.set_replicate_to(clusters);
+        assert!(entry.metadata.replicate_to().eq(clusters.iter().copied()));
+        let changed = entry.encode().unwrap();
+        assert!(Entry::parse(&changed).unwrap().metadata.replicate_to().eq(clusters.iter().copied()));
+    }
+}
+
+#[test]
+fn replica_replaces_the_origin_and_appends_properties() {
+    let long = "v".repeat(300);
+    let mut metadata = Metadata::new("p", 1, 0);
+    (metadata.replicated_from, metadata.properties) = (Some("eu"), Properties::from(&[("own", "1")]));
+    let original = Entry::new(metadata, b"payload").encode().unwrap();
+    let mut buffer = ReplicaBuffer::default();
+    let first = buffer.push(&original, "us", &[("added", &long)]).unwrap();
+    assert!(matches!(buffer.push(&original[..12], "us", &[]), Err(EntryError::Length { .. })));
+    let second = buffer.push(WRITTEN, "asia", &[]).unwrap();
+    let bytes = buffer.finish();
+    assert_eq!(bytes.len(), first + second);
+    let [first, second] = [&bytes[..first], &bytes[first..]].map(|copy| Entry::parse(copy).unwrap());
+    assert_eq!((first.metadata.replicated_from, first.payload), (Some("us"), &b"payload"[..]));
+    assert!(first.metadata.properties.iter().eq([(&b"own"[..], &b"1"[..]), (b"added", long.as_bytes())]));
+    assert_eq!((second.metadata.replicated_from, second.metadata.sequence_id), (Some("asia"), 300));
 }
