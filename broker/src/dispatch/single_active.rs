@@ -80,9 +80,9 @@ impl SingleActiveDispatcher {
 
     /// Delivers the entries of a read to the active consumer and charges its permits.
     fn deliver(&mut self, reader: &mut Reader, messages: &mut Vec<Message>) {
+        let used = reader.state.remove_markers_and_count(messages);
         if let (Some(flow), false) = (&mut self.active, messages.is_empty()) {
             flow.take_permits();
-            let used = messages.iter().map(|message| reader.state.permits_for(message)).sum();
             flow.permits -= used;
             let delivered =
                 reader.priority.time_delivery(&reader.state, || flow.deliver(messages, used, &[]));

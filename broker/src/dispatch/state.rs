@@ -4,7 +4,7 @@ use folio_ledger::{ManagedCursor, Position};
 use folio_sync::atomic::{AtomicBool, Ordering};
 use folio_sync::time::Clock;
 use folio_sync::timers::Timers;
-use folio_sync::unwind::contained;
+use folio_sync::unwind::{contained, drop_all};
 use folio_sync::{Arc, Counter, Executor, Mutex};
 
 use super::ConsumerState;
@@ -163,18 +163,36 @@ impl DispatchState {
         self.closed.load(Ordering::Relaxed)
     }
 
-    /// Returns the number of permits that an entry uses: one for each unacknowledged message in it.
+    /// Removes the markers from `messages`, and returns the number of permits that the other entries use.
+    ///
+    /// An entry uses one permit for each unacknowledged message in it.
     #[inline]
-    pub(super) fn permits_for(&self, message: &Message) -> i64 {
+    pub(super) fn remove_markers_and_count(&self, messages: &mut Vec<Message>) -> i64 {
         if self.format == PayloadFormat::Raw {
-            return 1;
+            return i64::try_from(messages.len()).unwrap_or(i64::MAX);
         }
-        // A malformed entry counts as one message.
-        let entry = folio_wire::Entry::parse_trusted(&message.payload);
-        match entry.map_or(1, |entry| entry.metadata.messages()) {
-            1 => 1,
-            messages => self.unacked_messages(message, messages).into(),
+        let (mut permits, mut markers) = (0, Vec::new());
+        for message in messages.iter() {
+            // A malformed entry counts as one message.
+            let entry = folio_wire::Entry::parse_trusted(&message.payload);
+            match entry.map_or((None, 1), |entry| (entry.metadata.marker_type, entry.metadata.messages())) {
+                (Some(_), _) => markers.push(message.position),
+                (None, 1) => permits += 1,
+                (None, count) => permits += i64::from(self.unacked_messages(message, count)),
+            }
         }
+        if !markers.is_empty() {
+            drop_all(messages.extract_if(.., |message| markers.binary_search(&message.position).is_ok()));
+            self.skip_markers(&markers);
+        }
+        permits
+    }
+
+    /// Acknowledges markers, which are for brokers and are never delivered.
+    #[cold]
+    pub(super) fn skip_markers(&self, markers: &[Position]) {
+        // If this fails, the markers are skipped again when they are next read.
+        let _acknowledged = self.cursor.delete(markers);
     }
 
     /// Returns the number of unacknowledged messages in an entry that contains `messages` in total.

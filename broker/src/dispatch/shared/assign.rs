@@ -13,7 +13,7 @@ use crate::dispatch::reader::Reader;
 const FILTER_RETRY_MS: u64 = 1_000;
 
 impl SharedDispatcher {
-    /// Delays or drops the entry if its delivery time or the filter requires that.
+    /// Drops a marker, and delays or drops an entry if its delivery time or the filter requires that.
     ///
     /// Returns the entry's information if it is to be delivered now.
     #[expect(clippy::inline_always, reason = "avoids passing each entry through memory")]
@@ -25,7 +25,11 @@ impl SharedDispatcher {
         metadata: RoutingMetadata,
         redeliveries: u32,
     ) -> Option<EntryInfo> {
-        let RoutingMetadata { hash, mut messages, deliver_at_ms } = metadata;
+        let RoutingMetadata { hash, mut messages, deliver_at_ms, is_marker } = metadata;
+        if is_marker {
+            reader.state.skip_markers(&[message.position]);
+            return None;
+        }
         if messages > 1 {
             messages = reader.state.unacked_messages(message, messages);
         }

@@ -21,6 +21,8 @@ pub(crate) struct RoutingMetadata {
     pub(crate) messages: u32,
     /// The requested delivery time, in milliseconds since the Unix epoch.
     pub(crate) deliver_at_ms: Option<u64>,
+    /// Whether the entry is a control message for brokers.
+    pub(crate) is_marker: bool,
 }
 
 /// Parses payloads into [`RoutingMetadata`].
@@ -65,7 +67,8 @@ impl RoutingParser {
                     (None, None) => NO_HASH,
                 };
                 let deliver_at_ms = metadata.deliver_at_ms.and_then(|millis| u64::try_from(millis).ok());
-                RoutingMetadata { hash, messages: metadata.messages(), deliver_at_ms }
+                let is_marker = metadata.marker_type.is_some();
+                RoutingMetadata { hash, messages: metadata.messages(), deliver_at_ms, is_marker }
             }
         }
     }
