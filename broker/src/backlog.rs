@@ -1,17 +1,104 @@
-//! Classifies the durable cursors of a topic and checks their backlog against the quota.
+//! Classifies the durable cursors of a topic and defines the limits on their backlog.
 
-use folio_ledger::{CursorInfo, ManagedLedger};
+use std::time::Duration;
+
+use folio_ledger::{CursorError, CursorInfo, ManagedLedger, Properties};
 
 use crate::options::{BacklogQuota, BacklogQuotaPolicy};
 
+/// Number of unread entries above which a dispatcher or replicator may pause writes.
+pub(crate) const PAUSE_ABOVE: u64 = 8_192;
+/// Maximum number of unread entries that counts as being at the tail.
+pub(crate) const TAIL_ENTRIES: u64 = PAUSE_ABOVE / 4;
+/// Time away from the tail after which a reader counts as catching up.
+pub(crate) const TAILING_PERIOD: Duration = Duration::from_secs(1);
+
 /// Name of the cursor that stores the deduplication snapshot. It is not a subscription.
 pub(crate) const DEDUP_CURSOR: &str = "folio.deduplication";
+
+/// The cursor property that holds a [`CursorKind`]. `folio_ledger::repair` checks for it too.
+const KIND_PROPERTY: &str = "folio.kind";
+/// The start of the name of every cursor that has a [`CursorKind`]. A subscription's name may start so too.
+const NAME_PREFIX: &str = "folio.";
+/// Maximum length of the descriptive part of a generated cursor name.
+const MAX_LABEL_BYTES: usize = 300;
+
+/// The purpose of a cursor that replication owns.
+///
+/// It is stored as a property, because a stored subscription can have any name.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum CursorKind {
+    /// Tracks what has been copied to one remote.
+    Remote,
+    /// Stores the source positions of the entries that were copied to this topic.
+    Sources,
+}
+
+impl CursorKind {
+    const fn as_str(self) -> &'static str {
+        match self {
+            Self::Remote => "remote",
+            Self::Sources => "sources",
+        }
+    }
+
+    /// Returns the properties that mark a cursor as being of this kind.
+    pub(crate) fn properties(self) -> Properties {
+        Properties::from([(KIND_PROPERTY.to_owned(), self.as_str().to_owned())])
+    }
+
+    /// Returns `true` if a cursor with `properties` is of this kind.
+    pub(crate) fn matches(self, properties: &Properties) -> bool {
+        properties.get(KIND_PROPERTY).is_some_and(|kind| kind == self.as_str())
+    }
+
+    /// Returns the durable cursors of this kind.
+    pub(crate) fn cursors<T: Send + 'static>(self, ledger: &ManagedLedger<T>) -> Vec<CursorInfo> {
+        ledger.cursors().into_iter().filter(|cursor| self.matches(&cursor.properties)).collect()
+    }
+
+    /// Returns an unused name for a new cursor of this kind, derived from `label`.
+    ///
+    /// Fails if an unreadable cursor has that name. It may be the cursor that the caller is looking for, and
+    /// replacing it would skip or repeat entries.
+    pub(crate) fn unused_name<T: Send + 'static>(
+        self,
+        ledger: &ManagedLedger<T>,
+        label: &str,
+    ) -> Result<String, CursorError> {
+        let label: String =
+            label.char_indices().take_while(|(index, _)| *index < MAX_LABEL_BYTES).map(|(_, c)| c).collect();
+        let (base, cursors) = (format!("{NAME_PREFIX}{}.{label}", self.as_str()), ledger.cursors());
+        let (mut name, mut suffix) = (base.clone(), 1);
+        while let Some(cursor) = cursors.iter().find(|cursor| cursor.name == name) {
+            if let Some(error @ (CursorError::Damaged { .. } | CursorError::Version { .. })) = &cursor.error
+                && cursor.properties.is_empty()
+            {
+                return Err(error.clone());
+            }
+            suffix += 1;
+            name = format!("{base}#{suffix}");
+        }
+        Ok(name)
+    }
+}
+
+/// Returns `true` if a cursor with `properties` belongs to replication.
+pub(crate) fn has_kind(properties: &Properties) -> bool {
+    properties.contains_key(KIND_PROPERTY)
+}
+
+/// Returns `true` if the broker uses the cursor `name` for something other than a subscription.
+pub(crate) fn is_reserved<T: Send + 'static>(ledger: &ManagedLedger<T>, name: &str) -> bool {
+    let is_taken = |cursor: &CursorInfo| cursor.name == name && has_kind(&cursor.properties);
+    name == DEDUP_CURSOR || name.starts_with(NAME_PREFIX) && ledger.cursors().iter().any(is_taken)
+}
 
 /// Returns the durable cursors that belong to subscriptions.
 pub(crate) fn subscription_cursors<T: Send + 'static>(
     ledger: &ManagedLedger<T>,
 ) -> impl Iterator<Item = CursorInfo> {
-    ledger.cursors().into_iter().filter(|cursor| cursor.name != DEDUP_CURSOR)
+    ledger.cursors().into_iter().filter(|cursor| cursor.name != DEDUP_CURSOR && !has_kind(&cursor.properties))
 }
 
 /// Returns `true` if the payload bytes from the cursor's first unacknowledged entry on exceed `quota`.

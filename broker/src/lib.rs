@@ -31,6 +31,11 @@
 //! with permits, or to the consumer that owns its key. An entry that all subscriptions have acknowledged is
 //! deleted, subject to the retention settings.
 //!
+//! # Replication
+//!
+//! A topic can be copied to other brokers, in order and once. Connect the brokers with
+//! [`Broker::register_cluster`], then call [`Topic::add_remote`].
+//!
 //! # Errors
 //!
 //! The errors of topic, producer and consumer operations have an `is_retryable` method, such as
@@ -41,10 +46,10 @@
 //! # Logging
 //!
 //! The broker emits [`tracing`] events; install a subscriber to see them. Events have a `topic` field and,
-//! where relevant, `subscription`, `producer` or `consumer`.
+//! where relevant, `subscription`, `producer`, `consumer` or `remote`.
 //!
 //! - `WARN`: failures, fencing and exceeded backlog quotas.
-//! - `INFO`: the lifecycle of topics and subscriptions, and message expiry.
+//! - `INFO`: the lifecycle of topics, subscriptions and remotes, and message expiry.
 //! - `DEBUG`: producers and consumers connecting and closing.
 //!
 //! # Older names
@@ -62,6 +67,7 @@ mod dispatch;
 mod error;
 mod options;
 mod publish;
+mod replicate;
 mod subscription;
 mod topic;
 mod util;
@@ -69,16 +75,20 @@ mod util;
 pub use broker::{Broker, BrokerParts};
 pub use consumer::{Batch, Consumer, Filter, Filtered, Message, WriteStatus};
 pub use error::{
-    AckError, CloseReason, MAX_PRODUCER_NAME_BYTES, OptionsError, ProducerError, PublishError,
-    SubscribeError, TopicError,
+    AckError, CloseReason, MAX_PRODUCER_NAME_BYTES, OptionsError, ProducerError, PublishError, RemoteError,
+    ReplicationError, SubscribeError, TopicError,
 };
 pub use options::{
     BacklogQuota, BacklogQuotaPolicy, BrokerOptions, ConsumerOptions, Deduplication, InitialPosition, KeyOf,
-    KeyShared, PayloadFormat, PublishRate, SubscriptionOptions, SubscriptionType, TopicOptions,
+    KeyShared, PayloadFormat, PublishRate, RemoteOptions, SubscriptionOptions, SubscriptionType,
+    TopicOptions,
 };
 pub use publish::{
     AccessMode, Backpressure, PendingPublish, Producer, ProducerListener, ProducerOptions, Publish,
     Published, Stored,
+};
+pub use replicate::{
+    RemoteConnector, RemoteListener, RemoteProducer, RemoteState, RemoteStatus, ReplicationStream,
 };
 pub use subscription::{ConsumerHandle, ConsumerStatistics, Subscription, SubscriptionStatistics};
 pub use topic::{Dispatchers, SubscriptionInfo, Topic, TopicStatistics};

@@ -5,8 +5,8 @@ use std::io;
 use std::path::Path;
 
 /// Layers from the bottom up. Modules joined by `+` form one unit and may import each other.
-const BROKER: &str = "error util < consumer < options < backlog < publish dispatch < subscription < topic \
-                      < broker < client < compat lib";
+const BROKER: &str = "error util < consumer < options < backlog < publish dispatch replicate \
+                      < subscription < topic < broker < client < compat lib";
 const LEDGER: &str = "position done encoding tail wait < storage < error storage_reader < append < future \
                       < managed+cursor < catalog < inspect repair < compat lib";
 

@@ -1,5 +1,6 @@
 //! The broker: the registry of open topics, periodic maintenance and shutdown.
 
+mod connector;
 mod senders;
 
 use std::collections::BTreeMap;
@@ -111,6 +112,15 @@ struct TopicRegistry {
     is_maintenance_scheduled: bool,
 }
 
+impl TopicRegistry {
+    /// Returns the open topics.
+    fn open(&self) -> Vec<Topic> {
+        let open =
+            |slot: &TopicSlot| if let TopicSlot::Open(topic) = slot { Some(topic.clone()) } else { None };
+        self.by_name.values().filter_map(open).collect()
+    }
+}
+
 struct Inner {
     context: TopicContext,
     options: Mutex<Options>,
@@ -160,6 +170,7 @@ impl Broker {
             buffer_limiter,
             rate_limiter,
             unacked_limiter,
+            clusters: Arc::default(),
         };
         Ok(Self(StdArc::new(Inner {
             context,
@@ -461,11 +472,7 @@ impl Broker {
     fn run_maintenance(&self) {
         let mut registry = self.0.registry.lock();
         registry.is_maintenance_scheduled = false;
-        let topics: Vec<_> = registry
-            .by_name
-            .values()
-            .filter_map(|slot| if let TopicSlot::Open(topic) = slot { Some(topic.clone()) } else { None })
-            .collect();
+        let topics = registry.open();
         drop(registry);
         for topic in &topics {
             TopicState::run_maintenance(&topic.0);

@@ -68,6 +68,7 @@ pub(crate) use self::ack_gate::{AckGuard, DeferredSeek};
 pub(crate) use self::consumer_state::ConsumerState;
 pub(crate) use self::membership::SubscriptionPhase;
 pub(crate) use self::notifier::Notifier;
+pub(crate) use self::priority::has_callback_debt;
 pub(crate) use self::state::{DispatchContext, DispatchState, subscription_event};
 pub(crate) use self::unacked_limiter::UnackedLimiter;
 

@@ -17,13 +17,8 @@ use folio_ledger::WritePause;
 use folio_sync::time::Instant;
 
 use super::DispatchState;
+use crate::backlog::{PAUSE_ABOVE, TAIL_ENTRIES, TAILING_PERIOD};
 
-/// Number of unread entries above which a pause starts.
-const PAUSE_ABOVE: u64 = 8_192;
-/// Maximum number of unread entries that counts as being at the tail.
-const TAIL_ENTRIES: u64 = PAUSE_ABOVE / 4;
-/// Time away from the tail after which a subscription counts as catching up.
-const TAILING_PERIOD: Duration = Duration::from_secs(1);
 /// Time that the callbacks of one delivery may take without adding to the debt, enough to wake a thread.
 const CALLBACK_ALLOWANCE: Duration = Duration::from_micros(50);
 /// Limit of the debt, so that priority returns soon after a slow consumer has left.
@@ -34,6 +29,11 @@ folio_sync::thread_local! {
     ///
     /// The factor leaves room for preemption, which is likely when a callback wakes a thread.
     static CALLBACK_DEBT: Cell<Duration> = Cell::new(Duration::ZERO);
+}
+
+/// Returns `true` if slow consumer callbacks have recently occupied the current thread.
+pub(crate) fn has_callback_debt() -> bool {
+    CALLBACK_DEBT.try_with(Cell::get).is_ok_and(|debt| !debt.is_zero())
 }
 
 /// Decides when a dispatcher pauses its topic's writes.
@@ -93,8 +93,7 @@ impl DispatchPriority {
             return;
         }
         tailing.resume(now);
-        let has_debt = CALLBACK_DEBT.try_with(Cell::get).is_ok_and(|debt| !debt.is_zero());
-        if has_debt || !tailing.has_fast_callbacks || tailing.waited * 10 > elapsed * 9 {
+        if has_callback_debt() || !tailing.has_fast_callbacks || tailing.waited * 10 > elapsed * 9 {
             tailing.pause = None;
         } else if tailing.pause.is_none() && unread > PAUSE_ABOVE {
             state.counters.write_pauses.add(1);

@@ -1,5 +1,6 @@
 //! Settings of topics and brokers.
 
+mod remote;
 mod subscription;
 
 use std::time::Duration;
@@ -8,6 +9,7 @@ use folio_ledger::{LedgerOptions, Policy};
 
 use crate::error::OptionsError;
 
+pub use self::remote::RemoteOptions;
 pub use self::subscription::{
     ConsumerOptions, InitialPosition, KeyOf, KeyShared, SubscriptionOptions, SubscriptionType,
 };

@@ -3,6 +3,8 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use folio_ledger::Position;
+
 use crate::consumer::Filter;
 use crate::error::SubscribeError;
 
@@ -88,13 +90,22 @@ impl Default for KeyShared {
 /// A function that returns the key of a raw payload.
 pub type KeyOf = fn(&[u8]) -> &[u8];
 
-/// The position at which a new subscription starts.
+/// The position at which a new subscription or remote starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum InitialPosition {
     /// The oldest message that the topic retains.
     Earliest,
     /// The next message to be published.
     Latest,
+}
+
+impl InitialPosition {
+    pub(crate) const fn position(self) -> Position {
+        match self {
+            Self::Earliest => Position::EARLIEST,
+            Self::Latest => Position::LATEST,
+        }
+    }
 }
 
 /// Settings of a subscription.

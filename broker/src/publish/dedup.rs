@@ -20,6 +20,7 @@ use folio_sync::time::Instant;
 use folio_sync::{Arc, Counter, Mutex};
 
 use crate::options::Deduplication;
+use crate::util::stamp::Stamp;
 
 /// Maximum size of a snapshot, which must fit in a cursor's mark-delete properties.
 const MAX_SNAPSHOT_BYTES: usize = MAX_PROPERTIES_BYTES;
@@ -121,7 +122,8 @@ impl SequenceTable {
         let is_last_chunk = metadata
             .chunks
             .is_none_or(|chunks| metadata.chunk_id.is_none_or(|chunk_id| chunk_id + 1 >= chunks));
-        if metadata.marker_type.is_none() && is_last_chunk {
+        // A replicated entry has the name and sequence ID of a producer of another topic.
+        if metadata.marker_type.is_none() && is_last_chunk && Stamp::of(&metadata).is_none() {
             let name = metadata.producer_name;
             let record = self.by_name.get(name).map(|record| Arc::clone(&record.sequences));
             record

@@ -7,6 +7,7 @@ mod producer;
 mod publisher;
 mod registry;
 mod sink;
+mod sources;
 mod table;
 
 pub(crate) use self::dedup::Dedup;
@@ -18,4 +19,5 @@ pub use self::producer::{AccessMode, Producer, ProducerOptions, Publish};
 pub(crate) use self::publisher::Publisher;
 pub(crate) use self::sink::PublishSink;
 pub use self::sink::{PendingPublish, Stored};
+pub(crate) use self::sources::{Sources, StreamPosition};
 pub(crate) use self::table::ProducerTable;

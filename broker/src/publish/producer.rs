@@ -230,7 +230,7 @@ impl Producer {
             return Backpressure::None;
         };
         let mut totals = Admitted::default();
-        match producer.admit(message, &mut totals) {
+        match producer.admit::<false>(message, &mut totals) {
             Some((payload, message)) => publisher.ledger.append(payload, message),
             None => ProducerState::finish(producer, 1),
         }
@@ -246,6 +246,19 @@ impl Producer {
     /// limits. Messages beyond the ledger's [`max_queued`](folio_ledger::LedgerOptions::max_queued) are not
     /// stored, which closes all producers of the topic.
     pub fn publish_all(&mut self, messages: &mut Vec<Publish>) -> Backpressure {
+        self.submit_all::<false>(messages)
+    }
+
+    /// Publishes entries that another topic has already admitted, and whose size the caller has checked.
+    ///
+    /// None is rejected on its own, which would leave a gap. `max_pending_messages` does not apply, because
+    /// the source limits the entries in flight.
+    pub(crate) fn publish_replicated(&mut self, messages: &mut Vec<Publish>) -> Backpressure {
+        self.submit_all::<true>(messages)
+    }
+
+    #[inline]
+    fn submit_all<const IS_REPLICATED: bool>(&mut self, messages: &mut Vec<Publish>) -> Backpressure {
         let (producer, publisher) = (&self.0, &self.0.publisher);
         let Some(pending) = producer.gate.enter(messages.len() as u64) else {
             messages.drain(..).for_each(|message| producer.reject_closed(message));
@@ -253,14 +266,14 @@ impl Producer {
         };
         let (mut totals, mut completed) = (Admitted::default(), 0);
         publisher.ledger.append_all(messages.drain(..).filter_map(|message| {
-            let admitted = producer.admit(message, &mut totals);
+            let admitted = producer.admit::<IS_REPLICATED>(message, &mut totals);
             completed += u64::from(admitted.is_none());
             admitted
         }));
         if completed > 0 {
             ProducerState::finish(producer, completed);
         }
-        ProducerState::backpressure(producer, pending, &totals)
+        ProducerState::backpressure(producer, if IS_REPLICATED { 0 } else { pending }, &totals)
     }
 
     /// Closes the producer, and calls `done` once the results of all in-flight messages have been reported.
@@ -295,11 +308,15 @@ impl ProducerState {
     ///
     /// Returns `None` for a rejected or duplicate message, after reporting its result.
     #[inline]
-    fn admit(&self, message: Publish, totals: &mut Admitted) -> Option<(Bytes, PendingPublish)> {
+    fn admit<const IS_REPLICATED: bool>(
+        &self,
+        message: Publish,
+        totals: &mut Admitted,
+    ) -> Option<(Bytes, PendingPublish)> {
         let Publish { payload, sequence, highest_sequence, messages, is_numbered } = message;
         let bytes = payload.len();
         let next_sequence = if is_numbered { highest_sequence.max(sequence).saturating_add(1) } else { 0 };
-        if let Some(result) = self.precheck(sequence, next_sequence, &payload) {
+        if !IS_REPLICATED && let Some(result) = self.precheck(sequence, next_sequence, &payload) {
             self.complete_without_append(sequence, payload, result);
             return None;
         }

@@ -12,16 +12,16 @@
 
 use std::collections::BTreeMap;
 
-use folio_ledger::{AppendError, Done, LedgerError, LedgerState, ManagedLedger};
+use folio_ledger::{AppendError, Done, LedgerError, LedgerState, ManagedLedger, Position};
 use folio_sync::atomic::AtomicU8;
 use folio_sync::time::Clock;
 use folio_sync::unwind::contained;
-use folio_sync::{Arc, Counter, Mutex};
+use folio_sync::{Arc, Counter, Mutex, OnceLock};
 
 use super::registry::{Decision, DeferredCallbacks, DrainCallback, EPOCH_PROPERTY, ProducerRegistry, State};
 use super::{
     AccessMode, Dedup, PendingPublish, Producer, ProducerListener, ProducerOptions, ProducerRequest,
-    ProducerState, ProducerTable, PublishLimiters,
+    ProducerState, ProducerTable, PublishLimiters, Sources,
 };
 use crate::backlog::{log_over_quota, over_quota};
 use crate::error::{CloseReason, MAX_PRODUCER_NAME_BYTES, ProducerError, PublishError};
@@ -49,9 +49,11 @@ pub(crate) struct Publisher {
     pub(super) clock: Arc<dyn Clock>,
     pub(super) options: Arc<TopicOptions>,
     /// The configured message size limit, capped at what storage accepts.
-    pub(super) max_message_bytes: usize,
+    pub(crate) max_message_bytes: usize,
     /// Boxed to keep topics without deduplication small.
     pub(crate) dedup: Option<Box<Dedup>>,
+    /// Set once the topic is known to receive replicated entries, and their positions are recovered.
+    pub(crate) sources: OnceLock<Box<Sources>>,
     pub(super) limiters: PublishLimiters,
     pub(crate) registry: Mutex<ProducerRegistry>,
     pub(super) producers: ProducerTable,
@@ -76,6 +78,7 @@ impl Publisher {
             open_id: ledger.epoch() - 1,
             counters: PublishCounters::default(),
             dedup: dedup.map(Box::new),
+            sources: OnceLock::new(),
             ledger,
             clock,
             options,
@@ -152,11 +155,9 @@ impl Publisher {
         drop(registry);
         deferred.run(this.ledger.name());
         if let Some(epoch) = next_epoch {
-            let mut properties = (*this.ledger.properties()).clone();
-            properties.insert(EPOCH_PROPERTY.to_owned(), epoch.to_string());
             let publisher = Arc::clone(this);
             let done = Done::new(move |written| Self::on_epoch_written(&publisher, epoch, written));
-            this.ledger.set_properties(properties, done);
+            this.ledger.set_property(EPOCH_PROPERTY, &epoch.to_string(), done);
         }
     }
 
@@ -272,14 +273,22 @@ impl Publisher {
             contained(drained);
         }
         if can_resume {
-            // No publish is in flight. On a full disk the deduplication cursor must not hold back trimming.
-            if let Some(dedup) = &this.dedup {
-                dedup.snapshot(this.ledger.last_confirmed().next());
-            }
+            // No publish is in flight. On a full disk the snapshot cursors must not hold back trimming.
+            this.snapshot(this.ledger.last_confirmed().next());
             let publisher = Arc::clone(this);
             this.ledger.resume_appends(Done::new(move |state| Self::on_recovered(&publisher, &state)));
         } else {
             Self::admit_waiting(this);
+        }
+    }
+
+    /// Snapshots the sequence IDs and source positions. All entries before `end` must have been recorded.
+    pub(crate) fn snapshot(&self, end: Position) {
+        if let Some(dedup) = &self.dedup {
+            dedup.snapshot(end);
+        }
+        if let Some(sources) = self.sources.get() {
+            sources.snapshot(end);
         }
     }
 

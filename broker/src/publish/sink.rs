@@ -98,11 +98,12 @@ struct CompletionGuard<'a> {
     producer: &'a Arc<ProducerState>,
     messages: u64,
     bytes: usize,
+    last_stored: Option<Position>,
 }
 
 impl<'a> CompletionGuard<'a> {
     fn new(producer: &'a Arc<ProducerState>) -> Self {
-        Self { producer, messages: 0, bytes: 0 }
+        Self { producer, messages: 0, bytes: 0, last_stored: None }
     }
 
     #[inline]
@@ -114,6 +115,7 @@ impl<'a> CompletionGuard<'a> {
         if message.messages != 1 {
             publisher.counters.extra_batch_messages.add(u64::from(message.messages).wrapping_sub(1));
         }
+        self.last_stored = Some(position);
         self.record_completed(message);
     }
 
@@ -126,6 +128,10 @@ impl<'a> CompletionGuard<'a> {
 
 impl Drop for CompletionGuard<'_> {
     fn drop(&mut self) {
+        // The listener has recorded the source positions of these messages by now.
+        if let (Some(sources), Some(last)) = (self.producer.publisher.sources.get(), self.last_stored) {
+            sources.on_stored(self.messages, last);
+        }
         if let Some(limiter) = &self.producer.publisher.limiters.buffer {
             limiter.release(self.bytes);
         }

@@ -11,8 +11,9 @@ use folio_sync::{Arc, Executor, arc_dyn};
 use crate::dispatch::UnackedLimiter;
 use crate::options::TopicOptions;
 use crate::publish::{PublishBufferLimiter, RateLimiter};
+use crate::replicate::Clusters;
 
-/// Selects, by topic name, the executor that runs a topic's dispatchers.
+/// Selects, by topic name, the executor that runs a topic's dispatchers and replicators.
 ///
 /// Consumer callbacks run on that executor, and topics may share one. It need not be serial, because each
 /// dispatcher serializes its own work.
@@ -63,6 +64,7 @@ pub(crate) struct TopicContext {
     pub(crate) buffer_limiter: Option<Arc<PublishBufferLimiter>>,
     pub(crate) rate_limiter: Option<Arc<RateLimiter>>,
     pub(crate) unacked_limiter: Option<Arc<UnackedLimiter>>,
+    pub(crate) clusters: Arc<Clusters>,
 }
 
 /// Topic and ledger options, reference-counted so that topics can share them.

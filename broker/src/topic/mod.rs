@@ -1,6 +1,7 @@
 //! The lifecycle of a topic: opening, maintenance, termination, closing and deletion.
 
 mod context;
+mod replication;
 mod statistics;
 mod subscriptions;
 
@@ -9,8 +10,9 @@ use std::fmt;
 use folio_ledger::{CursorError, CursorOptions, Done, LedgerError, ManagedLedger, Position};
 use folio_sync::time::{Clock, Instant};
 use folio_sync::timers::Timers;
-use folio_sync::{Arc, Executor, Mutex};
+use folio_sync::{Arc, Executor, Mutex, OnceLock};
 
+use self::replication::{Remotes, SourcesWaiter};
 use self::subscriptions::SubscriptionRegistry;
 use crate::backlog::DEDUP_CURSOR;
 use crate::dispatch::UnackedLimiter;
@@ -20,9 +22,12 @@ use crate::publish::{
     Dedup, PendingPublish, Producer, ProducerListener, ProducerOptions, ProducerRequest, ProducerTable,
     PublishLimiters, PublishSink, Publisher, RateLimiter,
 };
+use crate::replicate::Clusters;
+use crate::util::StdArc;
 
 pub use self::context::Dispatchers;
 pub(crate) use self::context::{SharedOptions, TopicContext};
+pub(crate) use self::replication::StreamRequest;
 pub use self::statistics::TopicStatistics;
 pub use self::subscriptions::SubscriptionInfo;
 
@@ -44,6 +49,11 @@ pub(crate) struct TopicState {
     max_read_position: Arc<Mutex<Position>>,
     /// When maintenance last started a deduplication snapshot, or else when the topic was opened.
     last_snapshot_at: Mutex<Instant>,
+    clusters: Arc<Clusters>,
+    /// The remotes that the topic is copied to. Created on first use.
+    remotes: OnceLock<StdArc<Remotes>>,
+    /// The callbacks that wait for the publisher's source positions to be recovered. Created on first use.
+    sources_waiters: OnceLock<Box<Mutex<Vec<SourcesWaiter>>>>,
 }
 
 /// A named log of messages that producers publish to and subscriptions consume.
@@ -130,10 +140,15 @@ impl Topic {
             unacked_limiter: context.unacked_limiter.as_ref().map(Arc::clone),
             max_read_position: Arc::new(Mutex::new(Position::LATEST)),
             last_snapshot_at: Mutex::new(context.clock.now()),
+            clusters: Arc::clone(&context.clusters),
+            remotes: OnceLock::new(),
+            sources_waiters: OnceLock::new(),
             options,
             ledger,
         }));
         TopicState::delete_stale_dedup_cursor(&topic.0);
+        TopicState::recover_stored_sources(&topic.0);
+        topic.0.start_stored_remotes();
         topic
     }
 
@@ -172,9 +187,12 @@ impl Topic {
     /// Returns the number of entries that the slowest subscription has not read yet.
     ///
     /// A fast producer can use this to pause until the subscriptions catch up. The call visits every cursor
-    /// under a briefly held lock.
+    /// under a briefly held lock. The backlog of [remotes](Self::remotes) does not count.
     #[inline]
     pub fn unread(&self) -> u64 {
+        if self.0.remotes.get().is_some() || self.0.has_sources() {
+            return self.0.unread_by_subscriptions();
+        }
         self.0.ledger.unread()
     }
 
@@ -195,7 +213,7 @@ impl Topic {
                 if result.is_err() {
                     let reason = topic.ledger_close_reason().unwrap_or(CloseReason::Unloaded);
                     topic.publisher.registry.lock().replace_close_reason(reason);
-                    topic.close_subscriptions(reason);
+                    topic.close_readers(reason);
                 }
                 topic.with_logging("terminated", done).complete(result);
             });
@@ -213,16 +231,14 @@ impl Topic {
     pub(crate) fn close(&self, done: Done<(), TopicError>) {
         let reason = self.0.ledger_close_reason().unwrap_or(CloseReason::Unloaded);
         self.0.publisher.close(reason);
-        self.0.close_subscriptions(reason);
+        self.0.close_readers(reason);
         let topic = Arc::clone(&self.0);
         self.0.ledger.flush(move || {
             // A publish that raced with the close may be queued after the first flush. Flush again, so that
             // the deduplication state covers every entry confirmed so far before the snapshot is taken.
             let (state, snapshot_end) = (Arc::clone(&topic), topic.ledger.last_confirmed().next());
             topic.ledger.flush(move || {
-                if let Some(dedup) = &state.publisher.dedup {
-                    dedup.snapshot(snapshot_end);
-                }
+                state.publisher.snapshot(snapshot_end);
                 state.ledger.close(state.with_logging("closed", done));
             });
         });
@@ -231,7 +247,7 @@ impl Topic {
     /// Closes all producers and consumers, and deletes the topic's ledger and cursors.
     pub(crate) fn delete(&self, done: Done<(), TopicError>) {
         self.0.publisher.close(CloseReason::Deleted);
-        self.0.close_subscriptions(CloseReason::Deleted);
+        self.0.close_readers(CloseReason::Deleted);
         self.0.ledger.delete(self.0.with_logging("deleted", done));
     }
 
@@ -287,6 +303,14 @@ impl TopicState {
         CloseReason::for_closed_ledger(self.ledger.state())
     }
 
+    /// Closes the subscriptions and stops replicating to the remotes.
+    fn close_readers(&self, reason: CloseReason) {
+        self.close_subscriptions(reason);
+        if let Some(remotes) = self.remotes.get() {
+            remotes.close(reason);
+        }
+    }
+
     /// Returns `true` if the topic has any producers or consumers.
     pub(crate) fn is_in_use(&self) -> bool {
         self.publisher.registry.lock().live() > 0 || self.has_consumers()
@@ -296,7 +320,10 @@ impl TopicState {
     pub(crate) fn needs_maintenance(&self) -> bool {
         let options = &self.options;
         let limits_backlog = options.message_ttl.is_some() || options.backlog_quota.is_some();
-        self.publisher.dedup.is_some() || limits_backlog || self.has_stale_dedup_cursor()
+        self.publisher.dedup.is_some()
+            || self.has_sources()
+            || limits_backlog
+            || self.has_stale_dedup_cursor()
     }
 
     /// Expires messages, enforces the backlog quota, and prunes and snapshots the deduplication state.
@@ -307,6 +334,7 @@ impl TopicState {
         if let Some(quota) = this.options.backlog_quota {
             Publisher::enforce_quota(&this.publisher, quota);
         }
+        Self::maintain_sources(this);
         let Some(dedup) = &this.publisher.dedup else { return };
         dedup.remove_inactive(now);
         let mut last_snapshot_at = this.last_snapshot_at.lock();

@@ -8,7 +8,7 @@ pub struct TopicStatistics {
     pub messages: u64,
     /// Number of payload bytes stored.
     pub bytes: u64,
-    /// Number of publishes that deduplication recognized as already stored.
+    /// Number of publishes and replicated entries that deduplication recognized as already stored.
     pub duplicates: u64,
     /// Number of publishes that failed with [`PublishError::Unknown`](crate::PublishError::Unknown), because
     /// a possible duplicate was still in flight.

@@ -6,12 +6,10 @@ use std::time::UNIX_EPOCH;
 use folio_ledger::{CursorError, CursorInfo, CursorOptions, Done, LedgerError, ManagedCursor, Position};
 use folio_sync::{Arc, arc_dyn};
 
-use crate::backlog::{self, DEDUP_CURSOR};
+use crate::backlog;
 use crate::dispatch::{DispatchContext, ENTRIES, Notifier};
 use crate::error::{CloseReason, SubscribeError};
-use crate::options::{
-    BacklogQuotaPolicy, InitialPosition, SubscriptionOptions, SubscriptionType, TopicOptions,
-};
+use crate::options::{BacklogQuotaPolicy, SubscriptionOptions, SubscriptionType, TopicOptions};
 use crate::subscription::{BytesFrom, Subscription, SubscriptionStatistics};
 use crate::topic::{Topic, TopicState};
 use crate::util::StdArc;
@@ -74,7 +72,7 @@ impl Topic {
         if let Err(error) = options.validate() {
             return done.complete(Err(error));
         }
-        if name == DEDUP_CURSOR {
+        if backlog::is_reserved(&this.ledger, name) {
             return done.complete(Err(SubscribeError::Cursor(CursorError::AlreadyOpen)));
         }
         let registry = this.subscriptions.lock();
@@ -97,7 +95,7 @@ impl Topic {
     ) -> Result<Subscription, SubscribeError> {
         let this = &self.0;
         let (notifier, on_entries) = new_notifier();
-        let cursor = this.ledger.cursor(initial_position(options), on_entries);
+        let cursor = this.ledger.cursor(options.start.position(), on_entries);
         let subscription = Subscription::new(this.dispatch_context(name), *options, notifier, cursor);
         let weak = StdArc::downgrade(&subscription.0);
         let upgrade: WeakSubscription = Box::new(move || weak.upgrade().map(Subscription::from_inner));
@@ -116,7 +114,7 @@ impl Topic {
     ///
     /// Fails with [`SubscribeError::Busy`] if the subscription has consumers or is being opened.
     pub fn unsubscribe(&self, name: &str, done: Done<(), SubscribeError>) {
-        if name == DEDUP_CURSOR {
+        if backlog::is_reserved(&self.0.ledger, name) {
             return done.complete(Err(SubscribeError::Cursor(CursorError::AlreadyOpen)));
         }
         let mut registry = self.0.subscriptions.lock();
@@ -163,20 +161,16 @@ impl Topic {
         cursors.map(info).collect()
     }
 
-    /// Withholds the entries after `position` from all subscriptions until the limit is raised.
+    /// Withholds the entries after `position` from all subscriptions and remotes until the limit is raised.
     ///
     /// This can hide entries that are not committed yet, for example. [`Position::LATEST`] removes the limit.
     pub fn set_max_read_position(&self, position: Position) {
         *self.0.max_read_position.lock() = position;
         let open = self.0.subscriptions.lock().all_open();
         open.iter().for_each(Subscription::wake);
-    }
-}
-
-fn initial_position(options: &SubscriptionOptions) -> Position {
-    match options.start {
-        InitialPosition::Earliest => Position::EARLIEST,
-        InitialPosition::Latest => Position::LATEST,
+        if let Some(remotes) = self.0.remotes.get() {
+            remotes.wake();
+        }
     }
 }
 
@@ -245,6 +239,14 @@ impl TopicState {
                 return Self::open_after_deletion(&topic, &owned_name, options);
             }
             let opened = cursor
+                .and_then(|cursor| {
+                    // Replication may have taken the name since it was checked.
+                    if backlog::has_kind(&cursor.properties()) {
+                        Err(CursorError::AlreadyOpen)
+                    } else {
+                        Ok(cursor)
+                    }
+                })
                 .map(|cursor| {
                     Subscription::new(topic.dispatch_context(&owned_name), options, notifier, cursor)
                 })
@@ -258,7 +260,7 @@ impl TopicState {
             topic.on_subscription_opened(owned_name, opened);
         });
         let cursor_options = CursorOptions {
-            first: initial_position(&options),
+            first: options.start.position(),
             create: requested.is_some(),
             ..CursorOptions::default()
         };
@@ -336,6 +338,12 @@ impl TopicState {
                 }
             }
         }
+    }
+
+    /// Returns the number of entries that the slowest open subscription has not read yet.
+    pub(super) fn unread_by_subscriptions(&self) -> u64 {
+        let open = self.subscriptions.lock().all_open();
+        open.iter().map(Subscription::unread).max().unwrap_or(0)
     }
 
     /// Returns `true` if any subscription has a consumer.

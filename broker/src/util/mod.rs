@@ -3,6 +3,7 @@
 pub(crate) mod gate;
 pub(crate) mod hash;
 pub(crate) mod retry;
+pub(crate) mod stamp;
 
 // The `Arc` for values that need weak references, which loom's `Arc` does not support.
 #[cfg(loom)]

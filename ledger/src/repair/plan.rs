@@ -35,9 +35,10 @@ pub(super) struct ManagedPlan {
     pub(super) rescued_from: Option<i64>,
 }
 
-/// Returns `false` for the broker's deduplication cursor, which advances without delivering anything.
+/// Returns `false` for the broker's deduplication and replication cursors, which advance without delivering
+/// anything to a consumer.
 pub(super) fn is_consumer(cursor: &StoredCursor) -> bool {
-    cursor.name != "folio.deduplication"
+    cursor.name != "folio.deduplication" && !cursor.head.properties.contains_key("folio.kind")
 }
 
 pub(super) struct LedgerPlan {

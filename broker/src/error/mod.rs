@@ -1,5 +1,7 @@
 //! Errors and close reasons.
 
+mod replication;
+
 use std::fmt;
 use std::time::Duration;
 
@@ -7,6 +9,8 @@ use folio_ledger::{
     AppendError, CacheOptionsError, ConfigError, CursorError, LedgerError, LedgerOpenError, LedgerState,
     ReadError, ScanError, Unanswered,
 };
+
+pub use self::replication::{RemoteError, ReplicationError};
 
 /// Maximum length of a producer name, in bytes.
 pub const MAX_PRODUCER_NAME_BYTES: usize = 200;

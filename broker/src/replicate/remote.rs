@@ -1,0 +1,92 @@
+//! The interface between a replicator and the transport to its remote.
+
+use folio_ledger::{Done, Position};
+
+use crate::consumer::Message;
+use crate::error::RemoteError;
+
+/// Identifies the entries that one topic replicates to one remote.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ReplicationStream {
+    /// The ID under which the destination tracks the stream's positions. It survives restarts.
+    pub id: u64,
+    /// The source's cluster, which the destination stores as `replicated_from`.
+    pub source_cluster: String,
+    /// The destination topic.
+    pub topic: String,
+    /// The source topic if the destination is its shadow, or `None` for geo-replication.
+    pub shadow_of: Option<String>,
+}
+
+impl ReplicationStream {
+    /// Creates a geo-replication stream, for example at the receiving end of a transport.
+    pub fn new(id: u64, source_cluster: impl Into<String>, topic: impl Into<String>) -> Self {
+        Self { id, source_cluster: source_cluster.into(), topic: topic.into(), shadow_of: None }
+    }
+}
+
+/// Opens connections to the topics of one cluster.
+///
+/// [`Broker::connector`](crate::Broker::connector) returns one for a broker in this process. A network
+/// transport implements this trait at the source, and forwards the calls to such a connector at the
+/// destination.
+pub trait RemoteConnector: Send + Sync + 'static {
+    /// Connects `stream` to its topic, and completes `done` with a producer that reports to `listener`.
+    ///
+    /// This must not block. The replicator has no timeouts, so the connector must fail an attempt or a
+    /// connection that has stopped responding.
+    fn connect(
+        &self,
+        stream: &ReplicationStream,
+        listener: Box<dyn RemoteListener>,
+        done: Done<Box<dyn RemoteProducer>, RemoteError>,
+    );
+}
+
+/// A connection to a remote topic, which is closed by dropping it.
+///
+/// Its methods run on the source topic's [dispatch executor](crate::Dispatchers) and must not block. A panic
+/// counts as a failure of the connection.
+pub trait RemoteProducer: Send + 'static {
+    /// Sends entries, as the source stores them. Their positions ascend across all calls.
+    ///
+    /// The entries must reach the destination intact and in this order. **Once one cannot be delivered, no
+    /// later one may be**: report [`failed`](RemoteListener::failed) instead.
+    fn send(&mut self, entries: Vec<Message>);
+
+    /// Returns the last source position of this stream that the destination had stored when it connected.
+    ///
+    /// The replicator uses it to detect that its topic was restored from a backup. The default returns
+    /// `None`, which skips that check.
+    fn last_position(&self) -> Option<Position> {
+        None
+    }
+
+    /// Returns `false` while the transport is congested. The default always returns `true`.
+    ///
+    /// The replicator then sends one entry at a time, each after all earlier ones are acknowledged.
+    fn is_writable(&self) -> bool {
+        true
+    }
+
+    /// Returns `true` if sent entries are waiting for nothing but CPU time on this machine.
+    ///
+    /// The source topic may then pause its writes briefly, as it does for its own dispatchers. Never return
+    /// `true` because the network or the remote is slow. The default always returns `false`.
+    fn needs_cpu(&self) -> bool {
+        false
+    }
+}
+
+/// Receives the results of one connection.
+///
+/// Any thread may call it, including from within [`send`](RemoteProducer::send). A call may drop the
+/// producer, so do not hold a lock that its destructor needs. Dropping the listener fails the connection.
+pub trait RemoteListener: Send + Sync + 'static {
+    /// Reports that the destination has every entry that was sent, up to and including `position`.
+    fn acknowledged(&self, position: Position);
+
+    /// Reports that the connection has failed. The unacknowledged entries are sent again on a new one.
+    fn failed(&self, error: RemoteError);
+}

@@ -1,0 +1,132 @@
+//! The state and statistics of a remote.
+
+use folio_ledger::{CursorInfo, Position};
+use folio_sync::time::Instant;
+
+use super::StoredRemote;
+use crate::error::ReplicationError;
+use crate::options::RemoteOptions;
+
+/// Whether entries are being copied to a remote.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum RemoteState {
+    /// The replicator is connecting, or waiting to try again.
+    Connecting,
+    /// The replicator is connected.
+    Connected,
+    /// The remote was [paused](crate::Topic::pause_remote).
+    Paused,
+    /// No replicator is running, because the topic is closed or because of the
+    /// [last error](RemoteStatus::last_error).
+    Stopped,
+}
+
+/// A snapshot of a remote, returned by [`Topic::remotes`](crate::Topic::remotes).
+///
+/// Counters start at 0 when the topic is opened.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RemoteStatus {
+    /// The remote's [name](RemoteOptions::name).
+    pub name: String,
+    /// The remote's settings.
+    pub options: RemoteOptions,
+    /// Whether entries are being copied.
+    pub state: RemoteState,
+    /// Number of entries that the topic retains for the remote, including those in flight.
+    pub backlog: u64,
+    /// The [estimated](folio_ledger::ManagedLedger::bytes_from) size of the backlog, in bytes.
+    pub backlog_bytes: u64,
+    /// Number of entries that were sent and are not acknowledged yet.
+    pub in_flight: u64,
+    /// Number of entries that the remote has acknowledged.
+    pub replicated: u64,
+    /// Total size of those entries, in bytes.
+    pub replicated_bytes: u64,
+    /// Number of entries that were not sent because they were not meant for the remote, expired or malformed.
+    pub skipped: u64,
+    /// Number of entries that the remote acknowledged in the last full second.
+    pub entries_per_second: u64,
+    /// Total size of those entries, in bytes.
+    pub bytes_per_second: u64,
+    /// Number of times that the replicator paused the topic's writes because it lacked CPU time.
+    pub write_pauses: u64,
+    /// The most recent error. It remains after replication has recovered.
+    pub last_error: Option<ReplicationError>,
+}
+
+/// A number of entries and their total size.
+type Totals = (u64, u64);
+
+/// The state of a remote that outlives its replicators while the topic is open.
+pub(crate) struct Progress {
+    pub(crate) state: RemoteState,
+    pub(crate) last_error: Option<ReplicationError>,
+    /// No entry after this position can have been sent.
+    pub(super) max_sent: Position,
+    /// Whether the remote has a position after `max_sent`, so that the stream needs a new ID.
+    pub(crate) is_diverged: bool,
+    pub(super) in_flight: u64,
+    pub(super) skipped: u64,
+    pub(super) write_pauses: u64,
+    replicated: Totals,
+    /// The second of the last acknowledgement.
+    second: u64,
+    /// The totals of the second before `second`, and of `second` itself.
+    recent: [Totals; 2],
+}
+
+impl Progress {
+    pub(crate) fn new(max_sent: Position) -> Self {
+        Self {
+            state: RemoteState::Connecting,
+            last_error: None,
+            max_sent,
+            is_diverged: false,
+            in_flight: 0,
+            skipped: 0,
+            write_pauses: 0,
+            replicated: (0, 0),
+            second: 0,
+            recent: [(0, 0); 2],
+        }
+    }
+
+    /// Returns the totals of the second before `now`, and of the current second.
+    fn recent_at(&self, now: Instant) -> [Totals; 2] {
+        match now.since(Instant::ORIGIN).as_secs().saturating_sub(self.second) {
+            0 => self.recent,
+            1 => [self.recent[1], (0, 0)],
+            _ => [(0, 0); 2],
+        }
+    }
+
+    pub(super) fn record_replicated(&mut self, (entries, bytes): Totals, now: Instant) {
+        let [previous, current] = self.recent_at(now);
+        self.recent = [previous, (current.0 + entries, current.1 + bytes)];
+        self.second = now.since(Instant::ORIGIN).as_secs();
+        self.replicated = (self.replicated.0 + entries, self.replicated.1 + bytes);
+    }
+
+    /// Returns the status of the remote whose cursor is `cursor`.
+    pub(crate) fn status(&self, cursor: &CursorInfo, backlog_bytes: u64, now: Instant) -> RemoteStatus {
+        let StoredRemote { options, is_paused } = StoredRemote::decode(&cursor.properties);
+        let [(entries_per_second, bytes_per_second), _] = self.recent_at(now);
+        RemoteStatus {
+            name: options.name(),
+            options,
+            state: if is_paused { RemoteState::Paused } else { self.state },
+            backlog: cursor.backlog,
+            backlog_bytes,
+            in_flight: self.in_flight,
+            replicated: self.replicated.0,
+            replicated_bytes: self.replicated.1,
+            skipped: self.skipped,
+            entries_per_second,
+            bytes_per_second,
+            write_pauses: self.write_pauses,
+            last_error: self.last_error.clone(),
+        }
+    }
+}

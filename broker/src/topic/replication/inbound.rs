@@ -1,0 +1,142 @@
+//! Admits the streams that are replicated to a topic, after recovering their stored positions.
+
+use folio_ledger::{CursorError, CursorOptions, Done, LedgerError, ManagedCursor, Position};
+use folio_sync::Arc;
+
+use super::receiver::Inbound;
+use crate::backlog::CursorKind;
+use crate::error::{CloseReason, ProducerError, RemoteError, ReplicationError};
+use crate::options::PayloadFormat;
+use crate::publish::{Producer, ProducerOptions, Sources};
+use crate::replicate::{RemoteListener, RemoteProducer, ReplicationStream};
+use crate::topic::{Topic, TopicState};
+
+/// A callback that waits for the recovery of a topic's [`Sources`].
+pub(in crate::topic) type SourcesWaiter = Done<(), RemoteError>;
+
+/// A request to connect a stream to its destination topic.
+pub(crate) struct StreamRequest {
+    pub(crate) stream: ReplicationStream,
+    /// The request replaces a connection of the same stream with a lower epoch.
+    pub(crate) epoch: u64,
+    pub(crate) listener: Box<dyn RemoteListener>,
+}
+
+impl Topic {
+    /// Connects a stream as a producer of this topic.
+    pub(crate) fn accept_stream(
+        &self,
+        request: StreamRequest,
+        done: Done<Box<dyn RemoteProducer>, RemoteError>,
+    ) {
+        if self.0.options.contents == PayloadFormat::Raw {
+            return done.complete(Err(RemoteError::retryable(ReplicationError::RawTopic)));
+        }
+        let topic = self.clone();
+        let on_recovered = Done::new(move |recovered| match recovered {
+            Ok(()) => topic.add_stream_producer(request, done),
+            Err(error) => done.complete(Err(error)),
+        });
+        TopicState::with_sources(&self.0, on_recovered);
+    }
+
+    fn add_stream_producer(&self, request: StreamRequest, done: Done<Box<dyn RemoteProducer>, RemoteError>) {
+        let StreamRequest { stream, epoch, listener } = request;
+        let Some(stored) = self.0.publisher.sources.get().and_then(|sources| sources.connect(stream.id))
+        else {
+            return done
+                .complete(Err(RemoteError::retryable("the topic receives too many replication streams")));
+        };
+        let name = format!("folio.replication.{}.{:016x}", stream.source_cluster, stream.id);
+        let inbound = Inbound::new(listener, stored, Arc::clone(&self.0.executor));
+        let (topic, listener) = (self.clone(), Arc::clone(&inbound));
+        // A producer is admitted only after its predecessor's entries have completed, so `stored` is final.
+        let on_admitted = Done::new(move |producer: Result<Producer, ProducerError>| {
+            done.complete(match producer {
+                Ok(producer) => Ok(Inbound::start(inbound, &topic.0, stream, producer)),
+                Err(error @ ProducerError::Closed(reason)) => Err(RemoteError::of_topic(error, Some(reason))),
+                Err(error) => Err(RemoteError::retryable(error)),
+            });
+        });
+        self.producer(ProducerOptions { epoch, ..ProducerOptions::named(name) }, listener, on_admitted);
+    }
+}
+
+impl TopicState {
+    /// Returns `true` if the topic receives replicated entries, or has received them before.
+    pub(in crate::topic) fn has_sources(&self) -> bool {
+        self.sources_waiters.get().is_some()
+    }
+
+    /// Recovers the stored source positions, if there are any, so that their cursor can advance.
+    pub(in crate::topic) fn recover_stored_sources(this: &Arc<Self>) {
+        if !CursorKind::Sources.cursors(&this.ledger).is_empty() {
+            Self::with_sources(this, Done::new(drop));
+        }
+    }
+
+    /// Snapshots the source positions, or tries again to recover them.
+    pub(in crate::topic) fn maintain_sources(this: &Arc<Self>) {
+        if this.publisher.sources.get().is_some() {
+            // Flush first, so that the positions cover every entry confirmed so far.
+            let (publisher, end) = (Arc::clone(&this.publisher), this.ledger.last_confirmed().next());
+            this.ledger
+                .flush(move || publisher.sources.get().into_iter().for_each(|sources| sources.snapshot(end)));
+        } else if this.has_sources() {
+            Self::recover_stored_sources(this);
+        }
+    }
+
+    /// Completes `done` once the source positions are recovered. Creates their cursor if there is none.
+    fn with_sources(this: &Arc<Self>, done: SourcesWaiter) {
+        let mut waiters = this.sources_waiters.get_or_init(Box::default).lock();
+        if this.publisher.sources.get().is_some() {
+            drop(waiters);
+            return done.complete(Ok(()));
+        }
+        waiters.push(done);
+        if waiters.len() > 1 {
+            return;
+        }
+        drop(waiters);
+        let name = match CursorKind::Sources.cursors(&this.ledger).pop() {
+            Some(cursor) => Ok(cursor.name),
+            None => CursorKind::Sources.unused_name(&this.ledger, "positions"),
+        };
+        let topic = Arc::clone(this);
+        let on_opened = Done::new(move |cursor: Result<ManagedCursor, CursorError>| match cursor {
+            Ok(cursor) if CursorKind::Sources.matches(&cursor.properties()) => {
+                Sources::recover(cursor, move |sources| {
+                    topic.on_sources_recovered(sources.map_err(|error| recovery_error(&error, None)));
+                });
+            }
+            other => {
+                // If the cursor opened, a subscription has taken the name since it was chosen.
+                let error = other.err().unwrap_or(CursorError::AlreadyOpen);
+                let reason = (error == LedgerError::Fenced.into()).then_some(CloseReason::Fenced);
+                topic.on_sources_recovered(Err(recovery_error(&error, reason)));
+            }
+        });
+        let properties = CursorKind::Sources.properties();
+        let options = CursorOptions { first: Position::LATEST, properties, create: true, repair: true };
+        match name {
+            Ok(name) => this.ledger.open_cursor(&name, options, || (), on_opened),
+            Err(error) => on_opened.complete(Err(error)),
+        }
+    }
+
+    fn on_sources_recovered(&self, sources: Result<Sources, RemoteError>) {
+        let result = sources.map(|sources| drop(self.publisher.sources.set(Box::new(sources))));
+        if let Err(error) = &result {
+            tracing::warn!(topic = self.name, %error, "cannot accept replicated entries");
+        }
+        let waiters = std::mem::take(&mut *self.sources_waiters.get_or_init(Box::default).lock());
+        for done in waiters {
+            done.complete(result.clone());
+        }
+    }
+}
+
+fn recovery_error(cause: &dyn std::error::Error, reason: Option<CloseReason>) -> RemoteError {
+    RemoteError::of_topic(format!("failed to recover the positions of replicated entries: {cause}"), reason)
+}

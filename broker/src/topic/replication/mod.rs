@@ -1,0 +1,118 @@
+//! The two sides of replication in a topic: the remotes that it is copied to, and the streams it receives.
+
+mod change;
+mod inbound;
+mod receiver;
+mod remotes;
+mod stamper;
+
+use folio_ledger::Done;
+use folio_sync::Arc;
+
+use self::remotes::Operation;
+use super::{Topic, TopicState};
+use crate::backlog::CursorKind;
+use crate::error::{CloseReason, ReplicationError};
+use crate::options::{PayloadFormat, RemoteOptions};
+use crate::replicate::{RemoteStatus, ReplicatorContext};
+use crate::util::StdArc;
+
+pub(super) use self::inbound::SourcesWaiter;
+pub(crate) use self::inbound::StreamRequest;
+pub(super) use self::remotes::Remotes;
+
+impl Topic {
+    /// Starts copying the topic to a remote, and completes `done` once the remote is persisted.
+    ///
+    /// The remote need not be reachable. The topic retains the entries that it has not acknowledged, and
+    /// continues whenever the topic is open, until the remote is [removed](Self::remove_remote).
+    ///
+    /// If a remote with the same [name](RemoteOptions::name) exists, this replaces its options. It keeps its
+    /// position, and stays paused if it was.
+    ///
+    /// Fails if the options are invalid, the cluster is not [registered](crate::Broker::register_cluster), or
+    /// the topic has [raw](PayloadFormat::Raw) payloads.
+    pub fn add_remote(&self, options: RemoteOptions, done: Done<(), ReplicationError>) {
+        let checked = options.validate(self.name()).and_then(|()| {
+            if self.0.options.contents == PayloadFormat::Raw {
+                return Err(ReplicationError::RawTopic);
+            }
+            let connector = self.0.clusters.get(&options.cluster);
+            connector.map(drop).ok_or_else(|| ReplicationError::UnknownCluster(options.cluster.clone()))
+        });
+        match checked {
+            Ok(()) => self.change_remote(&options.name(), Operation::Add(options), done),
+            Err(error) => done.complete(Err(error)),
+        }
+    }
+
+    /// Disconnects the remote `name` until it is resumed, and completes `done` once that is persisted.
+    ///
+    /// Its backlog grows in the meantime. Entries that were already in flight may still arrive.
+    pub fn pause_remote(&self, name: &str, done: Done<(), ReplicationError>) {
+        self.change_remote(name, Operation::Pause, done);
+    }
+
+    /// Continues copying to the remote `name`, and completes `done` once that is persisted.
+    ///
+    /// A remote that is stopped or waiting to reconnect tries again immediately.
+    pub fn resume_remote(&self, name: &str, done: Done<(), ReplicationError>) {
+        self.change_remote(name, Operation::Resume, done);
+    }
+
+    /// Stops copying to the remote `name` and discards its backlog, then completes `done`.
+    ///
+    /// The destination keeps what it has. If the remote is added again, those entries are not stored twice.
+    pub fn remove_remote(&self, name: &str, done: Done<(), ReplicationError>) {
+        self.change_remote(name, Operation::Remove, done);
+    }
+
+    /// Returns the status of the remote `name`, or `None` if there is none.
+    pub fn remote(&self, name: &str) -> Option<RemoteStatus> {
+        self.remotes().into_iter().find(|remote| remote.name == name)
+    }
+
+    /// Returns the status of every remote, sorted by name.
+    pub fn remotes(&self) -> Vec<RemoteStatus> {
+        self.0.remotes.get().map(|remotes| remotes.statuses()).unwrap_or_default()
+    }
+
+    fn change_remote(&self, name: &str, operation: Operation, done: Done<(), ReplicationError>) {
+        // A terminated topic still has a backlog to copy.
+        match self.closed().filter(|reason| *reason != CloseReason::Terminated) {
+            Some(reason) => done.complete(Err(ReplicationError::Closed(reason))),
+            None => Remotes::submit(self.0.remotes(), name, operation, done),
+        }
+    }
+}
+
+impl TopicState {
+    fn remotes(&self) -> &StdArc<Remotes> {
+        self.remotes.get_or_init(|| {
+            let context = ReplicatorContext {
+                topic: self.name.clone(),
+                message_ttl: self.options.message_ttl,
+                max_read_position: Arc::clone(&self.max_read_position),
+                clusters: Arc::clone(&self.clusters),
+                timers: Arc::clone(&self.timers),
+                clock: Arc::clone(&self.clock),
+            };
+            let (ledger, executor) = (Arc::clone(&self.ledger), Arc::clone(&self.executor));
+            StdArc::new(Remotes::new(ledger, executor, context, self.options.contents))
+        })
+    }
+
+    /// Starts the replicators of the remotes that the topic had when it was last open.
+    pub(super) fn start_stored_remotes(&self) {
+        if !CursorKind::Remote.cursors(&self.ledger).is_empty() {
+            Remotes::restart_all(self.remotes(), None);
+        }
+    }
+
+    /// Reconnects the remotes in `cluster`, whose connector has changed.
+    pub(crate) fn reconnect_cluster(&self, cluster: &str) {
+        if let Some(remotes) = self.remotes.get() {
+            Remotes::restart_all(remotes, Some(cluster));
+        }
+    }
+}
