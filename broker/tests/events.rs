@@ -14,7 +14,9 @@ use std::io;
 use std::sync::Once;
 use std::time::{Duration, UNIX_EPOCH};
 
-use folio_broker::{BacklogQuota, BacklogQuotaPolicy, SubscriptionType, TopicOptions};
+use folio_broker::{
+    BacklogQuota, BacklogQuotaPolicy, Publish, RemoteOptions, SubscriptionType, TopicOptions,
+};
 
 use crate::support::house::{House, ask, entry, join, kept, publish};
 
@@ -177,4 +179,32 @@ fn expiry_is_logged_only_when_entries_expire() {
     house.wait(MINUTE);
     house.wait(MINUTE);
     assert_eq!(take_events(), [format!("INFO entries expired {BOTH} entries=10")]);
+}
+
+#[test]
+fn replication_is_logged() {
+    let (eu, house) = (House::new(kept()), traced_broker(kept()));
+    let (topic, mut producer) = house.topic_of(0);
+    let settle = || (0..5).for_each(|_| [&house, &eu].into_iter().for_each(House::run));
+    house.broker.register_cluster("eu", eu.broker.connector());
+    let _added = ask(|done| topic.add_remote(RemoteOptions::geo("us", "eu"), done));
+    let _backpressure = producer.publish(Publish::new(0, "not an entry".into()));
+    settle();
+    eu.unload();
+    settle();
+    let _results = [ask(|done| topic.pause_remote("eu", done)), ask(|done| topic.remove_remote("eu", done))];
+    settle();
+    let fields = format!(r#"{TOPIC} remote="eu""#);
+    assert_eq!(
+        take_events().into_iter().filter(|event| event.contains(&fields)).collect::<Vec<_>>(),
+        [
+            format!("INFO remote connected {fields}"),
+            format!("WARN skipped malformed entries {fields} entries=1"),
+            format!(
+                "WARN replication failed {fields} error=the remote failed: the topic was unloaded; open it again retry_in=100ms"
+            ),
+            format!("INFO remote paused {fields}"),
+            format!("INFO remote removed {fields}"),
+        ]
+    );
 }

@@ -11,5 +11,6 @@ mod flips;
 mod node;
 mod pairing;
 mod repair;
+mod replication;
 mod space;
 mod store;

@@ -14,7 +14,7 @@ use folio_ledger::{
     CacheManager, Done, FactoryParts, LedgerFactory, LedgerOptions, Position, Unanswered, Workers,
 };
 use folio_sync::test_util::{ManualClock, ManualExecutor, ManualTimers};
-use folio_sync::time::{Clock as _, Instant};
+use folio_sync::time::{Clock, Instant};
 use folio_sync::{Arc, Executor, Job, Mutex, Rejected, SerialExecutor, arc_dyn};
 use folio_wire::{Entry, Metadata};
 
@@ -250,6 +250,33 @@ impl SerialExecutor for Porch {
     }
 }
 
+/// A clock that can be made to panic.
+#[derive(Clone)]
+pub(crate) struct FaultyClock(ManualClock, Arc<Mutex<bool>>);
+
+impl FaultyClock {
+    pub(crate) fn panic_once(&self) {
+        *self.1.lock() = true;
+    }
+}
+
+impl Clock for FaultyClock {
+    fn now(&self) -> Instant {
+        if std::mem::take(&mut *self.1.lock()) {
+            super::go_off();
+        }
+        self.0.now()
+    }
+
+    fn coarse(&self) -> Instant {
+        self.0.coarse()
+    }
+
+    fn wall(&self) -> std::time::SystemTime {
+        self.0.wall()
+    }
+}
+
 /// One process, so to speak: a broker over stores that outlive it.
 pub(crate) struct House {
     pub(crate) before_worker: Porch,
@@ -257,12 +284,13 @@ pub(crate) struct House {
     pub(crate) worker: ManualExecutor,
     pub(crate) dispatcher: ManualExecutor,
     pub(crate) clock: ManualClock,
+    pub(crate) broker_clock: FaultyClock,
     pub(crate) timers: ManualTimers,
     pub(crate) shelf: Shelf,
     pub(crate) broker: Broker,
     metadata: Arc<MemoryMetadata>,
     cached: u64,
-    _cache: CacheManager<Bytes>,
+    pub(crate) cache: CacheManager<Bytes>,
 }
 
 /// Options of topics that keep all of their messages.
@@ -308,8 +336,9 @@ impl House {
         let workers = Workers::one(before_worker.clone());
         let parts = FactoryParts::new(shelf.clone(), Arc::clone(&metadata), &cache, timers.clone(), workers);
         let factory = LedgerFactory::new(LedgerOptions::default(), parts).expect("the options are good");
+        let broker_clock = FaultyClock(clock.clone(), Arc::default());
         let dispatchers = Dispatchers::one(before_dispatcher.clone());
-        let parts = BrokerParts::new(&factory, dispatchers, timers.clone(), clock.clone());
+        let parts = BrokerParts::new(&factory, dispatchers, timers.clone(), broker_clock.clone());
         let broker = Broker::new(options, parts).expect("the options are good");
         Self {
             before_worker,
@@ -317,12 +346,13 @@ impl House {
             worker,
             dispatcher,
             clock,
+            broker_clock,
             timers,
             shelf,
             broker,
             metadata,
             cached,
-            _cache: cache,
+            cache,
         }
     }
 

@@ -296,6 +296,7 @@ impl std::ops::Deref for Stage {
 }
 
 type Wrap = fn(Bytes) -> Bytes;
+type HeldRead = (i64, i64, ReadLimits, Done<Vec<Bytes>>);
 
 /// A store in memory whose reads fail on demand, and are counted.
 #[derive(Clone, Default)]
@@ -306,7 +307,8 @@ struct Inner {
     memory: MemoryStorage,
     fails: Mutex<bool>,
     /// Reads that are not answered yet, if they are to wait.
-    waiting: Mutex<Option<Vec<Done<Vec<Bytes>>>>>,
+    waiting: Mutex<Option<Vec<HeldRead>>>,
+    panics_after_reads: Mutex<bool>,
     reads: Mutex<Vec<(i64, usize)>>,
     /// What is made of payloads that are read, if they are not as they were written.
     wraps: Mutex<Option<Wrap>>,
@@ -346,6 +348,38 @@ impl Shelf {
     pub(crate) fn wait(&self, waits: bool) {
         let dropped = std::mem::replace(&mut *self.0.waiting.lock(), waits.then(Vec::new));
         drop(dropped);
+    }
+
+    /// Returns the number of reads that are waiting.
+    pub(crate) fn held_reads(&self) -> usize {
+        self.0.waiting.lock().as_ref().map_or(0, Vec::len)
+    }
+
+    /// Answers the reads that are waiting. Later reads still wait.
+    pub(crate) fn answer_reads(&self) {
+        let held = self.0.waiting.lock().as_mut().map(std::mem::take);
+        for read in held.into_iter().flatten() {
+            self.answer(read);
+        }
+    }
+
+    /// Makes each read panic after it has completed.
+    pub(crate) fn panic_after_reads(&self) {
+        *self.0.panics_after_reads.lock() = true;
+    }
+
+    fn answer(&self, (ledger, first, limits, done): HeldRead) {
+        if *self.0.fails.lock() {
+            return done.complete(Err(StoreError::Failed("planted".to_owned())));
+        }
+        let wraps = *self.0.wraps.lock();
+        let done = match wraps {
+            Some(wraps) => Done::new(move |read: Result<Vec<Bytes>, _>| {
+                done.complete(read.map(|read| read.into_iter().map(wraps).collect()));
+            }),
+            None => done,
+        };
+        self.0.memory.read(ledger, first, limits, done);
     }
 
     /// Has readers get this of each payload.
@@ -392,19 +426,12 @@ impl LogStorage for Shelf {
     fn read(&self, ledger: i64, first: i64, limits: ReadLimits, done: Done<Vec<Bytes>>) {
         self.0.reads.lock().push((first, limits.entries));
         if let Some(waiting) = &mut *self.0.waiting.lock() {
-            return waiting.push(done);
+            return waiting.push((ledger, first, limits, done));
         }
-        if *self.0.fails.lock() {
-            return done.complete(Err(StoreError::Failed("planted".to_owned())));
+        self.answer((ledger, first, limits, done));
+        if *self.0.panics_after_reads.lock() {
+            go_off();
         }
-        let wraps = *self.0.wraps.lock();
-        let done = match wraps {
-            Some(wraps) => Done::new(move |read: Result<Vec<Bytes>, _>| {
-                done.complete(read.map(|read| read.into_iter().map(wraps).collect()));
-            }),
-            None => done,
-        };
-        self.0.memory.read(ledger, first, limits, done);
     }
 
     fn last_confirmed(&self, ledger: i64, done: Done<i64>) {

@@ -4,5 +4,6 @@
 #![allow(clippy::disallowed_types, reason = "what is noted must be no step of the schedule")]
 
 mod publishing;
+mod replication;
 mod scene;
 mod sharing;

@@ -1,0 +1,267 @@
+//! Deduplication by source position, and the other checks of the receiving topic.
+
+use std::ops::Range;
+
+use folio_broker::{
+    Deduplication, Message, Publish, Published, RemoteConnector, RemoteError, RemoteListener, RemoteProducer,
+    RemoteState, ReplicationStream, SubscriptionType, TopicOptions,
+};
+use folio_ledger::Position;
+use folio_ledger::storage::StoreError;
+use folio_sync::{Arc, Mutex};
+use folio_wire::{Entry, Metadata};
+
+use crate::helpers::{SECOND, last_error, link, log, pass, run, sequences, status, to_eu};
+use crate::support::house::{Heard, House, ask, entry, kept, producer, publish};
+use crate::support::{at, raw};
+
+/// What a connection has reported: its last acknowledgement and its first error.
+#[derive(Clone, Default)]
+struct Reports(Arc<Mutex<(Option<Position>, Option<String>)>>);
+
+impl RemoteListener for Reports {
+    fn acknowledged(&self, position: Position) {
+        self.0.lock().0 = Some(position);
+    }
+
+    fn failed(&self, error: RemoteError) {
+        self.0.lock().1.get_or_insert(error.to_string());
+    }
+}
+
+/// A connection to a broker, as the receiving end of a transport would hold it.
+struct Stream(Box<dyn RemoteProducer>, Reports);
+
+impl Stream {
+    fn try_connect(house: &House, id: u64) -> Result<Self, RemoteError> {
+        let (stream, reports) = (ReplicationStream::new(id, "us", "orders"), Reports::default());
+        let connected =
+            ask(|done| house.broker.connector().connect(&stream, Box::new(reports.clone()), done));
+        house.run();
+        connected.once().map(|producer| Self(producer, reports))
+    }
+
+    fn connect(house: &House, id: u64) -> Self {
+        Self::try_connect(house, id).unwrap()
+    }
+
+    /// Sends entries of `ledger`, whose sequence IDs are 1,000 times the ledger plus their entry IDs.
+    fn send(&mut self, ledger: i64, entries: Range<i64>) {
+        let message = |id: i64| {
+            Message::new(Position { ledger, entry: id }, entry("one", (ledger * 1_000 + id).cast_unsigned()))
+        };
+        self.0.send(entries.map(message).collect());
+    }
+
+    fn reports(&self) -> (Option<Position>, Option<String>) {
+        self.1.0.lock().clone()
+    }
+}
+
+#[test]
+fn positions_are_compared_by_ledger_and_then_entry_for_each_stream() {
+    let house = House::new(kept());
+    let mut first = Stream::connect(&house, 1);
+    first.send(0, 0..3);
+    first.send(2, 0..1);
+    house.run();
+    let mut second = Stream::connect(&house, 1);
+    assert_eq!(first.reports().1.unwrap(), "replaced by another producer or consumer");
+    assert_eq!(second.0.last_position(), Some(Position { ledger: 2, entry: 0 }));
+    second.send(0, 1..3);
+    house.run();
+    assert_eq!(second.reports(), (Some(at(2)), None));
+    second.send(2, 0..2);
+    house.run();
+    let mut other = Stream::connect(&house, 2);
+    other.send(0, 0..1);
+    house.run();
+    assert_eq!(sequences(&house, &house.topic()), [0, 1, 2, 2_000, 2_001, 0]);
+    assert_eq!(house.topic().statistics().duplicates, 3);
+}
+
+/// U8: an entry that arrives late must not be acknowledged as a duplicate.
+#[test]
+fn entry_out_of_order_fails_the_connection() {
+    let house = House::new(kept());
+    let mut stream = Stream::connect(&house, 1);
+    for entries in [1..2, 0..1, 2..3] {
+        stream.send(0, entries);
+        house.run();
+    }
+    assert_eq!(
+        stream.reports(),
+        (Some(at(1)), Some("cannot store entry 0:0: it was sent out of order".to_owned()))
+    );
+    assert_eq!(sequences(&house, &house.topic()), [1]);
+}
+
+#[test]
+fn new_connection_waits_for_the_appends_of_the_previous_one() {
+    let house = House::new(kept());
+    let mut first = Stream::connect(&house, 1);
+    house.shelf.hold_appends(true);
+    first.send(0, 0..2);
+    house.run();
+    let stream = ReplicationStream::new(1, "us", "orders");
+    let second = ask(|done| house.broker.connector().connect(&stream, Box::new(Reports::default()), done));
+    house.run();
+    assert!(second.none_yet());
+    house.shelf.hold_appends(false);
+    house.run();
+    assert_eq!(second.once().unwrap().last_position(), Some(at(1)));
+}
+
+#[test]
+fn failed_append_is_not_recorded_and_nothing_is_stored_after_it() {
+    let house = House::new(kept());
+    let mut stream = Stream::connect(&house, 1);
+    house.shelf.fail_appends(1, [StoreError::Full]);
+    for entries in [0..2, 2..4, 4..6] {
+        stream.send(0, entries);
+        house.run();
+    }
+    let (acknowledged, error) = stream.reports();
+    assert_eq!(acknowledged, Some(at(1)));
+    assert!(error.as_ref().unwrap().contains("out of space"), "{error:?}");
+    assert_eq!(Stream::connect(&house, 1).0.last_position(), Some(at(1)));
+    assert_eq!(sequences(&house, &house.topic()), [0, 1]);
+}
+
+/// U6: the positions are recovered from the entries after a crash, and from the snapshot once those are gone.
+#[test]
+fn positions_are_recovered_from_entries_and_snapshots() {
+    for (entries, is_snapshotted) in [(10, false), (10, true), (2_500, false)] {
+        let house = House::new(TopicOptions::default());
+        let mut stream = Stream::connect(&house, 7);
+        for first in (0..entries).step_by(100) {
+            stream.send(0, first..entries.min(first + 100));
+            house.run();
+        }
+        house.wait(if is_snapshotted { 60 * SECOND } else { SECOND });
+        house.wait(SECOND);
+        let backlog = house.topic().ledger().cursors()[0].backlog;
+        assert_eq!(backlog, if is_snapshotted { 0 } else { entries.cast_unsigned() % 1_000 });
+        let next = house.next();
+        drop((stream, house));
+        assert_eq!(Stream::connect(&next, 7).0.last_position(), Some(at(entries - 1)));
+        assert_eq!(next.topic().subscriptions(), []);
+    }
+}
+
+#[test]
+fn positions_do_not_retain_local_entries_after_a_restart() {
+    let house = House::new(TopicOptions::default());
+    Stream::connect(&house, 7);
+    house.unload();
+    let (topic, _producer) = house.topic_of(1_000);
+    assert_eq!(topic.ledger().cursors()[0].backlog, 0);
+}
+
+#[test]
+fn failed_recovery_refuses_streams_but_not_local_producers() {
+    let house = House::uncached(kept());
+    let mut stream = Stream::connect(&house, 7);
+    stream.send(0, 0..3);
+    house.run();
+    let next = house.next();
+    next.shelf.fail(true);
+    let (topic, _producer) = next.topic_of(1);
+    let error = Stream::try_connect(&next, 7).err().unwrap();
+    assert!(error.is_retryable() && error.to_string().contains("failed to recover"), "{error}");
+    next.shelf.fail(false);
+    assert_eq!(Stream::connect(&next, 7).0.last_position(), Some(at(2)));
+    assert_eq!(sequences(&next, &topic), [0, 1, 2, 0]);
+}
+
+#[test]
+fn full_table_forgets_the_oldest_unconnected_stream() {
+    let house = House::new(kept());
+    let connect = |id| {
+        let mut stream = Stream::connect(&house, id);
+        stream.send(0, 0..1);
+        house.run();
+        stream
+    };
+    let connected: Vec<_> = (0..256).rev().map(connect).collect();
+    let error = Stream::try_connect(&house, 256).err().unwrap();
+    assert_eq!(error.to_string(), "the topic receives too many replication streams");
+    drop(connected);
+    house.unload();
+    drop(connect(256));
+    assert_eq!([254, 255].map(|id| Stream::connect(&house, id).0.last_position()), [Some(at(0)), None]);
+}
+
+#[test]
+fn replicated_entries_do_not_advance_a_local_producer_of_the_same_name() {
+    let options = TopicOptions { deduplication: Some(Deduplication::default()), ..kept() };
+    let (us, eu) = (House::new(options.clone()), House::new(options));
+    link(&us, &eu, to_eu());
+    let (_, _producer) = us.topic_of(5);
+    run(&[&us, &eu]);
+    let restarted = eu.next();
+    let (results, mut local) = producer(&restarted.topic(), "one");
+    assert_eq!(local.last_sequence(), None);
+    publish(&mut local, [0]);
+    restarted.run();
+    assert!(matches!(results.take()[..], [Heard::Told(0, Ok(Published::At(_)))]));
+}
+
+#[test]
+fn oversized_entry_stalls_the_stream_until_the_limit_is_raised() {
+    let limit = |max_message_bytes| TopicOptions { max_message_bytes, ..kept() };
+    let large = Entry::new(Metadata::new("one", 1, 0), &[0; 1_000]).encode().unwrap();
+    let (us, eu) = (House::new(kept()), House::new(limit(999)));
+    let topic = link(&us, &eu, to_eu());
+    let (_, mut producer) = us.topic_of(1);
+    let _ = producer.publish(Publish::new(1, large.clone().into()));
+    publish(&mut producer, [2]);
+    pass(&[&us, &eu], 2 * SECOND);
+    let expected =
+        "cannot store entry 0:1: the message has 1000 bytes, which exceeds the topic's limit of 999 bytes";
+    assert_eq!(last_error(&topic), format!("the remote failed: {expected}"));
+    assert_eq!((sequences(&eu, &eu.topic()), status(&topic).backlog), (vec![0], 2));
+    // The entry just fits without its stamp.
+    let mut options = eu.broker.options();
+    options.topic = limit(large.len());
+    eu.broker.set_options(options).unwrap();
+    eu.unload();
+    pass(&[&us, &eu], 10 * SECOND);
+    assert_eq!(sequences(&eu, &eu.topic()), [0, 1, 2]);
+}
+
+#[test]
+fn raw_destination_is_refused_and_the_backlog_is_kept() {
+    let (us, eu) = (House::new(kept()), House::new(raw()));
+    let topic = link(&us, &eu, to_eu());
+    let (_, _producer) = us.topic_of(2);
+    pass(&[&us, &eu], SECOND);
+    assert!(last_error(&topic).starts_with("the remote failed: replication needs message metadata"));
+    assert_eq!((status(&topic).backlog, log(&eu, &eu.topic()).len()), (2, 0));
+}
+
+#[test]
+fn fenced_destination_is_not_taken_from_its_new_owner() {
+    let (us, eu) = (House::new(kept()), House::new(kept()));
+    let topic = link(&us, &eu, to_eu());
+    let successor = eu.next();
+    let owned = successor.topic();
+    let (_, _producer) = us.topic_of(2);
+    pass(&[&us, &eu, &successor], 5 * SECOND);
+    assert_eq!(status(&topic).state, RemoteState::Stopped);
+    successor.subscribe(&owned, SubscriptionType::Exclusive);
+    us.broker.register_cluster("eu", successor.broker.connector());
+    run(&[&us, &successor]);
+    assert_eq!(sequences(&successor, &owned), [0, 1]);
+}
+
+#[test]
+fn source_with_a_new_store_is_a_new_stream() {
+    let eu = House::new(kept());
+    for _ in 0..2 {
+        let us = House::new(kept());
+        let (_, _producer) = us.topic_of(3);
+        link(&us, &eu, to_eu());
+    }
+    assert_eq!(sequences(&eu, &eu.topic()), [0, 1, 2, 0, 1, 2]);
+}

@@ -1,0 +1,257 @@
+//! Adding, pausing, resuming and removing remotes, and how their cursors are stored.
+
+use folio_broker::{
+    BacklogQuota, BacklogQuotaPolicy, CloseReason, InitialPosition, RemoteOptions, RemoteState,
+    ReplicationError, SubscribeError, SubscriptionOptions, SubscriptionType, TopicOptions,
+};
+use folio_ledger::CursorError;
+
+use crate::helpers::{SECOND, change, last_error, link, pass, run, sequences, status, to_eu};
+use crate::scripted::{Scripted, Source};
+use crate::support::house::{House, ask, entry, kept, publish};
+use crate::support::raw;
+
+const CURSOR: &str = "folio.remote.eu";
+
+#[test]
+fn invalid_requests_name_their_cause_and_store_nothing() {
+    let house = House::new(kept());
+    house.broker.register_cluster("eu", Scripted::default());
+    let topic = house.topic();
+    let with = |configure: fn(&mut RemoteOptions)| {
+        let mut options = to_eu();
+        configure(&mut options);
+        options
+    };
+    for (options, message) in [
+        (RemoteOptions::geo("", "eu"), "`local_cluster` must have 1 to 64 ASCII"),
+        (RemoteOptions::geo("us", "e/u"), "`cluster` must have 1 to 64 ASCII"),
+        (RemoteOptions::geo("us", "e".repeat(65)), "`cluster` must have 1 to 64 ASCII"),
+        (RemoteOptions::geo("eu", "eu"), "`cluster` must differ from `local_cluster`"),
+        (RemoteOptions::shadow("eu", "eu", "orders"), "`cluster` must differ from `local_cluster`"),
+        (RemoteOptions::shadow("us", "eu", ""), "`shadow_topic` must be 1 to 500 bytes long"),
+        (RemoteOptions::geo("us", "asia"), "cluster \"asia\" is not registered"),
+        (with(|options| options.max_pending = 0), "`max_pending` must be greater than 0"),
+        (with(|options| options.max_pending_bytes = 0), "`max_pending_bytes` must be greater than 0"),
+        (with(|options| options.read_batch = 0), "`read_batch` must be greater than 0"),
+        (with(|options| options.step_budget = 0), "`step_budget` must be greater than 0"),
+    ] {
+        let error = change(&house, |done| topic.add_remote(options, done)).unwrap_err();
+        assert!(error.to_string().starts_with(message) && !error.is_retryable(), "{error}");
+    }
+    let not_found = Err(ReplicationError::NotFound("eu".to_owned()));
+    assert_eq!(change(&house, |done| topic.pause_remote("eu", done)), not_found);
+    assert_eq!(change(&house, |done| topic.resume_remote("eu", done)), not_found);
+    assert_eq!(change(&house, |done| topic.remove_remote("eu", done)), not_found);
+    assert_eq!((topic.remotes(), topic.ledger().cursors()), (vec![], vec![]));
+    house.unload();
+    let closed = Err(ReplicationError::Closed(CloseReason::Unloaded));
+    assert_eq!(change(&house, |done| topic.add_remote(to_eu(), done)), closed);
+}
+
+#[test]
+fn raw_topic_is_refused_and_keeps_a_stored_backlog() {
+    let mut source = Source::uncached(|_| ());
+    source.publish(0..2);
+    let (house, mut options) = (&source.house, source.house.broker.options());
+    options.topic = raw();
+    house.broker.set_options(options).unwrap();
+    house.unload();
+    let topic = house.topic();
+    assert_eq!(change(house, |done| topic.add_remote(to_eu(), done)), Err(ReplicationError::RawTopic));
+    let status = status(&topic);
+    assert_eq!(
+        (status.state, status.backlog, status.last_error),
+        (RemoteState::Stopped, 2, Some(ReplicationError::RawTopic))
+    );
+}
+
+#[test]
+fn remote_survives_a_restart_with_its_options_and_backlog() {
+    let (us, eu) = (House::new(TopicOptions::default()), House::new(kept()));
+    let mut options = to_eu();
+    (options.max_pending, options.max_pending_bytes, options.read_batch, options.step_budget) =
+        (7, 7_000, 3, 5);
+    (options.rate.messages, options.rate.bytes, options.start) = (900, 90_000, InitialPosition::Latest);
+    let (_, mut producer) = us.topic_of(1);
+    link(&us, &eu, options.clone());
+    publish(&mut producer, 1..4);
+    us.run();
+    let restarted = us.next();
+    drop((producer, us));
+    let topic = restarted.topic();
+    let stored = status(&topic);
+    assert_eq!(
+        (stored.options, stored.backlog, stored.backlog_bytes),
+        (options, 3, 3 * entry("one", 1).len() as u64)
+    );
+    assert_eq!(stored.last_error, Some(ReplicationError::UnknownCluster("eu".to_owned())));
+    restarted.broker.register_cluster("eu", eu.broker.connector());
+    run(&[&restarted, &eu]);
+    assert_eq!((sequences(&eu, &eu.topic()), status(&topic).backlog), (vec![1, 2, 3], 0));
+}
+
+/// Later releases must read these names and values.
+#[test]
+fn stored_properties_are_stable() {
+    let (us, eu) = (House::new(kept()), House::new(kept()));
+    let topic = link(&us, &eu, RemoteOptions::shadow("us", "eu", "audit"));
+    let (_, _producer) = us.topic_of(1);
+    run(&[&us, &eu]);
+    let cursor = topic.ledger().cursors().remove(0);
+    let properties: Vec<_> =
+        cursor.properties.iter().map(|(name, value)| format!("{name}={value}")).collect();
+    let expected = "cluster=eu folio.kind=remote local-cluster=us max-pending=50000 max-pending-bytes=16777216 \
+                    paused=false rate-bytes=0 rate-messages=0 read-batch=500 shadow-topic=audit \
+                    start-at-latest=false step-budget=64";
+    assert_eq!((cursor.name.as_str(), properties.join(" ").as_str()), ("folio.remote.eu/audit", expected));
+    let random = u64::from_str_radix(&topic.ledger().properties()["folio.stream.eu/audit"], 16).unwrap();
+    let audit = crate::helpers::open(&eu, "audit");
+    let copy = crate::helpers::log(&eu, &audit).remove(0).payload;
+    let stamps = format!("{:?}", folio_wire::Entry::parse(&copy).unwrap().metadata.properties);
+    let stream = random.wrapping_add(topic.ledger().id());
+    assert_eq!(stamps, format!(r#"{{"folio.source": "{stream:016x}:0:0", "folio.shadow-of": "us/orders"}}"#));
+    assert_eq!(audit.ledger().cursors()[0].properties["folio.kind"], "sources");
+}
+
+#[test]
+fn pause_survives_a_restart_and_new_options() {
+    let (us, eu) = (House::new(kept()), House::new(kept()));
+    let topic = link(&us, &eu, to_eu());
+    assert_eq!(change(&us, |done| topic.pause_remote("eu", done)), Ok(()));
+    let (_, _producer) = us.topic_of(3);
+    let restarted = us.next();
+    let mut options = to_eu();
+    options.read_batch = 2;
+    let topic = link(&restarted, &eu, options.clone());
+    let paused = status(&topic);
+    assert_eq!((paused.state, paused.backlog, paused.options), (RemoteState::Paused, 3, options));
+    assert_eq!(eu.topic().statistics().producers, []);
+    assert_eq!(change(&restarted, |done| topic.resume_remote("eu", done)), Ok(()));
+    run(&[&restarted, &eu]);
+    assert_eq!((sequences(&eu, &eu.topic()), status(&topic).state), (vec![0, 1, 2], RemoteState::Connected));
+}
+
+#[test]
+fn adding_or_resuming_a_connected_remote_keeps_its_connection() {
+    let source = Source::uncached(|_| ());
+    assert_eq!(change(&source.house, |done| source.topic.add_remote(to_eu(), done)), Ok(()));
+    assert_eq!(change(&source.house, |done| source.topic.resume_remote("eu", done)), Ok(()));
+    assert_eq!(source.remote.0.lock().attempts, 1);
+}
+
+#[test]
+fn concurrent_operations_apply_in_order_and_a_readded_remote_continues_its_stream() {
+    let (us, eu) = (House::new(kept()), House::new(kept()));
+    let topic = link(&us, &eu, to_eu());
+    let (_, mut producer) = us.topic_of(2);
+    run(&[&us, &eu]);
+    let results = [
+        ask(|done| topic.pause_remote("eu", done)),
+        ask(|done| topic.remove_remote("eu", done)),
+        ask(|done| topic.resume_remote("eu", done)),
+    ];
+    run(&[&us, &eu]);
+    assert_eq!(results.map(|result| result.once().is_ok()), [true, true, false]);
+    assert_eq!((topic.remotes(), topic.ledger().cursors()), (vec![], vec![]));
+    publish(&mut producer, [2]);
+    link(&us, &eu, to_eu());
+    assert_eq!((sequences(&eu, &eu.topic()), eu.topic().statistics().duplicates), (vec![0, 1, 2], 2));
+}
+
+#[test]
+fn remote_is_not_a_subscription_and_no_quota_drops_its_backlog() {
+    for policy in [BacklogQuotaPolicy::DropOldest, BacklogQuotaPolicy::RefuseProducers] {
+        let backlog_quota = Some(BacklogQuota { bytes: 1, then: policy });
+        let mut source = Source::cached(TopicOptions { backlog_quota, ..TopicOptions::default() }, |_| ());
+        source.publish(0..5);
+        source.pass(120 * SECOND);
+        source.publish(5..6);
+        assert_eq!((source.status().backlog, source.topic.subscriptions()), (6, vec![]));
+        assert_eq!(change(&source.house, |done| source.topic.pause_remote("eu", done)), Ok(()));
+        let options = SubscriptionOptions::new(SubscriptionType::Exclusive);
+        let reserved = SubscribeError::Cursor(CursorError::AlreadyOpen);
+        assert_eq!(ask(|done| source.topic.subscribe(CURSOR, options, done)).once().unwrap_err(), reserved);
+        assert_eq!(ask(|done| source.topic.unsubscribe(CURSOR, done)).once(), Err(reserved));
+    }
+}
+
+#[test]
+fn subscriptions_named_like_replication_cursors_stay_subscriptions() {
+    let (us, eu) = (House::new(kept()), House::new(kept()));
+    for (house, name) in [(&us, CURSOR), (&eu, "folio.sources.positions")] {
+        house.subscribe_to(&house.topic(), name, SubscriptionType::Exclusive);
+        house.unload();
+        assert_eq!(house.topic().remotes(), []);
+    }
+    link(&us, &eu, to_eu());
+    let (_, _producer) = us.topic_of(3);
+    pass(&[&us, &eu], 61 * SECOND);
+    for (house, name) in [(&us, CURSOR), (&eu, "folio.sources.positions")] {
+        house.unload();
+        let topic = house.topic();
+        assert_eq!(topic.subscriptions().iter().map(|info| info.name.as_str()).collect::<Vec<_>>(), [name]);
+        assert_eq!(house.subscribe_to(&topic, name, SubscriptionType::Exclusive).statistics().backlog, 3);
+    }
+    assert_eq!(status(&us.topic()).backlog, 0);
+}
+
+#[test]
+fn long_shadow_names_get_distinct_cursors() {
+    let source = Source::uncached(|_| ());
+    for last in ["a", "b"] {
+        let options = RemoteOptions::shadow("us", "eu", "é".repeat(249) + last);
+        assert_eq!(change(&source.house, |done| source.topic.add_remote(options, done)), Ok(()));
+    }
+    assert_eq!((source.topic.remotes().len(), source.remote.open_producers()), (3, 3));
+}
+
+#[test]
+fn unreadable_cursor_is_reported_instead_of_replaced() {
+    let source = Source::uncached(|_| ());
+    source.house.unload();
+    source.house.damage(CURSOR);
+    let topic = source.house.topic();
+    let added = change(&source.house, |done| topic.add_remote(to_eu(), done));
+    assert!(matches!(added, Err(ReplicationError::Cursor(CursorError::Damaged { .. }))), "{added:?}");
+}
+
+#[test]
+fn terminated_topic_still_replicates_its_backlog() {
+    let (us, eu) = (House::new(kept()), House::new(kept()));
+    let (topic, _producer) = us.topic_of(2);
+    let _terminated = ask(|done| topic.terminate(done));
+    us.run();
+    link(&us, &eu, to_eu());
+    assert_eq!((sequences(&eu, &eu.topic()), status(&topic).last_error), (vec![0, 1], None));
+}
+
+/// O16: however its topic ends, the replicator closes its connection and does not reconnect.
+#[test]
+fn replicator_ends_with_its_topic() {
+    for ending in ["unload", "delete", "fence", "drop"] {
+        let (house, remote) = (House::new(kept()), Scripted::default());
+        house.broker.register_cluster("eu", remote.clone());
+        let (topic, _) = house.topic_of(1);
+        assert_eq!(change(&house, |done| topic.add_remote(to_eu(), done)), Ok(()));
+        match ending {
+            "unload" => house.unload(),
+            "delete" => drop(ask(|done| house.broker.delete("orders", done))),
+            "fence" => {
+                house.next().topic();
+                remote.ack(0);
+            }
+            _ => {
+                let dispatcher = house.dispatcher.clone();
+                drop((topic, house));
+                dispatcher.run_all();
+                assert_eq!(remote.open_producers(), 0);
+                continue;
+            }
+        }
+        pass(&[&house], 70 * SECOND);
+        assert_eq!((remote.open_producers(), remote.0.lock().attempts), (0, 1), "{ending}");
+        assert!(topic.remotes().iter().all(|remote| remote.state == RemoteState::Stopped), "{ending}");
+        assert!(ending != "fence" || last_error(&topic).contains("fenced"));
+    }
+}

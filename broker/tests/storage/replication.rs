@@ -1,0 +1,112 @@
+//! Replication between brokers with real threads and files, through kills, repairs and restores.
+
+use folio_broker::client::{ask, wait};
+use folio_broker::{RemoteOptions, ReplicationError, Topic};
+use folio_test_support::wait_until;
+
+use crate::node::{BILLING, Node, ORDERS, numbers};
+use crate::store::Store;
+
+fn connect(us: &Node, eu: &Node) -> Topic {
+    us.broker().register_cluster("eu", eu.broker().connector());
+    let topic = us.topic(ORDERS).unwrap();
+    wait(ask(|done| topic.add_remote(RemoteOptions::geo("us", "eu"), done))).unwrap();
+    topic
+}
+
+fn wait_for_replication(topic: &Topic) {
+    wait_until("the backlog is replicated", || topic.remote("eu").unwrap().backlog == 0);
+}
+
+fn destination(store: &Store) -> Node {
+    let node = store.start();
+    drop(node.subscribe(ORDERS, BILLING));
+    node
+}
+
+#[test]
+fn entries_that_are_sent_again_after_both_brokers_are_killed_are_stored_once() {
+    let (us_store, eu_store) = (Store::new(), Store::new());
+    let (us, eu) = (us_store.start(), destination(&eu_store));
+    let topic = connect(&us, &eu);
+    wait(ask(|done| topic.pause_remote("eu", done))).unwrap();
+    us.publish(ORDERS, 0..30);
+    // The source is killed before it has persisted any acknowledgement.
+    let killed_us = us_store.copy();
+    wait(ask(|done| topic.resume_remote("eu", done))).unwrap();
+    wait_for_replication(&topic);
+    let killed_eu = eu_store.copy();
+    drop((topic, us, eu));
+
+    let (us, eu) = (killed_us.start(), killed_eu.start());
+    let topic = connect(&us, &eu);
+    wait(ask(|done| topic.resume_remote("eu", done))).unwrap();
+    us.publish(ORDERS, 30..40);
+    wait_for_replication(&topic);
+    assert_eq!((eu.drain(ORDERS), eu.topic(ORDERS).unwrap().statistics().duplicates), (numbers(0..40), 30));
+}
+
+/// A repair closes the gap of a lost entry, so later entries move to positions that were already sent.
+#[test]
+fn repaired_source_loses_nothing_to_deduplication() {
+    let (us_store, eu_store) = (Store::new(), Store::new());
+    let (us, eu) = (us_store.start(), destination(&eu_store));
+    let topic = connect(&us, &eu);
+    us.publish(ORDERS, 0..10);
+    wait_for_replication(&topic);
+    wait(ask(|done| topic.pause_remote("eu", done))).unwrap();
+    us.publish(ORDERS, 10..20);
+    drop((topic, us));
+    us_store.damage("message 000003");
+    let (repaired, _) = us_store.repair();
+
+    let us = repaired.start();
+    let topic = connect(&us, &eu);
+    wait(ask(|done| topic.resume_remote("eu", done))).unwrap();
+    wait_for_replication(&topic);
+    assert_eq!(eu.drain(ORDERS), numbers(0..20));
+}
+
+/// The restored source allocates ledger IDs that the destination has already seen.
+#[test]
+fn source_that_is_restored_from_a_backup_loses_nothing_to_deduplication() {
+    let (us_store, eu_store) = (Store::new(), Store::new());
+    let eu = destination(&eu_store);
+    let replicate = |store: &Store, numbers| {
+        let us = store.start();
+        us.publish(ORDERS, numbers);
+        let topic = connect(&us, &eu);
+        wait_for_replication(&topic);
+        topic.remote("eu").unwrap().last_error
+    };
+    replicate(&us_store, 0..5);
+    let backup = us_store.copy();
+    assert_ne!(replicate(&us_store, 5..10), Some(ReplicationError::Diverged));
+    assert_eq!(replicate(&backup, 10..20), Some(ReplicationError::Diverged));
+    assert_eq!(eu.drain(ORDERS), numbers(0..20));
+}
+
+#[test]
+fn replication_cursors_do_not_count_as_consumers_of_rescued_entries() {
+    let (us_store, eu_store) = (Store::new(), Store::new());
+    let us = us_store.start();
+    drop(eu_store.start().topic(ORDERS));
+    let eu = eu_store.start();
+    let topic = connect(&us, &eu);
+    wait_until("the remote is connected", || eu.topic(ORDERS).unwrap().statistics().producers.len() == 1);
+    drop(eu);
+    let older_metadata = std::fs::read(eu_store.metadata()).unwrap();
+    let eu = destination(&eu_store);
+    connect(&us, &eu);
+    us.publish(ORDERS, 0..10);
+    wait_for_replication(&topic);
+    drop(eu);
+    std::fs::write(eu_store.metadata(), older_metadata).unwrap();
+    let (repaired, _) = eu_store.repair();
+
+    // A clean shutdown moves the cursor of the source positions past all entries.
+    for _ in 0..2 {
+        assert_eq!(repaired.start().statistics(ORDERS).rescued_entries, 10);
+    }
+    assert_eq!(repaired.start().drain(ORDERS), numbers(0..10));
+}
