@@ -105,6 +105,9 @@ broker:
   format: entries
   # Deduplicate messages by sequence ID.
   deduplication: false
+  # Replicate every topic to a second broker with the same settings, from which the consumers read.
+  # Requires the entries format and producers.unread: 0.
+  replicate: false
   # inline: reads complete on the thread that has the result, which is the caller's on a cache hit.
   # affine: reads complete on the ledger's worker.
   completion: inline

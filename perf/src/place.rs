@@ -1,4 +1,4 @@
-//! Sets up and shuts down the thread pools, stores, cache and broker of a run.
+//! Sets up and shuts down the thread pools, stores, cache and brokers of a run.
 
 use std::fmt;
 use std::sync::Arc;
@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use folio_broker::{
-    Broker, BrokerOptions, BrokerParts, Deduplication, Dispatchers, PayloadFormat, Topic, TopicOptions,
+    Broker, BrokerOptions, BrokerParts, Deduplication, Dispatchers, PayloadFormat, RemoteOptions, Topic,
+    TopicOptions,
 };
 use folio_executor::{OrderedExecutor, Worker};
 use folio_ledger::{
@@ -18,13 +19,20 @@ use folio_sync::timers::ThreadTimers;
 use tempfile::TempDir;
 
 use crate::run::RunError;
-use crate::settings::{Completion, Handover, Settings};
+use crate::settings::{Completion, ExtraSettings, Handover, Settings};
 use crate::stored::{self, Stores};
+
+/// The threads of one broker.
+pub(crate) struct BrokerPools {
+    pub(crate) ledger: OrderedExecutor,
+    dispatch: OrderedExecutor,
+}
 
 /// The thread pools of a run.
 pub(crate) struct Pools {
-    pub(crate) ledger: OrderedExecutor,
-    dispatch: OrderedExecutor,
+    pub(crate) broker: BrokerPools,
+    /// The threads of the broker that the topics are replicated to.
+    remote: Option<BrokerPools>,
     pub(crate) producers: OrderedExecutor,
     consumers: OrderedExecutor,
     /// A separate thread for slow consumers, so that they do not block the others.
@@ -33,13 +41,20 @@ pub(crate) struct Pools {
 }
 
 impl Pools {
-    pub(crate) fn start(settings: &Settings) -> Result<Self, RunError> {
+    pub(crate) fn start(settings: &Settings, extra: ExtraSettings) -> Result<Self, RunError> {
         let pool = |name: &str, threads| OrderedExecutor::builder().name(name).threads(threads).build();
         let consumers = &settings.consumers;
         let has_slow = !consumers.slow_for.is_zero() && consumers.slow + consumers.slow_applications > 0;
+        let broker = |ledger, dispatch| {
+            let threads = settings.broker.threads;
+            Ok::<_, RunError>(BrokerPools {
+                ledger: pool(ledger, threads)?,
+                dispatch: pool(dispatch, threads)?,
+            })
+        };
         Ok(Self {
-            ledger: pool("ledger", settings.broker.threads)?,
-            dispatch: pool("dispatch", settings.broker.threads)?,
+            broker: broker("ledger", "dispatch")?,
+            remote: extra.replicate.then(|| broker("remote-ledger", "remote-dispatch")).transpose()?,
             producers: pool("producer", settings.producers.threads)?,
             consumers: pool("consumer", consumers.threads)?,
             slow: if has_slow { Some(pool("consumer-slow", 1)?) } else { None },
@@ -58,31 +73,31 @@ impl Pools {
     }
 
     pub(crate) fn end(self) {
-        let Self { ledger, dispatch, producers, consumers, slow, eviction } = self;
-        for pool in [ledger, dispatch, producers, consumers, eviction].into_iter().chain(slow) {
+        let Self { broker, remote, producers, consumers, slow, eviction } = self;
+        let brokers = [broker].into_iter().chain(remote).flat_map(|pools| [pools.ledger, pools.dispatch]);
+        for pool in brokers.chain([producers, consumers, eviction]).chain(slow) {
             // No jobs remain, and the caller is not a pool thread.
             let _left = pool.join();
         }
     }
 }
 
-/// The broker of a run, with its topics and data directory.
-pub(crate) struct Place {
+/// A broker with its topics and data directory.
+pub(crate) struct Node {
     pub(crate) topics: Vec<Topic>,
     broker: Broker,
     pub(crate) folder: Option<TempDir>,
 }
 
-impl Place {
+impl Node {
     /// Starts a broker on new stores and opens the topics.
-    pub(crate) fn open(
+    fn open(
         settings: &Settings,
         format: PayloadFormat,
-        pools: &Pools,
+        (pools, evicts): (&BrokerPools, &Worker),
         clock: &Arc<SystemClock>,
     ) -> Result<Self, RunError> {
-        let evicts = pools.eviction.workers()[0].clone();
-        let cache = cache(clock, evicts, settings.broker.cache)?;
+        let cache = cache(clock, evicts.clone(), settings.broker.cache)?;
         // Bind `folder` first, so that an early return drops it after the stores.
         let Stores { folder, log, metadata } = stored::open(&settings.broker)?;
         let workers = Workers::ordered(&pools.ledger);
@@ -94,24 +109,66 @@ impl Place {
         let dispatchers = Dispatchers::ordered(&pools.dispatch);
         let parts = BrokerParts::new(&factory, dispatchers, ThreadTimers::new(), Arc::clone(clock));
         let broker = Broker::new(options, parts).map_err(|error| refused(&error))?;
-        let mut place = Self { topics: Vec::new(), broker, folder };
+        let mut node = Self { topics: Vec::new(), broker, folder };
         for number in 0..settings.topics {
-            let opened = wait(ask(|done| place.broker.topic(&format!("topic-{number}"), done)));
-            place.topics.push(opened.map_err(|error| RunError::Storage(error.to_string()))?);
+            let opened = wait(ask(|done| node.broker.topic(&format!("topic-{number}"), done)));
+            node.topics.push(opened.map_err(|error| RunError::Storage(error.to_string()))?);
         }
-        Ok(place)
+        Ok(node)
+    }
+}
+
+/// The brokers of a run.
+pub(crate) struct Place {
+    /// The broker that the producers publish to.
+    pub(crate) source: Node,
+    /// The broker that its topics are replicated to.
+    remote: Option<Node>,
+}
+
+impl Place {
+    /// Starts the brokers, opens their topics, and starts replication if the scenario uses it.
+    pub(crate) fn open(
+        settings: &Settings,
+        format: PayloadFormat,
+        pools: &Pools,
+        clock: &Arc<SystemClock>,
+    ) -> Result<Self, RunError> {
+        let open = |broker| Node::open(settings, format, (broker, &pools.eviction.workers()[0]), clock);
+        let source = open(&pools.broker)?;
+        let Some(remote_pools) = &pools.remote else { return Ok(Self { source, remote: None }) };
+        let remote = open(remote_pools)?;
+        source.broker.register_cluster("remote", remote.broker.connector());
+        for topic in &source.topics {
+            let added = wait(ask(|done| topic.add_remote(RemoteOptions::geo("source", "remote"), done)));
+            added.map_err(|error| RunError::Storage(error.to_string()))?;
+        }
+        Ok(Self { source, remote: Some(remote) })
     }
 
-    /// Shuts down the broker, joins the pools and removes the data directory.
+    /// Returns the topics that the consumers subscribe to.
+    pub(crate) fn consumed_topics(&self) -> &[Topic] {
+        &self.remote.as_ref().unwrap_or(&self.source).topics
+    }
+
+    /// Returns the number of entries that have yet to be replicated.
+    pub(crate) fn replication_backlog(&self) -> u64 {
+        self.source.topics.iter().flat_map(Topic::remotes).map(|remote| remote.backlog).sum()
+    }
+
+    /// Shuts down the brokers, joins the pools and removes the data directories.
     ///
     /// All producers, consumers and subscriptions must have been dropped.
     pub(crate) fn end(self, pools: Pools) -> Result<(), RunError> {
-        let Self { topics, broker, folder } = self;
-        let closed = wait(ask(|done| broker.shutdown(done)));
-        drop((topics, broker));
+        let (mut closed, mut folders) = (Ok(()), Vec::new());
+        for Node { topics, broker, folder } in [self.source].into_iter().chain(self.remote) {
+            closed = closed.and(wait(ask(|done| broker.shutdown(done))));
+            drop((topics, broker));
+            folders.push(folder);
+        }
         pools.end();
-        // The broker and the pools held the last references to the stores, so the files are closed.
-        drop(folder);
+        // The brokers and the pools held the last references to the stores, so the files are closed.
+        drop(folders);
         closed.map_err(|error| RunError::Storage(error.to_string()))
     }
 }

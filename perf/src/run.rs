@@ -59,7 +59,7 @@ pub(crate) fn execute(
         return Err(RunError::Settings(format!("`{path}` {why}")));
     }
     let clock = Arc::new(SystemClock::new());
-    let pools = Pools::start(&scenario.settings)?;
+    let pools = Pools::start(&scenario.settings, scenario.extra)?;
     let place = Place::open(&scenario.settings, scenario.extra.format, &pools, &clock)?;
     // Drop the producers and consumers before shutting down the broker.
     let report = Play::new(scenario, &clock, &pools, &place).and_then(|mut play| play.run(stop, tell));
@@ -120,11 +120,12 @@ impl<'a> Play<'a> {
             settings: settings.clone(),
         });
         // Subscribe before the first message is published.
-        let audience = Audience::open(&around, &place.topics, pools)?;
+        let audience = Audience::open(&around, place.consumed_topics(), pools)?;
         let watched = Arc::new(Watched::new(settings.producers.threads));
         let threads = 0..u32::try_from(settings.producers.threads).unwrap_or(1);
-        let driver =
-            |thread| Driver::new(settings, scenario.extra.format, thread, clock, &place.topics, &watched);
+        let driver = |thread| {
+            Driver::new(settings, scenario.extra.format, thread, clock, &place.source.topics, &watched)
+        };
         let drivers = threads.map(driver).collect::<Result<_, _>>()?;
         let now = Instant::now();
         let (has_audience, ending) = (false, Ending::default());
@@ -162,9 +163,10 @@ impl<'a> Play<'a> {
             }
         }
         let probe_failed = |error| RunError::Storage(format!("the sync probe failed: {error}"));
-        let folder = self.place.folder.as_ref().filter(|_| self.scenario.extra.sync_probe);
+        let folder = self.place.source.folder.as_ref().filter(|_| self.scenario.extra.sync_probe);
         let probe = folder.map(|folder| SyncProbe::start(folder.path())).transpose().map_err(probe_failed)?;
-        let jobs = || self.pools.ledger.workers().iter().map(folio_executor::Worker::jobs).sum::<u64>();
+        let jobs =
+            || self.pools.broker.ledger.workers().iter().map(folio_executor::Worker::jobs).sum::<u64>();
         let before = (jobs(), self.watched.stored(), machine::cpu_time(), machine::cpu_by_thread());
         let allocations = machine::Allocations::begin(settings.allocations);
         let now = self.clock.now().as_nanos();
@@ -193,7 +195,7 @@ impl<'a> Play<'a> {
             publish.add(std::mem::take(&mut driver.latency));
         }
         let (mut reads, mut ledgers) = ((0, 0), (0, 0));
-        for topic in &self.place.topics {
+        for topic in &self.place.source.topics {
             let (cache, of) = (topic.ledger().cache().snapshot(), topic.ledger().statistics());
             reads = (reads.0 + cache.entries_hit, reads.1 + cache.storage_entries);
             ledgers = (ledgers.0 + of.created_ledgers, ledgers.1 + of.trimmed_ledgers);
@@ -224,7 +226,7 @@ impl<'a> Play<'a> {
             publish,
             applications: self.around.applications.iter().map(Application::latency).collect(),
         };
-        Ok(Outcome { report, format: Some(self.scenario.extra.format), syncs })
+        Ok(Outcome { report, extra: Some(self.scenario.extra), syncs })
     }
 
     /// Returns the number of messages received by the slowest application.
@@ -279,7 +281,10 @@ impl<'a> Play<'a> {
             }
             let mut is_over = is_sent && received >= stored;
             // Messages that are neither delivered nor in the backlog are lost.
-            is_over |= is_sent && quiet > QUIET && looks.is_multiple_of(20) && self.audience.backlog() == 0;
+            is_over |= is_sent
+                && quiet > QUIET
+                && looks.is_multiple_of(20)
+                && self.place.replication_backlog() + self.audience.backlog() == 0;
             is_over |= self.give_up(quiet, looks) && is_sent;
             if elapsed >= sampled || is_over {
                 sampled += EVERY;

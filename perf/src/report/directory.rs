@@ -36,7 +36,7 @@ pub fn claim(folder: &Path) -> io::Result<()> {
 /// # Errors
 /// Returns an error if a file cannot be written. The directory may then contain a partial report.
 pub fn write(report: &Report, scenario: &Scenario, folder: &Path) -> io::Result<()> {
-    Outcome { report: report.clone(), format: None, syncs: None }.write(scenario, folder)
+    Outcome { report: report.clone(), extra: None, syncs: None }.write(scenario, folder)
 }
 
 pub(super) fn write_outcome(outcome: &Outcome, scenario: &Scenario, folder: &Path) -> io::Result<()> {

@@ -16,7 +16,7 @@ pub(super) const FILE: &str = "run-info.json";
 pub(super) const SETTINGS_FILE: &str = "resolved-config.yaml";
 
 /// The JSON keys and units of the metrics. The keys must be the same in all builds.
-const METRICS: [(&str, Unit); 8] = [
+const METRICS: [(&str, Unit); 9] = [
     ("delivered", Unit::Rate),
     ("processor time a message", Unit::Nanos),
     ("publish p50", Unit::Micros),
@@ -25,9 +25,11 @@ const METRICS: [(&str, Unit); 8] = [
     ("end to end p99", Unit::Micros),
     ("most backlog", Unit::Messages),
     (BROKER_CPU, Unit::Nanos),
+    (WORKER_CPU, Unit::Nanos),
 ];
 
 pub(super) const BROKER_CPU: &str = "broker CPU time per message";
+pub(super) const WORKER_CPU: &str = "ledger and dispatch CPU time per message";
 
 /// The JSON keys of the sync probe's metrics, which are in microseconds.
 pub(super) const PROBE_METRICS: [&str; 6] = [

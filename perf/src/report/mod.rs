@@ -202,11 +202,10 @@ impl Report {
             all.push(Metric { name: "end to end p99", value: at(&arrival, 0.99), unit: Unit::Micros });
         }
         all.push(Metric { name: "most backlog", value: self.most_backlog as f64, unit: Unit::Messages });
-        all.extend(self.broker_cpu().map(|value| Metric {
-            name: info::BROKER_CPU,
-            value,
-            unit: Unit::Nanos,
-        }));
+        let worker_cpu = self.cpu_of(|name| ["ledger", "dispatch"].contains(&name));
+        for (name, value) in [(info::BROKER_CPU, self.cpu_of(is_broker)), (info::WORKER_CPU, worker_cpu)] {
+            all.extend(value.map(|value| Metric { name, value, unit: Unit::Nanos }));
+        }
         all
     }
 
@@ -235,10 +234,10 @@ impl Report {
         (sum > 0.0).then_some(load / sum)
     }
 
-    /// Returns the CPU time of the broker's threads in nanoseconds per message, if available.
-    fn broker_cpu(&self) -> Option<f64> {
-        let broker = self.threads.iter().filter(|(name, _)| is_broker(name));
-        broker.map(|(_, nanos)| *nanos).reduce(|sum, nanos| sum + nanos)
+    /// Returns the CPU time of the threads with matching names, in nanoseconds per message, if available.
+    fn cpu_of(&self, matches: impl Fn(&str) -> bool) -> Option<f64> {
+        let threads = self.threads.iter().filter(|(name, _)| matches(name));
+        threads.map(|(_, nanos)| *nanos).reduce(|sum, nanos| sum + nanos)
     }
 
     /// Returns the verdict as text, which mentions order only if the run checked it.
@@ -334,7 +333,7 @@ impl Report {
             .load_share()
             .map_or(String::new(), |load| format!(", {:.0}% in producers and consumers", load * 100.0));
         row("CPU time", format!("{} per message{load}", Unit::Nanos.show(self.cpu)));
-        if let Some(nanos) = self.broker_cpu() {
+        if let Some(nanos) = self.cpu_of(is_broker) {
             row("broker CPU time", format!("{} per message", Unit::Nanos.show(nanos)));
         }
         let threads = self.threads_by_time().into_iter().map(|(name, nanos)| format!("{name} {nanos:.0}"));
@@ -387,7 +386,9 @@ fn throttle_note(unread: u64) -> String {
 
 /// Returns `true` if `name` is the name of a broker pool, or of a storage or timer thread.
 fn is_broker(name: &str) -> bool {
-    matches!(name, "ledger" | "dispatch" | "eviction") || name.starts_with("folio-")
+    matches!(name, "ledger" | "dispatch" | "eviction")
+        || name.starts_with("folio-")
+        || name.starts_with("remote-")
 }
 
 /// Returns `true` if `name` is the name of a load generator (producer or consumer) thread.

@@ -3,12 +3,11 @@
 use std::path::Path;
 use std::{fmt, io};
 
-use folio_broker::PayloadFormat;
-
 use super::info::PROBE_METRICS;
 use super::{Metric, Report, RunInfo, Unit, directory, percentiles};
 use crate::probe::SyncLatencies;
 use crate::scenario::Scenario;
+use crate::settings::ExtraSettings;
 use crate::timeline::Latencies;
 
 /// The result of [`Runner::run`](crate::Runner::run): a [`Report`] and any scenario-specific measurements.
@@ -17,8 +16,8 @@ use crate::timeline::Latencies;
 pub struct Outcome {
     /// The verification result and the measurements that every run has.
     pub report: Report,
-    /// `None` when rendering a bare [`Report`], which does not record the format.
-    pub(crate) format: Option<PayloadFormat>,
+    /// `None` when rendering a bare [`Report`], which does not record these settings.
+    pub(crate) extra: Option<ExtraSettings>,
     pub(crate) syncs: Option<SyncLatencies>,
 }
 
@@ -42,7 +41,12 @@ impl Outcome {
     }
 
     pub(super) fn headline(&self) -> String {
-        self.report.headline(self.format)
+        let headline = self.report.headline(self.extra.map(|extra| extra.format));
+        if self.extra.is_some_and(|extra| extra.replicate) {
+            headline + ", replicated to a second broker"
+        } else {
+            headline
+        }
     }
 
     /// Returns the label and formatted value of each row of the summary table.

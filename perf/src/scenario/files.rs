@@ -15,7 +15,7 @@ macro_rules! shipped {
 }
 
 /// The names and YAML sources of the built-in scenarios.
-static SHIPPED: [(&str, &str); 24] = shipped![
+static SHIPPED: [(&str, &str); 25] = shipped![
     "defaults"
     "key-shared-500x20"
     "key-shared-restarts"
@@ -40,6 +40,7 @@ static SHIPPED: [(&str, &str); 24] = shipped![
     "slow-consumer"
     "slow-application"
     "deduplicated-batches"
+    "geo-replication"
 ];
 
 /// Returns the name and YAML source of each built-in scenario.

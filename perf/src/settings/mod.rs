@@ -214,6 +214,8 @@ pub struct Settings {
 pub(crate) struct ExtraSettings {
     pub(crate) format: PayloadFormat,
     pub(crate) sync_probe: bool,
+    /// Whether the consumers read from a second broker, to which the topics are replicated.
+    pub(crate) replicate: bool,
 }
 
 impl ExtraSettings {
@@ -224,6 +226,10 @@ impl ExtraSettings {
             Some(("broker.format", "must be entries if `producers.batch` is greater than 1, got raw"))
         } else if is_raw && settings.broker.deduplication {
             Some(("broker.format", "must be entries if `broker.deduplication` is true, got raw"))
+        } else if is_raw && self.replicate {
+            Some(("broker.format", "must be entries if `broker.replicate` is true, got raw"))
+        } else if self.replicate && settings.producers.unread > 0 {
+            Some(("producers.unread", "must be 0 if `broker.replicate` is true"))
         } else if self.sync_probe && settings.broker.storage == Storage::Memory {
             Some(("syncProbe", "must be false if `broker.storage` is memory; use `--set syncProbe=false`"))
         } else {

@@ -91,8 +91,11 @@ impl ExtraSettings {
     pub(crate) fn read(scenario: &Node, settings: &Settings) -> Result<Self, ScenarioError> {
         let look = Look(scenario);
         let formats = [("entries", PayloadFormat::Entries), ("raw", PayloadFormat::Raw)];
-        let extra =
-            Self { format: look.one_of("broker.format", &formats)?, sync_probe: look.flag("syncProbe")? };
+        let extra = Self {
+            format: look.one_of("broker.format", &formats)?,
+            sync_probe: look.flag("syncProbe")?,
+            replicate: look.flag("broker.replicate")?,
+        };
         extra.conflict(settings).map_or(Ok(extra), |(path, why)| Err(look.wrong(path, why)))
     }
 }
