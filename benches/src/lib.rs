@@ -35,3 +35,8 @@ pub mod selftest;
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/storage.md")]
 struct Storage;
+
+/// Includes the examples in `docs/replication.md` as doctests.
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/replication.md")]
+struct Replication;
