@@ -8,6 +8,9 @@ use folio_sync::Arc;
 use super::done::Done;
 use super::error::StoreError;
 
+/// The default size limit of an entry: a message of 5 MiB, and the metadata that replication adds to it.
+pub(crate) const DEFAULT_MAX_ENTRY_BYTES: usize = (5 << 20) + (64 << 10);
+
 /// A storage backend for the entries of many ledgers.
 ///
 /// Entry IDs within a ledger start at 0 and have no gaps. A ledger ID may be reused only after the deletion

@@ -16,7 +16,6 @@ use super::metadata::{Change, MetadataStore, Versioned, validate_changes};
 use super::table::{CloseCheck, ENTRY_OVERHEAD, LedgerTable};
 use crate::position::Position;
 
-const MAX_ENTRY_BYTES: usize = 5 << 20;
 const MAX_BATCH_BYTES: usize = 16 << 20;
 
 /// An in-memory [`LogStorage`] that completes every request before the call returns.
@@ -160,7 +159,12 @@ impl Default for MemoryStorage {
 
 impl LogStorage for MemoryStorage {
     fn capabilities(&self) -> Capabilities {
-        Capabilities::new(Durability::Memory, FenceScope::Group, MAX_ENTRY_BYTES, MAX_BATCH_BYTES)
+        Capabilities::new(
+            Durability::Memory,
+            FenceScope::Group,
+            super::log::DEFAULT_MAX_ENTRY_BYTES,
+            MAX_BATCH_BYTES,
+        )
     }
 
     fn create(&self, group: &str, ledger: i64, epoch: u64, done: Done<()>) {

@@ -122,7 +122,7 @@ fn a_refused_append_lets_its_payload_go() {
 fn an_entry_that_is_too_large_is_told_and_costs_nothing() {
     let world = World::new();
     let ledger = world.open(kept());
-    let most = 5 << 20;
+    let most = (5 << 20) + (64 << 10);
     ledger.append(vec![0; most + 1].into(), 0);
     let expected = AppendError::TooLarge { bytes: most + 1, most };
     assert_eq!(world.heard.take(), [(0, Err(expected))]);
@@ -137,7 +137,7 @@ fn entries_appended_together_are_told_in_their_order() {
     for handover in [Handover::default(), Handover::Single] {
         let world = World::new();
         let ledger = world.open(LedgerOptions { handover, ..kept() });
-        let too_large = 5 << 20;
+        let too_large = ledger.max_entry_bytes();
         let entry = |n| (if n == 150 { vec![0; too_large + 1].into() } else { payload(n) }, n);
         ledger.append_all((0..300).map(entry));
         ledger.append_all([]);

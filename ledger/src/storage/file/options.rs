@@ -32,7 +32,7 @@ pub struct FileOptions {
     /// The maximum size of an entry in bytes.
     ///
     /// Must be greater than 0, and is capped at an eighth of [`segment_bytes`](Self::segment_bytes). Defaults
-    /// to 5 MiB.
+    /// to 5 MiB plus 64 KiB, so that a message of 5 MiB still fits after replication has added metadata.
     pub max_entry_bytes: usize,
     /// The maximum number of bytes in one write.
     ///
@@ -79,7 +79,7 @@ impl Default for FileOptions {
         Self {
             durability: Durability::Synced,
             segment_bytes: 64 << 20,
-            max_entry_bytes: 5 << 20,
+            max_entry_bytes: crate::storage::log::DEFAULT_MAX_ENTRY_BYTES,
             max_write_bytes: 4 << 20,
             max_write_entries: 65_536,
             max_queued: 65_536,
