@@ -16,7 +16,7 @@ pub(crate) const TAILING_PERIOD: Duration = Duration::from_secs(1);
 /// Name of the cursor that stores the deduplication snapshot. It is not a subscription.
 pub(crate) const DEDUP_CURSOR: &str = "folio.deduplication";
 
-/// The cursor property that holds a [`CursorKind`]. `folio_ledger::repair` checks for it too.
+/// The cursor property that holds a [`CursorKind`]. The ledger checks for it too, after a repair.
 const KIND_PROPERTY: &str = "folio.kind";
 /// The start of the name of every cursor that has a [`CursorKind`]. A subscription's name may start so too.
 const NAME_PREFIX: &str = "folio.";

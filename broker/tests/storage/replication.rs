@@ -1,7 +1,7 @@
 //! Replication between brokers with real threads and files, through kills, repairs and restores.
 
 use folio_broker::client::{ask, wait};
-use folio_broker::{RemoteOptions, ReplicationError, Topic};
+use folio_broker::{RemoteOptions, RemoteState, ReplicationError, Topic};
 use folio_test_support::wait_until;
 
 use crate::node::{BILLING, Node, ORDERS, numbers};
@@ -104,9 +104,15 @@ fn replication_cursors_do_not_count_as_consumers_of_rescued_entries() {
     std::fs::write(eu_store.metadata(), older_metadata).unwrap();
     let (repaired, _) = eu_store.repair();
 
-    // A clean shutdown moves the cursor of the source positions past all entries.
-    for _ in 0..2 {
-        assert_eq!(repaired.start().statistics(ORDERS).rescued_entries, 10);
-    }
+    // Moves both the cursor of the source positions and that of a new remote past all entries.
+    let eu = repaired.start();
+    connect(&us, &eu);
+    wait_until("the remote is connected", || topic.remote("eu").unwrap().state == RemoteState::Connected);
+    eu.broker().register_cluster("us", us.broker().connector());
+    let rescued = eu.topic(ORDERS).unwrap();
+    wait(ask(|done| rescued.add_remote(RemoteOptions::geo("eu", "us"), done))).unwrap();
+    wait_until("the entries are skipped", || rescued.remote("us").unwrap().backlog == 0);
+    drop((rescued, eu));
+    drop(repaired.start().topic(ORDERS));
     assert_eq!(repaired.start().drain(ORDERS), numbers(0..10));
 }

@@ -30,8 +30,8 @@ use crate::tail::{Tail, Wait};
 pub(crate) use self::ack_state::{AckState, AckStateInner, PersistPhase, PersistState};
 pub(crate) use self::acks::Acks;
 pub(crate) use self::record::{
-    CursorHead, VERSION, check_properties, cursor_fence_key, cursor_key, cursor_key_prefix, parse_cursor_key,
-    restore_acks,
+    CursorHead, VERSION, check_properties, cursor_fence_key, cursor_key, cursor_key_prefix,
+    is_replication_cursor, parse_cursor_key, restore_acks,
 };
 #[cfg(not(any(loom, shuttle)))]
 pub(crate) use self::record::{count_acks, renumber_acks};

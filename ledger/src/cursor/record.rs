@@ -61,6 +61,13 @@ pub const MAX_CURSOR_NAME_BYTES: usize = 400;
 /// cursor properties and the mark properties.
 pub const MAX_PROPERTIES_BYTES: usize = 24 * 1024;
 
+/// Returns `true` for the properties of a cursor that the broker uses for replication.
+///
+/// Such a cursor can advance without delivering anything, so it is no consumer of rescued entries.
+pub(crate) fn is_replication_cursor(properties: &Properties) -> bool {
+    properties.contains_key("folio.kind")
+}
+
 /// Checks `properties` against the size limit, which ensures that both property maps fit into the head.
 pub(crate) fn check_properties(properties: &Properties) -> Result<(), CursorError> {
     // Allow 3 bytes for each of the two length prefixes.

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::Source;
 use super::report::RepairReport;
 use crate::catalog::{Catalog, StoredCursor};
-use crate::cursor::parse_cursor_key;
+use crate::cursor::{is_replication_cursor, parse_cursor_key};
 use crate::error::{MAX_NAME_BYTES, Mismatch};
 use crate::managed::{LedgerRecord, NEXT_LEDGER_KEY, Pairing};
 use crate::position::Position;
@@ -38,7 +38,7 @@ pub(super) struct ManagedPlan {
 /// Returns `false` for the broker's deduplication and replication cursors, which advance without delivering
 /// anything to a consumer.
 pub(super) fn is_consumer(cursor: &StoredCursor) -> bool {
-    cursor.name != "folio.deduplication" && !cursor.head.properties.contains_key("folio.kind")
+    cursor.name != "folio.deduplication" && !is_replication_cursor(&cursor.head.properties)
 }
 
 pub(super) struct LedgerPlan {
