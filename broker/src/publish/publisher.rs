@@ -49,7 +49,7 @@ pub(crate) struct Publisher {
     pub(super) clock: Arc<dyn Clock>,
     pub(super) options: Arc<TopicOptions>,
     /// The configured message size limit, capped at what storage accepts.
-    pub(crate) max_message_bytes: usize,
+    pub(super) max_message_bytes: usize,
     /// Boxed to keep topics without deduplication small.
     pub(crate) dedup: Option<Box<Dedup>>,
     /// Set once the topic is known to receive replicated entries, and their positions are recovered.

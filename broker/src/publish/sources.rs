@@ -100,6 +100,9 @@ impl Sources {
     /// Writes the positions to the cursor. All entries before `end` must have been recorded.
     pub(crate) fn snapshot(&self, end: Position) {
         self.entries_since_snapshot.store(0, Ordering::Relaxed);
+        if self.cursor.backlog() == 0 {
+            return;
+        }
         let stamp = |(stream, stored): &(u64, StreamPosition)| {
             Some(Stamp { stream: *stream, position: (*stored.lock())? })
         };

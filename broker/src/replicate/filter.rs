@@ -9,19 +9,23 @@ use crate::util::stamp::SHADOW_PROPERTY;
 pub(super) enum EntryFilter {
     /// Passes entries that were published locally and may go to `cluster`.
     Geo { cluster: String },
-    /// Passes all entries, unless they are shadow copies of the source or the destination itself.
-    ///
-    /// Both are written as `cluster/topic`. Checking the source ends a cycle even if the clusters disagree
-    /// about each other's names.
-    Shadow { endpoints: [String; 2] },
+    /// Passes all entries, except those that have come from the destination or through the source before.
+    Shadow {
+        /// The source and the destination as `cluster/topic`. Checking the source ends a cycle even if the
+        /// clusters disagree about each other's names.
+        endpoints: [String; 2],
+        /// The destination's cluster, if geo-replication can bring its entries to the source.
+        geo_origin: Option<String>,
+    },
 }
 
 impl EntryFilter {
     pub(super) fn new(options: &RemoteOptions, source_topic: &str) -> Self {
-        match options.shadow_topic {
+        match &options.shadow_topic {
             None => Self::Geo { cluster: options.cluster.clone() },
-            Some(_) => Self::Shadow {
+            Some(topic) => Self::Shadow {
                 endpoints: [format!("{}/{source_topic}", options.local_cluster), options.name()],
+                geo_origin: (topic == source_topic).then(|| options.cluster.clone()),
             },
         }
     }
@@ -35,11 +39,15 @@ impl EntryFilter {
                 metadata.replicated_from.is_none()
                     && (allowed.peek().is_none() || allowed.any(|allowed| allowed == cluster))
             }
-            Self::Shadow { endpoints } => {
-                let is_cycle = |(name, value): (&[u8], &[u8])| {
-                    name == SHADOW_PROPERTY.as_bytes() && endpoints.iter().any(|end| end.as_bytes() == value)
-                };
-                metadata.replicated_from.is_none() || !metadata.properties.iter().any(is_cycle)
+            Self::Shadow { endpoints, geo_origin } => {
+                let Some(origin) = metadata.replicated_from else { return true };
+                let shadows =
+                    metadata.properties.iter().filter(|(name, _)| *name == SHADOW_PROPERTY.as_bytes());
+                let mut sources = shadows.map(|(_, source)| source).peekable();
+                if sources.peek().is_none() {
+                    return geo_origin.as_deref() != Some(origin);
+                }
+                !sources.any(|source| endpoints.iter().any(|endpoint| endpoint.as_bytes() == source))
             }
         }
     }

@@ -52,6 +52,6 @@ pub(crate) use self::clusters::Clusters;
 pub(crate) use self::mailbox::Mailbox;
 pub use self::remote::{RemoteConnector, RemoteListener, RemoteProducer, ReplicationStream};
 pub(crate) use self::replicator::{Replicator, ReplicatorContext, ReplicatorParts};
-pub(crate) use self::status::Progress;
+pub(crate) use self::status::{Divergence, Progress};
 pub use self::status::{RemoteState, RemoteStatus};
 pub(crate) use self::stored::StoredRemote;

@@ -3,6 +3,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use folio_ledger::{ManagedCursor, Position, ReadBounds, ReadError, Wait};
+use folio_sync::time::Instant;
 use folio_sync::timers::TimerId;
 use folio_sync::unwind::{self, contained, drop_all};
 use folio_sync::{Arc, Mutex};
@@ -14,7 +15,8 @@ use super::priority::Priority;
 use super::throttle::Throttle;
 use super::window::Window;
 use super::{
-    Mailbox, Progress, RemoteProducer, RemoteState, ReplicationStream, ReplicatorContext, ReplicatorParts,
+    Divergence, Mailbox, Progress, RemoteProducer, RemoteState, ReplicationStream, ReplicatorContext,
+    ReplicatorParts,
 };
 use crate::consumer::Message;
 use crate::error::{CloseReason, RemoteError, ReplicationError};
@@ -22,6 +24,8 @@ use crate::options::RemoteOptions;
 use crate::util::retry::{Backoff, cancel, schedule};
 
 const CONNECT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(60));
+/// The age at which a connection resets the backoff, even if nothing was acknowledged on it.
+const STABLE_AFTER: Duration = Duration::from_secs(10);
 const READ_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 /// Maximum number of bytes per read, unless the first entry alone is larger.
 const MAX_READ_BYTES: u64 = 5 << 20;
@@ -32,7 +36,7 @@ type Fatal<T = ()> = Result<T, ReplicationError>;
 enum Connection {
     Closed,
     Opening { is_listener_dropped: bool },
-    Open(Box<dyn RemoteProducer>),
+    Open { producer: Box<dyn RemoteProducer>, since: Instant },
 }
 
 /// A read that is in flight.
@@ -115,7 +119,9 @@ impl Pump {
             return Ok(Some(Next::Wait));
         }
         match self.connection {
-            Connection::Open(_) if self.timer.is_none() || self.may_retry_early => self.read_more().map(Some),
+            Connection::Open { .. } if self.timer.is_none() || self.may_retry_early => {
+                self.read_more().map(Some)
+            }
             Connection::Closed if self.timer.is_none() => self.connect().map(|()| Some(Next::Idle)),
             _ => Ok(Some(Next::Idle)),
         }
@@ -153,24 +159,28 @@ impl Pump {
             let Some(producer) = events.connected.take() else { return Ok(()) };
             self.on_connected(producer)?;
         }
-        if events.is_listener_dropped && matches!(self.connection, Connection::Open(_)) {
+        if events.is_listener_dropped && matches!(self.connection, Connection::Open { .. }) {
             return self.on_failed(RemoteError::retryable("the connection dropped its listener"));
         }
         Ok(())
     }
 
     fn on_connected(&mut self, producer: Box<dyn RemoteProducer>) -> Fatal {
-        self.connection = Connection::Open(producer);
+        self.connection = Connection::Open { producer, since: self.context.clock.now() };
         let Some(last_position) = self.call_producer(|producer| producer.last_position())? else {
             return Ok(());
         };
         let mut progress = self.progress.lock();
-        if last_position > Some(progress.max_sent) {
+        if let Some(position) = last_position.filter(|last| *last > progress.max_sent) {
+            if progress.divergence == Divergence::NewStream {
+                let cause = format!("its `last_position` is {position}, although the stream is new");
+                return Err(ReplicationError::Remote(RemoteError::permanent(cause)));
+            }
             // The remote would discard new entries as duplicates.
-            progress.is_diverged = true;
+            progress.divergence = Divergence::Detected;
             return Err(ReplicationError::Diverged);
         }
-        progress.state = RemoteState::Connected;
+        (progress.state, progress.divergence) = (RemoteState::Connected, Divergence::None);
         drop(progress);
         tracing::info!(topic = self.context.topic, remote = self.options.name(), "remote connected");
         Ok(())
@@ -178,7 +188,7 @@ impl Pump {
 
     /// Calls the producer. Returns `None` if there is none, or if it panics, which fails the connection.
     fn call_producer<R>(&mut self, call: impl FnOnce(&mut dyn RemoteProducer) -> R) -> Fatal<Option<R>> {
-        let Connection::Open(producer) = &mut self.connection else { return Ok(None) };
+        let Connection::Open { producer, .. } = &mut self.connection else { return Ok(None) };
         match unwind::catch(|| call(&mut **producer)) {
             Ok(result) => Ok(Some(result)),
             Err(payload) => {
@@ -194,8 +204,9 @@ impl Pump {
         if !error.is_retryable() {
             return Err(ReplicationError::Remote(error));
         }
-        if matches!(self.connection, Connection::Open(_)) && self.window.len() == 0 {
-            // The connection was healthy until now.
+        if let Connection::Open { since, .. } = self.connection
+            && self.context.clock.now().since(since) >= STABLE_AFTER
+        {
             self.connect_backoff.reset();
         }
         self.close_connection();

@@ -59,14 +59,23 @@ pub struct RemoteStatus {
 /// A number of entries and their total size.
 type Totals = (u64, u64);
 
+/// Whether the remote has reported a position that was never sent.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Divergence {
+    None,
+    /// The stream needs a new ID.
+    Detected,
+    /// The stream has a new ID, and has not connected with it yet.
+    NewStream,
+}
+
 /// The state of a remote that outlives its replicators while the topic is open.
 pub(crate) struct Progress {
     pub(crate) state: RemoteState,
     pub(crate) last_error: Option<ReplicationError>,
     /// No entry after this position can have been sent.
     pub(super) max_sent: Position,
-    /// Whether the remote has a position after `max_sent`, so that the stream needs a new ID.
-    pub(crate) is_diverged: bool,
+    pub(crate) divergence: Divergence,
     pub(super) in_flight: u64,
     pub(super) skipped: u64,
     pub(super) write_pauses: u64,
@@ -83,7 +92,7 @@ impl Progress {
             state: RemoteState::Connecting,
             last_error: None,
             max_sent,
-            is_diverged: false,
+            divergence: Divergence::None,
             in_flight: 0,
             skipped: 0,
             write_pauses: 0,
@@ -91,6 +100,11 @@ impl Progress {
             second: 0,
             recent: [(0, 0); 2],
         }
+    }
+
+    /// Clears the statistics of a removed remote.
+    pub(crate) fn reset(&mut self) {
+        *self = Self::new(self.max_sent);
     }
 
     /// Returns the totals of the second before `now`, and of the current second.

@@ -12,7 +12,7 @@ use folio_sync::time::{Clock, Instant};
 use folio_sync::timers::Timers;
 use folio_sync::{Arc, Executor, Mutex, OnceLock};
 
-use self::replication::{Remotes, SourcesWaiter};
+use self::replication::{InboundStreams, Remotes};
 use self::subscriptions::SubscriptionRegistry;
 use crate::backlog::DEDUP_CURSOR;
 use crate::dispatch::UnackedLimiter;
@@ -52,8 +52,8 @@ pub(crate) struct TopicState {
     clusters: Arc<Clusters>,
     /// The remotes that the topic is copied to. Created on first use.
     remotes: OnceLock<StdArc<Remotes>>,
-    /// The callbacks that wait for the publisher's source positions to be recovered. Created on first use.
-    sources_waiters: OnceLock<Box<Mutex<Vec<SourcesWaiter>>>>,
+    /// The streams that are replicated to the topic. Created on first use.
+    inbound: OnceLock<Box<InboundStreams>>,
 }
 
 /// A named log of messages that producers publish to and subscriptions consume.
@@ -142,7 +142,7 @@ impl Topic {
             last_snapshot_at: Mutex::new(context.clock.now()),
             clusters: Arc::clone(&context.clusters),
             remotes: OnceLock::new(),
-            sources_waiters: OnceLock::new(),
+            inbound: OnceLock::new(),
             options,
             ledger,
         }));

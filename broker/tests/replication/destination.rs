@@ -3,8 +3,9 @@
 use std::ops::Range;
 
 use folio_broker::{
-    Deduplication, Message, Publish, Published, RemoteConnector, RemoteError, RemoteListener, RemoteProducer,
-    RemoteState, ReplicationStream, SubscriptionType, TopicOptions,
+    BacklogQuota, BacklogQuotaPolicy, Deduplication, Message, Publish, Published, RemoteConnector,
+    RemoteError, RemoteListener, RemoteProducer, RemoteState, ReplicationStream, SubscriptionType,
+    TopicOptions,
 };
 use folio_ledger::Position;
 use folio_ledger::storage::StoreError;
@@ -218,7 +219,7 @@ fn oversized_entry_stalls_the_stream_until_the_limit_is_raised() {
     publish(&mut producer, [2]);
     pass(&[&us, &eu], 2 * SECOND);
     let expected =
-        "cannot store entry 0:1: the message has 1000 bytes, which exceeds the topic's limit of 999 bytes";
+        "cannot store entry 0:1: it has 1000 bytes, which exceeds the topic's `max_message_bytes` of 999";
     assert_eq!(last_error(&topic), format!("the remote failed: {expected}"));
     assert_eq!((sequences(&eu, &eu.topic()), status(&topic).backlog), (vec![0], 2));
     // The entry just fits without its stamp.
@@ -264,4 +265,76 @@ fn source_with_a_new_store_is_a_new_stream() {
         link(&us, &eu, to_eu());
     }
     assert_eq!(sequences(&eu, &eu.topic()), [0, 1, 2, 0, 1, 2]);
+}
+
+#[test]
+fn largest_default_message_is_replicated() {
+    let (us, eu) = (House::new(kept()), House::new(kept()));
+    link(&us, &eu, to_eu());
+    let encode = |bytes| Entry::new(Metadata::new("one", 0, 0), &vec![0; bytes]).encode().unwrap();
+    let largest = encode(kept().max_message_bytes - encode(0).len());
+    let _ = us.topic_of(0).1.publish(Publish::new(0, largest.into()));
+    run(&[&us, &eu]);
+    assert_eq!(sequences(&eu, &eu.topic()), [0]);
+}
+
+#[test]
+fn entry_beyond_the_limit_of_the_store_names_that_limit() {
+    let house = House::new(TopicOptions { max_message_bytes: usize::MAX, ..kept() });
+    let mut stream = Stream::connect(&house, 1);
+    let payload = vec![0; house.topic().ledger().max_entry_bytes() - 30];
+    let entry = Entry::new(Metadata::new("one", 0, 0), &payload).encode().unwrap();
+    stream.0.send(vec![Message::new(at(0), entry.into())]);
+    house.run();
+    assert!(stream.reports().1.unwrap().contains("exceeds the store's `max_entry_bytes`"));
+}
+
+#[test]
+fn stream_that_is_renamed_still_waits_for_its_previous_connection() {
+    let house = House::new(kept());
+    let mut first = Stream::connect(&house, 1);
+    house.shelf.hold_appends(true);
+    first.send(0, 0..2);
+    house.run();
+    let renamed = ReplicationStream::new(1, "usa", "orders");
+    let second = ask(|done| house.broker.connector().connect(&renamed, Box::new(Reports::default()), done));
+    house.shelf.hold_appends(false);
+    house.run();
+    assert_eq!(second.once().unwrap().last_position(), Some(at(1)));
+}
+
+#[test]
+fn streams_do_not_overflow_a_small_append_queue() {
+    let mut options = kept();
+    options.ledger.max_queued = 20;
+    let house = House::new(options);
+    let mut streams = [1, 2].map(|id| Stream::connect(&house, id));
+    house.shelf.hold_appends(true);
+    for stream in &mut streams {
+        stream.send(0, 0..200);
+    }
+    house.run();
+    house.shelf.hold_appends(false);
+    house.run();
+    assert_eq!(streams.map(|stream| stream.reports()), [(Some(at(199)), None), (Some(at(199)), None)]);
+    assert_eq!(house.topic().statistics().messages, 400);
+}
+
+#[test]
+fn dropped_broker_fails_its_connections() {
+    let house = House::new(kept());
+    let stream = Stream::connect(&house, 1);
+    drop(house);
+    assert_eq!(stream.reports().1.unwrap(), "the topic was dropped");
+}
+
+#[test]
+fn exceeded_backlog_quota_is_reported_to_the_source() {
+    for then in [BacklogQuotaPolicy::HoldProducers, BacklogQuotaPolicy::RefuseProducers] {
+        let house =
+            House::new(TopicOptions { backlog_quota: Some(BacklogQuota { bytes: 1, then }), ..kept() });
+        house.subscribe(&house.topic_of(2).0, SubscriptionType::Exclusive);
+        let error = Stream::try_connect(&house, 1).err().unwrap();
+        assert!(error.is_retryable() && error.to_string().contains("backlog quota"), "{error}");
+    }
 }

@@ -150,3 +150,14 @@ fn cycle_of_shadows_ends() {
         assert_eq!((log(&us, &topic).len(), log(&eu, &eu.topic()).len()), (copies, 1));
     }
 }
+
+#[test]
+fn shadow_does_not_return_geo_replicated_entries_to_their_origin() {
+    let (us, eu) = (House::new(kept()), House::new(kept()));
+    let topic = link(&us, &eu, to_eu());
+    link(&eu, &us, RemoteOptions::shadow("eu", "us", "orders"));
+    link(&eu, &us, RemoteOptions::shadow("eu", "us", "audit"));
+    publish(&mut producer(&topic, "one").1, [0]);
+    run(&[&us, &eu]);
+    assert_eq!((sequences(&us, &topic), sequences(&us, &open(&us, "audit"))), (vec![0], vec![0]));
+}

@@ -255,3 +255,39 @@ fn replicator_ends_with_its_topic() {
         assert!(ending != "fence" || last_error(&topic).contains("fenced"));
     }
 }
+
+/// U8: the destination must not discard the entries that an earlier remote left out.
+#[test]
+fn remote_that_is_added_again_at_an_earlier_position_loses_nothing() {
+    let (us, eu) = (House::new(kept()), House::new(kept()));
+    let (topic, mut producer) = us.topic_of(0);
+    let starts = [InitialPosition::Earliest, InitialPosition::Latest, InitialPosition::Earliest];
+    for (sequence, start) in (0..).step_by(2).zip(starts) {
+        publish(&mut producer, [sequence]);
+        us.run();
+        let mut options = to_eu();
+        options.start = start;
+        link(&us, &eu, options);
+        publish(&mut producer, [sequence + 1]);
+        run(&[&us, &eu]);
+        assert_eq!(change(&us, |done| topic.remove_remote("eu", done)), Ok(()));
+    }
+    assert_eq!(sequences(&eu, &eu.topic()), [0, 1, 3, 0, 1, 2, 3, 4, 5]);
+}
+
+#[test]
+fn position_that_was_never_sent_starts_one_new_stream() {
+    let mut source = Source::uncached(|_| ());
+    assert_eq!(change(&source.house, |done| source.topic.remove_remote("eu", done)), Ok(()));
+    source.publish(0..5);
+    source.remote.0.lock().last_position = Some(crate::support::at(2));
+    assert_eq!(change(&source.house, |done| source.topic.add_remote(to_eu(), done)), Ok(()));
+    source.pass(60 * SECOND);
+    let ids: Vec<_> = source.remote.0.lock().streams.iter().map(|stream| stream.id).collect();
+    assert!(ids.len() == 3 && ids[0] == ids[1] && ids[1] != ids[2], "{ids:?}");
+    assert_eq!(
+        last_error(&source.topic),
+        "the remote failed: its `last_position` is 0:2, although the stream is new"
+    );
+    assert_eq!((source.status().state, source.remote.sent()), (RemoteState::Stopped, vec![]));
+}

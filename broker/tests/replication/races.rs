@@ -409,3 +409,17 @@ fn permanent_error_stops_until_the_remote_is_resumed() {
     assert_eq!(change(&source.house, |done| source.topic.resume_remote("eu", done)), Ok(()));
     assert_eq!(source.remote.sent(), [0, 1]);
 }
+
+#[test]
+fn backoff_grows_while_connections_fail_early() {
+    let source = Source::uncached(|_| ());
+    for (lifetime, tenths) in [(0, 1), (0, 2), (9, 4), (10, 1)] {
+        source.pass(lifetime * SECOND);
+        source.remote.fail();
+        source.run();
+        source.pass_almost(tenths * RECONNECT);
+        assert_eq!(source.remote.open_producers(), 0);
+        source.pass(RECONNECT);
+        assert_eq!(source.remote.open_producers(), 1);
+    }
+}

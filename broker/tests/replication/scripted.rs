@@ -7,7 +7,7 @@ use folio_broker::{
     Message, Producer, RemoteConnector, RemoteError, RemoteListener, RemoteOptions, RemoteProducer,
     RemoteStatus, ReplicationStream, Topic, TopicOptions,
 };
-use folio_ledger::Done;
+use folio_ledger::{Done, Position};
 use folio_sync::{Arc, Mutex};
 
 use crate::helpers::{change, counted, pass, run, status, to_eu};
@@ -38,6 +38,7 @@ pub(crate) struct Script {
     pub(crate) before_read: Option<Hook>,
     pub(crate) is_congested: bool,
     pub(crate) needs_cpu: bool,
+    pub(crate) last_position: Option<Position>,
     pub(crate) attempts: usize,
     pub(crate) open_producers: usize,
     pub(crate) streams: Vec<ReplicationStream>,
@@ -135,6 +136,10 @@ impl RemoteProducer for Connection {
             hook(&self.0);
         }
         !self.0.0.lock().is_congested
+    }
+
+    fn last_position(&self) -> Option<Position> {
+        self.0.0.lock().last_position
     }
 
     fn needs_cpu(&self) -> bool {

@@ -8,14 +8,45 @@ use folio_sync::{Arc, Mutex};
 use super::remotes::{Remotes, Reply};
 use crate::backlog::CursorKind;
 use crate::error::ReplicationError;
-use crate::options::{PayloadFormat, RemoteOptions};
-use crate::replicate::{Mailbox, Progress, RemoteState, Replicator, ReplicatorParts, StoredRemote};
+use crate::options::{InitialPosition, PayloadFormat, RemoteOptions};
+use crate::replicate::{
+    Divergence, Mailbox, Progress, RemoteState, Replicator, ReplicatorParts, StoredRemote,
+};
 use crate::util::StdArc;
 
-/// The start of the ledger property that holds the random part of a remote's stream ID.
-///
-/// It outlives the remote, so that a remote that is added again continues its stream.
+/// The start of the name of the ledger property that holds a remote's [`StoredStream`].
 const STREAM_PROPERTY: &str = "folio.stream.";
+
+/// The identity of a remote's stream. It outlives the remote, so that adding it again copies nothing twice.
+#[derive(Clone, Copy)]
+struct StoredStream {
+    /// The random part of the stream ID.
+    random: u64,
+    /// Whether the stream began at the earliest entry. Only then can a new remote continue it, because the
+    /// destination would discard the entries that the stream has left out.
+    is_complete: bool,
+}
+
+impl StoredStream {
+    const PARTIAL: &str = " partial";
+
+    fn decode(text: &str) -> Option<Self> {
+        let partial = text.strip_suffix(Self::PARTIAL);
+        let random = u64::from_str_radix(partial.unwrap_or(text), 16).ok()?;
+        Some(Self { random, is_complete: partial.is_none() })
+    }
+
+    fn encode(self) -> String {
+        format!("{:016x}{}", self.random, if self.is_complete { "" } else { Self::PARTIAL })
+    }
+}
+
+/// What a [`Change`] does to a remote.
+pub(super) enum Target {
+    Create(StoredRemote),
+    Update(StoredRemote),
+    Remove,
+}
 
 /// An operation in progress.
 pub(super) struct Change {
@@ -27,12 +58,12 @@ pub(super) struct Change {
 }
 
 impl Change {
-    /// Gives the remote `name` the settings `target`, or removes it if that is `None`.
+    /// Applies `target` to the remote `name`, whose cursor is called `cursor`.
     pub(super) fn begin(
         remotes: &StdArc<Remotes>,
         name: String,
         cursor: String,
-        target: Option<StoredRemote>,
+        target: Target,
         done: Reply,
     ) {
         let (progress, replicator) = (remotes.progress(&name), remotes.take_replicator(&name));
@@ -40,8 +71,9 @@ impl Change {
         let on_stopped = move || {
             change.progress.lock().state = RemoteState::Connecting;
             match target {
-                Some(target) => change.open_to_store(target),
-                None => change.remove(),
+                Target::Create(remote) => change.create(remote),
+                Target::Update(remote) => change.open_to_store(remote),
+                Target::Remove => change.remove(),
             }
         };
         match replicator {
@@ -73,11 +105,20 @@ impl Change {
     fn remove(self) {
         let (ledger, cursor) = (Arc::clone(&self.remotes.ledger), self.cursor.clone());
         let on_deleted = self.then(|change, ()| {
-            change.remotes.forget(&change.name);
+            change.progress.lock().reset();
             tracing::info!(topic = change.remotes.context.topic, remote = change.name, "remote removed");
             change.finish(Ok(()));
         });
         ledger.delete_cursor(&cursor, on_deleted);
+    }
+
+    /// Continues the stream of an earlier remote with this name if that is safe, then creates the cursor.
+    fn create(self, target: StoredRemote) {
+        let is_complete = target.options.start == InitialPosition::Earliest;
+        if is_complete && self.stored_stream().is_some_and(|stream| stream.is_complete) {
+            return self.open_to_store(target);
+        }
+        self.new_stream(is_complete, |change, _| change.open_to_store(target));
     }
 
     fn open_to_store(self, target: StoredRemote) {
@@ -115,22 +156,35 @@ impl Change {
         }));
     }
 
-    /// Loads the random part of the stream ID, or persists a new one before anything is sent under it.
-    fn identify_stream(self, options: RemoteOptions) {
+    fn stored_stream(&self) -> Option<StoredStream> {
+        StoredStream::decode(
+            self.remotes.ledger.properties().get(&format!("{STREAM_PROPERTY}{}", self.name))?,
+        )
+    }
+
+    /// Persists a new stream, and passes its random number to `next`.
+    fn new_stream(self, is_complete: bool, next: impl FnOnce(Self, u64) + Send + 'static) {
         let (ledger, property) =
             (Arc::clone(&self.remotes.ledger), format!("{STREAM_PROPERTY}{}", self.name));
-        let stored = ledger.properties().get(&property).and_then(|value| u64::from_str_radix(value, 16).ok());
-        let is_diverged = self.progress.lock().is_diverged;
-        if let (Some(random), false) = (stored, is_diverged) {
-            return self.start(options, random);
-        }
         // The standard library seeds its hashers from the operating system.
-        let random = RandomState::new().hash_one(&property);
-        let on_stored = self.then(move |change, ()| {
-            change.progress.lock().is_diverged = false;
+        let stream = StoredStream { random: RandomState::new().hash_one(&property), is_complete };
+        ledger.set_property(
+            &property,
+            &stream.encode(),
+            self.then(move |change, ()| next(change, stream.random)),
+        );
+    }
+
+    /// Starts the replicator, with a new stream if the stored one is missing or has diverged.
+    fn identify_stream(self, options: RemoteOptions) {
+        let (stored, divergence) = (self.stored_stream(), self.progress.lock().divergence);
+        if let Some(stream) = stored.filter(|_| divergence != Divergence::Detected) {
+            return self.start(options, stream.random);
+        }
+        self.new_stream(stored.is_some_and(|stream| stream.is_complete), |change, random| {
+            change.progress.lock().divergence = Divergence::NewStream;
             change.start(options, random);
         });
-        ledger.set_property(&property, &format!("{random:016x}"), on_stored);
     }
 
     fn start(self, options: RemoteOptions, random: u64) {

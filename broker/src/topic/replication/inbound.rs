@@ -1,18 +1,38 @@
 //! Admits the streams that are replicated to a topic, after recovering their stored positions.
 
-use folio_ledger::{CursorError, CursorOptions, Done, LedgerError, ManagedCursor, Position};
-use folio_sync::Arc;
+use std::sync::Weak;
 
-use super::receiver::Inbound;
-use crate::backlog::CursorKind;
+use folio_ledger::{CursorError, CursorOptions, Done, LedgerError, ManagedCursor, Position};
+use folio_sync::{Arc, Mutex};
+
+use super::receiver::{Inbound, InboundListener};
+use crate::backlog::{CursorKind, over_quota};
 use crate::error::{CloseReason, ProducerError, RemoteError, ReplicationError};
-use crate::options::PayloadFormat;
+use crate::options::{BacklogQuotaPolicy, PayloadFormat};
 use crate::publish::{Producer, ProducerOptions, Sources};
 use crate::replicate::{RemoteListener, RemoteProducer, ReplicationStream};
 use crate::topic::{Topic, TopicState};
+use crate::util::StdArc;
 
 /// A callback that waits for the recovery of a topic's [`Sources`].
-pub(in crate::topic) type SourcesWaiter = Done<(), RemoteError>;
+type SourcesWaiter = Done<(), RemoteError>;
+
+/// The streams that are connected to a topic or waiting to connect. Both locks are held only briefly.
+#[derive(Default)]
+pub(in crate::topic) struct InboundStreams {
+    waiters: Mutex<Vec<SourcesWaiter>>,
+    connections: Mutex<Vec<Weak<Inbound>>>,
+}
+
+impl Drop for InboundStreams {
+    /// Fails the connections, which would otherwise keep the ledger of a dropped broker open.
+    fn drop(&mut self) {
+        let connections = std::mem::take(&mut *self.connections.lock());
+        for inbound in connections.iter().filter_map(Weak::upgrade) {
+            inbound.fail(RemoteError::retryable("the topic was dropped"));
+        }
+    }
+}
 
 /// A request to connect a stream to its destination topic.
 pub(crate) struct StreamRequest {
@@ -32,6 +52,11 @@ impl Topic {
         if self.0.options.contents == PayloadFormat::Raw {
             return done.complete(Err(RemoteError::retryable(ReplicationError::RawTopic)));
         }
+        if over_quota(&self.0.ledger, self.0.options.backlog_quota) == Some(BacklogQuotaPolicy::HoldProducers)
+        {
+            // Waiting for admission would hide the cause from the source.
+            return done.complete(Err(RemoteError::retryable(CloseReason::Quota)));
+        }
         let topic = self.clone();
         let on_recovered = Done::new(move |recovered| match recovered {
             Ok(()) => topic.add_stream_producer(request, done),
@@ -47,9 +72,13 @@ impl Topic {
             return done
                 .complete(Err(RemoteError::retryable("the topic receives too many replication streams")));
         };
-        let name = format!("folio.replication.{}.{:016x}", stream.source_cluster, stream.id);
+        let name = format!("folio.replication.{:016x}", stream.id);
         let inbound = Inbound::new(listener, stored, Arc::clone(&self.0.executor));
-        let (topic, listener) = (self.clone(), Arc::clone(&inbound));
+        let mut connections = self.0.inbound_streams().connections.lock();
+        connections.retain(|connection| connection.strong_count() > 0);
+        connections.push(StdArc::downgrade(&inbound));
+        drop(connections);
+        let (topic, listener) = (self.clone(), InboundListener(StdArc::clone(&inbound)));
         // A producer is admitted only after its predecessor's entries have completed, so `stored` is final.
         let on_admitted = Done::new(move |producer: Result<Producer, ProducerError>| {
             done.complete(match producer {
@@ -65,7 +94,11 @@ impl Topic {
 impl TopicState {
     /// Returns `true` if the topic receives replicated entries, or has received them before.
     pub(in crate::topic) fn has_sources(&self) -> bool {
-        self.sources_waiters.get().is_some()
+        self.inbound.get().is_some()
+    }
+
+    fn inbound_streams(&self) -> &InboundStreams {
+        self.inbound.get_or_init(Box::default)
     }
 
     /// Recovers the stored source positions, if there are any, so that their cursor can advance.
@@ -89,7 +122,7 @@ impl TopicState {
 
     /// Completes `done` once the source positions are recovered. Creates their cursor if there is none.
     fn with_sources(this: &Arc<Self>, done: SourcesWaiter) {
-        let mut waiters = this.sources_waiters.get_or_init(Box::default).lock();
+        let mut waiters = this.inbound_streams().waiters.lock();
         if this.publisher.sources.get().is_some() {
             drop(waiters);
             return done.complete(Ok(()));
@@ -130,7 +163,7 @@ impl TopicState {
         if let Err(error) = &result {
             tracing::warn!(topic = self.name, %error, "cannot accept replicated entries");
         }
-        let waiters = std::mem::take(&mut *self.sources_waiters.get_or_init(Box::default).lock());
+        let waiters = std::mem::take(&mut *self.inbound_streams().waiters.lock());
         for done in waiters {
             done.complete(result.clone());
         }

@@ -17,7 +17,7 @@ use crate::options::{PayloadFormat, RemoteOptions};
 use crate::replicate::{RemoteStatus, ReplicatorContext};
 use crate::util::StdArc;
 
-pub(super) use self::inbound::SourcesWaiter;
+pub(super) use self::inbound::InboundStreams;
 pub(crate) use self::inbound::StreamRequest;
 pub(super) use self::remotes::Remotes;
 
@@ -62,7 +62,8 @@ impl Topic {
 
     /// Stops copying to the remote `name` and discards its backlog, then completes `done`.
     ///
-    /// The destination keeps what it has. If the remote is added again, those entries are not stored twice.
+    /// The destination keeps what it has. If the remote is added again, those entries are not stored twice,
+    /// provided that it [starts](RemoteOptions::start) at the earliest entry both times.
     pub fn remove_remote(&self, name: &str, done: Done<(), ReplicationError>) {
         self.change_remote(name, Operation::Remove, done);
     }

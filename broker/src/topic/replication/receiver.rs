@@ -8,7 +8,7 @@
 
 use std::collections::VecDeque;
 
-use folio_ledger::Position;
+use folio_ledger::{ManagedLedger, Position};
 use folio_sync::time::Instant;
 use folio_sync::unwind::{self, contained, drop_all};
 use folio_sync::{Arc, Executor, Mutex};
@@ -19,12 +19,14 @@ use crate::consumer::Message;
 use crate::dispatch::has_callback_debt;
 use crate::error::{CloseReason, PublishError, RemoteError};
 use crate::publish::{
-    Backpressure, Producer, ProducerListener, Publish, Published, Publisher, Stored, StreamPosition,
+    Backpressure, PendingPublish, Producer, ProducerListener, Publish, Published, Publisher, Stored,
+    StreamPosition,
 };
 use crate::replicate::{RemoteListener, RemoteProducer, ReplicationStream};
 use crate::topic::TopicState;
+use crate::util::StdArc;
 
-/// A batch was queued.
+/// A batch was queued, or appends have completed.
 const BATCH: Demand = Demand::soft(0);
 /// The topic's backpressure has ended.
 const RESUMED: Demand = Demand::soft(1);
@@ -34,7 +36,7 @@ struct Inbox {
     /// `None` before the connection starts and after it ends.
     turn: Option<Turn<Receiver>>,
     batches: VecDeque<Vec<Message>>,
-    /// Whether backpressure or slow consumer callbacks were delaying the turn at its last step.
+    /// Whether backpressure, storage or slow consumer callbacks were delaying the turn at its last step.
     is_delayed: bool,
 }
 
@@ -53,22 +55,24 @@ impl Inbound {
         listener: Box<dyn RemoteListener>,
         stored: StreamPosition,
         executor: Arc<dyn Executor>,
-    ) -> Arc<Self> {
-        Arc::new(Self { listener, stored, appending: Mutex::default(), inbox: Mutex::default(), executor })
+    ) -> StdArc<Self> {
+        StdArc::new(Self { listener, stored, appending: Mutex::default(), inbox: Mutex::default(), executor })
     }
 
-    /// Starts the connection. `producer` must have `this` as its listener.
+    /// Starts the connection. `producer` must report to an [`InboundListener`] of `this`.
     pub(super) fn start(
-        this: Arc<Self>,
+        this: StdArc<Self>,
         topic: &TopicState,
         stream: ReplicationStream,
         producer: Producer,
     ) -> Box<dyn RemoteProducer> {
         let last_position = *this.stored.lock();
         let receiver = Receiver {
-            inbound: Arc::clone(&this),
+            inbound: StdArc::clone(&this),
             publisher: Arc::clone(&topic.publisher),
-            stamper: Stamper::new(stream, topic.publisher.max_message_bytes, topic.ledger.max_entry_bytes()),
+            ledger: Arc::clone(&topic.ledger),
+            max_queued: topic.options.ledger.max_queued / 2,
+            stamper: Stamper::new(stream, topic.options.max_message_bytes, topic.ledger.max_entry_bytes()),
             producer,
             duplicates_up_to: last_position,
             last_received: None,
@@ -97,7 +101,7 @@ impl Inbound {
         drop(turn);
     }
 
-    fn fail(&self, error: RemoteError) {
+    pub(super) fn fail(&self, error: RemoteError) {
         self.close();
         contained(|| self.listener.failed(error));
     }
@@ -109,38 +113,44 @@ impl Inbound {
             *self.stored.lock() = Some(last);
             contained(|| self.listener.acknowledged(last));
         }
+        if !self.inbox.lock().batches.is_empty() {
+            self.notify(BATCH);
+        }
     }
 }
 
-impl ProducerListener for Inbound {
+/// The listener of a connection's producer.
+pub(super) struct InboundListener(pub(super) StdArc<Inbound>);
+
+impl ProducerListener for InboundListener {
     fn published(&self, _sequence: u64, result: Result<Published, PublishError>, _at: Instant) {
         match result {
-            Ok(_) => self.on_stored(1),
+            Ok(_) => self.0.on_stored(1),
             Err(error @ PublishError::Closed(reason)) => {
-                self.fail(RemoteError::of_topic(error, Some(reason)));
+                self.0.fail(RemoteError::of_topic(error, Some(reason)));
             }
-            Err(error) => self.fail(RemoteError::retryable(error)),
+            Err(error) => self.0.fail(RemoteError::retryable(error)),
         }
     }
 
     fn all_published(&self, stored: &mut Stored<'_, '_>, _at: Instant) {
-        self.on_stored(stored.count());
+        self.0.on_stored(stored.count());
     }
 
     fn resumed(&self) {
-        self.notify(RESUMED);
+        self.0.notify(RESUMED);
     }
 
     fn closed(&self, reason: CloseReason) {
         // After a failed append, the result of an entry follows and names the cause.
         if reason != CloseReason::NotStored {
-            self.fail(RemoteError::of_topic(reason, Some(reason)));
+            self.0.fail(RemoteError::of_topic(reason, Some(reason)));
         }
     }
 }
 
 struct Connection {
-    inbound: Arc<Inbound>,
+    inbound: StdArc<Inbound>,
     last_position: Option<Position>,
 }
 
@@ -174,8 +184,11 @@ impl Drop for Connection {
 
 /// The private state of a connection's turn.
 struct Receiver {
-    inbound: Arc<Inbound>,
+    inbound: StdArc<Inbound>,
     publisher: Arc<Publisher>,
+    ledger: Arc<ManagedLedger<PendingPublish>>,
+    /// The number of queued appends up to which entries are published. The rest is left to local producers.
+    max_queued: usize,
     stamper: Stamper,
     producer: Producer,
     duplicates_up_to: Option<Position>,
@@ -214,14 +227,21 @@ impl Receiver {
 impl Work for Receiver {
     fn step(&mut self, _turn: &Turn<Self>, demand: Demand) -> Next {
         self.is_paused &= !demand.contains(RESUMED);
+        // With nothing in flight, no completion would wake this turn, so it must publish one entry.
+        let is_idle = self.inbound.appending.lock().is_empty();
+        let capacity = self.max_queued.saturating_sub(self.ledger.queued()).max(is_idle.into());
+        let is_blocked = self.is_paused || capacity == 0;
         let mut inbox = self.inbound.inbox.lock();
-        inbox.is_delayed = self.is_paused || has_callback_debt();
-        if self.is_paused {
+        inbox.is_delayed = is_blocked || has_callback_debt();
+        if is_blocked {
             return Next::Idle;
         }
-        let (batch, has_more) = (inbox.batches.pop_front(), !inbox.batches.is_empty());
+        let Some(mut batch) = inbox.batches.pop_front() else { return Next::Idle };
+        if batch.len() > capacity {
+            inbox.batches.push_front(batch.split_off(capacity));
+        }
+        let has_more = !inbox.batches.is_empty();
         drop(inbox);
-        let Some(batch) = batch else { return Next::Idle };
         let received = self.receive(&batch);
         drop_all(batch);
         if let Err((position, cause)) = received {
@@ -237,7 +257,7 @@ impl Work for Receiver {
     }
 
     fn stranded(Stranded { mut ownership, why }: Stranded<Self>) {
-        let inbound = ownership.with(|receiver| Arc::clone(&receiver.inbound));
+        let inbound = ownership.with(|receiver| StdArc::clone(&receiver.inbound));
         inbound.fail(RemoteError::retryable(format!("its job was {why}")));
     }
 }

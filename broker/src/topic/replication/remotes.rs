@@ -8,7 +8,7 @@ use std::time::Duration;
 use folio_ledger::{CursorError, Done, ManagedLedger, Position};
 use folio_sync::{Arc, Executor, Mutex};
 
-use super::change::Change;
+use super::change::{Change, Target};
 use crate::backlog::CursorKind;
 use crate::error::{CloseReason, ReplicationError};
 use crate::options::{PayloadFormat, RemoteOptions};
@@ -40,6 +40,7 @@ struct Slot {
 
 #[derive(Default)]
 struct State {
+    /// A slot stays after its remote is removed, because it records how far the stream has got.
     slots: BTreeMap<String, Slot>,
     queue: VecDeque<(String, Operation, Reply)>,
     /// Whether an operation is in progress.
@@ -75,9 +76,8 @@ impl Remotes {
 
     /// Returns the progress of the remote `name`, creating its slot if necessary.
     pub(super) fn progress(&self, name: &str) -> Arc<Mutex<Progress>> {
-        // Earlier owners may have sent entries that the log has since lost, but only from earlier ledgers.
-        let first_own_ledger = self.ledger.epoch().cast_signed() - 1;
-        let max_sent = self.ledger.last_confirmed().max(Position { ledger: first_own_ledger, entry: -1 });
+        // Earlier owners can have sent only entries of earlier ledgers, even if the log has since lost them.
+        let max_sent = Position { ledger: self.ledger.epoch().cast_signed() - 1, entry: -1 };
         let new_slot = || Slot { progress: Arc::new(Mutex::new(Progress::new(max_sent))), replicator: None };
         Arc::clone(&self.state.lock().slots.entry(name.to_owned()).or_insert_with(new_slot).progress)
     }
@@ -113,12 +113,6 @@ impl Remotes {
         };
         drop(state);
         drop(unused);
-    }
-
-    /// Drops the statistics of a removed remote.
-    pub(super) fn forget(&self, name: &str) {
-        let slot = self.state.lock().slots.remove(name);
-        drop(slot);
     }
 
     /// Notifies the replicators that more entries may be read.
@@ -181,31 +175,29 @@ impl Remotes {
         }
     }
 
-    /// Returns the name of the remote's cursor and its settings after `operation`, unless it changes nothing.
-    fn plan(
-        &self,
-        name: &str,
-        operation: Operation,
-    ) -> Result<Option<(String, Option<StoredRemote>)>, ReplicationError> {
+    /// Returns the name of the remote's cursor and what `operation` does to it, unless it changes nothing.
+    fn plan(&self, name: &str, operation: Operation) -> Result<Option<(String, Target)>, ReplicationError> {
         let Some((cursor, stored)) = self.stored().find(|(_, stored)| stored.options.name() == name) else {
             let Operation::Add(options) = operation else {
                 return Err(ReplicationError::NotFound(name.to_owned()));
             };
             let cursor =
                 CursorKind::Remote.unused_name(&self.ledger, name).map_err(ReplicationError::stored)?;
-            return Ok(Some((cursor, Some(StoredRemote { options, is_paused: false }))));
+            return Ok(Some((cursor, Target::Create(StoredRemote { options, is_paused: false }))));
         };
         let state = self.progress(name).lock().state;
         let target = match operation {
-            Operation::Add(options) => Some(StoredRemote { options, ..stored.clone() }),
-            Operation::Pause => Some(StoredRemote { is_paused: true, ..stored.clone() }),
-            Operation::Resume => Some(StoredRemote { is_paused: false, ..stored.clone() }),
-            Operation::Remove => None,
+            Operation::Add(options) => StoredRemote { options, ..stored.clone() },
+            Operation::Pause => StoredRemote { is_paused: true, ..stored.clone() },
+            Operation::Resume => StoredRemote { is_paused: false, ..stored.clone() },
+            Operation::Remove => return Ok(Some((cursor, Target::Remove))),
             Operation::RestartIfStopped if state != RemoteState::Stopped => return Ok(None),
-            Operation::Restart | Operation::RestartIfStopped => return Ok(Some((cursor, Some(stored)))),
+            Operation::Restart | Operation::RestartIfStopped => {
+                return Ok(Some((cursor, Target::Update(stored))));
+            }
         };
-        let is_unchanged = state == RemoteState::Connected && target == Some(stored);
-        Ok((!is_unchanged).then_some((cursor, target)))
+        let is_unchanged = state == RemoteState::Connected && target == stored;
+        Ok((!is_unchanged).then_some((cursor, Target::Update(target))))
     }
 
     /// Records why the remote `name` has no replicator, and arranges a restart if that can help.

@@ -5,7 +5,6 @@ use folio_ledger::Position;
 use folio_wire::{Entry, ReplicaBuffer};
 
 use crate::consumer::Message;
-use crate::error::PublishError;
 use crate::publish::Publish;
 use crate::replicate::ReplicationStream;
 use crate::util::stamp::{SHADOW_PROPERTY, SOURCE_PROPERTY, Stamp};
@@ -88,7 +87,7 @@ impl Stamper {
     fn push(&mut self, message: &Message, buffer: &mut ReplicaBuffer) -> Result<(), String> {
         let entry = Entry::parse_trusted(&message.payload).map_err(|error| error.to_string())?;
         // The topic's limit ignores metadata here, so that stamping cannot push an entry over it.
-        check_size(entry.payload.len(), self.max_payload_bytes)?;
+        check_size(entry.payload.len(), self.max_payload_bytes, "the topic's `max_message_bytes`")?;
         let has_transaction = entry.metadata.txn_least_bits.or(entry.metadata.txn_most_bits).is_some();
         let stripped = has_transaction.then(|| without_transaction(&message.payload)).transpose()?;
         let source = stripped.as_deref().unwrap_or(&message.payload);
@@ -99,7 +98,7 @@ impl Stamper {
             Some(topic) => buffer.push(source, cluster, &[stamp, (SHADOW_PROPERTY, topic)]),
         };
         let bytes = bytes.map_err(|error| error.to_string())?;
-        check_size(bytes, self.max_entry_bytes)?;
+        check_size(bytes, self.max_entry_bytes, "the store's `max_entry_bytes`")?;
         self.growth = bytes - source.len();
         self.buffered.push((bytes, entry.metadata.messages()));
         Ok(())
@@ -120,8 +119,9 @@ impl Stamper {
     }
 }
 
-fn check_size(bytes: usize, most: usize) -> Result<(), String> {
-    if bytes > most { Err(PublishError::TooLarge { bytes, most }.to_string()) } else { Ok(()) }
+#[inline]
+fn check_size(bytes: usize, max: usize, setting: &str) -> Result<(), String> {
+    if bytes > max { Err(format!("it has {bytes} bytes, which exceeds {setting} of {max}")) } else { Ok(()) }
 }
 
 #[cold]
