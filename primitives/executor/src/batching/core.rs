@@ -269,7 +269,7 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
         }
         if progress.found_all && progress.items < self.limits.linger.below {
             // This batch's tasks count as pending until the turn ends.
-            self.limits.linger.pause(|| self.queue.word().pending() - progress.items);
+            self.limits.linger.pause(turn.consumer_state(), || self.queue.word().pending() - progress.items);
         }
         let (ended, word) = turn.end();
         self.complete_flushes(word);

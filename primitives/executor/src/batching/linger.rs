@@ -5,12 +5,16 @@ use folio_sync::{hint, thread};
 /// The maximum number of spin rounds in one pause, which bounds the delay of the delegate's other jobs.
 const MAX_ROUNDS: u32 = 8;
 
+/// The number of pauses that are skipped after one in which tasks arrived slowly.
+const SKIPPED_PAUSES: u32 = 15;
+
 /// A short pause after a small batch, which lets more tasks accumulate for the next one.
 ///
 /// After a batch of fewer than `below` tasks, the thread issues a round of `spins` spin-loop hints. It spins
 /// again, for up to eight rounds in all, while at least two tasks arrive per five hints and fewer than
 /// `below` are waiting. If no task arrives at all, it yields `yields` times, in case the producers are
-/// waiting for its core. A batch that reached its item or weight limit does not linger.
+/// waiting for its core. If tasks arrive in the first round, but slowly, the next 15 pauses are skipped. A
+/// batch that reached its item or weight limit does not linger.
 ///
 /// The pause comes after the batch's tasks have run, so it does not delay them. Under load, it stops the
 /// worker from pulling each task out of its producer's CPU cache as soon as it is written, which costs both
@@ -29,17 +33,26 @@ impl Linger {
     /// Disables lingering.
     pub const OFF: Self = Self { below: 0, spins: 0, yields: 0 };
 
-    /// Pauses the thread. `waiting` returns the number of tasks for the next batch, which must not decrease.
-    pub(super) fn pause(self, mut waiting: impl FnMut() -> u32) {
+    /// Pauses the thread, unless `skips` is above 0. `skips` counts down from one call to the next.
+    ///
+    /// `waiting` returns the number of tasks for the next batch, which must not decrease.
+    pub(super) fn pause(self, skips: &mut u32, mut waiting: impl FnMut() -> u32) {
+        if *skips > 0 {
+            *skips -= 1;
+            return;
+        }
         let initial = waiting();
         let mut current = initial;
-        for _ in 0..MAX_ROUNDS {
+        for round in 0..MAX_ROUNDS {
             for _ in 0..self.spins {
                 hint::spin_loop();
             }
             let previous = std::mem::replace(&mut current, waiting());
             // Slow arrivals suggest that the producers are waiting for their earlier tasks to run.
             let is_slow = u64::from(current - previous) * 5 < u64::from(self.spins.max(1)) * 2;
+            if is_slow && round == 0 && current > initial {
+                *skips = SKIPPED_PAUSES;
+            }
             if is_slow || current >= self.below {
                 break;
             }
@@ -72,10 +85,31 @@ mod tests {
     #[test]
     fn pause_adapts_to_the_arrival_rate() {
         for (arrivals_per_round, rounds, yields) in [(0, 1, 1), (11, 1, 0), (12, 8, 0), (128, 2, 0)] {
-            let (before, mut round) = (idled(), 0..);
-            Linger::default().pause(|| round.next().unwrap() * arrivals_per_round);
-            let spent = (idled().spins - before.spins, idled().yields - before.yields);
+            let spent = pause(&mut 0, |round| round * arrivals_per_round);
             assert_eq!(spent, (30 * rounds, yields), "{arrivals_per_round} arrivals per round");
         }
+    }
+
+    #[test]
+    fn slow_arrivals_skip_the_next_15_pauses() {
+        let mut skips = 0;
+        let paused: Vec<_> = (0..33).filter(|_| pause(&mut skips, |round| round) != (0, 0)).collect();
+        assert_eq!(paused, [0, 16, 32]);
+    }
+
+    #[test]
+    fn a_pause_without_arrivals_or_with_a_burst_skips_none() {
+        for burst in [0, 12] {
+            let mut skips = 0;
+            pause(&mut skips, |round| if round == 0 { 0 } else { burst });
+            assert_eq!(skips, 0, "a burst of {burst}");
+        }
+    }
+
+    /// Returns the spins and yields of one pause. `waiting` maps the rounds so far to the tasks that wait.
+    fn pause(skips: &mut u32, waiting: impl Fn(u32) -> u32) -> (u64, u64) {
+        let (before, mut rounds) = (idled(), 0..);
+        Linger::default().pause(skips, || waiting(rounds.next().unwrap()));
+        (idled().spins - before.spins, idled().yields - before.yields)
     }
 }

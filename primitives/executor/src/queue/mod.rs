@@ -144,6 +144,8 @@ pub(crate) enum Next<T> {
 struct Place<T, const N: usize> {
     /// The ticket of the next item.
     head: u32,
+    /// See [`Turn::consumer_state`].
+    state: u32,
     /// The block of the item before `head`, or of `head` itself; null before the first turn.
     block: *mut Block<T, N>,
     /// The oldest block that has not been freed: `block` or an earlier one.
@@ -191,6 +193,7 @@ impl<T, const N: usize> Queue<T, N> {
             }),
             consumer: CachePadded::new(UnsafeCell::new(Place {
                 head: 0,
+                state: 0,
                 block: ptr::null_mut(),
                 oldest: ptr::null_mut(),
             })),
@@ -483,6 +486,11 @@ impl<T, const N: usize> Turn<'_, T, N> {
     /// Returns `true` if `SHUT` was set when the turn began.
     pub(crate) fn is_shut(&self) -> bool {
         self.shut
+    }
+
+    /// Returns a value, initially 0, that is passed from turn to turn in a cache line that producers do not use.
+    pub(crate) fn consumer_state(&mut self) -> &mut u32 {
+        &mut self.place.state
     }
 
     /// Returns the head slot, advancing to the next block if needed. The head's ticket must be claimed.

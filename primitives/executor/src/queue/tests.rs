@@ -71,6 +71,17 @@ fn turn_reports_an_earlier_shutdown() {
 }
 
 #[test]
+fn consumer_state_passes_to_the_next_turn() {
+    let queue = Queue::<(), 2>::new();
+    assert!(queue.push((), 0, MOST).is_ok());
+    for turns in 0..3 {
+        let mut turn = queue.begin().unwrap();
+        assert_eq!(std::mem::replace(turn.consumer_state(), turns + 1), turns);
+        assert_eq!(turn.end().0, Ended::Again);
+    }
+}
+
+#[test]
 fn producer_of_an_unwritten_head_schedules_the_next_turn() {
     let queue = Queue::new();
     assert!(queue.push((), 7, MOST).is_ok());
