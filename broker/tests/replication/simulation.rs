@@ -162,6 +162,8 @@ impl World {
         self.us.shelf.fail(fails);
         self.us.shelf.answer_reads();
         self.us.shelf.fail(false);
+        // If the read of a gap fails, the cache reads the whole range from storage, which may succeed.
+        self.must_back_off &= self.us.cache.options().budget == 0 || self.us.shelf.held_reads() == 0;
         self.orphaned_reads = 0;
         assert_eq!(self.sends(), sends, "O5: entries were sent from the read's callback");
     }
