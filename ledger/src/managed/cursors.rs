@@ -51,7 +51,7 @@ pub struct CursorInfo {
     /// The error that makes the cursor unusable, if any.
     pub error: Option<CursorError>,
     /// The cursor's [properties](ManagedCursor::properties). Empty if they cannot be decoded.
-    pub properties: Arc<Properties>,
+    pub properties: Properties,
 }
 
 /// A pending call to [`ManagedLedger::open_cursor`].
@@ -142,7 +142,7 @@ impl<T: Send + 'static> ManagedLedger<T> {
                 (persist.is_open, persist.unpersisted_acks, persist.close_reason.clone());
             let properties = Arc::clone(&inner.properties);
             drop(inner);
-            let mark_deleted = core.position_of(first);
+            let (mark_deleted, properties) = (core.position_of(first), Properties::clone(&properties));
             Some(CursorInfo { name, mark_deleted, backlog, is_open, left_out, error, properties })
         };
         durable.into_iter().filter_map(info).collect()
