@@ -5,7 +5,7 @@
 //!
 //! # Guarantees
 //!
-//! - On one connection, entries are sent in ascending order, and only the [filter](filter) omits any.
+//! - On one connection, entries are sent in ascending order, and only the [`filter`] omits any.
 //! - Each connection starts at the first unacknowledged entry.
 //! - The cursor passes an entry only after the remote has acknowledged it or the filter has omitted it.
 //! - A running replicator with a backlog always has a wake-up: a queued turn, a read or a connection attempt
@@ -34,7 +34,7 @@
 //!
 //! # Limits
 //!
-//! Memory is bounded by the [window](window) and one read. Nothing is read without a connection.
+//! Memory is bounded by the [`window`] and one read. Nothing is read without a connection.
 
 mod clusters;
 mod filter;
