@@ -5,7 +5,7 @@ use folio_sync::{hint, thread};
 /// The maximum number of spin rounds in one pause, which bounds the delay of the delegate's other jobs.
 const MAX_ROUNDS: u32 = 8;
 
-/// The number of pauses that are skipped after one in which tasks arrived slowly.
+/// The number of pauses that are skipped after one that collected only a short burst of tasks.
 const SKIPPED_PAUSES: u32 = 15;
 
 /// A short pause after a small batch, which lets more tasks accumulate for the next one.
@@ -13,8 +13,9 @@ const SKIPPED_PAUSES: u32 = 15;
 /// After a batch of fewer than `below` tasks, the thread issues a round of `spins` spin-loop hints. It spins
 /// again, for up to eight rounds in all, while at least two tasks arrive per five hints and fewer than
 /// `below` are waiting. If no task arrives at all, it yields `yields` times, in case the producers are
-/// waiting for its core. If tasks arrive in the first round, but slowly, the next 15 pauses are skipped. A
-/// batch that reached its item or weight limit does not linger.
+/// waiting for its core. If a few tasks arrive, all in the first half of the first round, the producers are
+/// probably waiting for their tasks to run, so the next 15 pauses are skipped. A batch that reached its item or
+/// weight limit does not linger.
 ///
 /// The pause comes after the batch's tasks have run, so it does not delay them. Under load, it stops the
 /// worker from pulling each task out of its producer's CPU cache as soon as it is written, which costs both
@@ -43,17 +44,25 @@ impl Linger {
         }
         let initial = waiting();
         let mut current = initial;
-        for round in 0..MAX_ROUNDS {
-            for _ in 0..self.spins {
+        let mut spin = |hints| {
+            for _ in 0..hints {
                 hint::spin_loop();
             }
-            let previous = std::mem::replace(&mut current, waiting());
-            // Slow arrivals suggest that the producers are waiting for their earlier tasks to run.
-            let is_slow = u64::from(current - previous) * 5 < u64::from(self.spins.max(1)) * 2;
-            if is_slow && round == 0 && current > initial {
-                *skips = SKIPPED_PAUSES;
+            waiting()
+        };
+        let halfway = spin(self.spins / 2);
+        for round in 0..MAX_ROUNDS {
+            let hints = if round == 0 { self.spins.div_ceil(2) } else { self.spins };
+            let previous = std::mem::replace(&mut current, spin(hints));
+            if current >= self.below {
+                break;
             }
-            if is_slow || current >= self.below {
+            if u64::from(current - previous) * 5 < u64::from(self.spins.max(1)) * 2 {
+                // A slow producer keeps submitting, and its batches gain from pauses. One that has reached its
+                // limit of tasks in flight stops, and pauses only delay it.
+                if round == 0 && halfway > initial && current == halfway {
+                    *skips = SKIPPED_PAUSES;
+                }
                 break;
             }
         }
@@ -85,31 +94,32 @@ mod tests {
     #[test]
     fn pause_adapts_to_the_arrival_rate() {
         for (arrivals_per_round, rounds, yields) in [(0, 1, 1), (11, 1, 0), (12, 8, 0), (128, 2, 0)] {
-            let spent = pause(&mut 0, |round| round * arrivals_per_round);
+            let spent = pause(&mut 0, |spins| spins * arrivals_per_round / 30);
             assert_eq!(spent, (30 * rounds, yields), "{arrivals_per_round} arrivals per round");
         }
     }
 
     #[test]
-    fn slow_arrivals_skip_the_next_15_pauses() {
+    fn a_short_burst_skips_the_next_15_pauses() {
         let mut skips = 0;
-        let paused: Vec<_> = (0..33).filter(|_| pause(&mut skips, |round| round) != (0, 0)).collect();
+        let paused: Vec<_> = (0..33).filter(|_| pause(&mut skips, |spins| spins.min(8)) != (0, 0)).collect();
         assert_eq!(paused, [0, 16, 32]);
     }
 
     #[test]
-    fn a_pause_without_arrivals_or_with_a_burst_skips_none() {
-        for burst in [0, 12] {
+    fn other_arrival_patterns_skip_no_pause() {
+        for waiting in [[0, 0, 0], [0, 8, 9], [0, 12, 12]] {
             let mut skips = 0;
-            pause(&mut skips, |round| if round == 0 { 0 } else { burst });
-            assert_eq!(skips, 0, "a burst of {burst}");
+            pause(&mut skips, |spins| waiting[spins.min(30) as usize / 15]);
+            assert_eq!(skips, 0, "{waiting:?} tasks waiting");
         }
     }
 
-    /// Returns the spins and yields of one pause. `waiting` maps the rounds so far to the tasks that wait.
+    /// Returns the spins and yields of one pause. `waiting` maps the spins so far to the tasks that wait.
     fn pause(skips: &mut u32, waiting: impl Fn(u32) -> u32) -> (u64, u64) {
-        let (before, mut rounds) = (idled(), 0..);
-        Linger::default().pause(skips, || waiting(rounds.next().unwrap()));
-        (idled().spins - before.spins, idled().yields - before.yields)
+        let before = idled();
+        let spins = || idled().spins - before.spins;
+        Linger::default().pause(skips, || waiting(spins().try_into().expect("a pause is short")));
+        (spins(), idled().yields - before.yields)
     }
 }
