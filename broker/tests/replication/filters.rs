@@ -83,7 +83,7 @@ fn copy_keeps_its_metadata_but_not_its_transaction() {
     run(&[&us, &eu]);
     let copies = log(&eu, &eu.topic());
     let Entry { metadata, payload, .. } = Entry::parse(&copies[0].payload).unwrap();
-    assert_eq!((payload, metadata.producer_name, metadata.sequence_id), (&b"message"[..], "somebody", 7));
+    assert_eq!((payload, metadata.producer_name, metadata.sequence_id), (&b"message"[..], "producer", 7));
     assert_eq!(
         (metadata.properties.get("trace"), metadata.partition_key),
         (Some(&b"7"[..]), Some(&b"key"[..]))

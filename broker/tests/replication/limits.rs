@@ -26,7 +26,7 @@ fn entries_and_bytes_in_flight_are_bounded() {
     }
 }
 
-/// 11.6, 22: a read is limited by the messages and bytes that the rate allows, and none starts at 0.
+/// A read is limited by the messages and bytes that the rate allows, and none starts at 0.
 #[test]
 fn rate_limit_bounds_each_second() {
     for rate in [PublishRate { messages: 5, bytes: 0 }, PublishRate { messages: 0, bytes: 5 * entry_bytes() }]
@@ -60,7 +60,7 @@ fn batch_above_the_rate_delays_later_entries() {
     assert_eq!(source.remote.sent(), [1]);
 }
 
-/// 11.6, 22: a congested remote gets one entry at a time.
+/// A congested remote gets one entry at a time.
 #[test]
 fn congested_remote_gets_one_entry_at_a_time() {
     let mut source = Source::uncached(|_| ());

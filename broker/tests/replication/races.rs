@@ -1,6 +1,6 @@
 //! The races between a replicator's reads, sends, acknowledgements, failures and termination.
 //!
-//! The labels are the case numbers of 11.6.
+//! The number before a description identifies the race that the test covers.
 
 use std::time::Duration;
 

@@ -1,4 +1,6 @@
-//! Replicates a topic under seeded faults, and checks the invariants O1 to O16 of 11.5.
+//! Replicates a topic under seeded faults, and checks the guarantees of the `replicate` module.
+//!
+//! The labels O1 to O16 group the assertions of one invariant.
 
 use std::time::Duration;
 

@@ -475,7 +475,7 @@ pub(crate) fn publish(producer: &mut Producer, sequences: impl IntoIterator<Item
 
 /// Publishes a message that says something more.
 pub(crate) fn send<'a>(producer: &mut Producer, sequence: u64, say: impl FnOnce(&mut Metadata<'a>)) {
-    let mut metadata = Metadata::new("somebody", sequence, 0);
+    let mut metadata = Metadata::new("producer", sequence, 0);
     say(&mut metadata);
     let entry = Entry::new(metadata, b"message").encode().expect("it can be written");
     let _goes_on = producer.publish(Publish::new(sequence, entry.into()));
