@@ -38,11 +38,22 @@ impl<T, E: Unanswered> Promise<T, E> {
 
     /// Completes the future with `result` and wakes the task that awaits it.
     pub fn complete(self, result: Result<T, E>) {
-        self.set_result(result);
+        self.offer(result);
     }
 
-    /// Stores `result` and wakes the task. Does nothing if the promise is already completed.
-    fn set_result(&self, result: Result<T, E>) {
+    /// Returns `true` if the future has returned its result.
+    pub fn is_received(&self) -> bool {
+        matches!(*self.0.lock(), State::Taken)
+    }
+
+    /// Returns `true` if the future was dropped without having returned a result.
+    pub fn is_cancelled(&self) -> bool {
+        Arc::strong_count(&self.0) == 1 && !self.is_received()
+    }
+
+    /// Completes the future like [`complete`](Self::complete), but keeps the promise, which can then tell
+    /// whether the result [was received](Self::is_received). Does nothing if it is already completed.
+    pub fn offer(&self, result: Result<T, E>) {
         let mut state = self.0.lock();
         let State::Waiting(waker) = &mut *state else { return };
         let waker = waker.take();
@@ -56,7 +67,7 @@ impl<T, E: Unanswered> Promise<T, E> {
 
 impl<T, E: Unanswered> Drop for Promise<T, E> {
     fn drop(&mut self) {
-        self.set_result(Err(E::unanswered()));
+        self.offer(Err(E::unanswered()));
     }
 }
 
@@ -81,8 +92,11 @@ pub type AppendFuture = Answer<Position, AppendError>;
 
 /// A future that resolves to the result of an operation that has already started.
 ///
-/// It works with any executor. Without one, use [`wait`](crate::wait()). Dropping the future does not cancel
-/// the operation.
+/// It works with any executor. Without one, use [`wait`](crate::wait()).
+///
+/// # Cancel safety
+/// Dropping the future does not cancel the operation, but discards its result. To wait again after a timeout,
+/// await `&mut answer`.
 ///
 /// # Panics
 /// Panics if polled after it has completed.

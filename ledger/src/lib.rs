@@ -5,39 +5,26 @@
 //! acknowledged it. The cursor methods use "delete" to mean "acknowledge".
 //!
 //! ```
-//! use bytes::Bytes;
-//! use folio_executor::OrderedExecutor;
-//! use folio_ledger::storage::{MemoryMetadata, MemoryStorage};
-//! use folio_ledger::{
-//!     CacheOptions, CursorOptions, FactoryParts, LedgerFactory, LedgerOptions, Promises, ask, wait,
-//! };
+//! use folio_ledger::{LedgerFactory, ask, wait};
 //!
-//! let pool = OrderedExecutor::builder().threads(2).build()?;
-//! let (log, metadata) = (MemoryStorage::new(), MemoryMetadata::new());
-//! let parts = FactoryParts::ordered(&pool, log, metadata, CacheOptions::default())?;
-//! let factory = LedgerFactory::new(LedgerOptions::default(), parts)?;
-//! let ledger = wait(ask(|done| factory.open("orders", Promises, done)))?;
-//! let cursor = wait(ask(|done| ledger.open_cursor("billing", CursorOptions::default(), || (), done)))?;
+//! let factory = LedgerFactory::in_memory()?; // or `LedgerFactory::open_dir("data")`
+//! let ledger = wait(factory.ledger("orders"))?;
+//! let cursor = wait(ledger.durable_cursor("billing"))?;
 //!
-//! wait(ledger.append_future(Bytes::from_static(b"hello")))?;
+//! wait(ledger.append_future("hello".into()))?;
 //! let entries = wait(ask(|done| cursor.read_or_wait(100, Vec::new(), |read| done.complete(read))))?;
 //! assert_eq!(entries[0].payload, "hello");
 //! cursor.mark_delete(cursor.position())?;
-//!
-//! drop((entries, cursor, ledger));
-//! wait(ask(|done| factory.shutdown(done)))?;
-//! drop(factory);
-//! let _unfinished = pool.join();
+//! wait(factory.close())?;
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
 //! # API overview
 //!
-//! - **Choose a store** from [`storage`]: [`MemoryStorage`](storage::MemoryStorage) and
-//!   [`MemoryMetadata`](storage::MemoryMetadata), or [`FileStorage`](storage::FileStorage) and
-//!   [`RedbMetadata`](storage::RedbMetadata).
-//! - **Open a managed ledger** with a [`LedgerFactory`], built from [`FactoryParts::ordered`] and
-//!   [`LedgerOptions`].
+//! - **Open a store** with [`LedgerFactory::open_dir`], [`LedgerFactory::in_memory`] or
+//!   [`LedgerFactory::builder`]. To supply your own threads, timers or clock, use [`LedgerFactory::new`].
+//! - **Open a managed ledger** with [`LedgerFactory::ledger`], or with [`LedgerFactory::open_with`] to choose
+//!   the [`LedgerOptions`] and the sink. [`LedgerFactory::list`] returns the stored ones.
 //! - **Append** with [`ManagedLedger::append_future`] and the [`Promises`] sink, or with
 //!   [`ManagedLedger::append`] and either [`Callbacks`] or your own [`AppendSink`].
 //! - **Open a cursor** with [`ManagedLedger::open_cursor`] (durable) or [`ManagedLedger::cursor`]
@@ -68,6 +55,8 @@ mod catalog;
 mod compat;
 mod cursor;
 mod done;
+#[cfg(not(any(loom, shuttle)))]
+mod embedded;
 mod encoding;
 mod error;
 mod future;
@@ -82,6 +71,7 @@ mod repair;
 pub mod storage;
 mod storage_reader;
 mod tail;
+mod task;
 #[cfg(not(any(loom, shuttle)))]
 mod wait;
 
@@ -91,6 +81,8 @@ pub use cursor::{
     Replayed, ScanError, ScanOptions, ScanOutcome, WritePause,
 };
 pub use done::{Done, Unanswered};
+#[cfg(not(any(loom, shuttle)))]
+pub use embedded::{FactoryBuilder, StartError};
 pub use encoding::Properties;
 pub use error::{
     AppendError, ConfigError, LedgerError, LedgerOpenError, MAX_NAME_BYTES, Mismatch, ReadError,
@@ -102,12 +94,13 @@ pub use future::{Answer, AppendFuture, Promise, Promises, ask};
 pub use inspect::inspect;
 pub use managed::{
     CursorInfo, CursorOptions, FactoryParts, Handover, LedgerFactory, LedgerOptions, LedgerState,
-    LedgerStatistics, ManagedLedger, Workers,
+    LedgerStatistics, ManagedLedger, StoredLedger, Workers,
 };
-pub use position::{Entry, Position};
+pub use position::{Entry, ParsePositionError, Position};
 #[cfg(not(any(loom, shuttle)))]
 pub use repair::{RepairError, RepairReport, release_rescued, repair};
 pub use tail::Wait;
+pub use task::detach;
 #[cfg(not(any(loom, shuttle)))]
 pub use wait::wait;
 

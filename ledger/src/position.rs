@@ -1,6 +1,7 @@
 //! Entries and their positions.
 
 use std::fmt;
+use std::str::FromStr;
 
 use bytes::Bytes;
 use folio_cache::{InFlight, ReadEntry};
@@ -17,6 +18,7 @@ use folio_cache::{InFlight, ReadEntry};
 /// let first = Position { ledger: 3, entry: 0 };
 /// assert!(first < first.next());
 /// assert_eq!(first.to_string(), "3:0");
+/// assert_eq!("3:0".parse(), Ok(first));
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Position {
@@ -43,6 +45,27 @@ impl fmt::Display for Position {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}:{}", self.ledger, self.entry)
     }
+}
+
+impl FromStr for Position {
+    type Err = ParsePositionError;
+
+    /// Parses the `ledger:entry` form that `Display` writes. Surrounding whitespace is ignored.
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let id = |id: &str| id.parse().ok().filter(|id| *id >= -1);
+        let parsed = text.trim().split_once(':').and_then(|(ledger, entry)| id(ledger).zip(id(entry)));
+        parsed.map(|(ledger, entry)| Self { ledger, entry }).ok_or_else(|| {
+            // The text may be arbitrarily long.
+            ParsePositionError { text: text.chars().take(64).collect() }
+        })
+    }
+}
+
+/// The error returned when a string is not a [`Position`].
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("invalid position {text:?}: expected `ledger:entry`, two 64-bit integers of at least -1")]
+pub struct ParsePositionError {
+    text: String,
 }
 
 /// An entry returned by a read.

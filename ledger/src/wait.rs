@@ -1,6 +1,5 @@
 //! Blocking on a future without an executor.
 
-use std::future::Future;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
@@ -20,9 +19,9 @@ impl Wake for Unpark {
 ///
 /// Do not call this from a ledger or broker callback, such as a sink, a listener or a [`Done`](crate::Done).
 /// The future may need the blocked thread to make progress, which would deadlock.
-pub fn wait<F: Future>(future: F) -> F::Output {
+pub fn wait<F: IntoFuture>(future: F) -> F::Output {
     let waker = Waker::from(Arc::new(Unpark(thread::current())));
-    let (mut future, mut context) = (pin!(future), Context::from_waker(&waker));
+    let (mut future, mut context) = (pin!(future.into_future()), Context::from_waker(&waker));
     loop {
         match future.as_mut().poll(&mut context) {
             Poll::Ready(output) => return output,

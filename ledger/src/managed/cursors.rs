@@ -6,6 +6,7 @@ use super::ledger::ManagedLedger;
 use crate::cursor::{CursorError, Listener, MAX_CURSOR_NAME_BYTES, ManagedCursor, check_properties};
 use crate::done::Done;
 use crate::encoding::Properties;
+use crate::future::{Answer, ask};
 use crate::position::Position;
 
 /// Options for opening a durable cursor.
@@ -71,18 +72,11 @@ impl<T: Send + 'static> ManagedLedger<T> {
     /// [`CursorError::AlreadyOpen`]. See [`cursor`](Self::cursor) for how `listener` is called.
     ///
     /// ```
-    /// # use bytes::Bytes;
-    /// # use folio_executor::OrderedExecutor;
-    /// # use folio_ledger::storage::{MemoryMetadata, MemoryStorage};
-    /// # use folio_ledger::{CacheOptions, CursorOptions, FactoryParts, LedgerFactory, LedgerOptions};
-    /// # use folio_ledger::{Promises, ask, wait};
-    /// # let pool = OrderedExecutor::builder().threads(1).build()?;
-    /// # let (log, metadata) = (MemoryStorage::new(), MemoryMetadata::new());
-    /// # let parts = FactoryParts::ordered(&pool, log, metadata, CacheOptions::default())?;
-    /// # let factory = LedgerFactory::new(LedgerOptions::default(), parts)?;
-    /// # let ledger = wait(ask(|done| factory.open("orders", Promises, done)))?;
+    /// # use folio_ledger::{CursorOptions, LedgerFactory, ask, wait};
+    /// # let factory = LedgerFactory::in_memory()?;
+    /// # let ledger = wait(factory.ledger("orders"))?;
     /// let cursor = wait(ask(|done| ledger.open_cursor("billing", CursorOptions::default(), || (), done)))?;
-    /// wait(ledger.append_future(Bytes::from_static(b"entry")))?;
+    /// wait(ledger.append_future("entry".into()))?;
     /// assert_eq!(cursor.skip(1)?, 1);
     /// wait(ask(|done| cursor.flush(done)))?; // The entry will not be redelivered after a restart.
     /// # drop((cursor, ledger, factory));
@@ -110,6 +104,14 @@ impl<T: Send + 'static> ManagedLedger<T> {
                 request.done.complete(Err(writer.rejection_error().into()));
             }
         });
+    }
+
+    /// [Opens or creates](Self::open_cursor) the durable cursor `name`, with default options and no listener.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the cursor is still created, and then closed.
+    pub fn durable_cursor(&self, name: &str) -> Answer<ManagedCursor, CursorError> {
+        ask(|done| self.open_cursor(name, CursorOptions::default(), || (), done))
     }
 
     /// Deletes the durable cursor `name`, and completes `done` once the deletion is persisted.

@@ -21,8 +21,11 @@ use super::pairing::PairingCheck;
 use crate::append::AppendSink;
 use crate::done::Done;
 use crate::error::{ConfigError, LedgerError, LedgerOpenError, MAX_NAME_BYTES};
+use crate::future::{Answer, Promise, Promises, ask};
 use crate::storage::{LogStorage, MetadataStore};
 
+#[cfg(not(any(loom, shuttle)))]
+use crate::embedded::OwnedResources;
 #[cfg(not(any(loom, shuttle)))]
 use folio_cache::{CacheOptions, CacheOptionsError};
 #[cfg(not(any(loom, shuttle)))]
@@ -166,6 +169,22 @@ struct Shared {
     pairing: PairingCheck,
     defaults: Mutex<Arc<LedgerOptions>>,
     registry: Mutex<LedgerRegistry>,
+    #[cfg(not(any(loom, shuttle)))]
+    owned: Option<OwnedResources>,
+}
+
+impl Shared {
+    fn new(defaults: LedgerOptions, parts: FactoryParts) -> Self {
+        Self {
+            ids: LedgerIdAllocator::new(Arc::clone(&parts.metadata), Arc::clone(&parts.timers)),
+            parts,
+            pairing: PairingCheck::default(),
+            defaults: Mutex::new(Arc::new(defaults)),
+            registry: Mutex::default(),
+            #[cfg(not(any(loom, shuttle)))]
+            owned: None,
+        }
+    }
 }
 
 /// Opens managed ledgers over one log store, one metadata store, one cache and one set of workers.
@@ -173,28 +192,16 @@ struct Shared {
 /// The factory is cheap to clone. Dropping it does not close the managed ledgers that it opened.
 ///
 /// ```
-/// use bytes::Bytes;
-/// use folio_executor::OrderedExecutor;
-/// use folio_ledger::storage::{MemoryMetadata, MemoryStorage};
-/// use folio_ledger::{CacheOptions, FactoryParts, LedgerFactory, LedgerOptions, Position};
-/// use folio_ledger::{Promises, ask, wait};
+/// use folio_ledger::{LedgerFactory, Position, ask, wait};
 ///
-/// let pool = OrderedExecutor::builder().threads(2).build()?;
-/// let (log, metadata) = (MemoryStorage::new(), MemoryMetadata::new());
-/// let parts = FactoryParts::ordered(&pool, log, metadata, CacheOptions::default())?;
-/// let factory = LedgerFactory::new(LedgerOptions::default(), parts)?;
-/// let ledger = wait(ask(|done| factory.open("orders", Promises, done)))?;
+/// let factory = LedgerFactory::in_memory()?;
+/// let ledger = wait(factory.ledger("orders"))?;
 ///
 /// let cursor = ledger.cursor(Position::EARLIEST, || ());
-/// assert_eq!(wait(ledger.append_future(Bytes::from_static(b"entry")))?.to_string(), "0:0");
+/// assert_eq!(wait(ledger.append_future("entry".into()))?.to_string(), "0:0");
 /// let entries = wait(ask(|done| cursor.read(100, Vec::new(), |read| done.complete(read))))?;
 /// assert_eq!(entries[0].payload, "entry");
-///
-/// // Drop the handles and shut down the factory before joining the workers.
-/// drop((entries, cursor, ledger));
-/// wait(ask(|done| factory.shutdown(done)))?;
-/// drop(factory);
-/// let _left = pool.join();
+/// wait(factory.close())?;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[derive(Clone)]
@@ -207,9 +214,23 @@ impl LedgerFactory {
     /// Returns [`ConfigError`] if an option is invalid.
     pub fn new(defaults: LedgerOptions, parts: FactoryParts) -> Result<Self, ConfigError> {
         defaults.validate()?;
-        let ids = LedgerIdAllocator::new(Arc::clone(&parts.metadata), Arc::clone(&parts.timers));
-        let (defaults, registry) = (Mutex::new(Arc::new(defaults)), Mutex::default());
-        Ok(Self(Arc::new(Shared { parts, ids, pairing: PairingCheck::default(), defaults, registry })))
+        Ok(Self(Arc::new(Shared::new(defaults, parts))))
+    }
+
+    /// Creates a factory that keeps `owned` alive. `defaults` must be valid.
+    #[cfg(not(any(loom, shuttle)))]
+    pub(crate) fn with_owned(defaults: LedgerOptions, parts: FactoryParts, owned: OwnedResources) -> Self {
+        Self(Arc::new(Shared { owned: Some(owned), ..Shared::new(defaults, parts) }))
+    }
+
+    #[cfg(not(any(loom, shuttle)))]
+    pub(crate) fn owned(&self) -> Option<&OwnedResources> {
+        self.0.owned.as_ref()
+    }
+
+    /// Returns the stores, cache, timers and workers that the factory uses.
+    pub fn parts(&self) -> &FactoryParts {
+        &self.0.parts
     }
 
     /// Replaces the default options. Managed ledgers that are already open are not affected.
@@ -247,6 +268,14 @@ impl LedgerFactory {
     ) {
         let options = Arc::clone(&self.0.defaults.lock());
         self.open_with(name, options, sink, done);
+    }
+
+    /// [Opens](Self::open) the managed ledger `name` for use with [`ManagedLedger::append_future`].
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the managed ledger is still opened, and then closed.
+    pub fn ledger(&self, name: &str) -> Answer<ManagedLedger<Promise>, LedgerOpenError> {
+        ask(|done| self.open(name, Promises, done))
     }
 
     /// Opens a managed ledger like [`open`](Self::open), but with `options` instead of the defaults.

@@ -1,6 +1,7 @@
 //! The handle of a managed ledger.
 
 use std::fmt;
+use std::time::Duration;
 
 use bytes::Bytes;
 use folio_cache::EntryCache;
@@ -13,7 +14,7 @@ use super::factory::{CloseFn, Registration};
 use super::span::LedgerSpan;
 use super::state::LedgerState;
 use super::submit::AppendSubmitter;
-use super::writer::{LedgerWriter, PropertyChange};
+use super::writer::{LedgerWriter, PropertyChange, Retention};
 use crate::append::{AppendRequest, AppendSink};
 use crate::cursor::{AckState, Acks, Listener, ManagedCursor};
 use crate::done::Done;
@@ -121,10 +122,12 @@ impl<T: Send + 'static> ManagedLedger<T> {
 
     /// Appends an entry and returns a future that resolves to the result.
     ///
-    /// The append proceeds even if the future is dropped or never polled. The future works with any executor.
+    /// The future works with any executor. It requires the [`Promises`](crate::Promises) sink, or a custom
+    /// sink whose token can be created from a [`Promise`], and is not available with
+    /// [`Callbacks`](crate::Callbacks).
     ///
-    /// This requires the [`Promises`](crate::Promises) sink, or a custom sink whose token can be created from
-    /// a [`Promise`]. It is not available with [`Callbacks`](crate::Callbacks).
+    /// # Cancel safety
+    /// The append proceeds even if the future is dropped or never polled.
     pub fn append_future(&self, payload: Bytes) -> AppendFuture
     where
         T: From<Promise>,
@@ -242,6 +245,19 @@ impl<T: Send + 'static> ManagedLedger<T> {
     /// Trimming also runs automatically whenever a ledger becomes eligible.
     pub fn trim(&self) {
         self.core.send_request(WriterRequest::Trim);
+    }
+
+    /// Replaces [`retention_time`](crate::LedgerOptions::retention_time) and
+    /// [`retention_bytes`](crate::LedgerOptions::retention_bytes) until the managed ledger is closed.
+    pub fn set_retention(&self, time: Option<Duration>, bytes: Option<u64>) {
+        self.post(move |writer, turn| writer.set_retention(turn, Retention::new(time, bytes)));
+    }
+
+    /// Rolls the current ledger over once its present entries are consumed, so that they can be trimmed.
+    ///
+    /// Does nothing if retention is unlimited. Entries count as consumed only if a cursor has existed.
+    pub fn reclaim(&self) {
+        self.core.send_request(WriterRequest::Reclaim);
     }
 
     /// Makes the entries that [`repair`](crate::repair()) rescued subject to normal trimming.

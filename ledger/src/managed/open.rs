@@ -29,11 +29,12 @@ use super::options::LedgerOptions;
 use super::pairing::{PairingCheck, accept_unlisted};
 use super::record::LedgerRecord;
 use super::stores::Stores;
-use super::{factory, task, wall_millis};
+use super::{factory, wall_millis};
 use crate::append::AppendSink;
 use crate::done::Done;
 use crate::error::LedgerOpenError;
 use crate::storage::{self, Change, Expected, LedgerInfo, LogStorage, MetadataStore, StoreError};
+use crate::task::detach;
 
 /// The stores and services that a managed ledger uses.
 #[derive(Clone)]
@@ -205,7 +206,7 @@ impl<T: Send + 'static> OpenOp<T> {
             metadata: Arc::clone(&self.context.metadata),
         });
         self.then(
-            |_, done| task::spawn(async move { done.complete(Ok(calls.await)) }),
+            |_, done| detach(async move { done.complete(Ok(calls.await)) }),
             |op, result| match result {
                 Ok(result) => next(op, result),
                 Err(error) => op.fail(error),

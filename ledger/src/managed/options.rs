@@ -9,7 +9,8 @@ use folio_sync::{Arc, Executor};
 use super::submit::Handover;
 use crate::error::{ConfigError, MAX_QUEUED_LIMIT};
 
-/// Settings of a managed ledger, fixed when it is opened.
+/// Settings of a managed ledger. Only the [retention](crate::ManagedLedger::set_retention) can change while
+/// it is open.
 ///
 /// Caching is configured separately, on the [`CacheManager`](folio_cache::CacheManager).
 #[derive(Clone)]

@@ -14,12 +14,13 @@ use folio_sync::{Arc, Mutex};
 use super::ids::{LedgerIdAllocator, NEXT_LEDGER_KEY};
 use super::record::LedgerRecord;
 use super::stores::Stores;
-use super::{parse_record_key, record_key, task};
+use super::{parse_record_key, record_key};
 use crate::done::Done;
 use crate::encoding::{put_varint, read_bool, read_varint, read_varint_i64};
 use crate::error::{LedgerOpenError, Mismatch};
 use crate::future::ask;
 use crate::storage::{Change, Expected, LedgerInfo, StoreError};
+use crate::task::detach;
 
 pub(crate) const PAIRING_KEY: &str = "folio-store-id";
 
@@ -117,7 +118,7 @@ impl PairingCheck {
                 done.complete(result.clone());
             }
         });
-        task::spawn(async move {
+        detach(async move {
             let mut result = check_and_pair(&stores, &ids).await;
             for _ in 0..RETRIES {
                 if matches!(result, Err(LedgerOpenError::Contended | LedgerOpenError::Mismatch(_))) {
@@ -173,7 +174,10 @@ async fn check_and_pair(stores: &Stores, ids: &LedgerIdAllocator) -> Result<i64,
 /// Returns the named record, or an empty one if it does not exist.
 ///
 /// Returns `None` if the record is unreadable, so that only its own managed ledger fails to open.
-async fn readable_record(stores: &Stores, name: &str) -> Result<Option<LedgerRecord>, LedgerOpenError> {
+pub(super) async fn readable_record(
+    stores: &Stores,
+    name: &str,
+) -> Result<Option<LedgerRecord>, LedgerOpenError> {
     match stores.load_record(name).await {
         Ok(found) => Ok(Some(found.map(|(record, _)| record).unwrap_or_default())),
         Err(

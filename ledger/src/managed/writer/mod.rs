@@ -52,6 +52,7 @@ use crate::storage::{self, StoreError};
 
 pub(crate) use self::delete::{DeletionTracker, delete_ledger};
 pub(crate) use self::metadata_op::PropertyChange;
+pub(crate) use self::trim::Retention;
 
 /// The state machine of a managed ledger, driven by a [`Turn`].
 pub(crate) struct LedgerWriter<T: Send + 'static> {
@@ -61,6 +62,8 @@ pub(crate) struct LedgerWriter<T: Send + 'static> {
     pub(crate) queue: Arc<Mutex<WriteQueue<T>>>,
     factory: LedgerFactory,
     options: Arc<LedgerOptions>,
+    /// Overrides the retention in `options`.
+    retention: Retention,
     state: LedgerState,
     /// Inserts entries into the cache. `None` until the first batch is cached.
     inserter: Option<EntryInserter<Bytes>>,
@@ -133,6 +136,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
             is_trim_queued: false,
             previous_trim_offset: 0,
             last_request_id: 0,
+            retention: Retention::new(options.retention_time, options.retention_bytes),
             options,
             core,
         }

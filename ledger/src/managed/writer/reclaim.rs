@@ -32,7 +32,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
 
     /// Rolls the current ledger as soon as the entries that it now holds are consumed.
     pub(crate) fn reclaim(&mut self, turn: &Turn<Self>) {
-        let is_unlimited = self.options.retention_time.is_none() && self.options.retention_bytes.is_none();
+        let is_unlimited = self.retention.time().is_none() && self.retention.bytes().is_none();
         if !is_unlimited && self.confirmed > self.rollover.span.base {
             self.reclaim.get_or_insert_default().roll_at = Some(self.confirmed);
             self.request_trim(turn);
@@ -45,7 +45,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
         {
             return;
         }
-        if self.options.retention_time == Some(Duration::ZERO) || self.options.retention_bytes == Some(0) {
+        if self.retention.time() == Some(Duration::ZERO) || self.retention.bytes() == Some(0) {
             let delay = self.options.min_roll_age.saturating_sub(self.now().since(self.rollover.created_at));
             self.reclaim.get_or_insert_default().timer =
                 self.set_timer(turn, delay.max(MIN_DELAY), Self::reclaim);
@@ -57,8 +57,8 @@ impl<T: Send + 'static> LedgerWriter<T> {
     /// Retention keeps whole ledgers, so one that went on growing could fill the disk and never be trimmed.
     pub(super) fn exceeds_retention(&self) -> bool {
         self.sent_bytes >= MIN_BYTES
-            && self.options.retention_bytes.is_some_and(|limit| (1..=self.sent_bytes).contains(&limit))
-            && self.options.retention_time != Some(Duration::ZERO)
+            && self.retention.bytes().is_some_and(|limit| (1..=self.sent_bytes).contains(&limit))
+            && self.retention.time() != Some(Duration::ZERO)
     }
 
     /// Starts the rollover if the slowest cursor has reached `roll_at`.

@@ -14,8 +14,38 @@ use crate::managed::span::LedgerSpans;
 
 /// The delay before a failed trim is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
+/// The longest wait for a retention deadline. Timers do not follow changes of the wall clock.
+const MAX_RETENTION_WAIT: Duration = Duration::from_secs(10 * 60);
+
+/// The limits on entries that no cursor needs. `u64::MAX` means no limit, which keeps the writer small.
+#[derive(Clone, Copy)]
+pub(crate) struct Retention {
+    nanos: u64,
+    bytes: u64,
+}
+
+impl Retention {
+    pub(crate) fn new(time: Option<Duration>, bytes: Option<u64>) -> Self {
+        let nanos = time.and_then(|time| u64::try_from(time.as_nanos()).ok());
+        Self { nanos: nanos.unwrap_or(u64::MAX), bytes: bytes.unwrap_or(u64::MAX) }
+    }
+
+    pub(super) fn time(self) -> Option<Duration> {
+        (self.nanos != u64::MAX).then(|| Duration::from_nanos(self.nanos))
+    }
+
+    pub(super) fn bytes(self) -> Option<u64> {
+        (self.bytes != u64::MAX).then_some(self.bytes)
+    }
+}
 
 impl<T: Send + 'static> LedgerWriter<T> {
+    pub(crate) fn set_retention(&mut self, turn: &Turn<Self>, retention: Retention) {
+        self.retention = retention;
+        self.schedule_reclaim(turn);
+        self.request_trim(turn);
+    }
+
     /// Queues a trim after the pending metadata operations, unless one is already queued.
     pub(crate) fn request_trim(&mut self, turn: &Turn<Self>) {
         // Skip trims during a close, so that a stream of acks cannot delay it. The next open trims again.
@@ -58,7 +88,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
         self.roll_if_consumed(slowest);
         self.persist_cursors_blocking_trim(turn);
         if let Some(delay) = plan.retained_for {
-            self.set_retention_timer(turn, delay);
+            self.set_retention_timer(turn, delay.min(MAX_RETENTION_WAIT));
         }
         (plan.count > 0).then_some(plan.count)
     }
@@ -84,9 +114,8 @@ impl<T: Send + 'static> LedgerWriter<T> {
                 _ => *fallback_time.get_or_insert_with(|| next_valid_close_time(spans, span.ledger, now)),
             };
             let age = Duration::from_millis(now.saturating_sub(closed_at));
-            let exceeds_size =
-                self.options.retention_bytes.is_some_and(|max_bytes| remaining_bytes >= max_bytes);
-            let retained_for = self.options.retention_time.map(|max_age| max_age.saturating_sub(age));
+            let exceeds_size = self.retention.bytes().is_some_and(|max_bytes| remaining_bytes >= max_bytes);
+            let retained_for = self.retention.time().map(|max_age| max_age.saturating_sub(age));
             if !exceeds_size && retained_for.is_none_or(|time| !time.is_zero()) {
                 // Stop even if a later ledger has expired, because the log must have no gaps.
                 plan.retained_for = retained_for;

@@ -1,4 +1,4 @@
-//! Runs a sequence of store calls, written as a future, without an executor.
+//! Runs a future without an executor.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -19,8 +19,21 @@ enum State {
     Woken,
 }
 
-/// Polls `future` now, and again on whichever thread completes a call that it awaits. A panic drops it.
-pub(super) fn spawn(future: impl Future<Output = ()> + Send + 'static) {
+/// Runs `future` in the background without an executor.
+///
+/// The future is polled now, and then on whichever thread wakes it, such as a ledger's worker. Like a
+/// callback, it must therefore not block. It is dropped if it panics, or if nothing can wake it any more.
+///
+/// ```
+/// use folio_ledger::{Promise, Position, detach};
+///
+/// let (promise, appended) = <Promise>::new();
+/// let (sender, receiver) = std::sync::mpsc::channel();
+/// detach(async move { sender.send(appended.await).unwrap() });
+/// promise.complete(Ok(Position::EARLIEST));
+/// assert_eq!(receiver.try_recv(), Ok(Ok(Position::EARLIEST)));
+/// ```
+pub fn detach(future: impl Future<Output = ()> + Send + 'static) {
     Handle::new(Task(Mutex::new(State::Waiting(Box::pin(future))))).wake();
 }
 

@@ -1,0 +1,276 @@
+//! Factories that own their stores and threads.
+
+mod detachable;
+
+use std::fmt;
+use std::io;
+use std::path::Path;
+
+use folio_cache::{CacheManager, CacheOptions, CacheOptionsError};
+use folio_executor::{OrderedBuilder, OrderedExecutor, Worker};
+use folio_sync::time::SystemClock;
+use folio_sync::timers::ThreadTimers;
+use folio_sync::{Arc, Mutex, thread};
+
+use self::detachable::Detachable;
+use crate::done::Done;
+use crate::error::{ConfigError, LedgerError};
+use crate::future::{Answer, ask};
+use crate::managed::{FactoryParts, LedgerFactory, LedgerOptions, Workers};
+use crate::storage::layer::RealDirectory;
+use crate::storage::{
+    FileOptions, FileStorage, LogStorage, METADATA_FILE, MemoryMetadata, MemoryStorage, MetadataStore,
+    OpenError, RedbMetadata, RedbOptions, StoreError,
+};
+
+/// An error returned when a [`FactoryBuilder`] cannot create its factory.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum StartError {
+    /// The store could not be opened.
+    #[error("{0}")]
+    Store(#[from] OpenError),
+    /// The number of threads is 0, or a thread could not be started.
+    #[error("failed to start the worker threads: {0}")]
+    Threads(#[source] io::Error),
+    /// The ledger options are invalid.
+    #[error("invalid ledger options: {0}")]
+    Config(#[from] ConfigError),
+    /// The cache options are invalid.
+    #[error("invalid cache options: {0}")]
+    Cache(#[from] CacheOptionsError),
+}
+
+/// Configures a [`LedgerFactory`] that owns its stores and threads.
+///
+/// ```
+/// use folio_ledger::{LedgerFactory, LedgerOptions, wait};
+///
+/// let retain_all = LedgerOptions { retention_time: None, retention_bytes: None, ..LedgerOptions::default() };
+/// let factory = LedgerFactory::builder().threads(1).options(retain_all).in_memory()?;
+/// wait(factory.close())?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+#[derive(Debug)]
+#[must_use = "a builder does nothing until `open`, `in_memory` or `with_stores` is called"]
+pub struct FactoryBuilder {
+    pool: OrderedBuilder,
+    options: LedgerOptions,
+    cache: CacheOptions,
+    files: FileOptions,
+}
+
+impl FactoryBuilder {
+    /// Sets the number of worker threads. Must be greater than 0. Defaults to the number of CPUs.
+    pub fn threads(mut self, threads: usize) -> Self {
+        self.pool = self.pool.threads(threads);
+        self
+    }
+
+    /// Sets the default options of the managed ledgers.
+    pub fn options(mut self, options: LedgerOptions) -> Self {
+        self.options = options;
+        self
+    }
+
+    /// Sets the options of the entry cache.
+    pub fn cache(mut self, cache: CacheOptions) -> Self {
+        self.cache = cache;
+        self
+    }
+
+    /// Sets the options, such as the durability, of the store that [`open`](Self::open) opens.
+    pub fn files(mut self, files: FileOptions) -> Self {
+        self.files = files;
+        self
+    }
+
+    /// Opens the store in the directory `path`, and creates both if necessary.
+    ///
+    /// Blocks while the store is recovered.
+    ///
+    /// # Errors
+    /// Fails if an option is invalid, or if the store is open elsewhere, damaged or inaccessible. A directory
+    /// that has unrelated files and no store is refused.
+    pub fn open(self, path: impl AsRef<Path>) -> Result<LedgerFactory, StartError> {
+        let (path, files) = (path.as_ref(), self.files.clone());
+        self.start(|| {
+            let created = if path.as_os_str().is_empty() {
+                Err(io::Error::new(io::ErrorKind::InvalidInput, "the path must not be empty"))
+            } else {
+                create_directory(path)
+            };
+            created.map_err(|error| OpenError::from(error).with_path(path.display()))?;
+            let (log, report) = FileStorage::open(RealDirectory::new(path), files)?;
+            if let Some(cut) = report.cut {
+                tracing::warn!(path = %path.display(), ?cut, "truncated an interrupted write");
+            }
+            Ok((log, RedbMetadata::open(path.join(METADATA_FILE), &RedbOptions::default())?))
+        })
+    }
+
+    /// Creates a factory that stores everything in memory.
+    ///
+    /// # Errors
+    /// Fails if an option is invalid or a thread cannot be started.
+    pub fn in_memory(self) -> Result<LedgerFactory, StartError> {
+        self.with_stores(MemoryStorage::new(), MemoryMetadata::new())
+    }
+
+    /// Creates a factory on the given stores.
+    ///
+    /// # Errors
+    /// Fails if an option is invalid or a thread cannot be started.
+    pub fn with_stores(
+        self,
+        log: impl LogStorage,
+        metadata: impl MetadataStore,
+    ) -> Result<LedgerFactory, StartError> {
+        self.start(|| Ok((log, metadata)))
+    }
+
+    /// Checks the options before it calls `open_stores`, so that invalid ones leave no files behind.
+    fn start<L: LogStorage, M: MetadataStore>(
+        self,
+        open_stores: impl FnOnce() -> Result<(L, M), OpenError>,
+    ) -> Result<LedgerFactory, StartError> {
+        self.options.validate()?;
+        let (pool, timers) = (self.pool.build().map_err(StartError::Threads)?, Arc::new(ThreadTimers::new()));
+        let eviction_worker = pool.worker("eviction").clone();
+        let cache = CacheManager::new(self.cache, eviction_worker, Arc::clone(&timers), SystemClock::new())?;
+        let (log, metadata) = open_stores()?;
+        let (log, metadata) = (Detachable::log(log), Detachable::metadata(metadata));
+        let workers = Workers::ordered(&pool);
+        let parts = FactoryParts::new(log.clone(), metadata.clone(), &cache, Arc::clone(&timers), workers);
+        let owned = OwnedResources {
+            workers: pool.workers().to_vec(),
+            resources: Mutex::new(Some(Resources { pool, timers, log, metadata })),
+        };
+        Ok(LedgerFactory::with_owned(self.options, parts, owned))
+    }
+}
+
+/// Creates `path` and its missing ancestors, and syncs their parents so that they survive a power loss.
+fn create_directory(path: &Path) -> io::Result<()> {
+    let is_missing = |path: &&Path| !path.as_os_str().is_empty() && !path.exists();
+    let missing: Vec<_> = path.ancestors().take_while(is_missing).collect();
+    std::fs::create_dir_all(path).map_err(|error| match error.kind() {
+        io::ErrorKind::AlreadyExists => io::ErrorKind::NotADirectory.into(),
+        _ => error,
+    })?;
+    for parent in missing.iter().filter_map(|created| created.parent()) {
+        let parent = if parent.as_os_str().is_empty() { Path::new(".") } else { parent };
+        crate::storage::layer::Directory::sync(&RealDirectory::new(parent))?;
+    }
+    Ok(())
+}
+
+struct Resources {
+    pool: OrderedExecutor,
+    timers: Arc<ThreadTimers>,
+    log: Detachable<dyn LogStorage>,
+    metadata: Detachable<dyn MetadataStore>,
+}
+
+/// The threads and stores that a factory releases when it is closed, or else when it is dropped.
+pub(crate) struct OwnedResources {
+    workers: Vec<Worker>,
+    /// Locked for the whole release, so that a concurrent close waits for it.
+    resources: Mutex<Option<Resources>>,
+}
+
+impl OwnedResources {
+    /// Closes the stores and stops the threads. Blocks, and must not run on one of those threads.
+    fn release(&self) {
+        let mut resources = self.resources.lock();
+        let Some(Resources { pool, timers, log, metadata }) = resources.take() else { return };
+        // The stores complete their last requests on the workers, so they go first.
+        log.detach();
+        metadata.detach();
+        // Run the pending timers early, so that nothing keeps waiting for one. New timers are rejected.
+        for job in timers.close() {
+            folio_sync::unwind::contained(|| job.run());
+        }
+        drop(pool.join());
+    }
+}
+
+impl fmt::Debug for OwnedResources {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("OwnedResources").finish_non_exhaustive()
+    }
+}
+
+impl LedgerFactory {
+    /// Returns a builder for a factory that owns its stores and threads.
+    pub fn builder() -> FactoryBuilder {
+        FactoryBuilder {
+            pool: OrderedExecutor::builder(),
+            options: LedgerOptions::default(),
+            cache: CacheOptions::default(),
+            files: FileOptions::default(),
+        }
+    }
+
+    /// Opens the store in the directory `path` with default settings, and creates both if necessary.
+    ///
+    /// The factory owns its threads, which run until it is [closed](Self::close), or until it and all its
+    /// managed ledgers are dropped.
+    ///
+    /// # Errors
+    /// See [`FactoryBuilder::open`].
+    pub fn open_dir(path: impl AsRef<Path>) -> Result<Self, StartError> {
+        Self::builder().open(path)
+    }
+
+    /// Creates a factory with default settings that stores everything in memory and owns its threads.
+    ///
+    /// # Errors
+    /// Fails if a thread cannot be started.
+    pub fn in_memory() -> Result<Self, StartError> {
+        Self::builder().in_memory()
+    }
+
+    /// Returns the worker threads that the factory owns, which is none if it was made by [`new`](Self::new).
+    pub fn owned_workers(&self) -> &[Worker] {
+        self.owned().map_or(&[], |owned| &owned.workers)
+    }
+
+    /// [Shuts down](Self::shutdown) the factory, then closes the stores and stops the threads that it owns.
+    ///
+    /// Once the future has completed, the store can be opened again, even if handles of this factory or its
+    /// managed ledgers still exist. Their operations fail.
+    ///
+    /// # Cancel safety
+    /// Closing continues if the future is dropped. Call this again to wait for it.
+    pub fn close(&self) -> Answer<(), LedgerError> {
+        let factory = self.clone();
+        ask(|done| self.shutdown(Done::new(move |result| factory.release_owned(result, done))))
+    }
+
+    fn release_owned(self, result: Result<(), LedgerError>, done: Done<(), LedgerError>) {
+        if self.owned().is_none() {
+            return done.complete(result);
+        }
+        // This may run on a worker or on a store's thread, which cannot wait for itself.
+        let done = Arc::new(Mutex::new(Some(done)));
+        let thread_done = Arc::clone(&done);
+        let complete = |done: &Mutex<Option<Done<(), LedgerError>>>, result| {
+            let done = done.lock().take();
+            if let Some(done) = done {
+                done.complete(result);
+            }
+        };
+        let spawned = thread::Builder::new().name("folio-close".to_owned()).spawn(move || {
+            if let Some(owned) = self.owned() {
+                owned.release();
+            }
+            complete(&thread_done, result);
+        });
+        if let Err(error) = spawned {
+            let error =
+                StoreError::Failed(format!("failed to start the thread that closes the store: {error}"));
+            complete(&done, Err(LedgerError::Storage(error)));
+        }
+    }
+}
