@@ -23,7 +23,7 @@ const NAME_PREFIX: &str = "folio.";
 /// Maximum length of the descriptive part of a generated cursor name.
 const MAX_LABEL_BYTES: usize = 300;
 
-/// The purpose of a cursor that replication owns.
+/// The purpose of a cursor that is not a subscription.
 ///
 /// It is stored as a property, because a stored subscription can have any name.
 #[derive(Clone, Copy, Debug)]
@@ -32,6 +32,8 @@ pub(crate) enum CursorKind {
     Remote,
     /// Stores the source positions of the entries that were copied to this topic.
     Sources,
+    /// Stores the part of the deduplication snapshot that does not fit in [`DEDUP_CURSOR`].
+    Sequences,
 }
 
 impl CursorKind {
@@ -39,6 +41,7 @@ impl CursorKind {
         match self {
             Self::Remote => "remote",
             Self::Sources => "sources",
+            Self::Sequences => "sequences",
         }
     }
 
@@ -50,6 +53,12 @@ impl CursorKind {
     /// Returns `true` if a cursor with `properties` is of this kind.
     pub(crate) fn matches(self, properties: &Properties) -> bool {
         properties.get(KIND_PROPERTY).is_some_and(|kind| kind == self.as_str())
+    }
+
+    /// Returns `true` if `cursor` is of this kind, or is unreadable and has the name of one.
+    pub(crate) fn may_be(self, cursor: &CursorInfo) -> bool {
+        let label = cursor.name.strip_prefix(NAME_PREFIX).and_then(|name| name.strip_prefix(self.as_str()));
+        self.matches(&cursor.properties) || is_unreadable(cursor) && label.is_some_and(|l| l.starts_with('.'))
     }
 
     /// Returns the durable cursors of this kind.
@@ -71,9 +80,7 @@ impl CursorKind {
         let (base, cursors) = (format!("{NAME_PREFIX}{}.{label}", self.as_str()), ledger.cursors());
         let (mut name, mut suffix) = (base.clone(), 1);
         while let Some(cursor) = cursors.iter().find(|cursor| cursor.name == name) {
-            if let Some(error @ (CursorError::Damaged { .. } | CursorError::Version { .. })) = &cursor.error
-                && cursor.properties.is_empty()
-            {
+            if let Some(error) = cursor.error.as_ref().filter(|_| is_unreadable(cursor)) {
                 return Err(error.clone());
             }
             suffix += 1;
@@ -83,7 +90,13 @@ impl CursorKind {
     }
 }
 
-/// Returns `true` if a cursor with `properties` belongs to replication.
+/// Returns `true` if the cursor's properties could not be decoded.
+fn is_unreadable(cursor: &CursorInfo) -> bool {
+    matches!(cursor.error, Some(CursorError::Damaged { .. } | CursorError::Version { .. }))
+        && cursor.properties.is_empty()
+}
+
+/// Returns `true` if a cursor with `properties` has a [`CursorKind`].
 pub(crate) fn has_kind(properties: &Properties) -> bool {
     properties.contains_key(KIND_PROPERTY)
 }
@@ -110,6 +123,12 @@ pub(crate) fn exceeds<T: Send + 'static>(
     ledger.bytes_from(cursor.mark_deleted) > quota.bytes
 }
 
+/// Returns the payload bytes from the oldest unacknowledged entry of any subscription on.
+pub(crate) fn largest_backlog<T: Send + 'static>(ledger: &ManagedLedger<T>) -> u64 {
+    let oldest = subscription_cursors(ledger).map(|cursor| cursor.mark_deleted).min();
+    oldest.map_or(0, |oldest| ledger.bytes_from(oldest))
+}
+
 /// Logs a warning for each subscription that exceeds `quota`.
 pub(crate) fn log_over_quota<T: Send + 'static>(ledger: &ManagedLedger<T>, quota: BacklogQuota) {
     for cursor in subscription_cursors(ledger).filter(|cursor| exceeds(ledger, cursor, quota)) {
@@ -130,5 +149,5 @@ pub(crate) fn over_quota<T: Send + 'static>(
     quota: Option<BacklogQuota>,
 ) -> Option<BacklogQuotaPolicy> {
     let quota = quota?;
-    subscription_cursors(ledger).any(|cursor| exceeds(ledger, &cursor, quota)).then_some(quota.then)
+    (largest_backlog(ledger) > quota.bytes).then_some(quota.then)
 }

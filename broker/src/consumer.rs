@@ -95,7 +95,8 @@ pub trait Consumer: Send + Sync + 'static {
     /// Called when a read fails.
     ///
     /// The read is retried after a backoff, or earlier on an event such as new permits. [`ReadError::Closed`]
-    /// and [`ReadError::Fenced`] are not retried, and are followed by [`closed`](Self::closed).
+    /// and [`ReadError::Fenced`] are not retried, and are followed by [`closed`](Self::closed). If the
+    /// subscription's executor is closed, the error is [`ReadError::Rejected`], and delivery has stopped.
     fn read_failed(&self, error: &ReadError) {
         let _ = error;
     }

@@ -1,13 +1,29 @@
 //! An embeddable message broker with topics and subscriptions modelled on Apache Pulsar.
 //!
-//! Create a [`Broker`] from [`BrokerOptions`] and [`BrokerParts`], and stop it with [`Broker::shutdown`].
-//! [`BrokerParts::ordered`] runs everything on one thread pool. [`TopicOptions`] configures features such as
-//! [`Deduplication`], a [`BacklogQuota`] and a [`PublishRate`].
+//! ```
+//! use folio_broker::{Broker, Error};
+//!
+//! # folio_broker::wait(async {
+//! let broker = Broker::in_memory()?; // or `Broker::open("data")`
+//! let mut consumer = broker.consumer("orders", "billing").key_shared().await?;
+//! let producer = broker.producer("orders").await?;
+//! producer.message("hello").key("customer 4").property("trace", "7").send().await?;
+//!
+//! let message = consumer.next().await.expect("the broker is running")?;
+//! assert_eq!(message.property("trace"), Some("7"));
+//! consumer.acknowledge(&message)?;
+//! broker.close().await?;
+//! # Ok::<(), Error>(()) }).unwrap();
+//! ```
+//!
+//! The broker runs on its own threads. Its futures work on any async runtime, or with [`wait`] and none.
+//! [`Broker::builder`] configures it, and [`TopicPolicies`] set the retention, TTL, backlog quota,
+//! deduplication and publish rate of a topic.
 //!
 //! # Choosing an API
 //!
-//! **To embed a broker in a program**, use [`client::Producer`] and [`client::Consumer`]. They open the
-//! topic, reconnect automatically and return futures. The [`client`] module has an example.
+//! **To embed a broker in a program**, use the [`client`] types, as above. They open the topic, reconnect
+//! automatically and return futures.
 //!
 //! **To build a protocol server**, use the [`Producer`] and [`Consumer`] at the crate root. This lower-level
 //! API uses callbacks, and neither queues messages nor reconnects.
@@ -15,10 +31,10 @@
 //! | Task | Client API | Callback API |
 //! |---|---|---|
 //! | Open a topic | automatic | [`Broker::topic`] |
-//! | Create a producer | [`client::Producer::new`] | [`Topic::producer`] |
-//! | Publish | [`client::Producer::send`] | [`Producer::publish`], [`ProducerListener`] |
-//! | Subscribe | [`client::Consumer::join`] | [`Topic::subscribe`], [`Subscription::consumer`] |
-//! | Receive | [`client::Consumer::receive`] | [`ConsumerHandle::flow`], [`Consumer::deliver`] |
+//! | Create a producer | [`Broker::producer`] | [`Topic::producer`] |
+//! | Publish | [`client::Producer::message`] | [`Producer::publish`], [`ProducerListener`] |
+//! | Subscribe | [`Broker::consumer`], [`Broker::reader`] | [`Topic::subscribe`], [`Subscription::consumer`] |
+//! | Receive | [`client::Consumer::next`] | [`ConsumerHandle::flow`], [`Consumer::deliver`] |
 //! | Acknowledge | [`client::Consumer::acknowledge`] | [`ConsumerHandle::acknowledge`] |
 //!
 //! # Message flow
@@ -37,6 +53,9 @@
 //! [`Broker::register_cluster`], then call [`Topic::add_remote`].
 //!
 //! # Errors
+//!
+//! Builders and `async` methods return [`Error`], which names the topic and the subscription. The more
+//! specific errors of the other client methods convert into it.
 //!
 //! The errors of topic, producer and consumer operations have an `is_retryable` method, such as
 //! [`PublishError::is_retryable`], that separates transient from permanent failures. An error that wraps
@@ -63,6 +82,7 @@ mod broker;
 pub mod client;
 mod compat;
 mod consumer;
+mod delivery_limits;
 mod dispatch;
 mod error;
 mod options;
@@ -72,16 +92,25 @@ mod subscription;
 mod topic;
 mod util;
 
+pub use bytes::Bytes;
+#[cfg(not(any(loom, shuttle)))]
+pub use folio_ledger::storage::{Durability, FileOptions};
+#[cfg(not(any(loom, shuttle)))]
+pub use folio_ledger::wait;
+pub use folio_ledger::{CacheOptions, LedgerOptions, ParsePositionError, Position};
+
+#[cfg(not(any(loom, shuttle)))]
+pub use broker::BrokerBuilder;
 pub use broker::{Broker, BrokerParts};
 pub use consumer::{Batch, Consumer, Filter, Filtered, Message, WriteStatus};
 pub use error::{
-    AckError, CloseReason, MAX_PRODUCER_NAME_BYTES, OptionsError, ProducerError, PublishError, RemoteError,
-    ReplicationError, SubscribeError, TopicError,
+    AckError, CloseReason, Error, ErrorKind, MAX_PRODUCER_NAME_BYTES, OptionsError, ProducerError,
+    PublishError, RemoteError, ReplicationError, SubscribeError, TopicError,
 };
 pub use options::{
     BacklogQuota, BacklogQuotaPolicy, BrokerOptions, ConsumerOptions, Deduplication, InitialPosition, KeyOf,
     KeyShared, PayloadFormat, PublishRate, RemoteOptions, SubscriptionOptions, SubscriptionType,
-    TopicOptions,
+    TopicOptions, TopicPolicies,
 };
 pub use publish::{
     AccessMode, Backpressure, PendingPublish, Producer, ProducerListener, ProducerOptions, Publish,

@@ -6,7 +6,7 @@
 use folio_ledger::{CursorError, LedgerOpenError};
 
 use super::SendError;
-use crate::error::{CloseReason, SubscribeError, TopicError};
+use crate::error::{CloseReason, ProducerError, SubscribeError, TopicError};
 
 /// Returns `true` if a client tries to open its topic again.
 pub(super) fn after_topic_error(error: &TopicError) -> bool {
@@ -18,9 +18,14 @@ pub(super) fn after_topic_error(error: &TopicError) -> bool {
 }
 
 /// Returns `true` if a producer tries to connect again.
-pub(super) fn after_producer_error(error: &SendError) -> bool {
+///
+/// If the application `is_waiting` for the connection, limits and permanent errors are reported instead.
+pub(super) fn after_producer_error(error: &SendError, is_waiting: bool) -> bool {
     match error {
-        SendError::Topic(error) => after_topic_error(error),
+        SendError::Producer(
+            ProducerError::Busy | ProducerError::TooMany | ProducerError::Closed(CloseReason::Quota),
+        ) => !is_waiting,
+        SendError::Topic(error) if !is_waiting => after_topic_error(error),
         error => error.is_retryable(),
     }
 }

@@ -42,10 +42,12 @@
 //! - A failed read is retried on [`RETRY`], or earlier on other demand such as new permits.
 //! - If the ledger is closed or fenced, reading stops and the consumers are closed.
 //! - If the executor rejects the turn, its demand stays recorded and its ownership is released. The next
-//!   demand or a timer schedules it again. At most one such timer is set at a time.
+//!   demand or a timer schedules it again. At most one such timer is set at a time. If the executor is closed,
+//!   the consumers get a read error instead.
 
 mod ack_gate;
 mod consumer_state;
+mod expiry;
 mod flow;
 mod membership;
 mod notifier;
@@ -66,6 +68,7 @@ use crate::options::SubscriptionOptions;
 
 pub(crate) use self::ack_gate::{AckGuard, DeferredSeek};
 pub(crate) use self::consumer_state::ConsumerState;
+pub(crate) use self::expiry::EntryAge;
 pub(crate) use self::membership::SubscriptionPhase;
 pub(crate) use self::notifier::Notifier;
 pub(crate) use self::priority::has_callback_debt;
@@ -193,6 +196,8 @@ impl Work for Dispatcher {
             let closed = dispatcher.reader.state.is_closed();
             if closed {
                 dispatcher.clear();
+            } else if why == Why::Refused(RejectReason::Closed) {
+                dispatcher.reader.report_closed_executor();
             }
             (Arc::clone(&dispatcher.reader.state), closed)
         });

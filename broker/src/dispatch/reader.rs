@@ -143,7 +143,8 @@ impl Reader {
     ///
     /// Returns `false` without reading if the cursor is past the topic's maximum read position.
     pub(super) fn read(&mut self, turn: &Turn<Dispatcher>, max_entries: usize) -> bool {
-        let (start, max_position) = (self.state.cursor.position(), *self.state.max_read_position.lock());
+        let (start, max_position) =
+            (self.state.cursor.position(), *self.state.delivery_limits.max_position.lock());
         if start > max_position {
             return false;
         }
@@ -186,7 +187,7 @@ impl Reader {
                 self.backoff.halve();
                 self.batch_size = self.batch_size.saturating_mul(2);
                 if !is_stale {
-                    return outcome;
+                    return self.without_expired(outcome);
                 }
                 self.state.counters.stale_reads.add(1);
                 contained(|| drop(outcome));
@@ -211,6 +212,31 @@ impl Reader {
                 }
                 ReadOutcome::Failed(error)
             }
+        }
+    }
+
+    /// Removes the entries that have exceeded the message TTL, which applies to durable subscriptions.
+    #[inline]
+    fn without_expired(&self, mut outcome: ReadOutcome) -> ReadOutcome {
+        let state = &self.state;
+        if let Some(expiry) = state.delivery_limits.expiry(&*state.clock).filter(|_| self.options.is_durable)
+        {
+            match &mut outcome {
+                ReadOutcome::Messages(messages) => drop(state.remove_expired(messages, expiry)),
+                ReadOutcome::Replayed(Replayed { entries, deleted, .. }) => {
+                    deleted.extend(state.remove_expired(entries, expiry));
+                }
+                ReadOutcome::Nothing | ReadOutcome::Failed(_) => {}
+            }
+        }
+        outcome
+    }
+
+    /// Notifies the consumers that nothing more can be delivered, because the executor is closed.
+    pub(super) fn report_closed_executor(&self) {
+        let consumers = self.state.membership.lock().consumers.clone();
+        for consumer in consumers {
+            consumer.call(|consumer| consumer.read_failed(&ReadError::Rejected(RejectReason::Closed)));
         }
     }
 

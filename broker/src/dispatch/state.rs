@@ -8,11 +8,13 @@ use folio_sync::unwind::{contained, drop_all};
 use folio_sync::{Arc, Counter, Executor, Mutex};
 
 use super::ConsumerState;
+use super::expiry::ExpiryLog;
 use super::membership::Membership;
 use super::notifier::Notifier;
 use super::reader::ReadResult;
 use super::unacked_limiter::UnackedLimiter;
 use crate::consumer::Message;
+use crate::delivery_limits::DeliveryLimits;
 use crate::error::CloseReason;
 use crate::options::{PayloadFormat, SubscriptionOptions};
 
@@ -38,6 +40,8 @@ pub(crate) struct DispatchCounters {
     pub(crate) ignored: Counter,
     /// Entries expired by the message TTL.
     pub(crate) expired: Counter,
+    /// Those of `expired` whose delivery delay was longer than the TTL.
+    pub(crate) expired_before_due: Counter,
     /// Entries dropped by the backlog quota.
     pub(crate) dropped: Counter,
     /// Entries currently waiting for their delivery time.
@@ -75,8 +79,7 @@ pub(crate) struct DispatchState {
     pub(crate) subscription: String,
     pub(crate) cursor: ManagedCursor,
     pub(super) format: PayloadFormat,
-    /// No entry after this position is delivered.
-    pub(super) max_read_position: Arc<Mutex<Position>>,
+    pub(super) delivery_limits: Arc<DeliveryLimits>,
     /// The subscription's consumers and options. The lock is held only briefly.
     pub(crate) membership: Mutex<Membership>,
     pub(crate) executor: Arc<dyn Executor>,
@@ -90,6 +93,7 @@ pub(crate) struct DispatchState {
     pub(super) read_result: Mutex<Option<ReadResult>>,
     /// Locked only to add events or to take them all.
     pub(super) events: Mutex<ConsumerEvents>,
+    pub(super) expiry_log: Mutex<ExpiryLog>,
     pub(crate) counters: DispatchCounters,
 }
 
@@ -98,7 +102,7 @@ pub(crate) struct DispatchContext {
     pub(crate) topic: String,
     pub(crate) subscription: String,
     pub(crate) format: PayloadFormat,
-    pub(crate) max_read_position: Arc<Mutex<Position>>,
+    pub(crate) delivery_limits: Arc<DeliveryLimits>,
     pub(crate) executor: Arc<dyn Executor>,
     pub(crate) timers: Arc<dyn Timers>,
     pub(crate) clock: Arc<dyn Clock>,
@@ -116,7 +120,7 @@ impl DispatchState {
             topic,
             subscription,
             format,
-            max_read_position,
+            delivery_limits,
             executor,
             timers,
             clock,
@@ -127,7 +131,7 @@ impl DispatchState {
             subscription,
             cursor,
             format,
-            max_read_position,
+            delivery_limits,
             membership: Mutex::new(Membership::new(options)),
             executor,
             timers,
@@ -137,6 +141,7 @@ impl DispatchState {
             closed: AtomicBool::new(false),
             read_result: Mutex::default(),
             events: Mutex::default(),
+            expiry_log: Mutex::default(),
             counters: DispatchCounters::default(),
         }
     }

@@ -1,6 +1,7 @@
 //! Errors and close reasons.
 
 mod replication;
+mod unified;
 
 use std::fmt;
 use std::time::Duration;
@@ -11,6 +12,8 @@ use folio_ledger::{
 };
 
 pub use self::replication::{RemoteError, ReplicationError};
+pub(crate) use self::unified::Cause;
+pub use self::unified::{Error, ErrorKind};
 
 /// Maximum length of a producer name, in bytes.
 pub const MAX_PRODUCER_NAME_BYTES: usize = 200;
@@ -271,6 +274,9 @@ pub enum AckError {
     /// The subscription's cursor rejected the acknowledgement.
     #[error("failed to acknowledge: {0}")]
     Cursor(#[source] CursorError),
+    /// The message was received from another subscription, topic or broker.
+    #[error("the message was received from another subscription, topic or broker")]
+    OtherSubscription,
 }
 
 impl AckError {
@@ -278,7 +284,7 @@ impl AckError {
     pub fn is_retryable(&self) -> bool {
         match self {
             Self::Cursor(error) => error.is_retryable(),
-            Self::Closed | Self::Moved | Self::Shared => false,
+            Self::Closed | Self::Moved | Self::Shared | Self::OtherSubscription => false,
         }
     }
 }

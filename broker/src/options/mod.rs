@@ -1,5 +1,6 @@
 //! Settings of topics and brokers.
 
+mod policies;
 mod remote;
 mod subscription;
 
@@ -9,6 +10,8 @@ use folio_ledger::{LedgerOptions, Policy};
 
 use crate::error::OptionsError;
 
+pub(crate) use self::policies::POLICIES_PROPERTY;
+pub use self::policies::TopicPolicies;
 pub use self::remote::RemoteOptions;
 pub use self::subscription::{
     ConsumerOptions, InitialPosition, KeyOf, KeyShared, SubscriptionOptions, SubscriptionType,
@@ -42,9 +45,8 @@ pub struct Deduplication {
     pub inactivity: Duration,
     /// Maximum number of producer names to track. Must be greater than 0. Defaults to 10,000.
     ///
-    /// The names must also fit in a 24 KiB snapshot, in which each takes its length plus 26 bytes. This
-    /// allows fewer than 1,000 names. At either limit, a producer with a new name is rejected. A closed
-    /// producer that never published does not count.
+    /// At the limit, a new name replaces the least recently used names that the topic generated for unnamed
+    /// producers, or names that never published. If there are none, the producer is rejected.
     pub max_names: usize,
     /// Whether to rebuild a damaged snapshot from the retained messages. Defaults to `false`.
     ///
@@ -80,7 +82,9 @@ pub enum BacklogQuotaPolicy {
 
 /// A limit on the backlog of each durable subscription.
 ///
-/// The quota is enforced once a minute, and is also checked when a producer is created.
+/// The quota is checked as messages are stored, so the backlog can exceed it only by the messages that were
+/// in flight. With [`DropOldest`](BacklogQuotaPolicy::DropOldest), it can also be an eighth over the quota for
+/// up to a minute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BacklogQuota {
     /// Maximum number of payload bytes from the first unacknowledged message to the end of the topic.
@@ -92,7 +96,7 @@ pub struct BacklogQuota {
     pub then: BacklogQuotaPolicy,
 }
 
-/// Settings of a topic, which are fixed while it is open.
+/// Settings of a topic. [`TopicPolicies`] override some of them for one topic, even while it is open.
 #[derive(Clone, Debug)]
 pub struct TopicOptions {
     /// Settings of the topic's ledger.
@@ -123,8 +127,11 @@ pub struct TopicOptions {
     pub publish_rate: PublishRate,
     /// The age at which unacknowledged messages expire. Defaults to `None` (never).
     ///
-    /// Age is measured from the publish time that the producer set, and is checked once a minute. For
-    /// messages that all subscriptions have acknowledged, see [`LedgerOptions::retention_time`].
+    /// Age is measured from the publish time that the producer set, regardless of any delivery delay. A
+    /// message that is delayed for longer than the TTL therefore [expires
+    /// undelivered](crate::SubscriptionStatistics::expired_before_due). Set `max_delay` to reject it instead.
+    ///
+    /// For messages that all subscriptions have acknowledged, see [`LedgerOptions::retention_time`].
     pub message_ttl: Option<Duration>,
     /// The limit on each durable subscription's backlog. Defaults to `None` (no limit).
     pub backlog_quota: Option<BacklogQuota>,

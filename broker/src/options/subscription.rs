@@ -163,11 +163,12 @@ pub struct SubscriptionOptions {
     pub delay_tick: Duration,
     /// Whether to ignore `delay_tick` and never deliver a delayed message early. Defaults to `false`.
     pub is_delay_strict: bool,
-    /// Number of delayed entries at which reading pauses if they appear to have a fixed delay. Defaults to
-    /// 50,000.
+    /// Number of delayed entries at which reading pauses if they appear to have a fixed delay. Defaults to no
+    /// limit.
     ///
-    /// The limit applies while their delivery times are in ascending order. Reading resumes as they become
-    /// due.
+    /// The limit applies while their delivery times ascend and no undelayed message is among them. It saves
+    /// memory on a topic whose messages all have the same delay. On any other topic, it can hold back later
+    /// messages that are due.
     pub max_same_delay: usize,
     /// Number of delayed entries at which reading pauses, whatever their delays. Defaults to 1,000,000.
     pub max_delayed: usize,
@@ -204,7 +205,7 @@ impl SubscriptionOptions {
             max_unacked: 200_000,
             delay_tick: Duration::from_secs(1),
             is_delay_strict: false,
-            max_same_delay: 50_000,
+            max_same_delay: usize::MAX,
             max_delayed: 1_000_000,
             filter: None,
             takeover_delay: Duration::from_secs(1),

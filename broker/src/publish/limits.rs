@@ -9,7 +9,7 @@ use std::time::Duration;
 use folio_sync::atomic::{AtomicU64, Ordering};
 use folio_sync::time::{Clock, Instant};
 use folio_sync::timers::Timers;
-use folio_sync::{Arc, Mutex, step};
+use folio_sync::{Arc, Mutex, OnceLock, step};
 
 use super::ProducerState;
 use crate::options::PublishRate;
@@ -103,7 +103,8 @@ const BURST: Duration = Duration::from_secs(1);
 ///
 /// `due_nanos` is the time at which all messages so far would have been published at exactly that rate.
 pub(crate) struct RateLimiter {
-    rate: PublishRate,
+    messages_per_second: AtomicU64,
+    bytes_per_second: AtomicU64,
     due_nanos: AtomicU64,
     paused: Mutex<PausedProducers>,
     clock: Arc<dyn Clock>,
@@ -118,9 +119,36 @@ impl RateLimiter {
         timers: &Arc<dyn Timers>,
     ) -> Option<Arc<Self>> {
         (rate != PublishRate::default()).then(|| {
-            let (clock, timers) = (Arc::clone(clock), Arc::clone(timers));
-            Arc::new(Self { rate, due_nanos: AtomicU64::new(0), paused: Mutex::default(), clock, timers })
+            Arc::new(Self {
+                messages_per_second: AtomicU64::new(rate.messages),
+                bytes_per_second: AtomicU64::new(rate.bytes),
+                due_nanos: AtomicU64::new(0),
+                paused: Mutex::default(),
+                clock: Arc::clone(clock),
+                timers: Arc::clone(timers),
+            })
         })
+    }
+
+    fn rate(&self) -> PublishRate {
+        // Relaxed: the limits publish no other data.
+        let [messages, bytes] =
+            [&self.messages_per_second, &self.bytes_per_second].map(|limit| limit.load(Ordering::Relaxed));
+        PublishRate { messages, bytes }
+    }
+
+    /// Changes the rate, forgets what was charged at the previous one, and resumes the paused producers.
+    fn set_rate(&self, rate: PublishRate) {
+        if rate == self.rate() {
+            return;
+        }
+        // Relaxed: see `rate`.
+        self.messages_per_second.store(rate.messages, Ordering::Relaxed);
+        self.bytes_per_second.store(rate.bytes, Ordering::Relaxed);
+        self.due_nanos.store(0, Ordering::Relaxed);
+        // The pending timer may be far away, so the next pause sets its own.
+        self.paused.lock().is_resume_scheduled = false;
+        resume(&self.paused);
     }
 
     /// Charges a publish against the rate. Returns how long to pause if the burst allowance is exceeded.
@@ -129,7 +157,8 @@ impl RateLimiter {
             let nanos = u128::from(count) * 1_000_000_000;
             nanos.checked_div(rate.into()).map_or(0, |nanos| u64::try_from(nanos).unwrap_or(u64::MAX))
         };
-        let cost_nanos = nanos(messages.into(), self.rate.messages).max(nanos(bytes as u64, self.rate.bytes));
+        let rate = self.rate();
+        let cost_nanos = nanos(messages.into(), rate.messages).max(nanos(bytes as u64, rate.bytes));
         let now = self.clock.now().as_nanos();
         let due = |due: u64| Some(due.max(now).saturating_add(cost_nanos));
         // Relaxed: the time publishes no other data.
@@ -163,13 +192,34 @@ impl RateLimiter {
 
 impl fmt::Debug for RateLimiter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("RateLimiter").field("rate", &self.rate).finish_non_exhaustive()
+        f.debug_struct("RateLimiter").field("rate", &self.rate()).finish_non_exhaustive()
     }
 }
 
 /// The shared limiters that apply to the producers of a topic.
 pub(crate) struct PublishLimiters {
     pub(crate) buffer: Option<Arc<PublishBufferLimiter>>,
-    /// The topic's rate limiter and the broker-wide one.
-    pub(crate) rates: [Option<Arc<RateLimiter>>; 2],
+    /// Set once the topic has had a rate limit of its own.
+    pub(crate) topic_rate: OnceLock<Arc<RateLimiter>>,
+    pub(crate) broker_rate: Option<Arc<RateLimiter>>,
+}
+
+impl PublishLimiters {
+    #[inline]
+    pub(super) fn has_rates(&self) -> bool {
+        self.broker_rate.is_some() || self.topic_rate.get().is_some()
+    }
+
+    pub(super) fn rates(&self) -> impl Iterator<Item = &Arc<RateLimiter>> {
+        self.topic_rate.get().into_iter().chain(&self.broker_rate)
+    }
+
+    /// Sets the topic's own rate limit. Calls must not overlap.
+    pub(crate) fn set_topic_rate(&self, rate: PublishRate, clock: &Arc<dyn Clock>, timers: &Arc<dyn Timers>) {
+        if let Some(limiter) = self.topic_rate.get() {
+            limiter.set_rate(rate);
+        } else if let Some(limiter) = RateLimiter::new(rate, clock, timers) {
+            self.topic_rate.get_or_init(|| limiter);
+        }
+    }
 }

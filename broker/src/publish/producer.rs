@@ -340,7 +340,7 @@ impl ProducerState {
     fn backpressure(this: &Arc<Self>, pending: u64, totals: &Admitted) -> Backpressure {
         let publisher = &this.publisher;
         let has_capacity = pending < publisher.options.max_pending_messages && !totals.is_buffer_full;
-        if totals.entries == 0 || has_capacity && matches!(publisher.limiters.rates, [None, None]) {
+        if totals.entries == 0 || has_capacity && !publisher.limiters.has_rates() {
             return Backpressure::None;
         }
         Self::apply_limits(this, pending, totals)
@@ -358,9 +358,9 @@ impl ProducerState {
             limiter.pause(this);
             backpressure = Backpressure::Wait;
         }
-        let waits = limiters.rates.iter().flatten();
-        let waits =
-            waits.filter_map(|limiter| Some((limiter, limiter.acquire(totals.messages, totals.bytes)?)));
+        let waits = limiters
+            .rates()
+            .filter_map(|limiter| Some((limiter, limiter.acquire(totals.messages, totals.bytes)?)));
         if let Some((limiter, wait)) = waits.max_by_key(|(_, wait)| *wait) {
             RateLimiter::pause(limiter, this, wait);
             backpressure = Backpressure::Wait;

@@ -18,14 +18,16 @@ use folio_sync::time::Clock;
 use folio_sync::unwind::contained;
 use folio_sync::{Arc, Counter, Mutex, OnceLock};
 
-use super::registry::{Decision, DeferredCallbacks, DrainCallback, EPOCH_PROPERTY, ProducerRegistry, State};
+use super::registry::{
+    Decision, DeferredCallbacks, DrainCallback, EPOCH_PROPERTY, ProducerRegistry, State, generated_name,
+};
 use super::{
     AccessMode, Dedup, PendingPublish, Producer, ProducerListener, ProducerOptions, ProducerRequest,
-    ProducerState, ProducerTable, PublishLimiters, Sources,
+    ProducerState, ProducerTable, PublishLimiters, QuotaEnforcer, Sources,
 };
-use crate::backlog::{log_over_quota, over_quota};
+use crate::backlog::over_quota;
 use crate::error::{CloseReason, MAX_PRODUCER_NAME_BYTES, ProducerError, PublishError};
-use crate::options::{BacklogQuota, BacklogQuotaPolicy, TopicOptions};
+use crate::options::{BacklogQuotaPolicy, TopicOptions};
 use crate::util::gate::Gate;
 
 /// The publish statistics that a topic collects in addition to those of its ledger.
@@ -47,14 +49,16 @@ pub(crate) struct PublishCounters {
 pub(crate) struct Publisher {
     pub(super) ledger: Arc<ManagedLedger<PendingPublish>>,
     pub(super) clock: Arc<dyn Clock>,
-    pub(super) options: Arc<TopicOptions>,
+    pub(crate) options: Arc<TopicOptions>,
     /// The configured message size limit, capped at what storage accepts.
     pub(super) max_message_bytes: usize,
     /// Boxed to keep topics without deduplication small.
     pub(crate) dedup: Option<Box<Dedup>>,
     /// Set once the topic is known to receive replicated entries, and their positions are recovered.
     pub(crate) sources: OnceLock<Box<Sources>>,
-    pub(super) limiters: PublishLimiters,
+    pub(crate) limiters: PublishLimiters,
+    /// Set once the topic has had a backlog quota.
+    pub(crate) quota: OnceLock<Box<QuotaEnforcer>>,
     pub(crate) registry: Mutex<ProducerRegistry>,
     pub(super) producers: ProducerTable,
     /// The ledger ID that was reserved when the topic was opened. It makes generated producer names unique.
@@ -79,6 +83,7 @@ impl Publisher {
             counters: PublishCounters::default(),
             dedup: dedup.map(Box::new),
             sources: OnceLock::new(),
+            quota: OnceLock::new(),
             ledger,
             clock,
             options,
@@ -102,25 +107,30 @@ impl Publisher {
 
     /// Removes the dead producers and waiting requests that could block a new producer with `options`.
     fn remove_dead_conflicts(this: &Arc<Self>, options: &ProducerOptions) {
-        let is_dead = |listener: &Arc<dyn ProducerListener>| {
-            let mut is_alive = true;
-            contained(|| is_alive = listener.is_alive());
-            !is_alive
-        };
         let is_shared = |access| access == AccessMode::Shared;
-        let (live, waiting) = {
-            let registry = this.registry.lock();
+        let live: Vec<_> = {
             let conflicts = |other: &&Arc<ProducerState>| {
                 let has_same_name = options.name.as_deref() == Some(&other.name);
                 has_same_name || !is_shared(options.access) || !is_shared(other.access)
             };
-            let live: Vec<_> = registry.live.values().filter(conflicts).map(Arc::clone).collect();
-            let waiting = registry.waiting.iter().filter(|other| !is_shared(other.options.access));
-            (live, waiting.map(|other| Arc::clone(&other.listener)).collect::<Vec<_>>())
+            this.registry.lock().live.values().filter(conflicts).map(Arc::clone).collect()
         };
         // Waiting requests go first. Otherwise, removing a dead producer could admit a dead request.
-        for dead in waiting.iter().filter(|listener| is_dead(listener)) {
-            let mut registry = this.registry.lock();
+        this.remove_dead_requests(|other| !is_shared(other.access));
+        for dead in live.iter().filter(|producer| is_dead(&producer.listener)) {
+            Self::remove(this, dead, CloseReason::Replaced, None);
+        }
+    }
+
+    /// Rejects the waiting requests whose options match `filter` and whose clients are gone.
+    pub(super) fn remove_dead_requests(&self, filter: impl Fn(&ProducerOptions) -> bool) {
+        let listeners: Vec<_> = {
+            let registry = self.registry.lock();
+            let waiting = registry.waiting.iter().filter(|request| filter(&request.options));
+            waiting.map(|request| Arc::clone(&request.listener)).collect()
+        };
+        for dead in listeners.iter().filter(|listener| is_dead(listener)) {
+            let mut registry = self.registry.lock();
             let index = registry.waiting.iter().position(|other| Arc::ptr_eq(&other.listener, dead));
             let removed = index.and_then(|index| registry.waiting.remove(index));
             drop(registry);
@@ -128,15 +138,13 @@ impl Publisher {
                 removed.done.complete(Err(ProducerError::Closed(CloseReason::Replaced)));
             }
         }
-        for dead in live.iter().filter(|producer| is_dead(&producer.listener)) {
-            Self::remove(this, dead, CloseReason::Replaced, None);
-        }
     }
 
     /// Reconsiders all waiting requests in order, and admits or rejects those that need not wait any longer.
-    fn admit_waiting(this: &Arc<Self>) {
+    pub(super) fn admit_waiting(this: &Arc<Self>) {
         let (mut deferred, mut next_epoch) = (DeferredCallbacks::default(), None);
-        let limits = (this.options.max_producers, over_quota(&this.ledger, this.options.backlog_quota));
+        let quota_policy = over_quota(&this.ledger, this.backlog_quota());
+        let limits = (this.options.max_producers, quota_policy);
         let mut registry = this.registry.lock();
         for request in std::mem::take(&mut registry.waiting) {
             match registry.decide(&request.options, limits, &mut deferred) {
@@ -152,8 +160,13 @@ impl Publisher {
                 }
             }
         }
+        let is_holding =
+            quota_policy == Some(BacklogQuotaPolicy::HoldProducers) && !registry.waiting.is_empty();
         drop(registry);
         deferred.run(this.ledger.name());
+        if is_holding {
+            Self::schedule_quota_recheck(this);
+        }
         if let Some(epoch) = next_epoch {
             let publisher = Arc::clone(this);
             let done = Done::new(move |written| Self::on_epoch_written(&publisher, epoch, written));
@@ -192,7 +205,7 @@ impl Publisher {
     ) -> Result<Producer, ProducerError> {
         let name = request.options.name.clone().unwrap_or_else(|| {
             registry.generated_names += 1;
-            format!("folio-{}-{}", this.open_id, registry.generated_names)
+            generated_name(this.open_id, registry.generated_names)
         });
         let sequences = match &this.dedup {
             Some(dedup) => Some(dedup.sequences(&name).ok_or(ProducerError::TooMany)?),
@@ -363,18 +376,13 @@ impl Publisher {
         reason
     }
 
-    /// Closes all producers if the backlog quota requires it, then reconsiders waiting requests.
-    pub(crate) fn enforce_quota(this: &Arc<Self>, quota: BacklogQuota) {
-        if quota.then != BacklogQuotaPolicy::DropOldest && over_quota(&this.ledger, Some(quota)).is_some() {
-            log_over_quota(&this.ledger, quota);
-            let mut deferred = DeferredCallbacks::default();
-            this.registry.lock().close_all(CloseReason::Quota, &mut deferred);
-            deferred.run(this.ledger.name());
-        }
-        Self::admit_waiting(this);
-    }
-
     pub(crate) fn topic_epoch(&self) -> u64 {
         self.registry.lock().epoch
     }
+}
+
+fn is_dead(listener: &Arc<dyn ProducerListener>) -> bool {
+    let mut is_alive = true;
+    contained(|| is_alive = listener.is_alive());
+    !is_alive
 }

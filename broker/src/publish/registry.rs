@@ -13,6 +13,19 @@ use crate::options::BacklogQuotaPolicy;
 /// The ledger property that stores the topic epoch.
 pub(super) const EPOCH_PROPERTY: &str = "folio.topic-epoch";
 
+const GENERATED_PREFIX: &str = "folio-";
+
+/// Returns the name of the `count`th unnamed producer since the topic was opened with `open_id`.
+pub(super) fn generated_name(open_id: u64, count: u64) -> String {
+    format!("{GENERATED_PREFIX}{open_id}-{count}")
+}
+
+/// Returns `true` if `name` has the form of a [generated name](generated_name).
+pub(super) fn is_generated_name(name: &str) -> bool {
+    let numbers = name.strip_prefix(GENERATED_PREFIX).and_then(|numbers| numbers.split_once('-'));
+    numbers.is_some_and(|(open_id, count)| open_id.parse::<u64>().is_ok() && count.parse::<u64>().is_ok())
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum State {
     Open,
@@ -112,6 +125,11 @@ impl ProducerRegistry {
 
     pub(crate) fn live(&self) -> usize {
         self.live.len()
+    }
+
+    /// Returns `true` if a producer is connected, draining or waiting.
+    pub(crate) fn is_in_use(&self) -> bool {
+        self.producers().next().is_some() || !self.waiting.is_empty() || self.awaiting_epoch.is_some()
     }
 
     fn is_draining(&self, name: &str) -> bool {

@@ -7,7 +7,7 @@ use folio_sync::Arc;
 use folio_sync::time::Instant;
 
 use super::table::ProducerTable;
-use super::{ProducerState, Published};
+use super::{ProducerState, Published, Publisher};
 
 /// The token that identifies an in-flight publish in a topic's ledger. Only the topic can create one.
 pub struct PendingPublish {
@@ -134,6 +134,10 @@ impl Drop for CompletionGuard<'_> {
         }
         if let Some(limiter) = &self.producer.publisher.limiters.buffer {
             limiter.release(self.bytes);
+        }
+        // Before the producer resumes, so that it publishes nothing more if the quota is exceeded.
+        if let (Some(enforcer), Some(_)) = (self.producer.publisher.quota.get(), self.last_stored) {
+            Publisher::charge_quota(&self.producer.publisher, enforcer, self.bytes as u64);
         }
         ProducerState::finish(self.producer, self.messages);
     }

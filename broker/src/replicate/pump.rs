@@ -1,6 +1,6 @@
 //! The steps of a running replicator: connect, read, send and acknowledge.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use folio_ledger::{ManagedCursor, Position, ReadBounds, ReadError, Wait};
 use folio_sync::time::Instant;
@@ -261,7 +261,8 @@ impl Pump {
             self.priority = Priority::Waiting;
             return self.check_ledger().map(|()| Next::Idle);
         }
-        let (start, max_position) = (self.cursor.position(), *self.context.max_read_position.lock());
+        let (start, max_position) =
+            (self.cursor.position(), *self.context.delivery_limits.max_position.lock());
         if start > max_position {
             self.priority = Priority::CatchingUp;
             return Ok(Next::Idle);
@@ -330,10 +331,8 @@ impl Pump {
     /// Sends the entries that the remote receives, and skips the others.
     fn send(&mut self, entries: Vec<Message>) -> Fatal {
         let Some(last) = entries.last().map(|entry| entry.position) else { return Ok(()) };
-        let expired_before_ms = self.context.message_ttl.map_or(0, |ttl| {
-            let since_epoch = self.context.clock.wall().duration_since(UNIX_EPOCH).unwrap_or_default();
-            u64::try_from(since_epoch.saturating_sub(ttl).as_millis()).unwrap_or(0)
-        });
+        let expiry = self.context.delivery_limits.expiry(&*self.context.clock);
+        let expired_before_ms = expiry.map_or(0, |expiry| expiry.cutoff_ms);
         let (mut messages, mut malformed, bytes_before) = (0, 0_u64, self.window.bytes());
         let select = |entry: Message| {
             match folio_wire::Entry::parse_trusted(&entry.payload).map(|parsed| parsed.metadata) {

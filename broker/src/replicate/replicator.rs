@@ -1,8 +1,6 @@
 //! The replicator's handle, and the turn that starts and terminates it.
 
-use std::time::Duration;
-
-use folio_ledger::{ManagedCursor, Position};
+use folio_ledger::ManagedCursor;
 use folio_sync::time::Clock;
 use folio_sync::timers::Timers;
 use folio_sync::unwind::{self, contained, for_each_contained};
@@ -11,6 +9,7 @@ use folio_turn::{Demand, Next, Panicked, Recovery, Stranded, Turn, Work};
 
 use super::pump::Pump;
 use super::{Clusters, Mailbox, Progress};
+use crate::delivery_limits::DeliveryLimits;
 use crate::error::ReplicationError;
 use crate::options::RemoteOptions;
 
@@ -24,9 +23,7 @@ pub(super) const INTERRUPT: Demand = Demand::urgent(0);
 /// The settings and services that a topic shares with its replicators.
 pub(crate) struct ReplicatorContext {
     pub(crate) topic: String,
-    pub(crate) message_ttl: Option<Duration>,
-    /// No entry after this position is sent.
-    pub(crate) max_read_position: Arc<Mutex<Position>>,
+    pub(crate) delivery_limits: Arc<DeliveryLimits>,
     pub(crate) clusters: Arc<Clusters>,
     pub(crate) timers: Arc<dyn Timers>,
     pub(crate) clock: Arc<dyn Clock>,

@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use folio_ledger::{Entry, Position, ScanError, ScanOptions, ScanOutcome};
-use folio_sync::{Arc, Counter, Mutex};
+use folio_sync::{Arc, Mutex};
 
 use super::Subscription;
-use crate::dispatch::{ENTRIES, SKIPPED, subscription_event};
+use crate::delivery_limits::Expiry;
+use crate::dispatch::{ENTRIES, EntryAge, SKIPPED, subscription_event};
 
 /// Returns the payload bytes from a position to the end of the topic. Exact for the start of a ledger.
 pub(crate) type BytesFrom = dyn Fn(Position) -> u64 + Send + Sync;
@@ -28,21 +29,21 @@ impl Subscription {
     ///
     /// `start` is the first unacknowledged position that the caller observed. Does nothing if a seek has
     /// since moved the cursor before it.
-    fn discard_before(&self, start: Position, end: Position, counter: &Counter) -> u64 {
+    fn discard_before(&self, start: Position, end: Position) -> u64 {
         let cursor = &self.0.state.cursor;
         if cursor.first_unacked() < start {
             return 0;
         }
         // After a failure, the next maintenance run tries again.
         let entries = cursor.mark_delete(end).unwrap_or(0);
-        counter.add(entries);
         self.0.demand(ENTRIES | SKIPPED);
         entries
     }
 
     fn evict_before(&self, start: Position, end: Position) {
         let state = &self.0.state;
-        if let entries @ 1.. = self.discard_before(start, end, &state.counters.dropped) {
+        if let entries @ 1.. = self.discard_before(start, end) {
+            state.counters.dropped.add(entries);
             subscription_event!(warn, state, entries, "dropped the oldest entries to meet the backlog quota");
         }
     }
@@ -53,35 +54,36 @@ impl Subscription {
         }
     }
 
-    /// Discards entries published before `cutoff_ms`, stopping at the first entry that is not expired.
+    /// Discards expired entries, stopping at the first entry that is not expired.
     ///
     /// An entry that cannot be parsed has no publish time, and is discarded when a later entry expires.
-    pub(crate) fn expire(&self, cutoff_ms: u64) {
+    pub(crate) fn expire(&self, expiry: Expiry) {
         let start = self.0.state.cursor.first_unacked();
-        let end = Arc::new(Mutex::new(None));
-        let (scan_end, subscription) = (Arc::clone(&end), self.clone());
-        let is_expired = move |entry: &Entry| {
-            let parsed = folio_wire::Entry::parse_trusted(&entry.payload);
-            let is_expired = parsed.as_ref().map(|parsed| parsed.metadata.publish_time_ms < cutoff_ms);
-            if let Ok(true) = is_expired {
-                *scan_end.lock() = Some(entry.position.next());
+        // The position after the last expired entry, and the number that expired before they were due.
+        let found = Arc::new(Mutex::new((None, 0)));
+        let (scan_found, subscription) = (Arc::clone(&found), self.clone());
+        let visit = move |entry: &Entry| {
+            let age = EntryAge::of(&entry.payload, expiry);
+            if let EntryAge::Expired | EntryAge::ExpiredBeforeDue = age {
+                let (end, before_due) = &mut *scan_found.lock();
+                *end = Some(entry.position.next());
+                *before_due += u64::from(age == EntryAge::ExpiredBeforeDue);
             }
-            is_expired.unwrap_or(true)
+            age != EntryAge::Live
         };
-        self.0.state.cursor.scan(bounded_scan(), is_expired, move |result| {
+        self.0.state.cursor.scan(bounded_scan(), visit, move |result| {
             subscription.log_scan_failure(&result);
             // Even if the scan failed, the entries that it found are expired.
-            let end = end.lock().take();
+            let (end, before_due) = std::mem::take(&mut *found.lock());
             let state = &subscription.0.state;
-            if let Some(end) = end
-                && let entries @ 1.. = subscription.discard_before(start, end, &state.counters.expired)
-            {
-                subscription_event!(info, state, entries, "entries expired");
-            }
+            state.count_expired(end.map_or(0, |end| subscription.discard_before(start, end)), before_due);
+            state.log_expired();
         });
     }
 
     /// Discards the fewest oldest entries that bring the backlog down to at most `max_bytes`.
+    ///
+    /// `bytes_from` is dropped when that is done.
     pub(crate) fn drop_oldest(&self, max_bytes: u64, bytes_from: Arc<BytesFrom>) {
         let cursor = &self.0.state.cursor;
         let mut start = cursor.first_unacked();

@@ -33,7 +33,8 @@ pub(crate) struct Inner {
 /// A subscription, which delivers a topic's messages to its consumers and tracks their acknowledgements.
 ///
 /// The dispatcher runs on the topic's executor. If the executor is full, the dispatcher is resubmitted by a
-/// timer or on the next event. If the executor is closed, delivery stops.
+/// timer or on the next event. If the executor is closed, delivery stops and the consumers get a
+/// [read error](Consumer::read_failed).
 ///
 /// Cloning is cheap. A non-durable subscription ends when all its clones and consumer handles are dropped.
 #[derive(Clone)]
@@ -135,11 +136,8 @@ impl Subscription {
     /// that publish times never decrease along the topic. [Raw](crate::PayloadFormat::Raw) payloads have no
     /// publish time, so a raw topic seeks to its end.
     pub fn seek_to_time(&self, publish_time_ms: u64, done: Done<(), SubscribeError>) {
-        let is_at_or_after = move |entry: &folio_ledger::Entry| {
-            let entry = folio_wire::Entry::parse_trusted(&entry.payload);
-            entry.is_ok_and(|entry| entry.metadata.publish_time_ms >= publish_time_ms)
-        };
-        self.0.seek_with(done, move |cursor, done| cursor.reset_to_first(is_at_or_after, done));
+        let predicate = published_since(publish_time_ms);
+        self.0.seek_with(done, move |cursor, done| cursor.reset_to_first(predicate, done));
     }
 
     /// Acknowledges up to `count` of the oldest unacknowledged entries, even if they were already delivered.
@@ -196,6 +194,7 @@ impl Subscription {
             filtered: counters.filtered.get(),
             ignored: counters.ignored.get(),
             expired: counters.expired.get(),
+            expired_before_due: counters.expired_before_due.get(),
             dropped: counters.dropped.get(),
             delayed: counters.delayed.get(),
             unacked: counters.unacked.get(),
@@ -220,6 +219,14 @@ impl Subscription {
     /// Wakes the dispatcher to check for deliverable entries.
     pub(crate) fn wake(&self) {
         self.0.demand(ENTRIES);
+    }
+}
+
+/// Returns a predicate that matches the entries published at or after `publish_time_ms`.
+pub(crate) fn published_since(publish_time_ms: u64) -> impl Fn(&folio_ledger::Entry) -> bool {
+    move |entry| {
+        let entry = folio_wire::Entry::parse_trusted(&entry.payload);
+        entry.is_ok_and(|entry| entry.metadata.publish_time_ms >= publish_time_ms)
     }
 }
 
@@ -301,6 +308,7 @@ impl Inner {
     /// Stops the dispatcher, which finishes any delivery in progress and drops its buffered entries.
     fn close(&self, reason: CloseReason) {
         if self.state.close() {
+            self.state.log_expired();
             subscription_event!(info, self.state, ?reason, "subscription closed");
         }
         // The listener would keep the dispatcher alive.

@@ -32,6 +32,8 @@ pub struct SubscriptionStatistics {
     pub ignored: u64,
     /// Number of entries discarded because they exceeded the message TTL.
     pub expired: u64,
+    /// Number of `expired` entries whose delivery delay was longer than the message TTL.
+    pub expired_before_due: u64,
     /// Number of entries discarded to meet the backlog quota.
     pub dropped: u64,
     /// Number of delayed entries that are not due yet.

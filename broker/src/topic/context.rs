@@ -30,9 +30,18 @@ impl Dispatchers {
     /// Creates a selector that assigns each topic to a worker of `pool` by the hash of its name.
     ///
     /// Keep the pool alive until the broker has shut down, then join it. Without the pool, dispatch stops and
-    /// consumers wait forever.
+    /// consumers get an error.
     pub fn ordered(pool: &OrderedExecutor) -> Self {
         let workers = pool.workers().to_vec();
+        Self::by(move |name| arc_dyn!(OrderedExecutor::choose(&workers, name).clone() => dyn Executor))
+    }
+
+    /// Creates a selector that runs each topic on the worker after the one that runs its ledger, so that a
+    /// busy topic can use two threads.
+    #[cfg(not(any(loom, shuttle)))]
+    pub(crate) fn beside_ledgers(workers: &[folio_executor::Worker]) -> Self {
+        let mut workers = workers.to_vec();
+        workers.rotate_left(1);
         Self::by(move |name| arc_dyn!(OrderedExecutor::choose(&workers, name).clone() => dyn Executor))
     }
 
@@ -55,7 +64,6 @@ impl fmt::Debug for Dispatchers {
 type SelectExecutor = dyn Fn(&str) -> Arc<dyn Executor> + Send + Sync;
 
 /// The resources that all topics of a broker share.
-#[derive(Clone)]
 pub(crate) struct TopicContext {
     pub(crate) factory: LedgerFactory,
     pub(crate) dispatchers: Dispatchers,
@@ -71,5 +79,21 @@ pub(crate) struct TopicContext {
 #[derive(Clone)]
 pub(crate) struct SharedOptions {
     pub(crate) topic: Arc<TopicOptions>,
-    pub(crate) ledger: Arc<LedgerOptions>,
+    /// The options for opening an existing ledger, and those for creating one if necessary.
+    ledger: [Arc<LedgerOptions>; 2],
+}
+
+impl SharedOptions {
+    pub(crate) fn new(topic: &TopicOptions) -> Self {
+        // Opening must trim nothing, because the topic's stored policies may retain more than the defaults.
+        let retain_all =
+            LedgerOptions { retention_time: None, retention_bytes: None, ..topic.ledger.clone() };
+        let ledger =
+            |create| Arc::new(LedgerOptions { stop_after_failure: true, create, ..retain_all.clone() });
+        Self { topic: Arc::new(topic.clone()), ledger: [false, true].map(ledger) }
+    }
+
+    pub(super) fn ledger(&self, create: bool) -> Arc<LedgerOptions> {
+        Arc::clone(&self.ledger[usize::from(create)])
+    }
 }

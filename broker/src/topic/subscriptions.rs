@@ -1,7 +1,6 @@
 //! The subscriptions of a topic.
 
 use std::collections::BTreeMap;
-use std::time::UNIX_EPOCH;
 
 use folio_ledger::{CursorError, CursorInfo, CursorOptions, Done, LedgerError, ManagedCursor, Position};
 use folio_sync::{Arc, arc_dyn};
@@ -9,14 +8,18 @@ use folio_sync::{Arc, arc_dyn};
 use crate::backlog;
 use crate::dispatch::{DispatchContext, ENTRIES, Notifier};
 use crate::error::{CloseReason, SubscribeError};
-use crate::options::{BacklogQuotaPolicy, SubscriptionOptions, SubscriptionType, TopicOptions};
-use crate::subscription::{BytesFrom, Subscription, SubscriptionStatistics};
+use crate::options::{BacklogQuotaPolicy, SubscriptionOptions, SubscriptionType};
+use crate::publish::EvictionGuard;
+use crate::subscription::{BytesFrom, Subscription, SubscriptionStatistics, published_since};
 use crate::topic::{Topic, TopicState};
 use crate::util::StdArc;
 
+/// The options of a subscription, and the position at which it starts if it is new.
+type Creation = (SubscriptionOptions, Position);
+
 /// A request for a durable subscription. Maintenance passes no options, so that it neither creates nor
 /// reconfigures the subscription.
-type SubscribeRequest = (Option<SubscriptionOptions>, Done<Subscription, SubscribeError>);
+type SubscribeRequest = (Option<Creation>, Done<Subscription, SubscribeError>);
 
 /// A weak reference to a non-durable subscription. Returns `None` once the subscription is dropped.
 type WeakSubscription = Box<dyn Fn() -> Option<Subscription> + Send + Sync>;
@@ -68,6 +71,19 @@ impl Topic {
         options: SubscriptionOptions,
         done: Done<Subscription, SubscribeError>,
     ) {
+        self.subscribe_at(name, options, options.start.position(), done);
+    }
+
+    /// [Subscribes](Self::subscribe), but starts a new subscription at `start` instead of `options.start`.
+    ///
+    /// The first message is the oldest retained one at or after `start`, or else the next to be published.
+    pub fn subscribe_at(
+        &self,
+        name: &str,
+        options: SubscriptionOptions,
+        start: Position,
+        done: Done<Subscription, SubscribeError>,
+    ) {
         let this = &self.0;
         if let Err(error) = options.validate() {
             return done.complete(Err(error));
@@ -82,20 +98,34 @@ impl Topic {
         }
         if !options.is_durable {
             drop(registry);
-            return done.complete(self.subscribe_non_durable(name, &options));
+            return done.complete(self.subscribe_non_durable(name, &options, start));
         }
         drop(registry);
-        TopicState::subscription(this, name, (Some(options), done));
+        TopicState::subscription(this, name, (Some((options, start)), done));
+    }
+
+    /// Completes `done` with the position of the first message published at or after `publish_time_ms`.
+    ///
+    /// If there is none, that is the position after the last message. The search is that of
+    /// [`Subscription::seek_to_time`].
+    pub fn position_at_time(&self, publish_time_ms: u64, done: Done<Position, SubscribeError>) {
+        let cursor = Arc::new(self.0.ledger.cursor(Position::EARLIEST, || ()));
+        let retained = Arc::clone(&cursor);
+        cursor.find(published_since(publish_time_ms), move |found| {
+            done.complete(found.map_err(|error| SubscribeError::Cursor(error.into())));
+            drop(retained);
+        });
     }
 
     fn subscribe_non_durable(
         &self,
         name: &str,
         options: &SubscriptionOptions,
+        start: Position,
     ) -> Result<Subscription, SubscribeError> {
         let this = &self.0;
         let (notifier, on_entries) = new_notifier();
-        let cursor = this.ledger.cursor(options.start.position(), on_entries);
+        let cursor = this.ledger.cursor(start, on_entries);
         let subscription = Subscription::new(this.dispatch_context(name), *options, notifier, cursor);
         let weak = StdArc::downgrade(&subscription.0);
         let upgrade: WeakSubscription = Box::new(move || weak.upgrade().map(Subscription::from_inner));
@@ -114,13 +144,31 @@ impl Topic {
     ///
     /// Fails with [`SubscribeError::Busy`] if the subscription has consumers or is being opened.
     pub fn unsubscribe(&self, name: &str, done: Done<(), SubscribeError>) {
+        self.delete_subscription(name, false, done);
+    }
+
+    /// Closes the consumers of the durable subscription `name` with [`CloseReason::Deleted`], deletes the
+    /// subscription, and completes `done`.
+    pub fn force_unsubscribe(&self, name: &str, done: Done<(), SubscribeError>) {
+        self.delete_subscription(name, true, done);
+    }
+
+    fn delete_subscription(&self, name: &str, force: bool, done: Done<(), SubscribeError>) {
         if backlog::is_reserved(&self.0.ledger, name) {
             return done.complete(Err(SubscribeError::Cursor(CursorError::AlreadyOpen)));
         }
         let mut registry = self.0.subscriptions.lock();
-        let removed = match registry.durable.get(name) {
-            Some(SubscriptionSlot::Open(subscription)) if !subscription.is_in_use() => {
+        let removed = match registry.durable.get_mut(name) {
+            Some(SubscriptionSlot::Open(subscription)) if force || !subscription.is_in_use() => {
                 registry.durable.remove(name)
+            }
+            // Wait for the open, unless it is for a consumer that would make the deletion fail.
+            Some(SubscriptionSlot::Opening(requests))
+                if force || requests.iter().all(|(creation, _)| creation.is_none()) =>
+            {
+                let (topic, name) = (self.clone(), name.to_owned());
+                let retry = Done::new(move |_| topic.delete_subscription(&name, force, done));
+                return requests.push((None, retry));
             }
             Some(_) => {
                 drop(registry);
@@ -132,7 +180,7 @@ impl Topic {
         if let Some(SubscriptionSlot::Open(subscription)) = removed {
             subscription.close(CloseReason::Deleted);
         }
-        let (topic, subscription) = (self.0.name.clone(), name.to_owned());
+        let (topic, subscription) = (self.name().to_owned(), name.to_owned());
         let done = Done::new(move |result: Result<(), CursorError>| {
             match &result {
                 Ok(()) => tracing::info!(topic, subscription, "subscription deleted"),
@@ -165,7 +213,7 @@ impl Topic {
     ///
     /// This can hide entries that are not committed yet, for example. [`Position::LATEST`] removes the limit.
     pub fn set_max_read_position(&self, position: Position) {
-        *self.0.max_read_position.lock() = position;
+        *self.0.delivery_limits.max_position.lock() = position;
         let open = self.0.subscriptions.lock().all_open();
         open.iter().for_each(Subscription::wake);
         if let Some(remotes) = self.0.remotes.get() {
@@ -183,14 +231,14 @@ fn new_notifier() -> (Arc<Notifier>, impl Fn() + Send + Sync) {
 
 impl TopicState {
     /// Completes `done` with the durable subscription `name`, opening it if necessary.
-    fn subscription(this: &Arc<Self>, name: &str, (options, done): SubscribeRequest) {
+    fn subscription(this: &StdArc<Self>, name: &str, (options, done): SubscribeRequest) {
         let mut registry = this.subscriptions.lock();
         match registry.durable.get_mut(name) {
             Some(SubscriptionSlot::Opening(requests)) => requests.push((options, done)),
             Some(SubscriptionSlot::Open(subscription)) => {
                 let subscription = subscription.clone();
                 drop(registry);
-                done.complete(subscription.with_options(options));
+                done.complete(subscription.with_options(options.map(|(options, _)| options)));
             }
             None => {
                 registry.durable.insert(name.to_owned(), SubscriptionSlot::Opening(vec![(options, done)]));
@@ -201,27 +249,31 @@ impl TopicState {
     }
 
     /// Applies the message TTL and the `DropOldest` backlog quota to every durable subscription.
-    pub(crate) fn expire_and_evict(this: &Arc<Self>) {
-        let TopicOptions { message_ttl, backlog_quota, .. } = *this.options;
-        let eviction_quota = backlog_quota.filter(|quota| quota.then == BacklogQuotaPolicy::DropOldest);
-        if message_ttl.is_none() && eviction_quota.is_none() {
-            return;
-        }
-        let since_epoch = this.clock.wall().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let cutoff_ms =
-            message_ttl.map(|ttl| u64::try_from(since_epoch.saturating_sub(ttl).as_millis()).unwrap_or(0));
+    ///
+    /// If `eviction` is given, only the quota is applied, and the guard is dropped when that is done.
+    pub(crate) fn expire_and_evict(this: &StdArc<Self>, eviction: Option<EvictionGuard>) {
+        let eviction_quota =
+            this.publisher.backlog_quota().filter(|quota| quota.then == BacklogQuotaPolicy::DropOldest);
+        let expiry = this.delivery_limits.expiry(&*this.context.clock).filter(|_| eviction.is_none());
+        let eviction = Arc::new(eviction);
         for cursor in backlog::subscription_cursors(&this.ledger) {
             let exceeded_quota =
                 eviction_quota.filter(|quota| backlog::exceeds(&this.ledger, &cursor, *quota));
-            let ledger = Arc::clone(&this.ledger);
-            let bytes_from = move |position| ledger.bytes_from(position);
+            if expiry.is_none() && exceeded_quota.is_none() {
+                continue;
+            }
+            let (ledger, eviction) = (Arc::clone(&this.ledger), Arc::clone(&eviction));
+            let bytes_from = move |position| {
+                let _in_progress = &eviction;
+                ledger.bytes_from(position)
+            };
             let on_opened = Done::new(move |subscription: Result<Subscription, _>| {
                 let Ok(subscription) = subscription else { return };
                 if let Some(quota) = exceeded_quota {
                     subscription.drop_oldest(quota.bytes, arc_dyn!(bytes_from => BytesFrom));
                 }
-                if let Some(cutoff_ms) = cutoff_ms {
-                    subscription.expire(cutoff_ms);
+                if let Some(expiry) = expiry {
+                    subscription.expire(expiry);
                 }
             });
             Self::subscription(this, &cursor.name, (None, on_opened));
@@ -229,10 +281,11 @@ impl TopicState {
     }
 
     /// Opens the cursor of a durable subscription. A missing cursor is created only if options are given.
-    fn open_subscription(this: &Arc<Self>, name: &str, requested: Option<SubscriptionOptions>) {
+    fn open_subscription(this: &StdArc<Self>, name: &str, requested: Option<Creation>) {
         let (notifier, on_entries) = new_notifier();
-        let (topic, owned_name) = (Arc::clone(this), name.to_owned());
-        let options = requested.unwrap_or(SubscriptionOptions::new(SubscriptionType::Exclusive));
+        let (topic, owned_name) = (StdArc::clone(this), name.to_owned());
+        let (options, first) =
+            requested.unwrap_or((SubscriptionOptions::new(SubscriptionType::Exclusive), Position::EARLIEST));
         let done = Done::new(move |cursor: Result<ManagedCursor, CursorError>| {
             let is_missing = matches!(cursor, Err(CursorError::Deleted | CursorError::NotFound));
             if is_missing && let Some(options) = topic.requested_options(&owned_name) {
@@ -259,16 +312,12 @@ impl TopicState {
                 });
             topic.on_subscription_opened(owned_name, opened);
         });
-        let cursor_options = CursorOptions {
-            first: options.start.position(),
-            create: requested.is_some(),
-            ..CursorOptions::default()
-        };
+        let cursor_options = CursorOptions { first, create: requested.is_some(), ..CursorOptions::default() };
         this.ledger.open_cursor(name, cursor_options, on_entries, done);
     }
 
     /// Returns the options of the first pending request that may create the subscription `name`.
-    fn requested_options(&self, name: &str) -> Option<SubscriptionOptions> {
+    fn requested_options(&self, name: &str) -> Option<Creation> {
         match self.subscriptions.lock().durable.get(name)? {
             SubscriptionSlot::Opening(requests) => requests.iter().find_map(|(options, _)| *options),
             SubscriptionSlot::Open(_) => None,
@@ -278,8 +327,8 @@ impl TopicState {
     /// Finishes deleting the previous cursor called `name`, then creates the subscription again.
     ///
     /// The slot stays `Opening` throughout, so no other request can create a cursor that this would delete.
-    fn open_after_deletion(this: &Arc<Self>, name: &str, options: SubscriptionOptions) {
-        let (topic, owned_name) = (Arc::clone(this), name.to_owned());
+    fn open_after_deletion(this: &StdArc<Self>, name: &str, options: Creation) {
+        let (topic, owned_name) = (StdArc::clone(this), name.to_owned());
         let done = Done::new(move |result: Result<(), CursorError>| match result {
             Ok(()) | Err(CursorError::NotFound) => {
                 Self::open_subscription(&topic, &owned_name, Some(options));
@@ -291,7 +340,7 @@ impl TopicState {
 
     fn on_subscription_opened(&self, name: String, opened: Result<Subscription, SubscribeError>) {
         if let Err(error) = &opened {
-            tracing::warn!(topic = self.name, subscription = name, %error, "failed to open subscription");
+            tracing::warn!(topic = self.ledger.name(), subscription = name, %error, "failed to open subscription");
         }
         let mut registry = self.subscriptions.lock();
         let Some(SubscriptionSlot::Opening(requests)) = registry.durable.remove(&name) else { return };
@@ -301,21 +350,25 @@ impl TopicState {
         }
         drop(registry);
         let opened = close_reason.map_or(opened, |reason| Err(SubscribeError::Closed(reason)));
-        for (options, done) in requests {
+        if let Some(enforcer) = self.publisher.quota.get() {
+            enforcer.invalidate();
+        }
+        for (creation, done) in requests {
+            let options = creation.map(|(options, _)| options);
             done.complete(opened.clone().and_then(|subscription| subscription.with_options(options)));
         }
     }
 
     fn dispatch_context(&self, subscription: &str) -> DispatchContext {
         DispatchContext {
-            topic: self.name.clone(),
+            topic: self.ledger.name().to_owned(),
             subscription: subscription.to_owned(),
-            format: self.options.contents,
-            max_read_position: Arc::clone(&self.max_read_position),
+            format: self.publisher.options.contents,
+            delivery_limits: Arc::clone(&self.delivery_limits),
             executor: Arc::clone(&self.executor),
-            timers: Arc::clone(&self.timers),
-            clock: Arc::clone(&self.clock),
-            unacked_limiter: self.unacked_limiter.as_ref().map(Arc::clone),
+            timers: Arc::clone(&self.context.timers),
+            clock: Arc::clone(&self.context.clock),
+            unacked_limiter: self.context.unacked_limiter.clone(),
         }
     }
 
@@ -344,6 +397,15 @@ impl TopicState {
     pub(super) fn unread_by_subscriptions(&self) -> u64 {
         let open = self.subscriptions.lock().all_open();
         open.iter().map(Subscription::unread).max().unwrap_or(0)
+    }
+
+    /// Returns `true` if a subscription has a consumer, is being opened, or is non-durable.
+    pub(super) fn has_readers(&self) -> bool {
+        let registry = self.subscriptions.lock();
+        let is_opening = registry.durable.values().any(|slot| matches!(slot, SubscriptionSlot::Opening(_)));
+        let (open, durable) = (registry.all_open(), registry.durable.len());
+        drop(registry);
+        is_opening || open.len() > durable || open.iter().any(Subscription::is_in_use)
     }
 
     /// Returns `true` if any subscription has a consumer.

@@ -2,8 +2,10 @@
 
 pub(crate) mod gate;
 pub(crate) mod hash;
+pub(crate) mod key;
 pub(crate) mod retry;
 pub(crate) mod stamp;
+pub(crate) mod time;
 
 // The `Arc` for values that need weak references, which loom's `Arc` does not support.
 #[cfg(loom)]

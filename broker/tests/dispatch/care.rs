@@ -131,21 +131,21 @@ fn a_subscription_has_as_much_to_read_as_may_be() {
         house.wait(MINUTE);
         publish(&mut one, 10..15);
         house.run();
-        assert_eq!(ear.take().len(), 15, "{then:?}: it is enough");
-        house.wait(MINUTE);
+        let mut heard = ear.take();
+        let after_receipts = heard.split_off(15);
         let backlog = subscription.statistics().backlog;
         if then == BacklogQuotaPolicy::DropOldest {
-            assert_eq!((backlog, subscription.statistics().dropped, ear.take()), (10, 5, vec![]));
+            assert_eq!((backlog, subscription.statistics().dropped, after_receipts), (10, 5, vec![]));
             continue;
         }
-        assert_eq!((backlog, ear.take()), (15, vec![Heard::Closed(CloseReason::Quota)]));
+        assert_eq!((backlog, after_receipts), (15, vec![Heard::Closed(CloseReason::Quota)]));
         let (_, wanted) = wants(&topic, ProducerOptions::named("two"));
         let (mail, handle) = join(&subscription, "one", 100);
         house.run();
         handle.acknowledge(mail.positions()).unwrap();
         if then == BacklogQuotaPolicy::HoldProducers {
             assert!(wanted.none_yet());
-            house.wait(MINUTE);
+            house.wait(Duration::from_secs(1));
             assert!(wanted.once().is_ok());
         } else {
             assert_eq!(wanted.once().err(), Some(ProducerError::Closed(CloseReason::Quota)));

@@ -83,6 +83,7 @@ impl SharedDispatcher {
     pub(super) fn assign_new(&mut self, reader: &Reader, messages: &mut Vec<Message>) {
         let mut parsed = std::mem::take(&mut self.parsed);
         parsed.clear();
+        let had_delayed = self.delayed.len() > 0;
         // Parsing all payloads in one loop lets the CPU overlap their cache misses.
         parsed.extend(messages.iter().map(|message| self.parser.parse(&message.payload)));
         for (message, metadata) in messages.drain(..).zip(&parsed) {
@@ -99,6 +100,14 @@ impl SharedDispatcher {
             // Drops the entry's in-flight read permit, so that queued entries do not block other reads.
             let Message { position, payload, .. } = message;
             self.enqueue(QueuedEntry { position, info, payload: Some(payload), was_delivered: false });
+        }
+        let is_delayed = |metadata: &RoutingMetadata| metadata.deliver_at_ms.is_some();
+        if self.delayed.len() > 0 {
+            // Entries before the first tracked one say nothing about the unread entries.
+            let mut later = parsed.iter().skip_while(|metadata| !had_delayed && !is_delayed(metadata));
+            if later.any(|metadata| !is_delayed(metadata) && !metadata.is_marker) {
+                self.delayed.on_undelayed_entry();
+            }
         }
         self.parsed = parsed;
     }

@@ -8,6 +8,10 @@ use folio_sync::timers::TimerId;
 use crate::dispatch::reader::Reader;
 use crate::dispatch::{DELAY_DUE, DispatchState};
 use crate::util::retry::{cancel, schedule};
+use crate::util::time::millis;
+
+/// The longest wait before the wall clock is read again. Timers do not follow its jumps.
+const MAX_WAIT: Duration = Duration::from_secs(2);
 
 /// The timer for the earliest delayed entry, with its deadline in milliseconds since the Unix epoch.
 #[derive(Default)]
@@ -23,8 +27,8 @@ impl DelayTimer {
             cancel(&*state.timers, timer);
         }
         let Some(deadline_ms) = deadline_ms else { return };
-        let delay =
-            Duration::from_millis(deadline_ms).saturating_sub(unix_time(state)).max(Duration::from_millis(1));
+        let delay = Duration::from_millis(deadline_ms).saturating_sub(unix_time(state));
+        let delay = delay.clamp(Duration::from_millis(1), MAX_WAIT);
         let notifier = Arc::clone(&state.notifier);
         let timer = schedule(&*state.timers, delay, move || notifier.notify(DELAY_DUE));
         self.0 = timer.map(|timer| (timer, deadline_ms));
@@ -41,7 +45,6 @@ fn unix_time(state: &DispatchState) -> Duration {
 
 /// Returns the latest delivery time that counts as due, in milliseconds since the Unix epoch.
 pub(super) fn due_cutoff_ms(reader: &Reader) -> u64 {
-    let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     let tick = if reader.options.is_delay_strict { Duration::ZERO } else { reader.options.delay_tick };
     millis(unix_time(&reader.state)).saturating_add(millis(tick))
 }

@@ -44,6 +44,7 @@ pub(super) struct SharedDispatcher {
     queue: RedeliveryQueue,
     delayed: DelayedEntries,
     delay_timer: DelayTimer,
+    has_logged_max_delayed: bool,
     limits: UnackedLimits,
     parser: RoutingParser,
     /// The membership generation that the attached consumers belong to.
@@ -74,6 +75,7 @@ impl SharedDispatcher {
             queue: RedeliveryQueue::default(),
             delayed: DelayedEntries::default(),
             delay_timer: DelayTimer::default(),
+            has_logged_max_delayed: false,
             limits: UnackedLimits::default(),
             parser: RoutingParser::new(state.format, key_of),
             generation: None,

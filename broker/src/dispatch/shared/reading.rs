@@ -4,8 +4,8 @@ use folio_ledger::{Position, Wait};
 use folio_turn::{Next, Turn};
 
 use super::SharedDispatcher;
-use crate::dispatch::Dispatcher;
 use crate::dispatch::reader::Reader;
+use crate::dispatch::{Dispatcher, subscription_event};
 
 impl SharedDispatcher {
     /// Starts a replay or a read of new entries if a consumer can use it, and otherwise goes idle.
@@ -67,9 +67,19 @@ impl SharedDispatcher {
         // If delivery times ascend, the unread entries are assumed to be due after those already tracked.
         let has_fixed_delay =
             self.delayed.len() >= options.max_same_delay.max(1) && self.delayed.is_in_order();
+        let is_at_max_delayed = self.delayed.len() >= options.max_delayed.max(1);
+        if is_at_max_delayed && !std::mem::replace(&mut self.has_logged_max_delayed, true) {
+            let entries = self.delayed.len();
+            subscription_event!(
+                warn,
+                reader.state,
+                entries,
+                "reading pauses at `max_delayed` delayed entries"
+            );
+        }
         if self.limits.is_blocked()
             || has_fixed_delay
-            || self.delayed.len() >= options.max_delayed.max(1)
+            || is_at_max_delayed
             || queued.payload_bytes >= options.max_held_bytes.max(1)
         {
             return 0;

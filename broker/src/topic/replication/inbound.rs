@@ -49,10 +49,11 @@ impl Topic {
         request: StreamRequest,
         done: Done<Box<dyn RemoteProducer>, RemoteError>,
     ) {
-        if self.0.options.contents == PayloadFormat::Raw {
+        if self.0.publisher.options.contents == PayloadFormat::Raw {
             return done.complete(Err(RemoteError::retryable(ReplicationError::RawTopic)));
         }
-        if over_quota(&self.0.ledger, self.0.options.backlog_quota) == Some(BacklogQuotaPolicy::HoldProducers)
+        if over_quota(&self.0.ledger, self.0.publisher.backlog_quota())
+            == Some(BacklogQuotaPolicy::HoldProducers)
         {
             // Waiting for admission would hide the cause from the source.
             return done.complete(Err(RemoteError::retryable(CloseReason::Quota)));
@@ -102,14 +103,14 @@ impl TopicState {
     }
 
     /// Recovers the stored source positions, if there are any, so that their cursor can advance.
-    pub(in crate::topic) fn recover_stored_sources(this: &Arc<Self>) {
+    pub(in crate::topic) fn recover_stored_sources(this: &StdArc<Self>) {
         if !CursorKind::Sources.cursors(&this.ledger).is_empty() {
             Self::with_sources(this, Done::new(drop));
         }
     }
 
     /// Snapshots the source positions, or tries again to recover them.
-    pub(in crate::topic) fn maintain_sources(this: &Arc<Self>) {
+    pub(in crate::topic) fn maintain_sources(this: &StdArc<Self>) {
         if this.publisher.sources.get().is_some() {
             // Flush first, so that the positions cover every entry confirmed so far.
             let (publisher, end) = (Arc::clone(&this.publisher), this.ledger.last_confirmed().next());
@@ -121,7 +122,7 @@ impl TopicState {
     }
 
     /// Completes `done` once the source positions are recovered. Creates their cursor if there is none.
-    fn with_sources(this: &Arc<Self>, done: SourcesWaiter) {
+    fn with_sources(this: &StdArc<Self>, done: SourcesWaiter) {
         let mut waiters = this.inbound_streams().waiters.lock();
         if this.publisher.sources.get().is_some() {
             drop(waiters);
@@ -136,7 +137,7 @@ impl TopicState {
             Some(cursor) => Ok(cursor.name),
             None => CursorKind::Sources.unused_name(&this.ledger, "positions"),
         };
-        let topic = Arc::clone(this);
+        let topic = StdArc::clone(this);
         let on_opened = Done::new(move |cursor: Result<ManagedCursor, CursorError>| match cursor {
             Ok(cursor) if CursorKind::Sources.matches(&cursor.properties()) => {
                 Sources::recover(cursor, move |sources| {
@@ -161,7 +162,7 @@ impl TopicState {
     fn on_sources_recovered(&self, sources: Result<Sources, RemoteError>) {
         let result = sources.map(|sources| drop(self.publisher.sources.set(Box::new(sources))));
         if let Err(error) = &result {
-            tracing::warn!(topic = self.name, %error, "cannot accept replicated entries");
+            tracing::warn!(topic = self.ledger.name(), %error, "cannot accept replicated entries");
         }
         let waiters = std::mem::take(&mut *self.inbound_streams().waiters.lock());
         for done in waiters {

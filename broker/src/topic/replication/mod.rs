@@ -34,10 +34,10 @@ impl Topic {
     /// the topic has [raw](PayloadFormat::Raw) payloads.
     pub fn add_remote(&self, options: RemoteOptions, done: Done<(), ReplicationError>) {
         let checked = options.validate(self.name()).and_then(|()| {
-            if self.0.options.contents == PayloadFormat::Raw {
+            if self.0.publisher.options.contents == PayloadFormat::Raw {
                 return Err(ReplicationError::RawTopic);
             }
-            let connector = self.0.clusters.get(&options.cluster);
+            let connector = self.0.context.clusters.get(&options.cluster);
             connector.map(drop).ok_or_else(|| ReplicationError::UnknownCluster(options.cluster.clone()))
         });
         match checked {
@@ -91,15 +91,14 @@ impl TopicState {
     fn remotes(&self) -> &StdArc<Remotes> {
         self.remotes.get_or_init(|| {
             let context = ReplicatorContext {
-                topic: self.name.clone(),
-                message_ttl: self.options.message_ttl,
-                max_read_position: Arc::clone(&self.max_read_position),
-                clusters: Arc::clone(&self.clusters),
-                timers: Arc::clone(&self.timers),
-                clock: Arc::clone(&self.clock),
+                topic: self.ledger.name().to_owned(),
+                delivery_limits: Arc::clone(&self.delivery_limits),
+                clusters: Arc::clone(&self.context.clusters),
+                timers: Arc::clone(&self.context.timers),
+                clock: Arc::clone(&self.context.clock),
             };
             let (ledger, executor) = (Arc::clone(&self.ledger), Arc::clone(&self.executor));
-            StdArc::new(Remotes::new(ledger, executor, context, self.options.contents))
+            StdArc::new(Remotes::new(ledger, executor, context, self.publisher.options.contents))
         })
     }
 

@@ -82,7 +82,7 @@ impl Remotes {
         Arc::clone(&self.state.lock().slots.entry(name.to_owned()).or_insert_with(new_slot).progress)
     }
 
-    pub(super) fn statuses(&self) -> Vec<RemoteStatus> {
+    pub(in crate::topic) fn statuses(&self) -> Vec<RemoteStatus> {
         let (now, mut statuses) = (self.context.clock.now(), Vec::new());
         for cursor in CursorKind::Remote.cursors(&self.ledger) {
             let name = StoredRemote::decode(&cursor.properties).options.name();

@@ -13,7 +13,7 @@ pub(crate) struct DelayedEntries {
     heap: BinaryHeap<Reverse<(u64, Position, EntryInfo)>>,
     /// The latest delivery time added since the heap was last empty.
     latest: u64,
-    /// Whether an entry was added out of delivery-time order since the heap was last empty.
+    /// Whether an entry, delayed or not, came out of delivery-time order since the heap was last empty.
     is_unordered: bool,
 }
 
@@ -29,6 +29,11 @@ impl DelayedEntries {
         self.is_unordered |= due_ms < self.latest;
         self.latest = self.latest.max(due_ms);
         self.heap.push(Reverse((due_ms, position, info)));
+    }
+
+    /// Records that an entry without a delay was read after the tracked ones.
+    pub(crate) fn on_undelayed_entry(&mut self) {
+        self.is_unordered = true;
     }
 
     /// Returns `true` if the entries were added in delivery-time order, as they are with a fixed delay.

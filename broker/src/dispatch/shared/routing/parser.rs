@@ -2,15 +2,13 @@
 
 use std::io::Write as _;
 
-use base64::Engine as _;
-use base64::alphabet::STANDARD;
-use base64::engine::general_purpose::{GeneralPurpose, NO_PAD};
 use folio_sync::unwind;
 use folio_wire::{Entry, Metadata};
 
 use super::NO_HASH;
 use crate::options::{KeyOf, PayloadFormat};
 use crate::util::hash::murmur3_32;
+use crate::util::key::decode_base64;
 
 /// The metadata that determines where and when an entry is delivered.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -102,14 +100,4 @@ impl RoutingParser {
 fn hash_of(key: &[u8]) -> u16 {
     let [.., low, lower] = murmur3_32(key).to_be_bytes();
     u16::from_be_bytes([low, lower]).max(1)
-}
-
-/// Ignores non-zero trailing bits, as the Java decoder that Pulsar uses does.
-const BASE64: GeneralPurpose = GeneralPurpose::new(&STANDARD, NO_PAD.with_decode_allow_trailing_bits(true));
-
-/// Decodes padded or unpadded base64 into `output`. Returns `false` if `text` is invalid.
-fn decode_base64(text: &[u8], output: &mut Vec<u8>) -> bool {
-    output.clear();
-    let end = text.iter().rposition(|byte| *byte != b'=').map_or(0, |last| last + 1);
-    BASE64.decode_vec(&text[..end], output).is_ok()
 }

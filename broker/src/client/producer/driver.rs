@@ -1,7 +1,7 @@
 //! The state machine of the reconnecting producer.
 
 use std::collections::VecDeque;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use bytes::Bytes;
 use folio_ledger::{Done, Promise};
@@ -9,45 +9,52 @@ use folio_sync::time::Instant;
 use folio_sync::timers::TimerId;
 use folio_sync::{Arc, Mutex};
 use folio_turn::{Demand, Next, Ownership, Panicked, Recovery, Stranded, Turn, Work};
-use folio_wire::{Entry, Metadata};
 
-use super::producer::{EventSender, ProducerEvent, ProducerInbox, SendRequest, SendResult};
-use super::producer_types::{Outgoing, ProducerSettings, SendError};
-use super::{reconnect, wake_all};
+use super::completions::Completions;
+use super::encode::Draft;
+use super::inbox::{EventSender, InFlight, ProducerEvent, ProducerInbox};
+use super::settings::{ProducerConfig, SendError};
 use crate::broker::Broker;
+use crate::client::reconnect;
 use crate::error::{CloseReason, PublishError, TopicError};
 use crate::options::PayloadFormat;
-use crate::publish::{self as broker, Backpressure, ProducerOptions, Publish, Published};
+use crate::publish::{self as broker, Backpressure, ProducerOptions, Publish, Published, Publisher};
 use crate::topic::Topic;
 use crate::util::retry::{Backoff, cancel, schedule};
+use crate::util::time::unix_millis;
+
+/// The bounds on how often a producer that waits out quotas checks on its connection attempt.
+const ATTEMPT_CHECK_INTERVALS: [Duration; 2] = [Duration::from_millis(10), Duration::from_secs(1)];
 
 /// An encoded message that has a sequence ID and has not completed.
 struct PendingMessage {
     sequence_id: u64,
     entry: Bytes,
-    promise: Promise<Published, SendError>,
+    send: InFlight,
 }
 
-/// A flush that is waiting for earlier sends to complete.
-struct PendingFlush {
-    /// Number of in-flight messages that were sent before the flush.
-    remaining: usize,
-    first_error: Option<SendError>,
-    promise: Promise<(), SendError>,
+/// A connection attempt in progress.
+struct Attempt {
+    timer: Option<TimerId>,
+    deadline: Instant,
+    /// The topic's publisher, once the topic is open.
+    publisher: Option<Arc<Publisher>>,
 }
 
 /// The state of a client producer. A [`Turn`] processes its events in order, on one thread at a time.
 pub(super) struct ProducerDriver {
     broker: Broker,
     topic: String,
+    /// The configured name, or the generated one after the first connection.
     name: Option<String>,
-    retry_timeout: Duration,
+    config: ProducerConfig,
     inbox: Arc<Mutex<ProducerInbox>>,
+    /// The events that were taken from the inbox and are not handled yet.
+    events: VecDeque<ProducerEvent>,
     connection: Option<(broker::Producer, PayloadFormat)>,
     /// Whether a connection attempt is in progress or scheduled.
     is_connecting: bool,
-    /// The epoch and timeout timer of the connection attempt in progress.
-    connect_timer: Option<(u64, TimerId)>,
+    attempt: Option<Attempt>,
     is_paused: bool,
     /// The producer epoch: the client ID in the upper 32 bits, plus the number of connection attempts.
     ///
@@ -59,13 +66,11 @@ pub(super) struct ProducerDriver {
     /// The next automatic sequence ID, or `None` before the first connection.
     next_sequence_id: Option<u64>,
     /// Messages that have not been assigned a sequence ID and encoded yet.
-    unsequenced: VecDeque<SendRequest>,
+    unsequenced: VecDeque<(Draft, InFlight)>,
     /// Encoded messages in send order. The first `sent_count` were published on the current connection.
     pending: VecDeque<PendingMessage>,
     sent_count: usize,
-    flushes: VecDeque<PendingFlush>,
-    /// The first send error that no flush covers yet.
-    unflushed_error: Option<SendError>,
+    completions: Completions,
     /// When the current run of failures began. The retry timeout is measured from here.
     failing_since: Option<Instant>,
     backoff: Backoff,
@@ -77,18 +82,19 @@ impl ProducerDriver {
     pub(super) fn new(
         broker: &Broker,
         topic: &str,
-        settings: ProducerSettings,
+        config: ProducerConfig,
         inbox: Arc<Mutex<ProducerInbox>>,
     ) -> Self {
         Self {
             broker: broker.clone(),
             topic: topic.to_owned(),
-            name: settings.name,
-            retry_timeout: settings.patience,
+            name: config.settings.name.clone(),
+            config,
             inbox,
+            events: VecDeque::new(),
             connection: None,
             is_connecting: false,
-            connect_timer: None,
+            attempt: None,
             is_paused: false,
             epoch: broker.next_client_id() << 32,
             initial_last_sequence_id: None,
@@ -97,13 +103,16 @@ impl ProducerDriver {
             unsequenced: VecDeque::new(),
             pending: VecDeque::new(),
             sent_count: 0,
-            flushes: VecDeque::new(),
-            unflushed_error: None,
+            completions: Completions::default(),
             failing_since: None,
             backoff: Backoff::new(Duration::from_millis(10), Duration::from_secs(1)),
             is_closing: false,
             terminal_error: None,
         }
+    }
+
+    fn retry_timeout(&self) -> Duration {
+        self.config.settings.patience
     }
 
     fn event_sender(&self, turn: &Turn<Self>) -> EventSender {
@@ -120,11 +129,8 @@ impl ProducerDriver {
         self.epoch += 1;
         options.epoch = self.epoch;
         let sender = self.event_sender(turn);
-        let (timeout_sender, epoch) = (sender.clone(), self.epoch);
-        let timer = schedule(self.broker.timers(), self.retry_timeout, move || {
-            timeout_sender.submit(ProducerEvent::ConnectTimeout(epoch));
-        });
-        self.connect_timer = timer.map(|timer| (epoch, timer));
+        let deadline = self.broker.clock().now() + self.retry_timeout();
+        self.attempt = Some(Attempt { timer: self.set_attempt_timer(turn), deadline, publisher: None });
         self.broker.topic_while_draining(
             &self.topic,
             Done::new(move |topic: Result<Topic, _>| match topic {
@@ -134,11 +140,48 @@ impl ProducerDriver {
                         let result = producer.map(|producer| (producer, format)).map_err(SendError::Producer);
                         result_sender.submit(ProducerEvent::ConnectResult(result));
                     });
+                    let opened = ProducerEvent::TopicOpened(Arc::clone(&topic.0.publisher));
+                    // The next event or timer runs the driver.
+                    sender.inbox.lock().events.push_back(opened);
                     topic.producer(options, sender, done);
                 }
                 Err(error) => sender.submit(ProducerEvent::ConnectResult(Err(SendError::Topic(error)))),
             }),
         );
+    }
+
+    fn set_attempt_timer(&self, turn: &Turn<Self>) -> Option<TimerId> {
+        let ([min, max], sender, epoch) = (ATTEMPT_CHECK_INTERVALS, self.event_sender(turn), self.epoch);
+        let delay =
+            if self.config.is_built { self.retry_timeout().clamp(min, max) } else { self.retry_timeout() };
+        schedule(self.broker.timers(), delay, move || sender.submit(ProducerEvent::ConnectTimer(epoch)))
+    }
+
+    /// Stops the producer if its connection attempt has timed out, and otherwise sets the timer again.
+    fn on_attempt_timer(&mut self, turn: &Turn<Self>) {
+        let Some(mut attempt) = self.attempt.take() else { return };
+        let is_held = attempt.publisher.as_ref().is_some_and(|publisher| publisher.is_holding_producers());
+        let now = self.broker.clock().now();
+        if is_held && self.config.is_built {
+            // Shutdown waits for this producer, and nothing may ever consume the backlog.
+            let is_shutting_down = self.broker.senders().is_closed();
+            attempt.deadline =
+                if is_shutting_down { now } else { now + self.retry_timeout().max(Duration::from_secs(1)) };
+            self.reset_retry_state();
+        }
+        if self.config.is_built && now < attempt.deadline {
+            self.attempt = Some(Attempt { timer: self.set_attempt_timer(turn), ..attempt });
+        } else if is_held {
+            self.close_with_error(SendError::Closed(CloseReason::Quota));
+        } else {
+            self.close_with_error(SendError::Topic(TopicError::Unanswered));
+        }
+    }
+
+    fn end_attempt(&mut self) {
+        if let Some(timer) = self.attempt.take().and_then(|attempt| attempt.timer) {
+            cancel(self.broker.timers(), timer);
+        }
     }
 
     /// Reconnects immediately after a first failure, and with backoff after further failures.
@@ -150,7 +193,7 @@ impl ProducerDriver {
             self.failing_since = Some(now);
             return self.connect(turn);
         };
-        if now.since(since) >= self.retry_timeout {
+        if now.since(since) >= self.retry_timeout() {
             return self.close_with_error(error);
         }
         if self.is_connecting {
@@ -168,89 +211,64 @@ impl ProducerDriver {
     /// Stops the producer permanently, failing all in-flight and later sends with `error`.
     fn close_with_error(&mut self, error: SendError) {
         self.connection = None;
-        let pending = std::mem::take(&mut self.pending).into_iter().map(|message| message.promise);
-        let promises: Vec<_> = pending
-            .chain(std::mem::take(&mut self.unsequenced).into_iter().map(|request| request.promise))
-            .collect();
-        self.sent_count = 0;
-        for promise in promises {
-            self.complete_send(0, promise, Err(error.clone()));
+        self.end_attempt();
+        self.inbox.lock().terminal_error = Some(error.clone());
+        let pending = std::mem::take(&mut self.pending).into_iter().map(|message| message.send);
+        for send in pending.chain(std::mem::take(&mut self.unsequenced).into_iter().map(|(_, send)| send)) {
+            self.completions.push(0, send, Err(error.clone()));
         }
+        self.sent_count = 0;
         for waiter in std::mem::take(&mut self.last_sequence_waiters) {
             waiter.complete(Err(error.clone()));
         }
         self.terminal_error = Some(error);
     }
 
-    /// Completes a send, and any flushes that were waiting only for it.
-    ///
-    /// `index` is the number of earlier messages that are still in flight.
-    fn complete_send(&mut self, index: usize, promise: Promise<Published, SendError>, result: SendResult) {
-        let error = result.as_ref().err().cloned();
-        let mut inbox = self.inbox.lock();
-        inbox.in_flight -= 1;
-        let wakers = std::mem::take(&mut inbox.capacity_wakers);
-        let shutdown_guard = if inbox.in_flight == 0 { inbox.shutdown_guard.take() } else { None };
-        drop(inbox);
-        promise.complete(result);
-        wake_all(wakers);
-        let mut waiting = self.flushes.iter_mut().filter(|flush| index < flush.remaining).peekable();
-        let first_error =
-            waiting.peek_mut().map_or(&mut self.unflushed_error, |flush| &mut flush.first_error);
-        *first_error = first_error.take().or(error);
-        waiting.for_each(|flush| flush.remaining -= 1);
-        while self.flushes.front().is_some_and(|flush| flush.remaining == 0)
-            && let Some(flush) = self.flushes.pop_front()
-        {
-            flush.promise.complete(flush.first_error.map_or(Ok(()), Err));
-        }
-        // Drop the guard last, because that may shut down the broker.
-        drop(shutdown_guard);
-    }
-
-    fn flush(&mut self, promise: Promise<(), SendError>) {
-        let (remaining, first_error) =
-            (self.pending.len() + self.unsequenced.len(), self.unflushed_error.take());
-        if remaining == 0 {
-            return promise.complete(first_error.map_or(Ok(()), Err));
-        }
-        self.flushes.push_back(PendingFlush { remaining, first_error, promise });
-    }
-
     fn handle_event(&mut self, turn: &Turn<Self>, event: ProducerEvent) {
         match event {
-            ProducerEvent::Send(message) => match self.terminal_error.clone() {
-                Some(error) => self.complete_send(0, message.promise, Err(error)),
-                None => self.unsequenced.push_back(message),
+            ProducerEvent::Send(draft, send) => match self.terminal_error.clone() {
+                Some(error) => self.completions.push(0, send, Err(error)),
+                None => self.unsequenced.push_back((draft, send)),
             },
-            ProducerEvent::Flush(promise) => self.flush(promise),
+            ProducerEvent::Rejected(error) => self.completions.push_rejection(error),
+            ProducerEvent::Flush(promise) => {
+                self.completions.push_flush(self.pending.len() + self.unsequenced.len(), promise);
+            }
             ProducerEvent::GetLastSequenceId(promise) => match &self.terminal_error {
                 _ if self.next_sequence_id.is_some() => promise.complete(Ok(self.initial_last_sequence_id)),
                 Some(error) => promise.complete(Err(error.clone())),
-                None => self.last_sequence_waiters.push(promise),
+                None => {
+                    self.last_sequence_waiters.retain(|waiter| !waiter.is_cancelled());
+                    self.last_sequence_waiters.push(promise);
+                }
             },
-            ProducerEvent::HandleDropped => self.is_closing = true,
+            ProducerEvent::Close => self.is_closing = true,
             ProducerEvent::Connect => {
                 self.is_connecting = false;
                 self.connect(turn);
             }
             ProducerEvent::ConnectResult(result) => {
                 self.is_connecting = false;
-                if let Some((_, timer)) = self.connect_timer.take() {
-                    cancel(self.broker.timers(), timer);
-                }
+                self.end_attempt();
                 // A connection that arrives after the producer has stopped is dropped.
                 if self.terminal_error.is_none() {
                     self.on_connect_result(turn, result);
                 }
             }
-            ProducerEvent::ConnectTimeout(epoch) => {
-                // Ignore the timeout if the attempt completed just as the timer fired.
-                if self.connect_timer.take_if(|(timer_epoch, _)| *timer_epoch == epoch).is_some() {
-                    self.close_with_error(SendError::Topic(TopicError::Unanswered));
+            ProducerEvent::TopicOpened(publisher) => {
+                if let Some(attempt) = &mut self.attempt {
+                    attempt.publisher = Some(publisher);
                 }
             }
+            ProducerEvent::ConnectTimer(epoch) if epoch == self.epoch => self.on_attempt_timer(turn),
+            // The attempt completed just as the timer fired.
+            ProducerEvent::ConnectTimer(_) => {}
             ProducerEvent::Receipt(sequence_id, result) => self.on_receipt(sequence_id, result),
+            ProducerEvent::Stored(stored) => {
+                for (sequence_id, position) in stored {
+                    self.on_receipt(sequence_id, Ok(Published::At(position)));
+                }
+            }
             ProducerEvent::Resumed => self.is_paused = false,
             ProducerEvent::Closed(reason) => {
                 self.connection = None;
@@ -294,8 +312,14 @@ impl ProducerDriver {
                 (self.sent_count, self.is_paused) = (0, false);
                 self.connection = Some((producer, format));
             }
-            Err(error) if !reconnect::after_producer_error(&error) => self.close_with_error(error),
-            Err(error) => self.reconnect(turn, error),
+            Err(error) => {
+                let is_awaited = self.config.is_built && self.next_sequence_id.is_none();
+                if reconnect::after_producer_error(&error, is_awaited) {
+                    self.reconnect(turn, error);
+                } else {
+                    self.close_with_error(error);
+                }
+            }
         }
     }
 
@@ -313,38 +337,23 @@ impl ProducerDriver {
         let Some(index) = index else { return };
         self.sent_count -= usize::from(index < self.sent_count);
         if let Some(message) = self.pending.remove(index) {
-            self.complete_send(index, message.promise, result);
+            self.completions.push(index, message.send, result);
         }
     }
 
     /// Encodes new messages, then publishes pending messages until the topic applies backpressure.
     fn publish_pending(&mut self) {
         let Some((producer, format)) = &mut self.connection else { return };
-        let mut rejected = Vec::new();
-        while let (Some(next), Some(message)) = (&mut self.next_sequence_id, self.unsequenced.pop_front()) {
-            let SendRequest {
-                message: Outgoing { payload, number: sequence_id, key, deliver_at_ms },
-                promise,
-            } = message;
-            let sequence_id = sequence_id.unwrap_or(*next);
-            *next = sequence_id.saturating_add(1).max(*next);
-            let entry = match format {
-                PayloadFormat::Raw => payload,
-                PayloadFormat::Entries => {
-                    let since_epoch =
-                        self.broker.clock().wall().duration_since(UNIX_EPOCH).unwrap_or_default();
-                    let publish_time_ms = u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX);
-                    let mut metadata = Metadata::new(producer.name(), sequence_id, publish_time_ms);
-                    metadata.partition_key = key.as_deref();
-                    metadata.deliver_at_ms = deliver_at_ms.and_then(|millis| i64::try_from(millis).ok());
-                    let Ok(entry) = Entry::new(metadata, &payload).encode() else {
-                        rejected.push((self.pending.len(), promise, key.map_or(0, |key| key.len())));
-                        continue;
-                    };
-                    entry.into()
+        if let (Some(next), false) = (&mut self.next_sequence_id, self.unsequenced.is_empty()) {
+            let publish_time_ms = unix_millis(self.broker.clock());
+            while let Some((draft, send)) = self.unsequenced.pop_front() {
+                let sequence_id = draft.message.number.unwrap_or(*next);
+                *next = sequence_id.saturating_add(1).max(*next);
+                match draft.encode(*format, (producer.name(), sequence_id, publish_time_ms)) {
+                    Ok(entry) => self.pending.push_back(PendingMessage { sequence_id, entry, send }),
+                    Err(error) => self.completions.push(self.pending.len(), send, Err(error)),
                 }
-            };
-            self.pending.push_back(PendingMessage { sequence_id, entry, promise });
+            }
         }
         while !self.is_paused
             && let Some(message) = self.pending.get(self.sent_count)
@@ -353,21 +362,18 @@ impl ProducerDriver {
             let publish = Publish::new(message.sequence_id, message.entry.clone());
             self.is_paused = producer.publish(publish) == Backpressure::Wait;
         }
-        for (index, promise, bytes) in rejected {
-            let max_bytes = u32::MAX as usize;
-            self.complete_send(
-                index,
-                promise,
-                Err(SendError::Refused(PublishError::TooLarge { bytes, most: max_bytes })),
-            );
-        }
     }
 }
 
 impl Work for ProducerDriver {
     fn step(&mut self, turn: &Turn<Self>, _demand: Demand) -> Next {
-        let events = std::mem::take(&mut self.inbox.lock().events);
-        for event in events {
+        if self.events.is_empty() {
+            std::mem::swap(&mut self.events, &mut self.inbox.lock().events);
+        } else {
+            // The previous step panicked.
+            self.events.append(&mut self.inbox.lock().events);
+        }
+        while let Some(event) = self.events.pop_front() {
             self.handle_event(turn, event);
         }
         self.publish_pending();
@@ -383,6 +389,7 @@ impl Work for ProducerDriver {
             // Break the reference cycle: the connection owns the listener, which owns this driver.
             self.close_with_error(SendError::Closed(CloseReason::ByOwner));
         }
+        self.completions.report(&self.inbox);
         Next::Idle
     }
 

@@ -1,11 +1,12 @@
 //! Settings, errors and messages of the client producer.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use bytes::Bytes;
 use folio_ledger::Unanswered;
 
-use crate::error::{CloseReason, ProducerError, PublishError, TopicError};
+use crate::error::{Cause, CloseReason, Error, ErrorKind, ProducerError, PublishError, TopicError};
+use crate::util::time::to_unix_millis;
 
 /// Settings of a [`Producer`](super::Producer).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,6 +36,22 @@ impl ProducerSettings {
     /// Creates default settings with the given producer name.
     pub fn named(name: impl Into<String>) -> Self {
         Self { name: Some(name.into()), ..Self::default() }
+    }
+}
+
+/// All settings of a producer, including those that only the builder can set.
+#[derive(Clone, Debug)]
+pub(super) struct ProducerConfig {
+    pub(super) settings: ProducerSettings,
+    pub(super) max_pending_bytes: usize,
+    /// Whether the builder made the producer. It then reports a rejected first connection at once, and does
+    /// not count the time that a backlog quota holds it towards the retry timeout.
+    pub(super) is_built: bool,
+}
+
+impl ProducerConfig {
+    pub(super) fn new(settings: ProducerSettings) -> Self {
+        Self { settings, max_pending_bytes: 32 << 20, is_built: false }
     }
 }
 
@@ -86,8 +103,7 @@ impl Outgoing {
     #[must_use]
     #[expect(clippy::disallowed_types, reason = "the caller supplies the time; no clock is read")]
     pub fn at(mut self, time: std::time::SystemTime) -> Self {
-        let since_epoch = time.duration_since(UNIX_EPOCH).unwrap_or_default();
-        self.deliver_at_ms = Some(u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX));
+        self.deliver_at_ms = Some(to_unix_millis(time));
         self
     }
 }
@@ -119,6 +135,10 @@ pub enum SendError {
     /// The topic could not be opened.
     #[error("the producer failed to connect: {0}")]
     Topic(#[source] TopicError),
+    /// The message has metadata, but the topic has [raw](crate::PayloadFormat::Raw) payloads. The producer is
+    /// unaffected.
+    #[error("the topic has raw payloads, which cannot carry a key, properties or times")]
+    RawTopic,
 }
 
 impl SendError {
@@ -131,6 +151,7 @@ impl SendError {
             Self::Refused(error) => error.is_retryable(),
             Self::Producer(error) => error.is_retryable(),
             Self::Topic(error) => error.is_retryable(),
+            Self::RawTopic => false,
         }
     }
 }
@@ -138,5 +159,35 @@ impl SendError {
 impl Unanswered for SendError {
     fn unanswered() -> Self {
         Self::Topic(TopicError::unanswered())
+    }
+}
+
+impl Cause for SendError {
+    fn classify(&self) -> (ErrorKind, bool) {
+        match self {
+            Self::Refused(error) => error.classify(),
+            Self::Closed(reason) => (reason.kind(), reason.is_retryable()),
+            Self::Producer(error) => error.classify(),
+            Self::Topic(error) => error.classify(),
+            Self::RawTopic => (ErrorKind::InvalidInput, false),
+        }
+    }
+}
+
+impl From<SendError> for Error {
+    fn from(error: SendError) -> Self {
+        Self::new(error)
+    }
+}
+
+impl Cause for Full {
+    fn classify(&self) -> (ErrorKind, bool) {
+        (ErrorKind::LimitExceeded, true)
+    }
+}
+
+impl From<Full> for Error {
+    fn from(error: Full) -> Self {
+        Self::new(error)
     }
 }

@@ -1,0 +1,204 @@
+//! Brokers that own their stores and threads.
+
+use std::path::Path;
+use std::time::Duration;
+
+use folio_ledger::storage::{FileOptions, LogStorage, MetadataStore};
+use folio_ledger::{CacheOptions, Done, FactoryBuilder, LedgerError, LedgerFactory, StartError, ask, detach};
+use folio_sync::{Arc, Mutex};
+
+use super::{Broker, BrokerParts, Housekeeping};
+use crate::error::Error;
+use crate::options::{BrokerOptions, TopicPolicies};
+use crate::topic::Dispatchers;
+
+/// Configures and starts a [`Broker`].
+///
+/// The broker must be the only user of its stores. In the background, it unloads idle topics, and opens the
+/// topics whose messages have passed their TTL or retention time in order to delete those.
+///
+/// ```
+/// use folio_broker::{Broker, TopicPolicies, wait};
+///
+/// let defaults = TopicPolicies::new().deduplication(true);
+/// let broker = Broker::builder().threads(2).default_policies(defaults).in_memory()?;
+/// wait(broker.close())?;
+/// # Ok::<(), folio_broker::Error>(())
+/// ```
+#[derive(Debug)]
+#[must_use = "a builder does nothing until `open`, `in_memory` or a `with_` method is called"]
+pub struct BrokerBuilder {
+    factory: FactoryBuilder,
+    options: BrokerOptions,
+    policies: TopicPolicies,
+    unload_idle_after: Option<Duration>,
+}
+
+impl BrokerBuilder {
+    /// Sets the number of worker threads. Must be greater than 0. Defaults to the number of CPUs.
+    pub fn threads(mut self, threads: usize) -> Self {
+        self.factory = self.factory.threads(threads);
+        self
+    }
+
+    /// Sets the options of the broker and its topics.
+    pub fn options(self, options: BrokerOptions) -> Self {
+        Self { options, ..self }
+    }
+
+    /// Sets the policies of the topics that have none of their own. They override [`options`](Self::options).
+    ///
+    /// Unlike [a topic's policies](Broker::set_policies), they are not stored, so set them at each start.
+    pub fn default_policies(self, policies: TopicPolicies) -> Self {
+        Self { policies, ..self }
+    }
+
+    /// Sets the options of the cache that all topics share.
+    pub fn cache(mut self, cache: CacheOptions) -> Self {
+        self.factory = self.factory.cache(cache);
+        self
+    }
+
+    /// Sets the options, such as the durability, of the store that [`open`](Self::open) opens.
+    pub fn files(mut self, files: FileOptions) -> Self {
+        self.factory = self.factory.files(files);
+        self
+    }
+
+    /// Sets how long a topic stays open while nothing uses it, or `None` for no limit. Defaults to 10
+    /// minutes.
+    ///
+    /// A topic is in use while it has producers, consumers, readers, remotes or a [`Topic`](crate::Topic)
+    /// handle. An unloaded topic takes no memory, and is opened again on demand.
+    pub fn unload_idle_after(self, time: impl Into<Option<Duration>>) -> Self {
+        Self { unload_idle_after: time.into(), ..self }
+    }
+
+    /// Starts a broker that stores its data in the directory `path`, which is created if necessary.
+    ///
+    /// Blocks while the store is recovered.
+    ///
+    /// # Errors
+    /// Fails with [`InUse`](crate::ErrorKind::InUse) if another broker has the directory open. Also fails if
+    /// an option is invalid, if the store is damaged or inaccessible, or if the directory has unrelated files
+    /// and no store.
+    pub fn open(self, path: impl AsRef<Path>) -> Result<Broker, Error> {
+        self.start(|factory| factory.open(path))
+    }
+
+    /// Starts a broker that stores everything in memory.
+    ///
+    /// # Errors
+    /// Fails if an option is invalid or a thread cannot be started.
+    pub fn in_memory(self) -> Result<Broker, Error> {
+        self.start(FactoryBuilder::in_memory)
+    }
+
+    /// Starts a broker on custom stores.
+    ///
+    /// # Errors
+    /// Fails if an option is invalid or a thread cannot be started.
+    pub fn with_stores(self, log: impl LogStorage, metadata: impl MetadataStore) -> Result<Broker, Error> {
+        self.start(|factory| factory.with_stores(log, metadata))
+    }
+
+    /// Starts a broker on the caller's stores, threads, timers and clock.
+    ///
+    /// The settings for threads, the cache and files do not apply.
+    ///
+    /// # Errors
+    /// Fails if an option is invalid.
+    pub fn with_parts(self, parts: BrokerParts) -> Result<Broker, Error> {
+        start_on(self.validated_options()?, parts, false, self.unload_idle_after)
+    }
+
+    fn validated_options(&self) -> Result<BrokerOptions, Error> {
+        self.policies.validate(self.options.topic.contents)?;
+        let topic = self.policies.apply_to(&self.options.topic);
+        topic.validate()?;
+        Ok(BrokerOptions { topic, ..self.options.clone() })
+    }
+
+    fn start(
+        self,
+        build: impl FnOnce(FactoryBuilder) -> Result<LedgerFactory, StartError>,
+    ) -> Result<Broker, Error> {
+        let options = self.validated_options()?;
+        let factory = build(self.factory)?;
+        let parts = BrokerParts {
+            dispatchers: Dispatchers::beside_ledgers(factory.owned_workers()),
+            timers: Arc::clone(&factory.parts().timers),
+            clock: Arc::clone(factory.parts().cache.clock()),
+            factory,
+        };
+        start_on(options, parts, true, self.unload_idle_after)
+    }
+}
+
+fn start_on(
+    options: BrokerOptions,
+    parts: BrokerParts,
+    owns_threads: bool,
+    unload_idle_after: Option<Duration>,
+) -> Result<Broker, Error> {
+    let housekeeping = Housekeeping { owns_threads, unload_idle_after, sweep: Mutex::default() };
+    let broker = Broker::with_housekeeping(options, parts, Some(housekeeping))?;
+    broker.schedule_maintenance();
+    Ok(broker)
+}
+
+impl Broker {
+    /// Starts a broker with default settings that stores its data in the directory `path`.
+    ///
+    /// The directory is created if necessary. A send completes once its message is synced to disk. The broker
+    /// owns its threads, and needs no async runtime.
+    ///
+    /// # Errors
+    /// See [`BrokerBuilder::open`].
+    pub fn open(path: impl AsRef<Path>) -> Result<Self, Error> {
+        Self::builder().open(path)
+    }
+
+    /// Starts a broker with default settings that stores everything in memory.
+    ///
+    /// # Errors
+    /// Fails if a thread cannot be started.
+    pub fn in_memory() -> Result<Self, Error> {
+        Self::builder().in_memory()
+    }
+
+    /// Returns a builder for a broker with other settings.
+    pub fn builder() -> BrokerBuilder {
+        BrokerBuilder {
+            factory: LedgerFactory::builder(),
+            options: BrokerOptions::default(),
+            policies: TopicPolicies::new(),
+            unload_idle_after: Some(Duration::from_secs(10 * 60)),
+        }
+    }
+
+    /// Stores the queued messages and the acknowledgements, then closes the store and stops the threads.
+    ///
+    /// Once this completes, the directory can be opened again, even if clones of the broker, producers or
+    /// consumers still exist. Their operations fail, and consumer streams end.
+    ///
+    /// A broker that is dropped instead stops in the background. If the process exits first, the messages
+    /// that were acknowledged in the last second are redelivered.
+    ///
+    /// # Errors
+    /// Fails if a topic's state could not be stored. The broker is closed anyway, and recovers at the next
+    /// start. To learn whether queued messages were stored, [flush](crate::client::Producer::flush) first.
+    ///
+    /// # Cancel safety
+    /// Once the future has been polled, closing continues even if it is dropped. Call this again to wait.
+    pub async fn close(&self) -> Result<(), Error> {
+        let (broker, factory) = (self.clone(), self.0.context.factory.clone());
+        let closed = ask(|done: Done<(), LedgerError>| {
+            detach(async move {
+                let drained = ask(|done| broker.shutdown(done)).await;
+                done.complete(drained.and(factory.close().await));
+            });
+        });
+        Ok(closed.await?)
+    }
+}

@@ -1,0 +1,154 @@
+//! Lists, creates, configures and deletes stored topics.
+
+use folio_ledger::{Done, ask};
+use folio_sync::{Arc, Job};
+
+use super::Broker;
+use super::registry::Deletion;
+use crate::error::{Error, TopicError};
+use crate::options::TopicPolicies;
+use crate::topic::Topic;
+
+impl Broker {
+    /// Returns the names of all stored topics, sorted, without opening them.
+    ///
+    /// # Errors
+    /// Fails if the broker is closed or the metadata store fails.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: it changes nothing.
+    pub async fn topics(&self) -> Result<Vec<String>, Error> {
+        if self.0.registry.lock().is_draining {
+            return Err(TopicError::Shut.into());
+        }
+        let stored = self.0.context.factory.list().await?;
+        Ok(stored.into_iter().map(|stored| stored.name).collect())
+    }
+
+    /// Opens the topic `name`, and creates it if it does not exist.
+    ///
+    /// # Errors
+    /// Fails if the name is empty or longer than 500 bytes, the broker is closed, or the store fails.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the topic may still be created.
+    pub async fn create_topic(&self, name: &str) -> Result<Topic, Error> {
+        ask(|done| self.get_topic(name, true, done)).await.map_err(Error::of_topic(name))
+    }
+
+    /// Opens the topic `name` if it exists.
+    ///
+    /// # Errors
+    /// Fails with [`NotFound`](crate::ErrorKind::NotFound) if it does not exist, and otherwise like
+    /// [`create_topic`](Self::create_topic).
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe. If the future is dropped, the topic may still be opened.
+    pub async fn existing_topic(&self, name: &str) -> Result<Topic, Error> {
+        ask(|done| self.get_topic(name, false, done)).await.map_err(Error::of_topic(name))
+    }
+
+    /// Deletes the topic `name` with its messages, subscriptions and policies.
+    ///
+    /// # Errors
+    /// Fails with [`InUse`](crate::ErrorKind::InUse) if the topic has producers or consumers, and otherwise
+    /// like [`existing_topic`](Self::existing_topic).
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the topic may still be deleted.
+    pub async fn delete_topic(&self, name: &str) -> Result<(), Error> {
+        self.delete_stored(name, false).await
+    }
+
+    /// [Deletes](Self::delete_topic) the topic `name` even if it is in use.
+    ///
+    /// Its producers and consumers fail with [`Closed`](crate::ErrorKind::Closed), and do not reconnect.
+    ///
+    /// # Errors
+    /// Fails like [`existing_topic`](Self::existing_topic).
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the topic may still be deleted.
+    pub async fn force_delete_topic(&self, name: &str) -> Result<(), Error> {
+        self.delete_stored(name, true).await
+    }
+
+    async fn delete_stored(&self, name: &str, force: bool) -> Result<(), Error> {
+        // A producer that was just dropped disconnects on the topic's executor, so queue up after it.
+        let queued = ask(|done: Done<(), TopicError>| {
+            let _submitted = self.dispatch_executor(name).submit(Job::new(|| done.complete(Ok(()))));
+        });
+        let _ran = queued.await;
+        let deletion = Deletion { create: false, force };
+        ask(|done| self.delete_with(name, deletion, done)).await.map_err(Error::of_topic(name))
+    }
+
+    /// Deletes a durable subscription of `topic`, and with it the backlog that only it needs.
+    ///
+    /// # Errors
+    /// Fails with [`NotFound`](crate::ErrorKind::NotFound) if the topic or the subscription does not exist,
+    /// and with [`InUse`](crate::ErrorKind::InUse) if the subscription has consumers.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the subscription may still be deleted.
+    pub async fn unsubscribe(&self, topic: &str, subscription: &str) -> Result<(), Error> {
+        let opened = self.existing_topic(topic).await?;
+        let deleted = ask(|done| opened.unsubscribe(subscription, done)).await;
+        deleted.map_err(Error::of_subscription(topic, subscription))
+    }
+
+    /// [Deletes a subscription](Self::unsubscribe) even if it has consumers.
+    ///
+    /// They fail with [`Closed`](crate::ErrorKind::Closed), and do not reconnect.
+    ///
+    /// # Errors
+    /// Fails with [`NotFound`](crate::ErrorKind::NotFound) if the topic or the subscription does not exist.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the subscription may still be deleted.
+    pub async fn force_unsubscribe(&self, topic: &str, subscription: &str) -> Result<(), Error> {
+        let opened = self.existing_topic(topic).await?;
+        let deleted = ask(|done| opened.force_unsubscribe(subscription, done)).await;
+        deleted.map_err(Error::of_subscription(topic, subscription))
+    }
+
+    /// Returns the stored policies of `topic`.
+    ///
+    /// # Errors
+    /// Fails like [`existing_topic`](Self::existing_topic).
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: it changes nothing.
+    pub async fn policies(&self, topic: &str) -> Result<TopicPolicies, Error> {
+        Ok(self.existing_topic(topic).await?.policies())
+    }
+
+    /// Replaces all policies of `topic`, which is created if necessary. They are stored with the topic.
+    ///
+    /// The policies apply at once to connected producers and consumers. Only enabling or disabling
+    /// deduplication reloads the topic: clients then reconnect, and unacknowledged messages are redelivered.
+    ///
+    /// # Errors
+    /// Fails if a policy needs message metadata and the topic has [raw](crate::PayloadFormat::Raw) payloads,
+    /// and otherwise like [`create_topic`](Self::create_topic).
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the policies are either left as they were, or stored and applied.
+    pub async fn set_policies(&self, topic: &str, policies: TopicPolicies) -> Result<(), Error> {
+        let defaults = Arc::clone(&self.0.options.lock().topics.topic);
+        policies.validate(defaults.contents).map_err(Error::of_topic(topic))?;
+        let opened = ask(|done| self.topic(topic, done)).await.map_err(Error::of_topic(topic))?;
+        let (broker, name) = (self.clone(), topic.to_owned());
+        let applied = ask(|done| {
+            let on_stored = Done::new(move |must_reopen| {
+                broker.schedule_maintenance();
+                match must_reopen {
+                    Ok(true) => broker.unload(&name, done),
+                    result => done.complete(result.map(drop)),
+                }
+            });
+            opened.set_policies(&policies, defaults, on_stored);
+        });
+        applied.await.map_err(Error::of_topic(topic))
+    }
+}

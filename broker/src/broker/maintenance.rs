@@ -1,0 +1,76 @@
+//! The broker's periodic work: maintaining open topics and unloading idle ones.
+
+use std::time::Duration;
+
+use super::Broker;
+use crate::topic::{Topic, TopicState};
+use crate::util::StdArc;
+use crate::util::retry::schedule;
+
+/// The interval between maintenance runs, unless idle topics are unloaded sooner than that.
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(60);
+const MIN_MAINTENANCE_INTERVAL: Duration = Duration::from_millis(100);
+
+impl Broker {
+    /// Sets the maintenance timer, unless it is already set or the broker is shut down.
+    pub(super) fn schedule_maintenance(&self) {
+        let mut registry = self.0.registry.lock();
+        if registry.is_maintenance_scheduled || registry.is_shut_down {
+            return;
+        }
+        registry.is_maintenance_scheduled = true;
+        drop(registry);
+        let interval = self.unload_idle_after().unwrap_or(MAINTENANCE_INTERVAL);
+        let interval = interval.clamp(MIN_MAINTENANCE_INTERVAL, MAINTENANCE_INTERVAL);
+        let inner = StdArc::downgrade(&self.0);
+        let timer = schedule(&*self.0.context.timers, interval, move || {
+            if let Some(inner) = inner.upgrade() {
+                Self(inner).run_maintenance();
+            }
+        });
+        if timer.is_none() {
+            // Try again when the next topic that needs maintenance is opened.
+            self.0.registry.lock().is_maintenance_scheduled = false;
+        }
+    }
+
+    fn unload_idle_after(&self) -> Option<Duration> {
+        self.0.housekeeping.as_ref()?.unload_idle_after
+    }
+
+    /// Runs maintenance on every open topic, and schedules another run if one is needed.
+    fn run_maintenance(&self) {
+        self.0.registry.lock().is_maintenance_scheduled = false;
+        if let Some(idle_limit) = self.unload_idle_after() {
+            self.unload_idle_topics(idle_limit);
+        }
+        let topics = self.0.registry.lock().open();
+        for topic in &topics {
+            TopicState::run_maintenance(&topic.0);
+        }
+        self.sweep_if_due();
+        if self.0.housekeeping.is_some() || topics.iter().any(|topic| topic.0.needs_maintenance()) {
+            self.schedule_maintenance();
+        }
+    }
+
+    /// Unloads the topics that have been idle, and not requested, for `idle_limit`.
+    fn unload_idle_topics(&self, idle_limit: Duration) {
+        let (now, mut topics) = (self.clock().now(), self.0.registry.lock().open());
+        topics.retain(|topic| topic.0.is_idle());
+        let mut registry = self.0.registry.lock();
+        let previous = std::mem::take(&mut registry.idle_since);
+        let since = |topic: &Topic| previous.get(topic.name()).copied();
+        registry.idle_since =
+            topics.iter().map(|topic| (topic.name().to_owned(), since(topic).unwrap_or(now))).collect();
+        drop(registry);
+        for topic in &topics {
+            match since(topic) {
+                // A closed topic frees nothing, so trim the consumed entries first.
+                None => topic.ledger().reclaim(),
+                Some(since) if now.since(since) >= idle_limit => self.unload_idle(topic),
+                Some(_) => {}
+            }
+        }
+    }
+}

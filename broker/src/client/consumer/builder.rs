@@ -1,0 +1,259 @@
+//! Configures and subscribes a consumer or a reader.
+
+use std::future::Future;
+use std::pin::Pin;
+use std::time::Duration;
+
+use folio_ledger::{MAX_NAME_BYTES, Position};
+
+use super::Consumer;
+use super::settings::{ConsumerConfig, ConsumerSettings, DeadLetterPolicy, StartAt};
+use crate::broker::Broker;
+use crate::error::{Cause, Error, ErrorKind};
+use crate::options::{KeyShared, SubscriptionOptions, SubscriptionType};
+use crate::util::time::to_unix_millis;
+
+impl Broker {
+    /// Returns a builder for a consumer of the durable `subscription` of `topic`.
+    ///
+    /// Await it to subscribe, which creates the topic and the subscription if necessary. By default, the
+    /// subscription is exclusive, and starts at the oldest retained message.
+    pub fn consumer(&self, topic: &str, subscription: &str) -> ConsumerBuilder {
+        let settings = ConsumerSettings::new(SubscriptionType::Exclusive);
+        ConsumerBuilder {
+            broker: self.clone(),
+            topic: topic.to_owned(),
+            subscription: subscription.to_owned(),
+            config: ConsumerConfig { is_built: true, ..ConsumerConfig::new(settings) },
+        }
+    }
+
+    /// Returns a builder for a reader: a consumer that has no stored subscription and acknowledges nothing.
+    ///
+    /// A reader receives each message once, in order, from the oldest retained one or from where it is told to
+    /// [start](ConsumerBuilder::start_at). It does not keep messages across a restart or an unload, so give the
+    /// topic a [retention](crate::TopicPolicies::retention()).
+    ///
+    /// ```
+    /// # use folio_broker::{Broker, Error, TopicPolicies, wait};
+    /// # wait(async {
+    /// # let broker = Broker::in_memory()?;
+    /// broker.set_policies("events", TopicPolicies::new().retain_all()).await?;
+    /// let producer = broker.producer("events").await?;
+    /// for event in ["created", "paid"] {
+    ///     producer.message(event).send().await?;
+    /// }
+    ///
+    /// let saved = broker.reader("events").await?.receive().await?.position.to_string();
+    /// let reader = broker.reader("events").start_after(saved.parse()?).await?;
+    /// assert_eq!(reader.receive().await?.payload, "paid");
+    /// assert_eq!(reader.backlog().await?, 0);
+    /// # Ok::<(), Error>(()) }).unwrap();
+    /// ```
+    pub fn reader(&self, topic: &str) -> ConsumerBuilder {
+        let mut builder = self.consumer(topic, "");
+        (builder.config.is_reader, builder.config.settings.subscription.is_durable) = (true, false);
+        builder
+    }
+}
+
+/// Configures a [`Consumer`] or a reader. Awaiting the builder subscribes it.
+///
+/// The `start_` methods apply to a reader, and to a subscription that does not exist yet. To move an existing
+/// one, use [`Consumer::seek`].
+///
+/// # Errors
+/// Subscribing fails with [`InUse`](ErrorKind::InUse) if the subscription is exclusive and has a consumer, or
+/// has consumers of another type. It also fails if a name or setting is invalid, the broker is closed, or the
+/// store fails.
+///
+/// # Cancel safety
+/// Dropping the future abandons the consumer. The topic and the subscription may still be created.
+#[derive(Clone, Debug)]
+#[must_use = "a builder does nothing until it is awaited"]
+pub struct ConsumerBuilder {
+    broker: Broker,
+    topic: String,
+    subscription: String,
+    config: ConsumerConfig,
+}
+
+impl ConsumerBuilder {
+    /// Makes the subscription [`Exclusive`](SubscriptionType::Exclusive): it has one consumer. This is the
+    /// default.
+    pub fn exclusive(self) -> Self {
+        self.subscription_type(SubscriptionType::Exclusive)
+    }
+
+    /// Makes the subscription [`Failover`](SubscriptionType::Failover): one consumer is active, and the others
+    /// stand by.
+    pub fn failover(self) -> Self {
+        self.subscription_type(SubscriptionType::Failover)
+    }
+
+    /// Makes the subscription [`Shared`](SubscriptionType::Shared): messages are distributed round-robin.
+    pub fn shared(self) -> Self {
+        self.subscription_type(SubscriptionType::Shared)
+    }
+
+    /// Makes the subscription [`KeyShared`](SubscriptionType::KeyShared): messages are distributed by key.
+    pub fn key_shared(self) -> Self {
+        self.subscription_type(SubscriptionType::KeyShared(KeyShared::default()))
+    }
+
+    fn subscription_type(self, kind: SubscriptionType) -> Self {
+        self.configure(|options| options.kind = kind)
+    }
+
+    /// Changes the subscription's other options, such as its filter and its limits.
+    pub fn configure(mut self, change: impl FnOnce(&mut SubscriptionOptions)) -> Self {
+        change(&mut self.config.settings.subscription);
+        self
+    }
+
+    /// Sets the consumer's name, which appears in statistics and logs.
+    pub fn name(mut self, name: impl Into<String>) -> Self {
+        self.config.settings.consumer.name = name.into();
+        self
+    }
+
+    /// Sets the consumer's [priority](crate::ConsumerOptions::priority). Lower values come first.
+    pub fn priority(mut self, priority: i32) -> Self {
+        self.config.settings.consumer.priority = priority;
+        self
+    }
+
+    /// Starts at the next message to be published.
+    pub fn start_at_latest(self) -> Self {
+        self.start_at(Position::LATEST)
+    }
+
+    /// Starts at the oldest retained entry at or after `position`.
+    pub fn start_at(mut self, position: Position) -> Self {
+        self.config.start = Some(StartAt::Position(position));
+        self
+    }
+
+    /// Starts after the entry at `position`, and so after all messages of a batch.
+    pub fn start_after(self, position: Position) -> Self {
+        self.start_at(position.next())
+    }
+
+    /// Starts at the oldest retained message that was published at or after `time`, or else at the next one.
+    #[expect(clippy::disallowed_types, reason = "the caller supplies the time; no clock is read")]
+    pub fn start_at_time(mut self, time: std::time::SystemTime) -> Self {
+        self.config.start = Some(StartAt::Time(to_unix_millis(time)));
+        self
+    }
+
+    /// Sets the number of messages that the consumer prefetches. 0 is treated as 1. Defaults to 1,000.
+    pub fn queue_size(mut self, messages: u32) -> Self {
+        self.config.settings.queue = messages;
+        self
+    }
+
+    /// Sets the number of prefetched bytes at which prefetching pauses. Defaults to 16 MiB.
+    ///
+    /// One delivery can exceed the limit.
+    pub fn queue_bytes(mut self, bytes: usize) -> Self {
+        self.config.max_queue_bytes = bytes;
+        self
+    }
+
+    /// Redelivers a message that is not acknowledged within `timeout` of being received. Must be greater than
+    /// 0. By default, there is no timeout.
+    ///
+    /// The effect is that of a [negative acknowledgement](Consumer::negative_acknowledge).
+    pub fn ack_timeout(mut self, timeout: Duration) -> Self {
+        self.config.ack_timeout = Some(timeout);
+        self
+    }
+
+    /// Sets the delay before a [negatively acknowledged](Consumer::negative_acknowledge) message is
+    /// redelivered. Defaults to 1 minute.
+    pub fn negative_ack_delay(mut self, delay: Duration) -> Self {
+        self.config.settings.retry_after = delay;
+        self
+    }
+
+    /// Moves a message to the topic `{topic}-{subscription}-DLQ` instead of redelivering it more than
+    /// `max_redeliveries` times. Requires a Shared or `Key_Shared` subscription.
+    ///
+    /// The copy keeps its key, properties and event time, and gains the properties `REAL_TOPIC`,
+    /// `REAL_SUBSCRIPTION` and `ORIGIN_MESSAGE_ID`. If the dead-letter topic has no subscription, it gets one
+    /// with this subscription's name, so that the copies are kept. If a copy cannot be stored, the message is
+    /// redelivered to the application instead.
+    ///
+    /// See [`Received::redeliveries`](super::Received::redeliveries) for what counts as a redelivery.
+    pub fn dead_letter(mut self, max_redeliveries: u32) -> Self {
+        self.config.dead_letter = Some(DeadLetterPolicy { max_redeliveries, topic: None });
+        self
+    }
+
+    /// Like [`dead_letter`](Self::dead_letter), but moves the messages to `topic`.
+    pub fn dead_letter_to(mut self, topic: impl Into<String>, max_redeliveries: u32) -> Self {
+        self.config.dead_letter = Some(DeadLetterPolicy { max_redeliveries, topic: Some(topic.into()) });
+        self
+    }
+
+    fn validate(&self) -> Result<(), InvalidSetting> {
+        let ConsumerConfig { settings, ack_timeout, dead_letter, is_reader, .. } = &self.config;
+        let options = &settings.subscription;
+        let is_plain = matches!(options.kind, SubscriptionType::Exclusive) && !options.is_durable;
+        if *is_reader && (!is_plain || ack_timeout.is_some() || dead_letter.is_some()) {
+            return Err(InvalidSetting::Reader);
+        }
+        if ack_timeout.is_some_and(|timeout| timeout.is_zero()) {
+            return Err(InvalidSetting::AckTimeout);
+        }
+        let Some(policy) = dead_letter else { return Ok(()) };
+        let topic = policy.topic_name(&self.topic, &self.subscription);
+        if !options.kind.is_shared() {
+            Err(InvalidSetting::DeadLetterType)
+        } else if topic == self.topic {
+            Err(InvalidSetting::DeadLetterLoop)
+        } else if topic.is_empty() || topic.len() > MAX_NAME_BYTES {
+            Err(InvalidSetting::DeadLetterName(topic.len()))
+        } else {
+            Ok(())
+        }
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+enum InvalidSetting {
+    #[error(
+        "a reader cannot have a subscription type, an ack timeout or a dead-letter topic; use a consumer"
+    )]
+    Reader,
+    #[error("`ack_timeout` must be greater than 0")]
+    AckTimeout,
+    #[error(
+        "dead letters need a `shared` or `key_shared` subscription, because others do not count redeliveries"
+    )]
+    DeadLetterType,
+    #[error("the dead-letter topic must differ from the topic that is consumed")]
+    DeadLetterLoop,
+    #[error("the dead-letter topic's name must be 1 to {MAX_NAME_BYTES} bytes long, got {0}")]
+    DeadLetterName(usize),
+}
+
+impl Cause for InvalidSetting {
+    fn classify(&self) -> (ErrorKind, bool) {
+        (ErrorKind::InvalidInput, false)
+    }
+}
+
+impl IntoFuture for ConsumerBuilder {
+    type Output = Result<Consumer, Error>;
+    type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(async move {
+            self.validate().map_err(Error::of_subscription(&self.topic, &self.subscription))?;
+            let consumer = Consumer::with_config(&self.broker, &self.topic, &self.subscription, self.config);
+            consumer.attached().await?;
+            Ok(consumer)
+        })
+    }
+}

@@ -1,0 +1,295 @@
+//! The receiver queue of the client consumer, and its flow control.
+
+use std::collections::VecDeque;
+use std::fmt;
+use std::task::{Context, Poll};
+
+use folio_sync::unwind::contained;
+use folio_sync::{Arc, Mutex};
+
+use super::connection::Link;
+use super::dead_letter::DeadLetters;
+use super::message::{Received, Unpacker};
+use super::redelivery::RedeliverySchedule;
+use super::settings::{ConsumerConfig, ReceiveError};
+use crate::broker::Broker;
+use crate::client::wait_list::{WaitList, Waiter};
+use crate::consumer::{Batch, WriteStatus};
+use crate::error::CloseReason;
+use crate::subscription::{ConsumerHandle, Subscription};
+use crate::util::StdArc;
+
+/// The mutable state of a client consumer.
+#[derive(Default)]
+pub(super) struct ReceiverQueue {
+    pub(super) messages: VecDeque<Received>,
+    /// The size of `messages` and of the dead letters that are not stored yet.
+    pub(super) bytes: usize,
+    /// Whether deliveries are paused because `bytes` reached its limit.
+    is_paused: bool,
+    pub(super) waiters: WaitList,
+    pub(super) handle: Option<Arc<ConsumerHandle>>,
+    /// Permits that were consumed and have not been granted again yet.
+    used_permits: u64,
+    pub(super) consumer_epoch: u64,
+    /// Number of seeks seen. A message received before a seek cannot be acknowledged after it.
+    pub(super) seek_count: u64,
+    /// The error that one receive returns once the queue is empty.
+    pub(super) transient_error: Option<ReceiveError>,
+    /// The error that all receives return once the queue is empty.
+    pub(super) terminal_error: Option<ReceiveError>,
+    /// Whether `Consumer::stop` was called. Receives fail, but acknowledgements still work.
+    pub(super) is_stopped: bool,
+    /// Whether the application has dropped the `Consumer`.
+    pub(super) is_dropped: bool,
+    pub(super) link: Link,
+    pub(super) redeliveries: RedeliverySchedule,
+    pub(super) dead_letters: DeadLetters,
+}
+
+pub(super) struct ConsumerInner {
+    pub(super) broker: Broker,
+    pub(super) topic: String,
+    pub(super) subscription: String,
+    pub(super) config: ConsumerConfig,
+    pub(super) queue: Mutex<ReceiverQueue>,
+}
+
+/// Lets the dispatcher deliver more. Must be applied after the queue's lock is released.
+#[must_use]
+pub(super) struct Refill {
+    handle: Option<Arc<ConsumerHandle>>,
+    permits: u64,
+    resumes: bool,
+}
+
+impl Refill {
+    pub(super) fn apply(mut self) {
+        let Some(handle) = self.handle else { return };
+        if self.resumes {
+            handle.written();
+        }
+        while self.permits > 0 {
+            let chunk = u32::try_from(self.permits).unwrap_or(u32::MAX);
+            handle.flow(chunk);
+            self.permits -= u64::from(chunk);
+        }
+    }
+}
+
+impl ReceiverQueue {
+    /// Empties the queue, and returns its messages and what the dispatcher gets back for them.
+    pub(super) fn take_all(&mut self) -> (VecDeque<Received>, Refill) {
+        let dropped = std::mem::take(&mut self.messages);
+        let dead_letters = self.dead_letters.clear();
+        let permits = dropped.len() as u64 + dead_letters + std::mem::take(&mut self.used_permits);
+        self.bytes = 0;
+        self.redeliveries.clear();
+        (
+            dropped,
+            Refill { handle: self.handle.clone(), permits, resumes: std::mem::take(&mut self.is_paused) },
+        )
+    }
+
+    /// Accounts for a message that has left the queue. Refills when half of either limit is free again.
+    #[inline]
+    pub(super) fn release(&mut self, bytes: usize, config: &ConsumerConfig) -> Option<Refill> {
+        self.bytes -= bytes;
+        self.used_permits += 1;
+        let resumes = self.is_paused && self.bytes <= config.max_queue_bytes / 2;
+        self.is_paused &= !resumes;
+        (resumes || self.used_permits >= config.settings.queue.div_ceil(2).into()).then(|| Refill {
+            handle: self.handle.clone(),
+            permits: std::mem::take(&mut self.used_permits),
+            resumes,
+        })
+    }
+
+    /// Returns the error that a receive reports instead of waiting, if any.
+    fn take_error(&mut self) -> Option<ReceiveError> {
+        self.terminal_error.clone().or_else(|| self.transient_error.take())
+    }
+}
+
+impl ConsumerInner {
+    /// Returns the next message, or `None` if the queue is empty.
+    pub(super) fn try_receive(this: &StdArc<Self>) -> Result<Option<Received>, ReceiveError> {
+        let deadline = this.config.ack_timeout.map(|timeout| this.broker.clock().now() + timeout);
+        let mut queue = this.queue.lock();
+        if queue.is_stopped {
+            return Err(ReceiveError::Closed(CloseReason::ByOwner));
+        }
+        let Some(message) = queue.messages.pop_front() else {
+            let error = queue.take_error();
+            let must_watch = error.is_none() && !this.broker.owns_threads() && queue.link.start_watch();
+            drop(queue);
+            if must_watch {
+                Self::watch_executor(this);
+            }
+            return error.map_or(Ok(None), Err);
+        };
+        let refill = queue.release(message.bytes(), &this.config);
+        let timer = deadline.and_then(|deadline| queue.redeliveries.insert(&message, deadline));
+        let reader_handle = this.config.is_reader.then(|| queue.record_read(&message)).flatten();
+        drop(queue);
+        if let Some(refill) = refill {
+            refill.apply();
+        }
+        if let (Some(deadline), Some(timeout)) = (timer, this.config.ack_timeout) {
+            Self::set_redelivery_timer(this, deadline, timeout);
+        }
+        if let Some(handle) = reader_handle {
+            // If this fails, the reader is reconnecting, and resumes after the message anyway.
+            let _acknowledged = super::acknowledge_through(&handle, message.position, message.part);
+        }
+        Ok(Some(message))
+    }
+
+    /// Returns the next message, or registers `waiter` if the queue is empty.
+    pub(super) fn poll_receive(
+        this: &StdArc<Self>,
+        waiter: &mut Waiter,
+        context: &Context<'_>,
+    ) -> Poll<Result<Received, ReceiveError>> {
+        loop {
+            if let Some(result) = Self::try_receive(this).transpose() {
+                return Poll::Ready(result);
+            }
+            if this.register_unless(waiter, context, |queue| !queue.messages.is_empty()) {
+                return Poll::Pending;
+            }
+        }
+    }
+
+    /// Returns the subscription, or registers `waiter` if the consumer is not attached yet.
+    pub(super) fn poll_subscribed(
+        this: &StdArc<Self>,
+        waiter: &mut Waiter,
+        context: &Context<'_>,
+    ) -> Poll<Result<Subscription, ReceiveError>> {
+        loop {
+            let mut queue = this.queue.lock();
+            if queue.is_stopped {
+                return Poll::Ready(Err(ReceiveError::Closed(CloseReason::ByOwner)));
+            }
+            if let Some(handle) = queue.handle.clone() {
+                drop(queue);
+                return Poll::Ready(Ok(handle.subscription().clone()));
+            }
+            if let Some(error) = queue.take_error() {
+                return Poll::Ready(Err(error));
+            }
+            let must_watch = !this.broker.owns_threads() && queue.link.start_watch();
+            drop(queue);
+            if must_watch {
+                Self::watch_executor(this);
+            }
+            if this.register_unless(waiter, context, |queue| queue.handle.is_some()) {
+                return Poll::Pending;
+            }
+        }
+    }
+
+    /// Registers `waiter` and returns `true`, unless the queue has an error or `is_ready`.
+    fn register_unless(
+        &self,
+        waiter: &mut Waiter,
+        context: &Context<'_>,
+        is_ready: impl FnOnce(&ReceiverQueue) -> bool,
+    ) -> bool {
+        // Cloning or dropping a waker runs arbitrary code, so do neither under the lock.
+        let waker = context.waker().clone();
+        let mut queue = self.queue.lock();
+        if is_ready(&queue)
+            || queue.is_stopped
+            || queue.terminal_error.is_some()
+            || queue.transient_error.is_some()
+        {
+            return false;
+        }
+        let previous = waiter.register(&mut queue.waiters, waker);
+        drop((queue, previous));
+        true
+    }
+
+    /// Changes the queue, then wakes all waiting tasks.
+    pub(super) fn update_and_wake(&self, update: impl FnOnce(&mut ReceiverQueue)) {
+        let mut queue = self.queue.lock();
+        update(&mut queue);
+        let waiters = queue.waiters.take();
+        drop(queue);
+        waiters.wake();
+    }
+
+    /// Queues the messages of a delivery on the connection `connection_id`.
+    pub(super) fn on_delivery(
+        this: &StdArc<Self>,
+        (connection_id, unpacker): (u64, Unpacker),
+        batch: &mut Batch<'_>,
+    ) -> WriteStatus {
+        let mut messages = VecDeque::with_capacity(batch.messages.len());
+        let ack_set = |position| {
+            let handle = this.queue.lock().handle.clone();
+            handle?.ack_set(position)
+        };
+        for (index, entry) in batch.messages.drain(..).enumerate() {
+            let redeliveries = batch.redeliveries.get(index).copied().unwrap_or(0);
+            unpacker.unpack(entry, redeliveries, ack_set, &mut messages);
+        }
+        let bytes: usize = messages.iter().map(Received::bytes).sum();
+        let mut queue = this.queue.lock();
+        if queue.link.connection_id != connection_id {
+            return WriteStatus::On;
+        }
+        if batch.epoch < queue.consumer_epoch {
+            // The batch predates a redelivery request and will be redelivered, so drop it and return its
+            // permits.
+            let refill =
+                Refill { handle: queue.handle.clone(), permits: batch.permits.into(), resumes: false };
+            drop(queue);
+            refill.apply();
+            return WriteStatus::On;
+        }
+        // A batch entry that could not be split still used one permit for each message in it.
+        queue.used_permits += u64::from(batch.permits).saturating_sub(messages.len() as u64);
+        queue.bytes += bytes;
+        (queue.transient_error, queue.link.failing_since) = (None, None);
+        let policy = this.config.dead_letter.as_ref().filter(|_| !batch.redeliveries.is_empty());
+        let must_forward = policy.is_some_and(|policy| queue.dead_letters.divert(&mut messages, policy));
+        if queue.messages.is_empty() {
+            std::mem::swap(&mut queue.messages, &mut messages);
+        } else {
+            queue.messages.append(&mut messages);
+        }
+        let pauses = !queue.is_paused && queue.bytes >= this.config.max_queue_bytes.max(1);
+        queue.is_paused |= pauses;
+        let waiters = queue.waiters.take();
+        drop(queue);
+        waiters.wake();
+        if must_forward {
+            Self::forward_dead_letters(this);
+        }
+        if pauses { WriteStatus::Later } else { WriteStatus::On }
+    }
+
+    /// Clears the queue and requests redelivery of all unacknowledged messages.
+    pub(super) fn redeliver_all(&self) {
+        let mut queue = self.queue.lock();
+        // While disconnected, leave the epoch alone: the broker would not learn the new one, and
+        // resubscribing redelivers everything anyway.
+        let Some(handle) = queue.handle.clone() else { return };
+        queue.consumer_epoch += 1;
+        let epoch = queue.consumer_epoch;
+        let (dropped, refill) = queue.take_all();
+        drop(queue);
+        contained(|| drop(dropped));
+        handle.redeliver(epoch);
+        refill.apply();
+    }
+}
+
+impl fmt::Debug for ConsumerInner {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Consumer").field("topic", &self.topic).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,144 @@
+//! The futures and the stream through which a consumer is awaited.
+
+use std::future::{Future, poll_fn};
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use folio_ledger::{Promise, Unanswered};
+use folio_sync::timers::{TimerId, Timers};
+use futures_core::{FusedStream, Stream};
+
+use super::Consumer;
+use super::message::Received;
+use super::queue::ConsumerInner;
+use super::settings::ReceiveError;
+use crate::client::wait_list::Waiter;
+use crate::error::{CloseReason, Error, TopicError};
+use crate::subscription::Subscription;
+use crate::util::StdArc;
+use crate::util::retry::{cancel, schedule};
+
+/// The future returned by [`Consumer::joined`].
+#[derive(Debug)]
+#[must_use = "futures do nothing unless you `.await` or poll them"]
+pub struct Joined<'a>(pub(super) &'a StdArc<ConsumerInner>, pub(super) Waiter);
+
+impl Future for Joined<'_> {
+    type Output = Result<Subscription, ReceiveError>;
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let Self(inner, waiter) = self.get_mut();
+        ConsumerInner::poll_subscribed(inner, waiter, context)
+    }
+}
+
+/// The future returned by [`Consumer::receive`].
+#[derive(Debug)]
+#[must_use = "futures do nothing unless you `.await` or poll them"]
+pub struct Receive<'a>(pub(super) &'a StdArc<ConsumerInner>, pub(super) Waiter);
+
+impl Future for Receive<'_> {
+    type Output = Result<Received, ReceiveError>;
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let Self(inner, waiter) = self.get_mut();
+        ConsumerInner::poll_receive(inner, waiter, context)
+    }
+}
+
+impl Consumer {
+    /// Waits for the next message, and returns `None` if there will be no more.
+    ///
+    /// This is the consumer's [`Stream`], which needs no extension trait. It ends without an error when the
+    /// consumer is [stopped](Self::stop), the broker is closed, or a terminated topic has been consumed.
+    ///
+    /// # Errors
+    /// Yields an error each time a read fails for good, or subscribing keeps failing, and then keeps trying.
+    /// Any other error, such as the deletion of the topic, is the last item.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: dropping the future loses no message.
+    pub async fn next(&mut self) -> Option<Result<Received, Error>> {
+        let mut waiter = Waiter::default();
+        poll_fn(|context| poll_item(&self.inner, &mut self.has_ended, &mut waiter, context)).await
+    }
+
+    /// Waits for the next message, and returns `None` if none arrives within `timeout`.
+    ///
+    /// The timer is the broker's, so this also works with [`wait`](crate::wait) and no runtime.
+    ///
+    /// # Errors
+    /// Fails like [`try_receive`](Self::try_receive).
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: dropping the future loses no message.
+    pub async fn receive_timeout(&self, timeout: Duration) -> Result<Option<Received>, Error> {
+        if let Some(message) = self.try_receive().map_err(self.error())? {
+            return Ok(Some(message));
+        }
+        let ((promise, mut elapsed), timers) = (Promise::<(), TopicError>::new(), self.inner.broker.timers());
+        let _timer = CancelOnDrop(timers, schedule(timers, timeout, || promise.complete(Ok(()))));
+        let mut receive = self.receive();
+        let result = poll_fn(|context| match Pin::new(&mut receive).poll(context) {
+            Poll::Ready(result) => Poll::Ready(result.map(Some)),
+            Poll::Pending => Pin::new(&mut elapsed).poll(context).map(|elapsed| match elapsed {
+                Ok(()) => Ok(None),
+                Err(_) => Err(ReceiveError::Topic(TopicError::unanswered())),
+            }),
+        });
+        result.await.map_err(self.error())
+    }
+}
+
+struct CancelOnDrop<'a>(&'a dyn Timers, Option<TimerId>);
+
+impl Drop for CancelOnDrop<'_> {
+    fn drop(&mut self) {
+        if let Some(timer) = self.1 {
+            cancel(self.0, timer);
+        }
+    }
+}
+
+fn poll_item(
+    inner: &StdArc<ConsumerInner>,
+    has_ended: &mut bool,
+    waiter: &mut Waiter,
+    context: &Context<'_>,
+) -> Poll<Option<Result<Received, Error>>> {
+    if *has_ended {
+        return Poll::Ready(None);
+    }
+    Poll::Ready(match ready!(ConsumerInner::poll_receive(inner, waiter, context)) {
+        Ok(message) => Some(Ok(message)),
+        Err(
+            ReceiveError::Ended
+            | ReceiveError::Closed(CloseReason::ByOwner)
+            | ReceiveError::Topic(TopicError::Shut),
+        ) => {
+            *has_ended = true;
+            None
+        }
+        Err(error) => {
+            *has_ended = inner.queue.lock().terminal_error.as_ref() == Some(&error);
+            Some(Err(Error::of_subscription(&inner.topic, &inner.subscription)(error)))
+        }
+    })
+}
+
+/// Yields the items of [`Consumer::next`]. Polling is cancel safe.
+impl Stream for Consumer {
+    type Item = Result<Received, Error>;
+
+    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let Self { inner, stream_waiter, has_ended } = self.get_mut();
+        poll_item(inner, has_ended, stream_waiter, context)
+    }
+}
+
+impl FusedStream for Consumer {
+    fn is_terminated(&self) -> bool {
+        self.has_ended
+    }
+}

@@ -1,0 +1,109 @@
+//! Reports the results of sends and flushes, and frees the capacity that the sends used.
+
+use std::collections::VecDeque;
+
+use folio_ledger::Promise;
+use folio_sync::Mutex;
+
+use super::inbox::{InFlight, ProducerInbox};
+use super::settings::SendError;
+use crate::publish::Published;
+
+/// A flush that is waiting for earlier sends to complete.
+struct PendingFlush {
+    /// Number of in-flight messages that were sent before the flush.
+    remaining: usize,
+    first_error: Option<SendError>,
+    promise: Promise<(), SendError>,
+}
+
+/// Collects the results of one driver step, so that they are reported together.
+#[derive(Default)]
+pub(super) struct Completions {
+    results: Vec<(InFlight, Result<Published, SendError>)>,
+    flushes: VecDeque<PendingFlush>,
+    /// The first send error that no flush covers yet.
+    unflushed_error: Option<SendError>,
+    /// The failed flushes whose futures have not returned their error. If one is dropped, the next flush
+    /// reports the error instead.
+    unreceived: Vec<(SendError, Promise<(), SendError>)>,
+}
+
+impl Completions {
+    /// Records the result of a send. `index` is the number of earlier messages that are still in flight.
+    #[inline]
+    pub(super) fn push(&mut self, index: usize, send: InFlight, result: Result<Published, SendError>) {
+        if let Err(error) = &result {
+            let first_waiting = self.flushes.iter_mut().find(|flush| index < flush.remaining);
+            let slot = first_waiting.map_or(&mut self.unflushed_error, |flush| &mut flush.first_error);
+            slot.get_or_insert_with(|| error.clone());
+        }
+        for flush in self.flushes.iter_mut().filter(|flush| index < flush.remaining) {
+            flush.remaining -= 1;
+        }
+        self.results.push((send, result));
+    }
+
+    /// Records the error of a send that was never in flight.
+    pub(super) fn push_rejection(&mut self, error: SendError) {
+        self.unflushed_error.get_or_insert(error);
+    }
+
+    /// Adds a flush that waits for the `in_flight` oldest messages.
+    pub(super) fn push_flush(&mut self, in_flight: usize, promise: Promise<(), SendError>) {
+        let first_error = self.unflushed_error.take();
+        self.flushes.push_back(PendingFlush { remaining: in_flight, first_error, promise });
+        // Merge each cancelled flush into the next one, so that repeated timeouts do not accumulate.
+        let (mut carried, mut left) = (None, self.flushes.len());
+        self.flushes.retain_mut(|flush| {
+            left -= 1;
+            flush.first_error = carried.take().or(flush.first_error.take());
+            let is_merged = left > 0 && flush.promise.is_cancelled();
+            if is_merged {
+                carried = flush.first_error.take();
+            }
+            !is_merged
+        });
+    }
+
+    /// Frees the capacity of the completed sends, then completes them and the flushes that waited for them.
+    pub(super) fn report(&mut self, inbox: &Mutex<ProducerInbox>) {
+        let mut shutdown_guard = None;
+        if !self.results.is_empty() {
+            let bytes: usize = self.results.iter().map(|(send, _)| send.bytes).sum();
+            let mut inbox = inbox.lock();
+            inbox.in_flight -= self.results.len();
+            inbox.in_flight_bytes -= bytes;
+            let waiters = inbox.capacity_waiters.take();
+            if inbox.in_flight == 0 {
+                shutdown_guard = inbox.shutdown_guard.take();
+            }
+            drop(inbox);
+            for (send, result) in self.results.drain(..) {
+                send.promise.complete(result);
+            }
+            waiters.wake();
+        }
+        while self.flushes.front().is_some_and(|flush| flush.remaining == 0)
+            && let Some(flush) = self.flushes.pop_front()
+        {
+            self.complete_flush(flush);
+        }
+        // Drop the guard last, because that may shut down the broker.
+        drop(shutdown_guard);
+    }
+
+    fn complete_flush(&mut self, flush: PendingFlush) {
+        let mut lost_error = None;
+        self.unreceived.retain(|(error, promise)| {
+            let is_cancelled = promise.is_cancelled();
+            if is_cancelled {
+                lost_error.get_or_insert_with(|| error.clone());
+            }
+            !is_cancelled && !promise.is_received()
+        });
+        let Some(error) = lost_error.or(flush.first_error) else { return flush.promise.complete(Ok(())) };
+        flush.promise.offer(Err(error.clone()));
+        self.unreceived.push((error, flush.promise));
+    }
+}

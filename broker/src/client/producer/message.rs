@@ -1,0 +1,164 @@
+//! Builds and sends one message.
+
+use std::future::{Future, poll_fn};
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::encode::{Draft, Extras};
+use super::settings::Outgoing;
+use super::{Admission, Producer, Sent};
+use crate::client::wait_list::Waiter;
+use crate::error::Error;
+use crate::publish::Published;
+use crate::util::StdArc;
+use crate::util::time::{millis, to_unix_millis, unix_millis};
+
+impl Producer {
+    /// Returns a builder for a message with `payload`. Finish it with [`send`](MessageBuilder::send).
+    pub fn message(&self, payload: impl Into<Bytes>) -> MessageBuilder<'_> {
+        self.draft(Draft { message: Outgoing::new(payload), extras: None, is_strict: true })
+    }
+
+    pub(in crate::client) fn draft(&self, draft: Draft) -> MessageBuilder<'_> {
+        MessageBuilder { producer: self, draft }
+    }
+}
+
+/// A message that is being prepared, returned by [`Producer::message`].
+///
+/// A topic with [raw](crate::PayloadFormat::Raw) payloads rejects a message that has any metadata.
+#[derive(Debug)]
+#[must_use = "nothing is sent until `send` or `enqueue` is awaited"]
+pub struct MessageBuilder<'a> {
+    producer: &'a Producer,
+    draft: Draft,
+}
+
+#[expect(clippy::disallowed_types, reason = "the caller supplies the times; no clock is read")]
+impl MessageBuilder<'_> {
+    /// Sets the key. A `Key_Shared` subscription delivers the messages of one key to one consumer, in order.
+    ///
+    /// The key is copied, and need not be text.
+    pub fn key(mut self, key: impl AsRef<[u8]>) -> Self {
+        self.draft.message.key = Some(Bytes::copy_from_slice(key.as_ref()));
+        self
+    }
+
+    /// Sets a property, replacing an earlier one with the same name.
+    pub fn property(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
+        let (name, properties) = (name.into(), &mut self.extras().properties);
+        properties.retain(|(other, _)| *other != name);
+        properties.push((name, value.into()));
+        self
+    }
+
+    /// Sets the sequence ID, as [`Producer::send_numbered`] does. By default, the producer's next one is used.
+    pub fn sequence_id(mut self, sequence_id: u64) -> Self {
+        self.draft.message.number = Some(sequence_id);
+        self
+    }
+
+    /// Delays delivery until `time`. Only Shared and `Key_Shared` subscriptions
+    /// [delay messages](Outgoing::deliver_at_ms).
+    pub fn deliver_at(mut self, time: std::time::SystemTime) -> Self {
+        self.draft.message.deliver_at_ms = Some(to_unix_millis(time));
+        self
+    }
+
+    /// [Delays delivery](Self::deliver_at) until `delay` from now.
+    pub fn deliver_after(mut self, delay: Duration) -> Self {
+        let now_ms = unix_millis(self.producer.0.broker.clock());
+        self.draft.message.deliver_at_ms = Some(now_ms.saturating_add(millis(delay)));
+        self
+    }
+
+    /// Sets the application-defined time of the event that the message describes.
+    pub fn event_time(mut self, time: std::time::SystemTime) -> Self {
+        self.extras().event_time_ms = Some(to_unix_millis(time));
+        self
+    }
+
+    /// Restricts [replication](crate::Topic::add_remote) of the message to `clusters`.
+    pub fn replicate_to(mut self, clusters: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        self.extras().replicate_to = clusters.into_iter().map(Into::into).collect();
+        self
+    }
+
+    fn extras(&mut self) -> &mut Extras {
+        self.draft.extras.get_or_insert_default()
+    }
+
+    /// Waits for capacity, sends the message, and waits until it is stored.
+    ///
+    /// To have several messages in flight from one task, use [`enqueue`](Self::enqueue).
+    ///
+    /// # Errors
+    /// Fails if the topic rejects the message, for example because it is too large, or if the producer has
+    /// stopped or the broker is closed.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped while it waits for capacity, the message is not sent. After that it is sent
+    /// anyway, and the next [`flush`](Producer::flush) reports a failure.
+    pub async fn send(self) -> Result<Published, Error> {
+        self.enqueue().await?.await
+    }
+
+    /// Waits for capacity and queues the message, but does not wait until it is stored.
+    ///
+    /// Messages are stored in the order in which they are queued. Await the receipt for the result, or drop
+    /// it and [`flush`](Producer::flush) later.
+    ///
+    /// ```
+    /// # use folio_broker::{Broker, Error, wait};
+    /// # wait(async {
+    /// # let broker = Broker::in_memory()?;
+    /// let producer = broker.producer("readings").await?;
+    /// for reading in 0..1_000 {
+    ///     producer.message(reading.to_string()).enqueue().await?;
+    /// }
+    /// producer.flush().await?;
+    /// # Ok::<(), Error>(()) }).unwrap();
+    /// ```
+    ///
+    /// # Errors
+    /// Fails if the producer has stopped or the broker is closed.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: if the future is dropped, the message is not sent.
+    pub async fn enqueue(self) -> Result<Receipt, Error> {
+        let Self { producer, mut draft } = self;
+        let mut waiter = Waiter::default();
+        loop {
+            match producer.admit(draft, true) {
+                Admission::Queued(sent) => {
+                    return Ok(Receipt { sent, topic: StdArc::clone(&producer.0.topic) });
+                }
+                Admission::Rejected(error) => return Err(Error::of_topic(&producer.0.topic)(error)),
+                Admission::Full(returned) => draft = returned,
+            }
+            poll_fn(|context| producer.poll_room(&mut waiter, context)).await;
+        }
+    }
+}
+
+/// A future for the result of a queued message, returned by [`MessageBuilder::enqueue`].
+///
+/// # Cancel safety
+/// Dropping the future does not cancel the send. The next [`flush`](Producer::flush) reports a failure.
+#[derive(Debug)]
+pub struct Receipt {
+    sent: Sent,
+    topic: StdArc<str>,
+}
+
+impl Future for Receipt {
+    type Output = Result<Published, Error>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let result = ready!(Pin::new(&mut self.sent).poll(context));
+        Poll::Ready(result.map_err(Error::of_topic(&self.topic)))
+    }
+}

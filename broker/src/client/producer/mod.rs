@@ -1,0 +1,275 @@
+//! The reconnecting producer.
+
+mod builder;
+mod completions;
+mod driver;
+mod encode;
+mod inbox;
+mod message;
+mod settings;
+
+use std::fmt;
+use std::future::Future;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use folio_ledger::{Answer, Promise};
+use folio_sync::{Arc, Mutex};
+use folio_turn::Turn;
+
+use self::driver::ProducerDriver;
+use self::inbox::{EventSender, InFlight, ProducerEvent, ProducerInbox};
+use self::settings::ProducerConfig;
+use super::wait_list::Waiter;
+use crate::broker::{ActiveSenders, Broker};
+use crate::error::{CloseReason, Error, TopicError};
+use crate::publish::Published;
+use crate::util::StdArc;
+
+pub use self::builder::ProducerBuilder;
+pub(super) use self::encode::{Draft, Extras};
+pub use self::message::{MessageBuilder, Receipt};
+pub use self::settings::{Full, Outgoing, ProducerSettings, SendError};
+
+/// A future that resolves to the result of a send.
+///
+/// # Cancel safety
+/// Dropping the future does not cancel the send. The next [`flush`](Producer::flush) reports a failure.
+pub type Sent = Answer<Published, SendError>;
+
+/// The outcome of an attempt to queue a message.
+enum Admission {
+    Queued(Sent),
+    Full(Draft),
+    Rejected(SendError),
+}
+
+/// A producer that sends messages to a topic in order and reconnects automatically.
+///
+/// Create one with [`Broker::producer`], and send with [`message`](Self::message). Clones share one queue, name
+/// and sequence of IDs.
+///
+/// A topic closes its producers when an append fails, when it is unloaded, or when its backlog quota is
+/// exceeded. This producer then reconnects and resends its in-flight messages. With
+/// [deduplication](crate::Deduplication), no message is stored twice. If the failures last for
+/// [`patience`](ProducerSettings::patience), the producer stops permanently.
+///
+/// A dropped producer still sends its in-flight messages, and [`Broker::shutdown`] waits for them. To learn
+/// whether they were all stored, call [`flush`](Self::flush) first.
+#[derive(Clone)]
+pub struct Producer(Arc<Handle>);
+
+/// The state that the clones of a [`Producer`] share.
+struct Handle {
+    broker: Broker,
+    topic: StdArc<str>,
+    event_sender: EventSender,
+    max_pending: usize,
+    max_pending_bytes: usize,
+}
+
+impl Producer {
+    /// Creates a producer for `topic`, opening the topic if necessary.
+    ///
+    /// The producer connects in the background. If that fails permanently, every send completes with the
+    /// error.
+    pub fn new(broker: &Broker, topic: &str, settings: ProducerSettings) -> Self {
+        Self::with_config(broker, topic, ProducerConfig::new(settings))
+    }
+
+    fn with_config(broker: &Broker, topic: &str, config: ProducerConfig) -> Self {
+        let inbox: Arc<Mutex<ProducerInbox>> = Arc::default();
+        let executor = broker.dispatch_executor(topic);
+        let (max_pending, max_pending_bytes) =
+            (config.settings.max_pending.max(1), config.max_pending_bytes.max(1));
+        let driver = ProducerDriver::new(broker, topic, config, Arc::clone(&inbox));
+        let turn = Turn::builder(driver).yield_to(Arc::clone(&executor));
+        let event_sender = EventSender { inbox, turn, executor };
+        event_sender.submit(ProducerEvent::Connect);
+        let (broker, topic) = (broker.clone(), topic.into());
+        Self(Arc::new(Handle { broker, topic, event_sender, max_pending, max_pending_bytes }))
+    }
+
+    /// Returns the name of the topic.
+    pub fn topic(&self) -> &str {
+        &self.0.topic
+    }
+
+    /// Sends a message with the next sequence ID, and returns a future for the result.
+    ///
+    /// This never waits, and does not limit the bytes in flight. [`message`](Self::message) does both.
+    ///
+    /// Automatic sequence IDs only deduplicate this producer's own retries. A program that may send the same
+    /// message again after a restart should use [`send_numbered`](Self::send_numbered).
+    ///
+    /// # Errors
+    /// Returns [`Full`] if `max_pending` messages are in flight. Await [`room`](Self::room) and try again.
+    pub fn send(&self, payload: impl Into<Bytes>) -> Result<Sent, Full> {
+        self.send_message(Outgoing::new(payload))
+    }
+
+    /// Sends a message with an explicit sequence ID, and returns a future for the result.
+    ///
+    /// Sequence IDs must increase. With deduplication, the result is [`Duplicate`](Published::Duplicate) if
+    /// the topic has already stored this ID or a higher one under the producer's name.
+    ///
+    /// Name the producer and derive the IDs from your data, such as the offset of an input record. Each
+    /// message is then stored once, even across crashes and restarts.
+    ///
+    /// # Errors
+    /// Returns [`Full`] if `max_pending` messages are in flight. Await [`room`](Self::room) and try again.
+    pub fn send_numbered(&self, sequence_id: u64, payload: impl Into<Bytes>) -> Result<Sent, Full> {
+        self.send_message(Outgoing { number: Some(sequence_id), ..Outgoing::new(payload) })
+    }
+
+    /// Sends a message with metadata, such as a key or a delivery time, and returns a future for the result.
+    ///
+    /// # Errors
+    /// Returns [`Full`] if `max_pending` messages are in flight. Await [`room`](Self::room) and try again.
+    pub fn send_message(&self, message: Outgoing) -> Result<Sent, Full> {
+        match self.admit(Draft { message, extras: None, is_strict: false }, false) {
+            Admission::Queued(sent) => Ok(sent),
+            Admission::Full(draft) => Err(Full { message: draft.message }),
+            Admission::Rejected(error) => {
+                let (promise, sent) = Promise::new();
+                promise.complete(Err(error));
+                Ok(sent)
+            }
+        }
+    }
+
+    /// Queues a message unless `max_pending` messages, or with `limits_bytes` too many bytes, are in flight.
+    fn admit(&self, draft: Draft, limits_bytes: bool) -> Admission {
+        let Handle { broker, event_sender, max_pending, max_pending_bytes, .. } = &*self.0;
+        let ((promise, sent), bytes) = (Promise::new(), draft.bytes());
+        let mut inbox = event_sender.inbox.lock();
+        if inbox.in_flight >= *max_pending || limits_bytes && inbox.in_flight_bytes >= *max_pending_bytes {
+            return Admission::Full(draft);
+        }
+        let mut error = match &inbox.terminal_error {
+            _ if broker.senders().is_closed() => Some(SendError::Topic(TopicError::Shut)),
+            _ if inbox.is_closed => Some(SendError::Closed(CloseReason::ByOwner)),
+            error => error.clone(),
+        };
+        if error.is_none() && inbox.in_flight == 0 {
+            inbox.shutdown_guard = ActiveSenders::enter(broker.senders());
+            error = inbox.shutdown_guard.is_none().then_some(SendError::Topic(TopicError::Shut));
+        }
+        if let Some(error) = error {
+            drop(inbox);
+            event_sender.submit_inline(ProducerEvent::Rejected(error.clone()));
+            return Admission::Rejected(error);
+        }
+        inbox.in_flight += 1;
+        inbox.in_flight_bytes += bytes;
+        inbox.events.push_back(ProducerEvent::Send(draft, InFlight { promise, bytes }));
+        drop(inbox);
+        event_sender.process_inline();
+        Admission::Queued(sent)
+    }
+
+    /// Waits until all earlier sends of this producer and its clones have completed.
+    ///
+    /// The future resolves to the first send error since the previous flush, if any, so you need not keep the
+    /// future of each message. Each error is returned by one flush, of whichever clone comes first.
+    ///
+    /// ```
+    /// # use folio_broker::client::{Producer, SendError, wait};
+    /// # fn example(producer: &Producer) -> Result<(), Box<dyn std::error::Error>> {
+    /// for reading in ["21.5", "21.7"] {
+    ///     let _sent = producer.send(reading)?;
+    /// }
+    /// wait(producer.flush())?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: if the future is dropped before it returns an error, the next flush does.
+    pub fn flush(&self) -> Answer<(), SendError> {
+        let (promise, future) = Promise::new();
+        self.0.event_sender.submit_inline(ProducerEvent::Flush(promise));
+        future
+    }
+
+    /// Rejects further sends from all clones, waits for the messages in flight, and disconnects.
+    ///
+    /// # Errors
+    /// Returns the first send error since the previous [`flush`](Self::flush).
+    ///
+    /// # Cancel safety
+    /// Once the future has been polled, the producer closes even if it is dropped. Call this again to wait.
+    pub async fn close(&self) -> Result<(), Error> {
+        self.0.event_sender.inbox.lock().is_closed = true;
+        self.0.event_sender.submit_inline(ProducerEvent::Close);
+        self.flush().await.map_err(Error::of_topic(&self.0.topic))
+    }
+
+    /// Returns a future for the highest sequence ID stored under this producer's name when it first
+    /// connected.
+    ///
+    /// A program that [assigns its own IDs](Self::send_numbered) resumes after this one when it restarts. The
+    /// result is `None` if there is no such message or deduplication is disabled, and an error if the
+    /// producer stops before it connects.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: it changes nothing.
+    pub fn last_sequence(&self) -> Answer<Option<u64>, SendError> {
+        let (promise, future) = Promise::new();
+        self.0.event_sender.submit_inline(ProducerEvent::GetLastSequenceId(promise));
+        future
+    }
+
+    /// Waits until fewer than `max_pending` messages and [`max_pending_bytes`] bytes are in flight.
+    ///
+    /// This reserves no capacity: the next send can still return [`Full`] if another task sends first.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: it changes nothing.
+    ///
+    /// [`max_pending_bytes`]: ProducerBuilder::max_pending_bytes
+    pub fn room(&self) -> Room<'_> {
+        Room(self, Waiter::default())
+    }
+
+    fn poll_room(&self, waiter: &mut Waiter, context: &Context<'_>) -> Poll<()> {
+        // Cloning or dropping a waker runs arbitrary code, so do neither under the lock.
+        let waker = context.waker().clone();
+        let mut inbox = self.0.event_sender.inbox.lock();
+        if inbox.in_flight < self.0.max_pending && inbox.in_flight_bytes < self.0.max_pending_bytes {
+            return Poll::Ready(());
+        }
+        let previous = waiter.register(&mut inbox.capacity_waiters, waker);
+        drop((inbox, previous));
+        Poll::Pending
+    }
+}
+
+/// The future returned by [`Producer::room`].
+#[derive(Debug)]
+#[must_use = "futures do nothing unless you `.await` or poll them"]
+pub struct Room<'a>(&'a Producer, Waiter);
+
+impl Future for Room<'_> {
+    type Output = ();
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
+        let Self(producer, waiter) = self.get_mut();
+        producer.poll_room(waiter, context)
+    }
+}
+
+impl Drop for Handle {
+    fn drop(&mut self) {
+        self.event_sender.submit(ProducerEvent::Close);
+    }
+}
+
+impl fmt::Debug for Producer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Producer")
+            .field("pending", &self.0.event_sender.inbox.lock().in_flight)
+            .finish_non_exhaustive()
+    }
+}

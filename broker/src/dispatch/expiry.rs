@@ -1,0 +1,102 @@
+//! Keeps expired entries from being delivered, and counts and logs them.
+
+use std::time::Duration;
+
+use folio_ledger::Position;
+use folio_sync::time::Instant;
+use folio_sync::unwind::drop_all;
+
+use super::{DispatchState, subscription_event};
+use crate::consumer::Message;
+use crate::delivery_limits::Expiry;
+
+/// The minimum time between two log events about entries that a dispatcher expired.
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The state of an entry under an [`Expiry`] rule.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum EntryAge {
+    Live,
+    Expired,
+    /// The entry expired, and its delivery delay was longer than the TTL.
+    ExpiredBeforeDue,
+    /// The entry is malformed, so it has no publish time.
+    Unknown,
+}
+
+impl EntryAge {
+    pub(crate) fn of(payload: &[u8], expiry: Expiry) -> Self {
+        let Ok(entry) = folio_wire::Entry::parse_trusted(payload) else { return Self::Unknown };
+        let published_ms = entry.metadata.publish_time_ms;
+        let due_ms = entry.metadata.deliver_at_ms.and_then(|due_ms| u64::try_from(due_ms).ok());
+        if published_ms >= expiry.cutoff_ms {
+            Self::Live
+        } else if due_ms.is_some_and(|due_ms| due_ms > published_ms.saturating_add(expiry.ttl_ms)) {
+            Self::ExpiredBeforeDue
+        } else {
+            Self::Expired
+        }
+    }
+}
+
+/// The expired entries that have not been logged yet.
+#[derive(Default)]
+pub(super) struct ExpiryLog {
+    entries: u64,
+    before_due: u64,
+    logged_at: Option<Instant>,
+}
+
+impl DispatchState {
+    /// Acknowledges the expired entries and removes them from `messages`. Returns their positions.
+    pub(super) fn remove_expired(&self, messages: &mut Vec<Message>, expiry: Expiry) -> Vec<Position> {
+        let (mut expired, mut before_due) = (Vec::new(), 0);
+        drop_all(messages.extract_if(.., |message| {
+            let age = EntryAge::of(&message.payload, expiry);
+            before_due += u64::from(age == EntryAge::ExpiredBeforeDue);
+            let is_expired = matches!(age, EntryAge::Expired | EntryAge::ExpiredBeforeDue);
+            expired.extend(is_expired.then_some(message.position));
+            is_expired
+        }));
+        if !expired.is_empty() {
+            // If this fails, the entries expire again when they are next read.
+            self.count_expired(self.cursor.delete(&expired).unwrap_or(0), before_due);
+            let now = self.clock.now();
+            if self.expiry_log.lock().logged_at.is_none_or(|logged_at| now.since(logged_at) >= LOG_INTERVAL) {
+                self.log_expired();
+            }
+        }
+        expired
+    }
+
+    /// Counts `entries` as expired, of which up to `before_due` had a delay longer than the TTL.
+    pub(crate) fn count_expired(&self, entries: u64, before_due: u64) {
+        // The dispatcher and maintenance may both find an entry, but only one of them acknowledges it.
+        let before_due = before_due.min(entries);
+        self.counters.expired.add(entries);
+        self.counters.expired_before_due.add(before_due);
+        let mut log = self.expiry_log.lock();
+        log.entries += entries;
+        log.before_due += before_due;
+    }
+
+    /// Logs the entries that have expired since the last call.
+    pub(crate) fn log_expired(&self) {
+        if self.expiry_log.lock().entries == 0 {
+            return;
+        }
+        let logged = ExpiryLog { logged_at: Some(self.clock.now()), ..ExpiryLog::default() };
+        let ExpiryLog { entries, before_due, .. } = std::mem::replace(&mut *self.expiry_log.lock(), logged);
+        if entries > 0 {
+            subscription_event!(info, self, entries, "entries expired");
+        }
+        if before_due > 0 {
+            subscription_event!(
+                warn,
+                self,
+                entries = before_due,
+                "delayed entries expired before their delivery time; raise `message_ttl` or set `max_delay`"
+            );
+        }
+    }
+}

@@ -1,0 +1,316 @@
+//! The error type of the async API.
+
+use std::fmt;
+use std::sync::Arc;
+
+use folio_ledger::{CursorError, LedgerError, LedgerOpenError, MAX_NAME_BYTES, ParsePositionError};
+
+use super::{AckError, CloseReason, OptionsError, ProducerError, PublishError, SubscribeError, TopicError};
+
+/// The category of an [`Error`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum ErrorKind {
+    /// The topic or subscription does not exist.
+    NotFound,
+    /// The directory, topic, subscription or producer name is in use.
+    InUse,
+    /// A name, setting or message is invalid or too large.
+    InvalidInput,
+    /// The backlog quota is exceeded, or the topic has too many producers.
+    LimitExceeded,
+    /// The topic is terminated.
+    Terminated,
+    /// The broker, producer or consumer is closed, or the topic or subscription was deleted.
+    Closed,
+    /// The store failed, is full or is damaged.
+    Storage,
+    /// The request was interrupted, for example by a seek, an unload or a timeout.
+    Interrupted,
+}
+
+/// An error that names the topic and subscription where it occurred.
+///
+/// The message includes the cause, which [`source`](std::error::Error::source) returns with its own type. The
+/// other errors of producers and consumers convert into this one with `?`.
+///
+/// ```
+/// use folio_broker::{Broker, ErrorKind, wait};
+///
+/// let broker = Broker::in_memory()?;
+/// let error = wait(broker.delete_topic("orders")).unwrap_err();
+/// assert_eq!((error.kind(), error.topic()), (ErrorKind::NotFound, Some("orders")));
+/// assert_eq!(error.to_string(), r#"topic "orders": it does not exist"#);
+/// # Ok::<(), folio_broker::Error>(())
+/// ```
+#[derive(Clone)]
+pub struct Error(Box<Details>);
+
+#[derive(Clone)]
+struct Details {
+    kind: ErrorKind,
+    is_retryable: bool,
+    topic: Option<String>,
+    subscription: Option<String>,
+    cause: Arc<dyn std::error::Error + Send + Sync>,
+}
+
+/// An error that can be wrapped in an [`Error`].
+pub(crate) trait Cause: std::error::Error + Send + Sync + 'static {
+    /// Returns the error's kind, and whether it is retryable.
+    fn classify(&self) -> (ErrorKind, bool);
+}
+
+impl Error {
+    pub(crate) fn new(cause: impl Cause) -> Self {
+        let (kind, is_retryable) = cause.classify();
+        Self(Box::new(Details {
+            kind,
+            is_retryable,
+            topic: None,
+            subscription: None,
+            cause: Arc::new(cause),
+        }))
+    }
+
+    /// Returns a function that wraps an error of `topic`.
+    pub(crate) fn of_topic<C: Cause>(topic: &str) -> impl FnOnce(C) -> Self {
+        move |cause| {
+            let mut error = Self::new(cause);
+            error.0.topic = Some(topic.to_owned());
+            error
+        }
+    }
+
+    /// Returns a function that wraps an error of a subscription, or of a reader if `subscription` is empty.
+    pub(crate) fn of_subscription<C: Cause>(topic: &str, subscription: &str) -> impl FnOnce(C) -> Self {
+        move |cause| {
+            let mut error = Self::of_topic(topic)(cause);
+            error.0.subscription = (!subscription.is_empty()).then(|| subscription.to_owned());
+            error
+        }
+    }
+
+    /// Returns the category of the error.
+    pub fn kind(&self) -> ErrorKind {
+        self.0.kind
+    }
+
+    /// Returns the topic that the error concerns, if any.
+    pub fn topic(&self) -> Option<&str> {
+        self.0.topic.as_deref()
+    }
+
+    /// Returns the subscription that the error concerns, if any.
+    pub fn subscription(&self) -> Option<&str> {
+        self.0.subscription.as_deref()
+    }
+
+    /// Returns `true` if the operation may succeed later, possibly on a new producer or consumer.
+    pub fn is_retryable(&self) -> bool {
+        self.0.is_retryable
+    }
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // A name that was rejected for its length can be arbitrarily long.
+        let shortened = |name: &str| name.chars().take(MAX_NAME_BYTES).collect::<String>();
+        match (self.topic().map(shortened), self.subscription().map(shortened)) {
+            (Some(topic), Some(subscription)) => {
+                write!(f, "topic {topic:?}, subscription {subscription:?}: ")?;
+            }
+            (Some(topic), None) => write!(f, "topic {topic:?}: ")?,
+            (None, _) => {}
+        }
+        // The causes speak of ledgers and cursors.
+        if self.kind() == ErrorKind::NotFound && self.topic().is_some() {
+            f.write_str("it does not exist")
+        } else {
+            self.0.cause.fmt(f)
+        }
+    }
+}
+
+impl fmt::Debug for Error {
+    /// Includes the message, because this is what `main` and `unwrap` print.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?}({self})", self.kind())
+    }
+}
+
+impl std::error::Error for Error {
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        Some(&*self.0.cause)
+    }
+}
+
+macro_rules! convert {
+    ($($cause:ty),*) => {$(
+        impl From<$cause> for Error {
+            fn from(cause: $cause) -> Self {
+                Self::new(cause)
+            }
+        }
+    )*};
+}
+
+convert!(
+    AckError,
+    LedgerError,
+    LedgerOpenError,
+    OptionsError,
+    ParsePositionError,
+    SubscribeError,
+    TopicError
+);
+
+impl CloseReason {
+    pub(crate) fn kind(self) -> ErrorKind {
+        match self {
+            Self::ByOwner | Self::Replaced | Self::Fenced | Self::Deleted => ErrorKind::Closed,
+            Self::NotStored => ErrorKind::Storage,
+            Self::Unloaded | Self::Moved => ErrorKind::Interrupted,
+            Self::Terminated => ErrorKind::Terminated,
+            Self::Quota => ErrorKind::LimitExceeded,
+        }
+    }
+}
+
+fn cursor_kind(error: &CursorError) -> ErrorKind {
+    match error {
+        CursorError::NotFound => ErrorKind::NotFound,
+        CursorError::AlreadyOpen => ErrorKind::InUse,
+        CursorError::Name { .. } | CursorError::NoSuchEntry(_) | CursorError::TooLarge { .. } => {
+            ErrorKind::InvalidInput
+        }
+        CursorError::Resetting => ErrorKind::Interrupted,
+        CursorError::Deleted => ErrorKind::Closed,
+        CursorError::Ledger(error) => error.classify().0,
+        _ => ErrorKind::Storage,
+    }
+}
+
+impl Cause for LedgerError {
+    fn classify(&self) -> (ErrorKind, bool) {
+        let kind = match self {
+            Self::Closed | Self::Fenced | Self::Unanswered => ErrorKind::Closed,
+            Self::Terminated => ErrorKind::Terminated,
+            _ => ErrorKind::Storage,
+        };
+        (kind, self.is_retryable())
+    }
+}
+
+impl Cause for LedgerOpenError {
+    fn classify(&self) -> (ErrorKind, bool) {
+        let kind = match self {
+            Self::NotFound => ErrorKind::NotFound,
+            Self::Name { .. } | Self::Config(_) => ErrorKind::InvalidInput,
+            Self::AlreadyOpen | Self::Contended => ErrorKind::InUse,
+            Self::Shut | Self::Unanswered => ErrorKind::Closed,
+            _ => ErrorKind::Storage,
+        };
+        (kind, self.is_retryable())
+    }
+}
+
+impl Cause for TopicError {
+    fn classify(&self) -> (ErrorKind, bool) {
+        let kind = match self {
+            Self::Open(error) => error.classify().0,
+            Self::Ledger(error) => error.classify().0,
+            Self::Deduplication(_) | Self::Cursor(_) => ErrorKind::Storage,
+            Self::InUse => ErrorKind::InUse,
+            Self::Shut => ErrorKind::Closed,
+            Self::Unanswered => ErrorKind::Interrupted,
+        };
+        (kind, self.is_retryable())
+    }
+}
+
+impl Cause for SubscribeError {
+    fn classify(&self) -> (ErrorKind, bool) {
+        let kind = match self {
+            Self::Hashes | Self::RetryDelays => ErrorKind::InvalidInput,
+            Self::Busy | Self::OtherKind => ErrorKind::InUse,
+            Self::Moving | Self::Unanswered => ErrorKind::Interrupted,
+            Self::Closed(reason) => reason.kind(),
+            Self::Cursor(error) => cursor_kind(error),
+        };
+        (kind, self.is_retryable())
+    }
+}
+
+impl Cause for ProducerError {
+    fn classify(&self) -> (ErrorKind, bool) {
+        let kind = match self {
+            Self::Busy => ErrorKind::InUse,
+            Self::Fenced => ErrorKind::Closed,
+            Self::Name { .. } => ErrorKind::InvalidInput,
+            Self::TooMany => ErrorKind::LimitExceeded,
+            Self::Closed(reason) => reason.kind(),
+            Self::Storage(_) => ErrorKind::Storage,
+            Self::Unanswered => ErrorKind::Interrupted,
+        };
+        (kind, self.is_retryable())
+    }
+}
+
+impl Cause for PublishError {
+    fn classify(&self) -> (ErrorKind, bool) {
+        let kind = match self {
+            Self::Closed(reason) => reason.kind(),
+            Self::TooLarge { .. } | Self::DelayedTooLong { .. } | Self::LastNumber => ErrorKind::InvalidInput,
+            Self::Unknown => ErrorKind::Interrupted,
+            Self::NotStored(_) => ErrorKind::Storage,
+        };
+        (kind, self.is_retryable())
+    }
+}
+
+impl Cause for AckError {
+    fn classify(&self) -> (ErrorKind, bool) {
+        let kind = match self {
+            Self::Closed => ErrorKind::Closed,
+            Self::Moved => ErrorKind::Interrupted,
+            Self::Shared | Self::OtherSubscription => ErrorKind::InvalidInput,
+            Self::Cursor(error) => cursor_kind(error),
+        };
+        (kind, self.is_retryable())
+    }
+}
+
+impl Cause for OptionsError {
+    fn classify(&self) -> (ErrorKind, bool) {
+        (ErrorKind::InvalidInput, false)
+    }
+}
+
+impl Cause for ParsePositionError {
+    fn classify(&self) -> (ErrorKind, bool) {
+        (ErrorKind::InvalidInput, false)
+    }
+}
+
+#[cfg(not(any(loom, shuttle)))]
+convert!(folio_ledger::StartError);
+
+#[cfg(not(any(loom, shuttle)))]
+impl Cause for folio_ledger::StartError {
+    fn classify(&self) -> (ErrorKind, bool) {
+        use folio_ledger::storage::OpenError;
+
+        match self {
+            Self::Store(OpenError::Locked { .. }) => (ErrorKind::InUse, true),
+            Self::Store(OpenError::Options(_) | OpenError::NotAStore { .. }) => {
+                (ErrorKind::InvalidInput, false)
+            }
+            Self::Store(_) => (ErrorKind::Storage, false),
+            Self::Threads(error) if error.kind() != std::io::ErrorKind::InvalidInput => {
+                (ErrorKind::LimitExceeded, true)
+            }
+            _ => (ErrorKind::InvalidInput, false),
+        }
+    }
+}

@@ -1,0 +1,218 @@
+//! Per-topic settings that are stored with the topic.
+
+use std::time::Duration;
+
+use folio_ledger::Properties;
+
+use super::{BacklogQuota, BacklogQuotaPolicy, PayloadFormat, PublishRate, TopicOptions};
+use crate::error::OptionsError;
+use crate::util::time::millis;
+
+/// The ledger property that stores the policies, as `name=value` pairs separated by `;`.
+pub(crate) const POLICIES_PROPERTY: &str = "folio.policies";
+
+const QUOTA_POLICIES: [(BacklogQuotaPolicy, &str); 3] = [
+    (BacklogQuotaPolicy::HoldProducers, "hold"),
+    (BacklogQuotaPolicy::RefuseProducers, "refuse"),
+    (BacklogQuotaPolicy::DropOldest, "drop"),
+];
+
+/// Settings that override the broker's [`TopicOptions`] for one topic.
+///
+/// A field that is `None` uses the broker's setting. `Duration::MAX` and `u64::MAX` mean no limit. Durations
+/// are stored in whole milliseconds. Apply the policies with
+/// [`Broker::set_policies`](crate::Broker::set_policies).
+///
+/// ```
+/// use std::time::Duration;
+///
+/// use folio_broker::{BacklogQuotaPolicy, Broker, TopicPolicies, wait};
+///
+/// let broker = Broker::in_memory()?;
+/// let policies = TopicPolicies::new()
+///     .message_ttl(Duration::from_secs(3_600))
+///     .backlog_quota(100 << 20, BacklogQuotaPolicy::HoldProducers);
+/// wait(broker.set_policies("orders", policies))?;
+/// assert_eq!(wait(broker.policies("orders"))?, policies);
+/// # Ok::<(), folio_broker::Error>(())
+/// ```
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+#[must_use]
+pub struct TopicPolicies {
+    /// The maximum age and total bytes of retained messages. See [`retention`](Self::retention()).
+    pub retention: Option<(Duration, u64)>,
+    /// Overrides [`TopicOptions::message_ttl`].
+    pub message_ttl: Option<Duration>,
+    /// Overrides [`TopicOptions::backlog_quota`].
+    pub backlog_quota: Option<BacklogQuota>,
+    /// Whether [`TopicOptions::deduplication`] is enabled.
+    pub deduplication: Option<bool>,
+    /// Overrides [`TopicOptions::publish_rate`].
+    pub publish_rate: Option<PublishRate>,
+}
+
+impl TopicPolicies {
+    /// Returns policies that override nothing.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Retains messages that no subscription needs, until they are older than `time` or newer messages add up
+    /// to `bytes`.
+    ///
+    /// Both are lower bounds, because messages are deleted one whole ledger at a time. If either is 0,
+    /// nothing is retained.
+    pub fn retention(self, time: Duration, bytes: u64) -> Self {
+        Self { retention: Some((time, bytes)), ..self }
+    }
+
+    /// Retains all messages, even if they are acknowledged or the topic has no subscription.
+    pub fn retain_all(self) -> Self {
+        self.retention(Duration::MAX, u64::MAX)
+    }
+
+    /// Sets the age at which unacknowledged messages expire.
+    pub fn message_ttl(self, ttl: Duration) -> Self {
+        Self { message_ttl: Some(ttl), ..self }
+    }
+
+    /// Limits the backlog of each durable subscription to `bytes`.
+    pub fn backlog_quota(self, bytes: u64, policy: BacklogQuotaPolicy) -> Self {
+        Self { backlog_quota: Some(BacklogQuota { bytes, then: policy }), ..self }
+    }
+
+    /// Enables or disables deduplication. It uses the broker's deduplication settings, or else the defaults.
+    pub fn deduplication(self, is_enabled: bool) -> Self {
+        Self { deduplication: Some(is_enabled), ..self }
+    }
+
+    /// Limits the number of messages and of payload bytes published per second. 0 means no limit.
+    pub fn publish_rate(self, messages: u64, bytes: u64) -> Self {
+        Self { publish_rate: Some(PublishRate { messages, bytes }), ..self }
+    }
+
+    /// Fails if a policy cannot be enforced on payloads of `format`.
+    pub(crate) fn validate(&self, format: PayloadFormat) -> Result<(), OptionsError> {
+        let needs_metadata = self.message_ttl.and_then(finite).is_some() || self.deduplication == Some(true);
+        if format == PayloadFormat::Raw && needs_metadata { Err(OptionsError::RawContents) } else { Ok(()) }
+    }
+
+    /// Returns `defaults` with these policies applied, except those that its payload format rules out.
+    pub(crate) fn apply_to(&self, defaults: &TopicOptions) -> TopicOptions {
+        let mut options = defaults.clone();
+        if let Some((time, bytes)) = self.retention {
+            options.ledger.retention_time = finite(time);
+            options.ledger.retention_bytes = (bytes != u64::MAX).then_some(bytes);
+        }
+        if let Some(quota) = self.backlog_quota {
+            options.backlog_quota = (quota.bytes != u64::MAX).then_some(quota);
+        }
+        options.publish_rate = self.publish_rate.unwrap_or(defaults.publish_rate);
+        if defaults.contents == PayloadFormat::Entries {
+            options.message_ttl = self.message_ttl.map_or(defaults.message_ttl, finite);
+            if let Some(is_enabled) = self.deduplication {
+                options.deduplication = is_enabled.then(|| defaults.deduplication.unwrap_or_default());
+            }
+        }
+        options
+    }
+
+    pub(crate) fn encode(&self) -> String {
+        let quota_name = |quota: BacklogQuota| {
+            QUOTA_POLICIES.iter().find(|(policy, _)| *policy == quota.then).map_or("", |(_, name)| name)
+        };
+        let pairs = [
+            self.retention.map(|(time, bytes)| format!("retention={},{bytes}", millis(time))),
+            self.message_ttl.map(|ttl| format!("ttl={}", millis(ttl))),
+            self.backlog_quota.map(|quota| format!("quota={},{}", quota.bytes, quota_name(quota))),
+            self.deduplication.map(|is_enabled| format!("deduplication={is_enabled}")),
+            self.publish_rate.map(|rate| format!("rate={},{}", rate.messages, rate.bytes)),
+        ];
+        pairs.into_iter().flatten().collect::<Vec<_>>().join(";")
+    }
+
+    /// Returns the policies in the properties of `topic`.
+    ///
+    /// Policies that cannot be decoded are replaced by ones that delete nothing.
+    pub(crate) fn stored(topic: &str, properties: &Properties) -> Self {
+        let Some(text) = properties.get(POLICIES_PROPERTY) else { return Self::new() };
+        Self::decode(text).unwrap_or_else(|| {
+            tracing::warn!(
+                topic,
+                policies = text,
+                "cannot decode the topic's policies; retaining everything"
+            );
+            let unlimited = Self::new().retain_all().message_ttl(Duration::MAX);
+            unlimited.backlog_quota(u64::MAX, BacklogQuotaPolicy::HoldProducers)
+        })
+    }
+
+    fn decode(text: &str) -> Option<Self> {
+        let duration = |text: &str| match text.parse().ok()? {
+            u64::MAX => Some(Duration::MAX),
+            millis => Some(Duration::from_millis(millis)),
+        };
+        text.split_terminator(';').try_fold(Self::new(), |policies, pair| {
+            let (name, value) = pair.split_once('=')?;
+            Some(match (name, value.split_once(',')) {
+                ("retention", Some((time, bytes))) => {
+                    policies.retention(duration(time)?, bytes.parse().ok()?)
+                }
+                ("ttl", None) => policies.message_ttl(duration(value)?),
+                ("quota", Some((bytes, action))) => {
+                    let (policy, _) = QUOTA_POLICIES.iter().find(|(_, name)| *name == action)?;
+                    policies.backlog_quota(bytes.parse().ok()?, *policy)
+                }
+                ("deduplication", None) => policies.deduplication(value.parse().ok()?),
+                ("rate", Some((messages, bytes))) => {
+                    policies.publish_rate(messages.parse().ok()?, bytes.parse().ok()?)
+                }
+                _ => return None,
+            })
+        })
+    }
+}
+
+/// Returns `None` for a duration that means no limit.
+fn finite(duration: Duration) -> Option<Duration> {
+    (millis(duration) != u64::MAX).then_some(duration)
+}
+
+#[cfg(all(test, not(any(loom, shuttle))))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stored_form_is_stable() {
+        let policies = TopicPolicies::new()
+            .retention(Duration::from_secs(2), u64::MAX)
+            .message_ttl(Duration::MAX)
+            .backlog_quota(10, BacklogQuotaPolicy::DropOldest)
+            .deduplication(true)
+            .publish_rate(3, 0);
+        let text = "retention=2000,18446744073709551615;ttl=18446744073709551615;quota=10,drop;\
+                    deduplication=true;rate=3,0";
+        assert_eq!(policies.encode(), text);
+        assert_eq!(TopicPolicies::decode(text), Some(policies));
+        assert_eq!(TopicPolicies::decode(&TopicPolicies::new().encode()), Some(TopicPolicies::new()));
+        for (policy, name) in QUOTA_POLICIES {
+            let decoded = TopicPolicies::decode(&format!("quota=1,{name}"));
+            assert_eq!(decoded, Some(TopicPolicies::new().backlog_quota(1, policy)));
+        }
+    }
+
+    #[test]
+    fn undecodable_policies_delete_nothing() {
+        let defaults = TopicPolicies::new()
+            .message_ttl(Duration::from_secs(1))
+            .backlog_quota(1, BacklogQuotaPolicy::DropOldest)
+            .apply_to(&TopicOptions::default());
+        for text in ["ttl", "ttl=soon", "retention=1", "quota=1,evict", "colour=red"] {
+            let properties = Properties::from([(POLICIES_PROPERTY.to_owned(), text.to_owned())]);
+            let options = TopicPolicies::stored("orders", &properties).apply_to(&defaults);
+            assert_eq!((options.ledger.retention_time, options.ledger.retention_bytes), (None, None));
+            assert_eq!((options.message_ttl, options.backlog_quota), (None, None), "{text}");
+        }
+    }
+}

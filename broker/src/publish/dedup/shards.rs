@@ -1,0 +1,127 @@
+//! Stores a deduplication snapshot in the mark-delete properties of one or more cursors.
+//!
+//! The properties of one cursor hold 24 KiB. Shard 0 is the *main* cursor, and further shards are created as
+//! the names outgrow it. The main cursor advances only after the others are persisted, so after a crash every
+//! name's shard covers the entries before the main cursor.
+
+use folio_ledger::{
+    CursorError, CursorInfo, CursorOptions, ManagedCursor, ManagedLedger, Position, Properties, ask, detach,
+};
+use folio_sync::{Arc, Counter, Mutex};
+
+use crate::backlog::{CursorKind, DEDUP_CURSOR};
+use crate::publish::PendingPublish;
+
+/// The position that a snapshot covers the entries before, and the contents of each shard.
+type Snapshot = (Position, Vec<Properties>);
+
+pub(super) struct Shards {
+    ledger: Arc<ManagedLedger<PendingPublish>>,
+    state: Mutex<State>,
+    /// Number of snapshots that could not be written.
+    pub(super) failures: Counter,
+}
+
+struct State {
+    /// The cursors by shard. Never empty.
+    cursors: Vec<Arc<ManagedCursor>>,
+    /// Whether a snapshot with several shards is being written.
+    is_writing: bool,
+    /// The snapshot to write next.
+    queued: Option<Snapshot>,
+}
+
+/// Returns the names of the stored snapshot cursors, starting with the main one if it exists.
+pub(crate) fn stored_dedup_cursors(ledger: &ManagedLedger<PendingPublish>) -> Vec<String> {
+    let is_shard = |cursor: &CursorInfo| cursor.name == DEDUP_CURSOR || CursorKind::Sequences.may_be(cursor);
+    let mut names: Vec<_> = ledger.cursors().into_iter().filter(is_shard).map(|cursor| cursor.name).collect();
+    names.sort_by_key(|name| name != DEDUP_CURSOR);
+    names
+}
+
+impl Shards {
+    /// Opens the stored cursors, and creates the main one if it is missing.
+    pub(super) async fn open(
+        ledger: &Arc<ManagedLedger<PendingPublish>>,
+        repair: bool,
+    ) -> Result<Self, CursorError> {
+        // A new cursor skips the entries published before deduplication was enabled, because they may have an
+        // unbounded number of producer names.
+        let options = CursorOptions { first: Position::LATEST, repair, ..CursorOptions::default() };
+        let main = ask(|done| ledger.open_cursor(DEDUP_CURSOR, options.clone(), || (), done)).await?;
+        let mut cursors = vec![Arc::new(main)];
+        for name in stored_dedup_cursors(ledger).iter().filter(|name| *name != DEDUP_CURSOR) {
+            let cursor = ask(|done| ledger.open_cursor(name, options.clone(), || (), done)).await?;
+            if !CursorKind::Sequences.matches(&cursor.properties()) {
+                // A repaired cursor has lost its properties.
+                cursor.set_properties(CursorKind::Sequences.properties())?;
+            }
+            cursors.push(Arc::new(cursor));
+        }
+        let state = Mutex::new(State { cursors, is_writing: false, queued: None });
+        Ok(Self { ledger: Arc::clone(ledger), state, failures: Counter::default() })
+    }
+
+    pub(super) fn cursors(&self) -> Vec<Arc<ManagedCursor>> {
+        self.state.lock().cursors.clone()
+    }
+
+    /// Starts writing a snapshot. One that is still waiting for an earlier write is replaced.
+    pub(super) fn write(this: &Arc<Self>, end: Position, shards: Vec<Properties>) {
+        let mut state = this.state.lock();
+        let shards = match <[Properties; 1]>::try_from(shards) {
+            Ok([only]) => {
+                let main = Arc::clone(&state.cursors[0]);
+                drop(state);
+                return this.failures.add(main.mark_delete_with(end, only).is_err().into());
+            }
+            Err(shards) => shards,
+        };
+        state.queued = Some((end, shards));
+        if std::mem::replace(&mut state.is_writing, true) {
+            return;
+        }
+        drop(state);
+        let this = Arc::clone(this);
+        detach(async move {
+            while let Some(snapshot) = this.take_queued() {
+                let result = this.write_all(snapshot).await;
+                this.failures.add(result.is_err().into());
+            }
+        });
+    }
+
+    fn take_queued(&self) -> Option<Snapshot> {
+        let mut state = self.state.lock();
+        state.is_writing = state.queued.is_some();
+        state.queued.take()
+    }
+
+    async fn write_all(&self, (end, mut shards): Snapshot) -> Result<(), CursorError> {
+        let mut cursors = self.cursors();
+        while cursors.len() < shards.len() {
+            let cursor = Arc::new(self.create_cursor(cursors[0].first_unacked(), cursors.len()).await?);
+            self.state.lock().cursors.push(Arc::clone(&cursor));
+            cursors.push(cursor);
+        }
+        let mut flushes = Vec::new();
+        for (cursor, names) in cursors[1..].iter().zip(shards.drain(1..)) {
+            cursor.mark_delete_with(end, names)?;
+            flushes.push(ask(|done| cursor.flush(done)));
+        }
+        for flush in flushes {
+            flush.await?;
+        }
+        cursors[0].mark_delete_with(end, shards.remove(0)).map(drop)
+    }
+
+    async fn create_cursor(&self, first: Position, shard: usize) -> Result<ManagedCursor, CursorError> {
+        let name = CursorKind::Sequences.unused_name(&self.ledger, &shard.to_string())?;
+        let properties = CursorKind::Sequences.properties();
+        let options = CursorOptions { first, properties, ..CursorOptions::default() };
+        let cursor = ask(|done| self.ledger.open_cursor(&name, options, || (), done)).await?;
+        // A subscription may have taken the name since it was chosen.
+        let is_shard = CursorKind::Sequences.matches(&cursor.properties());
+        if is_shard { Ok(cursor) } else { Err(CursorError::AlreadyOpen) }
+    }
+}

@@ -1,0 +1,150 @@
+//! Enforces the backlog quota while producers publish.
+//!
+//! The backlog is not measured for every message. After each measurement, the *headroom* says how many more
+//! bytes can be stored before the quota could be exceeded. The next measurement is taken when it runs out.
+
+use std::time::Duration;
+
+use folio_sync::timers::Timers;
+use folio_sync::{Arc, Mutex};
+
+use super::Publisher;
+use super::registry::DeferredCallbacks;
+use crate::backlog::{largest_backlog, log_over_quota, over_quota};
+use crate::error::CloseReason;
+use crate::options::{BacklogQuota, BacklogQuotaPolicy};
+use crate::util::retry::schedule;
+
+/// How often held producers check whether the backlog has fallen below the quota.
+const RECHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// With `DropOldest`, the backlog may exceed the quota by this fraction of it between evictions. Each
+/// eviction reads the oldest ledger, which would be too costly for every write.
+const EVICTION_SLACK_DIVISOR: u64 = 8;
+
+/// Starts dropping the oldest entries of the subscriptions that exceed the quota.
+pub(crate) type Evict = dyn Fn(EvictionGuard) + Send + Sync;
+
+/// The backlog quota of a topic that has or has had one.
+pub(crate) struct QuotaEnforcer {
+    state: Mutex<State>,
+    timers: Arc<dyn Timers>,
+    evict: Box<Evict>,
+}
+
+#[derive(Default)]
+struct State {
+    quota: Option<BacklogQuota>,
+    headroom: u64,
+    /// The number of bytes stored since the last measurement began.
+    stored: u64,
+    is_evicting: bool,
+    is_recheck_scheduled: bool,
+}
+
+impl QuotaEnforcer {
+    pub(crate) fn new(timers: Arc<dyn Timers>, evict: Box<Evict>) -> Self {
+        Self { state: Mutex::default(), timers, evict }
+    }
+
+    pub(crate) fn set(&self, quota: Option<BacklogQuota>) {
+        let mut state = self.state.lock();
+        (state.quota, state.headroom) = (quota, 0);
+    }
+
+    /// Makes the next write measure the backlog, which may have grown without a write.
+    pub(crate) fn invalidate(&self) {
+        self.state.lock().headroom = 0;
+    }
+}
+
+/// Marks an eviction as in progress until it is dropped.
+pub(crate) struct EvictionGuard(Arc<Publisher>);
+
+impl Drop for EvictionGuard {
+    fn drop(&mut self) {
+        if let Some(enforcer) = self.0.quota.get() {
+            enforcer.state.lock().is_evicting = false;
+            // The writes during the eviction may have used up the headroom again.
+            Publisher::charge_quota(&self.0, enforcer, 0);
+        }
+    }
+}
+
+impl Publisher {
+    /// Returns the current backlog quota.
+    pub(crate) fn backlog_quota(&self) -> Option<BacklogQuota> {
+        self.quota.get()?.state.lock().quota
+    }
+
+    /// Returns `true` if new producers must wait because a subscription exceeds the quota.
+    pub(crate) fn is_holding_producers(&self) -> bool {
+        over_quota(&self.ledger, self.backlog_quota()) == Some(BacklogQuotaPolicy::HoldProducers)
+    }
+
+    /// Counts newly stored bytes, and applies the quota's policy if a subscription now exceeds it.
+    pub(super) fn charge_quota(this: &Arc<Self>, enforcer: &QuotaEnforcer, bytes: u64) {
+        let mut state = enforcer.state.lock();
+        state.stored = state.stored.saturating_add(bytes);
+        let Some(quota) = state.quota.filter(|_| state.stored > state.headroom && !state.is_evicting) else {
+            return;
+        };
+        state.stored = 0;
+        drop(state);
+        let backlog = largest_backlog(&this.ledger);
+        let drops_oldest = quota.then == BacklogQuotaPolicy::DropOldest;
+        let slack = if drops_oldest { quota.bytes / EVICTION_SLACK_DIVISOR } else { 0 };
+        let must_evict = drops_oldest && backlog > quota.bytes;
+        let mut state = enforcer.state.lock();
+        if state.quota != Some(quota) || state.is_evicting {
+            return;
+        }
+        state.headroom = quota.bytes.saturating_sub(backlog).saturating_add(slack);
+        state.is_evicting = must_evict;
+        drop(state);
+        if must_evict {
+            (enforcer.evict)(EvictionGuard(Arc::clone(this)));
+        } else if backlog > quota.bytes && this.registry.lock().live() > 0 {
+            this.close_for_quota(quota);
+        }
+    }
+
+    fn close_for_quota(&self, quota: BacklogQuota) {
+        log_over_quota(&self.ledger, quota);
+        let mut deferred = DeferredCallbacks::default();
+        self.registry.lock().close_all(CloseReason::Quota, &mut deferred);
+        deferred.run(self.ledger.name());
+    }
+
+    /// Closes all producers if the backlog quota requires it, then reconsiders waiting requests.
+    pub(crate) fn enforce_quota(this: &Arc<Self>) {
+        let quota = this.backlog_quota().filter(|quota| quota.then != BacklogQuotaPolicy::DropOldest);
+        if let Some(quota) = quota.filter(|_| over_quota(&this.ledger, quota).is_some()) {
+            this.close_for_quota(quota);
+        }
+        Self::admit_waiting(this);
+    }
+
+    /// Sets the timer that admits held producers once the backlog is within the quota.
+    pub(super) fn schedule_quota_recheck(this: &Arc<Self>) {
+        let Some(enforcer) = this.quota.get() else { return };
+        if std::mem::replace(&mut enforcer.state.lock().is_recheck_scheduled, true) {
+            return;
+        }
+        let publisher = Arc::clone(this);
+        let recheck = move || {
+            if Arc::strong_count(&publisher) == 1 {
+                // The topic was dropped. Dropping the publisher too fails the requests.
+                return;
+            }
+            if let Some(enforcer) = publisher.quota.get() {
+                enforcer.state.lock().is_recheck_scheduled = false;
+            }
+            publisher.remove_dead_requests(|_| true);
+            Self::admit_waiting(&publisher);
+        };
+        if schedule(&*enforcer.timers, RECHECK_INTERVAL, recheck).is_none() {
+            // Maintenance reconsiders the requests instead.
+            enforcer.state.lock().is_recheck_scheduled = false;
+        }
+    }
+}

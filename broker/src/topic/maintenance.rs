@@ -1,0 +1,81 @@
+//! The periodic work of an open topic.
+
+use std::time::Duration;
+
+use folio_ledger::{CursorError, Done};
+use folio_sync::Arc;
+
+use super::TopicState;
+use crate::backlog;
+use crate::options::TopicPolicies;
+use crate::publish::{Publisher, stored_dedup_cursors};
+use crate::util::StdArc;
+
+impl TopicState {
+    /// Returns `true` if the topic needs periodic calls to [`run_maintenance`](Self::run_maintenance).
+    pub(crate) fn needs_maintenance(&self) -> bool {
+        let limits_backlog = self.delivery_limits.has_ttl() || self.publisher.backlog_quota().is_some();
+        self.publisher.dedup.is_some()
+            || self.has_sources()
+            || limits_backlog
+            || self.has_stale_dedup_cursor()
+    }
+
+    /// Expires messages, enforces the backlog quota, and prunes and snapshots the deduplication state.
+    pub(crate) fn run_maintenance(this: &StdArc<Self>) {
+        let now = this.context.clock.now();
+        Self::delete_stale_dedup_cursor(this);
+        Self::expire_and_evict(this, None);
+        if this.publisher.backlog_quota().is_some() {
+            Publisher::enforce_quota(&this.publisher);
+        }
+        Self::maintain_sources(this);
+        let Some(dedup) = &this.publisher.dedup else { return };
+        dedup.remove_inactive(now);
+        if !dedup.start_periodic_snapshot(now) {
+            return;
+        }
+        // Flush first, so that the deduplication state covers every entry confirmed so far.
+        let (topic, snapshot_end) = (StdArc::clone(this), this.ledger.last_confirmed().next());
+        this.ledger.flush(move || {
+            if let Some(dedup) = &topic.publisher.dedup {
+                dedup.snapshot(snapshot_end);
+            }
+        });
+    }
+
+    /// Returns `true` if nothing uses the topic, and it has no messages that closing it would discard early.
+    pub(crate) fn is_idle(&self) -> bool {
+        let has_remotes = self.remotes.get().is_some_and(|remotes| !remotes.statuses().is_empty());
+        if has_remotes || self.publisher.registry.lock().is_in_use() || self.has_readers() {
+            return false;
+        }
+        // Such messages stay available to a first subscription until their ledger is closed.
+        let options = TopicPolicies::stored(self.ledger.name(), &self.ledger.properties())
+            .apply_to(&self.publisher.options);
+        let retains_nothing = options.ledger.retention_time == Some(Duration::ZERO)
+            || options.ledger.retention_bytes == Some(0);
+        !retains_nothing
+            || self.ledger.statistics().entries == 0
+            || backlog::subscription_cursors(&self.ledger).next().is_some()
+    }
+
+    /// Returns `true` if deduplication is disabled but its cursors still exist, which prevents trimming.
+    fn has_stale_dedup_cursor(&self) -> bool {
+        self.publisher.dedup.is_none() && !stored_dedup_cursors(&self.ledger).is_empty()
+    }
+
+    /// Deletes the deduplication cursors if deduplication is disabled.
+    pub(super) fn delete_stale_dedup_cursor(this: &StdArc<Self>) {
+        if this.publisher.dedup.is_some() {
+            return;
+        }
+        for name in stored_dedup_cursors(&this.ledger) {
+            let publisher = Arc::clone(&this.publisher);
+            let done = Done::new(move |result: Result<(), CursorError>| {
+                publisher.counters.failed_cleanups.add(result.is_err().into());
+            });
+            this.ledger.delete_cursor(&name, done);
+        }
+    }
+}
