@@ -7,6 +7,7 @@ pub mod broker;
 pub mod cache;
 pub mod completion;
 pub mod cursors;
+pub mod embedded;
 pub mod floors;
 pub mod handover;
 pub mod ledger;
@@ -16,8 +17,18 @@ pub mod turn;
 use crate::runner::Group;
 
 /// The names of all groups, in the order in which they run.
-pub const NAMES: [&str; 9] =
-    ["floors", "handover", "completion", "turn", "cache", "storage", "ledger", "cursors", "broker"];
+pub const NAMES: [&str; 10] = [
+    "floors",
+    "handover",
+    "completion",
+    "turn",
+    "cache",
+    "storage",
+    "ledger",
+    "cursors",
+    "broker",
+    "embedded",
+];
 
 /// Returns the group called `name`, or `None` if there is no such group.
 pub fn by_name(name: &str) -> Option<Group> {
@@ -31,6 +42,7 @@ pub fn by_name(name: &str) -> Option<Group> {
         "ledger" => Some(ledger::group()),
         "cursors" => Some(cursors::group()),
         "broker" => Some(broker::group()),
+        "embedded" => Some(embedded::group()),
         _ => None,
     }
 }
