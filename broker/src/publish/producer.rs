@@ -214,6 +214,15 @@ impl Producer {
         Some(self.0.close_reason()).filter(|reason| *reason != CloseReason::ByOwner)
     }
 
+    /// Returns how many messages can be published together without overshooting a limit. At least 1.
+    pub(crate) fn batch_limit(&self) -> u64 {
+        let publisher = &self.0.publisher;
+        if publisher.limiters.has_rates() || publisher.limiters.buffer.is_some() {
+            return 1;
+        }
+        publisher.options.max_pending_messages.saturating_sub(self.pending()).max(1)
+    }
+
     /// Returns the number of publishes in flight. A batch counts as one.
     pub fn pending(&self) -> u64 {
         self.0.gate.count()

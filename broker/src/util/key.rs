@@ -9,7 +9,7 @@ const DECODER: GeneralPurpose = GeneralPurpose::new(&STANDARD, NO_PAD.with_decod
 
 /// Returns `key` as padded base64, or `None` if it is valid UTF-8 and can be stored as it is.
 pub(crate) fn encode_if_binary(key: &[u8]) -> Option<String> {
-    std::str::from_utf8(key).is_err().then(|| general_purpose::STANDARD.encode(key))
+    (!key.is_ascii() && std::str::from_utf8(key).is_err()).then(|| general_purpose::STANDARD.encode(key))
 }
 
 /// Decodes padded or unpadded base64 into `output`. Returns `false` if `text` is invalid.

@@ -113,6 +113,7 @@ impl ReceiverQueue {
 
 impl ConsumerInner {
     /// Returns the next message, or `None` if the queue is empty.
+    #[inline]
     pub(super) fn try_receive(this: &StdArc<Self>) -> Result<Option<Received>, ReceiveError> {
         let deadline = this.config.ack_timeout.map(|timeout| this.broker.clock().now() + timeout);
         let mut queue = this.queue.lock();
@@ -146,14 +147,15 @@ impl ConsumerInner {
     }
 
     /// Returns the next message, or registers `waiter` if the queue is empty.
+    #[inline]
     pub(super) fn poll_receive(
         this: &StdArc<Self>,
         waiter: &mut Waiter,
         context: &Context<'_>,
     ) -> Poll<Result<Received, ReceiveError>> {
         loop {
-            if let Some(result) = Self::try_receive(this).transpose() {
-                return Poll::Ready(result);
+            if let Some(message) = Self::try_receive(this)? {
+                return Poll::Ready(Ok(message));
             }
             if this.register_unless(waiter, context, |queue| !queue.messages.is_empty()) {
                 return Poll::Pending;

@@ -101,6 +101,7 @@ impl Drop for CancelOnDrop<'_> {
     }
 }
 
+#[inline]
 fn poll_item(
     inner: &StdArc<ConsumerInner>,
     has_ended: &mut bool,

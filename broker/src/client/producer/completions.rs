@@ -20,7 +20,8 @@ struct PendingFlush {
 /// Collects the results of one driver step, so that they are reported together.
 #[derive(Default)]
 pub(super) struct Completions {
-    results: Vec<(InFlight, Result<Published, SendError>)>,
+    succeeded: Vec<(InFlight, Published)>,
+    failed: Vec<(InFlight, SendError)>,
     flushes: VecDeque<PendingFlush>,
     /// The first send error that no flush covers yet.
     unflushed_error: Option<SendError>,
@@ -30,18 +31,27 @@ pub(super) struct Completions {
 }
 
 impl Completions {
-    /// Records the result of a send. `index` is the number of earlier messages that are still in flight.
+    /// Records a successful send. `index` is the number of earlier messages that are still in flight.
     #[inline]
-    pub(super) fn push(&mut self, index: usize, send: InFlight, result: Result<Published, SendError>) {
-        if let Err(error) = &result {
-            let first_waiting = self.flushes.iter_mut().find(|flush| index < flush.remaining);
-            let slot = first_waiting.map_or(&mut self.unflushed_error, |flush| &mut flush.first_error);
-            slot.get_or_insert_with(|| error.clone());
-        }
+    pub(super) fn push_success(&mut self, index: usize, send: InFlight, published: Published) {
+        self.advance_flushes(index);
+        self.succeeded.push((send, published));
+    }
+
+    /// Records a failed send. `index` is the number of earlier messages that are still in flight.
+    pub(super) fn push_failure(&mut self, index: usize, send: InFlight, error: SendError) {
+        let first_waiting = self.flushes.iter_mut().find(|flush| index < flush.remaining);
+        let slot = first_waiting.map_or(&mut self.unflushed_error, |flush| &mut flush.first_error);
+        slot.get_or_insert_with(|| error.clone());
+        self.advance_flushes(index);
+        self.failed.push((send, error));
+    }
+
+    #[inline]
+    fn advance_flushes(&mut self, index: usize) {
         for flush in self.flushes.iter_mut().filter(|flush| index < flush.remaining) {
             flush.remaining -= 1;
         }
-        self.results.push((send, result));
     }
 
     /// Records the error of a send that was never in flight.
@@ -69,18 +79,22 @@ impl Completions {
     /// Frees the capacity of the completed sends, then completes them and the flushes that waited for them.
     pub(super) fn report(&mut self, inbox: &Mutex<ProducerInbox>) {
         let mut shutdown_guard = None;
-        if !self.results.is_empty() {
-            let bytes: usize = self.results.iter().map(|(send, _)| send.bytes).sum();
+        if let count @ 1.. = self.succeeded.len() + self.failed.len() {
+            let succeeded = self.succeeded.iter().map(|(send, _)| send.bytes);
+            let bytes: usize = succeeded.chain(self.failed.iter().map(|(send, _)| send.bytes)).sum();
             let mut inbox = inbox.lock();
-            inbox.in_flight -= self.results.len();
+            inbox.in_flight -= count;
             inbox.in_flight_bytes -= bytes;
             let waiters = inbox.capacity_waiters.take();
             if inbox.in_flight == 0 {
                 shutdown_guard = inbox.shutdown_guard.take();
             }
             drop(inbox);
-            for (send, result) in self.results.drain(..) {
-                send.promise.complete(result);
+            for (send, published) in self.succeeded.drain(..) {
+                send.promise.complete(Ok(published));
+            }
+            for (send, error) in self.failed.drain(..) {
+                send.promise.complete(Err(error));
             }
             waiters.wake();
         }

@@ -26,6 +26,9 @@ use crate::util::time::unix_millis;
 /// The bounds on how often a producer that waits out quotas checks on its connection attempt.
 const ATTEMPT_CHECK_INTERVALS: [Duration; 2] = [Duration::from_millis(10), Duration::from_secs(1)];
 
+/// The size at which a batch of messages is published without adding more.
+const MAX_BATCH_BYTES: usize = 64 << 10;
+
 /// An encoded message that has a sequence ID and has not completed.
 struct PendingMessage {
     sequence_id: u64,
@@ -70,6 +73,8 @@ pub(super) struct ProducerDriver {
     /// Encoded messages in send order. The first `sent_count` were published on the current connection.
     pending: VecDeque<PendingMessage>,
     sent_count: usize,
+    /// A reused buffer for the messages that are published together.
+    batch: Vec<Publish>,
     completions: Completions,
     /// When the current run of failures began. The retry timeout is measured from here.
     failing_since: Option<Instant>,
@@ -103,6 +108,7 @@ impl ProducerDriver {
             unsequenced: VecDeque::new(),
             pending: VecDeque::new(),
             sent_count: 0,
+            batch: Vec::new(),
             completions: Completions::default(),
             failing_since: None,
             backoff: Backoff::new(Duration::from_millis(10), Duration::from_secs(1)),
@@ -215,7 +221,7 @@ impl ProducerDriver {
         self.inbox.lock().terminal_error = Some(error.clone());
         let pending = std::mem::take(&mut self.pending).into_iter().map(|message| message.send);
         for send in pending.chain(std::mem::take(&mut self.unsequenced).into_iter().map(|(_, send)| send)) {
-            self.completions.push(0, send, Err(error.clone()));
+            self.completions.push_failure(0, send, error.clone());
         }
         self.sent_count = 0;
         for waiter in std::mem::take(&mut self.last_sequence_waiters) {
@@ -226,8 +232,8 @@ impl ProducerDriver {
 
     fn handle_event(&mut self, turn: &Turn<Self>, event: ProducerEvent) {
         match event {
-            ProducerEvent::Send(draft, send) => match self.terminal_error.clone() {
-                Some(error) => self.completions.push(0, send, Err(error)),
+            ProducerEvent::Send(draft, send) => match &self.terminal_error {
+                Some(error) => self.completions.push_failure(0, send, error.clone()),
                 None => self.unsequenced.push_back((draft, send)),
             },
             ProducerEvent::Rejected(error) => self.completions.push_rejection(error),
@@ -263,10 +269,17 @@ impl ProducerDriver {
             ProducerEvent::ConnectTimer(epoch) if epoch == self.epoch => self.on_attempt_timer(turn),
             // The attempt completed just as the timer fired.
             ProducerEvent::ConnectTimer(_) => {}
-            ProducerEvent::Receipt(sequence_id, result) => self.on_receipt(sequence_id, result),
+            ProducerEvent::Receipt(sequence_id, Ok(published)) => self.on_published(sequence_id, published),
+            // Keep the message pending, so that the next connection resends it.
+            ProducerEvent::Receipt(_, Err(PublishError::Closed(_) | PublishError::NotStored(_))) => {}
+            ProducerEvent::Receipt(sequence_id, Err(error)) => {
+                if let Some((index, send)) = self.take_pending(sequence_id) {
+                    self.completions.push_failure(index, send, SendError::Refused(error));
+                }
+            }
             ProducerEvent::Stored(stored) => {
                 for (sequence_id, position) in stored {
-                    self.on_receipt(sequence_id, Ok(Published::At(position)));
+                    self.on_published(sequence_id, Published::At(position));
                 }
             }
             ProducerEvent::Resumed => self.is_paused = false,
@@ -323,22 +336,21 @@ impl ProducerDriver {
         }
     }
 
-    fn on_receipt(&mut self, sequence_id: u64, result: Result<Published, PublishError>) {
-        let result = match result {
-            Ok(published) => {
-                self.reset_retry_state();
-                Ok(published)
-            }
-            // Keep the message pending, so that the next connection resends it.
-            Err(PublishError::Closed(_) | PublishError::NotStored(_)) => return,
-            Err(error) => Err(SendError::Refused(error)),
-        };
-        let index = self.pending.iter().position(|message| message.sequence_id == sequence_id);
-        let Some(index) = index else { return };
-        self.sent_count -= usize::from(index < self.sent_count);
-        if let Some(message) = self.pending.remove(index) {
-            self.completions.push(index, message.send, result);
+    #[inline]
+    fn on_published(&mut self, sequence_id: u64, published: Published) {
+        self.reset_retry_state();
+        if let Some((index, send)) = self.take_pending(sequence_id) {
+            self.completions.push_success(index, send, published);
         }
+    }
+
+    /// Removes the oldest pending message with `sequence_id`, and returns its index and its send.
+    #[inline]
+    fn take_pending(&mut self, sequence_id: u64) -> Option<(usize, InFlight)> {
+        let index = self.pending.iter().position(|message| message.sequence_id == sequence_id)?;
+        self.sent_count -= usize::from(index < self.sent_count);
+        let message = if index == 0 { self.pending.pop_front() } else { self.pending.remove(index) };
+        Some((index, message?.send))
     }
 
     /// Encodes new messages, then publishes pending messages until the topic applies backpressure.
@@ -351,16 +363,27 @@ impl ProducerDriver {
                 *next = sequence_id.saturating_add(1).max(*next);
                 match draft.encode(*format, (producer.name(), sequence_id, publish_time_ms)) {
                     Ok(entry) => self.pending.push_back(PendingMessage { sequence_id, entry, send }),
-                    Err(error) => self.completions.push(self.pending.len(), send, Err(error)),
+                    Err(error) => self.completions.push_failure(self.pending.len(), send, error),
                 }
             }
         }
-        while !self.is_paused
-            && let Some(message) = self.pending.get(self.sent_count)
-        {
-            self.sent_count += 1;
-            let publish = Publish::new(message.sequence_id, message.entry.clone());
-            self.is_paused = producer.publish(publish) == Backpressure::Wait;
+        while !self.is_paused && self.sent_count < self.pending.len() {
+            // Publishing in batches is cheaper, but they must be small, because backpressure comes after each.
+            let (mut room, mut bytes) = (producer.batch_limit(), 0);
+            for message in self.pending.range(self.sent_count..) {
+                self.batch.push(Publish::new(message.sequence_id, message.entry.clone()));
+                (room, bytes) = (room - 1, bytes + message.entry.len());
+                if room == 0 || bytes >= MAX_BATCH_BYTES {
+                    break;
+                }
+            }
+            self.sent_count += self.batch.len();
+            let backpressure = if self.batch.len() == 1 {
+                producer.publish(self.batch.remove(0))
+            } else {
+                producer.publish_all(&mut self.batch)
+            };
+            self.is_paused = backpressure == Backpressure::Wait;
         }
     }
 }

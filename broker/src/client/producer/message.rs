@@ -103,7 +103,8 @@ impl MessageBuilder<'_> {
     /// If the future is dropped while it waits for capacity, the message is not sent. After that it is sent
     /// anyway, and the next [`flush`](Producer::flush) reports a failure.
     pub async fn send(self) -> Result<Published, Error> {
-        self.enqueue().await?.await
+        let producer = self.producer;
+        self.queue().await?.await.map_err(Error::of_topic(&producer.0.topic))
     }
 
     /// Waits for capacity and queues the message, but does not wait until it is stored.
@@ -129,13 +130,16 @@ impl MessageBuilder<'_> {
     /// # Cancel safety
     /// This method is cancel safe: if the future is dropped, the message is not sent.
     pub async fn enqueue(self) -> Result<Receipt, Error> {
+        let topic = &self.producer.0.topic;
+        Ok(Receipt { sent: self.queue().await?, topic: StdArc::clone(topic) })
+    }
+
+    async fn queue(self) -> Result<Sent, Error> {
         let Self { producer, mut draft } = self;
         let mut waiter = Waiter::default();
         loop {
             match producer.admit(draft, true) {
-                Admission::Queued(sent) => {
-                    return Ok(Receipt { sent, topic: StdArc::clone(&producer.0.topic) });
-                }
+                Admission::Queued(sent) => return Ok(sent),
                 Admission::Rejected(error) => return Err(Error::of_topic(&producer.0.topic)(error)),
                 Admission::Full(returned) => draft = returned,
             }
