@@ -15,10 +15,11 @@ use std::sync::Once;
 use std::time::{Duration, UNIX_EPOCH};
 
 use folio_broker::{
-    BacklogQuota, BacklogQuotaPolicy, Publish, RemoteOptions, SubscriptionType, TopicOptions,
+    BacklogQuota, BacklogQuotaPolicy, Publish, RemoteOptions, SubscriptionOptions, SubscriptionType,
+    TopicOptions,
 };
 
-use crate::support::house::{House, ask, entry, join, kept, publish};
+use crate::support::house::{House, ask, entry, join, kept, publish, send};
 
 const MINUTE: Duration = Duration::from_secs(60);
 const TOPIC: &str = r#"topic="orders""#;
@@ -207,4 +208,28 @@ fn replication_is_logged() {
             format!("INFO remote removed {fields}"),
         ]
     );
+}
+
+#[test]
+fn delayed_entries_that_expire_or_pause_reading_are_logged() {
+    let house = traced_broker(TopicOptions { message_ttl: Some(MINUTE), ..kept() });
+    let (topic, mut producer) = house.topic_of(0);
+    let options =
+        SubscriptionOptions { max_delayed: 2, ..SubscriptionOptions::new(SubscriptionType::Shared) };
+    let _consumer = join(&house.try_subscribe(&topic, options).unwrap(), "one", 100);
+    let now_ms = house.clock_minutes() * 60_000 + 60_000;
+    for sequence in 0..3 {
+        send(&mut producer, sequence, |metadata| {
+            (metadata.publish_time_ms, metadata.deliver_at_ms) = (now_ms, Some(i64::MAX));
+        });
+        house.run();
+    }
+    assert_eq!(
+        take_warnings(),
+        [format!("reading pauses at `max_delayed` delayed entries {BOTH} entries=2")]
+    );
+    (0..3).for_each(|_| house.wait(MINUTE));
+    let expired =
+        "delayed entries expired before their delivery time; raise `message_ttl` or set `max_delay`";
+    assert_eq!(take_warnings(), [format!("{expired} {BOTH} entries=3")]);
 }

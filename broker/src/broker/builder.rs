@@ -109,7 +109,7 @@ impl BrokerBuilder {
     /// # Errors
     /// Fails if an option is invalid.
     pub fn with_parts(self, parts: BrokerParts) -> Result<Broker, Error> {
-        start_on(self.validated_options()?, parts, false, self.unload_idle_after)
+        start_on(self.validated_options()?, parts, None, self.unload_idle_after)
     }
 
     fn validated_options(&self) -> Result<BrokerOptions, Error> {
@@ -125,23 +125,26 @@ impl BrokerBuilder {
     ) -> Result<Broker, Error> {
         let options = self.validated_options()?;
         let factory = build(self.factory)?;
+        // Spread a topic's work over the threads, so that its producers do not slow down its consumers.
+        let [dispatchers, producers] =
+            [1, 2].map(|offset| Dispatchers::after_ledgers(factory.owned_workers(), offset));
         let parts = BrokerParts {
-            dispatchers: Dispatchers::beside_ledgers(factory.owned_workers()),
+            dispatchers,
             timers: Arc::clone(&factory.parts().timers),
             clock: Arc::clone(factory.parts().cache.clock()),
             factory,
         };
-        start_on(options, parts, true, self.unload_idle_after)
+        start_on(options, parts, Some(producers), self.unload_idle_after)
     }
 }
 
 fn start_on(
     options: BrokerOptions,
     parts: BrokerParts,
-    owns_threads: bool,
+    producer_executors: Option<Dispatchers>,
     unload_idle_after: Option<Duration>,
 ) -> Result<Broker, Error> {
-    let housekeeping = Housekeeping { owns_threads, unload_idle_after, sweep: Mutex::default() };
+    let housekeeping = Housekeeping { producer_executors, unload_idle_after, sweep: Mutex::default() };
     let broker = Broker::with_housekeeping(options, parts, Some(housekeeping))?;
     broker.schedule_maintenance();
     Ok(broker)

@@ -74,9 +74,9 @@ impl Broker {
     }
 
     async fn delete_stored(&self, name: &str, force: bool) -> Result<(), Error> {
-        // A producer that was just dropped disconnects on the topic's executor, so queue up after it.
+        // A producer that was just dropped disconnects on this executor, so queue up after it.
         let queued = ask(|done: Done<(), TopicError>| {
-            let _submitted = self.dispatch_executor(name).submit(Job::new(|| done.complete(Ok(()))));
+            let _submitted = self.producer_executor(name).submit(Job::new(|| done.complete(Ok(()))));
         });
         let _ran = queued.await;
         let deletion = Deletion { create: false, force };

@@ -24,7 +24,7 @@ use crate::dispatch::UnackedLimiter;
 use crate::error::OptionsError;
 use crate::options::BrokerOptions;
 use crate::publish::{PublishBufferLimiter, RateLimiter};
-use crate::topic::{SharedOptions, TopicContext};
+use crate::topic::{Dispatchers, SharedOptions, TopicContext};
 use crate::util::StdArc;
 
 #[cfg(not(any(loom, shuttle)))]
@@ -34,7 +34,8 @@ pub(crate) use self::senders::{ActiveSenders, SenderGuard};
 
 /// The background work of a broker that is the only user of its stores.
 struct Housekeeping {
-    owns_threads: bool,
+    /// The executors of the client producers. `None` unless the broker owns its threads.
+    producer_executors: Option<Dispatchers>,
     unload_idle_after: Option<Duration>,
     sweep: Mutex<Sweep>,
 }
@@ -116,6 +117,13 @@ impl Broker {
         self.0.context.dispatchers.executor_for(topic)
     }
 
+    /// Returns the executor on which the client producers of `topic` handle their receipts.
+    pub(crate) fn producer_executor(&self, topic: &str) -> Arc<dyn Executor> {
+        let own =
+            self.0.housekeeping.as_ref().and_then(|housekeeping| housekeeping.producer_executors.as_ref());
+        own.unwrap_or(&self.0.context.dispatchers).executor_for(topic)
+    }
+
     /// Returns a number that no other live broker in this process has.
     pub(crate) fn instance_id(&self) -> usize {
         StdArc::as_ptr(&self.0).addr()
@@ -123,7 +131,7 @@ impl Broker {
 
     /// Returns `true` if the broker's threads run for as long as it does.
     pub(crate) fn owns_threads(&self) -> bool {
-        self.0.housekeeping.as_ref().is_some_and(|housekeeping| housekeeping.owns_threads)
+        self.0.housekeeping.as_ref().is_some_and(|housekeeping| housekeeping.producer_executors.is_some())
     }
 
     pub(crate) fn clock(&self) -> &dyn Clock {

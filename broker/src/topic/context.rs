@@ -36,12 +36,10 @@ impl Dispatchers {
         Self::by(move |name| arc_dyn!(OrderedExecutor::choose(&workers, name).clone() => dyn Executor))
     }
 
-    /// Creates a selector that runs each topic on the worker after the one that runs its ledger, so that a
-    /// busy topic can use two threads.
+    /// Creates a selector that runs each topic `offset` workers after the one that runs its ledger.
     #[cfg(not(any(loom, shuttle)))]
-    pub(crate) fn beside_ledgers(workers: &[folio_executor::Worker]) -> Self {
-        let mut workers = workers.to_vec();
-        workers.rotate_left(1);
+    pub(crate) fn after_ledgers(workers: &[folio_executor::Worker], offset: usize) -> Self {
+        let workers: Vec<_> = workers.iter().cycle().skip(offset).take(workers.len()).cloned().collect();
         Self::by(move |name| arc_dyn!(OrderedExecutor::choose(&workers, name).clone() => dyn Executor))
     }
 

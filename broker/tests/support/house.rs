@@ -9,7 +9,7 @@ use folio_broker::{
     Published, SubscribeError, Subscription, SubscriptionOptions, SubscriptionType, Topic, TopicError,
     TopicOptions, WriteStatus,
 };
-use folio_ledger::storage::{self, Change, Expected, MemoryMetadata, MetadataStore as _};
+use folio_ledger::storage::{self, Change, Expected, MemoryMetadata, MetadataStore};
 use folio_ledger::{
     CacheManager, Done, FactoryParts, LedgerFactory, LedgerOptions, Position, Unanswered, Workers,
 };
@@ -277,6 +277,27 @@ impl Clock for FaultyClock {
     }
 }
 
+/// A metadata store that fails all commits after a given number.
+struct LimitedMetadata(Arc<MemoryMetadata>, Arc<Mutex<usize>>);
+
+impl MetadataStore for LimitedMetadata {
+    fn get(&self, key: &str, done: storage::Done<Option<storage::Versioned>>) {
+        self.0.get(key, done);
+    }
+
+    fn list(&self, prefix: &str, done: storage::Done<Vec<(String, u64)>>) {
+        self.0.list(prefix, done);
+    }
+
+    fn commit(&self, changes: Vec<Change>, done: storage::Done<Vec<Option<u64>>>) {
+        let mut commits_left = self.1.lock();
+        let is_allowed = *commits_left > 0;
+        *commits_left -= usize::from(is_allowed);
+        drop(commits_left);
+        if is_allowed { self.0.commit(changes, done) } else { done.complete(Err(storage::StoreError::Full)) }
+    }
+}
+
 /// One process, so to speak: a broker over stores that outlive it.
 pub(crate) struct House {
     pub(crate) before_worker: Porch,
@@ -289,7 +310,11 @@ pub(crate) struct House {
     pub(crate) shelf: Shelf,
     pub(crate) broker: Broker,
     metadata: Arc<MemoryMetadata>,
+    /// The number of metadata commits that this broker may still make.
+    pub(crate) commits_left: Arc<Mutex<usize>>,
     cached: u64,
+    /// Whether the builder started the broker.
+    is_built: bool,
     pub(crate) cache: CacheManager<Bytes>,
 }
 
@@ -308,7 +333,13 @@ impl House {
     }
 
     pub(crate) fn with(options: BrokerOptions) -> Self {
-        Self::over((Shelf::default(), Arc::new(MemoryMetadata::new())), 1 << 20, options)
+        Self::over((Shelf::default(), Arc::new(MemoryMetadata::new())), (1 << 20, false), options)
+    }
+
+    /// Starts the broker through its builder, so that it unloads and expires topics in the background.
+    pub(crate) fn built(topic: TopicOptions) -> Self {
+        let options = BrokerOptions { topic, ..BrokerOptions::default() };
+        Self::over((Shelf::default(), Arc::new(MemoryMetadata::new())), (1 << 20, true), options)
     }
 
     /// Nothing is cached.
@@ -319,12 +350,12 @@ impl House {
     pub(crate) fn with_cache(topic: TopicOptions, bytes: u64) -> Self {
         let mut options = BrokerOptions::default();
         options.topic = topic;
-        Self::over((Shelf::default(), Arc::new(MemoryMetadata::new())), bytes, options)
+        Self::over((Shelf::default(), Arc::new(MemoryMetadata::new())), (bytes, false), options)
     }
 
     fn over(
         (shelf, metadata): (Shelf, Arc<MemoryMetadata>),
-        cached: u64,
+        (cached, is_built): (u64, bool),
         mut options: BrokerOptions,
     ) -> Self {
         let (worker, clock) = (ManualExecutor::new(), ManualClock::new());
@@ -334,12 +365,18 @@ impl House {
         let dispatcher = ManualExecutor::new();
         let [before_worker, before_dispatcher] = [&worker, &dispatcher].map(Porch::before);
         let workers = Workers::one(before_worker.clone());
-        let parts = FactoryParts::new(shelf.clone(), Arc::clone(&metadata), &cache, timers.clone(), workers);
+        let commits_left = Arc::new(Mutex::new(usize::MAX));
+        let limited = LimitedMetadata(Arc::clone(&metadata), Arc::clone(&commits_left));
+        let parts = FactoryParts::new(shelf.clone(), limited, &cache, timers.clone(), workers);
         let factory = LedgerFactory::new(LedgerOptions::default(), parts).expect("the options are good");
         let broker_clock = FaultyClock(clock.clone(), Arc::default());
         let dispatchers = Dispatchers::one(before_dispatcher.clone());
         let parts = BrokerParts::new(&factory, dispatchers, timers.clone(), broker_clock.clone());
-        let broker = Broker::new(options, parts).expect("the options are good");
+        let broker = if is_built {
+            Broker::builder().options(options).with_parts(parts).expect("the options are good")
+        } else {
+            Broker::new(options, parts).expect("the options are good")
+        };
         Self {
             before_worker,
             before_dispatcher,
@@ -351,14 +388,26 @@ impl House {
             shelf,
             broker,
             metadata,
+            commits_left,
             cached,
+            is_built,
             cache,
         }
     }
 
     /// The next process, while this one has not ended.
     pub(crate) fn next(&self) -> Self {
-        Self::over((self.shelf.clone(), Arc::clone(&self.metadata)), self.cached, self.broker.options())
+        Self::over(
+            (self.shelf.clone(), Arc::clone(&self.metadata)),
+            (self.cached, self.is_built),
+            self.broker.options(),
+        )
+    }
+
+    /// Returns the number of entries that the log holds for `topic`, without opening it.
+    pub(crate) fn stored_entries(&self, topic: &str) -> i64 {
+        let ledgers = ask(|done| storage::LogStorage::list(&self.shelf, topic, done)).once();
+        ledgers.expect("memory lists").iter().map(|ledger| ledger.last + 1).sum()
     }
 
     /// Damages what is kept of a cursor.

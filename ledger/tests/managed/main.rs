@@ -7,6 +7,8 @@ mod append;
 // In most of these one thread does all, and ThreadSanitizer has nothing to see; in the others it would report what redb and channels stand on.
 #[cfg(not(tsan))]
 mod cursors;
+#[cfg(not(tsan))]
+mod embedded;
 mod end;
 #[cfg(not(tsan))]
 mod long_list;

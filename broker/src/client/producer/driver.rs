@@ -122,7 +122,7 @@ impl ProducerDriver {
     }
 
     fn event_sender(&self, turn: &Turn<Self>) -> EventSender {
-        let executor = self.broker.dispatch_executor(&self.topic);
+        let executor = self.broker.producer_executor(&self.topic);
         EventSender { inbox: Arc::clone(&self.inbox), turn: turn.clone(), executor }
     }
 

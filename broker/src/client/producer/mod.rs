@@ -80,7 +80,7 @@ impl Producer {
 
     fn with_config(broker: &Broker, topic: &str, config: ProducerConfig) -> Self {
         let inbox: Arc<Mutex<ProducerInbox>> = Arc::default();
-        let executor = broker.dispatch_executor(topic);
+        let executor = broker.producer_executor(topic);
         let (max_pending, max_pending_bytes) =
             (config.settings.max_pending.max(1), config.max_pending_bytes.max(1));
         let driver = ProducerDriver::new(broker, topic, config, Arc::clone(&inbox));

@@ -1,0 +1,23 @@
+//! The embedded API: builders, clients, the catalogue and policies.
+#![cfg(not(any(loom, shuttle)))]
+#![allow(
+    clippy::disallowed_types,
+    clippy::disallowed_methods,
+    clippy::unwrap_used,
+    reason = "tests run on the standard library only, and a failed unwrap fails the test"
+)]
+
+mod catalog;
+mod consumers;
+mod deduplication;
+mod delays;
+mod expiry;
+mod helpers;
+mod keys;
+mod lifecycle;
+mod producers;
+mod quotas;
+mod readers;
+mod redelivery;
+#[path = "../support/mod.rs"]
+mod support;

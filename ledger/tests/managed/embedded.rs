@@ -1,0 +1,79 @@
+//! Factories that own their stores and threads, and listing their managed ledgers.
+
+use std::time::Duration;
+
+use folio_ledger::storage::OpenError;
+use folio_ledger::{
+    AppendError, LedgerFactory, LedgerOpenError, LedgerOptions, Position, StartError, ask, wait,
+};
+use folio_test_support::{TempDir, wait_until};
+
+#[test]
+fn a_closed_store_reopens_while_old_handles_exist() {
+    let directory = TempDir::new("embedded");
+    let path = directory.path().join("nested/data");
+    let factory = LedgerFactory::open_dir(&path).unwrap();
+    let ledger = wait(factory.ledger("orders")).unwrap();
+    let cursor = wait(ledger.durable_cursor("billing")).unwrap();
+    for payload in ["first", "second"] {
+        wait(ledger.append_future(payload.into())).unwrap();
+    }
+    assert_eq!(cursor.skip(1), Ok(1));
+    assert!(matches!(LedgerFactory::open_dir(&path), Err(StartError::Store(OpenError::Locked { .. }))));
+    let (first, second) = (factory.close(), factory.close());
+    assert_eq!(wait(second), Ok(()));
+
+    let reopened = LedgerFactory::open_dir(&path).unwrap();
+    assert_eq!(wait(first), Ok(()));
+    assert_eq!(wait(ledger.append_future("late".into())), Err(AppendError::Closed));
+    assert_eq!(wait(factory.ledger("other")).unwrap_err(), LedgerOpenError::Shut);
+    let ledger = wait(reopened.ledger("orders")).unwrap();
+    let resumed = wait(ledger.durable_cursor("billing")).unwrap();
+    let entries = wait(ask(|done| resumed.read(10, Vec::new(), |read| done.complete(read)))).unwrap();
+    assert_eq!(entries.iter().map(|entry| &entry.payload).collect::<Vec<_>>(), ["second"]);
+    assert_eq!(wait(reopened.close()), Ok(()));
+}
+
+#[test]
+fn invalid_options_create_no_directory() {
+    let directory = TempDir::new("embedded");
+    let (path, options) =
+        (directory.path().join("data"), LedgerOptions { max_queued: 0, ..LedgerOptions::default() });
+    assert!(matches!(LedgerFactory::builder().options(options).open(&path), Err(StartError::Config(_))));
+    assert!(!path.exists());
+}
+
+#[test]
+fn the_list_describes_stored_ledgers_without_opening_them() {
+    let factory = LedgerFactory::in_memory().unwrap();
+    let [open, closed, deleted] =
+        ["open", "closed", "deleted"].map(|name| wait(factory.ledger(name)).unwrap());
+    wait(closed.append_future("entry".into())).unwrap();
+    wait(ask(|done| closed.set_property("owner", "shop", done))).unwrap();
+    wait(ask(|done| closed.close(done))).unwrap();
+    wait(ask(|done| deleted.delete(done))).unwrap();
+    let listed = wait(factory.list()).unwrap();
+    let summary: Vec<_> = listed
+        .iter()
+        .map(|stored| {
+            (&*stored.name, stored.has_open_ledger, stored.closed_at_ms.len(), stored.properties.len())
+        })
+        .collect();
+    assert_eq!(summary, [("closed", false, 1, 1), ("open", true, 0, 0)]);
+    assert_eq!(factory.open_ledgers(), 1);
+    assert!(wait(open.append_future("not fenced".into())).is_ok());
+}
+
+#[test]
+fn retention_changes_while_the_ledger_is_open() {
+    let options =
+        LedgerOptions { max_entries_per_ledger: 1, min_roll_age: Duration::ZERO, ..LedgerOptions::default() };
+    let factory = LedgerFactory::builder().options(options).in_memory().unwrap();
+    let ledger = wait(factory.ledger("orders")).unwrap();
+    ledger.set_retention(None, None);
+    let positions: Vec<Position> =
+        (0..3).map(|_| wait(ledger.append_future("entry".into())).unwrap()).collect();
+    assert!(ledger.contains(positions[0]));
+    ledger.set_retention(Some(Duration::ZERO), None);
+    wait_until("the first ledger is trimmed", || !ledger.contains(positions[0]));
+}
