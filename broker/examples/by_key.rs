@@ -6,6 +6,8 @@
 //! crashes, the others resume from its unacknowledged readings. Per-sensor state therefore needs neither a
 //! lock nor reordering.
 //!
+//! The workers are threads, which block with `wait` and need no async runtime.
+//!
 //! Usage: `by_key [readings]`
 #![allow(
     clippy::disallowed_types,
@@ -18,13 +20,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};
 use std::thread;
 
-use folio_broker::client::{
-    Consumer, ConsumerSettings, Outgoing, Producer, ProducerSettings, ReceiveError, ask, wait,
-};
-use folio_broker::{Broker, BrokerOptions, BrokerParts, KeyShared, SubscriptionType};
-use folio_executor::OrderedExecutor;
-use folio_ledger::CacheOptions;
-use folio_ledger::storage::{MemoryMetadata, MemoryStorage};
+use folio_broker::client::ask;
+use folio_broker::{Broker, wait};
 
 const SENSORS: usize = 100;
 /// Number of readings that a worker processes before it leaves.
@@ -34,14 +31,9 @@ type BoxError = Box<dyn Error + Send + Sync>;
 
 fn main() -> Result<(), BoxError> {
     let readings: u64 = std::env::args().nth(1).map_or(Ok(10_000), |readings| readings.parse())?;
-    let pool = OrderedExecutor::builder().threads(2).build()?;
-    // Use `FileStorage` and `RedbMetadata` instead for durable storage.
-    let parts =
-        BrokerParts::ordered(&pool, MemoryStorage::new(), MemoryMetadata::new(), CacheOptions::default())?;
-    let mut options = BrokerOptions::default();
-    // Retain all messages, because readings may be published before the subscription exists.
-    (options.topic.ledger.retention_time, options.topic.ledger.retention_bytes) = (None, None);
-    let broker = Broker::new(options, parts)?;
+    let broker = Broker::in_memory()?; // `Broker::open("data")` stores the readings on disk.
+    // Create the subscription before the first reading, so that the topic keeps the readings for it.
+    drop(wait(broker.consumer("readings", "counts"))?);
 
     // Readings processed per sensor. Each reading carries its index, so gaps and reordering are detected.
     let counts: Arc<Vec<AtomicU64>> = Arc::new((0..SENSORS).map(|_| AtomicU64::new(0)).collect());
@@ -55,19 +47,13 @@ fn main() -> Result<(), BoxError> {
     };
     (0..3).for_each(|_| spawn_worker());
 
-    let producer = Producer::new(&broker, "readings", ProducerSettings::default());
-    let mut sent = Vec::new();
+    let producer = wait(broker.producer("readings"))?;
     for number in 0..readings {
         let (sensor, number) = (number % SENSORS as u64, number / SENSORS as u64);
-        wait(producer.room());
-        sent.push(
-            producer.send_message(Outgoing::new(format!("{sensor} {number}")).keyed(sensor.to_string()))?,
-        );
+        wait(producer.message(format!("{sensor} {number}")).key(sensor.to_string()).enqueue())?;
     }
-    for reading in sent {
-        wait(reading)?;
-    }
-    let topic = wait(ask(|done| broker.topic("readings", done)))?;
+    wait(producer.flush())?;
+    let topic = wait(broker.existing_topic("readings"))?;
     wait(ask(|done| topic.terminate(done)))?;
     let mut running = 3;
     while running > 0 {
@@ -82,25 +68,15 @@ fn main() -> Result<(), BoxError> {
         "{readings} readings of {SENSORS} sensors, {workers} workers: {total} counted, in order per sensor"
     );
 
-    drop((producer, topic));
-    wait(ask(|done| broker.shutdown(done)))?;
-    drop(broker);
-    let _unfinished = pool.join();
+    wait(broker.close())?;
     if total == readings { Ok(()) } else { Err("expected each reading to be counted exactly once".into()) }
 }
 
 /// Processes up to `READINGS_PER_WORKER` readings. Returns `true` if it reached the end of the topic.
 fn run_worker(broker: &Broker, name: &str, counts: &[AtomicU64]) -> Result<bool, BoxError> {
-    let mut settings = ConsumerSettings::new(SubscriptionType::KeyShared(KeyShared::default()));
-    name.clone_into(&mut settings.consumer.name);
-    settings.queue = 100;
-    let consumer = Consumer::join(broker, "readings", "counts", settings);
+    let mut consumer = wait(broker.consumer("readings", "counts").key_shared().name(name).queue_size(100))?;
     for _ in 0..READINGS_PER_WORKER {
-        let reading = match wait(consumer.receive()) {
-            Ok(reading) => reading,
-            Err(ReceiveError::Ended) => return Ok(true),
-            Err(error) => return Err(error.into()),
-        };
+        let Some(reading) = wait(consumer.next()).transpose()? else { return Ok(true) };
         let (sensor, number) = std::str::from_utf8(&reading.payload)?
             .split_once(' ')
             .ok_or("malformed reading: expected a space")?;

@@ -18,13 +18,8 @@ use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::Duration;
 
-use folio_broker::client::{
-    Consumer, ConsumerSettings, Producer, ProducerSettings, ReceiveError, Received, Sent, ask, wait,
-};
-use folio_broker::{Broker, BrokerOptions, BrokerParts, Deduplication, Published, SubscriptionType};
-use folio_executor::OrderedExecutor;
-use folio_ledger::CacheOptions;
-use folio_ledger::storage::{MemoryMetadata, MemoryStorage};
+use folio_broker::client::{Consumer, Receipt, Received, ask};
+use folio_broker::{Broker, Published, TopicPolicies, wait};
 
 /// Number of orders that a worker receives before it simulates a crash.
 const ORDERS_PER_WORKER: usize = 700;
@@ -35,15 +30,11 @@ type BoxError = Box<dyn Error + Send + Sync>;
 
 fn main() -> Result<(), BoxError> {
     let orders = std::env::args().nth(1).map_or(Ok(5_000), |orders| orders.parse())?;
-    let pool = OrderedExecutor::builder().threads(2).build()?;
-    // Use `FileStorage` and `RedbMetadata` instead for durable storage.
-    let parts =
-        BrokerParts::ordered(&pool, MemoryStorage::new(), MemoryMetadata::new(), CacheOptions::default())?;
-    let mut options = BrokerOptions::default();
-    options.topic.deduplication = Some(Deduplication::default());
-    // Retain all messages, because the subscription that verifies the bills is created last.
-    (options.topic.ledger.retention_time, options.topic.ledger.retention_bytes) = (None, None);
-    let broker = Broker::new(options, parts)?;
+    let broker = Broker::in_memory()?; // `Broker::open("data")` stores the topics on disk.
+    // Create the subscription before the first order, so that the topic keeps the orders for it.
+    drop(wait(broker.consumer("orders", "billing"))?);
+    // Retain the bills, so that a reader can verify them at the end.
+    wait(broker.set_policies("bills", TopicPolicies::new().deduplication(true).retain_all()))?;
 
     let (exit_tx, exit_rx) = mpsc::channel();
     let duplicates = Arc::new(AtomicUsize::new(0));
@@ -56,15 +47,11 @@ fn main() -> Result<(), BoxError> {
     };
     (0..2).for_each(|_| spawn_worker());
 
-    let producer = Producer::new(&broker, "orders", ProducerSettings::named("shop"));
-    let mut sent = Vec::new();
+    let producer = wait(broker.producer("orders"))?;
     for order in 0..orders {
-        wait(producer.room());
-        sent.push(producer.send(format!("order {order}"))?);
+        wait(producer.message(format!("order {order}")).enqueue())?;
     }
-    for order in sent {
-        wait(order)?;
-    }
+    wait(producer.flush())?;
     terminate(&broker, "orders")?;
     let mut running = 2;
     while running > 0 {
@@ -81,41 +68,33 @@ fn main() -> Result<(), BoxError> {
         duplicates.load(Ordering::Relaxed)
     );
 
-    drop(producer);
-    wait(ask(|done| broker.shutdown(done)))?;
-    drop(broker);
-    let _unfinished = pool.join();
+    wait(broker.close())?;
     if bills == orders { Ok(()) } else { Err("expected exactly one bill per order".into()) }
 }
 
 /// Terminates `topic`, so that its consumers stop after the last message.
 fn terminate(broker: &Broker, topic: &str) -> Result<(), BoxError> {
-    let topic = wait(ask(|done| broker.topic(topic, done)))?;
+    let topic = wait(broker.existing_topic(topic))?;
     wait(ask(|done| topic.terminate(done)))?;
     Ok(())
 }
 
 /// Bills up to `ORDERS_PER_WORKER` orders. Returns `true` if it reached the end of the topic.
 fn run_worker(broker: &Broker, name: &str, duplicates: &AtomicUsize) -> Result<bool, BoxError> {
-    let mut settings = ConsumerSettings::new(SubscriptionType::Failover);
-    name.clone_into(&mut settings.consumer.name);
-    settings.subscription.takeover_delay = Duration::from_millis(10);
-    let orders = Consumer::join(broker, "orders", "billing", settings);
-    let mut bills = None;
-    let mut pending: Vec<(Received, Sent)> = Vec::new();
+    let builder = broker.consumer("orders", "billing").failover().name(name);
+    let mut orders = wait(builder.configure(|options| options.takeover_delay = Duration::from_millis(10)))?;
+    let (mut bills, mut pending) = (None, Vec::new());
     for _ in 0..ORDERS_PER_WORKER {
-        let order = match wait(orders.receive()) {
-            Ok(order) => order,
-            Err(ReceiveError::Ended) => {
-                acknowledge_billed(&orders, &mut pending, duplicates)?;
-                return Ok(true);
-            }
-            Err(error) => return Err(error.into()),
+        let Some(order) = wait(orders.next()).transpose()? else {
+            acknowledge_billed(&orders, &mut pending, duplicates)?;
+            return Ok(true);
         };
         // Create the producer lazily, so that a standby worker does not replace the active worker's producer.
-        let bills =
-            bills.get_or_insert_with(|| Producer::new(broker, "bills", ProducerSettings::named("billing")));
-        let bill = bills.send_numbered(order.number, order.payload.clone())?;
+        let bills = match &bills {
+            Some(bills) => bills,
+            None => bills.insert(wait(broker.producer("bills").name("billing"))?),
+        };
+        let bill = wait(bills.message(order.payload.clone()).sequence_id(order.number).enqueue())?;
         pending.push((order, bill));
         if pending.len() == MAX_UNACKED {
             acknowledge_billed(&orders, &mut pending, duplicates)?;
@@ -127,7 +106,7 @@ fn run_worker(broker: &Broker, name: &str, duplicates: &AtomicUsize) -> Result<b
 /// Waits for each pending bill to be stored, then acknowledges its order.
 fn acknowledge_billed(
     orders: &Consumer,
-    pending: &mut Vec<(Received, Sent)>,
+    pending: &mut Vec<(Received, Receipt)>,
     duplicates: &AtomicUsize,
 ) -> Result<(), BoxError> {
     for (order, bill) in pending.drain(..) {
@@ -141,14 +120,12 @@ fn acknowledge_billed(
 
 /// Checks that the bills match the orders in sequence, and returns the number of bills.
 fn verify_bills(broker: &Broker) -> Result<usize, BoxError> {
-    let bills = Consumer::join(broker, "bills", "audit", ConsumerSettings::new(SubscriptionType::Exclusive));
-    for order in 0.. {
-        match wait(bills.receive()) {
-            Ok(bill) if bill.payload == format!("order {order}") => bills.acknowledge(&bill)?,
-            Ok(bill) => return Err(format!("wrong bill for order {order}: {:?}", bill.payload).into()),
-            Err(ReceiveError::Ended) => return Ok(order),
-            Err(error) => return Err(error.into()),
+    let (mut bills, mut count) = (wait(broker.reader("bills"))?, 0);
+    while let Some(bill) = wait(bills.next()).transpose()? {
+        if bill.payload != format!("order {count}") {
+            return Err(format!("wrong bill for order {count}: {:?}", bill.payload).into());
         }
+        count += 1;
     }
-    Ok(0)
+    Ok(count)
 }

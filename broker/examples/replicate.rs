@@ -6,23 +6,13 @@
 
 use std::error::Error;
 
-use folio_broker::client::{Consumer, ConsumerSettings, Producer, ProducerSettings, ask, wait};
-use folio_broker::{Broker, BrokerOptions, BrokerParts, RemoteOptions, SubscriptionType};
-use folio_executor::OrderedExecutor;
-use folio_ledger::CacheOptions;
-use folio_ledger::storage::{MemoryMetadata, MemoryStorage};
-
-fn start(pool: &OrderedExecutor) -> Result<Broker, Box<dyn Error>> {
-    // Use `FileStorage` and `RedbMetadata` instead for durable storage.
-    let parts =
-        BrokerParts::ordered(pool, MemoryStorage::new(), MemoryMetadata::new(), CacheOptions::default())?;
-    Ok(Broker::new(BrokerOptions::default(), parts)?)
-}
+use folio_broker::client::{Consumer, ask};
+use folio_broker::{Broker, RemoteOptions, wait};
 
 fn publish(broker: &Broker, orders: &[&'static str]) -> Result<(), Box<dyn Error>> {
-    let producer = Producer::new(broker, "orders", ProducerSettings::default());
+    let producer = wait(broker.producer("orders"))?;
     for order in orders {
-        wait(producer.send(*order)?)?;
+        wait(producer.message(*order).send())?;
     }
     Ok(())
 }
@@ -38,19 +28,16 @@ fn receive(consumer: &Consumer, orders: &[&str]) -> Result<(), Box<dyn Error>> {
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
-    let pool = OrderedExecutor::builder().threads(2).build()?;
-    let (us, eu) = (start(&pool)?, start(&pool)?);
+    let (us, eu) = (Broker::in_memory()?, Broker::in_memory()?);
 
     // Subscribe first: a topic deletes the entries that no subscription or remote needs.
-    let consumer =
-        Consumer::join(&eu, "orders", "billing", ConsumerSettings::new(SubscriptionType::Exclusive));
-    wait(consumer.joined())?;
+    let consumer = wait(eu.consumer("orders", "billing"))?;
 
     // Replicate in both directions. A copy is never copied back.
     us.register_cluster("eu", eu.connector());
     eu.register_cluster("us", us.connector());
-    let us_orders = wait(ask(|done| us.topic("orders", done)))?;
-    let eu_orders = wait(ask(|done| eu.topic("orders", done)))?;
+    let us_orders = wait(us.create_topic("orders"))?;
+    let eu_orders = wait(eu.create_topic("orders"))?;
     wait(ask(|done| us_orders.add_remote(RemoteOptions::geo("us", "eu"), done)))?;
     wait(ask(|done| eu_orders.add_remote(RemoteOptions::geo("eu", "us"), done)))?;
 
@@ -69,10 +56,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     wait(ask(|done| us_orders.resume_remote("eu", done)))?;
     receive(&consumer, &["us 3", "us 4"])?;
 
-    drop((consumer, us_orders, eu_orders));
-    for broker in [us, eu] {
-        wait(ask(|done| broker.shutdown(done)))?;
-    }
-    let _unfinished = pool.join();
+    wait(us.close())?;
+    wait(eu.close())?;
     Ok(())
 }

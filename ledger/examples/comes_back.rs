@@ -21,30 +21,18 @@ mod example {
     use std::sync::mpsc;
 
     use bytes::Bytes;
-    use folio_executor::OrderedExecutor;
-    use folio_ledger::storage::layer::RealDirectory;
-    use folio_ledger::storage::{FileOptions, FileStorage, METADATA_FILE, RedbMetadata, RedbOptions};
-    use folio_ledger::{
-        CacheOptions, Callbacks, FactoryParts, LedgerFactory, LedgerOptions, Position, Promises, Wait, ask,
-        wait,
-    };
+    use folio_ledger::{Callbacks, LedgerFactory, LedgerOptions, Position, StartError, Wait, ask, wait};
 
-    /// Opens the stores in `dir`, and returns a worker pool and a factory that uses it.
-    fn open(dir: &Path) -> Result<(OrderedExecutor, LedgerFactory), Box<dyn Error>> {
-        let (log, report) = FileStorage::open(RealDirectory::new(dir), FileOptions::default())?;
-        println!("{}: {} ledgers", std::process::id(), report.ledgers);
-        let metadata = RedbMetadata::open(dir.join(METADATA_FILE), &RedbOptions::default())?;
-        let pool = OrderedExecutor::builder().threads(2).build()?;
-        let parts = FactoryParts::ordered(&pool, log, metadata, CacheOptions::default())?;
+    fn open(dir: &Path) -> Result<LedgerFactory, StartError> {
         // Retain all entries, even without a cursor.
         let options =
             LedgerOptions { retention_time: None, retention_bytes: None, ..LedgerOptions::default() };
-        Ok((pool, LedgerFactory::new(options, parts)?))
+        LedgerFactory::builder().options(options).open(dir)
     }
 
     /// Appends 1,000 orders, and aborts the process once 700 are confirmed.
     fn append_and_abort(dir: &Path) -> Result<(), Box<dyn Error>> {
-        let (_pool, factory) = open(dir)?;
+        let factory = open(dir)?;
         let ledger = wait(ask(|done| factory.open("orders", Callbacks, done)))?;
         let (sender, receiver) = mpsc::channel();
         for n in 0..1_000 {
@@ -69,8 +57,8 @@ mod example {
         let confirmed = String::from_utf8_lossy(&output.stdout).matches("appended at").count();
         println!("the child crashed after {confirmed} confirmed orders: {}", output.status);
 
-        let (pool, factory) = open(dir.path())?;
-        let ledger = wait(ask(|done| factory.open("orders", Promises, done)))?;
+        let factory = open(dir.path())?;
+        let ledger = wait(factory.ledger("orders"))?;
         let cursor = ledger.cursor(Position::EARLIEST, || ());
         let mut recovered = 0;
         while cursor.wait() == Wait::More {
@@ -82,8 +70,7 @@ mod example {
         println!("recovered {recovered} orders, up to {}", ledger.last_confirmed());
         assert!(recovered >= confirmed, "a confirmed order was lost");
 
-        wait(ask(|done| factory.shutdown(done)))?;
-        drop((cursor, ledger, factory, pool));
+        wait(factory.close())?;
         dir.close()?;
         Ok(())
     }

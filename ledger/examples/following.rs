@@ -25,11 +25,9 @@ mod example {
     use std::time::Duration;
 
     use bytes::Bytes;
-    use folio_executor::OrderedExecutor;
-    use folio_ledger::storage::{MemoryMetadata, MemoryStorage};
     use folio_ledger::{
-        AppendError, AppendSink, CacheOptions, FactoryParts, LedgerFactory, LedgerOptions, ManagedCursor,
-        Policy, Position, ReadError, Wait, ask, wait,
+        AppendError, AppendSink, LedgerFactory, LedgerOptions, ManagedCursor, Policy, Position, ReadError,
+        Wait, ask, wait,
     };
     use folio_sync::time::Instant;
 
@@ -51,17 +49,14 @@ mod example {
 
     pub(crate) fn main() -> Result<(), Box<dyn Error>> {
         let per_producer: u32 = std::env::args().nth(1).map_or(Ok(50_000), |text| text.parse())?;
-        let pool = OrderedExecutor::builder().name("ledger").threads(2).build()?;
         let sink = CountingSink::default();
-        let (log, metadata) = (MemoryStorage::new(), MemoryMetadata::new());
-        let parts = FactoryParts::ordered(&pool, log, metadata, CacheOptions::default())?;
         // Complete cached reads on the calling thread, and roll a ledger over as soon as it is full.
         let options = LedgerOptions {
             completion: Policy::Inline,
             min_roll_age: Duration::ZERO,
             ..LedgerOptions::default()
         };
-        let factory = LedgerFactory::new(options, parts)?;
+        let factory = LedgerFactory::builder().options(options).in_memory()?;
         let ledger = wait(ask(|done| factory.open("events", sink.clone(), done)))?;
         // Prevents trimming until the reader has opened its own cursor.
         let trim_guard = ledger.cursor(Position::EARLIEST, || ());
@@ -112,8 +107,7 @@ mod example {
             (entries_read, sink.appended.load(Ordering::Relaxed)),
             (u64::from(PRODUCERS * per_producer), entries_read)
         );
-        drop(ledger);
-        let _unfinished = pool.join();
+        wait(factory.close())?;
         Ok(())
     }
 
