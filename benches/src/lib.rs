@@ -40,3 +40,8 @@ struct Storage;
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/replication.md")]
 struct Replication;
+
+/// Includes the examples in the root README as doctests.
+#[cfg(doctest)]
+#[doc = include_str!("../../README.md")]
+struct Readme;

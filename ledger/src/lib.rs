@@ -55,8 +55,6 @@ mod catalog;
 mod compat;
 mod cursor;
 mod done;
-#[cfg(not(any(loom, shuttle)))]
-mod embedded;
 mod encoding;
 mod error;
 mod future;
@@ -81,8 +79,6 @@ pub use cursor::{
     Replayed, ScanError, ScanOptions, ScanOutcome, WritePause,
 };
 pub use done::{Done, Unanswered};
-#[cfg(not(any(loom, shuttle)))]
-pub use embedded::{FactoryBuilder, StartError};
 pub use encoding::Properties;
 pub use error::{
     AppendError, ConfigError, LedgerError, LedgerOpenError, MAX_NAME_BYTES, Mismatch, ReadError,
@@ -96,6 +92,8 @@ pub use managed::{
     CursorInfo, CursorOptions, FactoryParts, Handover, LedgerFactory, LedgerOptions, LedgerState,
     LedgerStatistics, ManagedLedger, StoredLedger, Workers,
 };
+#[cfg(not(any(loom, shuttle)))]
+pub use managed::{FactoryBuilder, StartError};
 pub use position::{Entry, ParsePositionError, Position};
 #[cfg(not(any(loom, shuttle)))]
 pub use repair::{RepairError, RepairReport, release_rescued, repair};

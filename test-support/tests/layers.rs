@@ -5,9 +5,9 @@ use std::io;
 use std::path::Path;
 
 /// Layers from the bottom up. Modules joined by `+` form one unit and may import each other.
-const BROKER: &str = "error util < consumer < options < backlog < publish dispatch replicate \
+const BROKER: &str = "error util < consumer < options < backlog delivery_limits < publish dispatch replicate \
                       < subscription < topic < broker < client < compat lib";
-const LEDGER: &str = "position done encoding tail wait < storage < error storage_reader < append < future \
+const LEDGER: &str = "position done encoding tail task wait < storage < error storage_reader < append < future \
                       < managed+cursor < catalog < inspect repair < compat lib";
 
 /// Returns the level and the unit of a top-level module.

@@ -25,7 +25,7 @@ use crate::future::{Answer, Promise, Promises, ask};
 use crate::storage::{LogStorage, MetadataStore};
 
 #[cfg(not(any(loom, shuttle)))]
-use crate::embedded::OwnedResources;
+use super::embedded::OwnedResources;
 #[cfg(not(any(loom, shuttle)))]
 use folio_cache::{CacheOptions, CacheOptionsError};
 #[cfg(not(any(loom, shuttle)))]
@@ -219,12 +219,12 @@ impl LedgerFactory {
 
     /// Creates a factory that keeps `owned` alive. `defaults` must be valid.
     #[cfg(not(any(loom, shuttle)))]
-    pub(crate) fn with_owned(defaults: LedgerOptions, parts: FactoryParts, owned: OwnedResources) -> Self {
+    pub(super) fn with_owned(defaults: LedgerOptions, parts: FactoryParts, owned: OwnedResources) -> Self {
         Self(Arc::new(Shared { owned: Some(owned), ..Shared::new(defaults, parts) }))
     }
 
     #[cfg(not(any(loom, shuttle)))]
-    pub(crate) fn owned(&self) -> Option<&OwnedResources> {
+    pub(super) fn owned(&self) -> Option<&OwnedResources> {
         self.0.owned.as_ref()
     }
 

@@ -3,6 +3,8 @@
 mod core;
 mod counters;
 mod cursors;
+#[cfg(not(any(loom, shuttle)))]
+mod embedded;
 mod factory;
 mod finish_open;
 mod ids;
@@ -35,6 +37,8 @@ pub(crate) use self::{
 
 pub use counters::LedgerStatistics;
 pub use cursors::{CursorInfo, CursorOptions};
+#[cfg(not(any(loom, shuttle)))]
+pub use embedded::{FactoryBuilder, StartError};
 pub use factory::{FactoryParts, LedgerFactory, Workers};
 pub use ledger::ManagedLedger;
 pub use listing::StoredLedger;

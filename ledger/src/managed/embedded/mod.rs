@@ -13,10 +13,10 @@ use folio_sync::timers::ThreadTimers;
 use folio_sync::{Arc, Mutex, thread};
 
 use self::detachable::Detachable;
+use super::{FactoryParts, LedgerFactory, LedgerOptions, Workers};
 use crate::done::Done;
 use crate::error::{ConfigError, LedgerError};
 use crate::future::{Answer, ask};
-use crate::managed::{FactoryParts, LedgerFactory, LedgerOptions, Workers};
 use crate::storage::layer::RealDirectory;
 use crate::storage::{
     FileOptions, FileStorage, LogStorage, METADATA_FILE, MemoryMetadata, MemoryStorage, MetadataStore,
@@ -173,7 +173,7 @@ struct Resources {
 }
 
 /// The threads and stores that a factory releases when it is closed, or else when it is dropped.
-pub(crate) struct OwnedResources {
+pub(super) struct OwnedResources {
     workers: Vec<Worker>,
     /// Locked for the whole release, so that a concurrent close waits for it.
     resources: Mutex<Option<Resources>>,
