@@ -98,7 +98,7 @@ fn a_quota_reaches_an_open_topic_and_lifting_it_releases_the_producers() {
     let producer = house.producer();
     assert_eq!(fill(&house, &producer), 1_000);
     let set = |policy| {
-        house.ok(house.broker.set_policies("orders", TopicPolicies::new().backlog_quota(QUOTA, policy)))
+        house.ok(house.broker.set_policies("orders", TopicPolicies::new().backlog_quota(QUOTA, policy)));
     };
     set(BacklogQuotaPolicy::RefuseProducers);
     assert_eq!(house.error_kind(house.broker.producer("orders")), ErrorKind::LimitExceeded);

@@ -9,6 +9,8 @@ use folio_wire::{BatchMessage, Entry, Metadata};
 use crate::helpers::{MINUTE, SECOND, broker, payloads};
 use crate::support::house::{House, producer};
 
+type Start<'a> = &'a dyn Fn(ConsumerBuilder) -> ConsumerBuilder;
+
 fn retaining() -> House {
     let house = broker();
     house.ok(house.broker.set_policies("orders", TopicPolicies::new().retain_all()));
@@ -25,7 +27,7 @@ fn readers_and_new_subscriptions_start_at_a_position_or_a_time() {
     house.jump(MINUTE);
     house.send(&producer, "c");
     let beyond = Position { ledger: position.ledger + 1_000, entry: 0 };
-    let starts: [(&dyn Fn(ConsumerBuilder) -> ConsumerBuilder, &[&str]); 8] = [
+    let starts: [(Start<'_>, &[&str]); 8] = [
         (&|builder| builder, &["a", "b", "c"]),
         (&|builder| builder.start_at(position), &["b", "c"]),
         (&|builder| builder.start_after(position), &["c"]),

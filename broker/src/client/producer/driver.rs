@@ -266,9 +266,12 @@ impl ProducerDriver {
                     attempt.publisher = Some(publisher);
                 }
             }
-            ProducerEvent::ConnectTimer(epoch) if epoch == self.epoch => self.on_attempt_timer(turn),
-            // The attempt completed just as the timer fired.
-            ProducerEvent::ConnectTimer(_) => {}
+            ProducerEvent::ConnectTimer(epoch) => {
+                // An earlier attempt may have completed just as its timer fired.
+                if epoch == self.epoch {
+                    self.on_attempt_timer(turn);
+                }
+            }
             ProducerEvent::Receipt(sequence_id, Ok(published)) => self.on_published(sequence_id, published),
             // Keep the message pending, so that the next connection resends it.
             ProducerEvent::Receipt(_, Err(PublishError::Closed(_) | PublishError::NotStored(_))) => {}
