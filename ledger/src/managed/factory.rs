@@ -228,6 +228,18 @@ impl LedgerFactory {
         self.0.owned.as_ref()
     }
 
+    /// Returns a random ID that tells this store from others and survives restarts.
+    ///
+    /// May be `None` until a managed ledger has been opened, and is always `None` for a custom log that
+    /// does not support [pairing](LogStorage::pair).
+    pub fn store_id(&self) -> Option<u64> {
+        #[cfg(not(any(loom, shuttle)))]
+        if let Some(id) = self.owned().and_then(|owned| owned.memory_store_id) {
+            return Some(id);
+        }
+        self.0.pairing.store_id()
+    }
+
     /// Returns the stores, cache, timers and workers that the factory uses.
     pub fn parts(&self) -> &FactoryParts {
         &self.0.parts

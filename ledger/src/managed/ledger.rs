@@ -330,11 +330,18 @@ impl<T: Send + 'static> ManagedLedger<T> {
 
     /// Returns the estimated payload size, in bytes, of the entries at or after `position`.
     ///
-    /// The part of the ledger that contains `position` is estimated from that ledger's average entry size.
+    /// The result is exact for the first entry of a ledger. Otherwise it is within about 3%, or the size of
+    /// one write, for an entry that was appended since the managed ledger was opened. For an older entry, the
+    /// rest of its ledger is estimated from that ledger's average entry size.
     pub fn bytes_from(&self, position: Position) -> u64 {
         let spans = self.core.spans.lock();
         let confirmed = self.core.confirmed();
         let first = spans.offset_at_or_after(position);
+        let end = (confirmed, self.core.counters.appended_bytes.get());
+        let sizes = spans.sizes.as_ref().filter(|_| first < confirmed && first > spans.span_at(first).base);
+        if let Some(bytes) = sizes.and_then(|sizes| sizes.bytes_from(first, end)) {
+            return bytes;
+        }
         let bytes = spans.iter().rev().take_while(|span| span.end() > first).map(|span| {
             let end = span.end().min(confirmed);
             let [total, remaining] =

@@ -16,6 +16,7 @@ mod open;
 mod options;
 mod pairing;
 mod record;
+mod sizes;
 mod span;
 mod state;
 mod stores;

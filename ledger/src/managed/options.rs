@@ -147,6 +147,20 @@ impl fmt::Debug for LedgerOptions {
 }
 
 impl LedgerOptions {
+    /// Returns the options with the default rollover replaced by one that suits an in-memory store.
+    ///
+    /// A ledger of at least 16 MiB then rolls over, and so is freed, within about a second of being consumed
+    /// instead of after 10 minutes. Rollover settings that were changed from the defaults are kept.
+    #[must_use]
+    pub fn tuned_for_memory(self) -> Self {
+        let rollover = |options: &Self| (options.min_roll_age, options.max_entries_per_ledger);
+        if rollover(&self) != rollover(&Self::default()) {
+            return self;
+        }
+        // Without a minimum age, an entry limit would trim entries long before a first cursor is expected.
+        Self { min_roll_age: Duration::ZERO, max_entries_per_ledger: u32::MAX.into(), ..self }
+    }
+
     /// Checks that the options are valid.
     ///
     /// # Errors

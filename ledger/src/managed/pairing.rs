@@ -78,6 +78,8 @@ pub(super) struct PairingCheck(Arc<Mutex<State>>);
 #[derive(Default)]
 struct State {
     unlisted_below: Option<i64>,
+    /// The store id, once the check has passed on a log that supports pairing.
+    store_id: Option<u64>,
     started_at: Option<Instant>,
     waiters: Vec<Done<i64, LedgerOpenError>>,
 }
@@ -107,9 +109,15 @@ impl PairingCheck {
         result.await
     }
 
+    pub(super) fn store_id(&self) -> Option<u64> {
+        self.0.lock().store_id
+    }
+
     fn start(self, stores: Stores, ids: LedgerIdAllocator) {
-        let done = Done::new(move |result: Result<i64, LedgerOpenError>| {
+        let done = Done::new(move |result: Result<Option<Pairing>, LedgerOpenError>| {
             let mut state = self.0.lock();
+            state.store_id = state.store_id.or(result.clone().ok().flatten().map(|pairing| pairing.store_id));
+            let result = result.map(|pairing| pairing.map_or(0, |pairing| pairing.unlisted_below));
             state.started_at = None;
             state.unlisted_below = state.unlisted_below.or(result.clone().ok());
             let waiters = std::mem::take(&mut state.waiters);
@@ -133,8 +141,13 @@ impl PairingCheck {
 }
 
 /// Checks the stores, and pairs them if they are not paired yet. Writes nothing if they do not match.
-async fn check_and_pair(stores: &Stores, ids: &LedgerIdAllocator) -> Result<i64, LedgerOpenError> {
-    let Some(summary) = ask(|done| stores.log.summary(done)).await? else { return Ok(0) };
+///
+/// Returns `None` if the log does not support pairing.
+async fn check_and_pair(
+    stores: &Stores,
+    ids: &LedgerIdAllocator,
+) -> Result<Option<Pairing>, LedgerOpenError> {
+    let Some(summary) = ask(|done| stores.log.summary(done)).await? else { return Ok(None) };
     let found = ask(|done| stores.metadata.get(PAIRING_KEY, done)).await?;
     let decoded = found.map(|found| Pairing::decode(&found.value).ok_or(LedgerOpenError::Damaged));
     let pairing = decoded.transpose()?;
@@ -162,13 +175,13 @@ async fn check_and_pair(stores: &Stores, ids: &LedgerIdAllocator) -> Result<i64,
     if !pairing.is_complete {
         match ask(|done| stores.log.pair(pairing.store_id, done)).await {
             // The next factory resumes the pairing.
-            Err(StoreError::ReadOnly | StoreError::Full) => return Ok(pairing.unlisted_below),
+            Err(StoreError::ReadOnly | StoreError::Full) => return Ok(Some(pairing)),
             store_id => Pairing::compare(Some(store_id?), Some(pairing))?,
         }
         let change = Pairing { is_complete: true, ..pairing }.to_change(Expected::Any);
         ask(|done| stores.metadata.commit(vec![change], done)).await?;
     }
-    Ok(pairing.unlisted_below)
+    Ok(Some(pairing))
 }
 
 /// Returns the named record, or an empty one if it does not exist.

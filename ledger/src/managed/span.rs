@@ -13,6 +13,7 @@ use std::collections::VecDeque;
 use folio_sync::Arc;
 use folio_sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
+use super::sizes::SizeIndex;
 use crate::position::Position;
 
 /// The end offset of a ledger that is still open.
@@ -100,12 +101,14 @@ pub(crate) struct LedgerSpans {
     all: VecDeque<Arc<LedgerSpan>>,
     /// The total size of all ledgers but the last, which may still grow.
     bytes_before_last: u64,
+    /// Allocated with the first checkpoint, to keep idle managed ledgers small.
+    pub(super) sizes: Option<Box<SizeIndex>>,
 }
 
 impl LedgerSpans {
     pub(crate) fn new(spans: impl IntoIterator<Item = Arc<LedgerSpan>>) -> Self {
         let all: VecDeque<_> = spans.into_iter().collect();
-        Self { bytes_before_last: all.iter().rev().skip(1).map(|span| span.bytes()).sum(), all }
+        Self { bytes_before_last: all.iter().rev().skip(1).map(|span| span.bytes()).sum(), all, sizes: None }
     }
 
     /// Returns the total payload size.

@@ -13,7 +13,7 @@ use folio_sync::timers::ThreadTimers;
 use folio_sync::{Arc, Mutex, thread};
 
 use self::detachable::Detachable;
-use super::{FactoryParts, LedgerFactory, LedgerOptions, Workers};
+use super::{FactoryParts, LedgerFactory, LedgerOptions, Pairing, Workers};
 use crate::done::Done;
 use crate::error::{ConfigError, LedgerError};
 use crate::future::{Answer, ask};
@@ -94,7 +94,7 @@ impl FactoryBuilder {
     /// that has unrelated files and no store is refused.
     pub fn open(self, path: impl AsRef<Path>) -> Result<LedgerFactory, StartError> {
         let (path, files) = (path.as_ref(), self.files.clone());
-        self.start(|| {
+        self.start(None, || {
             let created = if path.as_os_str().is_empty() {
                 Err(io::Error::new(io::ErrorKind::InvalidInput, "the path must not be empty"))
             } else {
@@ -109,12 +109,14 @@ impl FactoryBuilder {
         })
     }
 
-    /// Creates a factory that stores everything in memory.
+    /// Creates a factory that stores everything in memory, with options [tuned for
+    /// that](LedgerOptions::tuned_for_memory).
     ///
     /// # Errors
     /// Fails if an option is invalid or a thread cannot be started.
-    pub fn in_memory(self) -> Result<LedgerFactory, StartError> {
-        self.with_stores(MemoryStorage::new(), MemoryMetadata::new())
+    pub fn in_memory(mut self) -> Result<LedgerFactory, StartError> {
+        self.options = self.options.tuned_for_memory();
+        self.start(Some(Pairing::random_id()), || Ok((MemoryStorage::new(), MemoryMetadata::new())))
     }
 
     /// Creates a factory on the given stores.
@@ -126,12 +128,13 @@ impl FactoryBuilder {
         log: impl LogStorage,
         metadata: impl MetadataStore,
     ) -> Result<LedgerFactory, StartError> {
-        self.start(|| Ok((log, metadata)))
+        self.start(None, || Ok((log, metadata)))
     }
 
     /// Checks the options before it calls `open_stores`, so that invalid ones leave no files behind.
     fn start<L: LogStorage, M: MetadataStore>(
         self,
+        memory_store_id: Option<u64>,
         open_stores: impl FnOnce() -> Result<(L, M), OpenError>,
     ) -> Result<LedgerFactory, StartError> {
         self.options.validate()?;
@@ -144,6 +147,7 @@ impl FactoryBuilder {
         let parts = FactoryParts::new(log.clone(), metadata.clone(), &cache, Arc::clone(&timers), workers);
         let owned = OwnedResources {
             workers: pool.workers().to_vec(),
+            memory_store_id,
             resources: Mutex::new(Some(Resources { pool, timers, log, metadata })),
         };
         Ok(LedgerFactory::with_owned(self.options, parts, owned))
@@ -175,6 +179,8 @@ struct Resources {
 /// The threads and stores that a factory releases when it is closed, or else when it is dropped.
 pub(super) struct OwnedResources {
     workers: Vec<Worker>,
+    /// The ID of in-memory stores, which are not paired.
+    pub(super) memory_store_id: Option<u64>,
     /// Locked for the whole release, so that a concurrent close waits for it.
     resources: Mutex<Option<Resources>>,
 }
@@ -239,7 +245,7 @@ impl LedgerFactory {
     /// [Shuts down](Self::shutdown) the factory, then closes the stores and stops the threads that it owns.
     ///
     /// Once the future has completed, the store can be opened again, even if handles of this factory or its
-    /// managed ledgers still exist. Their operations fail.
+    /// managed ledgers still exist. Their operations fail, and timers that are still pending fire early.
     ///
     /// # Cancel safety
     /// Closing continues if the future is dropped. Call this again to wait for it.

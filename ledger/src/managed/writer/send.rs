@@ -11,6 +11,7 @@ use super::LedgerWriter;
 use crate::append::notify_appended;
 use crate::cursor::CursorCore;
 use crate::error::AppendError;
+use crate::managed::sizes::{SPACING_BYTES, SizeIndex};
 use crate::managed::state::{LedgerState, StateEvent};
 use crate::managed::write_queue::{Batch, OutgoingBatch, wake_writer};
 use crate::storage::{Append, Done, StoreError};
@@ -118,11 +119,28 @@ impl<T: Send + 'static> LedgerWriter<T> {
         // Confirm before notifying, so that a callback can read the entries through any cursor.
         self.core.confirm(self.confirmed, &mut self.cursors_to_notify);
         self.core.counters.record_append(len as u64, bytes);
+        self.index_sizes(len_to_i64(len), bytes);
         // Drop the payloads that were not cached.
         drop_all(batch.payloads.drain(..));
         notify_appended(&*self.sink, batch.tokens.drain(..), first, now);
         self.queue.lock().release_batch(len, batch);
         for_each_contained(self.cursors_to_notify.drain(..), |cursor| CursorCore::notify_reader(&cursor));
+    }
+
+    /// Adds checkpoints for the batch that was just confirmed, if it crosses a multiple of their spacing.
+    fn index_sizes(&self, entries: i64, bytes: u64) {
+        let total = self.core.counters.appended_bytes.get();
+        if total / SPACING_BYTES == (total - bytes) / SPACING_BYTES {
+            return;
+        }
+        let first = self.confirmed - self.core.counters.appended_entries.get().cast_signed();
+        let mut spans = self.core.spans.lock();
+        let sizes = spans.sizes.get_or_insert_with(|| Box::new(SizeIndex::new(first)));
+        if bytes >= SPACING_BYTES {
+            // Keep a large batch apart from the small entries before it.
+            sizes.push((self.confirmed - entries, total - bytes));
+        }
+        sizes.push((self.confirmed, total));
     }
 
     /// Fails a batch that was not sent.

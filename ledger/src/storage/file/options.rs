@@ -186,8 +186,7 @@ impl Cut {
 pub enum OpenError {
     /// The store is open in another process, or a factory, ledger or cursor in this process still uses it.
     #[error(
-        "{path} is open elsewhere; stop the other process, or drop this process's factory, ledgers and \
-         cursors first"
+        "{path} is open elsewhere; stop the other process, or close the broker or ledger factory that uses it"
     )]
     Locked {
         /// The path of the directory or the metadata file.
