@@ -20,7 +20,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};
 use std::thread;
 
-use folio_broker::client::ask;
 use folio_broker::{Broker, wait};
 
 const SENSORS: usize = 100;
@@ -53,8 +52,7 @@ fn main() -> Result<(), BoxError> {
         wait(producer.message(format!("{sensor} {number}")).key(sensor.to_string()).enqueue())?;
     }
     wait(producer.flush())?;
-    let topic = wait(broker.existing_topic("readings"))?;
-    wait(ask(|done| topic.terminate(done)))?;
+    wait(broker.terminate_topic("readings"))?;
     let mut running = 3;
     while running > 0 {
         if exit_rx.recv()?? {

@@ -18,7 +18,7 @@ use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::Duration;
 
-use folio_broker::client::{Consumer, Receipt, Received, ask};
+use folio_broker::client::{Consumer, Receipt, Received};
 use folio_broker::{Broker, Published, TopicPolicies, wait};
 
 /// Number of orders that a worker receives before it simulates a crash.
@@ -52,7 +52,8 @@ fn main() -> Result<(), BoxError> {
         wait(producer.message(format!("order {order}")).enqueue())?;
     }
     wait(producer.flush())?;
-    terminate(&broker, "orders")?;
+    // The workers stop after the last order.
+    wait(broker.terminate_topic("orders"))?;
     let mut running = 2;
     while running > 0 {
         if exit_rx.recv()?? {
@@ -61,7 +62,7 @@ fn main() -> Result<(), BoxError> {
             spawn_worker();
         }
     }
-    terminate(&broker, "bills")?;
+    wait(broker.terminate_topic("bills"))?;
     let bills = verify_bills(&broker)?;
     println!(
         "{orders} orders, {workers} workers, {} duplicates discarded, {bills} bills",
@@ -70,13 +71,6 @@ fn main() -> Result<(), BoxError> {
 
     wait(broker.close())?;
     if bills == orders { Ok(()) } else { Err("expected exactly one bill per order".into()) }
-}
-
-/// Terminates `topic`, so that its consumers stop after the last message.
-fn terminate(broker: &Broker, topic: &str) -> Result<(), BoxError> {
-    let topic = wait(broker.existing_topic(topic))?;
-    wait(ask(|done| topic.terminate(done)))?;
-    Ok(())
 }
 
 /// Bills up to `ORDERS_PER_WORKER` orders. Returns `true` if it reached the end of the topic.

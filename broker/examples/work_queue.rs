@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use folio_broker::client::{Consumer, ask};
+use folio_broker::client::Consumer;
 use folio_broker::{Broker, Error};
 
 #[tokio::main]
@@ -36,8 +36,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     // This worker leaves without processing the jobs that it has prefetched.
     drop(crashing);
     // The workers' streams end once every job of the terminated topic is acknowledged.
-    let topic = broker.existing_topic("jobs").await?;
-    ask(|done| topic.terminate(done)).await?;
+    broker.terminate_topic("jobs").await?;
     let mut done = 0;
     for worker in workers {
         done += worker.await??;

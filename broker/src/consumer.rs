@@ -82,7 +82,8 @@ pub trait Consumer: Send + Sync + 'static {
 
     /// Called when the topic is terminated and all of its messages have been delivered.
     ///
-    /// In a Shared or `Key_Shared` subscription, they must also have been acknowledged.
+    /// In a Shared or `Key_Shared` subscription, they must also have been acknowledged. This is called again
+    /// after a [redelivery](crate::ConsumerHandle::redeliver) with a higher epoch.
     fn ended(&self) {}
 
     /// Called when the broker closes the consumer. Its unacknowledged messages go to other consumers.

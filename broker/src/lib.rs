@@ -93,6 +93,8 @@ mod topic;
 mod util;
 
 pub use bytes::Bytes;
+/// The managed ledgers that store the topics, for custom stores and the callback API.
+pub use folio_ledger as ledger;
 #[cfg(not(any(loom, shuttle)))]
 pub use folio_ledger::storage::{Durability, FileOptions};
 #[cfg(not(any(loom, shuttle)))]

@@ -86,11 +86,13 @@ impl BrokerBuilder {
         self.start(|factory| factory.open(path))
     }
 
-    /// Starts a broker that stores everything in memory.
+    /// Starts a broker that stores everything in memory. Its ledger options are [tuned for
+    /// that](folio_ledger::LedgerOptions::tuned_for_memory).
     ///
     /// # Errors
     /// Fails if an option is invalid or a thread cannot be started.
-    pub fn in_memory(self) -> Result<Broker, Error> {
+    pub fn in_memory(mut self) -> Result<Broker, Error> {
+        self.options.topic.ledger = self.options.topic.ledger.tuned_for_memory();
         self.start(FactoryBuilder::in_memory)
     }
 
@@ -183,25 +185,32 @@ impl Broker {
     /// Stores the queued messages and the acknowledgements, then closes the store and stops the threads.
     ///
     /// Once this completes, the directory can be opened again, even if clones of the broker, producers or
-    /// consumers still exist. Their operations fail, and consumer streams end.
+    /// consumers still exist. Their operations fail, and consumer streams end. Publish rates do not apply
+    /// to the queued messages.
     ///
     /// A broker that is dropped instead stops in the background. If the process exits first, the messages
     /// that were acknowledged in the last second are redelivered.
     ///
     /// # Errors
-    /// Fails if a topic's state could not be stored. The broker is closed anyway, and recovers at the next
-    /// start. To learn whether queued messages were stored, [flush](crate::client::Producer::flush) first.
+    /// Fails if queued messages could not be stored, for example because a backlog quota holds their
+    /// producer, or if a topic's state could not be stored. The broker is closed anyway.
     ///
     /// # Cancel safety
     /// Once the future has been polled, closing continues even if it is dropped. Call this again to wait.
     pub async fn close(&self) -> Result<(), Error> {
         let (broker, factory) = (self.clone(), self.0.context.factory.clone());
+        // Otherwise storing the queued messages could take arbitrarily long.
+        let topics = self.0.registry.lock().open();
+        for topic in topics {
+            topic.0.publisher.limiters.lift_rates();
+        }
         let closed = ask(|done: Done<(), LedgerError>| {
             detach(async move {
                 let drained = ask(|done| broker.shutdown(done)).await;
                 done.complete(drained.and(factory.close().await));
             });
         });
-        Ok(closed.await?)
+        closed.await?;
+        self.0.senders.failure().map_or(Ok(()), Err)
     }
 }

@@ -1,6 +1,6 @@
-//! Lists, creates, configures and deletes stored topics.
+//! Lists, creates, configures, ends and deletes stored topics.
 
-use folio_ledger::{Done, ask};
+use folio_ledger::{Done, Position, ask};
 use folio_sync::{Arc, Job};
 
 use super::Broker;
@@ -46,6 +46,32 @@ impl Broker {
     /// This method is cancel safe. If the future is dropped, the topic may still be opened.
     pub async fn existing_topic(&self, name: &str) -> Result<Topic, Error> {
         ask(|done| self.get_topic(name, false, done)).await.map_err(Error::of_topic(name))
+    }
+
+    /// [Unloads](Self::unload) the topic `name`, if it is open. Its producers and consumers reconnect.
+    ///
+    /// # Errors
+    /// Fails if the topic's state could not be stored. It is unloaded anyway.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the topic may still be unloaded.
+    pub async fn unload_topic(&self, name: &str) -> Result<(), Error> {
+        ask(|done| self.unload(name, done)).await.map_err(Error::of_topic(name))
+    }
+
+    /// [Terminates](Topic::terminate) the topic `name`, and returns the position of its last entry.
+    ///
+    /// It accepts no more messages, and its consumers' streams end after the last one. Messages that producers
+    /// still have queued fail, so flush them first.
+    ///
+    /// # Errors
+    /// Fails like [`existing_topic`](Self::existing_topic).
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the topic may still be terminated.
+    pub async fn terminate_topic(&self, name: &str) -> Result<Position, Error> {
+        let topic = self.existing_topic(name).await?;
+        ask(|done| topic.terminate(done)).await.map_err(Error::of_topic(name))
     }
 
     /// Deletes the topic `name` with its messages, subscriptions and policies.

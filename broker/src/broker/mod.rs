@@ -124,9 +124,8 @@ impl Broker {
         own.unwrap_or(&self.0.context.dispatchers).executor_for(topic)
     }
 
-    /// Returns a number that no other live broker in this process has.
-    pub(crate) fn instance_id(&self) -> usize {
-        StdArc::as_ptr(&self.0).addr()
+    pub(crate) fn store_id(&self) -> Option<u64> {
+        self.0.context.factory.store_id()
     }
 
     /// Returns `true` if the broker's threads run for as long as it does.

@@ -79,21 +79,22 @@ impl Broker {
     }
 
     /// Gets a topic like [`topic`](Self::topic), but creates a missing one only if `create` is set.
-    pub(super) fn get_topic(&self, name: &str, create: bool, done: Done<Topic, TopicError>) {
+    pub(crate) fn get_topic(&self, name: &str, create: bool, done: Done<Topic, TopicError>) {
         if self.0.registry.lock().is_draining {
             return done.complete(Err(TopicError::Shut));
         }
         self.request_topic(name, OpenRequest { create, done });
     }
 
-    /// Gets a topic like [`topic`](Self::topic), but also while shutdown waits for in-flight messages.
+    /// Gets a topic like [`get_topic`](Self::get_topic), but also while shutdown waits for in-flight messages.
     ///
     /// Client producers use this to reconnect and finish their sends.
-    pub(crate) fn topic_while_draining(&self, name: &str, done: Done<Topic, TopicError>) {
-        self.request_topic(name, OpenRequest { create: self.creates_topics(), done });
+    pub(crate) fn topic_while_draining(&self, name: &str, create: bool, done: Done<Topic, TopicError>) {
+        self.request_topic(name, OpenRequest { create, done });
     }
 
-    fn creates_topics(&self) -> bool {
+    /// Returns `true` if a missing topic is created on first use.
+    pub(crate) fn creates_topics(&self) -> bool {
         self.0.options.lock().configured.topic.ledger.create
     }
 

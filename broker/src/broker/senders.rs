@@ -8,6 +8,8 @@ use folio_sync::atomic::{AtomicBool, Ordering};
 use folio_sync::unwind::contained;
 use folio_sync::{Arc, Mutex};
 
+use crate::error::Error;
+
 type DrainCallback = Box<dyn FnOnce() + Send>;
 
 #[derive(Default)]
@@ -15,6 +17,8 @@ struct State {
     active: usize,
     /// Callbacks to run when `active` reaches 0.
     on_drained: Vec<DrainCallback>,
+    /// Why the first producer that gave up during shutdown could not store its messages.
+    failure: Option<Error>,
 }
 
 /// Counts the client producers that have messages in flight.
@@ -44,6 +48,18 @@ impl ActiveSenders {
     pub(crate) fn is_closed(&self) -> bool {
         // Relaxed: the flag is set under the lock, which `enter` also holds. For other callers it is a hint.
         self.is_closed.load(Ordering::Relaxed)
+    }
+
+    /// Records that a producer has failed its in-flight messages, if shutdown was waiting for them.
+    pub(crate) fn report_failure(&self, error: impl FnOnce() -> Error) {
+        if self.is_closed() {
+            self.state.lock().failure.get_or_insert_with(error);
+        }
+    }
+
+    #[cfg(not(any(loom, shuttle)))]
+    pub(super) fn failure(&self) -> Option<Error> {
+        self.state.lock().failure.clone()
     }
 
     /// Rejects further registrations, and calls `on_drained` once all in-flight messages have completed.

@@ -7,6 +7,15 @@ use folio_ledger::{CursorError, LedgerOpenError};
 
 use super::SendError;
 use crate::error::{CloseReason, ProducerError, SubscribeError, TopicError};
+use crate::topic::Topic;
+
+/// Returns `true` if the topic that a client was connected to, which had `ledger_id`, has been deleted since.
+pub(super) fn was_deleted(ledger_id: Option<u64>, reopened: &Result<Topic, TopicError>) -> bool {
+    ledger_id.is_some_and(|id| match reopened {
+        Ok(topic) => topic.ledger().id() != id,
+        Err(error) => *error == TopicError::Open(LedgerOpenError::NotFound),
+    })
+}
 
 /// Returns `true` if a client tries to open its topic again.
 pub(super) fn after_topic_error(error: &TopicError) -> bool {

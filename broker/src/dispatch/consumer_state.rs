@@ -23,7 +23,8 @@ pub(crate) struct ConsumerState {
     is_closed: AtomicBool,
     /// The status last passed to [`Consumer::active`]: 0 for none yet, 1 for inactive, 2 for active.
     notified_active: AtomicU8,
-    notified_end: AtomicBool,
+    /// The epoch in which the end of the topic was last reported, plus 1, or 0 if it has not been.
+    notified_end: AtomicU64,
     pub(crate) delivered: Counter,
     /// Number of callbacks that panicked.
     pub(crate) panics: Counter,
@@ -54,7 +55,7 @@ impl ConsumerState {
             completed_writes: AtomicU64::new(0),
             is_closed: AtomicBool::new(false),
             notified_active: AtomicU8::new(0),
-            notified_end: AtomicBool::new(false),
+            notified_end: AtomicU64::new(0),
             delivered: Counter::default(),
             panics: Counter::default(),
             permits: Counter::default(),
@@ -131,8 +132,15 @@ impl ConsumerState {
         }
     }
 
-    pub(crate) fn notify_end(&self) {
-        if !self.notified_end.swap(true, Ordering::Relaxed) {
+    /// Returns `true` if the end of the topic was last reported for the deliveries of `epoch`.
+    pub(crate) fn has_ended_in(&self, epoch: u64) -> bool {
+        self.notified_end.load(Ordering::Relaxed) == epoch.saturating_add(1)
+    }
+
+    /// Reports the end of the topic, once for each epoch.
+    pub(crate) fn notify_end(&self, epoch: u64) {
+        if !self.has_ended_in(epoch) {
+            self.notified_end.store(epoch.saturating_add(1), Ordering::Relaxed);
             self.call(Consumer::ended);
         }
     }

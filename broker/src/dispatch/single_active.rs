@@ -143,7 +143,7 @@ impl SingleActiveDispatcher {
                 if let Some(flow) = &self.active
                     && !reader.close_consumers_if_ledger_closed()
                 {
-                    flow.consumer.notify_end();
+                    flow.consumer.notify_end(flow.epoch);
                 }
                 Next::Idle
             }

@@ -79,7 +79,7 @@ pub(crate) struct DispatchState {
     pub(crate) subscription: String,
     pub(crate) cursor: ManagedCursor,
     pub(super) format: PayloadFormat,
-    pub(super) delivery_limits: Arc<DeliveryLimits>,
+    pub(crate) delivery_limits: Arc<DeliveryLimits>,
     /// The subscription's consumers and options. The lock is held only briefly.
     pub(crate) membership: Mutex<Membership>,
     pub(crate) executor: Arc<dyn Executor>,

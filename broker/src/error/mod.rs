@@ -260,8 +260,8 @@ impl Unanswered for SubscribeError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum AckError {
-    /// The consumer is closed. Its unacknowledged messages will be redelivered.
-    #[error("the consumer is closed; its unacknowledged messages will be redelivered")]
+    /// The consumer is closed or reconnecting. Its unacknowledged messages will be redelivered.
+    #[error("the consumer is closed or reconnecting; the message is redelivered if its subscription remains")]
     Closed,
     /// The message was received before a seek. It is redelivered if it is at or after the seek position.
     #[error("the message was received before a seek and can no longer be acknowledged")]

@@ -134,42 +134,41 @@ impl TopicPolicies {
 
     /// Returns the policies in the properties of `topic`.
     ///
-    /// Policies that cannot be decoded are replaced by ones that delete nothing.
+    /// If one cannot be decoded, it may have replaced a limit, so the limits that delete messages are lifted.
     pub(crate) fn stored(topic: &str, properties: &Properties) -> Self {
         let Some(text) = properties.get(POLICIES_PROPERTY) else { return Self::new() };
-        Self::decode(text).unwrap_or_else(|| {
-            tracing::warn!(
-                topic,
-                policies = text,
-                "cannot decode the topic's policies; retaining everything"
-            );
-            let unlimited = Self::new().retain_all().message_ttl(Duration::MAX);
-            unlimited.backlog_quota(u64::MAX, BacklogQuotaPolicy::HoldProducers)
-        })
+        let (mut policies, mut is_intact) = (Self::new(), true);
+        for pair in text.split_terminator(';') {
+            let decoded = policies.with_decoded(pair);
+            is_intact &= decoded.is_some();
+            policies = decoded.unwrap_or(policies);
+        }
+        if is_intact {
+            return policies;
+        }
+        tracing::warn!(topic, policies = text, "cannot decode the topic's policies; retaining everything");
+        let unlimited = policies.retain_all().message_ttl(Duration::MAX);
+        unlimited.backlog_quota(u64::MAX, BacklogQuotaPolicy::HoldProducers)
     }
 
-    fn decode(text: &str) -> Option<Self> {
+    fn with_decoded(self, pair: &str) -> Option<Self> {
         let duration = |text: &str| match text.parse().ok()? {
             u64::MAX => Some(Duration::MAX),
             millis => Some(Duration::from_millis(millis)),
         };
-        text.split_terminator(';').try_fold(Self::new(), |policies, pair| {
-            let (name, value) = pair.split_once('=')?;
-            Some(match (name, value.split_once(',')) {
-                ("retention", Some((time, bytes))) => {
-                    policies.retention(duration(time)?, bytes.parse().ok()?)
-                }
-                ("ttl", None) => policies.message_ttl(duration(value)?),
-                ("quota", Some((bytes, action))) => {
-                    let (policy, _) = QUOTA_POLICIES.iter().find(|(_, name)| *name == action)?;
-                    policies.backlog_quota(bytes.parse().ok()?, *policy)
-                }
-                ("deduplication", None) => policies.deduplication(value.parse().ok()?),
-                ("rate", Some((messages, bytes))) => {
-                    policies.publish_rate(messages.parse().ok()?, bytes.parse().ok()?)
-                }
-                _ => return None,
-            })
+        let (name, value) = pair.split_once('=')?;
+        Some(match (name, value.split_once(',')) {
+            ("retention", Some((time, bytes))) => self.retention(duration(time)?, bytes.parse().ok()?),
+            ("ttl", None) => self.message_ttl(duration(value)?),
+            ("quota", Some((bytes, action))) => {
+                let (policy, _) = QUOTA_POLICIES.iter().find(|(_, name)| *name == action)?;
+                self.backlog_quota(bytes.parse().ok()?, *policy)
+            }
+            ("deduplication", None) => self.deduplication(value.parse().ok()?),
+            ("rate", Some((messages, bytes))) => {
+                self.publish_rate(messages.parse().ok()?, bytes.parse().ok()?)
+            }
+            _ => return None,
         })
     }
 }
@@ -183,6 +182,10 @@ fn finite(duration: Duration) -> Option<Duration> {
 mod tests {
     use super::*;
 
+    fn decode(text: &str) -> TopicPolicies {
+        TopicPolicies::stored("orders", &Properties::from([(POLICIES_PROPERTY.to_owned(), text.to_owned())]))
+    }
+
     #[test]
     fn stored_form_is_stable() {
         let policies = TopicPolicies::new()
@@ -194,11 +197,10 @@ mod tests {
         let text = "retention=2000,18446744073709551615;ttl=18446744073709551615;quota=10,drop;\
                     deduplication=true;rate=3,0";
         assert_eq!(policies.encode(), text);
-        assert_eq!(TopicPolicies::decode(text), Some(policies));
-        assert_eq!(TopicPolicies::decode(&TopicPolicies::new().encode()), Some(TopicPolicies::new()));
+        assert_eq!(decode(text), policies);
+        assert_eq!(decode(&TopicPolicies::new().encode()), TopicPolicies::new());
         for (policy, name) in QUOTA_POLICIES {
-            let decoded = TopicPolicies::decode(&format!("quota=1,{name}"));
-            assert_eq!(decoded, Some(TopicPolicies::new().backlog_quota(1, policy)));
+            assert_eq!(decode(&format!("quota=1,{name}")), TopicPolicies::new().backlog_quota(1, policy));
         }
     }
 
@@ -209,8 +211,8 @@ mod tests {
             .backlog_quota(1, BacklogQuotaPolicy::DropOldest)
             .apply_to(&TopicOptions::default());
         for text in ["ttl", "ttl=soon", "retention=1", "quota=1,evict", "colour=red"] {
-            let properties = Properties::from([(POLICIES_PROPERTY.to_owned(), text.to_owned())]);
-            let options = TopicPolicies::stored("orders", &properties).apply_to(&defaults);
+            let options = decode(&format!("deduplication=true;{text}")).apply_to(&defaults);
+            assert!(options.deduplication.is_some());
             assert_eq!((options.ledger.retention_time, options.ledger.retention_bytes), (None, None));
             assert_eq!((options.message_ttl, options.backlog_quota), (None, None), "{text}");
         }

@@ -214,6 +214,12 @@ impl PublishLimiters {
         self.topic_rate.get().into_iter().chain(&self.broker_rate)
     }
 
+    /// Removes the topic's rate limit and the broker's.
+    #[cfg(not(any(loom, shuttle)))]
+    pub(crate) fn lift_rates(&self) {
+        self.rates().for_each(|limiter| limiter.set_rate(PublishRate::default()));
+    }
+
     /// Sets the topic's own rate limit. Calls must not overlap.
     pub(crate) fn set_topic_rate(&self, rate: PublishRate, clock: &Arc<dyn Clock>, timers: &Arc<dyn Timers>) {
         if let Some(limiter) = self.topic_rate.get() {

@@ -47,7 +47,7 @@ pub(crate) struct PublishCounters {
 ///
 /// It has no reference to the topic's subscriptions, so a producer does not keep them alive.
 pub(crate) struct Publisher {
-    pub(super) ledger: Arc<ManagedLedger<PendingPublish>>,
+    pub(crate) ledger: Arc<ManagedLedger<PendingPublish>>,
     pub(super) clock: Arc<dyn Clock>,
     pub(crate) options: Arc<TopicOptions>,
     /// The configured message size limit, capped at what storage accepts.
@@ -61,8 +61,6 @@ pub(crate) struct Publisher {
     pub(crate) quota: OnceLock<Box<QuotaEnforcer>>,
     pub(crate) registry: Mutex<ProducerRegistry>,
     pub(super) producers: ProducerTable,
-    /// The ledger ID that was reserved when the topic was opened. It makes generated producer names unique.
-    open_id: u64,
     pub(crate) counters: PublishCounters,
 }
 
@@ -79,7 +77,6 @@ impl Publisher {
         Self {
             max_message_bytes: options.max_message_bytes.min(ledger.max_entry_bytes()).min(u32::MAX as usize),
             registry: Mutex::new(ProducerRegistry::new(&ledger)),
-            open_id: ledger.epoch() - 1,
             counters: PublishCounters::default(),
             dedup: dedup.map(Box::new),
             sources: OnceLock::new(),
@@ -205,7 +202,8 @@ impl Publisher {
     ) -> Result<Producer, ProducerError> {
         let name = request.options.name.clone().unwrap_or_else(|| {
             registry.generated_names += 1;
-            generated_name(this.open_id, registry.generated_names)
+            // The ledger ID that was reserved when the topic was opened makes the name unique.
+            generated_name(this.ledger.epoch() - 1, registry.generated_names)
         });
         let sequences = match &this.dedup {
             Some(dedup) => Some(dedup.sequences(&name).ok_or(ProducerError::TooMany)?),
@@ -374,6 +372,13 @@ impl Publisher {
         }
         deferred.run(self.ledger.name());
         reason
+    }
+
+    /// Returns `true` if a producer is connected, or is waiting to be admitted.
+    pub(crate) fn has_producers(&self) -> bool {
+        self.remove_dead_requests(|_| true);
+        let registry = self.registry.lock();
+        registry.live() > 0 || !registry.waiting.is_empty()
     }
 
     pub(crate) fn topic_epoch(&self) -> u64 {

@@ -81,6 +81,12 @@ impl Publisher {
         over_quota(&self.ledger, self.backlog_quota()) == Some(BacklogQuotaPolicy::HoldProducers)
     }
 
+    /// Returns `true` if new producers must wait or are rejected because a subscription exceeds the quota.
+    pub(crate) fn is_blocked_by_quota(&self) -> bool {
+        over_quota(&self.ledger, self.backlog_quota())
+            .is_some_and(|policy| policy != BacklogQuotaPolicy::DropOldest)
+    }
+
     /// Counts newly stored bytes, and applies the quota's policy if a subscription now exceeds it.
     pub(super) fn charge_quota(this: &Arc<Self>, enforcer: &QuotaEnforcer, bytes: u64) {
         let mut state = enforcer.state.lock();

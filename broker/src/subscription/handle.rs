@@ -172,6 +172,11 @@ impl ConsumerHandle {
         self.consumer.is_shared
     }
 
+    /// Returns `true` if the end of the topic was last reported for the deliveries of `epoch`.
+    pub(crate) fn has_ended_in(&self, epoch: u64) -> bool {
+        self.consumer.has_ended_in(epoch)
+    }
+
     /// Closes the consumer, as dropping the handle does. Its unacknowledged messages will be redelivered.
     pub fn close(&self) {
         self.subscription.0.remove_consumer(&self.consumer, None);

@@ -8,7 +8,7 @@ use std::fmt;
 
 use folio_ledger::{CursorError, Done, ManagedCursor, PersistStatus, Position};
 use folio_sync::unwind::contained;
-use folio_sync::{Arc, arc_dyn};
+use folio_sync::{Arc, Counter, arc_dyn};
 use folio_turn::Turn;
 
 use crate::consumer::Consumer;
@@ -28,6 +28,8 @@ pub(crate) struct Inner {
     pub(crate) state: Arc<DispatchState>,
     turn: Turn<Dispatcher>,
     notifier: Arc<Notifier>,
+    /// Number of seeks since the subscription was opened.
+    pub(crate) seeks: Counter,
 }
 
 /// A subscription, which delivers a topic's messages to its consumers and tracks their acknowledgements.
@@ -54,7 +56,7 @@ impl Subscription {
             Turn::builder(Dispatcher::new(Arc::clone(&state), options)).yield_to(Arc::clone(&executor));
         notifier.attach(turn.clone(), executor);
         subscription_event!(info, state, durable = options.is_durable, "subscription opened");
-        Self(StdArc::new(Inner { state, turn, notifier }), None)
+        Self(StdArc::new(Inner { state, turn, notifier, seeks: Counter::default() }), None)
     }
 
     /// Creates a handle to an existing subscription, without requesting any options.
@@ -289,6 +291,7 @@ impl Inner {
                 _ => SubscribeError::Moving,
             }));
         };
+        self.seeks.add(1);
         let subscription = StdArc::clone(self);
         let on_reset = Done::new(move |result: Result<(), _>| {
             let mut membership = subscription.state.membership.lock();

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use folio_ledger::{CursorError, Done};
+use folio_ledger::{CursorError, Done, Position};
 use folio_sync::Arc;
 
 use super::TopicState;
@@ -47,7 +47,12 @@ impl TopicState {
     /// Returns `true` if nothing uses the topic, and it has no messages that closing it would discard early.
     pub(crate) fn is_idle(&self) -> bool {
         let has_remotes = self.remotes.get().is_some_and(|remotes| !remotes.statuses().is_empty());
-        if has_remotes || self.publisher.registry.lock().is_in_use() || self.has_readers() {
+        let withholds_entries = *self.delivery_limits.max_position.lock() != Position::LATEST;
+        if has_remotes
+            || withholds_entries
+            || self.publisher.registry.lock().is_in_use()
+            || self.has_readers()
+        {
             return false;
         }
         // Such messages stay available to a first subscription until their ledger is closed.

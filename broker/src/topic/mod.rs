@@ -294,7 +294,7 @@ impl TopicState {
 
     /// Returns `true` if the topic has any producers or consumers.
     pub(crate) fn is_in_use(&self) -> bool {
-        self.publisher.registry.lock().live() > 0 || self.has_consumers()
+        self.publisher.has_producers() || self.has_consumers()
     }
 }
 

@@ -104,6 +104,28 @@ impl Topic {
         TopicState::subscription(this, name, (Some((options, start)), done));
     }
 
+    /// [Subscribes](Self::subscribe) to a durable subscription, but fails if it no longer exists.
+    pub(crate) fn resubscribe(
+        &self,
+        name: &str,
+        options: SubscriptionOptions,
+        done: Done<Subscription, SubscribeError>,
+    ) {
+        let on_opened = Done::new(move |opened: Result<Subscription, _>| {
+            done.complete(match opened {
+                Err(SubscribeError::Cursor(CursorError::NotFound | CursorError::Deleted)) => {
+                    Err(SubscribeError::Closed(CloseReason::Deleted))
+                }
+                opened => opened.and_then(|subscription| subscription.with_options(Some(options))),
+            });
+        });
+        let close_reason = self.0.subscriptions.lock().close_reason;
+        match close_reason {
+            Some(reason) => on_opened.complete(Err(SubscribeError::Closed(reason))),
+            None => TopicState::subscription(&self.0, name, (None, on_opened)),
+        }
+    }
+
     /// Completes `done` with the position of the first message published at or after `publish_time_ms`.
     ///
     /// If there is none, that is the position after the last message. The search is that of
@@ -212,6 +234,7 @@ impl Topic {
     /// Withholds the entries after `position` from all subscriptions and remotes until the limit is raised.
     ///
     /// This can hide entries that are not committed yet, for example. [`Position::LATEST`] removes the limit.
+    /// The limit is not stored, so it ends when the topic is unloaded. A topic with a limit is never idle.
     pub fn set_max_read_position(&self, position: Position) {
         *self.0.delivery_limits.max_position.lock() = position;
         let open = self.0.subscriptions.lock().all_open();

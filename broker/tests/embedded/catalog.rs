@@ -3,7 +3,7 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use folio_broker::{ErrorKind, PayloadFormat, Published, TopicOptions, TopicPolicies};
+use folio_broker::{ErrorKind, PayloadFormat, Position, Published, TopicOptions, TopicPolicies};
 
 use crate::helpers::{HOUR, MINUTE, SECOND, broker, payloads};
 use crate::support::house::{House, ask};
@@ -221,4 +221,31 @@ fn a_broker_on_shared_stores_opens_and_unloads_nothing_by_itself() {
     next.pass(HOUR, MINUTE);
     assert_eq!(next.broker.open_topics(), ["other"]);
     house.send(&house.producer(), "not fenced");
+}
+
+#[test]
+fn a_consumer_that_is_reconnecting_does_not_recreate_what_was_deleted() {
+    for deletes_topic in [false, true] {
+        let house = broker();
+        let mut consumer = house.consumer();
+        house.ok(consumer.seek(Position::EARLIEST));
+        assert!(consumer.subscription().is_none(), "it is backing off");
+        if deletes_topic {
+            house.ok(house.broker.force_delete_topic("orders"));
+        } else {
+            house.ok(house.broker.force_unsubscribe("orders", "billing"));
+        }
+        house.wait(SECOND);
+        assert_eq!(house.done(consumer.next()).unwrap().unwrap_err().kind(), ErrorKind::Closed);
+        assert_eq!(house.ok(house.broker.topics()).is_empty(), deletes_topic);
+        assert_eq!(house.topic().subscriptions(), []);
+    }
+}
+
+#[test]
+fn a_topic_that_withholds_entries_is_not_unloaded() {
+    let house = broker();
+    house.topic().set_max_read_position(Position::EARLIEST);
+    house.pass(HOUR, MINUTE);
+    assert_eq!(house.broker.open_topics(), ["orders"]);
 }

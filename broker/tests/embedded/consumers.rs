@@ -11,7 +11,7 @@ use folio_ledger::storage::StoreError;
 
 use crate::helpers::{MINUTE, SECOND, broker};
 use crate::support::clients::Alarm;
-use crate::support::house::{House, ask};
+use crate::support::house::House;
 
 #[test]
 fn a_default_consumer_prefetches_a_bounded_number_of_bytes() {
@@ -112,19 +112,15 @@ fn a_retryable_read_failure_is_reported_only_if_it_lasts() {
 
 #[test]
 fn a_message_of_another_subscription_is_not_acknowledged() {
-    let (house, elsewhere) = (broker(), broker());
+    let house = broker();
     let own = house.consumer();
-    let others = [
-        (&house, house.ok(house.broker.consumer("other", "billing"))),
-        (&house, house.ok(house.broker.consumer("orders", "audit"))),
-        (&elsewhere, elsewhere.consumer()),
-    ];
+    let others = [("other", "billing"), ("orders", "audit")];
+    let others = others.map(|(topic, subscription)| house.ok(house.broker.consumer(topic, subscription)));
     house.send(&house.producer(), "own");
     house.send(&house.ok(house.broker.producer("other")), "other");
-    elsewhere.send(&elsewhere.producer(), "elsewhere");
     let message = house.ok(own.receive());
-    for (its_house, other) in &others {
-        let foreign = its_house.ok(other.receive());
+    for other in &others {
+        let foreign = house.ok(other.receive());
         assert_eq!(own.acknowledge(&foreign), Err(AckError::OtherSubscription));
         assert_eq!(own.acknowledge_up_to(&foreign), Err(AckError::OtherSubscription));
         own.negative_acknowledge_after(&foreign, SECOND);
@@ -145,8 +141,7 @@ fn the_stream_ends_without_an_error_when_it_is_stopped_or_the_topic_ends() {
     house.send(&house.producer(), "last");
     stopped.stop();
     assert!(house.done(stopped.next()).is_none());
-    let topic = house.topic();
-    let _terminated = ask(|done| topic.terminate(done));
+    house.ok(house.broker.terminate_topic("orders"));
     assert_eq!(house.done(consumer.next()).unwrap().unwrap().payload, "last");
     assert!(house.done(consumer.next()).is_none());
     assert_eq!(house.error_kind(house.broker.producer("orders")), ErrorKind::Terminated);
@@ -197,4 +192,21 @@ fn receive_timeout_waits_for_the_whole_time() {
         house.wait(SECOND);
     }
     assert!(matches!(house.poll(receive), Poll::Ready(Ok(None))));
+}
+
+#[test]
+fn a_consumer_that_joins_after_a_seek_refuses_only_earlier_messages() {
+    let house = broker();
+    let builder = house.broker.consumer("orders", "billing").shared();
+    let first = house.ok(builder.clone());
+    let position = house.send(&house.producer(), "hello");
+    let before = house.ok(first.receive());
+    house.ok(first.seek(position));
+    house.wait(SECOND);
+    let (after, second) = (house.ok(first.receive()), house.ok(builder));
+    assert_eq!(second.acknowledge(&before), Err(AckError::Moved));
+    house.ok(house.broker.unload_topic("orders"));
+    assert_eq!(first.acknowledge(&before), Err(AckError::Moved));
+    house.ok(second.joined());
+    assert_eq!((second.acknowledge(&after), house.ok(second.backlog())), (Ok(()), 0));
 }

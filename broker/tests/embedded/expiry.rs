@@ -106,3 +106,20 @@ fn the_ttl_does_not_hide_retained_messages_from_a_reader() {
     house.pass(HOUR, MINUTE);
     assert_eq!(house.drain(&house.ok(house.broker.reader("orders"))), ["retained"]);
 }
+
+#[test]
+fn prefetched_messages_expire_and_are_counted_once() {
+    for has_maintenance_run in [false, true] {
+        let house = House::built(ten_minutes());
+        let (consumer, producer) = (house.consumer(), house.producer());
+        house.send_numbers(&producer, 0..1_500);
+        house.run();
+        house.jump(HOUR);
+        if has_maintenance_run {
+            house.wait(MINUTE);
+        }
+        house.send(&producer, "fresh");
+        assert_eq!(house.drain(&consumer), ["fresh"]);
+        assert_eq!(consumer.subscription().unwrap().statistics().expired, 1_500);
+    }
+}

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use folio_broker::client::{Consumer, ConsumerSettings, Producer, ReceiveError};
 use folio_broker::{
-    Broker, BrokerOptions, BrokerParts, CacheOptions, Error, ErrorKind, Position, SubscriptionType,
+    AckError, Broker, BrokerOptions, BrokerParts, CacheOptions, Error, ErrorKind, Position, SubscriptionType,
     TopicError, TopicPolicies, wait,
 };
 use folio_executor::OrderedExecutor;
@@ -161,4 +161,45 @@ fn positions_are_parsed_from_their_text() {
         let error = text.parse::<Position>().unwrap_err().to_string();
         assert!(error.starts_with(&format!("invalid position {text:?}: expected `ledger:entry`")), "{error}");
     }
+}
+
+#[test]
+fn a_message_can_be_acknowledged_after_a_restart_but_not_on_another_store() -> Result<(), Error> {
+    let directories = [TempDir::new("embedded"), TempDir::new("embedded")];
+    let receive = |broker: &Broker| {
+        let consumer = wait(broker.consumer("orders", "billing"))?;
+        wait(wait(broker.producer("orders"))?.message("hello").send())?;
+        Ok::<_, Error>((wait(consumer.receive())?, consumer))
+    };
+    let brokers = [
+        Broker::open(directories[0].path())?,
+        Broker::open(directories[1].path())?,
+        Broker::in_memory()?,
+        Broker::in_memory()?,
+    ];
+    let received = brokers.iter().map(receive).collect::<Result<Vec<_>, _>>()?;
+    for pair in received.windows(2) {
+        assert_eq!(pair[0].1.acknowledge(&pair[1].0), Err(AckError::OtherSubscription));
+    }
+    brokers.iter().try_for_each(|broker| wait(broker.close()))?;
+
+    let broker = Broker::open(directories[0].path())?;
+    let consumer = wait(broker.consumer("orders", "billing"))?;
+    consumer.acknowledge(&received[0].0)?;
+    assert_eq!(wait(consumer.backlog())?, 0);
+    wait(broker.close())
+}
+
+#[test]
+fn an_in_memory_broker_frees_acknowledged_messages_promptly() -> Result<(), Error> {
+    let broker = Broker::in_memory()?;
+    let (consumer, producer) =
+        (wait(broker.consumer("orders", "billing"))?, wait(broker.producer("orders"))?);
+    for _ in 0..20 {
+        wait(producer.message(vec![7; 1 << 20]).send())?;
+        consumer.acknowledge(&wait(consumer.receive())?)?;
+    }
+    let topic = wait(broker.existing_topic("orders"))?;
+    wait_until("the messages are freed", || topic.ledger().statistics().bytes < 16 << 20);
+    Ok(())
 }

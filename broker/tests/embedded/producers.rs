@@ -4,9 +4,11 @@ use std::pin::pin;
 use std::time::UNIX_EPOCH;
 
 use folio_broker::client::SendError;
-use folio_broker::{ErrorKind, PayloadFormat, PublishError, TopicError, TopicOptions};
+use folio_broker::{
+    ErrorKind, PayloadFormat, PublishError, Published, TopicError, TopicOptions, TopicPolicies,
+};
 
-use crate::helpers::{SECOND, broker};
+use crate::helpers::{SECOND, broker, payloads};
 use crate::support::house::House;
 
 fn small_messages() -> House {
@@ -127,4 +129,57 @@ fn a_producer_over_the_topics_limit_is_refused_at_once() {
     let house = House::built(TopicOptions { max_producers: 1, ..TopicOptions::default() });
     let _first = house.producer();
     assert_eq!(house.error_kind(house.broker.producer("orders")), ErrorKind::LimitExceeded);
+}
+
+#[test]
+fn messages_with_the_same_sequence_id_get_their_own_results() {
+    let house = small_messages();
+    house.ok(house.broker.set_policies("orders", TopicPolicies::new().deduplication(true)));
+    let (consumer, producer) = (house.consumer(), house.producer());
+    let messages = [(10, "a".to_owned()), (10, "b".to_owned()), (11, "c".to_owned()), (11, "d".repeat(200))];
+    let receipts =
+        messages.map(|(id, payload)| house.ok(producer.message(payload).sequence_id(id).enqueue()));
+    let results = receipts.map(|receipt| house.done(receipt).map_err(|error| error.kind()));
+    let stored = house.available(&consumer);
+    assert_eq!(payloads(&stored), ["a", "c"]);
+    let [a, c] = [0, 1].map(|index| Ok(Published::At(stored[index].position)));
+    assert_eq!(results, [a, Ok(Published::Duplicate), c, Err(ErrorKind::InvalidInput)]);
+}
+
+#[test]
+fn a_rejected_sequence_id_does_not_affect_later_messages() {
+    let house = broker();
+    house.ok(house.broker.set_policies("orders", TopicPolicies::new().deduplication(true)));
+    let producer = house.producer();
+    assert_eq!(
+        house.error_kind(producer.message("last").sequence_id(u64::MAX).send()),
+        ErrorKind::InvalidInput
+    );
+    house.send(&producer, "automatic");
+}
+
+#[test]
+fn flush_reports_only_the_errors_that_no_receipt_has_returned() {
+    let house = small_messages();
+    let producer = house.producer();
+    house.error(producer.message(vec![0; 200]).send());
+    assert_eq!(house.done(producer.flush()), Ok(()));
+    for _ in 0..3 {
+        house.ok(producer.message(vec![0; 200]).enqueue());
+        house.error(producer.message(vec![0; 200]).send());
+    }
+    assert!(is_too_large(&house.done(producer.flush())));
+    house.ok(producer.close());
+}
+
+#[test]
+fn close_does_not_wait_for_the_publish_rate() {
+    let house = broker();
+    house.ok(house.broker.set_policies("orders", TopicPolicies::new().publish_rate(1, 0)));
+    let (topic, producer) = (house.topic(), house.producer());
+    for _ in 0..100 {
+        house.ok(producer.message("queued").enqueue());
+    }
+    house.ok(house.broker.close());
+    assert_eq!(topic.statistics().messages, 100);
 }

@@ -87,7 +87,7 @@ fn a_producer_that_gives_up_names_the_quota() {
     let mut closing = pin!(house.broker.close());
     assert!(house.poll(closing.as_mut()).is_pending());
     house.wait(SECOND);
-    house.ok(closing);
+    assert_eq!(house.error_kind(closing), ErrorKind::LimitExceeded, "a queued message was not stored");
     assert_eq!(house.done(built.flush()), Err(SendError::Closed(CloseReason::Quota)));
 }
 
@@ -108,4 +108,80 @@ fn a_quota_reaches_an_open_topic_and_lifting_it_releases_the_producers() {
     house.ok(house.broker.set_policies("orders", TopicPolicies::new()));
     house.ok(producer.flush());
     assert_eq!(house.topic().statistics().messages, 1_001);
+}
+
+#[test]
+fn the_quota_holds_when_consumed_messages_had_other_sizes() {
+    let large = Bytes::from(vec![7; 200_000]);
+    for policy in [BacklogQuotaPolicy::HoldProducers, BacklogQuotaPolicy::DropOldest] {
+        let house = with_quota(policy);
+        let (consumer, producer, topic) = (house.consumer(), house.producer(), house.topic());
+        for _ in 0..10 {
+            house.send_numbers(&producer, 0..1_000);
+            house.drain(&consumer);
+        }
+        drop(consumer);
+        for _ in 0..50 {
+            let _stored = house.poll(pin!(producer.message(large.clone()).send()));
+        }
+        house.run();
+        assert!(
+            (5..=6).contains(&topic.subscriptions()[0].backlog),
+            "{policy:?}: {:?}",
+            topic.subscriptions()
+        );
+    }
+
+    let house = with_quota(BacklogQuotaPolicy::HoldProducers);
+    let (consumer, producer) = (house.consumer(), house.producer());
+    for _ in 0..50 {
+        house.send(&producer, large.clone());
+        house.drain(&consumer);
+    }
+    house.send_numbers(&producer, 0..100);
+    house.wait(MINUTE);
+    house.send(&producer, "the backlog is small");
+}
+
+#[test]
+fn a_held_producer_counts_as_in_use_until_it_is_dropped_and_times_out() {
+    let house = with_quota(BacklogQuotaPolicy::HoldProducers);
+    let producer = house.producer();
+    fill(&house, &producer);
+    let receipt = house.ok(producer.message("held").enqueue());
+    assert_eq!(house.error_kind(house.broker.delete_topic("orders")), ErrorKind::InUse);
+    drop(producer);
+    house.pass(31 * SECOND, SECOND);
+    assert_eq!(house.error_kind(receipt), ErrorKind::LimitExceeded);
+    house.ok(house.broker.delete_topic("orders"));
+}
+
+#[test]
+fn a_producer_that_is_backing_off_does_not_recreate_a_deleted_topic() {
+    for is_recreated in [false, true] {
+        let house = with_quota(BacklogQuotaPolicy::RefuseProducers);
+        let producer = house.producer();
+        fill(&house, &producer);
+        house.ok(house.broker.force_delete_topic("orders"));
+        if is_recreated {
+            house.ok(house.broker.create_topic("orders"));
+        }
+        house.pass(5 * SECOND, SECOND);
+        assert_eq!(house.done(producer.flush()), Err(SendError::Closed(CloseReason::Deleted)));
+        assert_eq!(house.ok(house.broker.topics()).len(), usize::from(is_recreated));
+    }
+}
+
+#[test]
+fn a_refused_producer_stops_only_if_a_message_times_out() {
+    let house = with_quota(BacklogQuotaPolicy::RefuseProducers);
+    let (idle, sending) = (house.producer(), house.producer());
+    fill(&house, &sending);
+    house.pass(2 * MINUTE, SECOND);
+    house.drain(&house.consumer());
+    house.wait(SECOND);
+    house.send(&idle, "hello");
+    let error = house.error(sending.message("hello").send());
+    assert_eq!((error.kind(), error.is_retryable()), (ErrorKind::Closed, false));
+    assert!(error.to_string().contains("create a new one") && error.to_string().contains("quota"), "{error}");
 }

@@ -2,11 +2,13 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use folio_broker::client::Received;
+use folio_broker::client::{Consumer, Received};
 use folio_broker::{BacklogQuotaPolicy, SubscriptionType, TopicPolicies};
 
 use crate::helpers::{HOUR, MINUTE, SECOND, broker, payloads};
 use crate::support::house::{ask, producer, send};
+
+type Interruption<'a> = &'a dyn Fn(&Consumer, &Received);
 
 fn counts(messages: &[Received]) -> Vec<u32> {
     messages.iter().map(|message| message.redeliveries).collect()
@@ -152,19 +154,80 @@ fn a_dead_letter_that_cannot_be_stored_goes_to_the_application() {
 }
 
 #[test]
-fn a_dead_letter_is_acknowledged_only_once_it_is_stored() {
+fn a_dead_letter_topic_over_its_quota_does_not_stall_the_consumer() {
     let house = broker();
     let letters = house.ok(house.broker.consumer("dead", "audit"));
     house.send(&house.ok(house.broker.producer("dead")), "earlier");
-    house.ok(house
-        .broker
-        .set_policies("dead", TopicPolicies::new().backlog_quota(1, BacklogQuotaPolicy::HoldProducers)));
+    let quota = TopicPolicies::new().backlog_quota(1, BacklogQuotaPolicy::HoldProducers);
+    house.ok(house.broker.set_policies("dead", quota));
     let consumer = house.ok(house.broker.consumer("orders", "billing").shared().dead_letter_to("dead", 0));
     house.send(&house.producer(), "poison");
     consumer.negative_acknowledge_after(&house.ok(consumer.receive()), SECOND);
-    house.pass(MINUTE, SECOND);
-    assert_eq!((house.available(&consumer).len(), house.ok(consumer.backlog())), (0, 1));
+    house.wait(SECOND);
+    let again = house.ok(consumer.receive());
     assert_eq!(house.drain(&letters), ["earlier"]);
+    consumer.negative_acknowledge_after(&again, SECOND);
     house.wait(SECOND);
     assert_eq!((house.drain(&letters), house.ok(consumer.backlog())), (vec!["poison".to_owned()], 0));
+}
+
+#[test]
+fn redelivering_everything_makes_no_dead_letters_of_prefetched_messages() {
+    let house = broker();
+    let consumer = house.ok(house.broker.consumer("orders", "billing").shared().dead_letter(0));
+    house.send_numbers(&house.producer(), 0..4);
+    consumer.acknowledge(&house.ok(consumer.receive())).unwrap();
+    house.ok(consumer.receive());
+    consumer.redeliver();
+    assert_eq!(house.drain(&consumer), ["2", "3"]);
+    assert_eq!(house.drain(&house.ok(house.broker.consumer("orders-billing-DLQ", "billing"))), ["1"]);
+}
+
+#[test]
+fn a_terminated_topic_ends_only_after_its_redeliveries() {
+    let house = broker();
+    let builder = house.broker.consumer("orders", "billing").queue_size(4).ack_timeout(MINUTE);
+    let (mut consumer, topic) = (house.ok(builder), house.topic());
+    house.send_numbers(&house.producer(), 0..3);
+    let _terminated = ask(|done| topic.terminate(done));
+    house.run();
+    let interruptions: [Interruption<'_>; 4] = [
+        &|consumer, message| consumer.negative_acknowledge_after(message, SECOND),
+        &|consumer, _| consumer.redeliver(),
+        &|_, _| house.wait(MINUTE),
+        &|_, _| house.unload(),
+    ];
+    let mut messages = house.available(&consumer);
+    for interrupt in interruptions {
+        interrupt(&consumer, &messages[0]);
+        house.wait(SECOND);
+        messages = house.available(&consumer);
+        assert_eq!(payloads(&messages), ["0", "1", "2"]);
+    }
+    consumer.acknowledge_up_to(&messages[2]).unwrap();
+    assert!(house.done(consumer.next()).is_none());
+}
+
+#[test]
+fn a_dropped_consumer_cancels_its_redelivery_timers() {
+    let house = broker();
+    house.send(&house.producer(), "hello");
+    drop(house.consumer());
+    house.wait(MINUTE);
+    let before = house.timers.pending();
+    let consumer = house.ok(house.broker.consumer("orders", "billing").ack_timeout(2 * HOUR));
+    consumer.negative_acknowledge_after(&house.ok(consumer.receive()), HOUR);
+    drop(consumer);
+    house.wait(MINUTE);
+    assert_eq!(house.timers.pending(), before);
+}
+
+#[test]
+fn a_message_at_the_size_limit_becomes_a_dead_letter() {
+    let house = broker();
+    let consumer = house.ok(house.broker.consumer("orders", "billing").shared().dead_letter_to("dead", 0));
+    house.send(&house.producer(), vec![7; (5 << 20) - 60]);
+    consumer.negative_acknowledge_after(&house.ok(consumer.receive()), SECOND);
+    house.wait(SECOND);
+    assert_eq!((house.available(&consumer).len(), house.stored_entries("dead")), (0, 1));
 }

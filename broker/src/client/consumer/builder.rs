@@ -4,7 +4,7 @@ use std::future::Future;
 use std::pin::Pin;
 use std::time::Duration;
 
-use folio_ledger::{MAX_NAME_BYTES, Position};
+use folio_ledger::{MAX_CURSOR_NAME_BYTES, MAX_NAME_BYTES, Position};
 
 use super::Consumer;
 use super::settings::{ConsumerConfig, ConsumerSettings, DeadLetterPolicy, StartAt};
@@ -203,6 +203,9 @@ impl ConsumerBuilder {
         if *is_reader && (!is_plain || ack_timeout.is_some() || dead_letter.is_some()) {
             return Err(InvalidSetting::Reader);
         }
+        if options.is_durable && !(1..=MAX_CURSOR_NAME_BYTES).contains(&self.subscription.len()) {
+            return Err(InvalidSetting::Name(self.subscription.len()));
+        }
         if ack_timeout.is_some_and(|timeout| timeout.is_zero()) {
             return Err(InvalidSetting::AckTimeout);
         }
@@ -222,6 +225,8 @@ impl ConsumerBuilder {
 
 #[derive(Debug, thiserror::Error)]
 enum InvalidSetting {
+    #[error("the subscription's name must be 1 to {MAX_CURSOR_NAME_BYTES} bytes long, got {0}")]
+    Name(usize),
     #[error(
         "a reader cannot have a subscription type, an ack timeout or a dead-letter topic; use a consumer"
     )]

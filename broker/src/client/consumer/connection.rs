@@ -8,7 +8,7 @@ use folio_sync::time::Instant;
 use folio_sync::unwind::contained;
 use folio_sync::{Arc, Job, RejectReason};
 
-use super::message::{Received, Unpacker};
+use super::message::{Origin, Received};
 use super::queue::{ConsumerInner, ReceiverQueue};
 use super::settings::{ReceiveError, StartAt};
 use crate::client::reconnect;
@@ -26,13 +26,26 @@ const SUBSCRIBE_FAILURE_GRACE: Duration = Duration::from_secs(30);
 /// How often a waiting consumer checks that an executor which the application owns is still running.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The number of low bits of a [generation](Origin::generation) that count seeks. The rest is the epoch.
+const SEEK_BITS: u32 = 24;
+
+#[derive(Clone, Copy)]
+struct Target {
+    subscription_id: u64,
+    /// The ID and the epoch of the topic's managed ledger.
+    ledger_id: u64,
+    epoch: u64,
+}
+
 /// The state of the consumer's connection to its subscription.
 pub(super) struct Link {
     /// Incremented on every subscribe attempt and close, so that deliveries to an earlier connection are
     /// ignored.
     pub(super) connection_id: u64,
-    /// Identifies the broker, topic and subscription. `None` until the consumer has first attached.
-    pub(super) subscription_id: Option<u64>,
+    /// The subscription and the topic instance that the consumer last found. `None` until it first has.
+    target: Option<Target>,
+    /// The [generation](Origin::generation) after the last known seek. Older messages cannot be acknowledged.
+    pub(super) seek_generation: u64,
     /// When the current run of failed reads or subscribe attempts began.
     pub(super) failing_since: Option<Instant>,
     backoff: Backoff,
@@ -42,6 +55,8 @@ pub(super) struct Link {
     resume_from: Option<(Position, Option<Vec<u64>>)>,
     /// The position and batch part of the last message that a reader returned since any seek.
     last_read: Option<(Position, Option<(u32, u32)>)>,
+    /// Whether a terminated topic's last message has been delivered since the queue was last cleared.
+    pub(super) has_reached_end: bool,
     is_watching: bool,
 }
 
@@ -49,18 +64,26 @@ impl Default for Link {
     fn default() -> Self {
         Self {
             connection_id: 0,
-            subscription_id: None,
+            target: None,
+            seek_generation: 0,
             failing_since: None,
             backoff: Backoff::new(Duration::from_millis(10), Duration::from_secs(1)),
             non_durable: None,
             resume_from: None,
             last_read: None,
+            has_reached_end: false,
             is_watching: false,
         }
     }
 }
 
 impl Link {
+    /// Returns `true` if `message` is known to come from another subscription.
+    #[inline]
+    pub(super) fn is_foreign(&self, message: &Received) -> bool {
+        self.target.is_some_and(|target| target.subscription_id != message.source.origin.subscription_id)
+    }
+
     /// Returns `true` if the caller must call [`ConsumerInner::watch_executor`].
     pub(super) fn start_watch(&mut self) -> bool {
         !std::mem::replace(&mut self.is_watching, true)
@@ -79,70 +102,84 @@ impl ReceiverQueue {
 struct DeliveryListener {
     inner: StdArc<ConsumerInner>,
     connection_id: u64,
-    unpacker: Unpacker,
+    origin: Origin,
 }
 
 impl ConsumerInner {
     pub(super) fn subscribe(this: &StdArc<Self>) {
         let queue = this.queue.lock();
-        let held = queue.link.non_durable.clone().zip(queue.link.subscription_id);
+        let (held, known) = (queue.link.non_durable.clone(), queue.link.target);
         drop(queue);
-        if let Some((subscription, subscription_id)) = held {
-            return Self::attach(this, Ok(subscription), subscription_id);
+        if let Some((subscription, target)) = held.zip(known) {
+            return Self::attach(this, Ok(subscription), target);
         }
         let inner = StdArc::clone(this);
         let on_topic = move |topic: Result<Topic, TopicError>| match topic {
-            Ok(topic) => Self::find_start(inner, topic),
+            _ if reconnect::was_deleted(known.map(|target| target.ledger_id), &topic) => {
+                inner.close_with_error(ReceiveError::Closed(CloseReason::Deleted));
+            }
+            Ok(topic) => Self::open_subscription(&inner, &topic, known.is_some()),
             Err(error) if reconnect::after_topic_error(&error) => {
                 Self::retry(&inner, ReceiveError::Topic(error));
             }
             Err(error) => inner.close_with_error(ReceiveError::Topic(error)),
         };
-        this.broker.topic(&this.topic, Done::new(on_topic));
+        this.broker.get_topic(
+            &this.topic,
+            known.is_none() && this.broker.creates_topics(),
+            Done::new(on_topic),
+        );
     }
 
-    /// Determines where the subscription starts if it is new, then opens it.
-    fn find_start(this: StdArc<Self>, topic: Topic) {
-        let queue = this.queue.lock();
-        let start = match (&queue.link.resume_from, this.config.start) {
-            (Some((position, _)), _) => StartAt::Position(*position),
-            (None, Some(start)) if queue.link.subscription_id.is_none() => start,
-            (None, _) => StartAt::Position(this.config.settings.subscription.start.position()),
-        };
-        drop(queue);
-        let mut hasher = DefaultHasher::new();
-        (this.broker.instance_id(), topic.ledger().id(), &this.subscription).hash(&mut hasher);
-        let (subscription_id, searched) = (hasher.finish(), topic.clone());
-        let on_start = Done::new(move |start: Result<Position, SubscribeError>| match start {
-            Ok(start) => {
-                let inner = StdArc::clone(&this);
-                let done = Done::new(move |opened| Self::attach(&inner, opened, subscription_id));
-                topic.subscribe_at(&this.subscription, this.config.settings.subscription, start, done);
+    /// Opens the subscription. A durable one that `has_existed` is not created again.
+    fn open_subscription(this: &StdArc<Self>, topic: &Topic, has_existed: bool) {
+        let (ledger_id, epoch, mut hasher) =
+            (topic.ledger().id(), topic.ledger().epoch(), DefaultHasher::new());
+        (this.broker.store_id(), &this.topic, ledger_id, &this.subscription).hash(&mut hasher);
+        let (inner, target) =
+            (StdArc::clone(this), Target { subscription_id: hasher.finish(), ledger_id, epoch });
+        let done = Done::new(move |opened| Self::attach(&inner, opened, target));
+        let (name, options) = (this.subscription.clone(), this.config.settings.subscription);
+        if has_existed && options.is_durable {
+            return topic.resubscribe(&name, options, done);
+        }
+        let resume_from = this.queue.lock().link.resume_from.as_ref().map(|(position, _)| *position);
+        let start = resume_from.map(StartAt::Position).or(this.config.start);
+        match start.unwrap_or(StartAt::Position(options.start.position())) {
+            StartAt::Position(start) => topic.subscribe_at(&name, options, start, done),
+            StartAt::Time(publish_time_ms) => {
+                let searched = topic.clone();
+                let on_found = Done::new(move |start| match start {
+                    Ok(start) => searched.subscribe_at(&name, options, start, done),
+                    Err(error) => done.complete(Err(error)),
+                });
+                topic.position_at_time(publish_time_ms, on_found);
             }
-            Err(error) => Self::attach(&this, Err(error), subscription_id),
-        });
-        match start {
-            StartAt::Position(position) => on_start.complete(Ok(position)),
-            StartAt::Time(publish_time_ms) => searched.position_at_time(publish_time_ms, on_start),
         }
     }
 
-    fn attach(this: &StdArc<Self>, subscription: Result<Subscription, SubscribeError>, subscription_id: u64) {
+    fn attach(this: &StdArc<Self>, subscription: Result<Subscription, SubscribeError>, target: Target) {
         let mut options = this.config.settings.consumer.clone();
+        let seeks = subscription.as_ref().map_or(0, |subscription| subscription.0.seeks.get());
+        let generation = (target.epoch << SEEK_BITS).saturating_add(seeks);
         let mut queue = this.queue.lock();
         options.epoch = queue.consumer_epoch;
         queue.link.connection_id += 1;
-        let (connection_id, seek_count) = (queue.link.connection_id, queue.seek_count);
-        let mut replaced = None;
+        let (connection_id, mut replaced) = (queue.link.connection_id, None);
         if let (Ok(subscription), false) = (&subscription, queue.is_dropped) {
-            queue.link.subscription_id = Some(subscription_id);
+            queue.link.target = Some(target);
+            if seeks > 0 {
+                queue.link.seek_generation = queue.link.seek_generation.max(generation);
+            }
             if !this.config.settings.subscription.is_durable {
                 replaced = queue.link.non_durable.replace(subscription.clone());
             }
         }
+        // The seek that closed the last connection may not be counted yet.
+        let generation = generation.max(queue.link.seek_generation);
         drop((queue, replaced));
-        let unpacker = Unpacker { subscription_id, seek_count };
-        let listener = DeliveryListener { inner: StdArc::clone(this), connection_id, unpacker };
+        let origin = Origin { subscription_id: target.subscription_id, generation };
+        let listener = DeliveryListener { inner: StdArc::clone(this), connection_id, origin };
         match subscription.and_then(|subscription| subscription.consumer(options, listener)) {
             Ok(handle) => this.on_attached(&Arc::new(handle), connection_id),
             Err(error) if reconnect::after_subscribe_error(&error) => {
@@ -150,6 +187,9 @@ impl ConsumerInner {
                     this.release_non_durable();
                 }
                 Self::retry(this, ReceiveError::Subscribe(error));
+            }
+            Err(SubscribeError::Closed(CloseReason::Deleted)) => {
+                this.close_with_error(ReceiveError::Closed(CloseReason::Deleted));
             }
             Err(error) => this.close_with_error(ReceiveError::Subscribe(error)),
         }
@@ -194,7 +234,7 @@ impl ConsumerInner {
             return;
         }
         let has_lasted = now.since(*queue.link.failing_since.get_or_insert(now)) >= SUBSCRIBE_FAILURE_GRACE;
-        let is_awaited = this.config.is_built && queue.link.subscription_id.is_none();
+        let is_awaited = this.config.is_built && queue.link.target.is_none();
         let delay = queue.link.backoff.next();
         drop(queue);
         let is_reported =
@@ -243,11 +283,16 @@ impl ConsumerInner {
 
 impl Consumer for DeliveryListener {
     fn deliver(&self, mut batch: Batch<'_>) -> WriteStatus {
-        ConsumerInner::on_delivery(&self.inner, (self.connection_id, self.unpacker), &mut batch)
+        ConsumerInner::on_delivery(&self.inner, (self.connection_id, self.origin), &mut batch)
     }
 
     fn ended(&self) {
-        self.inner.close_with_error(ReceiveError::Ended);
+        self.inner.update_and_wake(|queue| {
+            // The end of an earlier epoch is reported again once its messages have been redelivered.
+            let is_current =
+                queue.handle.as_ref().is_none_or(|handle| handle.has_ended_in(queue.consumer_epoch));
+            queue.link.has_reached_end |= is_current && queue.link.connection_id == self.connection_id;
+        });
     }
 
     fn read_failed(&self, error: &ReadError) {
@@ -273,9 +318,8 @@ impl Consumer for DeliveryListener {
         queue.link.connection_id += 1;
         queue.link.failing_since = None;
         if reason == CloseReason::Moved {
-            queue.seek_count += 1;
+            queue.link.seek_generation = queue.link.seek_generation.max(self.origin.generation + 1);
             (queue.link.last_read, queue.link.resume_from) = (None, None);
-            queue.terminal_error.take_if(|error| *error == ReceiveError::Ended);
         }
         let (handle, (dropped, _)) = (queue.handle.take(), queue.take_all());
         let is_dropped = queue.is_dropped;

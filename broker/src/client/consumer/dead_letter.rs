@@ -4,6 +4,7 @@
 //! it is stored in the dead-letter topic and acknowledged. If it cannot be stored, the application gets it.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use folio_ledger::{ask, detach};
 
@@ -11,10 +12,15 @@ use super::message::Received;
 use super::queue::ConsumerInner;
 use super::settings::DeadLetterPolicy;
 use crate::client::producer::{Draft, Extras};
-use crate::client::{Outgoing, Producer};
-use crate::error::Error;
+use crate::client::{Outgoing, Producer, ProducerSettings, SendError};
+use crate::error::{CloseReason, Error};
 use crate::options::{SubscriptionOptions, SubscriptionType};
 use crate::util::StdArc;
+
+/// How long storing dead letters may keep failing before the application gets them instead.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
+/// Allows for the framing of the added properties, and for a longer producer name.
+const METADATA_SLACK_BYTES: usize = 128;
 
 /// The dead letters of a consumer that are not stored yet.
 #[derive(Default)]
@@ -62,7 +68,9 @@ impl ConsumerInner {
             let next = || this.queue.lock().dead_letters.take();
             while let Some((messages, generation)) = next() {
                 let results = match this.connect_to_dead_letters(&topic).await {
-                    Ok(producer) => this.send_dead_letters(&producer, &messages).await,
+                    Ok((producer, max_bytes)) => {
+                        this.send_dead_letters(&producer, max_bytes, &messages).await
+                    }
                     Err(error) => vec![Err(error); messages.len()],
                 };
                 if let Some(Err(error)) = results.iter().find(|result| result.is_err()) {
@@ -76,21 +84,33 @@ impl ConsumerInner {
         });
     }
 
-    /// Connects a producer, after making sure that the topic has a subscription that retains its messages.
-    async fn connect_to_dead_letters(&self, topic: &str) -> Result<Producer, Error> {
+    /// Creates a producer, after making sure that the topic has a subscription that retains its messages.
+    ///
+    /// Also returns the topic's limit on the message size.
+    async fn connect_to_dead_letters(&self, topic: &str) -> Result<(Producer, usize), Error> {
         let opened = ask(|done| self.broker.topic(topic, done)).await.map_err(Error::of_topic(topic))?;
         if opened.subscriptions().is_empty() {
             let options = SubscriptionOptions::new(SubscriptionType::Shared);
             let created = ask(|done| opened.subscribe(&self.subscription, options, done)).await;
             created.map_err(Error::of_subscription(topic, &self.subscription))?;
         }
-        self.broker.producer(topic).await
+        // Waiting for a quota would stall the consumer, because the dead letters hold its permits.
+        if opened.0.publisher.is_blocked_by_quota() {
+            return Err(Error::of_topic(topic)(SendError::Closed(CloseReason::Quota)));
+        }
+        let settings = ProducerSettings { patience: RETRY_TIMEOUT, ..ProducerSettings::default() };
+        Ok((Producer::new(&self.broker, topic, settings), opened.options().max_message_bytes))
     }
 
-    async fn send_dead_letters(&self, producer: &Producer, messages: &[Received]) -> Vec<Result<(), Error>> {
+    async fn send_dead_letters(
+        &self,
+        producer: &Producer,
+        max_bytes: usize,
+        messages: &[Received],
+    ) -> Vec<Result<(), Error>> {
         let mut receipts = Vec::new();
         for message in messages {
-            receipts.push(producer.draft(self.dead_letter_of(message)).enqueue().await);
+            receipts.push(producer.draft(self.dead_letter_of(message, max_bytes)).enqueue().await);
         }
         let mut results = Vec::new();
         for receipt in receipts {
@@ -102,16 +122,20 @@ impl ConsumerInner {
         results
     }
 
-    fn dead_letter_of(&self, message: &Received) -> Draft {
+    fn dead_letter_of(&self, message: &Received, max_bytes: usize) -> Draft {
         // Pulsar's clients use the same property names.
         let origin = [
             ("REAL_TOPIC", &*self.topic),
             ("REAL_SUBSCRIPTION", &self.subscription),
             ("ORIGIN_MESSAGE_ID", &message.position.to_string()),
         ];
+        // A message that is close to the size limit is copied without them.
+        let added_bytes: usize = origin.iter().map(|(name, value)| name.len() + value.len()).sum();
+        let fits = message.bytes() + added_bytes + METADATA_SLACK_BYTES <= max_bytes;
+        let added = origin.into_iter().filter(|_| fits);
         let own = message.properties().filter(|(name, _)| origin.iter().all(|(other, _)| name != other));
         let extras = Extras {
-            properties: own.chain(origin).map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
+            properties: own.chain(added).map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
             event_time_ms: message.event_time_ms(),
             original: message.part.is_none().then(|| message.source.encoded.clone()),
             ..Extras::default()

@@ -31,16 +31,13 @@ pub struct Received {
     /// Only Shared and `Key_Shared` subscriptions count them. A consumer that leaves without acknowledging the
     /// message does not count, and the count restarts when the subscription loses all its consumers.
     pub redeliveries: u32,
-    /// Number of seeks that the consumer had seen when the message was delivered.
-    pub(super) seek_count: u64,
     pub(super) source: Source,
 }
 
 /// Where a message came from. Messages compare equal regardless of it.
 #[derive(Clone)]
 pub(super) struct Source {
-    /// Identifies the broker, topic and subscription.
-    pub(super) subscription_id: u64,
+    pub(super) origin: Origin,
     /// The whole entry, or for a batched message its own part of the entry's payload.
     pub(super) encoded: Bytes,
 }
@@ -89,20 +86,27 @@ impl Received {
         parsed.unwrap_or_default()
     }
 
+    /// Returns `true` if the entry has no metadata, and so no publish time.
+    pub(super) fn is_malformed(&self) -> bool {
+        self.part.is_none() && Entry::parse_trusted(&self.source.encoded).is_err()
+    }
+
     /// Returns the message's share of the receiver queue's byte limit.
     pub(super) fn bytes(&self) -> usize {
         self.source.encoded.len()
     }
 }
 
-/// The values that all messages of one delivery to a consumer share.
+/// The subscription that a message came from, and its state at the time.
 #[derive(Clone, Copy)]
-pub(super) struct Unpacker {
+pub(super) struct Origin {
+    /// A hash of the store, topic and subscription.
     pub(super) subscription_id: u64,
-    pub(super) seek_count: u64,
+    /// Increases with each open of the topic and each seek of the subscription.
+    pub(super) generation: u64,
 }
 
-impl Unpacker {
+impl Origin {
     /// Appends the unacknowledged messages of `entry` to `output`, splitting a batch if possible.
     ///
     /// `ack_set` is called only for a batch, and returns the indexes that are unacknowledged.
@@ -123,8 +127,7 @@ impl Unpacker {
             position,
             part: None,
             redeliveries,
-            seek_count: self.seek_count,
-            source: Source { subscription_id: self.subscription_id, encoded },
+            source: Source { origin: self, encoded },
         };
         let Ok(Entry { metadata, payload, .. }) = Entry::parse_trusted(&encoded) else {
             return output.push_back(received(encoded.clone(), (0, 0), None, encoded));

@@ -24,6 +24,7 @@ use crate::broker::Broker;
 use crate::error::{AckError, Cause, Error, SubscribeError};
 use crate::subscription::{ConsumerHandle, Subscription};
 use crate::util::StdArc;
+use crate::util::retry::cancel;
 use crate::util::time::to_unix_millis;
 
 pub use self::builder::ConsumerBuilder;
@@ -142,7 +143,8 @@ impl Consumer {
     pub fn acknowledge_up_to(&self, message: &Received) -> Result<(), AckError> {
         let handle = self.inner.handle_for_ack(message, |_| ())?;
         acknowledge_through(&handle, message.position, message.part)?;
-        self.inner.queue.lock().redeliveries.remove_through(message);
+        let waiters = self.inner.queue.lock().unschedule(|redeliveries| redeliveries.remove_through(message));
+        waiters.wake();
         Ok(())
     }
 
@@ -164,8 +166,11 @@ impl Consumer {
     }
 
     /// Clears the receiver queue and requests redelivery of all this consumer's unacknowledged messages.
+    ///
+    /// A consumer with a dead-letter topic keeps its queue, so that only the messages that it has returned
+    /// count as redelivered.
     pub fn redeliver(&self) {
-        self.inner.redeliver_all();
+        self.inner.redeliver_received();
     }
 
     /// Stops receiving, so that pending and later receives fail with [`ReceiveError::Closed`].
@@ -259,14 +264,17 @@ impl ConsumerInner {
         unschedule: impl FnOnce(&mut RedeliverySchedule),
     ) -> Result<Arc<ConsumerHandle>, AckError> {
         let mut queue = self.queue.lock();
-        if queue.link.subscription_id.is_some_and(|id| id != message.source.subscription_id) {
+        if queue.link.is_foreign(message) {
             return Err(AckError::OtherSubscription);
         }
-        if queue.seek_count != message.seek_count {
+        if message.source.origin.generation < queue.link.seek_generation {
             return Err(AckError::Moved);
         }
-        unschedule(&mut queue.redeliveries);
-        queue.handle.clone().ok_or(AckError::Closed)
+        let handle = queue.handle.clone();
+        let waiters = queue.unschedule(unschedule);
+        drop(queue);
+        waiters.wake();
+        handle.ok_or(AckError::Closed)
     }
 }
 
@@ -287,7 +295,9 @@ impl Drop for Consumer {
         queue.is_dropped = true;
         // Break the reference cycles: the handle and the subscription own the listener, which owns the queue.
         let (handle, released) = (queue.handle.take(), (queue.take_all(), queue.link.non_durable.take()));
+        let timers = queue.redeliveries.take_timers();
         drop(queue);
+        timers.for_each(|timer| cancel(self.inner.broker.timers(), timer));
         // Another thread may still hold a reference to the handle.
         if let Some(handle) = handle {
             handle.close();

@@ -9,7 +9,7 @@ use folio_sync::{Arc, Mutex};
 
 use super::connection::Link;
 use super::dead_letter::DeadLetters;
-use super::message::{Received, Unpacker};
+use super::message::{Origin, Received};
 use super::redelivery::RedeliverySchedule;
 use super::settings::{ConsumerConfig, ReceiveError};
 use crate::broker::Broker;
@@ -18,6 +18,8 @@ use crate::consumer::{Batch, WriteStatus};
 use crate::error::CloseReason;
 use crate::subscription::{ConsumerHandle, Subscription};
 use crate::util::StdArc;
+
+type Popped = (Received, Option<Arc<ConsumerHandle>>);
 
 /// The mutable state of a client consumer.
 #[derive(Default)]
@@ -32,8 +34,6 @@ pub(super) struct ReceiverQueue {
     /// Permits that were consumed and have not been granted again yet.
     used_permits: u64,
     pub(super) consumer_epoch: u64,
-    /// Number of seeks seen. A message received before a seek cannot be acknowledged after it.
-    pub(super) seek_count: u64,
     /// The error that one receive returns once the queue is empty.
     pub(super) transient_error: Option<ReceiveError>,
     /// The error that all receives return once the queue is empty.
@@ -83,7 +83,7 @@ impl ReceiverQueue {
         let dropped = std::mem::take(&mut self.messages);
         let dead_letters = self.dead_letters.clear();
         let permits = dropped.len() as u64 + dead_letters + std::mem::take(&mut self.used_permits);
-        self.bytes = 0;
+        (self.bytes, self.link.has_reached_end) = (0, false);
         self.redeliveries.clear();
         (
             dropped,
@@ -105,9 +105,22 @@ impl ReceiverQueue {
         })
     }
 
+    /// Returns `true` if the topic has ended, and no message is due to be redelivered.
+    fn has_ended(&self) -> bool {
+        self.link.has_reached_end && !self.redeliveries.is_pending()
+    }
+
     /// Returns the error that a receive reports instead of waiting, if any.
     fn take_error(&mut self) -> Option<ReceiveError> {
-        self.terminal_error.clone().or_else(|| self.transient_error.take())
+        let ended = self.has_ended().then_some(ReceiveError::Ended);
+        self.terminal_error.clone().or(ended).or_else(|| self.transient_error.take())
+    }
+
+    /// Removes messages from the redelivery schedule. Returns the waiters to wake if that ends the stream.
+    #[inline]
+    pub(super) fn unschedule(&mut self, remove: impl FnOnce(&mut RedeliverySchedule)) -> WaitList {
+        remove(&mut self.redeliveries);
+        if self.has_ended() { self.waiters.take() } else { WaitList::default() }
     }
 }
 
@@ -115,6 +128,33 @@ impl ConsumerInner {
     /// Returns the next message, or `None` if the queue is empty.
     #[inline]
     pub(super) fn try_receive(this: &StdArc<Self>) -> Result<Option<Received>, ReceiveError> {
+        loop {
+            match Self::pop(this)? {
+                Some((message, Some(handle))) if this.discard_if_expired(&message, &handle) => {}
+                popped => return Ok(popped.map(|(message, _)| message)),
+            }
+        }
+    }
+
+    /// Acknowledges `message` and returns `true` if it exceeded the TTL while it was queued.
+    #[cold]
+    fn discard_if_expired(&self, message: &Received, handle: &ConsumerHandle) -> bool {
+        let state = &handle.subscription().0.state;
+        let expiry = state.delivery_limits.expiry(self.broker.clock());
+        if expiry.is_none_or(|expiry| message.publish_time_ms >= expiry.cutoff_ms) || message.is_malformed() {
+            return false;
+        }
+        // Maintenance may have expired and counted the entry already.
+        let is_counted = state.cursor.is_deleted(message.position);
+        // If this fails, the entry expires when it is next read.
+        let _acknowledged = self.acknowledge(message);
+        state.count_expired((!is_counted && state.cursor.is_deleted(message.position)).into(), 0);
+        true
+    }
+
+    /// Takes the next message. Also returns the handle if the message is subject to a TTL.
+    #[inline]
+    fn pop(this: &StdArc<Self>) -> Result<Option<Popped>, ReceiveError> {
         let deadline = this.config.ack_timeout.map(|timeout| this.broker.clock().now() + timeout);
         let mut queue = this.queue.lock();
         if queue.is_stopped {
@@ -131,6 +171,14 @@ impl ConsumerInner {
         };
         let refill = queue.release(message.bytes(), &this.config);
         let timer = deadline.and_then(|deadline| queue.redeliveries.insert(&message, deadline));
+        if deadline.is_none() && this.config.dead_letter.is_some() {
+            queue.redeliveries.insert_without_deadline(&message);
+        }
+        let has_ttl = |handle: &&Arc<ConsumerHandle>| {
+            this.config.settings.subscription.is_durable
+                && handle.subscription().0.state.delivery_limits.has_ttl()
+        };
+        let expiring = queue.handle.as_ref().filter(has_ttl).cloned();
         let reader_handle = this.config.is_reader.then(|| queue.record_read(&message)).flatten();
         drop(queue);
         if let Some(refill) = refill {
@@ -143,7 +191,7 @@ impl ConsumerInner {
             // If this fails, the reader is reconnecting, and resumes after the message anyway.
             let _acknowledged = super::acknowledge_through(&handle, message.position, message.part);
         }
-        Ok(Some(message))
+        Ok(Some((message, expiring)))
     }
 
     /// Returns the next message, or registers `waiter` if the queue is empty.
@@ -204,6 +252,7 @@ impl ConsumerInner {
         let mut queue = self.queue.lock();
         if is_ready(&queue)
             || queue.is_stopped
+            || queue.has_ended()
             || queue.terminal_error.is_some()
             || queue.transient_error.is_some()
         {
@@ -226,7 +275,7 @@ impl ConsumerInner {
     /// Queues the messages of a delivery on the connection `connection_id`.
     pub(super) fn on_delivery(
         this: &StdArc<Self>,
-        (connection_id, unpacker): (u64, Unpacker),
+        (connection_id, origin): (u64, Origin),
         batch: &mut Batch<'_>,
     ) -> WriteStatus {
         let mut messages = VecDeque::with_capacity(batch.messages.len());
@@ -236,7 +285,7 @@ impl ConsumerInner {
         };
         for (index, entry) in batch.messages.drain(..).enumerate() {
             let redeliveries = batch.redeliveries.get(index).copied().unwrap_or(0);
-            unpacker.unpack(entry, redeliveries, ack_set, &mut messages);
+            origin.unpack(entry, redeliveries, ack_set, &mut messages);
         }
         let bytes: usize = messages.iter().map(Received::bytes).sum();
         let mut queue = this.queue.lock();

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use folio_ledger::Position;
 use folio_sync::time::Instant;
+use folio_sync::timers::TimerId;
 
 use super::message::Received;
 use super::queue::ConsumerInner;
@@ -21,10 +22,13 @@ fn id_of(message: &Received) -> MessageId {
 /// The times at which received messages are redelivered unless they are acknowledged.
 #[derive(Default)]
 pub(super) struct RedeliverySchedule {
+    /// The tracked messages. One that is missing from `by_deadline` has no deadline.
     deadlines: BTreeMap<MessageId, Instant>,
     by_deadline: BTreeSet<(Instant, MessageId)>,
-    /// The deadlines of the timers that are set.
-    timers: BTreeSet<Instant>,
+    /// The timers by deadline. The ID is `None` while the timer is being set.
+    timers: BTreeMap<Instant, Option<TimerId>>,
+    /// Whether the redelivery of due messages is being requested.
+    is_requesting: bool,
 }
 
 impl RedeliverySchedule {
@@ -34,6 +38,17 @@ impl RedeliverySchedule {
         self.deadlines.insert(id_of(message), deadline);
         self.by_deadline.insert((deadline, id_of(message)));
         self.next_timer()
+    }
+
+    /// Tracks a message that is redelivered only on request.
+    pub(super) fn insert_without_deadline(&mut self, message: &Received) {
+        self.remove(message);
+        self.deadlines.insert(id_of(message), Instant::ORIGIN);
+    }
+
+    /// Returns `true` if a message will be redelivered unless it is acknowledged.
+    pub(super) fn is_pending(&self) -> bool {
+        !self.by_deadline.is_empty() || self.is_requesting
     }
 
     #[inline]
@@ -79,8 +94,16 @@ impl RedeliverySchedule {
     /// Returns the earliest deadline if no timer is set for that time or earlier, and notes that one is.
     fn next_timer(&mut self) -> Option<Instant> {
         let &(deadline, _) = self.by_deadline.first()?;
-        let is_covered = self.timers.first().is_some_and(|timer| *timer <= deadline);
-        (!is_covered && self.timers.insert(deadline)).then_some(deadline)
+        if self.timers.first_key_value().is_some_and(|(timer, _)| *timer <= deadline) {
+            return None;
+        }
+        self.timers.insert(deadline, None);
+        Some(deadline)
+    }
+
+    /// Forgets the timers, and returns those that the caller must cancel.
+    pub(super) fn take_timers(&mut self) -> impl Iterator<Item = TimerId> + use<> {
+        std::mem::take(&mut self.timers).into_values().flatten()
     }
 }
 
@@ -89,7 +112,7 @@ impl ConsumerInner {
     pub(super) fn negative_acknowledge(this: &StdArc<Self>, message: &Received, delay: Duration) {
         let now = this.broker.clock().now();
         let mut queue = this.queue.lock();
-        if queue.link.subscription_id != Some(message.source.subscription_id) {
+        if queue.link.is_foreign(message) {
             drop(queue);
             let (topic, subscription) = (&this.topic, &this.subscription);
             return tracing::warn!(
@@ -118,12 +141,15 @@ impl ConsumerInner {
                 Self::on_redelivery_timer(&inner, deadline);
             }
         };
-        let is_set = schedule(this.broker.timers(), delay, on_due).is_some();
-        if !is_set {
+        let timer = schedule(this.broker.timers(), delay, on_due);
+        let timers = &mut this.queue.lock().redeliveries.timers;
+        if timer.is_none() {
             // The next message with a deadline tries again.
-            this.queue.lock().redeliveries.timers.remove(&deadline);
+            timers.remove(&deadline);
+        } else if let Some(slot) = timers.get_mut(&deadline) {
+            *slot = timer;
         }
-        is_set
+        timer.is_some()
     }
 
     fn on_redelivery_timer(this: &StdArc<Self>, deadline: Instant) {
@@ -131,13 +157,30 @@ impl ConsumerInner {
         let mut queue = this.queue.lock();
         queue.redeliveries.timers.remove(&deadline);
         let (due, next) = (queue.redeliveries.take_due(now), queue.redeliveries.next_timer());
+        // Without a deadline to hold it back, the end would be reported before the redelivery is requested.
+        queue.redeliveries.is_requesting |= !due.is_empty();
         drop(queue);
         if let Some(next) = next {
             Self::set_redelivery_timer(this, next, next.since(now));
         }
         if !due.is_empty() {
             this.redeliver(due);
+            this.update_and_wake(|queue| queue.redeliveries.is_requesting = false);
         }
+    }
+
+    /// Requests redelivery of at least all messages that were returned and not acknowledged.
+    pub(super) fn redeliver_received(&self) {
+        if self.config.dead_letter.is_none() {
+            return self.redeliver_all();
+        }
+        let mut queue = self.queue.lock();
+        let mut positions: Vec<_> =
+            queue.redeliveries.deadlines.keys().map(|(position, _)| *position).collect();
+        queue.redeliveries.clear();
+        drop(queue);
+        positions.dedup();
+        self.redeliver(positions);
     }
 
     fn redeliver(&self, positions: Vec<Position>) {

@@ -28,6 +28,8 @@ pub(super) struct Completions {
     /// The failed flushes whose futures have not returned their error. If one is dropped, the next flush
     /// reports the error instead.
     unreceived: Vec<(SendError, Promise<(), SendError>)>,
+    /// The failed sends that the next flush reports, unless their own futures return the error first.
+    unreceived_sends: Vec<(SendError, Promise<Published, SendError>)>,
 }
 
 impl Completions {
@@ -40,9 +42,11 @@ impl Completions {
 
     /// Records a failed send. `index` is the number of earlier messages that are still in flight.
     pub(super) fn push_failure(&mut self, index: usize, send: InFlight, error: SendError) {
-        let first_waiting = self.flushes.iter_mut().find(|flush| index < flush.remaining);
-        let slot = first_waiting.map_or(&mut self.unflushed_error, |flush| &mut flush.first_error);
-        slot.get_or_insert_with(|| error.clone());
+        if send.always_fails_flush {
+            let first_waiting = self.flushes.iter_mut().find(|flush| index < flush.remaining);
+            let slot = first_waiting.map_or(&mut self.unflushed_error, |flush| &mut flush.first_error);
+            slot.get_or_insert_with(|| error.clone());
+        }
         self.advance_flushes(index);
         self.failed.push((send, error));
     }
@@ -93,8 +97,8 @@ impl Completions {
             for (send, published) in self.succeeded.drain(..) {
                 send.promise.complete(Ok(published));
             }
-            for (send, error) in self.failed.drain(..) {
-                send.promise.complete(Err(error));
+            if !self.failed.is_empty() {
+                self.complete_failed();
             }
             waiters.wake();
         }
@@ -107,6 +111,22 @@ impl Completions {
         drop(shutdown_guard);
     }
 
+    #[cold]
+    fn complete_failed(&mut self) {
+        // One error that nothing can receive any more is enough for the next flush.
+        let mut has_lost_error = false;
+        self.unreceived_sends.retain(|(_, promise)| {
+            let is_redundant = promise.is_cancelled() && std::mem::replace(&mut has_lost_error, true);
+            !is_redundant && !promise.is_received()
+        });
+        for (send, error) in self.failed.drain(..) {
+            send.promise.offer(Err(error.clone()));
+            if !send.always_fails_flush {
+                self.unreceived_sends.push((error, send.promise));
+            }
+        }
+    }
+
     fn complete_flush(&mut self, flush: PendingFlush) {
         let mut lost_error = None;
         self.unreceived.retain(|(error, promise)| {
@@ -116,7 +136,11 @@ impl Completions {
             }
             !is_cancelled && !promise.is_received()
         });
-        let Some(error) = lost_error.or(flush.first_error) else { return flush.promise.complete(Ok(())) };
+        let mut sends = std::mem::take(&mut self.unreceived_sends).into_iter();
+        let send_error = sends.find(|(_, promise)| !promise.is_received()).map(|(error, _)| error);
+        let Some(error) = lost_error.or(flush.first_error).or(send_error) else {
+            return flush.promise.complete(Ok(()));
+        };
         flush.promise.offer(Err(error.clone()));
         self.unreceived.push((error, flush.promise));
     }

@@ -16,7 +16,7 @@ use super::inbox::{EventSender, InFlight, ProducerEvent, ProducerInbox};
 use super::settings::{ProducerConfig, SendError};
 use crate::broker::Broker;
 use crate::client::reconnect;
-use crate::error::{CloseReason, PublishError, TopicError};
+use crate::error::{CloseReason, Error, PublishError, TopicError};
 use crate::options::PayloadFormat;
 use crate::publish::{self as broker, Backpressure, ProducerOptions, Publish, Published, Publisher};
 use crate::topic::Topic;
@@ -58,6 +58,8 @@ pub(super) struct ProducerDriver {
     /// Whether a connection attempt is in progress or scheduled.
     is_connecting: bool,
     attempt: Option<Attempt>,
+    /// The ID of the topic's managed ledger, once the topic has been opened.
+    ledger_id: Option<u64>,
     is_paused: bool,
     /// The producer epoch: the client ID in the upper 32 bits, plus the number of connection attempts.
     ///
@@ -100,6 +102,7 @@ impl ProducerDriver {
             connection: None,
             is_connecting: false,
             attempt: None,
+            ledger_id: None,
             is_paused: false,
             epoch: broker.next_client_id() << 32,
             initial_last_sequence_id: None,
@@ -121,6 +124,10 @@ impl ProducerDriver {
         self.config.settings.patience
     }
 
+    fn in_flight(&self) -> usize {
+        self.pending.len() + self.unsequenced.len()
+    }
+
     fn event_sender(&self, turn: &Turn<Self>) -> EventSender {
         let executor = self.broker.producer_executor(&self.topic);
         EventSender { inbox: Arc::clone(&self.inbox), turn: turn.clone(), executor }
@@ -137,9 +144,14 @@ impl ProducerDriver {
         let sender = self.event_sender(turn);
         let deadline = self.broker.clock().now() + self.retry_timeout();
         self.attempt = Some(Attempt { timer: self.set_attempt_timer(turn), deadline, publisher: None });
+        let ledger_id = self.ledger_id;
         self.broker.topic_while_draining(
             &self.topic,
+            ledger_id.is_none() && self.broker.creates_topics(),
             Done::new(move |topic: Result<Topic, _>| match topic {
+                _ if reconnect::was_deleted(ledger_id, &topic) => {
+                    sender.submit(ProducerEvent::ConnectResult(Err(SendError::Closed(CloseReason::Deleted))));
+                }
                 Ok(topic) => {
                     let (result_sender, format) = (sender.clone(), topic.options().contents);
                     let done = Done::new(move |producer: Result<broker::Producer, _>| {
@@ -168,7 +180,8 @@ impl ProducerDriver {
         let Some(mut attempt) = self.attempt.take() else { return };
         let is_held = attempt.publisher.as_ref().is_some_and(|publisher| publisher.is_holding_producers());
         let now = self.broker.clock().now();
-        if is_held && self.config.is_built {
+        // A closed producer has no handle left that could stop it, so its retry timeout runs.
+        if is_held && self.config.is_built && !self.is_closing {
             // Shutdown waits for this producer, and nothing may ever consume the backlog.
             let is_shutting_down = self.broker.senders().is_closed();
             attempt.deadline =
@@ -199,7 +212,10 @@ impl ProducerDriver {
             self.failing_since = Some(now);
             return self.connect(turn);
         };
-        if now.since(since) >= self.retry_timeout() {
+        // A built producer that has connected stops only if that fails a message.
+        if self.config.is_built && self.next_sequence_id.is_some() && self.in_flight() == 0 {
+            self.failing_since = Some(now);
+        } else if now.since(since) >= self.retry_timeout() {
             return self.close_with_error(error);
         }
         if self.is_connecting {
@@ -219,6 +235,9 @@ impl ProducerDriver {
         self.connection = None;
         self.end_attempt();
         self.inbox.lock().terminal_error = Some(error.clone());
+        if self.in_flight() > 0 {
+            self.broker.senders().report_failure(|| Error::of_topic(&self.topic)(error.clone()));
+        }
         let pending = std::mem::take(&mut self.pending).into_iter().map(|message| message.send);
         for send in pending.chain(std::mem::take(&mut self.unsequenced).into_iter().map(|(_, send)| send)) {
             self.completions.push_failure(0, send, error.clone());
@@ -238,7 +257,7 @@ impl ProducerDriver {
             },
             ProducerEvent::Rejected(error) => self.completions.push_rejection(error),
             ProducerEvent::Flush(promise) => {
-                self.completions.push_flush(self.pending.len() + self.unsequenced.len(), promise);
+                self.completions.push_flush(self.in_flight(), promise);
             }
             ProducerEvent::GetLastSequenceId(promise) => match &self.terminal_error {
                 _ if self.next_sequence_id.is_some() => promise.complete(Ok(self.initial_last_sequence_id)),
@@ -262,6 +281,7 @@ impl ProducerDriver {
                 }
             }
             ProducerEvent::TopicOpened(publisher) => {
+                self.ledger_id = Some(publisher.ledger.id());
                 if let Some(attempt) = &mut self.attempt {
                     attempt.publisher = Some(publisher);
                 }
@@ -363,7 +383,10 @@ impl ProducerDriver {
             let publish_time_ms = unix_millis(self.broker.clock());
             while let Some((draft, send)) = self.unsequenced.pop_front() {
                 let sequence_id = draft.message.number.unwrap_or(*next);
-                *next = sequence_id.saturating_add(1).max(*next);
+                // Deduplication rejects the two highest IDs, so continuing after one would fail every send.
+                if sequence_id < u64::MAX - 1 {
+                    *next = (sequence_id + 1).max(*next);
+                }
                 match draft.encode(*format, (producer.name(), sequence_id, publish_time_ms)) {
                     Ok(entry) => self.pending.push_back(PendingMessage { sequence_id, entry, send }),
                     Err(error) => self.completions.push_failure(self.pending.len(), send, error),
@@ -373,12 +396,21 @@ impl ProducerDriver {
         while !self.is_paused && self.sent_count < self.pending.len() {
             // Publishing in batches is cheaper, but they must be small, because backpressure comes after each.
             let (mut room, mut bytes) = (producer.batch_limit(), 0);
+            let mut previous = self.sent_count.checked_sub(1).map(|index| self.pending[index].sequence_id);
             for message in self.pending.range(self.sent_count..) {
+                // Results are matched by sequence ID, and a rejection can overtake a receipt. A message whose
+                // ID does not increase therefore waits until the earlier ones have completed.
+                if previous.replace(message.sequence_id) >= Some(message.sequence_id) {
+                    break;
+                }
                 self.batch.push(Publish::new(message.sequence_id, message.entry.clone()));
                 (room, bytes) = (room - 1, bytes + message.entry.len());
                 if room == 0 || bytes >= MAX_BATCH_BYTES {
                     break;
                 }
+            }
+            if self.batch.is_empty() {
+                return;
             }
             self.sent_count += self.batch.len();
             let backpressure = if self.batch.len() == 1 {

@@ -21,6 +21,8 @@ pub(super) struct InFlight {
     pub(super) promise: Promise<Published, SendError>,
     /// The message's share of [`ProducerInbox::in_flight_bytes`].
     pub(super) bytes: usize,
+    /// Whether a flush reports a failure even if the send's own future has returned it.
+    pub(super) always_fails_flush: bool,
 }
 
 /// An input to the [`ProducerDriver`].

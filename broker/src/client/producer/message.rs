@@ -8,10 +8,10 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::encode::{Draft, Extras};
-use super::settings::Outgoing;
+use super::settings::{Outgoing, SendError};
 use super::{Admission, Producer, Sent};
 use crate::client::wait_list::Waiter;
-use crate::error::Error;
+use crate::error::{Cause, Error, ErrorKind, TopicError};
 use crate::publish::Published;
 use crate::util::StdArc;
 use crate::util::time::{millis, to_unix_millis, unix_millis};
@@ -140,11 +140,25 @@ impl MessageBuilder<'_> {
         loop {
             match producer.admit(draft, true) {
                 Admission::Queued(sent) => return Ok(sent),
-                Admission::Rejected(error) => return Err(Error::of_topic(&producer.0.topic)(error)),
+                Admission::Rejected(SendError::Topic(TopicError::Shut)) => {
+                    return Err(Error::of_topic(&producer.0.topic)(TopicError::Shut));
+                }
+                Admission::Rejected(error) => return Err(Error::of_topic(&producer.0.topic)(Stopped(error))),
                 Admission::Full(returned) => draft = returned,
             }
             poll_fn(|context| producer.poll_room(&mut waiter, context)).await;
         }
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("the producer has stopped, so create a new one; the cause was: {0}")]
+struct Stopped(#[source] SendError);
+
+impl Cause for Stopped {
+    fn classify(&self) -> (ErrorKind, bool) {
+        let is_terminated = self.0.classify().0 == ErrorKind::Terminated;
+        (if is_terminated { ErrorKind::Terminated } else { ErrorKind::Closed }, false)
     }
 }
 

@@ -139,12 +139,14 @@ impl Producer {
         }
     }
 
-    /// Queues a message unless `max_pending` messages, or with `limits_bytes` too many bytes, are in flight.
-    fn admit(&self, draft: Draft, limits_bytes: bool) -> Admission {
+    /// Queues a message if there is capacity.
+    ///
+    /// If the caller `is_awaited`, the byte limit applies too, and the caller returns a rejection itself.
+    fn admit(&self, draft: Draft, is_awaited: bool) -> Admission {
         let Handle { broker, event_sender, max_pending, max_pending_bytes, .. } = &*self.0;
         let ((promise, sent), bytes) = (Promise::new(), draft.bytes());
         let mut inbox = event_sender.inbox.lock();
-        if inbox.in_flight >= *max_pending || limits_bytes && inbox.in_flight_bytes >= *max_pending_bytes {
+        if inbox.in_flight >= *max_pending || is_awaited && inbox.in_flight_bytes >= *max_pending_bytes {
             return Admission::Full(draft);
         }
         let mut error = match &inbox.terminal_error {
@@ -158,12 +160,17 @@ impl Producer {
         }
         if let Some(error) = error {
             drop(inbox);
-            event_sender.submit_inline(ProducerEvent::Rejected(error.clone()));
+            if !is_awaited {
+                event_sender.submit_inline(ProducerEvent::Rejected(error.clone()));
+            }
             return Admission::Rejected(error);
         }
         inbox.in_flight += 1;
         inbox.in_flight_bytes += bytes;
-        inbox.events.push_back(ProducerEvent::Send(draft, InFlight { promise, bytes }));
+        inbox.events.push_back(ProducerEvent::Send(
+            draft,
+            InFlight { promise, bytes, always_fails_flush: !is_awaited },
+        ));
         drop(inbox);
         event_sender.process_inline();
         Admission::Queued(sent)
@@ -172,7 +179,8 @@ impl Producer {
     /// Waits until all earlier sends of this producer and its clones have completed.
     ///
     /// The future resolves to the first send error since the previous flush, if any, so you need not keep the
-    /// future of each message. Each error is returned by one flush, of whichever clone comes first.
+    /// future of each message. Each error is returned by one flush, of whichever clone comes first. An error
+    /// that the future of a [`message`](Self::message) has already returned is not returned again.
     ///
     /// ```
     /// # use folio_broker::client::{Producer, SendError, wait};

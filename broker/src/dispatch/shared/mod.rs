@@ -168,7 +168,7 @@ impl SharedDispatcher {
         if !self.awaits_final_acks {
             // A notified consumer may read the statistics.
             self.update_counters(reader);
-            self.consumers.iter().for_each(|(_, flow)| flow.consumer.notify_end());
+            self.consumers.iter().for_each(|(_, flow)| flow.consumer.notify_end(flow.epoch));
         }
     }
 
