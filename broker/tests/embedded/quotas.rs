@@ -185,3 +185,13 @@ fn a_refused_producer_stops_only_if_a_message_times_out() {
     assert_eq!((error.kind(), error.is_retryable()), (ErrorKind::Closed, false));
     assert!(error.to_string().contains("create a new one") && error.to_string().contains("quota"), "{error}");
 }
+
+#[test]
+fn close_does_not_wait_out_the_timeout_of_a_dropped_held_producer() {
+    let house = with_quota(BacklogQuotaPolicy::HoldProducers);
+    fill(&house, &house.producer());
+    let mut closing = pin!(house.broker.close());
+    assert!(house.poll(closing.as_mut()).is_pending());
+    house.wait(SECOND);
+    assert_eq!(house.error_kind(closing), ErrorKind::LimitExceeded);
+}

@@ -180,13 +180,15 @@ impl ProducerDriver {
         let Some(mut attempt) = self.attempt.take() else { return };
         let is_held = attempt.publisher.as_ref().is_some_and(|publisher| publisher.is_holding_producers());
         let now = self.broker.clock().now();
-        // A closed producer has no handle left that could stop it, so its retry timeout runs.
-        if is_held && self.config.is_built && !self.is_closing {
-            // Shutdown waits for this producer, and nothing may ever consume the backlog.
-            let is_shutting_down = self.broker.senders().is_closed();
-            attempt.deadline =
-                if is_shutting_down { now } else { now + self.retry_timeout().max(Duration::from_secs(1)) };
-            self.reset_retry_state();
+        if is_held && self.config.is_built {
+            if self.broker.senders().is_closed() {
+                // Shutdown waits for this producer, and nothing may ever consume the backlog.
+                attempt.deadline = now;
+            } else if !self.is_closing {
+                // A closed producer has no handle left that could stop it, so its retry timeout runs.
+                attempt.deadline = now + self.retry_timeout().max(ATTEMPT_CHECK_INTERVALS[1]);
+                self.reset_retry_state();
+            }
         }
         if self.config.is_built && now < attempt.deadline {
             self.attempt = Some(Attempt { timer: self.set_attempt_timer(turn), ..attempt });
