@@ -1,8 +1,8 @@
 //! A work queue with retries and a dead-letter topic, built on a `Shared` subscription and tokio tasks.
 //!
 //! Each job goes to a worker that has capacity. A failed job is negatively acknowledged and redelivered after
-//! a short delay, possibly to another worker. After three redeliveries, it is moved to a dead-letter topic. If
-//! a worker crashes, its jobs are redelivered to the others.
+//! a short delay, possibly to another worker. After three redeliveries, it is moved to a dead-letter topic.
+//! If a worker crashes, its jobs are redelivered to the others.
 //!
 //! Usage: `work_queue [jobs]`
 

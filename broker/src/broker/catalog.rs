@@ -61,8 +61,8 @@ impl Broker {
 
     /// [Terminates](Topic::terminate) the topic `name`, and returns the position of its last entry.
     ///
-    /// It accepts no more messages, and its consumers' streams end after the last one. Messages that producers
-    /// still have queued fail, so flush them first.
+    /// It accepts no more messages, and its consumers' streams end after the last one. Messages that
+    /// producers still have queued fail, so flush them first.
     ///
     /// # Errors
     /// Fails like [`existing_topic`](Self::existing_topic).

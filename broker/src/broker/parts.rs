@@ -50,8 +50,8 @@ impl BrokerParts {
 
     /// Creates parts that run on `pool` and use the given stores, with a new cache, timers and clock.
     ///
-    /// Keep the pool alive until the broker has shut down, then join it. [`Broker::open`](super::Broker::open)
-    /// does that for you.
+    /// Keep the pool alive until the broker has shut down, then join it.
+    /// [`Broker::open`](super::Broker::open) does that for you.
     ///
     /// # Errors
     /// Returns [`OptionsError::Cache`] if `cache` is invalid.

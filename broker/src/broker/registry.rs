@@ -86,7 +86,8 @@ impl Broker {
         self.request_topic(name, OpenRequest { create, done });
     }
 
-    /// Gets a topic like [`get_topic`](Self::get_topic), but also while shutdown waits for in-flight messages.
+    /// Gets a topic like [`get_topic`](Self::get_topic), but also while shutdown waits for in-flight
+    /// messages.
     ///
     /// Client producers use this to reconnect and finish their sends.
     pub(crate) fn topic_while_draining(&self, name: &str, create: bool, done: Done<Topic, TopicError>) {

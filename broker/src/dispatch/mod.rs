@@ -42,8 +42,8 @@
 //! - A failed read is retried on [`RETRY`], or earlier on other demand such as new permits.
 //! - If the ledger is closed or fenced, reading stops and the consumers are closed.
 //! - If the executor rejects the turn, its demand stays recorded and its ownership is released. The next
-//!   demand or a timer schedules it again. At most one such timer is set at a time. If the executor is closed,
-//!   the consumers get a read error instead.
+//!   demand or a timer schedules it again. At most one such timer is set at a time. If the executor is
+//!   closed, the consumers get a read error instead.
 
 mod ack_gate;
 mod consumer_state;

@@ -83,8 +83,8 @@ pub enum BacklogQuotaPolicy {
 /// A limit on the backlog of each durable subscription.
 ///
 /// The quota is checked as messages are stored, so the backlog can exceed it only by the messages that were
-/// in flight. With [`DropOldest`](BacklogQuotaPolicy::DropOldest), it can also be an eighth over the quota for
-/// up to a minute.
+/// in flight. With [`DropOldest`](BacklogQuotaPolicy::DropOldest), it can also be an eighth over the quota
+/// for up to a minute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BacklogQuota {
     /// Maximum number of payload bytes from the first unacknowledged message to the end of the topic.

@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use folio_ledger::{CursorError, Done, Position};
-use folio_sync::Arc;
+use folio_sync::{Arc, arc_dyn};
 
 use super::TopicState;
 use crate::backlog;
-use crate::options::TopicPolicies;
-use crate::publish::{Publisher, stored_dedup_cursors};
+use crate::options::{BacklogQuotaPolicy, TopicPolicies};
+use crate::publish::{EvictionGuard, Publisher, stored_dedup_cursors};
+use crate::subscription::{BytesFrom, Subscription};
 use crate::util::StdArc;
 
 impl TopicState {
@@ -42,6 +43,38 @@ impl TopicState {
                 dedup.snapshot(snapshot_end);
             }
         });
+    }
+
+    /// Applies the message TTL and the `DropOldest` backlog quota to every durable subscription.
+    ///
+    /// If `eviction` is given, only the quota is applied, and the guard is dropped when that is done.
+    pub(crate) fn expire_and_evict(this: &StdArc<Self>, eviction: Option<EvictionGuard>) {
+        let eviction_quota =
+            this.publisher.backlog_quota().filter(|quota| quota.then == BacklogQuotaPolicy::DropOldest);
+        let expiry = this.delivery_limits.expiry(&*this.context.clock).filter(|_| eviction.is_none());
+        let eviction = Arc::new(eviction);
+        for cursor in backlog::subscription_cursors(&this.ledger) {
+            let exceeded_quota =
+                eviction_quota.filter(|quota| backlog::exceeds(&this.ledger, &cursor, *quota));
+            if expiry.is_none() && exceeded_quota.is_none() {
+                continue;
+            }
+            let (ledger, eviction) = (Arc::clone(&this.ledger), Arc::clone(&eviction));
+            let bytes_from = move |position| {
+                let _in_progress = &eviction;
+                ledger.bytes_from(position)
+            };
+            let on_opened = Done::new(move |subscription: Result<Subscription, _>| {
+                let Ok(subscription) = subscription else { return };
+                if let Some(quota) = exceeded_quota {
+                    subscription.drop_oldest(quota.bytes, arc_dyn!(bytes_from => BytesFrom));
+                }
+                if let Some(expiry) = expiry {
+                    subscription.expire(expiry);
+                }
+            });
+            Self::subscription(this, &cursor.name, (None, on_opened));
+        }
     }
 
     /// Returns `true` if nothing uses the topic, and it has no messages that closing it would discard early.

@@ -53,7 +53,8 @@ pub(crate) struct TopicState {
 pub struct Topic(pub(crate) StdArc<TopicState>);
 
 impl Topic {
-    /// Opens the topic's ledger, applies its policies, recovers its deduplication state, and completes `done`.
+    /// Opens the topic's ledger, applies its policies, recovers its deduplication state, and completes
+    /// `done`.
     pub(crate) fn open(
         context: &Arc<TopicContext>,
         name: &str,
@@ -138,7 +139,8 @@ impl Topic {
         self.0.ledger.name()
     }
 
-    /// Returns the options that the topic was opened with, including the [policies](Self::policies) it had then.
+    /// Returns the options that the topic was opened with, including the [policies](Self::policies) it had
+    /// then.
     pub fn options(&self) -> &TopicOptions {
         &self.0.publisher.options
     }

@@ -3,14 +3,13 @@
 use std::collections::BTreeMap;
 
 use folio_ledger::{CursorError, CursorInfo, CursorOptions, Done, LedgerError, ManagedCursor, Position};
-use folio_sync::{Arc, arc_dyn};
+use folio_sync::Arc;
 
 use crate::backlog;
 use crate::dispatch::{DispatchContext, ENTRIES, Notifier};
 use crate::error::{CloseReason, SubscribeError};
-use crate::options::{BacklogQuotaPolicy, SubscriptionOptions, SubscriptionType};
-use crate::publish::EvictionGuard;
-use crate::subscription::{BytesFrom, Subscription, SubscriptionStatistics, published_since};
+use crate::options::{SubscriptionOptions, SubscriptionType};
+use crate::subscription::{Subscription, SubscriptionStatistics, published_since};
 use crate::topic::{Topic, TopicState};
 use crate::util::StdArc;
 
@@ -254,7 +253,7 @@ fn new_notifier() -> (Arc<Notifier>, impl Fn() + Send + Sync) {
 
 impl TopicState {
     /// Completes `done` with the durable subscription `name`, opening it if necessary.
-    fn subscription(this: &StdArc<Self>, name: &str, (options, done): SubscribeRequest) {
+    pub(super) fn subscription(this: &StdArc<Self>, name: &str, (options, done): SubscribeRequest) {
         let mut registry = this.subscriptions.lock();
         match registry.durable.get_mut(name) {
             Some(SubscriptionSlot::Opening(requests)) => requests.push((options, done)),
@@ -268,38 +267,6 @@ impl TopicState {
                 drop(registry);
                 Self::open_subscription(this, name, options);
             }
-        }
-    }
-
-    /// Applies the message TTL and the `DropOldest` backlog quota to every durable subscription.
-    ///
-    /// If `eviction` is given, only the quota is applied, and the guard is dropped when that is done.
-    pub(crate) fn expire_and_evict(this: &StdArc<Self>, eviction: Option<EvictionGuard>) {
-        let eviction_quota =
-            this.publisher.backlog_quota().filter(|quota| quota.then == BacklogQuotaPolicy::DropOldest);
-        let expiry = this.delivery_limits.expiry(&*this.context.clock).filter(|_| eviction.is_none());
-        let eviction = Arc::new(eviction);
-        for cursor in backlog::subscription_cursors(&this.ledger) {
-            let exceeded_quota =
-                eviction_quota.filter(|quota| backlog::exceeds(&this.ledger, &cursor, *quota));
-            if expiry.is_none() && exceeded_quota.is_none() {
-                continue;
-            }
-            let (ledger, eviction) = (Arc::clone(&this.ledger), Arc::clone(&eviction));
-            let bytes_from = move |position| {
-                let _in_progress = &eviction;
-                ledger.bytes_from(position)
-            };
-            let on_opened = Done::new(move |subscription: Result<Subscription, _>| {
-                let Ok(subscription) = subscription else { return };
-                if let Some(quota) = exceeded_quota {
-                    subscription.drop_oldest(quota.bytes, arc_dyn!(bytes_from => BytesFrom));
-                }
-                if let Some(expiry) = expiry {
-                    subscription.expire(expiry);
-                }
-            });
-            Self::subscription(this, &cursor.name, (None, on_opened));
         }
     }
 

@@ -49,7 +49,8 @@ impl SizeIndex {
         self.checkpoints = kept;
     }
 
-    /// Returns the estimated bytes from `offset` to `end`, or `None` if `offset` was appended before the open.
+    /// Returns the estimated bytes from `offset` to `end`, or `None` if `offset` was appended before the
+    /// open.
     pub(super) fn bytes_from(&self, offset: i64, end: Checkpoint) -> Option<u64> {
         let index = self.checkpoints.partition_point(|checkpoint| checkpoint.0 <= offset);
         let (before, after) =

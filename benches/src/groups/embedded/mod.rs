@@ -5,8 +5,8 @@
 //!
 //! - `async`: producers and consumers are tasks on a multi-threaded tokio runtime, and handle each message
 //!   separately.
-//! - `callback`: each producer is a thread. Consumers run on the dispatcher, and acknowledge each delivery with
-//!   one call.
+//! - `callback`: each producer is a thread. Consumers run on the dispatcher, and acknowledge each delivery
+//!   with one call.
 
 mod callback;
 mod tasks;

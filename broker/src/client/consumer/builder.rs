@@ -30,9 +30,9 @@ impl Broker {
 
     /// Returns a builder for a reader: a consumer that has no stored subscription and acknowledges nothing.
     ///
-    /// A reader receives each message once, in order, from the oldest retained one or from where it is told to
-    /// [start](ConsumerBuilder::start_at). It does not keep messages across a restart or an unload, so give the
-    /// topic a [retention](crate::TopicPolicies::retention()).
+    /// A reader receives each message once, in order, from the oldest retained one or from where it is told
+    /// to [start](ConsumerBuilder::start_at). It does not keep messages across a restart or an unload, so
+    /// give the topic a [retention](crate::TopicPolicies::retention()).
     ///
     /// ```
     /// # use folio_broker::{Broker, Error, TopicPolicies, wait};
@@ -85,8 +85,8 @@ impl ConsumerBuilder {
         self.subscription_type(SubscriptionType::Exclusive)
     }
 
-    /// Makes the subscription [`Failover`](SubscriptionType::Failover): one consumer is active, and the others
-    /// stand by.
+    /// Makes the subscription [`Failover`](SubscriptionType::Failover): one consumer is active, and the
+    /// others stand by.
     pub fn failover(self) -> Self {
         self.subscription_type(SubscriptionType::Failover)
     }

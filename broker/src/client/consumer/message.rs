@@ -28,8 +28,8 @@ pub struct Received {
     pub part: Option<(u32, u32)>,
     /// Number of negative acknowledgements, ack timeouts and other redelivery requests for this message.
     ///
-    /// Only Shared and `Key_Shared` subscriptions count them. A consumer that leaves without acknowledging the
-    /// message does not count, and the count restarts when the subscription loses all its consumers.
+    /// Only Shared and `Key_Shared` subscriptions count them. A consumer that leaves without acknowledging
+    /// the message does not count, and the count restarts when the subscription loses all its consumers.
     pub redeliveries: u32,
     pub(super) source: Source,
 }
@@ -62,7 +62,8 @@ impl Received {
         std::str::from_utf8(self.metadata().0.get(name)?).ok()
     }
 
-    /// Returns the properties as `(name, value)` pairs, in the producer's order. Skips any that are not UTF-8.
+    /// Returns the properties as `(name, value)` pairs, in the producer's order. Skips any that are not
+    /// UTF-8.
     pub fn properties(&self) -> impl Iterator<Item = (&str, &str)> {
         let text = |bytes| std::str::from_utf8(bytes).ok();
         self.metadata().0.iter().filter_map(move |(name, value)| text(name).zip(text(value)))

@@ -34,8 +34,8 @@ pub use self::stream::{Joined, Receive};
 
 /// A consumer that prefetches a subscription's messages into a receiver queue.
 ///
-/// Create one with [`Broker::consumer`] or [`Broker::reader`], and receive with [`next`](Self::next). To share
-/// one between tasks, put it in an `Arc` and use [`receive`](Self::receive).
+/// Create one with [`Broker::consumer`] or [`Broker::reader`], and receive with [`next`](Self::next). To
+/// share one between tasks, put it in an `Arc` and use [`receive`](Self::receive).
 ///
 /// After a seek or a topic unload, the consumer clears its queue and resubscribes, and unacknowledged
 /// messages are redelivered. Dropping the consumer detaches it from the subscription.
@@ -117,8 +117,8 @@ impl Consumer {
     /// Returns the next message without waiting, or `None` if the receiver queue is empty.
     ///
     /// # Errors
-    /// Returns a [`ReceiveError`] if the consumer is closed, has failed to subscribe or to read, or has reached
-    /// the end of a terminated topic.
+    /// Returns a [`ReceiveError`] if the consumer is closed, has failed to subscribe or to read, or has
+    /// reached the end of a terminated topic.
     pub fn try_receive(&self) -> Result<Option<Received>, ReceiveError> {
         ConsumerInner::try_receive(&self.inner)
     }
@@ -129,8 +129,8 @@ impl Consumer {
     /// broker takes over the topic before then, the message is redelivered.
     ///
     /// # Errors
-    /// Returns an [`AckError`] and acknowledges nothing if the consumer is closed or reconnecting, the message
-    /// was received before a seek or from another subscription, or the cursor rejects the request.
+    /// Returns an [`AckError`] and acknowledges nothing if the consumer is closed or reconnecting, the
+    /// message was received before a seek or from another subscription, or the cursor rejects the request.
     pub fn acknowledge(&self, message: &Received) -> Result<(), AckError> {
         self.inner.acknowledge(message)
     }
@@ -187,7 +187,8 @@ impl Consumer {
         handle.map(|handle| handle.subscription().clone())
     }
 
-    /// Returns the number of entries that the subscription has not acknowledged, or a reader has not received.
+    /// Returns the number of entries that the subscription has not acknowledged, or a reader has not
+    /// received.
     ///
     /// # Errors
     /// Waits while the consumer reconnects, and fails if that does.
@@ -231,7 +232,8 @@ impl Consumer {
     /// Fails if the acknowledgements cannot be stored. Their messages may then be redelivered.
     ///
     /// # Cancel safety
-    /// If the future is dropped, the consumer is still detached, and its acknowledgements are persisted later.
+    /// If the future is dropped, the consumer is still detached, and its acknowledgements are persisted
+    /// later.
     pub async fn close(self) -> Result<(), Error> {
         // A topic that has closed the consumer persists the acknowledgements itself.
         let (Some(subscription), inner) = (self.subscription(), StdArc::clone(&self.inner)) else {

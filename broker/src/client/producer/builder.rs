@@ -10,7 +10,8 @@ use crate::broker::Broker;
 use crate::error::{Error, TopicError};
 
 impl Broker {
-    /// Returns a builder for a producer of `topic`. Await it to connect, which creates the topic if necessary.
+    /// Returns a builder for a producer of `topic`. Await it to connect, which creates the topic if
+    /// necessary.
     ///
     /// Messages are kept only for the subscriptions that exist when they are sent, unless the topic
     /// [retains](crate::TopicPolicies::retention()) them.
@@ -60,10 +61,11 @@ impl ProducerBuilder {
         self
     }
 
-    /// Sets how long the producer retries while it cannot connect or store any message. Defaults to 30
+    /// Sets how long the producer retries while it cannot store its messages. Defaults to 30
     /// seconds.
     ///
-    /// It then stops permanently, so that no message is stored after a gap. Create a new producer to continue.
+    /// It then stops permanently, so that no message is stored after a gap. Create a new producer to
+    /// continue.
     pub fn retry_timeout(mut self, timeout: Duration) -> Self {
         self.config.settings.patience = timeout;
         self

@@ -55,7 +55,8 @@ impl MessageBuilder<'_> {
         self
     }
 
-    /// Sets the sequence ID, as [`Producer::send_numbered`] does. By default, the producer's next one is used.
+    /// Sets the sequence ID, as [`Producer::send_numbered`] does. By default, the producer's next one is
+    /// used.
     pub fn sequence_id(mut self, sequence_id: u64) -> Self {
         self.draft.message.number = Some(sequence_id);
         self

@@ -47,8 +47,8 @@ enum Admission {
 
 /// A producer that sends messages to a topic in order and reconnects automatically.
 ///
-/// Create one with [`Broker::producer`], and send with [`message`](Self::message). Clones share one queue, name
-/// and sequence of IDs.
+/// Create one with [`Broker::producer`], and send with [`message`](Self::message). Clones share one queue,
+/// name and sequence of IDs.
 ///
 /// A topic closes its producers when an append fails, when it is unloaded, or when its backlog quota is
 /// exceeded. This producer then reconnects and resends its in-flight messages. With

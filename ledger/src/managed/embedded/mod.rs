@@ -46,8 +46,8 @@ pub enum StartError {
 /// ```
 /// use folio_ledger::{LedgerFactory, LedgerOptions, wait};
 ///
-/// let retain_all = LedgerOptions { retention_time: None, retention_bytes: None, ..LedgerOptions::default() };
-/// let factory = LedgerFactory::builder().threads(1).options(retain_all).in_memory()?;
+/// let options = LedgerOptions { retention_time: None, retention_bytes: None, ..LedgerOptions::default() };
+/// let factory = LedgerFactory::builder().threads(1).options(options).in_memory()?;
 /// wait(factory.close())?;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```

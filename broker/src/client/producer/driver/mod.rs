@@ -1,30 +1,27 @@
 //! The state machine of the reconnecting producer.
 
+mod connect;
+
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
-use folio_ledger::{Done, Promise};
+use folio_ledger::Promise;
 use folio_sync::time::Instant;
-use folio_sync::timers::TimerId;
 use folio_sync::{Arc, Mutex};
 use folio_turn::{Demand, Next, Ownership, Panicked, Recovery, Stranded, Turn, Work};
 
+use self::connect::Attempt;
 use super::completions::Completions;
 use super::encode::Draft;
-use super::inbox::{EventSender, InFlight, ProducerEvent, ProducerInbox};
+use super::inbox::{InFlight, ProducerEvent, ProducerInbox};
 use super::settings::{ProducerConfig, SendError};
 use crate::broker::Broker;
-use crate::client::reconnect;
-use crate::error::{CloseReason, Error, PublishError, TopicError};
+use crate::error::{CloseReason, Error, PublishError};
 use crate::options::PayloadFormat;
-use crate::publish::{self as broker, Backpressure, ProducerOptions, Publish, Published, Publisher};
-use crate::topic::Topic;
-use crate::util::retry::{Backoff, cancel, schedule};
+use crate::publish::{self as broker, Backpressure, Publish, Published};
+use crate::util::retry::Backoff;
 use crate::util::time::unix_millis;
-
-/// The bounds on how often a producer that waits out quotas checks on its connection attempt.
-const ATTEMPT_CHECK_INTERVALS: [Duration; 2] = [Duration::from_millis(10), Duration::from_secs(1)];
 
 /// The size at which a batch of messages is published without adding more.
 const MAX_BATCH_BYTES: usize = 64 << 10;
@@ -34,14 +31,6 @@ struct PendingMessage {
     sequence_id: u64,
     entry: Bytes,
     send: InFlight,
-}
-
-/// A connection attempt in progress.
-struct Attempt {
-    timer: Option<TimerId>,
-    deadline: Instant,
-    /// The topic's publisher, once the topic is open.
-    publisher: Option<Arc<Publisher>>,
 }
 
 /// The state of a client producer. A [`Turn`] processes its events in order, on one thread at a time.
@@ -126,110 +115,6 @@ impl ProducerDriver {
 
     fn in_flight(&self) -> usize {
         self.pending.len() + self.unsequenced.len()
-    }
-
-    fn event_sender(&self, turn: &Turn<Self>) -> EventSender {
-        let executor = self.broker.producer_executor(&self.topic);
-        EventSender { inbox: Arc::clone(&self.inbox), turn: turn.clone(), executor }
-    }
-
-    fn connect(&mut self, turn: &Turn<Self>) {
-        if self.is_connecting || self.terminal_error.is_some() {
-            return;
-        }
-        self.is_connecting = true;
-        let mut options = ProducerOptions { name: self.name.clone(), ..ProducerOptions::default() };
-        self.epoch += 1;
-        options.epoch = self.epoch;
-        let sender = self.event_sender(turn);
-        let deadline = self.broker.clock().now() + self.retry_timeout();
-        self.attempt = Some(Attempt { timer: self.set_attempt_timer(turn), deadline, publisher: None });
-        let ledger_id = self.ledger_id;
-        self.broker.topic_while_draining(
-            &self.topic,
-            ledger_id.is_none() && self.broker.creates_topics(),
-            Done::new(move |topic: Result<Topic, _>| match topic {
-                _ if reconnect::was_deleted(ledger_id, &topic) => {
-                    sender.submit(ProducerEvent::ConnectResult(Err(SendError::Closed(CloseReason::Deleted))));
-                }
-                Ok(topic) => {
-                    let (result_sender, format) = (sender.clone(), topic.options().contents);
-                    let done = Done::new(move |producer: Result<broker::Producer, _>| {
-                        let result = producer.map(|producer| (producer, format)).map_err(SendError::Producer);
-                        result_sender.submit(ProducerEvent::ConnectResult(result));
-                    });
-                    let opened = ProducerEvent::TopicOpened(Arc::clone(&topic.0.publisher));
-                    // The next event or timer runs the driver.
-                    sender.inbox.lock().events.push_back(opened);
-                    topic.producer(options, sender, done);
-                }
-                Err(error) => sender.submit(ProducerEvent::ConnectResult(Err(SendError::Topic(error)))),
-            }),
-        );
-    }
-
-    fn set_attempt_timer(&self, turn: &Turn<Self>) -> Option<TimerId> {
-        let ([min, max], sender, epoch) = (ATTEMPT_CHECK_INTERVALS, self.event_sender(turn), self.epoch);
-        let delay =
-            if self.config.is_built { self.retry_timeout().clamp(min, max) } else { self.retry_timeout() };
-        schedule(self.broker.timers(), delay, move || sender.submit(ProducerEvent::ConnectTimer(epoch)))
-    }
-
-    /// Stops the producer if its connection attempt has timed out, and otherwise sets the timer again.
-    fn on_attempt_timer(&mut self, turn: &Turn<Self>) {
-        let Some(mut attempt) = self.attempt.take() else { return };
-        let is_held = attempt.publisher.as_ref().is_some_and(|publisher| publisher.is_holding_producers());
-        let now = self.broker.clock().now();
-        if is_held && self.config.is_built {
-            if self.broker.senders().is_closed() {
-                // Shutdown waits for this producer, and nothing may ever consume the backlog.
-                attempt.deadline = now;
-            } else if !self.is_closing {
-                // A closed producer has no handle left that could stop it, so its retry timeout runs.
-                attempt.deadline = now + self.retry_timeout().max(ATTEMPT_CHECK_INTERVALS[1]);
-                self.reset_retry_state();
-            }
-        }
-        if self.config.is_built && now < attempt.deadline {
-            self.attempt = Some(Attempt { timer: self.set_attempt_timer(turn), ..attempt });
-        } else if is_held {
-            self.close_with_error(SendError::Closed(CloseReason::Quota));
-        } else {
-            self.close_with_error(SendError::Topic(TopicError::Unanswered));
-        }
-    }
-
-    fn end_attempt(&mut self) {
-        if let Some(timer) = self.attempt.take().and_then(|attempt| attempt.timer) {
-            cancel(self.broker.timers(), timer);
-        }
-    }
-
-    /// Reconnects immediately after a first failure, and with backoff after further failures.
-    ///
-    /// Stops the producer with `error` if the retry timeout has expired or the timer cannot be set.
-    fn reconnect(&mut self, turn: &Turn<Self>, error: SendError) {
-        let now = self.broker.clock().now();
-        let Some(since) = self.failing_since else {
-            self.failing_since = Some(now);
-            return self.connect(turn);
-        };
-        // A built producer that has connected stops only if that fails a message.
-        if self.config.is_built && self.next_sequence_id.is_some() && self.in_flight() == 0 {
-            self.failing_since = Some(now);
-        } else if now.since(since) >= self.retry_timeout() {
-            return self.close_with_error(error);
-        }
-        if self.is_connecting {
-            return;
-        }
-        let sender = self.event_sender(turn);
-        self.is_connecting = true;
-        if schedule(self.broker.timers(), self.backoff.next(), move || sender.submit(ProducerEvent::Connect))
-            .is_none()
-        {
-            self.close_with_error(error);
-        }
     }
 
     /// Stops the producer permanently, failing all in-flight and later sends with `error`.
@@ -320,47 +205,6 @@ impl ProducerDriver {
         }
     }
 
-    /// Resets the retry timeout and the backoff after a success.
-    fn reset_retry_state(&mut self) {
-        self.failing_since = None;
-        self.backoff.reset();
-    }
-
-    fn on_connect_result(
-        &mut self,
-        turn: &Turn<Self>,
-        result: Result<(broker::Producer, PayloadFormat), SendError>,
-    ) {
-        match result {
-            Ok((producer, format)) => {
-                self.name = Some(producer.name().to_owned());
-                if let Some(reason) = producer.closed() {
-                    // The `Closed` event may have been handled before this result.
-                    return self.reconnect(turn, SendError::Closed(reason));
-                }
-                if self.next_sequence_id.is_none() {
-                    self.initial_last_sequence_id = producer.last_sequence();
-                    self.next_sequence_id =
-                        Some(self.initial_last_sequence_id.map_or(0, |last| last.saturating_add(1)));
-                    for waiter in std::mem::take(&mut self.last_sequence_waiters) {
-                        waiter.complete(Ok(self.initial_last_sequence_id));
-                    }
-                }
-                // The previous connection has reported all its results, so resend everything still pending.
-                (self.sent_count, self.is_paused) = (0, false);
-                self.connection = Some((producer, format));
-            }
-            Err(error) => {
-                let is_awaited = self.config.is_built && self.next_sequence_id.is_none();
-                if reconnect::after_producer_error(&error, is_awaited) {
-                    self.reconnect(turn, error);
-                } else {
-                    self.close_with_error(error);
-                }
-            }
-        }
-    }
-
     #[inline]
     fn on_published(&mut self, sequence_id: u64, published: Published) {
         self.reset_retry_state();
@@ -396,7 +240,8 @@ impl ProducerDriver {
             }
         }
         while !self.is_paused && self.sent_count < self.pending.len() {
-            // Publishing in batches is cheaper, but they must be small, because backpressure comes after each.
+            // Publishing in batches is cheaper, but they must be small, because backpressure comes after
+            // each.
             let (mut room, mut bytes) = (producer.batch_limit(), 0);
             let mut previous = self.sent_count.checked_sub(1).map(|index| self.pending[index].sequence_id);
             for message in self.pending.range(self.sent_count..) {
