@@ -1,6 +1,7 @@
 //! Capacity, flushing and closing of producers.
 
 use std::pin::pin;
+use std::task::Poll;
 use std::time::UNIX_EPOCH;
 
 use folio_broker::client::SendError;
@@ -72,6 +73,20 @@ fn overlapping_flushes_each_report_their_own_sends() {
     let (_sent, second) = (producer.send("fine").unwrap(), producer.flush());
     assert_eq!(house.done(second), Ok(()));
     assert!(is_too_large(&house.done(first)));
+}
+
+#[test]
+fn overlapping_flushes_each_report_their_own_enqueued_messages() {
+    for oversized in [[false, true, false], [true, true, false], [false, true, true]] {
+        let house = small_messages();
+        let producer = house.producer();
+        let flushes = oversized.map(|is_oversized| {
+            let message = producer.message(vec![0; if is_oversized { 200 } else { 4 }]);
+            assert!(matches!(house.poll(pin!(message.enqueue())), Poll::Ready(Ok(_))));
+            producer.flush()
+        });
+        assert_eq!(flushes.map(|flush| is_too_large(&house.done(flush))), oversized);
+    }
 }
 
 #[test]

@@ -11,25 +11,36 @@ use crate::publish::Published;
 
 /// A flush that is waiting for earlier sends to complete.
 struct PendingFlush {
+    /// Number of flushes that were requested before this one.
+    number: u64,
     /// Number of in-flight messages that were sent before the flush.
     remaining: usize,
     first_error: Option<SendError>,
     promise: Promise<(), SendError>,
 }
 
+/// A failed send that a flush reports, unless the send's own future returns the error first.
+struct UnreceivedSend {
+    /// The number of the first flush that was requested after the send.
+    flush: u64,
+    error: SendError,
+    promise: Promise<Published, SendError>,
+}
+
 /// Collects the results of one driver step, so that they are reported together.
 #[derive(Default)]
 pub(super) struct Completions {
     succeeded: Vec<(InFlight, Published)>,
-    failed: Vec<(InFlight, SendError)>,
+    /// Each failed send, with the number of the first flush that was requested after it.
+    failed: Vec<(InFlight, SendError, u64)>,
     flushes: VecDeque<PendingFlush>,
+    next_flush: u64,
     /// The first send error that no flush covers yet.
     unflushed_error: Option<SendError>,
     /// The failed flushes whose futures have not returned their error. If one is dropped, the next flush
     /// reports the error instead.
     unreceived: Vec<(SendError, Promise<(), SendError>)>,
-    /// The failed sends that the next flush reports, unless their own futures return the error first.
-    unreceived_sends: Vec<(SendError, Promise<Published, SendError>)>,
+    unreceived_sends: Vec<UnreceivedSend>,
 }
 
 impl Completions {
@@ -42,13 +53,14 @@ impl Completions {
 
     /// Records a failed send. `index` is the number of earlier messages that are still in flight.
     pub(super) fn push_failure(&mut self, index: usize, send: InFlight, error: SendError) {
+        let first_waiting = self.flushes.iter_mut().find(|flush| index < flush.remaining);
+        let flush = first_waiting.as_ref().map_or(self.next_flush, |flush| flush.number);
         if send.always_fails_flush {
-            let first_waiting = self.flushes.iter_mut().find(|flush| index < flush.remaining);
             let slot = first_waiting.map_or(&mut self.unflushed_error, |flush| &mut flush.first_error);
             slot.get_or_insert_with(|| error.clone());
         }
         self.advance_flushes(index);
-        self.failed.push((send, error));
+        self.failed.push((send, error, flush));
     }
 
     #[inline]
@@ -66,7 +78,9 @@ impl Completions {
     /// Adds a flush that waits for the `in_flight` oldest messages.
     pub(super) fn push_flush(&mut self, in_flight: usize, promise: Promise<(), SendError>) {
         let first_error = self.unflushed_error.take();
-        self.flushes.push_back(PendingFlush { remaining: in_flight, first_error, promise });
+        let number = self.next_flush;
+        self.next_flush += 1;
+        self.flushes.push_back(PendingFlush { number, remaining: in_flight, first_error, promise });
         // Merge each cancelled flush into the next one, so that repeated timeouts do not accumulate.
         let (mut carried, mut left) = (None, self.flushes.len());
         self.flushes.retain_mut(|flush| {
@@ -85,7 +99,7 @@ impl Completions {
         let mut shutdown_guard = None;
         if let count @ 1.. = self.succeeded.len() + self.failed.len() {
             let succeeded = self.succeeded.iter().map(|(send, _)| send.bytes);
-            let bytes: usize = succeeded.chain(self.failed.iter().map(|(send, _)| send.bytes)).sum();
+            let bytes: usize = succeeded.chain(self.failed.iter().map(|(send, ..)| send.bytes)).sum();
             let mut inbox = inbox.lock();
             inbox.in_flight -= count;
             inbox.in_flight_bytes -= bytes;
@@ -113,16 +127,17 @@ impl Completions {
 
     #[cold]
     fn complete_failed(&mut self) {
-        // One error that nothing can receive any more is enough for the next flush.
-        let mut has_lost_error = false;
-        self.unreceived_sends.retain(|(_, promise)| {
-            let is_redundant = promise.is_cancelled() && std::mem::replace(&mut has_lost_error, true);
-            !is_redundant && !promise.is_received()
+        // Of the sends whose futures were dropped, one error for each flush is enough.
+        let mut covered_flush = None;
+        self.unreceived_sends.retain(|send| {
+            let is_redundant =
+                send.promise.is_cancelled() && covered_flush.replace(send.flush) == Some(send.flush);
+            !is_redundant && !send.promise.is_received()
         });
-        for (send, error) in self.failed.drain(..) {
+        for (send, error, flush) in self.failed.drain(..) {
             send.promise.offer(Err(error.clone()));
             if !send.always_fails_flush {
-                self.unreceived_sends.push((error, send.promise));
+                self.unreceived_sends.push(UnreceivedSend { flush, error, promise: send.promise });
             }
         }
     }
@@ -136,8 +151,12 @@ impl Completions {
             }
             !is_cancelled && !promise.is_received()
         });
-        let mut sends = std::mem::take(&mut self.unreceived_sends).into_iter();
-        let send_error = sends.find(|(_, promise)| !promise.is_received()).map(|(error, _)| error);
+        let mut send_error = None;
+        for send in self.unreceived_sends.extract_if(.., |send| send.flush <= flush.number) {
+            if !send.promise.is_received() {
+                send_error.get_or_insert(send.error);
+            }
+        }
         let Some(error) = lost_error.or(flush.first_error).or(send_error) else {
             return flush.promise.complete(Ok(()));
         };
