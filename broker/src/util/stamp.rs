@@ -27,9 +27,7 @@ impl Stamp {
 
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let (stream, position) = text.split_once(':')?;
-        let (ledger, entry) = position.split_once(':')?;
-        let position = Position { ledger: ledger.parse().ok()?, entry: entry.parse().ok()? };
-        Some(Self { stream: u64::from_str_radix(stream, 16).ok()?, position })
+        Some(Self { stream: u64::from_str_radix(stream, 16).ok()?, position: position.parse().ok()? })
     }
 }
 
