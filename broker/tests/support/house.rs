@@ -18,6 +18,7 @@ use folio_sync::time::{Clock, Instant};
 use folio_sync::{Arc, Executor, Job, Mutex, Rejected, SerialExecutor, arc_dyn};
 use folio_wire::{Entry, Metadata};
 
+use super::metadata::LimitedMetadata;
 use super::{Shelf, manager};
 
 /// What a producer has heard, in order.
@@ -274,27 +275,6 @@ impl Clock for FaultyClock {
 
     fn wall(&self) -> std::time::SystemTime {
         self.0.wall()
-    }
-}
-
-/// A metadata store that fails all commits after a given number.
-struct LimitedMetadata(Arc<MemoryMetadata>, Arc<Mutex<usize>>);
-
-impl MetadataStore for LimitedMetadata {
-    fn get(&self, key: &str, done: storage::Done<Option<storage::Versioned>>) {
-        self.0.get(key, done);
-    }
-
-    fn list(&self, prefix: &str, done: storage::Done<Vec<(String, u64)>>) {
-        self.0.list(prefix, done);
-    }
-
-    fn commit(&self, changes: Vec<Change>, done: storage::Done<Vec<Option<u64>>>) {
-        let mut commits_left = self.1.lock();
-        let is_allowed = *commits_left > 0;
-        *commits_left -= usize::from(is_allowed);
-        drop(commits_left);
-        if is_allowed { self.0.commit(changes, done) } else { done.complete(Err(storage::StoreError::Full)) }
     }
 }
 

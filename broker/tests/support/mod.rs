@@ -3,6 +3,7 @@
 
 pub(crate) mod clients;
 pub(crate) mod house;
+mod metadata;
 pub(crate) mod seeds;
 
 use std::ops::Range;
