@@ -63,7 +63,7 @@ pub trait ProducerListener: Send + Sync + 'static {
     /// Returns `true` if the producer's client is still connected. The default always returns `true`.
     ///
     /// If this returns `false`, a new producer with the same name or a conflicting access mode replaces this
-    /// one.
+    /// one. A request that is still waiting to connect may be dropped.
     fn is_alive(&self) -> bool {
         true
     }

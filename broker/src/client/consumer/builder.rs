@@ -28,10 +28,10 @@ impl Broker {
         }
     }
 
-    /// Returns a builder for a reader: a consumer that has no stored subscription and acknowledges nothing.
+    /// Returns a builder for a reader: a consumer with no stored subscription that needs no acknowledgements.
     ///
-    /// A reader receives each message once, in order, from the oldest retained one or from where it is told
-    /// to [start](ConsumerBuilder::start_at). It does not keep messages across a restart or an unload, so
+    /// A reader receives each message once, in order, from its [start position](ConsumerBuilder::start_at),
+    /// by default the oldest retained message. It does not retain messages across a restart or an unload, so
     /// give the topic a [retention](crate::TopicPolicies::retention()).
     ///
     /// ```
@@ -181,8 +181,8 @@ impl ConsumerBuilder {
     ///
     /// The copy keeps its key, properties and event time, and gains the properties `REAL_TOPIC`,
     /// `REAL_SUBSCRIPTION` and `ORIGIN_MESSAGE_ID`. If the dead-letter topic has no subscription, it gets one
-    /// with this subscription's name, so that the copies are kept. If a copy cannot be stored, the message is
-    /// redelivered to the application instead.
+    /// with this subscription's name, so that the copies are retained. If a copy cannot be stored, the
+    /// message is redelivered to the application instead.
     ///
     /// See [`Received::redeliveries`](super::Received::redeliveries) for what counts as a redelivery.
     pub fn dead_letter(mut self, max_redeliveries: u32) -> Self {

@@ -77,8 +77,8 @@ pub(super) struct ConsumerConfig {
     pub(super) dead_letter: Option<DeadLetterPolicy>,
     /// Whether each message is acknowledged as it is received.
     pub(super) is_reader: bool,
-    /// Whether the builder made the consumer. It then reports a first subscribe attempt that fails for good
-    /// at once, and also reports retryable failures that last.
+    /// Whether the builder made the consumer. It then reports a permanent failure of its first subscribe
+    /// attempt immediately, and also reports retryable failures that persist.
     pub(super) is_built: bool,
 }
 

@@ -54,8 +54,8 @@ impl Consumer {
     /// consumer is [stopped](Self::stop), the broker is closed, or a terminated topic has been consumed.
     ///
     /// # Errors
-    /// Yields an error each time a read fails for good, or subscribing keeps failing, and then keeps trying.
-    /// Any other error, such as the deletion of the topic, is the last item.
+    /// Yields an error each time a read fails permanently, or subscribing keeps failing, and then tries
+    /// again. Any other error, such as the deletion of the topic, is the last item.
     ///
     /// # Cancel safety
     /// This method is cancel safe: dropping the future loses no message.

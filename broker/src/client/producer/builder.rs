@@ -13,8 +13,8 @@ impl Broker {
     /// Returns a builder for a producer of `topic`. Await it to connect, which creates the topic if
     /// necessary.
     ///
-    /// Messages are kept only for the subscriptions that exist when they are sent, unless the topic
-    /// [retains](crate::TopicPolicies::retention()) them.
+    /// Messages are retained only for the subscriptions that exist when they are sent, unless the topic
+    /// has a [retention](crate::TopicPolicies::retention()).
     pub fn producer(&self, topic: &str) -> ProducerBuilder {
         let config = ProducerConfig { is_built: true, ..ProducerConfig::new(ProducerSettings::default()) };
         ProducerBuilder { broker: self.clone(), topic: topic.to_owned(), config }

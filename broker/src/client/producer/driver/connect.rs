@@ -115,7 +115,7 @@ impl ProducerDriver {
             self.failing_since = Some(now);
             return self.connect(turn);
         };
-        // A built producer that has connected stops only if that fails a message.
+        // A producer from the builder that has connected before keeps retrying while nothing is in flight.
         if self.config.is_built && self.next_sequence_id.is_some() && self.in_flight() == 0 {
             self.failing_since = Some(now);
         } else if now.since(since) >= self.retry_timeout() {

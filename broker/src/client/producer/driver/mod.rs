@@ -242,7 +242,7 @@ impl ProducerDriver {
         while !self.is_paused && self.sent_count < self.pending.len() {
             // Publishing in batches is cheaper, but they must be small, because backpressure comes after
             // each.
-            let (mut room, mut bytes) = (producer.batch_limit(), 0);
+            let (mut capacity, mut bytes) = (producer.batch_limit(), 0);
             let mut previous = self.sent_count.checked_sub(1).map(|index| self.pending[index].sequence_id);
             for message in self.pending.range(self.sent_count..) {
                 // Results are matched by sequence ID, and a rejection can overtake a receipt. A message whose
@@ -251,8 +251,8 @@ impl ProducerDriver {
                     break;
                 }
                 self.batch.push(Publish::new(message.sequence_id, message.entry.clone()));
-                (room, bytes) = (room - 1, bytes + message.entry.len());
-                if room == 0 || bytes >= MAX_BATCH_BYTES {
+                (capacity, bytes) = (capacity - 1, bytes + message.entry.len());
+                if capacity == 0 || bytes >= MAX_BATCH_BYTES {
                     break;
                 }
             }
