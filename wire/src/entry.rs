@@ -4,7 +4,7 @@ use crate::error::EntryError;
 use crate::field::Length;
 use crate::metadata::Metadata;
 
-const MAGIC: [u8; 2] = [0x0e, 0x01];
+pub(crate) const MAGIC: [u8; 2] = [0x0e, 0x01];
 /// The combined length of the magic number and checksum, which the checksum does not cover.
 pub(crate) const UNCOVERED: usize = 6;
 /// The length of the header: magic number, checksum and metadata size.

@@ -11,6 +11,8 @@
 //! Header integers are big-endian. [`Entry::parse`] returns an entry that borrows from its input, and
 //! [`Entry::encode`] serializes one.
 //!
+//! The `protocol` feature adds the frames and commands that carry entries over the network.
+//!
 //! # Limits
 //!
 //! Parsing is linear in the size of the metadata, or of the whole entry if the checksum is verified. It does
@@ -31,6 +33,8 @@ mod error;
 mod field;
 mod metadata;
 mod properties;
+#[cfg(feature = "protocol")]
+pub mod protocol;
 mod replica;
 
 pub use batch::{Batch, BatchMessage};

@@ -6,6 +6,7 @@ mod compare;
 mod output;
 mod perf;
 mod repair;
+mod serve;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -37,6 +38,8 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
+    /// Run a broker for Pulsar clients.
+    Serve(serve::Serve),
     /// Run performance scenarios and verify message delivery.
     #[command(after_help = EXIT_CODES)]
     Perf {
@@ -66,6 +69,7 @@ fn main() -> ExitCode {
     // Separate from `result`, so that the exit code reflects the outcome even after a broken pipe.
     let mut good = true;
     let result = match Cli::parse().command {
+        Command::Serve(command) => command.run(),
         Command::Perf { command } => command.run(&mut good),
         Command::Inspect { dir, json } => look(&dir, json, &mut good),
         Command::Release(command) => command.run(),

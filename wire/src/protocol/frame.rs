@@ -1,0 +1,201 @@
+//! Splits a byte stream into frames, and encodes and decodes their commands.
+
+use std::borrow::Cow;
+
+use prost::Message as _;
+
+use super::Command;
+use super::command::{Empty, Envelope};
+use crate::entry::{MAGIC, UNCOVERED, write_checksum};
+use crate::field::{Fields, Out};
+
+/// The length of a size prefix.
+const SIZE_BYTES: usize = 4;
+/// The field of the envelope that holds the command's type.
+const KIND: u32 = 1;
+const PING: i32 = 18;
+const PONG: i32 = 19;
+
+/// An error from reading a frame.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum FrameError {
+    /// The frame exceeds the size limit.
+    #[error("a frame of {bytes} bytes exceeds the limit of {max} bytes")]
+    TooLarge {
+        /// The size of the frame, including its size prefix.
+        bytes: u64,
+        /// The limit.
+        max: usize,
+    },
+    /// The command's size is missing, or exceeds the frame's.
+    #[error("the command does not fit in its frame")]
+    CommandSize,
+    /// The command is not valid protobuf, or does not match its type.
+    #[error("malformed command: {0}")]
+    Command(String),
+    /// The command has a type that is not a variant of [`Command`]. The next frame can still be read.
+    #[error("unsupported command type {kind}")]
+    Unsupported {
+        /// The command's type.
+        kind: i32,
+        /// The command's first field if that is a number, which in requests is the request ID.
+        request_id: Option<u64>,
+    },
+}
+
+/// A complete frame, borrowed from the input.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct Frame<'a> {
+    /// The encoded command.
+    pub command: &'a [u8],
+    /// The bytes after the command: an encoded entry, or nothing.
+    pub payload: &'a [u8],
+}
+
+impl<'a> Frame<'a> {
+    /// Returns the size of the first frame in `bytes`, including its size prefix.
+    ///
+    /// Returns `None` if `bytes` is shorter than the prefix.
+    ///
+    /// # Errors
+    /// Returns [`FrameError::TooLarge`] if the size exceeds `max_bytes`.
+    #[inline]
+    pub fn size(bytes: &[u8], max_bytes: usize) -> Result<Option<usize>, FrameError> {
+        let Some(prefix) = bytes.first_chunk() else { return Ok(None) };
+        let size = u64::from(u32::from_be_bytes(*prefix)) + SIZE_BYTES as u64;
+        match usize::try_from(size) {
+            Ok(size) if size <= max_bytes => Ok(Some(size)),
+            _ => Err(FrameError::TooLarge { bytes: size, max: max_bytes }),
+        }
+    }
+
+    /// Returns the first frame in `bytes` and the bytes after it, or `None` if that frame is incomplete.
+    ///
+    /// # Errors
+    /// Fails as soon as the size prefix exceeds `max_bytes`, or if the command does not fit in the frame.
+    #[inline]
+    pub fn split(bytes: &'a [u8], max_bytes: usize) -> Result<Option<(Self, &'a [u8])>, FrameError> {
+        let Some((frame, rest)) = Self::size(bytes, max_bytes)?.and_then(|size| bytes.split_at_checked(size))
+        else {
+            return Ok(None);
+        };
+        let parts = frame[SIZE_BYTES..]
+            .split_first_chunk()
+            .and_then(|(size, body)| body.split_at_checked(u32::from_be_bytes(*size) as usize));
+        let (command, payload) = parts.ok_or(FrameError::CommandSize)?;
+        Ok(Some((Self { command, payload }, rest)))
+    }
+
+    /// Decodes the command.
+    ///
+    /// # Errors
+    /// Fails if the command is malformed or [unsupported](FrameError::Unsupported).
+    pub fn decode(&self) -> Result<Command, FrameError> {
+        let Envelope { kind, command } =
+            Envelope::decode(self.command).map_err(|error| FrameError::Command(error.to_string()))?;
+        match (command, kind) {
+            (Some(command), _) if command.kind() == kind => Ok(command),
+            // Some clients omit the empty body.
+            (None, PING) => Ok(Command::Ping(Empty {})),
+            (None, PONG) => Ok(Command::Pong(Empty {})),
+            (command, _) => match self.body(kind) {
+                Some(body) if command.is_none() => {
+                    Err(FrameError::Unsupported { kind, request_id: Fields(body).next_number(1) })
+                }
+                _ => Err(FrameError::Command(format!("the body does not match type {kind}"))),
+            },
+        }
+    }
+
+    /// Returns the envelope's field for the command type `kind`.
+    fn body(&self, kind: i32) -> Option<&'a [u8]> {
+        let mut fields = Fields(self.command);
+        std::iter::from_fn(|| fields.next().ok()?)
+            .find(|field| Ok(field.number) == kind.try_into())?
+            .bytes()
+            .ok()
+    }
+}
+
+impl Command {
+    /// Appends a frame to `out`, except for its payload: the caller must write `payload_bytes` more bytes.
+    ///
+    /// # Panics
+    /// Panics if the frame exceeds 4 GiB.
+    pub fn encode_frame(&self, payload_bytes: usize, out: &mut Vec<u8>) {
+        let start = out.len();
+        out.extend_from_slice(&[0; 2 * SIZE_BYTES]);
+        out.number(KIND, self.kind().cast_unsigned().into());
+        self.encode(out);
+        let command_bytes = out.len() - start - 2 * SIZE_BYTES;
+        let sizes = [SIZE_BYTES + command_bytes + payload_bytes, command_bytes];
+        for (slot, size) in out[start..].chunks_exact_mut(SIZE_BYTES).zip(sizes) {
+            slot.copy_from_slice(&u32::try_from(size).expect("a frame is at most 4 GiB").to_be_bytes());
+        }
+    }
+
+    /// Returns the command's type number.
+    pub fn kind(&self) -> i32 {
+        match self {
+            Self::Connect(_) => 2,
+            Self::Connected(_) => 3,
+            Self::Subscribe(_) => 4,
+            Self::Producer(_) => 5,
+            Self::Send(_) => 6,
+            Self::SendReceipt(_) => 7,
+            Self::SendError(_) => 8,
+            Self::Message(_) => 9,
+            Self::Ack(_) => 10,
+            Self::Flow(_) => 11,
+            Self::Unsubscribe(_) => 12,
+            Self::Success(_) => 13,
+            Self::Error(_) => 14,
+            Self::CloseProducer(_) => 15,
+            Self::CloseConsumer(_) => 16,
+            Self::ProducerSuccess(_) => 17,
+            Self::Ping(_) => PING,
+            Self::Pong(_) => PONG,
+            Self::Redeliver(_) => 20,
+            Self::PartitionedMetadata(_) => 21,
+            Self::PartitionedMetadataResponse(_) => 22,
+            Self::Lookup(_) => 23,
+            Self::LookupResponse(_) => 24,
+            Self::ConsumerStats(_) => 25,
+            Self::ConsumerStatsResponse(_) => 26,
+            Self::ReachedEndOfTopic(_) => 27,
+            Self::Seek(_) => 28,
+            Self::GetLastMessageId(_) => 29,
+            Self::GetLastMessageIdResponse(_) => 30,
+            Self::ActiveConsumerChange(_) => 31,
+            Self::GetTopics(_) => 32,
+            Self::GetTopicsResponse(_) => 33,
+            Self::GetSchema(_) => 34,
+            Self::GetSchemaResponse(_) => 35,
+            Self::AckResponse(_) => 38,
+            Self::GetOrCreateSchema(_) => 39,
+            Self::GetOrCreateSchemaResponse(_) => 40,
+            Self::NewTxn(_) => 50,
+            Self::NewTxnResponse(_) => 51,
+            Self::AddPartitionToTxn(_) => 52,
+            Self::AddPartitionToTxnResponse(_) => 53,
+            Self::AddSubscriptionToTxn(_) => 54,
+            Self::AddSubscriptionToTxnResponse(_) => 55,
+            Self::EndTxn(_) => 56,
+            Self::EndTxnResponse(_) => 57,
+        }
+    }
+}
+
+/// Returns the payload of a frame as an encoded [`Entry`](crate::Entry).
+///
+/// The checksum is optional in frames. If `payload` has none, the result is a copy with one added.
+pub fn with_checksum(payload: &[u8]) -> Cow<'_, [u8]> {
+    if payload.starts_with(&MAGIC) {
+        return Cow::Borrowed(payload);
+    }
+    let mut entry = [&MAGIC[..], &[0; UNCOVERED - MAGIC.len()], payload].concat();
+    write_checksum(&mut entry);
+    Cow::Owned(entry)
+}
