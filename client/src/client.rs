@@ -1,0 +1,157 @@
+//! Topic lookup and partition metadata.
+
+use std::time::Duration;
+
+use folio_wire::message;
+use folio_wire::protocol::command::LookupOutcome;
+use folio_wire::protocol::{Command, command};
+
+use crate::address::Address;
+use crate::connection::{Connection, Timeouts};
+use crate::consumer::ConsumerBuilder;
+use crate::error::Error;
+use crate::producer::ProducerBuilder;
+
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
+const MAX_KEEP_ALIVE: Duration = Duration::from_secs(86_400);
+const MAX_REDIRECTS: usize = 20;
+/// The number of partitions above which a server's answer is taken to be corrupt.
+const MAX_PARTITIONS: u32 = 1_000_000;
+
+/// The address of a service, and the time limits for its connections. It holds no connection itself.
+///
+/// A topic is named `persistent://tenant/namespace/topic`, `tenant/namespace/topic`, or just `topic` in the
+/// namespace `public/default`.
+#[derive(Clone, Debug)]
+pub struct Client {
+    address: Address,
+    timeouts: Timeouts,
+}
+
+impl Client {
+    /// Creates a client for `pulsar://host:port`. The port defaults to 6650.
+    ///
+    /// # Errors
+    /// Returns [`Error::InvalidUrl`] if `url` has any other form.
+    pub fn new(url: &str) -> Result<Self, Error> {
+        let timeouts = Timeouts { request: DEFAULT_TIMEOUT, keep_alive: DEFAULT_TIMEOUT };
+        Ok(Self { address: Address::parse(url)?, timeouts })
+    }
+
+    /// Sets the time limit for each connection attempt and each request. Defaults to 30 seconds.
+    ///
+    /// It does not apply to receipts or deliveries.
+    #[must_use]
+    pub fn timeout(mut self, timeout: Duration) -> Self {
+        self.timeouts.request = timeout;
+        self
+    }
+
+    /// Sets the keep-alive interval, which is clamped to between 1 ms and a day. Defaults to 30 seconds.
+    ///
+    /// A connection sends a ping after one interval without input, and fails after a second one.
+    #[must_use]
+    pub fn keep_alive(mut self, interval: Duration) -> Self {
+        self.timeouts.keep_alive = interval.clamp(Duration::from_millis(1), MAX_KEEP_ALIVE);
+        self
+    }
+
+    /// Returns a builder for a producer on a non-partitioned topic or on one partition.
+    pub fn producer(&self, topic: &str) -> ProducerBuilder {
+        ProducerBuilder::new(self.clone(), full_name(topic))
+    }
+
+    /// Returns a builder for a consumer on a non-partitioned topic or on one partition.
+    pub fn consumer(&self, topic: &str, subscription: &str) -> ConsumerBuilder {
+        ConsumerBuilder::new(self.clone(), full_name(topic), subscription.to_owned())
+    }
+
+    /// Returns the full names of a topic's partitions in order, or its own if it is not partitioned.
+    ///
+    /// # Errors
+    /// Fails if the server cannot be reached or refuses the request.
+    pub async fn partitions(&self, topic: &str) -> Result<Vec<String>, Error> {
+        let topic = full_name(topic);
+        let mut connection = Connection::open(&self.address, None, self.timeouts).await?;
+        let build = |request_id| {
+            Command::PartitionedMetadata(message!(command::PartitionedMetadata {
+                topic: topic.clone(),
+                request_id
+            }))
+        };
+        let accept = |reply, id| match reply {
+            Command::PartitionedMetadataResponse(reply) if reply.request_id == id => Some(reply),
+            _ => None,
+        };
+        let reply = connection.request("the request for partitions", build, accept).await?;
+        if reply.failed() {
+            return Err(Error::server(reply.error.unwrap_or_default(), reply.message.unwrap_or_default()));
+        }
+        match reply.partitions() {
+            0 => Ok(vec![topic]),
+            count @ ..=MAX_PARTITIONS => {
+                Ok((0..count).map(|index| format!("{topic}-partition-{index}")).collect())
+            }
+            count => Err(self.violation(format!("{count} partitions exceed the limit of {MAX_PARTITIONS}"))),
+        }
+    }
+
+    /// Looks `topic` up, following redirects, and returns a connection to the broker that serves it.
+    pub(crate) async fn connect(&self, topic: &str) -> Result<Connection, Error> {
+        // The address to connect to, and the broker that it should forward to.
+        let mut route = (self.address.clone(), None);
+        let mut connection = Connection::open(&self.address, None, self.timeouts).await?;
+        let mut authoritative = Some(false);
+        for _ in 0..=MAX_REDIRECTS {
+            let build = |request_id| {
+                Command::Lookup(message!(command::Lookup {
+                    topic: topic.to_owned(),
+                    request_id,
+                    authoritative
+                }))
+            };
+            let accept = |reply, id| match reply {
+                Command::LookupResponse(reply) if reply.request_id == id => Some(reply),
+                _ => None,
+            };
+            let reply = connection.request("the lookup", build, accept).await?;
+            if reply.outcome() == LookupOutcome::Failed {
+                return Err(Error::server(
+                    reply.error.unwrap_or_default(),
+                    reply.message.unwrap_or_default(),
+                ));
+            }
+            let url = reply.broker_url.as_deref();
+            let url =
+                url.ok_or_else(|| self.violation("the lookup returned no plain-text URL".to_owned()))?;
+            let broker = Address::parse(url)?;
+            let next = if reply.proxy_through_service_url() {
+                (self.address.clone(), Some(broker))
+            } else {
+                (broker, None)
+            };
+            if next != route {
+                connection = Connection::open(&next.0, next.1.as_ref(), self.timeouts).await?;
+                route = next;
+            }
+            if reply.outcome() == LookupOutcome::Connect {
+                return Ok(connection);
+            }
+            authoritative = Some(reply.authoritative());
+        }
+        Err(self.violation(format!("the lookup was redirected more than {MAX_REDIRECTS} times")))
+    }
+
+    fn violation(&self, problem: String) -> Error {
+        Error::Protocol { address: self.address.to_string(), problem }
+    }
+}
+
+/// Expands a short topic name. Other names are returned unchanged, for the server to validate.
+fn full_name(topic: &str) -> String {
+    match topic.matches('/').count() {
+        0 => format!("persistent://public/default/{topic}"),
+        2 if !topic.contains("://") => format!("persistent://{topic}"),
+        _ => topic.to_owned(),
+    }
+}
