@@ -8,10 +8,10 @@ use folio_broker::{
 };
 use folio_ledger::{ask, wait};
 
-use crate::consumers::{Around, Client, Manner, Seat};
+use crate::consumers::{Around, Client, Manner, Rotation, Seat};
 use crate::place::Pools;
 use crate::run::RunError;
-use crate::settings::{Fault, Restarts};
+use crate::settings::Restarts;
 
 /// An attached consumer.
 struct Seated {
@@ -28,8 +28,7 @@ pub(crate) struct Audience {
     seated: Vec<Seated>,
     /// One configuration per consumer thread. The last is for slow consumers, if there are any.
     manners: Vec<Manner>,
-    /// Index of the next consumer to restart in each subscription.
-    next: u32,
+    rotation: Rotation,
     /// Number of consumers that were asked to disconnect and have not reconnected yet.
     leaving: usize,
     /// Number of completed consumer restarts.
@@ -50,7 +49,7 @@ impl Audience {
         let mut subscriptions = Vec::new();
         for application in 0..consumers.applications {
             let subscribe = |topic: &Topic| {
-                let name = format!("application-{application}");
+                let name = Seat::subscription(application);
                 wait(ask(|done| topic.subscribe(&name, options, done))).map_err(|error| refused(&error))
             };
             subscriptions.push(topics.iter().map(subscribe).collect::<Result<_, RunError>>()?);
@@ -72,7 +71,7 @@ impl Audience {
             subscriptions,
             seated: Vec::new(),
             manners,
-            next: 0,
+            rotation: Rotation::default(),
             leaving: 0,
             restarts: 0,
         };
@@ -89,25 +88,16 @@ impl Audience {
 
     fn manner(&self, seat: Seat) -> Manner {
         let settings = &self.around.settings;
-        let consumers = &settings.consumers;
-        let number = seat.number as usize;
-        let is_slow = !consumers.slow_for.is_zero()
-            && (number < consumers.slow || seat.application < consumers.slow_applications);
         let fast = self.manners.len() - usize::from(self.manners.last().is_some_and(is_for_slow));
-        let at = if is_slow { fast } else { (number + seat.topic) % fast };
-        let mut manner = self.manners[at].clone();
-        if settings.fault == Some(Fault::Stall) && seat == (Seat { application: 0, topic: 0, number: 0 }) {
-            manner.stalls_after = settings.messages.map(|messages| messages / 2);
-        }
-        manner
+        let at = if seat.is_slow(settings) { fast } else { (seat.number as usize + seat.topic) % fast };
+        Manner { stalls_after: seat.stalls_after(settings), ..self.manners[at].clone() }
     }
 
     /// Attaches and returns a consumer whose name is derived from `seat`.
     fn seat(&self, seat: Seat) -> Result<Seated, RunError> {
         let client = self.around.client(seat, self.manner(seat));
         let subscription = &self.subscriptions[seat.application][seat.topic];
-        let name = format!("application-{}-consumer-{}", seat.application, seat.number);
-        let joined = subscription.consumer(ConsumerOptions::named(name), Arc::clone(&client));
+        let joined = subscription.consumer(ConsumerOptions::named(seat.name()), Arc::clone(&client));
         let handle = Arc::new(joined.map_err(|error| refused(&error))?);
         client.joined(&handle);
         Ok(Seated { seat, client, handle })
@@ -127,21 +117,11 @@ impl Audience {
         if self.leaving > 0 {
             return;
         }
-        let count = u32::try_from(self.around.settings.consumers.count).unwrap_or(u32::MAX);
-        #[expect(
-            clippy::cast_possible_truncation,
-            clippy::cast_sign_loss,
-            reason = "the result is in 0..=count"
-        )]
-        let some = (f64::from(count) * restarts.fraction).ceil() as u32;
-        let from = self.next;
-        for seated in &self.seated {
-            if (seated.seat.number + count - from) % count < some {
-                seated.client.leave();
-                self.leaving += 1;
-            }
+        let is_due = self.rotation.advance(self.around.settings.consumers.count, restarts.fraction);
+        for seated in self.seated.iter().filter(|seated| is_due(seated.seat)) {
+            seated.client.leave();
+            self.leaving += 1;
         }
-        self.next = (from + some) % count;
     }
 
     /// Returns whether an Exclusive or Failover subscription is waiting for a consumer to become active.

@@ -15,7 +15,9 @@ use folio_turn::{Demand, Next, Stranded, Turn, Work};
 
 use crate::application::{Application, Arrival};
 use crate::payload::{Fields, decode, decode_entry};
-use crate::settings::{Acknowledge, Settings};
+use crate::producers::Driver;
+use crate::scenario::Scenario;
+use crate::settings::{Acknowledge, Fault, Settings};
 
 /// Messages are in the receive queue.
 const MAIL: Demand = Demand::soft(0);
@@ -32,6 +34,12 @@ const AHEAD: usize = 16;
 #[inline]
 fn touch(payload: &[u8]) -> u8 {
     payload.first().unwrap_or(&0) ^ payload.get(64).unwrap_or(&0) ^ payload.get(128).unwrap_or(&0)
+}
+
+/// Returns how many entries a consumer that takes `slow_for` for each processes before it acknowledges them.
+pub(crate) fn group_size(slow_for: Duration) -> usize {
+    let size = SLOW_FOR.as_nanos().checked_div(slow_for.as_nanos());
+    size.map_or(usize::MAX, |size| usize::try_from(size).unwrap_or(1).max(1))
 }
 
 /// Counters of consumer-side failures.
@@ -129,6 +137,54 @@ pub(crate) struct Seat {
     pub(crate) number: u32,
 }
 
+impl Seat {
+    /// Returns the name of the consumer's subscription.
+    pub(crate) fn subscription(application: usize) -> String {
+        format!("application-{application}")
+    }
+
+    /// Returns the consumer's name.
+    pub(crate) fn name(self) -> String {
+        format!("application-{}-consumer-{}", self.application, self.number)
+    }
+
+    /// Returns `true` if the consumer simulates a processing time.
+    pub(crate) fn is_slow(self, settings: &Settings) -> bool {
+        let consumers = &settings.consumers;
+        !consumers.slow_for.is_zero()
+            && ((self.number as usize) < consumers.slow || self.application < consumers.slow_applications)
+    }
+
+    /// Returns the number of messages of its application after which the consumer stalls, if it does.
+    pub(crate) fn stalls_after(self, settings: &Settings) -> Option<u64> {
+        let is_first = self == Self { application: 0, topic: 0, number: 0 };
+        settings.messages.filter(|_| is_first && settings.fault == Some(Fault::Stall)).map(|all| all / 2)
+    }
+}
+
+/// Selects the consumers to restart, rotating through those of each subscription.
+#[derive(Debug, Default)]
+pub(crate) struct Rotation {
+    /// Index of the next consumer to restart in each subscription.
+    next: u32,
+}
+
+impl Rotation {
+    /// Advances by `fraction` of `count` consumers, and returns a test for the consumers it passed.
+    pub(crate) fn advance(&mut self, count: usize, fraction: f64) -> impl Fn(Seat) -> bool + use<> {
+        let count = u32::try_from(count).unwrap_or(u32::MAX);
+        #[expect(
+            clippy::cast_possible_truncation,
+            clippy::cast_sign_loss,
+            reason = "the result is in 0..=count"
+        )]
+        let some = (f64::from(count) * fraction).ceil() as u32;
+        let from = self.next;
+        self.next = (from + some) % count;
+        move |seat| (seat.number + count - from) % count < some
+    }
+}
+
 /// A consumer's worker thread and simulated delays.
 #[derive(Clone, Debug)]
 pub(crate) struct Manner {
@@ -151,6 +207,19 @@ pub(crate) struct Around {
 }
 
 impl Around {
+    /// Creates the state for consumers on `threads` threads.
+    pub(crate) fn new(scenario: &Scenario, clock: &Arc<SystemClock>, threads: usize) -> Arc<Self> {
+        let settings = &scenario.settings;
+        let application = |_| Application::new(settings, Driver::senders(settings), threads);
+        Arc::new(Self {
+            clock: Arc::clone(clock),
+            applications: (0..settings.consumers.applications).map(application).collect(),
+            trouble: Trouble::default(),
+            format: scenario.extra.format,
+            settings: settings.clone(),
+        })
+    }
+
     /// Creates an unattached consumer for `seat`.
     pub(crate) fn client(self: &Arc<Self>, seat: Seat, manner: Manner) -> Arc<Client> {
         let worker = manner.worker.clone();
@@ -215,11 +284,7 @@ impl Receiver {
             return false;
         }
         let slow_for = self.manner.slow_for;
-        let at_once = match SLOW_FOR.as_nanos().checked_div(slow_for.as_nanos()) {
-            Some(at_once) => usize::try_from(at_once).unwrap_or(1).max(1),
-            None => messages.len(),
-        };
-        for part in messages.chunks(at_once) {
+        for part in messages.chunks(group_size(slow_for)) {
             if !slow_for.is_zero() {
                 thread::sleep(slow_for * u32::try_from(part.len()).unwrap_or(u32::MAX));
             }

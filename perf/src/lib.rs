@@ -1,4 +1,4 @@
-//! In-process benchmarks for the Folio broker that verify every delivery.
+//! Benchmarks that verify every delivery, for an in-process Folio broker or any Pulsar-protocol server.
 //!
 //! A [`Scenario`] is loaded from a [built-in](scenario::shipped) or custom YAML file. A [`Runner`] executes it
 //! and returns the measurements and the verification result. The [`compare`] module compares runs of several
@@ -26,6 +26,7 @@ mod audience;
 pub mod compare;
 mod consumers;
 mod kind;
+mod local;
 mod machine;
 pub mod payload;
 mod place;
@@ -33,6 +34,7 @@ mod probe;
 mod producers;
 mod progress;
 mod random;
+mod remote;
 pub mod report;
 mod run;
 mod runner;
@@ -40,6 +42,7 @@ pub mod scenario;
 pub mod settings;
 pub mod stages;
 mod stored;
+mod target;
 mod text;
 pub mod timeline;
 mod verdict;

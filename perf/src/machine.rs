@@ -44,13 +44,24 @@ pub(crate) fn cpu_by_thread() -> BTreeMap<String, Duration> {
     for thread in threads.flatten() {
         let text = read_to_string(thread.path().join("stat")).unwrap_or_default();
         if let Some((name, ticks)) = thread_ticks(&text) {
-            let time = Duration::from_secs(ticks);
-            #[cfg(unix)]
-            let time = time / u32::try_from(rustix::param::clock_ticks_per_second()).unwrap_or(100);
-            *all.entry(name.to_owned()).or_default() += time;
+            *all.entry(name.to_owned()).or_default() += from_ticks(ticks);
         }
     }
     all
+}
+
+/// Returns the CPU time used by all threads of the process `pid`, if available.
+pub(crate) fn cpu_time_of(pid: u32) -> Option<Duration> {
+    let text = read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    thread_ticks(&text).map(|(_, ticks)| from_ticks(ticks))
+}
+
+fn from_ticks(ticks: u64) -> Duration {
+    #[cfg(unix)]
+    let per_second = u32::try_from(rustix::param::clock_ticks_per_second()).unwrap_or(100);
+    #[cfg(not(unix))]
+    let per_second = 100;
+    Duration::from_secs(ticks) / per_second
 }
 
 /// Parses a thread's `stat` file into its name, without a numeric suffix, and its CPU time in clock ticks.
@@ -102,13 +113,14 @@ fn sum(text: &str, names: &[&str]) -> u64 {
 }
 
 impl Counters {
-    fn now() -> Option<Self> {
+    /// Reads the counters. The CPU time of the process `server` counts as our own.
+    fn now(server: Option<u32>) -> Option<Self> {
         let read = |path, names: &[&str]| read_to_string(path).map_or(0, |text| sum(&text, names));
         let hot = read_to_string("/sys/devices/system/cpu/cpu0/thermal_throttle/package_throttle_count");
         let hot: u64 = hot.ok().and_then(|text| text.trim().parse().ok()).unwrap_or(0);
         Some(Self {
             at: Instant::now(),
-            own: cpu_time(),
+            own: cpu_time() + server.and_then(cpu_time_of).unwrap_or_default(),
             processors: Processors::parse(&read_to_string("/proc/stat").ok()?)?,
             throttled: read("/sys/fs/cgroup/cpu.stat", &["nr_throttled"]) + hot,
             swapped: read("/proc/vmstat", &["pswpin", "pswpout"]),
@@ -165,16 +177,20 @@ impl Beside {
 
 /// Measures system noise from the time it is created.
 #[derive(Debug)]
-pub(crate) struct Watch(Option<Counters>);
+pub(crate) struct Watch {
+    start: Option<Counters>,
+    server: Option<u32>,
+}
 
 impl Watch {
-    pub(crate) fn begin() -> Self {
-        Self(Counters::now())
+    /// Starts measuring. The process `server` is part of the run, and does not count as noise.
+    pub(crate) fn including(server: Option<u32>) -> Self {
+        Self { start: Counters::now(server), server }
     }
 
     /// Returns the noise so far, or `None` if the system counters are unavailable.
     pub(crate) fn beside(&self) -> Option<Beside> {
-        Some(Beside::between(self.0.as_ref()?, &Counters::now()?))
+        Some(Beside::between(self.start.as_ref()?, &Counters::now(self.server)?))
     }
 }
 
@@ -190,7 +206,7 @@ pub struct Before {
 impl Before {
     /// Samples the machine, blocking for `time`. Returns `None` if the system counters are unavailable.
     pub fn look(time: Duration) -> Option<Self> {
-        let watch = Watch::begin();
+        let watch = Watch::including(None);
         std::thread::sleep(time);
         Some(Self { beside: watch.beside()?, free_bytes: free_bytes()? })
     }
@@ -217,7 +233,12 @@ pub(crate) fn is_exhausted() -> bool {
 
 /// Returns the peak resident memory of this process in bytes, if available.
 pub(crate) fn most_memory() -> Option<u64> {
-    let text = read_to_string("/proc/self/status").ok()?;
+    peak_memory_of("self")
+}
+
+/// Returns the peak resident memory in bytes of the process with the given name in `/proc`, if available.
+pub(crate) fn peak_memory_of(process: impl std::fmt::Display) -> Option<u64> {
+    let text = read_to_string(format!("/proc/{process}/status")).ok()?;
     Some(sum(&text, &["VmHWM"]) << 10).filter(|most| *most > 0)
 }
 

@@ -98,9 +98,40 @@ pub fn key_of(payload: &[u8]) -> &[u8] {
     payload.get(KEY..KEY + 4).unwrap_or(payload)
 }
 
+/// How a key is written as the partition key of an entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum KeyFormat {
+    /// Four little-endian bytes.
+    Binary,
+    /// Four ASCII characters of six bits each, which is enough for the maximum number of keys.
+    ///
+    /// Pulsar decodes partition keys as UTF-8, so it would give many binary keys the same hash.
+    Text,
+}
+
+impl KeyFormat {
+    #[inline]
+    pub(crate) fn encode(self, key: u32) -> [u8; 4] {
+        match self {
+            Self::Binary => key.to_le_bytes(),
+            Self::Text => [0, 6, 12, 18].map(|shift| b'0' + (key >> shift & 63) as u8),
+        }
+    }
+}
+
 /// Encodes messages of one key as a Pulsar entry, with sequence IDs starting at `first`.
 pub fn entry(producer: &str, first: u64, wall_ms: u64, key: u32, messages: &[Bytes]) -> Bytes {
-    let key = key.to_le_bytes();
+    keyed_entry(producer, first, wall_ms, KeyFormat::Binary.encode(key), messages)
+}
+
+/// Encodes an [`entry`] with the given partition key.
+pub(crate) fn keyed_entry(
+    producer: &str,
+    first: u64,
+    wall_ms: u64,
+    key: [u8; 4],
+    messages: &[Bytes],
+) -> Bytes {
     let mut metadata = Metadata::new(producer, first, wall_ms);
     metadata.partition_key = Some(&key);
     let mut joined = Vec::new();
@@ -121,21 +152,22 @@ pub fn entry(producer: &str, first: u64, wall_ms: u64, key: u32, messages: &[Byt
 /// Encodes single-message entries, reusing one message buffer.
 pub(crate) struct EntryEncoder {
     message: Vec<u8>,
+    pub(crate) keys: KeyFormat,
 }
 
 impl EntryEncoder {
     /// Creates an encoder for messages of `bytes` bytes, or [`LEAST`] bytes if that is larger.
-    pub(crate) fn new(bytes: usize) -> Self {
-        Self { message: vec![FILL; bytes.max(LEAST)] }
+    pub(crate) fn new(bytes: usize, keys: KeyFormat) -> Self {
+        Self { message: vec![FILL; bytes.max(LEAST)], keys }
     }
 
-    /// Returns the same bytes as [`entry`] does for one message.
+    /// Returns the same bytes as [`keyed_entry`] does for one message.
     ///
     /// A small entry shares one allocation with its reference count, so cloning it never allocates.
     #[inline]
     pub(crate) fn encode(&mut self, producer: &str, sequence: u64, wall_ms: u64, fields: &Fields) -> Bytes {
         write(fields, &mut self.message);
-        let key = fields.key.to_le_bytes();
+        let key = self.keys.encode(fields.key);
         let mut metadata = Metadata::new(producer, sequence, wall_ms);
         metadata.partition_key = Some(&key);
         let encoded =
@@ -161,13 +193,19 @@ fn copy_inline<const N: usize>(bytes: &[u8]) -> Bytes {
 /// Decodes a Pulsar entry and calls `each` with the fields of every message.
 ///
 /// Passes `None` for a message that is corrupt or has the wrong key, and once if the entry cannot be parsed.
-pub fn decode_entry(bytes: &[u8], mut each: impl FnMut(Option<Fields>)) {
+pub fn decode_entry(bytes: &[u8], each: impl FnMut(Option<Fields>)) {
+    decode_keyed_entry(bytes, KeyFormat::Binary, each);
+}
+
+/// Decodes an entry as [`decode_entry`] does, expecting a partition key in the given format.
+#[inline]
+pub(crate) fn decode_keyed_entry(bytes: &[u8], keys: KeyFormat, mut each: impl FnMut(Option<Fields>)) {
     let Ok(entry) = Entry::parse_trusted(bytes) else { return each(None) };
     // The payload's key must match the partition key that the broker routes by.
     let key = entry.metadata.partition_key;
     let mut message = |bytes: &[u8]| {
         let fields = decode(bytes);
-        each(fields.filter(|fields| key == Some(&fields.key.to_le_bytes())));
+        each(fields.filter(|fields| key == Some(&keys.encode(fields.key))));
     };
     match entry.metadata.messages_in_batch {
         None => message(entry.payload),
@@ -213,13 +251,22 @@ mod tests {
     #[test]
     fn reused_encoder_matches_the_general_encoder_at_every_size() {
         for size in LEAST..300 {
-            let mut encoder = EntryEncoder::new(size);
+            let mut encoder = EntryEncoder::new(size, KeyFormat::Binary);
             for fields in [FIELDS, Fields { key: 8, sequence: 0, ..FIELDS }] {
                 let bytes = encoder.encode("gateway", 5, 6, &fields);
                 assert_eq!(bytes, entry("gateway", 5, 6, fields.key, &[encode(&fields, size)]));
                 assert!(Entry::parse(&bytes).is_ok());
             }
         }
+    }
+
+    #[test]
+    fn text_keys_are_distinct_and_printable() {
+        let keys = (0..70_000).chain((70_000..16_000_000).step_by(997));
+        let encoded: std::collections::HashSet<_> =
+            keys.clone().map(|key| KeyFormat::Text.encode(key)).collect();
+        assert_eq!(encoded.len(), keys.count());
+        assert!(encoded.iter().flatten().all(u8::is_ascii_graphic));
     }
 
     #[test]

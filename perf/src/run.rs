@@ -5,19 +5,19 @@ use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
+use folio_executor::OrderedExecutor;
 use folio_sync::time::{Clock, SystemClock};
 use folio_sync::{Executor, Job};
 
 use crate::application::Application;
-use crate::audience::Audience;
-use crate::consumers::{Around, Trouble};
+use crate::consumers::Around;
 use crate::machine::{self, Watch};
-use crate::place::{Place, Pools};
 use crate::probe::{self, SyncProbe};
 use crate::producers::{Driver, Part, Watched};
 use crate::progress::Progress;
 use crate::report::{Outcome, Report};
 use crate::scenario::Scenario;
+use crate::target::Target;
 use crate::timeline::Timeline;
 use crate::verdict::{Delivery, Ending, Verdict};
 use crate::window::{EVERY, Sample, most_backlog, steady};
@@ -43,37 +43,23 @@ pub enum RunError {
     /// A thread could not be spawned.
     #[error("cannot spawn a thread: {0}")]
     Thread(#[from] std::io::Error),
-    /// A producer thread exited unexpectedly, or delivery failed in the stage benchmark.
+    /// A producer thread exited unexpectedly, a connection to the server failed during the run, or delivery
+    /// failed in the stage benchmark.
     #[error("{0}")]
     Wrong(String),
-}
-
-/// Sets up a broker, runs `scenario` on it and shuts it down.
-pub(crate) fn execute(
-    scenario: &Scenario,
-    stop: &AtomicBool,
-    tell: &mut dyn FnMut(&Progress),
-) -> Result<Outcome, RunError> {
-    // The caller may have changed the public settings since the scenario was loaded.
-    if let Some((path, why)) = scenario.extra.conflict(&scenario.settings) {
-        return Err(RunError::Settings(format!("`{path}` {why}")));
-    }
-    let clock = Arc::new(SystemClock::new());
-    let pools = Pools::start(&scenario.settings, scenario.extra)?;
-    let place = Place::open(&scenario.settings, scenario.extra.format, &pools, &clock)?;
-    // Drop the producers and consumers before shutting down the broker.
-    let report = Play::new(scenario, &clock, &pools, &place).and_then(|mut play| play.run(stop, tell));
-    place.end(pools).and(report)
+    /// The server could not be reached, or refused a producer or consumer.
+    #[error("{0}")]
+    Server(String),
 }
 
 /// The state of a run in progress.
-struct Play<'a> {
+pub(crate) struct Play<'a> {
     scenario: &'a Scenario,
-    pools: &'a Pools,
-    place: &'a Place,
+    /// The producer threads.
+    pool: &'a OrderedExecutor,
+    target: &'a mut dyn Target,
     clock: &'a SystemClock,
     around: Arc<Around>,
-    audience: Audience,
     has_audience: bool,
     drivers: Vec<Driver>,
     watched: Arc<Watched>,
@@ -103,39 +89,28 @@ impl Drop for Play<'_> {
 }
 
 impl<'a> Play<'a> {
-    fn new(
+    /// Creates the producers. The consumers of `target` must have subscribed already.
+    pub(crate) fn new(
         scenario: &'a Scenario,
-        clock: &'a Arc<SystemClock>,
-        pools: &'a Pools,
-        place: &'a Place,
+        around: &'a Arc<Around>,
+        pool: &'a OrderedExecutor,
+        target: &'a mut dyn Target,
     ) -> Result<Self, RunError> {
-        let settings = &scenario.settings;
-        let (senders, threads) = (Driver::senders(settings), pools.consumer_workers().count());
-        let applications = 0..settings.consumers.applications;
-        let around = Arc::new(Around {
-            clock: Arc::clone(clock),
-            applications: applications.map(|_| Application::new(settings, senders, threads)).collect(),
-            trouble: Trouble::default(),
-            format: scenario.extra.format,
-            settings: settings.clone(),
-        });
-        // Subscribe before the first message is published.
-        let audience = Audience::open(&around, place.consumed_topics(), pools)?;
+        let (settings, clock) = (&scenario.settings, &around.clock);
         let watched = Arc::new(Watched::new(settings.producers.threads));
         let threads = 0..u32::try_from(settings.producers.threads).unwrap_or(1);
         let driver = |thread| {
-            Driver::new(settings, scenario.extra.format, thread, clock, &place.source.topics, &watched)
+            Driver::new(settings, scenario.extra.format, thread, clock, target.transport()?, &watched)
         };
         let drivers = threads.map(driver).collect::<Result<_, _>>()?;
         let now = Instant::now();
         let (has_audience, ending) = (false, Ending::default());
         Ok(Self {
             scenario,
-            pools,
-            place,
+            pool,
+            target,
             clock,
-            around,
-            audience,
+            around: Arc::clone(around),
             has_audience,
             drivers,
             watched,
@@ -147,9 +122,14 @@ impl<'a> Play<'a> {
         })
     }
 
-    fn run(&mut self, stop: &AtomicBool, tell: &mut dyn FnMut(&Progress)) -> Result<Outcome, RunError> {
+    /// Runs the warm-up rounds and the measurement.
+    pub(crate) fn run(
+        &mut self,
+        stop: &AtomicBool,
+        tell: &mut dyn FnMut(&Progress),
+    ) -> Result<Outcome, RunError> {
         let settings = &self.scenario.settings;
-        let (began_at, watch) = (SystemTime::now(), Watch::begin());
+        let (began_at, watch) = (SystemTime::now(), Watch::including(self.target.server_pid()));
         let rounds = settings.warm_up.rounds;
         for round in 1..=rounds {
             self.part(Some((round, rounds)), stop, tell)?;
@@ -160,14 +140,14 @@ impl<'a> Play<'a> {
             let began = Instant::now();
             while began.elapsed() < settings.warm_up.delay && !stop.load(Ordering::Relaxed) {
                 thread::sleep(LOOK);
+                self.drivers.iter_mut().for_each(Driver::keep_alive);
             }
         }
         let probe_failed = |error| RunError::Storage(format!("the sync probe failed: {error}"));
-        let folder = self.place.source.folder.as_ref().filter(|_| self.scenario.extra.sync_probe);
-        let probe = folder.map(|folder| SyncProbe::start(folder.path())).transpose().map_err(probe_failed)?;
-        let jobs =
-            || self.pools.broker.ledger.workers().iter().map(folio_executor::Worker::jobs).sum::<u64>();
-        let before = (jobs(), self.watched.stored(), machine::cpu_time(), machine::cpu_by_thread());
+        let folder = self.target.data_folder().filter(|_| self.scenario.extra.sync_probe);
+        let probe = folder.map(SyncProbe::start).transpose().map_err(probe_failed)?;
+        let jobs = self.target.statistics().jobs;
+        let before = (jobs, self.watched.stored(), machine::cpu_time(), machine::cpu_by_thread());
         let allocations = machine::Allocations::begin(settings.allocations);
         let now = self.clock.now().as_nanos();
         for application in &self.around.applications {
@@ -194,12 +174,7 @@ impl<'a> Play<'a> {
         for driver in &mut self.drivers {
             publish.add(std::mem::take(&mut driver.latency));
         }
-        let (mut reads, mut ledgers) = ((0, 0), (0, 0));
-        for topic in &self.place.source.topics {
-            let (cache, of) = (topic.ledger().cache().snapshot(), topic.ledger().statistics());
-            reads = (reads.0 + cache.entries_hit, reads.1 + cache.storage_entries);
-            ledgers = (ledgers.0 + of.created_ledgers, ledgers.1 + of.trimmed_ledgers);
-        }
+        let statistics = self.target.statistics();
         let report = Report {
             name: self.scenario.name.clone(),
             settings: settings.clone(),
@@ -219,14 +194,14 @@ impl<'a> Play<'a> {
             cpu,
             threads,
             allocations,
-            reads,
-            ledgers,
-            batch: messages as f64 / (jobs() - before.0).max(1) as f64,
-            restarts: self.audience.restarts,
+            reads: statistics.reads,
+            ledgers: statistics.ledgers,
+            batch: messages as f64 / (statistics.jobs - before.0).max(1) as f64,
+            restarts: statistics.restarts,
             publish,
             applications: self.around.applications.iter().map(Application::latency).collect(),
         };
-        Ok(Outcome { report, extra: Some(self.scenario.extra), syncs })
+        Ok(Outcome { report, extra: Some(self.scenario.extra), syncs, remote: None })
     }
 
     /// Returns the number of messages received by the slowest application.
@@ -281,14 +256,15 @@ impl<'a> Play<'a> {
             }
             let mut is_over = is_sent && received >= stored;
             // Messages that are neither delivered nor in the backlog are lost.
-            is_over |= is_sent
-                && quiet > QUIET
-                && looks.is_multiple_of(20)
-                && self.place.replication_backlog() + self.audience.backlog() == 0;
+            is_over |= is_sent && quiet > QUIET && looks.is_multiple_of(20) && self.target.has_no_backlog();
             is_over |= self.give_up(quiet, looks) && is_sent;
             if elapsed >= sampled || is_over {
                 sampled += EVERY;
                 seen.samples.push(Sample { at: seen.seconds, stored, received });
+                if warm_up.is_none() {
+                    self.target.sample();
+                }
+                self.drivers.iter_mut().for_each(Driver::keep_alive);
                 let part = |of: Option<f64>, is: f64| of.map_or(0.0, |of| is / of);
                 let done = part(messages.map(|messages| messages as f64), received as f64);
                 let done = done.max(part(time.map(|time| time.as_secs_f64()), seen.seconds)).min(1.0);
@@ -328,8 +304,8 @@ impl<'a> Play<'a> {
                 // The receiver is dropped only if the run has already failed.
                 let _told = tell.send(driver);
             });
-            let worker = usize::try_from(thread).unwrap_or(0) % self.pools.producers.workers().len();
-            self.pools.producers.workers()[worker]
+            let worker = usize::try_from(thread).unwrap_or(0) % self.pool.workers().len();
+            self.pool.workers()[worker]
                 .submit(job)
                 .map_err(|_| RunError::Wrong("a producer thread exited unexpectedly".to_owned()))?;
         }
@@ -341,7 +317,7 @@ impl<'a> Play<'a> {
         let settings = &self.scenario.settings;
         if !self.has_audience && (stored >= settings.consumers.after || is_sent) {
             self.has_audience = true;
-            self.audience.begin();
+            self.target.start_consumers();
         }
         if let Some(restarts) = settings.restarts
             && self.restarted.elapsed() >= restarts.every
@@ -349,12 +325,12 @@ impl<'a> Play<'a> {
             self.restarted = Instant::now();
             // If restarts stayed on schedule during a takeover delay, they could disconnect every new active
             // consumer before it receives anything.
-            let was_waiting = std::mem::replace(&mut self.awaited_takeover, self.audience.awaits_takeover());
+            let was_waiting = std::mem::replace(&mut self.awaited_takeover, self.target.awaits_takeover());
             if !was_waiting && !self.awaited_takeover {
-                self.audience.restart(restarts);
+                self.target.restart(restarts);
             }
         }
-        self.audience.return_to_seats()
+        self.target.maintain()
     }
 
     /// Stops the producers and returns `true` if the run has stalled, timed out or run low on memory.

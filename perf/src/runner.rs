@@ -5,13 +5,16 @@ use std::sync::atomic::AtomicBool;
 
 use crate::progress::Progress;
 use crate::report::{Outcome, Report};
-use crate::run::{RunError, execute};
+use crate::run::RunError;
 use crate::scenario::Scenario;
+use crate::{local, remote};
 
 /// A builder that runs a scenario. See the [crate documentation](crate) for an example.
 #[must_use = "a runner does nothing until `run` is called"]
 pub struct Runner<'a> {
     scenario: &'a Scenario,
+    url: Option<String>,
+    server_pid: Option<u32>,
     stop: Option<&'a AtomicBool>,
     on_progress: Box<dyn FnMut(&Progress) + 'a>,
 }
@@ -19,7 +22,24 @@ pub struct Runner<'a> {
 impl<'a> Runner<'a> {
     /// Creates a runner for `scenario`.
     pub fn new(scenario: &'a Scenario) -> Self {
-        Self { scenario, stop: None, on_progress: Box::new(|_| ()) }
+        Self { scenario, url: None, server_pid: None, stop: None, on_progress: Box::new(|_| ()) }
+    }
+
+    /// Runs against the server at `pulsar://host:port` instead of an in-process broker.
+    ///
+    /// The run uses new topics in `public/default`, and one TCP connection for each producer and consumer.
+    /// Render the result with the methods of [`Outcome`]: the CPU time, memory and allocations in its bare
+    /// [`Report`] are those of the load generator, and the figures on reads, ledgers and batching are
+    /// meaningless.
+    pub fn url(self, url: impl Into<String>) -> Self {
+        Self { url: Some(url.into()), ..self }
+    }
+
+    /// Also measures the CPU time and peak memory of the server at [`url`](Self::url).
+    ///
+    /// The server must be the process `pid` on this machine, which must run Linux.
+    pub fn server_pid(self, pid: u32) -> Self {
+        Self { server_pid: Some(pid), ..self }
     }
 
     /// Ends the run gracefully when `flag` is set.
@@ -35,10 +55,24 @@ impl<'a> Runner<'a> {
     /// Runs the scenario and returns its results.
     ///
     /// # Errors
-    /// Returns an error if setup, a consumer restart, the sync probe or shutdown fails, or if a producer thread
-    /// exits unexpectedly. Verification failures and timeouts are reported in [`Report::verdict`] instead.
+    /// Returns an error if setup, a consumer restart, the sync probe, a connection or shutdown fails, or if a
+    /// producer thread exits unexpectedly. Verification failures and timeouts are reported in
+    /// [`Report::verdict`] instead.
+    ///
+    /// # Panics
+    /// A run with a [`url`](Self::url) panics if it is started from asynchronous code on a tokio runtime.
     pub fn run(mut self) -> Result<Outcome, RunError> {
-        execute(self.scenario, self.stop.unwrap_or(&AtomicBool::new(false)), &mut self.on_progress)
+        let (scenario, never) = (self.scenario, AtomicBool::new(false));
+        // The caller may have changed the public settings since the scenario was loaded.
+        if let Some((path, why)) = scenario.extra.conflict(&scenario.settings) {
+            return Err(RunError::Settings(format!("`{path}` {why}")));
+        }
+        let (stop, on_progress) = (self.stop.unwrap_or(&never), &mut self.on_progress);
+        match (&self.url, self.server_pid) {
+            (Some(url), pid) => remote::execute(scenario, url, pid, stop, on_progress),
+            (None, Some(_)) => Err(RunError::Settings("a server's process ID requires its URL".to_owned())),
+            (None, None) => local::execute(scenario, stop, on_progress),
+        }
     }
 }
 

@@ -37,9 +37,8 @@ pub struct Window {
 ///
 /// Returns `None` if the window has fewer than two samples or no messages were stored in it.
 pub(crate) fn steady(samples: &[Sample], sending: f64) -> Option<Window> {
-    let begin = (sending / 5.0).min(LATEST);
-    let inside: Vec<_> = samples.iter().filter(|sample| (begin..=sending).contains(&sample.at)).collect();
-    let (first, last) = (inside.first()?, inside.last()?);
+    let (first, last) = steady_bounds(samples, sending)?;
+    let (first, last) = (samples[first], samples[last]);
     let seconds = last.at - first.at;
     if seconds <= 0.0 || last.stored == first.stored {
         return None;
@@ -50,6 +49,12 @@ pub(crate) fn steady(samples: &[Sample], sending: f64) -> Option<Window> {
         ingress: rate(first.stored, last.stored),
         egress: rate(first.received, last.received),
     })
+}
+
+/// Returns the indexes of the first and the last sample of the [`steady`] window.
+pub(crate) fn steady_bounds(samples: &[Sample], sending: f64) -> Option<(usize, usize)> {
+    let is_inside = |sample: &Sample| ((sending / 5.0).min(LATEST)..=sending).contains(&sample.at);
+    samples.iter().position(is_inside).zip(samples.iter().rposition(is_inside))
 }
 
 /// Returns the largest sampled number of stored but undelivered messages.

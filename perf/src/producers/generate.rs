@@ -5,7 +5,7 @@ use folio_broker::{PayloadFormat, Publish};
 
 use super::watched::slot;
 use super::{BUSY, Driver, Key, OnItsWay, Sending};
-use crate::payload::{Fields, encode, encode_exactly, entry};
+use crate::payload::{Fields, encode, encode_exactly, keyed_entry};
 use crate::settings::Fault;
 
 impl Driver {
@@ -32,8 +32,7 @@ impl Driver {
                 if count == 1 && self.format == PayloadFormat::Entries {
                     let fields = self.next(at, key, now);
                     let (sequence, wall_ms) = self.sequence_and_time(at, now);
-                    let entry =
-                        self.encoder.encode(self.senders[at].broker.name(), sequence, wall_ms, &fields);
+                    let entry = self.encoder.encode(&self.senders[at].name, sequence, wall_ms, &fields);
                     self.put(at, key, now, 1, entry);
                 } else if count == 1 && bytes == 128 {
                     let message = encode_exactly::<128>(&self.next(at, key, now));
@@ -106,7 +105,13 @@ impl Driver {
     fn put_batch(&mut self, at: usize, key: Key, now: u64, messages: u32) {
         let message = if self.format == PayloadFormat::Entries {
             let (sequence, wall_ms) = self.sequence_and_time(at, now);
-            entry(self.senders[at].broker.name(), sequence, wall_ms, key.name, &self.batch)
+            keyed_entry(
+                &self.senders[at].name,
+                sequence,
+                wall_ms,
+                self.encoder.keys.encode(key.name),
+                &self.batch,
+            )
         } else {
             self.batch.pop().unwrap_or_default()
         };

@@ -1,6 +1,7 @@
 //! Simulated producers, multiplexed on a few threads, each with a limit on in-flight messages.
 
 mod generate;
+mod transport;
 mod watched;
 
 use std::sync::Arc;
@@ -9,8 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use crossbeam_utils::CachePadded;
-use folio_broker::{PayloadFormat, ProducerOptions, Publish, Topic};
-use folio_ledger::{ask, wait};
+use folio_broker::{PayloadFormat, Publish};
 use folio_sync::time::{Clock, Instant, SystemClock};
 
 use crate::payload::EntryEncoder;
@@ -19,8 +19,9 @@ use crate::run::RunError;
 use crate::settings::{Fault, Keys, Settings};
 use crate::timeline::Timeline;
 
-pub(crate) use self::watched::Watched;
-use self::watched::{Acks, HALT, Hears, LEAVE, slot};
+pub(crate) use self::transport::{LocalTransport, Transport};
+use self::watched::{Acks, HALT, LEAVE, slot};
+pub(crate) use self::watched::{Hears, Watched};
 
 /// An in-flight entry.
 #[derive(Clone, Copy, Debug, Default)]
@@ -31,9 +32,9 @@ struct OnItsWay {
     messages: u32,
 }
 
-/// A broker producer and its in-flight entries.
+/// A producer and its in-flight entries.
 struct Sender {
-    broker: folio_broker::Producer,
+    name: String,
     acks: Arc<CachePadded<Acks>>,
     number: u32,
     topic: usize,
@@ -77,10 +78,12 @@ pub(crate) struct Driver {
     clock: Arc<SystemClock>,
     /// The clock's origin, in milliseconds since the Unix epoch.
     origin_ms: u64,
-    topics: Vec<Topic>,
+    transport: Box<dyn Transport>,
     watched: Arc<Watched>,
     thread: u32,
     senders: Vec<Sender>,
+    /// The index of the producer that sends first in the next pass.
+    first: usize,
     /// The next sequence number of each key that this thread owns.
     keys: Vec<u32>,
     random: Random,
@@ -101,7 +104,7 @@ impl Driver {
         format: PayloadFormat,
         thread: u32,
         clock: &Arc<SystemClock>,
-        topics: &[Topic],
+        transport: Box<dyn Transport>,
         watched: &Arc<Watched>,
     ) -> Result<Self, RunError> {
         let producers = &settings.producers;
@@ -116,13 +119,14 @@ impl Driver {
         let mut driver = Self {
             settings: settings.clone(),
             format,
-            encoder: EntryEncoder::new(settings.payload_bytes),
+            encoder: EntryEncoder::new(settings.payload_bytes, transport.key_format()),
             clock: Arc::clone(clock),
             origin_ms: u64::try_from(wall.saturating_sub(since).as_millis()).unwrap_or(0),
-            topics: topics.to_vec(),
+            transport,
             watched: Arc::clone(watched),
             thread,
             senders: Vec::new(),
+            first: 0,
             keys: vec![0; keys as usize],
             random: Random::new(settings.seed, thread.into()),
             outstanding: 0,
@@ -134,7 +138,7 @@ impl Driver {
             outbox: Vec::new(),
         };
         for client in (thread..producers.count).step_by(threads as usize) {
-            let count = u32::try_from(topics.len()).unwrap_or(u32::MAX);
+            let count = u32::try_from(settings.topics).unwrap_or(u32::MAX);
             match settings.keys {
                 Keys::Own(_) => driver.join(client, client, (client % count) as usize)?,
                 Keys::Devices(_) => {
@@ -161,12 +165,11 @@ impl Driver {
         let at_nanos = (0..slots).map(|_| AtomicU64::new(0)).collect();
         let acks = Arc::new(CachePadded::new(Acks { told: AtomicU64::new(0), at_nanos }));
         let hears = Hears { acks: Arc::clone(&acks), shift: self.shift, watched: Arc::clone(&self.watched) };
-        let options = ProducerOptions::named(format!("producer-{client}-topic-{topic}"));
-        let made = wait(ask(|done| self.topics[topic].producer(options, hears, done)));
-        let broker = made.map_err(|error| RunError::Settings(error.to_string()))?;
+        let name = format!("producer-{client}-topic-{topic}");
+        self.transport.create_producer(&name, topic, hears)?;
         let ring = vec![OnItsWay::default(); slots].into();
         self.senders.push(Sender {
-            broker,
+            name,
             acks,
             number,
             topic,
@@ -220,8 +223,13 @@ impl Driver {
                 return;
             }
             idle = if has_seen || sending.sent > sent { 0 } else { idle + 1 };
-            rest(idle);
+            self.transport.wait(idle);
         }
+    }
+
+    /// Keeps the producers' connections alive between two calls to [`run`](Self::run).
+    pub(crate) fn keep_alive(&mut self) {
+        self.transport.keep_alive();
     }
 
     /// Fills each producer's in-flight window from its own keys, sending up to `most` messages in total.
@@ -229,7 +237,8 @@ impl Driver {
     /// Returns `true` if any receipts were processed.
     fn send_own(&mut self, keys: u32, most: u64, sending: &mut Sending) -> bool {
         let (mut has_seen, mut left, mut held) = (false, most, (usize::MAX, false));
-        for at in 0..self.senders.len() {
+        let (first, takes_turns) = (self.first, self.transport.takes_turns());
+        for at in (first..self.senders.len()).chain(0..first) {
             has_seen |= self.see(at);
             let mut room = self.room(at).min(left);
             let topic = self.senders[at].topic;
@@ -252,6 +261,9 @@ impl Driver {
                 (room, left) = (room - sent, left - sent);
             }
             self.publish(at);
+            if takes_turns {
+                self.first = at + 1;
+            }
         }
         has_seen
     }
@@ -264,7 +276,7 @@ impl Driver {
         for at in 0..self.senders.len() {
             has_seen |= self.see(at);
         }
-        let topics = self.topics.len();
+        let topics = self.settings.topics;
         if (0..topics).any(|topic| self.holds_back(topic)) {
             return has_seen;
         }
@@ -306,7 +318,7 @@ impl Driver {
     /// Returns `true` if publishing must pause because a subscription of `topic` exceeds `producers.unread`.
     fn holds_back(&self, topic: usize) -> bool {
         let unread = self.settings.producers.unread;
-        unread != 0 && self.topics[topic].unread() > unread
+        unread != 0 && self.transport.unread(topic) > unread
     }
 
     /// Processes the new receipts of producer `at`. Returns `true` if there were any.
@@ -335,14 +347,11 @@ impl Driver {
         true
     }
 
-    /// Publishes the outbox in one call, as a server would after reading several messages from a connection.
+    /// Publishes the outbox through producer `at`.
     fn publish(&mut self, at: usize) {
-        let producer = &mut self.senders[at].broker;
-        let _he_has_few_outstanding = match self.outbox.len() {
-            0 => None,
-            1 => self.outbox.pop().map(|one| producer.publish(one)),
-            _ => Some(producer.publish_all(&mut self.outbox)),
-        };
+        if !self.outbox.is_empty() {
+            self.transport.publish(at, &mut self.outbox);
+        }
     }
 
     /// Writes the number of messages sent for each of this thread's keys into `sent`, indexed by key.
@@ -378,13 +387,4 @@ struct Sending {
 #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "rounds down a count >= 0")]
 fn due(rate: f64, elapsed: Duration) -> u64 {
     (rate * elapsed.as_secs_f64()) as u64
-}
-
-/// Backs off after `idle` consecutive idle iterations, first by yielding and then by sleeping.
-fn rest(idle: u32) {
-    match idle {
-        0 => {}
-        1..8 => std::thread::yield_now(),
-        _ => std::thread::sleep(Duration::from_micros(20)),
-    }
 }

@@ -17,26 +17,19 @@ pub(super) struct Acks {
 }
 
 /// The receipt callback of one producer.
-pub(super) struct Hears {
+pub(crate) struct Hears {
     pub(super) acks: Arc<CachePadded<Acks>>,
     /// Shifting a sequence ID right by this many bits gives the entry number.
     pub(super) shift: u32,
     pub(super) watched: Arc<Watched>,
 }
 
-impl ProducerListener for Hears {
-    fn published(&self, sequence: u64, told: Result<Published, PublishError>, at: Instant) {
-        if told.is_err() {
-            self.watched.failed.fetch_add(1, Ordering::Relaxed);
-        }
-        let entry = sequence >> self.shift;
-        self.acks.at_nanos[slot(entry, self.acks.at_nanos.len())].store(at.as_nanos(), Ordering::Relaxed);
-        self.acks.told.store(entry + 1, Ordering::Release);
-    }
-
-    fn all_published(&self, stored: &mut Stored<'_, '_>, at: Instant) {
+impl Hears {
+    /// Records that the entries with the ascending IDs `sequences` completed at `at`.
+    #[inline]
+    pub(crate) fn complete(&self, sequences: impl Iterator<Item = u64>, at: Instant) {
         let mut told = None;
-        for (sequence, _) in stored {
+        for sequence in sequences {
             let entry = sequence >> self.shift;
             self.acks.at_nanos[slot(entry, self.acks.at_nanos.len())].store(at.as_nanos(), Ordering::Relaxed);
             told = Some(entry + 1);
@@ -44,6 +37,19 @@ impl ProducerListener for Hears {
         if let Some(told) = told {
             self.acks.told.store(told, Ordering::Release);
         }
+    }
+}
+
+impl ProducerListener for Hears {
+    fn published(&self, sequence: u64, told: Result<Published, PublishError>, at: Instant) {
+        if told.is_err() {
+            self.watched.failed.fetch_add(1, Ordering::Relaxed);
+        }
+        self.complete(std::iter::once(sequence), at);
+    }
+
+    fn all_published(&self, stored: &mut Stored<'_, '_>, at: Instant) {
+        self.complete(stored.map(|(sequence, _)| sequence), at);
     }
 
     fn closed(&self, why: CloseReason) {

@@ -36,7 +36,7 @@ pub fn claim(folder: &Path) -> io::Result<()> {
 /// # Errors
 /// Returns an error if a file cannot be written. The directory may then contain a partial report.
 pub fn write(report: &Report, scenario: &Scenario, folder: &Path) -> io::Result<()> {
-    Outcome { report: report.clone(), extra: None, syncs: None }.write(scenario, folder)
+    Outcome { report: report.clone(), extra: None, syncs: None, remote: None }.write(scenario, folder)
 }
 
 pub(super) fn write_outcome(outcome: &Outcome, scenario: &Scenario, folder: &Path) -> io::Result<()> {
@@ -180,6 +180,11 @@ fn page(outcome: &Outcome, scenario: &Scenario, charts: &[(&str, Chart)]) -> Str
         .map_or(caption.to_owned(), |kept_up| format!("{:.1}% of the publish rate", kept_up.egress * 100.0));
     let load =
         report.load_share().map_or(String::new(), |load| format!(", {:.0}% in load generator", load * 100.0));
+    let (cpu_title, cpu, load) = match outcome.remote.as_ref().map(|remote| remote.server_cpu) {
+        None => ("CPU time", report.cpu, load),
+        Some(Some(nanos)) => ("Server CPU time", nanos, String::new()),
+        Some(None) => ("Load generator CPU time", report.cpu, String::new()),
+    };
     page.tiles(&[
         ("Delivered", format!("{}/s", short(report.egress())), kept_up),
         ("Publish p99", publish[2].clone(), format!("median {}", publish[0])),
@@ -189,7 +194,7 @@ fn page(outcome: &Outcome, scenario: &Scenario, charts: &[(&str, Chart)]) -> Str
             short(report.most_backlog as f64),
             format!("of {} messages", short(report.messages as f64)),
         ),
-        ("CPU time", Unit::Nanos.show(report.cpu), format!("per message{load}")),
+        (cpu_title, Unit::Nanos.show(cpu), format!("per message{load}")),
     ]);
     page.put(r#"<section class="charts">"#);
     for (_, chart) in charts {
@@ -255,7 +260,8 @@ fn readme(outcome: &Outcome, charts: &[(&str, Chart)]) -> String {
         put(format!("\n![{}]({name}.svg)\n", chart.title));
     }
     put("\nSee [report.html](report.html) for the full report.\n".to_owned());
-    put("To repeat this run, use `folio perf run resolved-config.yaml`.\n".to_owned());
+    let url = outcome.remote.as_ref().map_or(String::new(), |remote| format!(" --url {}", remote.url));
+    put(format!("To repeat this run, use `folio perf run resolved-config.yaml{url}`.\n"));
     text
 }
 

@@ -16,9 +16,9 @@ pub(super) const FILE: &str = "run-info.json";
 pub(super) const SETTINGS_FILE: &str = "resolved-config.yaml";
 
 /// The JSON keys and units of the metrics. The keys must be the same in all builds.
-const METRICS: [(&str, Unit); 9] = [
+const METRICS: [(&str, Unit); 12] = [
     ("delivered", Unit::Rate),
-    ("processor time a message", Unit::Nanos),
+    (PROCESS_CPU, Unit::Nanos),
     ("publish p50", Unit::Micros),
     ("publish p99", Unit::Micros),
     ("end to end p50", Unit::Micros),
@@ -26,10 +26,17 @@ const METRICS: [(&str, Unit); 9] = [
     ("most backlog", Unit::Messages),
     (BROKER_CPU, Unit::Nanos),
     (WORKER_CPU, Unit::Nanos),
+    (PUBLISHED, Unit::Rate),
+    (SERVER_CPU, Unit::Nanos),
+    (LOAD_CPU, Unit::Nanos),
 ];
 
+pub(super) const PROCESS_CPU: &str = "processor time a message";
 pub(super) const BROKER_CPU: &str = "broker CPU time per message";
 pub(super) const WORKER_CPU: &str = "ledger and dispatch CPU time per message";
+pub(super) const PUBLISHED: &str = "published";
+pub(super) const SERVER_CPU: &str = "server CPU time per message";
+pub(super) const LOAD_CPU: &str = "load generator CPU time per message";
 
 /// The JSON keys of the sync probe's metrics, which are in microseconds.
 pub(super) const PROBE_METRICS: [&str; 6] = [

@@ -5,6 +5,7 @@ mod directory;
 mod info;
 mod outcome;
 mod page;
+mod remote;
 
 use std::fmt;
 use std::time::{Duration, SystemTime};
@@ -17,6 +18,7 @@ pub use self::directory::{claim, write};
 pub use self::info::RunInfo;
 pub use self::outcome::Outcome;
 pub(crate) use self::page::{Page, escape};
+pub(crate) use self::remote::RemoteRun;
 
 use crate::machine::{Before, Beside};
 use crate::settings::{Keys, Settings, Storage};
@@ -193,7 +195,7 @@ impl Report {
         let at = |latencies: &Latencies, quantile| latencies.value_at_quantile(quantile) as f64;
         let mut all = vec![
             Metric { name: "delivered", value: self.egress(), unit: Unit::Rate },
-            Metric { name: "processor time a message", value: self.cpu, unit: Unit::Nanos },
+            Metric { name: info::PROCESS_CPU, value: self.cpu, unit: Unit::Nanos },
             Metric { name: "publish p50", value: at(&publish, 0.5), unit: Unit::Micros },
             Metric { name: "publish p99", value: at(&publish, 0.99), unit: Unit::Micros },
         ];
@@ -264,7 +266,17 @@ impl Report {
 
     /// Returns a one-line description of the workload.
     fn headline(&self, format: Option<PayloadFormat>) -> String {
-        let Settings { producers, consumers, payload_bytes, broker, topics, keys, .. } = &self.settings;
+        let storage = match self.settings.broker.storage {
+            Storage::Synced => "synced to disk",
+            Storage::Written => "written to disk",
+            Storage::Memory => "in memory",
+        };
+        self.workload(format, storage)
+    }
+
+    /// Returns a [`headline`](Self::headline) in which `destination` says where the messages go.
+    fn workload(&self, format: Option<PayloadFormat>, destination: &str) -> String {
+        let Settings { producers, consumers, payload_bytes, topics, keys, .. } = &self.settings;
         let devices = if let Keys::Devices(count) = keys {
             format!("{} devices, ", short((*count).into()))
         } else {
@@ -276,17 +288,12 @@ impl Report {
         } else {
             String::new()
         };
-        let storage = match broker.storage {
-            Storage::Synced => "synced to disk",
-            Storage::Written => "written to disk",
-            Storage::Memory => "in memory",
-        };
         let format = format.map_or("", format_note);
         let rate = rate_note(self.settings.rate.unwrap_or(0));
         let throttled = throttle_note(producers.unread);
         format!(
             "{devices}{} producer{} on {} thread{}, {applications}{} {} consumer{}{topics}, \
-             {} bytes per message{format}, {storage}{rate}{throttled}",
+             {} bytes per message{format}, {destination}{rate}{throttled}",
             producers.count,
             if producers.count > 1 { "s" } else { "" },
             producers.threads,
@@ -298,8 +305,8 @@ impl Report {
         )
     }
 
-    /// Returns the label and formatted value of each row of the summary table.
-    pub(crate) fn rows(&self) -> Vec<(String, String)> {
+    /// Returns the rows of the summary table on throughput, backlog and latency.
+    fn delivery_rows(&self) -> Vec<(String, String)> {
         let mut rows = Vec::new();
         let mut row = |name: &str, value: String| rows.push((name.to_owned(), value));
         let stored = match self.window {
@@ -329,6 +336,18 @@ impl Report {
         if let Some(slowest) = self.slowest() {
             row("end-to-end latency", line(slowest));
         }
+        rows
+    }
+
+    /// Returns the value of the row on the number of messages.
+    fn messages_text(&self) -> String {
+        format!("{} in {:.1} s, all stored after {:.1} s", count(self.messages), self.seconds, self.sending)
+    }
+
+    /// Returns the label and formatted value of each row of the summary table.
+    pub(crate) fn rows(&self) -> Vec<(String, String)> {
+        let mut rows = self.delivery_rows();
+        let mut row = |name: &str, value: String| rows.push((name.to_owned(), value));
         let load = self
             .load_share()
             .map_or(String::new(), |load| format!(", {:.0}% in producers and consumers", load * 100.0));
@@ -341,15 +360,7 @@ impl Report {
         if !threads.is_empty() {
             row("CPU by thread (ns)", threads.join(", "));
         }
-        row(
-            "messages",
-            format!(
-                "{} in {:.1} s, all stored after {:.1} s",
-                count(self.messages),
-                self.seconds,
-                self.sending
-            ),
-        );
+        row("messages", self.messages_text());
         if let Some(allocations) = self.allocations {
             row("allocations", format!("{allocations:.2} per message"));
         }

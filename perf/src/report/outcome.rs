@@ -4,7 +4,7 @@ use std::path::Path;
 use std::{fmt, io};
 
 use super::info::PROBE_METRICS;
-use super::{Metric, Report, RunInfo, Unit, directory, percentiles};
+use super::{Metric, RemoteRun, Report, RunInfo, Unit, directory, percentiles};
 use crate::probe::SyncLatencies;
 use crate::scenario::Scenario;
 use crate::settings::ExtraSettings;
@@ -19,12 +19,17 @@ pub struct Outcome {
     /// `None` when rendering a bare [`Report`], which does not record these settings.
     pub(crate) extra: Option<ExtraSettings>,
     pub(crate) syncs: Option<SyncLatencies>,
+    /// `None` if the broker ran in this process.
+    pub(crate) remote: Option<RemoteRun>,
 }
 
 impl Outcome {
     /// Returns the machine-readable summary, including the sync probe's metrics if it ran.
     pub fn info(&self) -> RunInfo {
         let mut info = RunInfo { headline: self.headline(), ..RunInfo::of(&self.report) };
+        if let Some(remote) = &self.remote {
+            info.metrics = remote.metrics(&self.report);
+        }
         let series = self.syncs.iter().flat_map(|syncs| [&syncs.per_sync, &syncs.group_commit]);
         let values = series.flat_map(|series| [0.5, 0.99, 1.0].map(|at| series.value_at_quantile(at) as f64));
         let metrics = PROBE_METRICS.into_iter().zip(values);
@@ -41,7 +46,11 @@ impl Outcome {
     }
 
     pub(super) fn headline(&self) -> String {
-        let headline = self.report.headline(self.extra.map(|extra| extra.format));
+        let format = self.extra.map(|extra| extra.format);
+        if let Some(remote) = &self.remote {
+            return self.report.workload(format, &format!("over TCP to {}", remote.url));
+        }
+        let headline = self.report.headline(format);
         if self.extra.is_some_and(|extra| extra.replicate) {
             headline + ", replicated to a second broker"
         } else {
@@ -51,6 +60,9 @@ impl Outcome {
 
     /// Returns the label and formatted value of each row of the summary table.
     pub(super) fn rows(&self) -> Vec<(String, String)> {
+        if let Some(remote) = &self.remote {
+            return remote.rows(&self.report);
+        }
         let mut rows = self.report.rows();
         let Some(syncs) = &self.syncs else { return rows };
         for (name, series) in

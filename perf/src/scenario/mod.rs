@@ -167,6 +167,16 @@ impl Scenario {
         Ok(Self { name: source, settings, extra, files: files.into_files(), resolved: complete })
     }
 
+    /// Returns the paths of the settings in `section` that differ from their defaults.
+    pub(crate) fn changed_in(&self, section: &str) -> Vec<String> {
+        let Ok(defaults) = files::defaults() else { return Vec::new() };
+        let settings = self.resolved.get(section).map(Node::section).unwrap_or_default();
+        let paths = settings.iter().map(|(name, node)| (format!("{section}.{name}"), &node.value));
+        let changed =
+            paths.filter(|(path, value)| defaults.get(path).is_none_or(|node| node.value != **value));
+        changed.map(|(path, _)| path).collect()
+    }
+
     /// Returns the resolved settings as a runnable YAML scenario.
     pub fn to_yaml(&self) -> String {
         self.resolved.to_yaml()

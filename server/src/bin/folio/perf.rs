@@ -93,6 +93,16 @@ pub(crate) struct Run {
     scenario: Option<String>,
     #[command(flatten)]
     change: Change,
+    /// Run against the Pulsar-protocol server at this URL, such as pulsar://127.0.0.1:6650.
+    ///
+    /// The run uses new topics in public/default, and one connection per producer and consumer. The `broker`
+    /// settings are not applied.
+    #[arg(long)]
+    #[expect(clippy::doc_markdown, reason = "the comment is the help text")]
+    url: Option<String>,
+    /// Also report the CPU time and peak memory of the server, which is this process on this machine (Linux).
+    #[arg(long, value_name = "PID", requires = "url")]
+    server_pid: Option<u32>,
     /// Write a report with charts to this new or empty directory.
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
@@ -160,8 +170,15 @@ impl Run {
             tell(format_args!("warning: system noise may affect the results: {what}"));
         }
         let mut teller = Teller::new(self.quiet);
-        let result =
-            Runner::new(&scenario).stop_flag(&stop).on_progress(|progress| teller.hear(progress)).run();
+        let mut runner =
+            Runner::new(&scenario).stop_flag(&stop).on_progress(|progress| teller.hear(progress));
+        if let Some(url) = self.url {
+            runner = runner.url(url);
+        }
+        if let Some(pid) = self.server_pid {
+            runner = runner.server_pid(pid);
+        }
+        let result = runner.run();
         drop(teller);
         let mut outcome = result?;
         let report = &mut outcome.report;
