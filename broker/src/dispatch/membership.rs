@@ -1,5 +1,6 @@
 //! Tracks the consumers of a subscription and selects the active one.
 
+use std::cmp::Reverse;
 use std::ops::RangeInclusive;
 
 use folio_sync::Arc;
@@ -136,16 +137,32 @@ impl Membership {
         let selected = if let Some(partition) = partition {
             partition % candidates.len()
         } else {
+            candidates.dedup_by_key(|consumer| consumer.options.name.clone());
             let points_of = |(index, consumer): (usize, &&Arc<ConsumerState>)| {
                 let name = consumer.options.name.clone();
-                (0..RING_POINTS).map(move |point| (murmur3_32(format!("{name}{point}").as_bytes()), index))
+                // If points collide, the last consumer gets them.
+                (0..RING_POINTS).map(move |point| (ring_hash(&format!("{name}{point}")), Reverse(index)))
             };
             let ring: Vec<_> = candidates.iter().enumerate().flat_map(points_of).collect();
-            let topic = murmur3_32(topic.as_bytes());
+            let topic = ring_hash(&full_name(topic));
             // Take the first point at or after the topic's hash, wrapping around the end of the ring.
             let next = ring.iter().filter(|(point, _)| *point >= topic).min();
-            next.or_else(|| ring.iter().min())?.1
+            next.or_else(|| ring.iter().min())?.1.0
         };
         candidates.get(selected).map(|consumer| Arc::clone(consumer))
+    }
+}
+
+/// Returns the hash of `text` on the Failover ring. Like Pulsar's, it has no sign bit.
+fn ring_hash(text: &str) -> u32 {
+    murmur3_32(text.as_bytes()) & 0x7fff_ffff
+}
+
+/// Expands a short topic name as Pulsar does, so that both select the same consumer.
+fn full_name(topic: &str) -> String {
+    match (topic.contains("://"), topic.contains('/')) {
+        (true, _) => topic.to_owned(),
+        (false, true) => format!("persistent://{topic}"),
+        (false, false) => format!("persistent://public/default/{topic}"),
     }
 }

@@ -64,20 +64,20 @@ pub(super) struct SharedDispatcher {
 
 impl SharedDispatcher {
     pub(super) fn new(state: &DispatchState, kind: SubscriptionType) -> Self {
-        let key_of = match kind {
-            SubscriptionType::KeyShared(policy) => Some(policy.key_of),
+        let policy = match kind {
+            SubscriptionType::KeyShared(policy) => Some(policy),
             _ => None,
         };
         Self {
             consumers: Consumers::default(),
-            router: KeyRouter::new(key_of.is_some()),
+            router: KeyRouter::new(policy.is_some()),
             pending: PendingAcks::default(),
             queue: RedeliveryQueue::default(),
             delayed: DelayedEntries::default(),
             delay_timer: DelayTimer::default(),
             has_logged_max_delayed: false,
             limits: UnackedLimits::default(),
-            parser: RoutingParser::new(state.format, key_of),
+            parser: RoutingParser::new(state.format, policy),
             generation: None,
             replaying: Vec::new(),
             awaits_final_acks: false,

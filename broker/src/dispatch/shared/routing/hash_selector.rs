@@ -4,17 +4,17 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt::Write as _;
 use std::ops::RangeInclusive;
 
+use super::parser::ring_hash;
 use super::{ConsumerIndex, HASH_RANGE};
-use crate::util::hash::murmur3_32;
 
 /// Number of points that each consumer has on the hash ring.
 const RING_POINTS: u32 = 100;
 
-/// A point on the hash ring: the last hash that it covers, a tie-breaker for collisions, and its consumer.
+/// A point on the hash ring: the last hash that it covers, when its consumer joined, and that consumer.
 ///
-/// The order of two points does not depend on any other point, so adding or removing a consumer never moves a
+/// If points collide, the consumer that joined first has the hash. The order of two points does not depend on any other point, so adding or removing a consumer never moves a
 /// hash between two other consumers.
-type RingPoint = (u16, u16, ConsumerIndex);
+type RingPoint = (u16, u64, ConsumerIndex);
 
 /// The hashes that are assigned to one consumer.
 #[derive(Debug)]
@@ -36,12 +36,14 @@ pub(crate) struct HashSelector {
     assignments: BTreeMap<ConsumerIndex, Assignment>,
     /// For each name, the numbers in use by the consumers with that name.
     names: HashMap<String, BTreeSet<u32>>,
+    /// The number of consumers that have joined the ring.
+    joins: u64,
 }
 
 impl HashSelector {
     pub(crate) fn new() -> Self {
         let (ring, assignments, names) = (BTreeSet::new(), BTreeMap::new(), HashMap::new());
-        Self { table: vec![0; HASH_RANGE], ring, assignments, names }
+        Self { table: vec![0; HASH_RANGE], ring, assignments, names, joins: 0 }
     }
 
     /// Returns the consumer that owns `hash`, if any.
@@ -59,14 +61,13 @@ impl HashSelector {
         let has_free = u32::try_from(numbers.len()) != Ok(next);
         let number = if has_free { (0..next).find(is_free).unwrap_or(next) } else { next };
         numbers.insert(number);
+        self.joins += 1;
         let mut text = String::new();
         let points = (0..RING_POINTS).map(|point| {
             text.clear();
             // Writing to a `String` cannot fail.
-            let _ = write!(text, "{name}-{number}-{point}");
-            let hash = murmur3_32(text.as_bytes());
-            let [high, higher, low, lower] = hash.to_be_bytes();
-            (u16::from_be_bytes([low, lower]), u16::from_be_bytes([high, higher]), consumer)
+            let _ = write!(text, "{name}\0{number}\0{point}");
+            (ring_hash(text.as_bytes()), self.joins, consumer)
         });
         let points: Vec<_> = points.collect();
         let mut previous_owners = BTreeSet::new();

@@ -6,7 +6,7 @@ use folio_sync::unwind;
 use folio_wire::{Entry, Metadata};
 
 use super::NO_HASH;
-use crate::options::{KeyOf, PayloadFormat};
+use crate::options::{KeyOf, KeyShared, PayloadFormat};
 use crate::util::hash::murmur3_32;
 use crate::util::key::decode_base64;
 
@@ -29,13 +29,22 @@ pub(crate) struct RoutingParser {
     format: PayloadFormat,
     /// Extracts the key from a raw payload. `None` unless the subscription is `Key_Shared`.
     key_of: Option<KeyOf>,
+    /// Whether keys are hashed for the ring, rather than for sticky ranges.
+    is_ring: bool,
     /// Reused buffer for keys that must be decoded or generated.
     key_buffer: Vec<u8>,
 }
 
 impl RoutingParser {
-    pub(crate) fn new(format: PayloadFormat, key_of: Option<KeyOf>) -> Self {
-        Self { format, key_of, key_buffer: Vec::new() }
+    pub(crate) fn new(format: PayloadFormat, policy: Option<KeyShared>) -> Self {
+        let (key_of, is_ring) =
+            (policy.map(|policy| policy.key_of), policy.is_some_and(|policy| !policy.is_sticky));
+        Self { format, key_of, is_ring, key_buffer: Vec::new() }
+    }
+
+    #[inline]
+    fn hash(&self, key: &[u8]) -> u16 {
+        if self.is_ring { ring_hash(key) } else { sticky_hash(key) }
     }
 
     /// Returns the routing metadata of `payload`.
@@ -52,16 +61,16 @@ impl RoutingParser {
                     unwind::discard(payload);
                     &[]
                 });
-                RoutingMetadata { hash: hash_of(key), ..single }
+                RoutingMetadata { hash: self.hash(key), ..single }
             }
             (PayloadFormat::Entries, key_of) => {
                 let Ok(Entry { metadata, .. }) = Entry::parse_trusted(payload) else {
-                    return RoutingMetadata { hash: key_of.map_or(NO_HASH, |_| hash_of(&[])), ..single };
+                    return RoutingMetadata { hash: key_of.map_or(NO_HASH, |_| self.hash(&[])), ..single };
                 };
                 let hash = match (key_of, metadata.chunk_uuid) {
                     (Some(_), _) => self.key_hash(&metadata),
                     // All chunks of a message go to the consumer that received the first one.
-                    (None, Some(uuid)) => hash_of(uuid.as_bytes()),
+                    (None, Some(uuid)) => self.hash(uuid.as_bytes()),
                     (None, None) => NO_HASH,
                 };
                 let deliver_at_ms = metadata.deliver_at_ms.and_then(|millis| u64::try_from(millis).ok());
@@ -78,18 +87,18 @@ impl RoutingParser {
             (None, Some(key)) if metadata.partition_key_is_base64 => {
                 // A key that is not valid base64 is hashed undecoded.
                 if decode_base64(key, &mut self.key_buffer) {
-                    hash_of(&self.key_buffer)
+                    self.hash(&self.key_buffer)
                 } else {
-                    hash_of(key)
+                    self.hash(key)
                 }
             }
-            (Some(key), _) | (None, Some(key)) => hash_of(key),
+            (Some(key), _) | (None, Some(key)) => self.hash(key),
             (None, None) => {
                 let Metadata { producer_name, sequence_id, .. } = *metadata;
                 self.key_buffer.clear();
                 // Writing to a `Vec` cannot fail.
                 let _ = write!(self.key_buffer, "{producer_name}-{sequence_id}");
-                hash_of(&self.key_buffer)
+                self.hash(&self.key_buffer)
             }
         }
     }
@@ -97,7 +106,16 @@ impl RoutingParser {
 
 /// Returns the low 16 bits of the key's `MurmurHash3`, with [`NO_HASH`] replaced by 1.
 #[inline]
-fn hash_of(key: &[u8]) -> u16 {
+fn sticky_hash(key: &[u8]) -> u16 {
     let [.., low, lower] = murmur3_32(key).to_be_bytes();
     u16::from_be_bytes([low, lower]).max(1)
+}
+
+/// Returns the hash of a key or a point on the ring, with [`NO_HASH`] replaced by 1.
+///
+/// Like Pulsar's, it is the `MurmurHash3` without its sign bit, modulo 65,535.
+#[inline]
+pub(super) fn ring_hash(key: &[u8]) -> u16 {
+    let [.., high, low] = ((murmur3_32(key) & 0x7fff_ffff) % 65_535).to_be_bytes();
+    u16::from_be_bytes([high, low]).max(1)
 }

@@ -194,9 +194,10 @@ fn who_comes_or_goes_moves_nothing_between_others() {
     }
 }
 
-/// K3: consumers own roughly equal shares of the hashes, and one that rejoins gets the same hashes.
+/// K3: consumers own roughly equal shares of the hashes, and one that rejoins gets its hashes back, except
+/// where its points collide with those of another consumer.
 #[test]
-fn each_consumer_has_about_its_share_of_the_keys_and_always_the_same() {
+fn consumers_have_similar_shares_and_regain_them_when_they_rejoin() {
     for count in [20, 1_000] {
         let mut selector = HashSelector::new();
         for consumer in 0..count {
@@ -213,7 +214,14 @@ fn each_consumer_has_about_its_share_of_the_keys_and_always_the_same() {
         );
         selector.remove(3);
         selector.add_to_ring(3, "consumer 3");
-        assert_eq!(owners(&selector), before);
+        let moved: Vec<_> = before.iter().zip(owners(&selector)).filter(|(old, new)| *old != new).collect();
+        assert!(moved.iter().all(|(old, _)| **old == Some(3)), "only its own hashes may move");
+        // With 20 consumers, 3% of the points collide.
+        assert!(
+            count > 20 || moved.len() * 10 < usize::try_from(shares[3]).unwrap(),
+            "{} moved",
+            moved.len()
+        );
     }
 }
 
@@ -300,7 +308,8 @@ fn consumers_take_turns_by_priority() {
 /// sequence ID. The hash is never 0.
 #[test]
 fn a_message_says_its_key() {
-    let mut parser = RoutingParser::new(PayloadFormat::Entries, Some(|payload| payload));
+    let sticky = crate::KeyShared { is_sticky: true, ..crate::KeyShared::default() };
+    let mut parser = RoutingParser::new(PayloadFormat::Entries, Some(sticky));
     let mut hash = |change: &dyn Fn(&mut Metadata<'static>)| {
         let mut metadata = Metadata::new("shop", 7, 0);
         change(&mut metadata);
@@ -349,4 +358,17 @@ fn scattered_pending_entries_survive_the_page_limit() {
     assert!(!pending.remove_all(&positions, |_, info| removed.push(info.messages)));
     assert_eq!(removed, messages);
     assert_eq!(pending.positions_of(&[1]), []);
+}
+
+/// The expected owners, by initial, were observed on Apache Pulsar 4.0.7.
+#[test]
+fn ring_assigns_keys_like_pulsar() {
+    let (names, mut selector) = (["alpha", "beta", "gamma"], HashSelector::new());
+    for (consumer, name) in (0..).zip(names) {
+        selector.add_to_ring(consumer, name);
+    }
+    let mut parser = RoutingParser::new(PayloadFormat::Raw, Some(crate::KeyShared::default()));
+    let owner = |key| selector.owner(parser.parse(format!("key-{key}").as_bytes()).hash).unwrap();
+    let initials: String = (0..64).map(owner).map(|owner| &names[usize::from(owner)][..1]).collect();
+    assert_eq!(initials, "aaaagbbgbabgaggbaaagaabbgbaaaaaagaggagggbabbggbgbbgabagbggbbbgga");
 }
