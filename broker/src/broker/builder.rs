@@ -7,7 +7,7 @@ use folio_ledger::storage::{FileOptions, LogStorage, MetadataStore};
 use folio_ledger::{CacheOptions, Done, FactoryBuilder, LedgerError, LedgerFactory, StartError, ask, detach};
 use folio_sync::{Arc, Mutex};
 
-use super::{Broker, BrokerParts, Housekeeping};
+use super::{Broker, BrokerParts, Housekeeping, InheritedPolicies};
 use crate::error::Error;
 use crate::options::{BrokerOptions, TopicPolicies};
 use crate::topic::Dispatchers;
@@ -31,6 +31,7 @@ pub struct BrokerBuilder {
     factory: FactoryBuilder,
     options: BrokerOptions,
     policies: TopicPolicies,
+    inherited: Option<InheritedPolicies>,
     unload_idle_after: Option<Duration>,
 }
 
@@ -51,6 +52,15 @@ impl BrokerBuilder {
     /// Unlike [a topic's policies](Broker::set_policies), they are not stored, so set them at each start.
     pub fn default_policies(self, policies: TopicPolicies) -> Self {
         Self { policies, ..self }
+    }
+
+    /// Sets a function that returns the policies that a topic inherits, for example from its namespace.
+    ///
+    /// They override the [default policies](Self::default_policies), and a topic's own policies override
+    /// them. The broker calls `inherit` with the name of each topic that it opens, so [unload](Broker::unload)
+    /// a topic to apply a change. The function must not block.
+    pub fn inherited_policies(self, inherit: impl Fn(&str) -> TopicPolicies + Send + Sync + 'static) -> Self {
+        Self { inherited: Some(InheritedPolicies(Box::new(inherit))), ..self }
     }
 
     /// Sets the options of the cache that all topics share.
@@ -111,7 +121,7 @@ impl BrokerBuilder {
     /// # Errors
     /// Fails if an option is invalid.
     pub fn with_parts(self, parts: BrokerParts) -> Result<Broker, Error> {
-        start_on(self.validated_options()?, parts, None, self.unload_idle_after)
+        start_on(self.validated_options()?, parts, None, self.unload_idle_after, self.inherited)
     }
 
     fn validated_options(&self) -> Result<BrokerOptions, Error> {
@@ -136,7 +146,7 @@ impl BrokerBuilder {
             clock: Arc::clone(factory.parts().cache.clock()),
             factory,
         };
-        start_on(options, parts, Some(producers), self.unload_idle_after)
+        start_on(options, parts, Some(producers), self.unload_idle_after, self.inherited)
     }
 }
 
@@ -145,8 +155,10 @@ fn start_on(
     parts: BrokerParts,
     producer_executors: Option<Dispatchers>,
     unload_idle_after: Option<Duration>,
+    inherited: Option<InheritedPolicies>,
 ) -> Result<Broker, Error> {
-    let housekeeping = Housekeeping { producer_executors, unload_idle_after, sweep: Mutex::default() };
+    let housekeeping =
+        Housekeeping { producer_executors, unload_idle_after, inherited, sweep: Mutex::default() };
     let broker = Broker::with_housekeeping(options, parts, Some(housekeeping))?;
     broker.schedule_maintenance();
     Ok(broker)
@@ -178,6 +190,7 @@ impl Broker {
             factory: LedgerFactory::builder(),
             options: BrokerOptions::default(),
             policies: TopicPolicies::new(),
+            inherited: None,
             unload_idle_after: Some(Duration::from_secs(10 * 60)),
         }
     }

@@ -1,7 +1,7 @@
 //! Lists, creates, configures, ends and deletes stored topics.
 
 use folio_ledger::{Done, Position, ask};
-use folio_sync::{Arc, Job};
+use folio_sync::Job;
 
 use super::Broker;
 use super::registry::Deletion;
@@ -161,7 +161,7 @@ impl Broker {
     /// # Cancel safety
     /// If the future is dropped, the policies are either left as they were, or stored and applied.
     pub async fn set_policies(&self, topic: &str, policies: TopicPolicies) -> Result<(), Error> {
-        let defaults = Arc::clone(&self.0.options.lock().topics.topic);
+        let defaults = self.topic_defaults(topic).topic;
         policies.validate(defaults.contents).map_err(Error::of_topic(topic))?;
         let opened = ask(|done| self.topic(topic, done)).await.map_err(Error::of_topic(topic))?;
         let (broker, name) = (self.clone(), topic.to_owned());

@@ -4,6 +4,7 @@
 mod builder;
 mod catalog;
 mod connector;
+mod inherited;
 mod maintenance;
 mod parts;
 mod registry;
@@ -13,11 +14,13 @@ mod sweep;
 use std::fmt;
 use std::time::Duration;
 
+use folio_ledger::LedgerFactory;
 use folio_sync::atomic::{AtomicU64, Ordering};
 use folio_sync::time::Clock;
 use folio_sync::timers::Timers;
 use folio_sync::{Arc, Executor, Mutex};
 
+use self::inherited::InheritedPolicies;
 use self::registry::TopicRegistry;
 use self::sweep::Sweep;
 use crate::dispatch::UnackedLimiter;
@@ -37,6 +40,7 @@ struct Housekeeping {
     /// The executors of the client producers. `None` unless the broker owns its threads.
     producer_executors: Option<Dispatchers>,
     unload_idle_after: Option<Duration>,
+    inherited: Option<InheritedPolicies>,
     sweep: Mutex<Sweep>,
 }
 
@@ -177,6 +181,13 @@ impl Broker {
             housekeeping.sweep.lock().restart();
         }
         Ok(())
+    }
+
+    /// Returns the factory of the topics' ledgers, to list them or to store ledgers of your own.
+    ///
+    /// Topics and ledgers share one set of names. Do not open a topic's ledger through the factory.
+    pub fn ledger_factory(&self) -> &LedgerFactory {
+        &self.0.context.factory
     }
 
     /// Returns a copy of the current options.

@@ -134,7 +134,7 @@ impl Broker {
     }
 
     fn open_topic(&self, name: String, create: bool) {
-        let (broker, options) = (self.clone(), self.0.options.lock().topics.clone());
+        let (broker, options) = (self.clone(), self.topic_defaults(&name));
         let topic_name = name.clone();
         let done = Done::new(move |result: Result<Topic, _>| broker.on_opened(&name, create, &result));
         Topic::open(&self.0.context, &topic_name, (options, create), done);

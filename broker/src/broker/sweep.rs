@@ -87,8 +87,9 @@ impl Broker {
         period_ms: (u64, u64),
         postponed: &BTreeSet<String>,
     ) -> Result<BTreeSet<String>, LedgerOpenError> {
-        let (defaults, mut remaining) = (self.options().topic, BTreeSet::new());
+        let mut remaining = BTreeSet::new();
         for stored in self.0.context.factory.list().await? {
+            let defaults = self.topic_defaults(&stored.name).topic;
             if !postponed.contains(&stored.name) && !is_due(&stored, &defaults, period_ms) {
                 continue;
             }

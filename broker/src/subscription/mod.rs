@@ -132,6 +132,25 @@ impl Subscription {
         self.0.seek_with(done, move |cursor, done| cursor.reset(position, done));
     }
 
+    /// [Seeks](Self::seek) to the batch entry at `position`, and acknowledges the messages in it whose bits are
+    /// cleared in [`ack_set`](ConsumerHandle::acknowledge_batch_indexes).
+    ///
+    /// Those are persisted later, like other acknowledgements. If there is no such entry, `ack_set` is ignored.
+    pub fn seek_into_batch(&self, position: Position, ack_set: Vec<u64>, done: Done<(), SubscribeError>) {
+        let state = Arc::clone(&self.0.state);
+        self.0.seek_with(done, move |cursor, done| {
+            let on_reset = Done::new(move |result: Result<(), _>| {
+                done.complete(
+                    match result.and_then(|()| state.cursor.delete_batch_indexes(position, &ack_set)) {
+                        Ok(_) | Err(CursorError::NoSuchEntry(_)) => Ok(()),
+                        Err(error) => Err(error),
+                    },
+                );
+            });
+            cursor.reset(position, on_reset);
+        });
+    }
+
     /// [Seeks](Self::seek) to the first message published at or after `publish_time_ms`.
     ///
     /// The time is in milliseconds since the Unix epoch, as recorded by the producers. The search assumes

@@ -162,6 +162,11 @@ impl Topic {
         Publisher::add_producer(&self.0.publisher, ProducerRequest::new(options, listener, done));
     }
 
+    /// Returns `true` if the topic has producers or consumers, which prevent its deletion.
+    pub fn is_in_use(&self) -> bool {
+        self.0.is_in_use()
+    }
+
     /// Returns the reason why the topic is closed to producers, or `None` if it is open.
     pub fn closed(&self) -> Option<CloseReason> {
         self.0.publisher.registry.lock().close_reason()
