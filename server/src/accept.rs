@@ -1,0 +1,86 @@
+//! Accepts connections, and drains them when the server stops.
+
+use std::collections::HashMap;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use crate::connection::Connection;
+use crate::refusal::Refusal;
+use crate::service::Service;
+use crate::socket::{self, Buffers};
+
+/// How long a stopping server waits for its clients to take their last responses.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
+const BACKLOG: u32 = 4_096;
+
+pub(crate) fn bind(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    // Allows a restart while old connections linger. On Windows, it would allow two servers on one port.
+    socket.set_reuseaddr(cfg!(unix))?;
+    socket.bind(address)?;
+    socket.listen(BACKLOG)
+}
+
+/// Returns the next connection. Failures, such as a lack of file descriptors, are logged and retried.
+pub(crate) async fn next(listener: &TcpListener) -> TcpStream {
+    loop {
+        match listener.accept().await {
+            Ok((stream, _)) if stream.set_nodelay(true).is_ok() => return stream,
+            Ok(_) => {}
+            Err(error) => {
+                tracing::warn!(%error, "failed to accept a connection");
+                sleep(ACCEPT_BACKOFF).await;
+            }
+        }
+    }
+}
+
+/// Serves the binary protocol on `listener` until `stop` completes.
+pub(crate) async fn serve(listener: TcpListener, service: Arc<Service>, stop: impl Future<Output = ()>) {
+    let buffers = Arc::new(Buffers::new(service.limits.max_buffered_bytes));
+    let (mut tasks, mut mailboxes) = (JoinSet::new(), HashMap::new());
+    let (mut stop, mut is_full) = (std::pin::pin!(stop), false);
+    loop {
+        tokio::select! {
+            biased;
+            () = &mut stop => break,
+            Some(ended) = tasks.join_next_with_id() => {
+                mailboxes.remove(&ended.map_or_else(|error| error.id(), |(id, ())| id));
+            }
+            stream = next(&listener) => {
+                let max = service.limits.max_connections;
+                let was_full = std::mem::replace(&mut is_full, tasks.len() >= max);
+                if is_full {
+                    refuse(stream, max, !was_full);
+                } else if let Ok(address) = stream.local_addr() {
+                    let connection = Connection::new(Arc::clone(&service), address);
+                    let mailbox = Arc::clone(connection.mailbox());
+                    let task = tasks.spawn(socket::serve(stream, connection, Arc::clone(&buffers)));
+                    mailboxes.insert(task.id(), mailbox);
+                }
+            }
+        }
+    }
+    drop(listener);
+    mailboxes.values().for_each(|mailbox| mailbox.drain());
+    let _drained = timeout(DRAIN_TIMEOUT, async { while tasks.join_next().await.is_some() {} }).await;
+    tasks.shutdown().await;
+}
+
+/// Closes a connection over the limit, after an attempt to send the reason.
+fn refuse(stream: TcpStream, max: usize, should_log: bool) {
+    let message = format!("the server has reached its limit of {max} connections");
+    if should_log {
+        tracing::warn!("{message}");
+    }
+    let mut frame = Vec::new();
+    Refusal::permanent(message).into_command(u64::MAX).encode_frame(0, &mut frame);
+    let _sent = stream.into_std().and_then(|mut stream| io::Write::write(&mut stream, &frame));
+}

@@ -1,0 +1,193 @@
+//! Delivers messages to consumers, and handles their permits, acknowledgements and redelivery requests.
+
+use std::sync::Arc;
+
+use folio_broker::ledger::CursorError;
+use folio_broker::{AckError, Batch, CloseReason, Consumer, ConsumerHandle, Message, WriteStatus};
+use folio_wire::protocol::Command;
+use folio_wire::protocol::command::{self, SubscriptionType};
+use folio_wire::{Entry, message};
+
+use super::mailbox::{ConsumerEvent, Delivery, Event, Key, Mailbox};
+use super::output::Output;
+use super::position::{check_ack_set, message_id, position};
+use super::subscribe::OpenConsumer;
+use super::{Connection, NO_TRANSACTIONS};
+use crate::refusal::Refusal;
+
+/// An estimate of the bytes that a `MESSAGE` frame adds to its entry.
+const FRAME_OVERHEAD: usize = 32;
+
+/// Passes the broker's callbacks for one consumer to its connection.
+pub(super) struct Callbacks {
+    pub(super) mailbox: Arc<Mailbox>,
+    pub(super) key: Key,
+}
+
+impl Callbacks {
+    fn post(&self, event: ConsumerEvent) {
+        self.mailbox.post(Event::Consumer(self.key, event));
+    }
+}
+
+fn frame_bytes(messages: &[Message]) -> usize {
+    messages.iter().map(|message| message.payload.len() + FRAME_OVERHEAD).sum()
+}
+
+impl Consumer for Callbacks {
+    fn deliver(&self, batch: Batch<'_>) -> WriteStatus {
+        let Batch { messages, permits, epoch, redeliveries, .. } = batch;
+        let (messages, redeliveries): (Vec<_>, _) = (messages.drain(..).collect(), redeliveries.to_vec());
+        let is_paused = self.mailbox.post_with(frame_bytes(&messages), |is_paused| {
+            let delivery = Delivery { messages, redeliveries, permits, epoch, is_paused };
+            Event::Consumer(self.key, ConsumerEvent::Delivered(delivery))
+        });
+        if is_paused { WriteStatus::Later } else { WriteStatus::On }
+    }
+
+    fn active(&self, is_active: bool) {
+        self.post(ConsumerEvent::Active(is_active));
+    }
+
+    fn ended(&self) {
+        self.post(ConsumerEvent::Ended);
+    }
+
+    fn closed(&self, reason: CloseReason) {
+        self.post(ConsumerEvent::Closed { by_seek: reason == CloseReason::Moved });
+    }
+
+    fn is_alive(&self) -> bool {
+        self.mailbox.probe()
+    }
+}
+
+impl OpenConsumer {
+    /// Appends a `MESSAGE` frame for each entry of `delivery`.
+    pub(super) fn write(&self, consumer_id: u64, delivery: &Delivery, output: &mut Output) {
+        let count = |message: &Message| {
+            Entry::parse_trusted(&message.payload).map_or(1, |entry| u64::from(entry.metadata.messages()))
+        };
+        // Messages that are already acknowledged use no permits.
+        let has_ack_sets = delivery.messages.iter().map(count).sum::<u64>() != u64::from(delivery.permits);
+        // A client drops messages with an old epoch, which only these types then deliver again.
+        let is_ordered = matches!(self.source.kind, SubscriptionType::Exclusive | SubscriptionType::Failover);
+        let consumer_epoch = self.epoch.filter(|_| is_ordered).map(|_| delivery.epoch);
+        output.reserve(frame_bytes(&delivery.messages));
+        for (index, entry) in delivery.messages.iter().enumerate() {
+            let mut id = message_id(entry.position);
+            id.partition = self.source.partition;
+            let ack_set = has_ack_sets.then(|| self.handle.ack_set(entry.position)).flatten();
+            let command = Command::Message(message!(command::Message {
+                consumer_id,
+                message_id: id,
+                redelivery_count: delivery.redeliveries.get(index).copied().filter(|count| *count > 0),
+                ack_set: ack_set.unwrap_or_default(),
+                consumer_epoch,
+            }));
+            output.push_message(|out| command.encode_frame(entry.payload.len(), out), &entry.payload);
+        }
+        if !self.source.is_persistent {
+            // A non-persistent topic delivers at most once. This fails only if the consumer is closed.
+            let positions: Vec<_> = delivery.messages.iter().map(|entry| entry.position).collect();
+            let _acknowledged = self.handle.acknowledge(positions);
+        }
+    }
+}
+
+/// Ignores the error for an ID that is not an entry of the topic, as Pulsar does.
+fn ignore_missing<T>(result: Result<T, AckError>) -> Result<(), Refusal> {
+    match result {
+        Ok(_) | Err(AckError::Cursor(CursorError::NoSuchEntry(_))) => Ok(()),
+        Err(error @ AckError::Shared) => Err(Refusal::permanent(error)),
+        Err(error) => Err(Refusal::temporary(error)),
+    }
+}
+
+fn acknowledge(handle: &ConsumerHandle, ack: &command::Ack) -> Result<(), Refusal> {
+    if ack.txn_least_bits.is_some() {
+        return Err(Refusal::permanent(NO_TRANSACTIONS));
+    }
+    let mut whole = Vec::with_capacity(ack.message_ids.len());
+    for id in &ack.message_ids {
+        let position = position(id);
+        if id.ack_set.is_empty() && ack.is_cumulative {
+            ignore_missing(handle.acknowledge_up_to(position))?;
+        } else if id.ack_set.is_empty() {
+            whole.push(position);
+        } else {
+            check_ack_set(&id.ack_set)?;
+            if ack.is_cumulative {
+                ignore_missing(handle.acknowledge_before(position))?;
+            }
+            ignore_missing(handle.acknowledge_batch_indexes(position, &id.ack_set))?;
+        }
+    }
+    if whole.is_empty() || handle.acknowledge(&whole).is_ok() {
+        return Ok(());
+    }
+    // One unknown ID fails the whole list.
+    whole.iter().try_for_each(|position| ignore_missing(handle.acknowledge([*position])))
+}
+
+impl Connection {
+    pub(super) fn on_flow(&mut self, flow: &command::Flow) {
+        if let Ok(consumer) = self.consumer(flow.consumer_id) {
+            consumer.handle.flow(flow.permits);
+        }
+    }
+
+    pub(super) fn on_ack(&mut self, ack: &command::Ack) {
+        let result = self.consumer(ack.consumer_id).and_then(|consumer| acknowledge(&consumer.handle, ack));
+        if ack.request_id.is_some() {
+            let refusal = result.err();
+            self.output.push(&Command::AckResponse(message!(command::AckResponse {
+                consumer_id: ack.consumer_id,
+                request_id: ack.request_id,
+                error: refusal.as_ref().map(|refusal| refusal.code.into()),
+                message: refusal.map(|refusal| refusal.message),
+            })));
+        }
+    }
+
+    pub(super) fn on_redeliver(&mut self, request: &command::Redeliver) {
+        let Ok(consumer) = self.consumer(request.consumer_id) else { return };
+        if request.message_ids.is_empty() {
+            consumer.epoch = consumer.epoch.max(request.consumer_epoch);
+            consumer.handle.redeliver(consumer.epoch.unwrap_or(0));
+        } else {
+            consumer.handle.redeliver_only(request.message_ids.iter().map(position).collect::<Vec<_>>());
+        }
+    }
+
+    /// Lets the dispatchers that wait for this connection's output deliver again.
+    pub(super) fn resume_consumers(&mut self) {
+        for key in self.paused_consumers.drain(..) {
+            if let Some(consumer) = self.consumers.get(&key.id).and_then(|slot| slot.open(key)) {
+                consumer.handle.written();
+            }
+        }
+    }
+
+    pub(super) fn consumer_stats(&mut self, request: &command::ConsumerStats) -> Command {
+        let mut response = message!(command::ConsumerStatsResponse { request_id: request.request_id });
+        match self.consumer(request.consumer_id) {
+            Ok(consumer) => {
+                let statistics = consumer.handle.subscription().statistics();
+                let own = statistics.consumers.iter().find(|other| other.name == consumer.name);
+                response.consumer_name = Some(consumer.name.clone());
+                response.permits = own.map(|own| own.permits.try_into().unwrap_or(0));
+                response.unacked_messages = own.map(|own| own.unacked);
+                response.backlog = Some(statistics.backlog);
+                response.subscription_type = Some(match consumer.source.kind {
+                    SubscriptionType::KeyShared => "Key_Shared".to_owned(),
+                    kind => format!("{kind:?}"),
+                });
+            }
+            Err(refusal) => {
+                (response.error, response.message) = (Some(refusal.code.into()), Some(refusal.message))
+            }
+        }
+        Command::ConsumerStatsResponse(response)
+    }
+}

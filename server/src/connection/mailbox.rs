@@ -1,0 +1,129 @@
+//! The queue through which the broker's threads pass events to a connection.
+
+use std::task::Waker;
+
+use folio_broker::{Message, Position, Producer};
+use folio_sync::Mutex;
+use folio_wire::protocol::Command;
+
+use super::subscribe::Joinable;
+use crate::refusal::Refusal;
+
+/// The unwritten output at which deliveries to a connection pause.
+pub(super) const HIGH_WATERMARK: usize = 256 << 10;
+
+/// Identifies a producer or consumer. The generation tells apart those that reuse a client's ID.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Key {
+    pub(super) id: u64,
+    pub(super) generation: u64,
+}
+
+pub(super) enum Event {
+    /// The response to a request that ran in the background.
+    Reply(Box<Command>),
+    Producer(Key, ProducerEvent),
+    Consumer(Key, ConsumerEvent),
+    /// Another client needs to know soon whether this one is still there.
+    Probe,
+    /// The server is stopping.
+    Drain,
+}
+
+pub(super) enum ProducerEvent {
+    Created(Result<Producer, Refusal>),
+    /// The oldest `count` messages in flight were stored at consecutive positions.
+    Stored {
+        first: Position,
+        count: u32,
+    },
+    Resumed,
+    /// The broker has closed the producer, or failed to store one of its messages.
+    Closed,
+    /// The producer is closed, and has no more messages in flight.
+    Drained,
+}
+
+pub(super) enum ConsumerEvent {
+    Opened(Box<Result<Joinable, Refusal>>),
+    Delivered(Delivery),
+    Active(bool),
+    Ended,
+    Closed { by_seek: bool },
+}
+
+pub(super) struct Delivery {
+    pub(super) messages: Vec<Message>,
+    pub(super) redeliveries: Vec<u32>,
+    pub(super) permits: u32,
+    pub(super) epoch: u64,
+    /// Whether the dispatcher waits for `ConsumerHandle::written`.
+    pub(super) is_paused: bool,
+}
+
+#[derive(Default)]
+struct State {
+    events: Vec<Event>,
+    waker: Option<Waker>,
+    /// The payload bytes in `events`.
+    queued_bytes: usize,
+    /// The connection's unwritten output, as of its last call to `take`.
+    output_bytes: usize,
+    is_closed: bool,
+}
+
+#[derive(Default)]
+pub(crate) struct Mailbox(Mutex<State>);
+
+impl Mailbox {
+    /// Asks the connection to finish its in-flight publishes and close.
+    pub(crate) fn drain(&self) {
+        self.post(Event::Drain);
+    }
+
+    /// Queues `event`, or drops it if the connection is closed.
+    pub(super) fn post(&self, event: Event) {
+        self.post_with(0, |_| event);
+    }
+
+    /// Queues an event with `bytes` of payload. Returns, and passes to `event`, whether output is congested.
+    pub(super) fn post_with(&self, bytes: usize, event: impl FnOnce(bool) -> Event) -> bool {
+        let mut state = self.0.lock();
+        if state.is_closed {
+            // Dropping the event can run callbacks that post again.
+            drop(state);
+            return true;
+        }
+        state.queued_bytes += bytes;
+        let is_congested = state.queued_bytes + state.output_bytes > HIGH_WATERMARK;
+        state.events.push(event(is_congested));
+        let waker = state.waker.take();
+        drop(state);
+        if let Some(waker) = waker {
+            waker.wake();
+        }
+        is_congested
+    }
+
+    /// Moves all events to the empty vector `events`. If there are none, `waker` is woken by the next one.
+    pub(super) fn take(&self, events: &mut Vec<Event>, output_bytes: usize, waker: &Waker) {
+        let mut state = self.0.lock();
+        state.output_bytes = output_bytes + std::mem::take(&mut state.queued_bytes);
+        if !state.events.is_empty() {
+            std::mem::swap(events, &mut state.events);
+        } else if !state.waker.as_ref().is_some_and(|current| current.will_wake(waker)) {
+            state.waker = Some(waker.clone());
+        }
+    }
+
+    /// Returns `true` if the connection is open, and makes it check that its client still responds.
+    pub(super) fn probe(&self) -> bool {
+        self.post(Event::Probe);
+        !self.0.lock().is_closed
+    }
+
+    pub(super) fn close(&self) {
+        let dropped = std::mem::replace(&mut *self.0.lock(), State { is_closed: true, ..State::default() });
+        drop(dropped);
+    }
+}

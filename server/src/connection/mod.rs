@@ -1,0 +1,356 @@
+//! The protocol state machine of one client connection. It performs no I/O and reads no clock.
+//!
+//! Its driver passes in bytes ([`Connection::receive`]) and timer expiries ([`Connection::on_timer`]), calls
+//! [`Connection::handle_events`] when woken, and writes [`Connection::output`]. The broker's callbacks only
+//! post to the [`Mailbox`], so the connection's state needs no lock.
+
+mod consume;
+mod keep_alive;
+mod lookup;
+mod mailbox;
+mod output;
+mod position;
+mod producers;
+mod publish;
+mod subscribe;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::task::Waker;
+use std::time::Duration;
+
+use folio_broker::ledger::detach;
+use folio_wire::message;
+use folio_wire::protocol::command::{self, ErrorCode};
+use folio_wire::protocol::{Command, Frame, FrameError, PROTOCOL_VERSION};
+
+use self::keep_alive::{KeepAlive, Verdict};
+use self::mailbox::{Event, HIGH_WATERMARK, Key};
+use self::output::Output;
+use self::producers::ProducerSlot;
+use self::publish::PublishRun;
+use self::subscribe::ConsumerSlot;
+use crate::refusal::Refusal;
+use crate::service::Service;
+
+pub(crate) use self::mailbox::Mailbox;
+
+/// The maximum size of a frame before the handshake. Larger frames count as buffered while they arrive.
+pub(crate) const SMALL_FRAME_BYTES: usize = 64 << 10;
+/// The maximum size of a command, without its payload.
+const MAX_COMMAND_BYTES: usize = 1 << 20;
+/// The number of requests in progress at which reading pauses.
+const MAX_REQUESTS: usize = 256;
+/// The number of publishes without a response at which reading pauses.
+const MAX_UNANSWERED: usize = 50_000;
+/// The request ID of a command that the server initiates.
+const NO_REQUEST: u64 = u64::MAX;
+
+/// The reason why the server closes a connection.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Violation {
+    #[error(transparent)]
+    Frame(#[from] FrameError),
+    #[error("a command of {0} bytes exceeds the limit of {MAX_COMMAND_BYTES} bytes")]
+    CommandSize(usize),
+    #[error("the first command must be CONNECT, and no later one may be")]
+    Handshake,
+    #[error("a message was sent with the unknown producer ID {0}")]
+    UnknownProducer(u64),
+    #[error("the client did not respond in time")]
+    Silent,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    Handshake,
+    Open,
+    Draining,
+}
+
+pub(crate) struct Connection {
+    service: Arc<Service>,
+    mailbox: Arc<Mailbox>,
+    /// The address at which the client reached the server.
+    address: SocketAddr,
+    phase: Phase,
+    /// The start of a frame whose end has not arrived.
+    partial: Vec<u8>,
+    output: Output,
+    /// Retained for its capacity.
+    events: Vec<Event>,
+    keep_alive: KeepAlive,
+    producers: BTreeMap<u64, Box<ProducerSlot>>,
+    consumers: BTreeMap<u64, Box<ConsumerSlot>>,
+    generation: u64,
+    /// The consumers whose dispatchers wait for the output to drain.
+    paused_consumers: Vec<Key>,
+    /// The number of producers under backpressure.
+    paused_producers: usize,
+    /// Whether the server has closed a producer, whose client may still be sending.
+    has_closed_producer: bool,
+    /// The number of requests that will post a [`Event::Reply`].
+    requests: usize,
+    /// The number of publishes without a response.
+    unanswered: usize,
+}
+
+impl Connection {
+    pub(crate) fn new(service: Arc<Service>, address: SocketAddr) -> Self {
+        Self {
+            keep_alive: KeepAlive::new(service.limits.keep_alive),
+            service,
+            mailbox: Arc::default(),
+            address,
+            phase: Phase::Handshake,
+            partial: Vec::new(),
+            output: Output::default(),
+            events: Vec::new(),
+            producers: BTreeMap::new(),
+            consumers: BTreeMap::new(),
+            generation: 0,
+            paused_consumers: Vec::new(),
+            paused_producers: 0,
+            has_closed_producer: false,
+            requests: 0,
+            unanswered: 0,
+        }
+    }
+
+    pub(crate) fn mailbox(&self) -> &Arc<Mailbox> {
+        &self.mailbox
+    }
+
+    pub(crate) fn output(&mut self) -> &mut Output {
+        &mut self.output
+    }
+
+    pub(crate) fn is_established(&self) -> bool {
+        self.phase != Phase::Handshake
+    }
+
+    /// Returns `true` if the connection was asked to drain, and has written its last response.
+    pub(crate) fn is_drained(&self) -> bool {
+        self.phase == Phase::Draining && self.producers.is_empty() && self.requests + self.output.len() == 0
+    }
+
+    /// Returns `true` if reading is paused because the broker has not caught up.
+    fn is_waiting_for_broker(&self) -> bool {
+        self.paused_producers > 0 || self.requests >= MAX_REQUESTS || self.unanswered >= MAX_UNANSWERED
+    }
+
+    /// Returns `false` while the driver should not read from the socket.
+    pub(crate) fn wants_input(&self) -> bool {
+        self.phase != Phase::Draining
+            && !self.is_waiting_for_broker()
+            && self.output.response_bytes() < 2 * HIGH_WATERMARK
+    }
+
+    fn max_frame_bytes(&self) -> usize {
+        if self.is_established() { self.service.limits.max_frame_bytes() } else { SMALL_FRAME_BYTES }
+    }
+
+    /// Returns the received and the total size of the incomplete frame, once its size is known.
+    pub(crate) fn partial_frame(&self) -> Option<(usize, usize)> {
+        Some((self.partial.len(), Frame::size(&self.partial, usize::MAX).ok()??))
+    }
+
+    /// Returns the duration after which [`on_timer`](Self::on_timer) must be called, if that has changed.
+    pub(crate) fn take_timer(&mut self) -> Option<Duration> {
+        self.keep_alive.take_timer()
+    }
+
+    /// Handles the expiry of the timer. `is_paused` is whether the driver has paused reading by itself.
+    pub(crate) fn on_timer(&mut self, is_paused: bool) -> Result<(), Violation> {
+        self.expire_seeked_consumers();
+        match self.keep_alive.on_timer(is_paused || self.is_waiting_for_broker()) {
+            Verdict::Wait => {}
+            Verdict::Ping => self.output.push(&Command::Ping(command::Empty::default())),
+            Verdict::Close => return Err(Violation::Silent),
+        }
+        Ok(())
+    }
+
+    /// Handles bytes from the client. After an error, the connection must be dropped.
+    pub(crate) fn receive(&mut self, mut bytes: &[u8]) -> Result<(), Violation> {
+        while !self.partial.is_empty() && !bytes.is_empty() {
+            let size = Frame::size(&self.partial, self.max_frame_bytes())?.unwrap_or(size_of::<u32>());
+            let (head, rest) = bytes.split_at(bytes.len().min(size - self.partial.len()));
+            self.partial.reserve_exact(size - self.partial.len());
+            self.partial.extend_from_slice(head);
+            bytes = rest;
+            if Frame::size(&self.partial, self.max_frame_bytes())? == Some(self.partial.len()) {
+                let frame = std::mem::take(&mut self.partial);
+                self.receive_frames(&frame)?;
+            }
+        }
+        let rest = self.receive_frames(bytes)?;
+        self.partial.extend_from_slice(rest);
+        Ok(())
+    }
+
+    /// Handles the complete frames in `bytes`, and returns the bytes after them.
+    fn receive_frames<'a>(&mut self, mut bytes: &'a [u8]) -> Result<&'a [u8], Violation> {
+        let mut run = PublishRun::default();
+        let result = loop {
+            match Frame::split(bytes, self.max_frame_bytes()) {
+                Ok(Some((frame, rest))) => match self.handle_frame(frame, &mut run) {
+                    Ok(()) => bytes = rest,
+                    Err(violation) => break Err(violation),
+                },
+                Ok(None) => break Ok(bytes),
+                Err(error) => break Err(error.into()),
+            }
+        };
+        self.publish(&mut run);
+        result
+    }
+
+    fn handle_frame<'a>(&mut self, frame: Frame<'a>, run: &mut PublishRun<'a>) -> Result<(), Violation> {
+        if frame.command.len() > MAX_COMMAND_BYTES {
+            return Err(Violation::CommandSize(frame.command.len()));
+        }
+        self.keep_alive.on_frame();
+        match (self.phase, frame.decode()) {
+            (Phase::Draining, _) => {}
+            (Phase::Open, Ok(Command::Send(send))) => return self.on_send(&send, frame.payload, run),
+            (Phase::Handshake, Ok(Command::Connect(connect))) => self.on_connect(&connect),
+            (Phase::Handshake, Ok(_)) | (_, Ok(Command::Connect(_))) => return Err(Violation::Handshake),
+            (Phase::Open, Ok(command)) => {
+                self.publish(run);
+                self.handle_command(command);
+            }
+            (Phase::Open, Err(error @ FrameError::Unsupported { request_id, .. })) => {
+                self.refuse(request_id.unwrap_or(NO_REQUEST), Refusal::permanent(error));
+            }
+            (_, Err(error)) => return Err(error.into()),
+        }
+        Ok(())
+    }
+
+    fn on_connect(&mut self, connect: &command::Connect) {
+        self.phase = Phase::Open;
+        self.output.push(&Command::Connected(message!(command::Connected {
+            server_version: concat!("Folio ", env!("CARGO_PKG_VERSION")).to_owned(),
+            protocol_version: Some(connect.protocol_version().min(PROTOCOL_VERSION)),
+            max_message_size: self.service.limits.max_message_bytes.try_into().ok(),
+            features: Some(message!(command::Features { metadata_without_auto_creation: Some(true) })),
+        })));
+    }
+
+    fn handle_command(&mut self, command: Command) {
+        let no_transactions = |request: command::Request| {
+            message!(command::TxnResponse {
+                request_id: request.request_id,
+                error: Some(ErrorCode::NotAllowed.into()),
+                message: Some(NO_TRANSACTIONS.to_owned()),
+            })
+        };
+        let response = match command {
+            Command::Ack(ack) => return self.on_ack(&ack),
+            Command::Flow(flow) => return self.on_flow(&flow),
+            Command::Redeliver(request) => return self.on_redeliver(&request),
+            Command::Producer(request) => return self.on_producer(request),
+            Command::CloseProducer(request) => return self.on_close_producer(&request),
+            Command::Subscribe(request) => return self.on_subscribe(request),
+            Command::CloseConsumer(request) => return self.on_close_consumer(&request),
+            Command::Unsubscribe(request) => return self.on_unsubscribe(&request),
+            Command::Seek(request) => return self.on_seek(request),
+            Command::GetLastMessageId(request) => return self.on_last_message_id(&request),
+            Command::PartitionedMetadata(request) => return self.on_partitioned_metadata(&request),
+            Command::GetTopics(request) => return self.on_get_topics(request),
+            Command::ConsumerStats(request) => self.consumer_stats(&request),
+            Command::Lookup(request) => self.lookup(&request),
+            Command::GetSchema(request) => lookup::no_schema(request.request_id),
+            Command::GetOrCreateSchema(request) => lookup::unversioned_schema(request.request_id),
+            Command::Ping(empty) => Command::Pong(empty),
+            Command::NewTxn(request) => Command::NewTxnResponse(no_transactions(request)),
+            Command::AddPartitionToTxn(request) => {
+                Command::AddPartitionToTxnResponse(no_transactions(request))
+            }
+            Command::AddSubscriptionToTxn(request) => {
+                Command::AddSubscriptionToTxnResponse(no_transactions(request))
+            }
+            Command::EndTxn(request) => Command::EndTxnResponse(no_transactions(request)),
+            // A pong, or a command that only brokers send.
+            _ => return,
+        };
+        self.output.push(&response);
+    }
+
+    /// Handles what the broker has posted, and returns `true` if there was anything.
+    ///
+    /// Otherwise `waker` is woken by the next event.
+    pub(crate) fn handle_events(&mut self, waker: &Waker) -> bool {
+        if self.output.len() < HIGH_WATERMARK / 2 {
+            self.resume_consumers();
+        }
+        let mut events = std::mem::take(&mut self.events);
+        self.mailbox.take(&mut events, self.output.len(), waker);
+        let has_events = !events.is_empty();
+        for event in events.drain(..) {
+            match event {
+                Event::Producer(key, event) => self.on_producer_event(key, event),
+                Event::Consumer(key, event) => self.on_consumer_event(key, event),
+                Event::Reply(command) => {
+                    self.requests -= 1;
+                    self.output.push(&command);
+                }
+                Event::Probe if self.keep_alive.probe() => {
+                    self.output.push(&Command::Ping(command::Empty::default()));
+                }
+                Event::Probe => {}
+                Event::Drain => {
+                    self.phase = Phase::Draining;
+                    self.consumers.clear();
+                    self.close_all_producers();
+                }
+            }
+        }
+        self.events = events;
+        has_events
+    }
+
+    fn next_key(&mut self, id: u64) -> Key {
+        self.generation += 1;
+        Key { id, generation: self.generation }
+    }
+
+    fn succeed(&mut self, request_id: u64) {
+        self.output.push(&success(request_id));
+    }
+
+    fn refuse(&mut self, request_id: u64, refusal: Refusal) {
+        tracing::debug!(error = refusal.message, "request refused");
+        self.output.push(&refusal.into_command(request_id));
+    }
+
+    /// Runs `response` on the broker's threads, and sends its result to the client.
+    fn respond_later(
+        &mut self,
+        request_id: u64,
+        response: impl Future<Output = Result<Command, Refusal>> + Send + 'static,
+    ) {
+        self.requests += 1;
+        let mailbox = Arc::clone(&self.mailbox);
+        detach(async move {
+            let command = response.await.unwrap_or_else(|refusal| refusal.into_command(request_id));
+            mailbox.post(Event::Reply(Box::new(command)));
+        });
+    }
+}
+
+const NO_TRANSACTIONS: &str = "Folio does not support transactions";
+
+fn success(request_id: u64) -> Command {
+    Command::Success(message!(command::Success { request_id }))
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        self.mailbox.close();
+    }
+}

@@ -1,0 +1,102 @@
+//! The bytes that a connection has yet to write.
+
+use std::collections::VecDeque;
+use std::io::IoSlice;
+
+use bytes::{Buf, Bytes};
+use folio_wire::protocol::Command;
+
+/// The size up to which copying a payload is cheaper than writing it as a separate slice.
+const MAX_COPIED_BYTES: usize = 1024;
+/// The capacity that an empty buffer may retain.
+const MAX_IDLE_CAPACITY: usize = 16 << 10;
+
+/// A queue of frames. Commands and small payloads are copied to one buffer, and large payloads are shared.
+#[derive(Default)]
+pub(crate) struct Output {
+    /// The data that precedes `tail`.
+    chunks: VecDeque<Bytes>,
+    chunk_bytes: usize,
+    tail: Vec<u8>,
+    /// The bytes of responses that were added since the queue was last empty.
+    response_bytes: usize,
+}
+
+impl Output {
+    pub(crate) fn len(&self) -> usize {
+        self.chunk_bytes + self.tail.len()
+    }
+
+    pub(super) fn response_bytes(&self) -> usize {
+        self.response_bytes.min(self.len())
+    }
+
+    /// Appends a frame without a payload.
+    pub(super) fn push(&mut self, command: &Command) {
+        self.push_with(|out| command.encode_frame(0, out));
+    }
+
+    /// Appends the frames without a payload that `encode` writes.
+    #[inline]
+    pub(super) fn push_with(&mut self, encode: impl FnOnce(&mut Vec<u8>)) {
+        let start = self.tail.len();
+        encode(&mut self.tail);
+        self.response_bytes += self.tail.len() - start;
+    }
+
+    /// Appends a frame that consists of what `encode` writes, followed by `payload`.
+    #[inline]
+    pub(super) fn push_message(&mut self, encode: impl FnOnce(&mut Vec<u8>), payload: &Bytes) {
+        encode(&mut self.tail);
+        if payload.len() <= MAX_COPIED_BYTES {
+            return self.tail.extend_from_slice(payload);
+        }
+        self.seal_tail(0);
+        self.chunk_bytes += payload.len();
+        self.chunks.push_back(payload.clone());
+    }
+
+    /// Reserves capacity for `bytes` of commands and small payloads.
+    pub(super) fn reserve(&mut self, bytes: usize) {
+        self.tail.reserve(bytes.min(MAX_IDLE_CAPACITY * 16));
+    }
+
+    /// Moves the tail, except for its first `written` bytes, to `chunks`.
+    fn seal_tail(&mut self, written: usize) {
+        self.chunk_bytes += self.tail.len() - written;
+        self.chunks.push_back(Bytes::copy_from_slice(&self.tail[written..]));
+        self.tail.clear();
+    }
+
+    /// Returns the whole queue if it is one slice.
+    pub(crate) fn contiguous(&self) -> Option<&[u8]> {
+        self.chunks.is_empty().then_some(&self.tail)
+    }
+
+    /// Fills `slices` with the first bytes of the queue, and returns the number of slices used.
+    pub(crate) fn slices<'a>(&'a self, slices: &mut [IoSlice<'a>]) -> usize {
+        let tail = Some(&self.tail[..]).filter(|tail| !tail.is_empty());
+        let parts = self.chunks.iter().map(|chunk| &chunk[..]).chain(tail);
+        slices.iter_mut().zip(parts).map(|(slice, part)| *slice = IoSlice::new(part)).count()
+    }
+
+    /// Removes the first `bytes` of the queue, which have been written.
+    pub(crate) fn advance(&mut self, mut bytes: usize) {
+        while let Some(chunk) = self.chunks.front_mut() {
+            let step = bytes.min(chunk.len());
+            (bytes, self.chunk_bytes) = (bytes - step, self.chunk_bytes - step);
+            if step < chunk.len() {
+                return chunk.advance(step);
+            }
+            self.chunks.pop_front();
+        }
+        if bytes < self.tail.len() {
+            return self.seal_tail(bytes);
+        }
+        self.response_bytes = 0;
+        self.tail.clear();
+        if self.tail.capacity() > MAX_IDLE_CAPACITY {
+            self.tail = Vec::new();
+        }
+    }
+}

@@ -1,0 +1,207 @@
+//! Creates and closes the producers of a connection.
+
+use std::sync::Arc;
+
+use folio_broker::ledger::{ask, detach};
+use folio_broker::{
+    AccessMode, Position, Producer, ProducerError, ProducerOptions, SubscriptionOptions, SubscriptionType,
+};
+use folio_wire::message;
+use folio_wire::protocol::Command;
+use folio_wire::protocol::command::{self, ErrorCode};
+
+use super::mailbox::{Event, Key, ProducerEvent};
+use super::publish::{Listener, Receipts, SharedListener};
+use super::{Connection, NO_REQUEST, NO_TRANSACTIONS, Phase};
+use crate::limits::Share;
+use crate::names::TopicName;
+use crate::refusal::Refusal;
+use crate::service::Service;
+
+pub(super) enum ProducerState {
+    Creating {
+        request_id: u64,
+    },
+    Open(Producer),
+    /// Waiting for the messages in flight. Has the request ID if the client asked to close.
+    Closing(Option<u64>),
+}
+
+pub(super) struct ProducerSlot {
+    pub(super) state: ProducerState,
+    pub(super) listener: Arc<Listener>,
+    pub(super) receipts: Receipts,
+    /// Whether the producer is under backpressure.
+    pub(super) is_paused: bool,
+    is_exclusive: bool,
+    _counted: Share,
+}
+
+impl Drop for ProducerSlot {
+    fn drop(&mut self) {
+        self.listener.abandon();
+    }
+}
+
+impl Connection {
+    pub(super) fn on_producer(&mut self, request: command::Producer) {
+        let request_id = request.request_id;
+        if let Some(slot) = self.producers.get(&request.producer_id) {
+            return match &slot.state {
+                ProducerState::Open(producer) => self.output.push(&ready(request_id, producer, slot)),
+                _ => self.refuse(request_id, Refusal::temporary("the producer ID is still in use")),
+            };
+        }
+        let max = self.service.limits.max_producers;
+        let Some(counted) = self.service.producers.try_add_one(max) else {
+            let message = format!("the server has reached its limit of {max} producers");
+            return self.refuse(request_id, Refusal::permanent(message));
+        };
+        let key = self.next_key(request.producer_id);
+        let listener = Arc::new(Listener::new(Arc::clone(&self.mailbox), key));
+        let slot = ProducerSlot {
+            state: ProducerState::Creating { request_id },
+            listener: Arc::clone(&listener),
+            receipts: Receipts::default(),
+            is_paused: false,
+            is_exclusive: request.access_mode() != command::AccessMode::Shared,
+            _counted: counted,
+        };
+        self.producers.insert(key.id, Box::new(slot));
+        if request.access_mode() == command::AccessMode::WaitForExclusive {
+            // This stops the client's request timeout, however long the wait turns out to be.
+            self.output.push(&Command::ProducerSuccess(message!(command::ProducerSuccess {
+                request_id,
+                schema_version: Some(Vec::new()),
+                producer_ready: Some(false),
+            })));
+        }
+        let (service, mailbox) = (Arc::clone(&self.service), Arc::clone(&self.mailbox));
+        detach(async move {
+            let created = create(&service, request, listener).await;
+            mailbox.post(Event::Producer(key, ProducerEvent::Created(created)));
+        });
+    }
+
+    pub(super) fn on_close_producer(&mut self, request: &command::CloseProducer) {
+        match self.producers.get_mut(&request.producer_id).map(|slot| &mut slot.state) {
+            Some(ProducerState::Open(_)) => {
+                self.close_producer(request.producer_id, Some(request.request_id))
+            }
+            Some(ProducerState::Closing(request_id @ None)) => *request_id = Some(request.request_id),
+            Some(ProducerState::Creating { .. }) => {
+                self.producers.remove(&request.producer_id);
+                self.succeed(request.request_id);
+            }
+            _ => self.succeed(request.request_id),
+        }
+    }
+
+    pub(super) fn close_all_producers(&mut self) {
+        self.producers.retain(|_, slot| !matches!(slot.state, ProducerState::Creating { .. }));
+        for id in self.producers.keys().copied().collect::<Vec<_>>() {
+            self.close_producer(id, None);
+        }
+    }
+
+    /// Starts closing an open producer. The client is notified after the receipts of its stored messages.
+    fn close_producer(&mut self, id: u64, request_id: Option<u64>) {
+        let Some(slot) = self.producers.get_mut(&id) else { return };
+        match std::mem::replace(&mut slot.state, ProducerState::Closing(request_id)) {
+            ProducerState::Open(producer) => {
+                self.paused_producers -= usize::from(std::mem::take(&mut slot.is_paused));
+                let listener = Arc::clone(&slot.listener);
+                producer.close(move || listener.post(ProducerEvent::Drained));
+            }
+            state => slot.state = state,
+        }
+    }
+
+    pub(super) fn on_producer_event(&mut self, key: Key, event: ProducerEvent) {
+        let Some(slot) = self.producers.get_mut(&key.id).filter(|slot| slot.listener.key == key) else {
+            return;
+        };
+        match (event, &slot.state) {
+            (ProducerEvent::Stored { first, count }, _) => {
+                self.unanswered -= slot.receipts.on_stored(key.id, first, count, &mut self.output);
+            }
+            (ProducerEvent::Resumed, _) => {
+                self.paused_producers -= usize::from(std::mem::take(&mut slot.is_paused));
+            }
+            (ProducerEvent::Created(Ok(producer)), &ProducerState::Creating { request_id }) => {
+                self.output.push(&ready(request_id, &producer, slot));
+                slot.state = ProducerState::Open(producer);
+            }
+            (ProducerEvent::Created(Err(refusal)), &ProducerState::Creating { request_id }) => {
+                self.producers.remove(&key.id);
+                self.refuse(request_id, refusal);
+            }
+            // If this overtakes `Created`, the first publish reports it again.
+            (ProducerEvent::Closed, _) => self.close_producer(key.id, None),
+            (ProducerEvent::Drained, &ProducerState::Closing(request_id)) => {
+                // The client resends the remaining messages when it has reconnected.
+                self.unanswered -= slot.receipts.len();
+                self.producers.remove(&key.id);
+                self.has_closed_producer = true;
+                match request_id {
+                    Some(request_id) => self.succeed(request_id),
+                    None if self.phase == Phase::Draining => {}
+                    None => self.output.push(&Command::CloseProducer(message!(command::CloseProducer {
+                        producer_id: key.id,
+                        request_id: NO_REQUEST,
+                    }))),
+                }
+            }
+            (ProducerEvent::Created(_) | ProducerEvent::Drained, _) => {}
+        }
+    }
+}
+
+fn ready(request_id: u64, producer: &Producer, slot: &ProducerSlot) -> Command {
+    Command::ProducerSuccess(message!(command::ProducerSuccess {
+        request_id,
+        producer_name: producer.name().to_owned(),
+        last_sequence_id: Some(producer.last_sequence().map_or(-1, u64::cast_signed)),
+        schema_version: Some(Vec::new()),
+        topic_epoch: slot.is_exclusive.then(|| producer.topic_epoch()),
+        producer_ready: Some(true),
+    }))
+}
+
+async fn create(
+    service: &Service,
+    request: command::Producer,
+    listener: Arc<Listener>,
+) -> Result<Producer, Refusal> {
+    let topic_name = TopicName::parse(&request.topic)?;
+    if request.txn_enabled() {
+        return Err(Refusal::permanent(NO_TRANSACTIONS));
+    }
+    let topic = service.open(&topic_name, true).await?;
+    if !request.initial_subscription().is_empty() && topic_name.is_persistent {
+        let (name, options) =
+            (request.initial_subscription(), SubscriptionOptions::new(SubscriptionType::Shared));
+        if !topic.ledger().cursors().iter().any(|cursor| cursor.name == name) {
+            ask(|done| topic.subscribe_at(name, options, Position::EARLIEST, done)).await?;
+        }
+    }
+    let access = match request.access_mode() {
+        command::AccessMode::Exclusive => AccessMode::Exclusive,
+        command::AccessMode::WaitForExclusive => AccessMode::WaitForExclusive,
+        command::AccessMode::ExclusiveWithFencing => AccessMode::ExclusiveWithFencing,
+        _ => AccessMode::Shared,
+    };
+    // Two applications may choose the same name, and must not keep replacing each other as they reconnect.
+    let epoch = if request.user_provided_name() { 0 } else { request.epoch() };
+    let topic_epoch = request.topic_epoch.filter(|_| access != AccessMode::Shared);
+    // The names that the in-memory broker generates would repeat after a restart.
+    let generate = || (!topic_name.is_persistent).then(|| format!("folio-{}", service.unique_id()));
+    let name = request.producer_name.filter(|name| !name.is_empty()).or_else(generate);
+    let options = ProducerOptions { name, access, epoch, topic_epoch };
+    ask(|done| topic.producer(options, SharedListener(listener), done)).await.map_err(|error| match error {
+        ProducerError::Busy if access == AccessMode::Exclusive => {
+            Refusal::new(ErrorCode::ProducerFenced, error)
+        }
+        error => error.into(),
+    })
+}

@@ -1,0 +1,278 @@
+//! Publishes the messages of `SEND` frames, and responds to them in the order in which they arrived.
+//!
+//! The broker reports duplicates and rejections ahead of earlier messages, but clients need their responses
+//! in send order. Each producer therefore has a queue of [`Receipts`].
+
+use std::borrow::Cow;
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use bytes::Bytes;
+use folio_broker::{
+    Backpressure, CloseReason, Position, ProducerListener, Publish, PublishError, Published, Stored,
+};
+use folio_sync::Mutex;
+use folio_sync::time::Instant;
+use folio_wire::protocol::command::{self, ErrorCode};
+use folio_wire::protocol::{Command, with_checksum};
+use folio_wire::{Entry, EntryError, message};
+
+use super::mailbox::{Event, Key, Mailbox, ProducerEvent};
+use super::output::Output;
+use super::position::message_id;
+use super::producers::ProducerState;
+use super::{Connection, NO_TRANSACTIONS, Violation};
+use crate::refusal::Refusal;
+
+/// The response to a message that is not appended.
+enum Unstored {
+    Duplicate,
+    Rejected(Refusal),
+}
+
+/// A `SEND` without a response.
+struct Pending {
+    sequence_id: u64,
+    highest_sequence_id: u64,
+    /// `None` while the message is in flight.
+    unstored: Option<Box<Unstored>>,
+}
+
+/// The `SEND`s of one producer that have no response yet, oldest first. The first one is in flight.
+#[derive(Default)]
+pub(super) struct Receipts(VecDeque<Pending>);
+
+impl Receipts {
+    pub(super) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    /// Responds to the oldest `count` messages in flight, and to those that waited for them.
+    ///
+    /// Returns the number of responses.
+    pub(super) fn on_stored(&mut self, id: u64, first: Position, count: u32, output: &mut Output) -> usize {
+        let (before, mut position) = (self.len(), first);
+        output.reserve(count as usize * 32);
+        for _ in 0..count {
+            let Some(pending) = self.0.pop_front() else { break };
+            pending.write_receipt(id, position, output);
+            position = position.next();
+            self.flush_unstored(id, output);
+        }
+        before - self.len()
+    }
+
+    /// Responds to the unstored messages at the front of the queue, and returns their number.
+    #[inline]
+    fn flush_unstored(&mut self, producer_id: u64, output: &mut Output) -> usize {
+        let mut count = 0;
+        while let Some(unstored) = self.0.front_mut().and_then(|pending| pending.unstored.take())
+            && let Some(pending) = self.0.pop_front()
+        {
+            match *unstored {
+                Unstored::Duplicate => pending.write_receipt(producer_id, Position::EARLIEST, output),
+                Unstored::Rejected(refusal) => {
+                    output.push(&Command::SendError(message!(command::SendError {
+                        producer_id,
+                        sequence_id: pending.sequence_id,
+                        error: refusal.code.into(),
+                        message: refusal.message,
+                    })))
+                }
+            }
+            count += 1;
+        }
+        count
+    }
+}
+
+impl Pending {
+    #[inline]
+    fn write_receipt(&self, producer_id: u64, position: Position, output: &mut Output) {
+        output.push(&Command::SendReceipt(message!(command::SendReceipt {
+            producer_id,
+            sequence_id: self.sequence_id,
+            message_id: Some(message_id(position)),
+            highest_sequence_id: Some(self.highest_sequence_id),
+        })));
+    }
+}
+
+/// Consecutive messages of one producer from one socket read, which are published in one call.
+///
+/// Their sequence IDs increase, so an ID identifies the message that the broker rejects during that call.
+#[derive(Default)]
+pub(super) struct PublishRun<'a> {
+    producer_id: u64,
+    /// The messages, without their payloads.
+    messages: Vec<Publish>,
+    /// For each message: its payload, the sequence ID in its metadata, and its `SEND`.
+    frames: Vec<(Cow<'a, [u8]>, u64, Pending)>,
+}
+
+/// Checks an entry, and returns its message without the payload.
+#[inline]
+fn parse(entry: &[u8]) -> Result<Publish, Refusal> {
+    let metadata = match Entry::parse(entry) {
+        Ok(entry) => entry.metadata,
+        Err(error @ EntryError::Checksum { .. }) => return Err(Refusal::new(ErrorCode::Checksum, error)),
+        Err(error) => return Err(Refusal::permanent(format!("malformed message: {error}"))),
+    };
+    if metadata.txn_least_bits.is_some() || metadata.txn_most_bits.is_some() {
+        return Err(Refusal::permanent(NO_TRANSACTIONS));
+    }
+    let is_last_chunk = metadata.chunk_id.unwrap_or(0) + 1 >= metadata.chunks.unwrap_or(1);
+    Ok(Publish {
+        payload: Bytes::new(),
+        sequence: metadata.sequence_id,
+        highest_sequence: metadata.last_sequence_id(),
+        messages: metadata.messages(),
+        is_numbered: is_last_chunk && metadata.marker_type.is_none(),
+    })
+}
+
+impl Connection {
+    #[inline]
+    pub(super) fn on_send<'a>(
+        &mut self,
+        send: &command::Send,
+        payload: &'a [u8],
+        run: &mut PublishRun<'a>,
+    ) -> Result<(), Violation> {
+        let (producer_id, entry) = (send.producer_id, with_checksum(payload));
+        let message = parse(&entry);
+        let continues_run = run.producer_id == producer_id
+            && matches!((run.messages.last(), &message), (Some(last), Ok(next)) if next.sequence > last.sequence);
+        let pending = Pending {
+            sequence_id: send.sequence_id,
+            highest_sequence_id: send.highest_sequence_id(),
+            unstored: None,
+        };
+        if !continues_run {
+            self.publish(run);
+            match self.producers.get(&producer_id).map(|slot| &slot.state) {
+                Some(ProducerState::Open(_)) => run.producer_id = producer_id,
+                // The client sent this before it learned that the producer is closed, and will resend it.
+                Some(ProducerState::Closing(_)) => return Ok(()),
+                None if self.has_closed_producer => return Ok(()),
+                _ => return Err(Violation::UnknownProducer(producer_id)),
+            }
+        }
+        match message {
+            Ok(message) => {
+                run.frames.push((entry, message.sequence, pending));
+                run.messages.push(message);
+            }
+            Err(refusal) => self.reject(producer_id, pending, refusal),
+        }
+        Ok(())
+    }
+
+    #[cold]
+    fn reject(&mut self, producer_id: u64, pending: Pending, refusal: Refusal) {
+        tracing::debug!(error = refusal.message, "message rejected");
+        let Some(slot) = self.producers.get_mut(&producer_id) else { return };
+        slot.receipts
+            .0
+            .push_back(Pending { unstored: Some(Box::new(Unstored::Rejected(refusal))), ..pending });
+        self.unanswered += 1;
+        self.unanswered -= slot.receipts.flush_unstored(producer_id, &mut self.output);
+    }
+
+    /// Publishes the messages of `run`, and empties it.
+    pub(super) fn publish(&mut self, run: &mut PublishRun<'_>) {
+        if run.messages.is_empty() {
+            return;
+        }
+        let Some(slot) = self.producers.get_mut(&run.producer_id) else { return };
+        let ProducerState::Open(producer) = &mut slot.state else { return };
+        // One allocation of the exact size, so that a cached entry does not keep a read buffer alive.
+        let mut buffer = Vec::with_capacity(run.frames.iter().map(|(entry, ..)| entry.len()).sum());
+        run.frames.iter().for_each(|(entry, ..)| buffer.extend_from_slice(entry));
+        let mut buffer = Bytes::from(buffer);
+        for (message, (entry, ..)) in run.messages.iter_mut().zip(&run.frames) {
+            message.payload = buffer.split_to(entry.len());
+        }
+        if producer.publish_all(&mut run.messages) == Backpressure::Wait && !slot.is_paused {
+            slot.is_paused = true;
+            self.paused_producers += 1;
+        }
+        self.unanswered += run.frames.len();
+        let mut unstored = std::mem::take(&mut *slot.listener.unstored.lock()).into_iter().peekable();
+        slot.receipts.0.extend(run.frames.drain(..).map(|(_, sequence, pending)| Pending {
+            unstored: unstored.next_if(|(id, _)| *id == sequence).map(|(_, unstored)| Box::new(unstored)),
+            ..pending
+        }));
+        self.unanswered -= slot.receipts.flush_unstored(run.producer_id, &mut self.output);
+    }
+}
+
+/// Passes the broker's callbacks for one producer to its connection.
+pub(super) struct Listener {
+    mailbox: Arc<Mailbox>,
+    pub(super) key: Key,
+    /// The messages that the current publish call did not append, by sequence ID.
+    unstored: Mutex<Vec<(u64, Unstored)>>,
+    is_abandoned: AtomicBool,
+}
+
+impl Listener {
+    pub(super) fn new(mailbox: Arc<Mailbox>, key: Key) -> Self {
+        Self { mailbox, key, unstored: Mutex::default(), is_abandoned: AtomicBool::new(false) }
+    }
+
+    pub(super) fn post(&self, event: ProducerEvent) {
+        self.mailbox.post(Event::Producer(self.key, event));
+    }
+
+    /// Lets the broker drop the producer's request if it is still waiting.
+    pub(super) fn abandon(&self) {
+        // Relaxed: the flag publishes no other data.
+        self.is_abandoned.store(true, Ordering::Relaxed);
+    }
+}
+
+pub(super) struct SharedListener(pub(super) Arc<Listener>);
+
+impl ProducerListener for SharedListener {
+    fn published(&self, sequence: u64, result: Result<Published, PublishError>, _: Instant) {
+        let unstored = match result {
+            Ok(Published::At(first)) => return self.0.post(ProducerEvent::Stored { first, count: 1 }),
+            Err(PublishError::Closed(_) | PublishError::NotStored(_)) => {
+                return self.0.post(ProducerEvent::Closed);
+            }
+            // `Unknown` means that the original is in flight. Its receipt comes first, and if it fails,
+            // neither message gets one.
+            Ok(Published::Duplicate) | Err(PublishError::Unknown) => Unstored::Duplicate,
+            Err(error) => Unstored::Rejected(Refusal::permanent(error)),
+        };
+        self.0.unstored.lock().push((sequence, unstored));
+    }
+
+    fn all_published(&self, stored: &mut Stored<'_, '_>, _: Instant) {
+        let Some((_, mut first)) = stored.next() else { return };
+        let (mut last, mut count) = (first, 1);
+        for (_, position) in stored {
+            if position != last.next() {
+                self.0.post(ProducerEvent::Stored { first, count });
+                (first, count) = (position, 0);
+            }
+            (last, count) = (position, count + 1);
+        }
+        self.0.post(ProducerEvent::Stored { first, count });
+    }
+
+    fn resumed(&self) {
+        self.0.post(ProducerEvent::Resumed);
+    }
+
+    fn closed(&self, _: CloseReason) {
+        self.0.post(ProducerEvent::Closed);
+    }
+
+    fn is_alive(&self) -> bool {
+        // Relaxed: see `abandon`.
+        !self.0.is_abandoned.load(Ordering::Relaxed) && self.0.mailbox.probe()
+    }
+}

@@ -1,0 +1,310 @@
+//! Creates and closes the consumers of a connection.
+
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+
+use folio_broker::ledger::{ask, detach};
+use folio_broker::{
+    ConsumerHandle, ConsumerOptions, KeyShared, Position, SubscribeError, Subscription, SubscriptionOptions,
+    SubscriptionType, Topic,
+};
+use folio_wire::message;
+use folio_wire::protocol::Command;
+use folio_wire::protocol::command::{self, ErrorCode, InitialPosition};
+
+use super::consume::Callbacks;
+use super::mailbox::{ConsumerEvent, Event, Key};
+use super::position::position;
+use super::{Connection, NO_REQUEST, success};
+use crate::limits::Share;
+use crate::names::TopicName;
+use crate::refusal::Refusal;
+use crate::service::Service;
+use crate::transient::Transient;
+
+const MAX_CONSUMER_NAME_BYTES: usize = 1_024;
+/// The maximum size of one read for a subscription, which bounds what a slow consumer's connection holds.
+const MAX_READ_BYTES: u64 = 512 << 10;
+
+/// The subscription that a consumer reads.
+pub(super) struct Source {
+    pub(super) topic: Topic,
+    pub(super) is_persistent: bool,
+    pub(super) partition: Option<i32>,
+    pub(super) kind: command::SubscriptionType,
+    name: String,
+    transient: Option<Arc<Transient>>,
+}
+
+/// An open subscription, and the options of the consumer that asked for it.
+pub(super) struct Joinable {
+    source: Source,
+    subscription: Subscription,
+    options: ConsumerOptions,
+}
+
+pub(super) struct OpenConsumer {
+    /// Declared first, so that the consumer leaves before a transient subscription ends.
+    pub(super) handle: ConsumerHandle,
+    pub(super) source: Source,
+    pub(super) name: String,
+    /// The consumer's epoch, or `None` if its client does not use epochs.
+    pub(super) epoch: Option<u64>,
+}
+
+enum ConsumerState {
+    Creating {
+        request_id: u64,
+        epoch: Option<u64>,
+    },
+    Open(OpenConsumer),
+    /// Closed by a seek. The slot remains so that the transient subscription outlives the reconnection.
+    Seeked {
+        ticks: u8,
+    },
+}
+
+pub(super) struct ConsumerSlot {
+    key: Key,
+    state: ConsumerState,
+    /// The transient subscription that a seek has moved, until the consumer has joined it again.
+    seeked: Option<Arc<Transient>>,
+    _counted: Share,
+}
+
+impl ConsumerSlot {
+    /// Returns the consumer if it is open and is the one that `key` refers to.
+    pub(super) fn open(&self, key: Key) -> Option<&OpenConsumer> {
+        if let ConsumerState::Open(consumer) = &self.state {
+            (self.key == key).then_some(consumer)
+        } else {
+            None
+        }
+    }
+}
+
+impl Connection {
+    /// Returns the open consumer `id`.
+    pub(super) fn consumer(&mut self, id: u64) -> Result<&mut OpenConsumer, Refusal> {
+        match self.consumers.get_mut(&id).map(|slot| &mut slot.state) {
+            Some(ConsumerState::Open(consumer)) => Ok(consumer),
+            _ => Err(Refusal::new(ErrorCode::ConsumerNotFound, "the consumer is not connected")),
+        }
+    }
+
+    pub(super) fn on_subscribe(&mut self, request: command::Subscribe) {
+        let (id, request_id) = (request.consumer_id, request.request_id);
+        let seeked = match self.consumers.get(&id).map(|slot| &slot.state) {
+            Some(ConsumerState::Open(_)) => return self.succeed(request_id),
+            Some(ConsumerState::Creating { .. }) => {
+                return self.refuse(request_id, Refusal::temporary("the consumer is still being created"));
+            }
+            _ => self.consumers.remove(&id).and_then(|slot| slot.seeked),
+        };
+        let max = self.service.limits.max_consumers;
+        let Some(counted) = self.service.consumers.try_add_one(max) else {
+            let message = format!("the server has reached its limit of {max} consumers");
+            return self.refuse(request_id, Refusal::permanent(message));
+        };
+        let key = self.next_key(id);
+        let state = ConsumerState::Creating { request_id, epoch: request.consumer_epoch };
+        self.consumers.insert(id, Box::new(ConsumerSlot { key, state, seeked, _counted: counted }));
+        let (service, mailbox) = (Arc::clone(&self.service), Arc::clone(&self.mailbox));
+        detach(async move {
+            let opened = open(&service, request).await;
+            mailbox.post(Event::Consumer(key, ConsumerEvent::Opened(Box::new(opened))));
+        });
+    }
+
+    pub(super) fn on_consumer_event(&mut self, key: Key, event: ConsumerEvent) {
+        let Some(slot) = self.consumers.get_mut(&key.id).filter(|slot| slot.key == key) else { return };
+        let consumer_id = key.id;
+        let notice = match (event, &slot.state) {
+            (ConsumerEvent::Delivered(delivery), ConsumerState::Open(consumer)) => {
+                self.paused_consumers.extend(delivery.is_paused.then_some(key));
+                return consumer.write(consumer_id, &delivery, &mut self.output);
+            }
+            (ConsumerEvent::Opened(opened), &ConsumerState::Creating { request_id, epoch }) => {
+                // Joining here, not in the background, puts the response ahead of the consumer's events.
+                let callbacks = Callbacks { mailbox: Arc::clone(&self.mailbox), key };
+                match opened.and_then(|joinable| joinable.join(epoch, callbacks)) {
+                    Ok(consumer) => {
+                        (slot.state, slot.seeked) = (ConsumerState::Open(consumer), None);
+                        success(request_id)
+                    }
+                    Err(refusal) => {
+                        slot.state = ConsumerState::Seeked { ticks: 0 };
+                        if slot.seeked.is_none() {
+                            self.consumers.remove(&consumer_id);
+                        }
+                        return self.refuse(request_id, refusal);
+                    }
+                }
+            }
+            (ConsumerEvent::Active(is_active), ConsumerState::Open(consumer))
+                if consumer.source.kind == command::SubscriptionType::Failover =>
+            {
+                let is_active = Some(is_active);
+                Command::ActiveConsumerChange(message!(command::ActiveConsumerChange {
+                    consumer_id,
+                    is_active
+                }))
+            }
+            (ConsumerEvent::Ended, ConsumerState::Open(_)) => {
+                Command::ReachedEndOfTopic(message!(command::ReachedEndOfTopic { consumer_id }))
+            }
+            (ConsumerEvent::Closed { by_seek }, ConsumerState::Open(consumer)) => {
+                slot.seeked = consumer.source.transient.clone().filter(|_| by_seek);
+                slot.state = ConsumerState::Seeked { ticks: 0 };
+                if slot.seeked.is_none() {
+                    self.consumers.remove(&consumer_id);
+                }
+                Command::CloseConsumer(message!(command::ConsumerRequest {
+                    consumer_id,
+                    request_id: NO_REQUEST
+                }))
+            }
+            _ => return,
+        };
+        self.output.push(&notice);
+    }
+
+    /// Removes the consumers that have not come back for a whole timer period after a seek.
+    pub(super) fn expire_seeked_consumers(&mut self) {
+        self.consumers.retain(|_, slot| {
+            let ConsumerState::Seeked { ticks } = &mut slot.state else { return true };
+            *ticks += 1;
+            *ticks < 2
+        });
+    }
+
+    pub(super) fn on_close_consumer(&mut self, request: &command::ConsumerRequest) {
+        self.consumers.remove(&request.consumer_id);
+        self.succeed(request.request_id);
+    }
+
+    pub(super) fn on_unsubscribe(&mut self, request: &command::Unsubscribe) {
+        let (request_id, force) = (request.request_id, request.force());
+        let consumer = match self.consumer(request.consumer_id) {
+            Ok(consumer) => consumer,
+            Err(refusal) => return self.refuse(request_id, refusal),
+        };
+        if !force && !consumer.handle.close_if_alone() {
+            // Pulsar reports this with the code for metadata errors.
+            let refusal = Refusal::new(ErrorCode::Metadata, "the subscription has other consumers");
+            return self.refuse(request_id, refusal);
+        }
+        let Source { topic, name, transient, .. } = &consumer.source;
+        let (topic, name, is_durable) = (topic.clone(), name.clone(), transient.is_none());
+        self.consumers.remove(&request.consumer_id);
+        self.respond_later(request_id, async move {
+            // A consumer that has joined since the check reconnects to a new subscription.
+            if is_durable {
+                ask(|done| topic.force_unsubscribe(&name, done)).await?;
+            }
+            Ok(success(request_id))
+        });
+    }
+}
+
+impl Joinable {
+    fn join(self, epoch: Option<u64>, callbacks: Callbacks) -> Result<OpenConsumer, Refusal> {
+        let name = self.options.name.clone();
+        let handle = self.subscription.consumer(self.options, callbacks)?;
+        Ok(OpenConsumer { handle, source: self.source, name, epoch })
+    }
+}
+
+fn subscription_options(request: &command::Subscribe) -> SubscriptionOptions {
+    let policy = request.key_shared.as_ref();
+    let kind = match request.subscription_type() {
+        command::SubscriptionType::Shared => SubscriptionType::Shared,
+        command::SubscriptionType::Failover => SubscriptionType::Failover,
+        command::SubscriptionType::KeyShared => SubscriptionType::KeyShared(KeyShared {
+            is_sticky: policy.is_some_and(|policy| policy.is_sticky),
+            is_ordered: !policy.is_some_and(command::KeySharedPolicy::allow_out_of_order),
+            ..KeyShared::default()
+        }),
+        _ => SubscriptionType::Exclusive,
+    };
+    SubscriptionOptions {
+        max_read_bytes: MAX_READ_BYTES,
+        retry_first: Duration::from_secs(1),
+        ..SubscriptionOptions::new(kind)
+    }
+}
+
+fn consumer_options(request: &command::Subscribe) -> Result<ConsumerOptions, Refusal> {
+    if request.consumer_name().len() > MAX_CONSUMER_NAME_BYTES {
+        let message = format!("the consumer name must be at most {MAX_CONSUMER_NAME_BYTES} bytes long");
+        return Err(Refusal::permanent(message));
+    }
+    let range = |range: &command::HashRange| -> Option<RangeInclusive<u16>> {
+        Some(range.start.try_into().ok()?..=range.end.try_into().ok()?)
+    };
+    let ranges =
+        request.key_shared.iter().filter(|policy| policy.is_sticky).flat_map(|policy| &policy.hash_ranges);
+    Ok(ConsumerOptions {
+        name: request.consumer_name().to_owned(),
+        priority: request.priority_level(),
+        epoch: request.consumer_epoch(),
+        hashes: ranges.map(range).collect::<Option<_>>().ok_or(SubscribeError::Hashes)?,
+    })
+}
+
+/// Returns the first entry of a new subscription. The client itself skips it if the start is exclusive.
+async fn start_position(topic: &Topic, request: &command::Subscribe) -> Result<Position, Refusal> {
+    if request.rollback_seconds() > 0 {
+        let now = UNIX_EPOCH.elapsed().unwrap_or_default();
+        let time_ms = now.saturating_sub(Duration::from_secs(request.rollback_seconds())).as_millis();
+        return Ok(ask(|done| topic.position_at_time(time_ms.try_into().unwrap_or(u64::MAX), done)).await?);
+    }
+    // Clients send the ID for "latest" when they have none.
+    let start = request.start_message_id.as_ref().filter(|id| !request.durable() && id.ledger != i64::MAX);
+    Ok(match (start, request.initial_position()) {
+        (Some(id), _) => position(id),
+        (None, InitialPosition::Earliest) => Position::EARLIEST,
+        (None, _) => Position::LATEST,
+    })
+}
+
+async fn open(service: &Service, request: command::Subscribe) -> Result<Joinable, Refusal> {
+    let (topic_name, name) = (TopicName::parse(&request.topic)?, &request.subscription);
+    let (options, consumer) = (subscription_options(&request), consumer_options(&request)?);
+    if !(1..=folio_broker::ledger::MAX_CURSOR_NAME_BYTES).contains(&name.len()) {
+        let max = folio_broker::ledger::MAX_CURSOR_NAME_BYTES;
+        return Err(Refusal::permanent(format!("the subscription name must be 1 to {max} bytes long")));
+    }
+    let topic = service.open(&topic_name, request.force_topic_creation()).await?;
+    let transient = if !topic_name.is_persistent {
+        let cursor = Some(service.unique_id().to_string());
+        Some(service.transient.subscribe(&topic, name, (options, Position::LATEST), cursor).await?)
+    } else if request.durable() {
+        None
+    } else if topic.ledger().cursors().iter().any(|cursor| cursor.name == *name) {
+        return Err(Refusal::permanent(format!("a durable subscription is already named {name:?}")));
+    } else {
+        let start = start_position(&topic, &request).await?;
+        Some(service.transient.subscribe(&topic, name, (options, start), None).await?)
+    };
+    let subscription = match &transient {
+        Some(transient) => transient.subscription.clone(),
+        None if service.transient.contains(&topic, name) => {
+            return Err(Refusal::permanent(format!("a non-durable subscription is already named {name:?}")));
+        }
+        None => {
+            let start = start_position(&topic, &request).await?;
+            ask(|done| topic.subscribe_at(name, options, start, done)).await?
+        }
+    };
+    let source = Source {
+        topic,
+        is_persistent: topic_name.is_persistent,
+        partition: topic_name.parent().and_then(|(_, index)| index.try_into().ok()),
+        kind: request.subscription_type(),
+        name: request.subscription,
+        transient,
+    };
+    Ok(Joinable { source, subscription, options: consumer })
+}

@@ -1,0 +1,29 @@
+//! The server of `folio serve`: a broker that Apache Pulsar's clients can connect to.
+//!
+//! A test can start one on a free port:
+//!
+//! ```
+//! let server = folio::Server::builder().in_memory()?; // or `.open("data")`
+//! assert!(server.url().starts_with("pulsar://127.0.0.1:"));
+//! server.shutdown()?;
+//! # Ok::<(), folio::Error>(())
+//! ```
+//!
+//! The server runs on its own threads, so it works with any async runtime or none. It logs with [`tracing`].
+#![forbid(unsafe_code)]
+#![allow(clippy::disallowed_types, reason = "the server uses real threads and is not model-checked")]
+
+mod accept;
+mod admin;
+mod catalog;
+mod connection;
+mod limits;
+mod names;
+mod refusal;
+mod server;
+mod service;
+mod socket;
+mod transient;
+
+pub use self::limits::Limits;
+pub use self::server::{Error, Server, ServerBuilder};

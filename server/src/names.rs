@@ -1,0 +1,145 @@
+//! Topic and namespace names.
+
+use std::fmt;
+
+use folio_wire::protocol::command::ErrorCode;
+
+use crate::refusal::Refusal;
+
+/// The maximum length of a topic's full name, in bytes.
+const MAX_NAME_BYTES: usize = 450;
+
+const DEFAULT_NAMESPACE: &str = "public/default";
+const PERSISTENT: &str = "persistent";
+const NON_PERSISTENT: &str = "non-persistent";
+pub(crate) const PARTITION_INFIX: &str = "-partition-";
+
+/// A valid topic name. It displays as `persistent://tenant/namespace/topic`.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct TopicName {
+    pub(crate) is_persistent: bool,
+    /// The namespace, as `tenant/namespace`.
+    pub(crate) namespace: String,
+    pub(crate) local: String,
+}
+
+impl TopicName {
+    /// Parses `topic`, `tenant/namespace/topic` or a full name.
+    pub(crate) fn parse(text: &str) -> Result<Self, Refusal> {
+        let invalid = |cause: &str| {
+            let shown: String = text.chars().take(100).collect();
+            Refusal::new(ErrorCode::InvalidTopicName, format!("invalid topic name {shown:?}: {cause}"))
+        };
+        let (is_persistent, path) = match text.split_once("://") {
+            None => (true, text),
+            Some((PERSISTENT, path)) => (true, path),
+            Some((NON_PERSISTENT, path)) => (false, path),
+            Some(_) => return Err(invalid("it must start with persistent:// or non-persistent://")),
+        };
+        let (namespace, local) = match path.match_indices('/').nth(1) {
+            Some((slash, _)) => (&path[..slash], &path[slash + 1..]),
+            None if !text.contains('/') => (DEFAULT_NAMESPACE, text),
+            None => return Err(invalid("expected `topic` or `tenant/namespace/topic`")),
+        };
+        if local.is_empty() || local.chars().any(char::is_control) || local.contains("://") {
+            return Err(invalid("its last part must not be empty, or contain control characters or `://`"));
+        }
+        validate_namespace(namespace)?;
+        let name = Self { is_persistent, namespace: namespace.to_owned(), local: local.to_owned() };
+        if name.to_string().len() > MAX_NAME_BYTES {
+            return Err(invalid(&format!("the full name must be at most {MAX_NAME_BYTES} bytes long")));
+        }
+        Ok(name)
+    }
+
+    /// Returns the name under which the broker stores the topic, which is its shortest form.
+    ///
+    /// The topic `orders` of an embedded broker is therefore `persistent://public/default/orders`.
+    pub(crate) fn stored(&self) -> String {
+        if !self.is_persistent {
+            self.to_string()
+        } else if self.namespace == DEFAULT_NAMESPACE && !self.local.contains('/') {
+            self.local.clone()
+        } else {
+            format!("{}/{}", self.namespace, self.local)
+        }
+    }
+
+    /// Returns the topic that is [stored](Self::stored) as `stored`, or `None` if clients cannot name it.
+    pub(crate) fn from_stored(stored: &str) -> Option<Self> {
+        Self::parse(stored).ok().filter(|name| name.stored() == stored)
+    }
+
+    /// Returns the name of partition `index` of this topic.
+    pub(crate) fn partition(&self, index: u32) -> Self {
+        Self { local: format!("{}{PARTITION_INFIX}{index}", self.local), ..self.clone() }
+    }
+
+    /// Returns the partitioned topic and the index, if this is the name of a partition.
+    pub(crate) fn parent(&self) -> Option<(Self, u32)> {
+        let (local, digits) = self.local.rsplit_once(PARTITION_INFIX)?;
+        let index = digits.parse().ok().filter(|index: &u32| index.to_string() == digits)?;
+        Some((Self { local: local.to_owned(), ..self.clone() }, index))
+    }
+}
+
+impl fmt::Display for TopicName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let domain = if self.is_persistent { PERSISTENT } else { NON_PERSISTENT };
+        write!(f, "{domain}://{}/{}", self.namespace, self.local)
+    }
+}
+
+/// Checks that `namespace` has the form `tenant/namespace`.
+pub(crate) fn validate_namespace(namespace: &str) -> Result<(), Refusal> {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_=:.".contains(&byte);
+    let is_valid = |part: &str| !part.is_empty() && part.bytes().all(is_allowed);
+    let parts = namespace.split_once('/').filter(|_| namespace.len() <= MAX_NAME_BYTES);
+    if parts.is_some_and(|(tenant, name)| is_valid(tenant) && is_valid(name)) {
+        return Ok(());
+    }
+    let shown: String = namespace.chars().take(100).collect();
+    let expected = "expected `tenant/namespace`, each of letters, digits and `-_=:.`";
+    Err(Refusal::new(ErrorCode::InvalidTopicName, format!("invalid namespace {shown:?}: {expected}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_forms_of_a_name_are_stored_as_the_shortest() {
+        for (text, stored) in [
+            ("a b:c%d é", "a b:c%d é"),
+            ("public/default/orders", "orders"),
+            ("persistent://public/default/orders", "orders"),
+            ("persistent://public/default/a/b", "public/default/a/b"),
+            ("persistent://shop/eu/orders", "shop/eu/orders"),
+            ("non-persistent://public/default/orders", "non-persistent://public/default/orders"),
+        ] {
+            let name = TopicName::parse(text).unwrap();
+            assert_eq!(name.stored(), stored);
+            assert_eq!(TopicName::from_stored(stored), Some(name));
+        }
+        assert_eq!(TopicName::from_stored("public/default/orders"), None);
+    }
+
+    #[test]
+    fn malformed_names_are_rejected() {
+        let long = "x".repeat(MAX_NAME_BYTES);
+        for text in
+            ["", "a/b", "a//c", "folio://topic/a/b", "persistent://a", "a b/c/d", "a/b/", "a\n", &long]
+        {
+            assert_eq!(TopicName::parse(text).unwrap_err().code, ErrorCode::InvalidTopicName, "{text}");
+        }
+    }
+
+    #[test]
+    fn only_canonical_indexes_name_a_partition() {
+        let topic = TopicName::parse("orders").unwrap();
+        assert_eq!(topic.partition(12).parent(), Some((topic, 12)));
+        for text in ["orders-partition-01", "orders-partition-+1", "orders-partition-", "orders"] {
+            assert_eq!(TopicName::parse(text).unwrap().parent(), None);
+        }
+    }
+}

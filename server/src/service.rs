@@ -1,0 +1,182 @@
+//! The state that all connections share: the brokers, the catalogue and the limits.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, UNIX_EPOCH};
+
+use folio_broker::{
+    BacklogQuotaPolicy, Broker, BrokerBuilder, BrokerOptions, CacheOptions, ErrorKind, Topic, TopicPolicies,
+};
+use folio_sync::Mutex;
+use folio_wire::protocol::command::ErrorCode;
+
+use crate::catalog::Catalog;
+use crate::limits::{Limits, Total};
+use crate::names::TopicName;
+use crate::refusal::Refusal;
+use crate::transient::TransientSubscriptions;
+
+/// How long, and how many bytes per topic, messages that no subscription needs stay readable.
+const RETENTION: (Duration, u64) = (Duration::from_secs(4 * 60 * 60), 1 << 30);
+const CACHE_BYTES: u64 = 64 << 20;
+/// The backlog at which a subscription of a non-persistent topic loses its oldest messages.
+const NON_PERSISTENT_BACKLOG_BYTES: u64 = 8 << 20;
+
+pub(crate) struct Service {
+    pub(crate) broker: Broker,
+    /// The in-memory broker of the non-persistent topics. Started on first use.
+    non_persistent: Mutex<Option<Broker>>,
+    pub(crate) catalog: Arc<Catalog>,
+    pub(crate) transient: TransientSubscriptions,
+    pub(crate) limits: Limits,
+    pub(crate) producers: Total,
+    pub(crate) consumers: Total,
+    /// Starts at the wall-clock time in microseconds, so that a restart does not repeat an ID.
+    next_id: AtomicU64,
+}
+
+fn broker_options(limits: &Limits) -> BrokerOptions {
+    let mut options = BrokerOptions::default();
+    options.max_publish_bytes = Some(limits.max_buffered_bytes as u64);
+    // The entry includes its metadata, so the frame limit is the one that applies.
+    options.topic.max_message_bytes = limits.max_frame_bytes();
+    options
+}
+
+impl Service {
+    /// Starts the broker on the stores that `open` selects, and loads the catalogue.
+    pub(crate) fn start(
+        limits: Limits,
+        open: impl FnOnce(BrokerBuilder) -> Result<Broker, folio_broker::Error>,
+    ) -> Result<Arc<Self>, crate::Error> {
+        let catalog = Arc::new(Catalog::default());
+        let records = Arc::clone(&catalog);
+        let inherit = move |stored: &str| {
+            TopicName::from_stored(stored).map(|name| records.inherited_policies(&name)).unwrap_or_default()
+        };
+        let builder = Broker::builder()
+            .options(broker_options(&limits))
+            .cache(CacheOptions { budget: CACHE_BYTES, ..CacheOptions::default() })
+            .default_policies(TopicPolicies::new().retention(RETENTION.0, RETENTION.1))
+            .inherited_policies(inherit);
+        let broker = open(builder)?;
+        folio_broker::wait(catalog.load(broker.ledger_factory())).map_err(crate::Error::Catalog)?;
+        let now_us = UNIX_EPOCH.elapsed().map_or(0, |time| time.as_micros());
+        Ok(Arc::new(Self {
+            broker,
+            non_persistent: Mutex::new(None),
+            catalog,
+            transient: TransientSubscriptions::default(),
+            limits,
+            producers: Total::default(),
+            consumers: Total::default(),
+            next_id: AtomicU64::new(now_us.try_into().unwrap_or(0)),
+        }))
+    }
+
+    /// Returns a number that no other call returns.
+    pub(crate) fn unique_id(&self) -> u64 {
+        // Relaxed: the counter publishes no other data.
+        self.next_id.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// Returns the broker that serves `name`.
+    pub(crate) fn broker_of(&self, name: &TopicName) -> Result<Broker, Refusal> {
+        if name.is_persistent {
+            return Ok(self.broker.clone());
+        }
+        let mut slot = self.non_persistent.lock();
+        if let Some(broker) = &*slot {
+            return Ok(broker.clone());
+        }
+        let mut options = broker_options(&self.limits);
+        options.topic.ledger.max_bytes_per_ledger = 1 << 20;
+        options.topic.ledger.min_roll_age = Duration::ZERO;
+        let quota = NON_PERSISTENT_BACKLOG_BYTES.max(2 * self.limits.max_frame_bytes() as u64);
+        let policies = TopicPolicies::new().backlog_quota(quota, BacklogQuotaPolicy::DropOldest);
+        let broker = Broker::builder().threads(1).options(options).default_policies(policies).in_memory()?;
+        Ok(slot.insert(broker).clone())
+    }
+
+    /// Returns `true` if `name` is a partition of a partitioned topic.
+    pub(crate) fn is_partition(&self, name: &TopicName) -> bool {
+        name.parent().is_some_and(|(parent, index)| index < self.catalog.partitions(&parent))
+    }
+
+    /// Opens a topic or partition for a producer or consumer. A missing topic is created if `create` is set.
+    pub(crate) async fn open(&self, name: &TopicName, create: bool) -> Result<Topic, Refusal> {
+        if self.catalog.partitions(name) > 0 {
+            return Err(Refusal::permanent(format!("{name} is partitioned; connect to its partitions")));
+        }
+        let parent = name.parent().map(|(parent, index)| (self.catalog.partitions(&parent), index));
+        let create = match parent {
+            Some((partitions @ 1.., index)) if index >= partitions => {
+                let message = format!("{name} does not exist: its topic has {partitions} partitions");
+                return Err(Refusal::new(ErrorCode::TopicNotFound, message));
+            }
+            Some((1.., _)) => true,
+            _ => create,
+        };
+        let (broker, stored) = (self.broker_of(name)?, name.stored());
+        loop {
+            let topic = if create {
+                broker.create_topic(&stored).await
+            } else {
+                broker.existing_topic(&stored).await
+            }?;
+            // A policy may have changed while the topic was being opened.
+            if !self.unload_if_outdated(name, &topic).await? {
+                return Ok(topic);
+            }
+        }
+    }
+
+    /// Unloads `topic` if its deduplication setting differs from its policies. Returns `true` if it did.
+    pub(crate) async fn unload_if_outdated(&self, name: &TopicName, topic: &Topic) -> Result<bool, Refusal> {
+        let wanted = topic.policies().deduplication.or(self.catalog.inherited_policies(name).deduplication);
+        let wanted = wanted.unwrap_or_else(|| self.broker.options().topic.deduplication.is_some());
+        let is_outdated = name.is_persistent && wanted != topic.options().deduplication.is_some();
+        if is_outdated {
+            self.broker.unload_topic(topic.name()).await?;
+        }
+        Ok(is_outdated)
+    }
+
+    /// Opens the topic or partition `name` if it is stored.
+    pub(crate) async fn stored(&self, name: &TopicName) -> Result<Option<Topic>, Refusal> {
+        match self.broker_of(name)?.existing_topic(&name.stored()).await {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            opened => Ok(Some(opened?)),
+        }
+    }
+
+    /// Returns the number of partitions of `name`, 0 if it is not partitioned, or `None` if it is missing.
+    pub(crate) async fn existing_partitions(&self, name: &TopicName) -> Result<Option<u32>, Refusal> {
+        let partitions = self.catalog.partitions(name);
+        let exists = partitions > 0 || self.is_partition(name) || self.stored(name).await?.is_some();
+        Ok(exists.then_some(partitions))
+    }
+
+    /// Returns the topics and partitions of `namespace`. A non-persistent topic is listed while it is open.
+    pub(crate) async fn topics(&self, namespace: &str) -> Result<BTreeSet<TopicName>, Refusal> {
+        let mut stored = self.broker.topics().await?;
+        let non_persistent = self.non_persistent.lock().clone();
+        stored.extend(non_persistent.iter().flat_map(Broker::open_topics));
+        let names = stored.iter().filter_map(|stored| TopicName::from_stored(stored));
+        let mut topics: BTreeSet<_> = names.filter(|name| name.namespace == namespace).collect();
+        for (name, partitions) in self.catalog.partitioned_topics(namespace) {
+            topics.extend((0..partitions).map(|index| name.partition(index)));
+        }
+        Ok(topics)
+    }
+
+    /// Persists all acknowledgements, and closes the stores.
+    pub(crate) async fn close(&self) -> Result<(), folio_broker::Error> {
+        let non_persistent = self.non_persistent.lock().clone();
+        if let Some(broker) = non_persistent {
+            let _nothing_to_persist = broker.close().await;
+        }
+        self.broker.close().await
+    }
+}

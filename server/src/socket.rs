@@ -1,0 +1,226 @@
+//! Drives one [`Connection`] on a TCP socket.
+
+use std::cell::RefCell;
+use std::future::poll_fn;
+use std::io::{self, IoSlice};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
+use tokio::net::TcpStream;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, Sleep, sleep, timeout};
+
+use crate::connection::{Connection, SMALL_FRAME_BYTES, Violation};
+use crate::limits::{Share, Total};
+
+/// The number of reads after which a connection yields to the others.
+const READS_PER_TURN: usize = 2;
+const MAX_SLICES: usize = 256;
+/// A connection that holds buffers is stalled if it transfers fewer than [`MIN_PROGRESS_BYTES`] in this time.
+const STALL_TIMEOUT: Duration = Duration::from_secs(1);
+const MIN_PROGRESS_BYTES: usize = 64 << 10;
+
+thread_local! {
+    /// Shared by the connections of a thread, so that an idle connection has no read buffer.
+    static READ_BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; SMALL_FRAME_BYTES]);
+}
+
+/// The limits on the bytes that all connections buffer.
+pub(crate) struct Buffers {
+    /// One permit for each byte of a large frame that is being received.
+    input: Arc<Semaphore>,
+    /// The number of connections that wait for `input`.
+    waiting: Total,
+    /// The output of the connections whose sockets are full.
+    blocked_output: Total,
+    max_bytes: usize,
+}
+
+impl Buffers {
+    pub(crate) fn new(max_bytes: usize) -> Self {
+        let input = Arc::new(Semaphore::new(max_bytes.min(Semaphore::MAX_PERMITS)));
+        Self { input, waiting: Total::default(), blocked_output: Total::default(), max_bytes }
+    }
+}
+
+/// The buffer space for the frame that a connection is receiving.
+enum Reservation {
+    None,
+    Waiting(Pin<Box<dyn Future<Output = Option<OwnedSemaphorePermit>> + Send>>),
+    Held(#[expect(dead_code, reason = "released on drop")] Option<OwnedSemaphorePermit>),
+}
+
+#[derive(Debug, thiserror::Error)]
+enum End {
+    #[error("the client closed the connection")]
+    ByClient,
+    #[error("the server is stopping")]
+    Drained,
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error(transparent)]
+    Violation(#[from] Violation),
+    #[error("the client is stalled while the server's buffers are full")]
+    Stalled,
+}
+
+struct Driver {
+    stream: TcpStream,
+    connection: Connection,
+    buffers: Arc<Buffers>,
+    keep_alive: Pin<Box<Sleep>>,
+    reservation: Reservation,
+    /// This connection's part of the blocked output, while its socket is full.
+    blocked: Option<Share>,
+    /// Set while the connection has a reservation or blocked output.
+    stall_timer: Option<Pin<Box<Sleep>>>,
+    /// The bytes read and written since `stall_timer` was set.
+    progress: usize,
+}
+
+/// Serves `connection` until either side closes it.
+pub(crate) async fn serve(stream: TcpStream, connection: Connection, buffers: Arc<Buffers>) {
+    let client = stream.peer_addr().map_or_else(|error| error.to_string(), |address| address.to_string());
+    let mut driver = Driver {
+        stream,
+        connection,
+        buffers,
+        keep_alive: Box::pin(sleep(STALL_TIMEOUT)),
+        reservation: Reservation::None,
+        blocked: None,
+        stall_timer: None,
+        progress: 0,
+    };
+    let reason = poll_fn(|context| driver.poll(context).map_or_else(Poll::Ready, |()| Poll::Pending)).await;
+    match reason {
+        End::Violation(_) | End::Stalled if driver.connection.is_established() => {
+            tracing::warn!(client, %reason, "connection closed");
+        }
+        _ => tracing::debug!(client, %reason, "connection closed"),
+    }
+    if matches!(reason, End::Drained) && driver.stream.shutdown().await.is_ok() {
+        // Closing a socket with unread input resets it, which can discard the last receipts.
+        let _closed =
+            timeout(STALL_TIMEOUT, tokio::io::copy(&mut driver.stream, &mut tokio::io::sink())).await;
+    }
+}
+
+impl Driver {
+    /// Makes all possible progress, and arranges for the task to be woken for more.
+    fn poll(&mut self, context: &mut Context<'_>) -> Result<(), End> {
+        let mut turns = 0;
+        loop {
+            let has_read = self.read(context)?;
+            let has_events = self.connection.handle_events(context.waker());
+            let has_written = self.write(context)?;
+            if self.connection.is_drained() {
+                return Err(End::Drained);
+            }
+            if !(self.poll_timers(context)? || has_read || has_events || has_written) {
+                return Ok(());
+            }
+            turns += 1;
+            if turns > READS_PER_TURN {
+                context.waker().wake_by_ref();
+                return Ok(());
+            }
+        }
+    }
+
+    /// Reads once, unless input is paused. Returns `true` if there were bytes.
+    fn read(&mut self, context: &mut Context<'_>) -> Result<bool, End> {
+        if let Reservation::Waiting(waiting) = &mut self.reservation {
+            let Poll::Ready(permit) = waiting.as_mut().poll(context) else { return Ok(false) };
+            self.reservation = Reservation::Held(permit);
+        }
+        if !self.connection.wants_input() {
+            return Ok(false);
+        }
+        let missing = self.connection.partial_frame().map_or(0, |(received, size)| size - received);
+        let bytes = READ_BUFFER.with_borrow_mut(|buffer| {
+            let mut buffer = ReadBuf::new(buffer);
+            match Pin::new(&mut self.stream).poll_read(context, &mut buffer)? {
+                Poll::Pending => Ok(0),
+                Poll::Ready(()) if buffer.filled().is_empty() => Err(End::ByClient),
+                Poll::Ready(()) => {
+                    Ok(self.connection.receive(buffer.filled()).map(|()| buffer.filled().len())?)
+                }
+            }
+        })?;
+        self.progress = self.progress.saturating_add(bytes);
+        if bytes > 0 && bytes >= missing {
+            self.reserve_next_frame();
+        }
+        Ok(bytes > 0)
+    }
+
+    /// Releases the reservation of the previous frame, and requests one if the incomplete frame is large.
+    ///
+    /// The whole frame is reserved at once, so connections cannot wait for each other's remaining bytes.
+    fn reserve_next_frame(&mut self) {
+        self.reservation = match self.connection.partial_frame() {
+            Some((_, size)) if size > SMALL_FRAME_BYTES => {
+                let buffers = Arc::clone(&self.buffers);
+                Reservation::Waiting(Box::pin(async move {
+                    let _waiting = buffers.waiting.add(1);
+                    Arc::clone(&buffers.input).acquire_many_owned(size.try_into().ok()?).await.ok()
+                }))
+            }
+            _ => Reservation::None,
+        };
+    }
+
+    /// Writes once, if there is output. Returns `true` if the socket took bytes.
+    fn write(&mut self, context: &mut Context<'_>) -> Result<bool, End> {
+        let output = self.connection.output();
+        if output.len() == 0 {
+            self.blocked = None;
+            return Ok(false);
+        }
+        let stream = Pin::new(&mut self.stream);
+        let written = if let Some(bytes) = output.contiguous() {
+            stream.poll_write(context, bytes)
+        } else {
+            let mut slices = [IoSlice::new(&[]); MAX_SLICES];
+            let count = output.slices(&mut slices);
+            stream.poll_write_vectored(context, &slices[..count])
+        };
+        let Poll::Ready(bytes) = written? else {
+            self.blocked = Some(self.buffers.blocked_output.add(output.len()));
+            return Ok(false);
+        };
+        output.advance(bytes);
+        self.progress = self.progress.saturating_add(bytes);
+        Ok(true)
+    }
+
+    /// Handles the timers. Returns `true` if one has fired, so that they must be polled again.
+    fn poll_timers(&mut self, context: &mut Context<'_>) -> Result<bool, End> {
+        if let Some(duration) = self.connection.take_timer() {
+            self.keep_alive.as_mut().reset(Instant::now() + duration);
+        }
+        if self.keep_alive.as_mut().poll(context).is_ready() {
+            self.connection.on_timer(matches!(self.reservation, Reservation::Waiting(_)))?;
+            return Ok(true);
+        }
+        let is_receiving = matches!(self.reservation, Reservation::Held(_)) && self.connection.wants_input();
+        if !is_receiving && self.blocked.is_none() {
+            self.stall_timer = None;
+            return Ok(false);
+        }
+        let timer = self.stall_timer.get_or_insert_with(|| {
+            self.progress = 0;
+            Box::pin(sleep(STALL_TIMEOUT))
+        });
+        if timer.as_mut().poll(context).is_pending() {
+            return Ok(false);
+        }
+        self.stall_timer = None;
+        let is_needed = is_receiving && self.buffers.waiting.get() > 0
+            || self.blocked.is_some() && self.buffers.blocked_output.get() > self.buffers.max_bytes;
+        if is_needed && self.progress < MIN_PROGRESS_BYTES { Err(End::Stalled) } else { Ok(true) }
+    }
+}

@@ -1,0 +1,88 @@
+//! Named subscriptions that end with their last consumer.
+//!
+//! Readers and non-durable consumers use them, and so do all consumers of non-persistent topics.
+
+use std::collections::BTreeMap;
+use std::mem::discriminant;
+use std::sync::{Arc, Weak};
+
+use folio_broker::ledger::{Done, ask};
+use folio_broker::{Position, SubscribeError, Subscription, SubscriptionOptions, SubscriptionType, Topic};
+use folio_sync::Mutex;
+
+use crate::refusal::Refusal;
+
+/// The stored name of a topic, and the name of one of its subscriptions.
+type Key = (String, String);
+type Registry = Mutex<BTreeMap<Key, Weak<Transient>>>;
+
+/// A subscription that ends when its last `Arc` is dropped.
+pub(crate) struct Transient {
+    pub(crate) subscription: Subscription,
+    kind: SubscriptionType,
+    topic: Topic,
+    /// The name of the durable cursor to delete at the end, if it has one.
+    cursor: Option<String>,
+    key: Key,
+    registry: Arc<Registry>,
+}
+
+impl Drop for Transient {
+    fn drop(&mut self) {
+        let mut registry = self.registry.lock();
+        if registry.get(&self.key).is_some_and(|entry| entry.strong_count() == 0) {
+            registry.remove(&self.key);
+        }
+        drop(registry);
+        if let Some(cursor) = &self.cursor {
+            self.topic.force_unsubscribe(cursor, Done::new(drop));
+        }
+    }
+}
+
+impl Transient {
+    /// Returns `true` if the subscription belongs to this instance of its topic, and not to an unloaded one.
+    fn belongs_to(&self, topic: &Topic) -> bool {
+        std::ptr::eq(self.topic.ledger(), topic.ledger())
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct TransientSubscriptions(Arc<Registry>);
+
+impl TransientSubscriptions {
+    pub(crate) fn contains(&self, topic: &Topic, name: &str) -> bool {
+        self.0.lock().contains_key(&(topic.name().to_owned(), name.to_owned()))
+    }
+
+    /// Returns the subscription `name`, and creates it at `start` if it does not exist.
+    ///
+    /// With a `cursor` name, a new subscription is backed by a durable cursor, so the backlog quota applies.
+    pub(crate) async fn subscribe(
+        &self,
+        topic: &Topic,
+        name: &str,
+        (options, start): (SubscriptionOptions, Position),
+        cursor: Option<String>,
+    ) -> Result<Arc<Transient>, Refusal> {
+        let options = SubscriptionOptions { is_durable: cursor.is_some(), ..options };
+        let subscription =
+            ask(|done| topic.subscribe_at(cursor.as_deref().unwrap_or(name), options, start, done)).await?;
+        let key = (topic.name().to_owned(), name.to_owned());
+        let (kind, registry) = (options.kind, Arc::clone(&self.0));
+        let created = Arc::new(Transient { subscription, kind, topic: topic.clone(), cursor, key, registry });
+        // Both references must outlive the lock, because dropping the last one takes it.
+        let mut registry = self.0.lock();
+        let existing = registry.get(&created.key).and_then(Weak::upgrade);
+        let chosen = existing.as_ref().filter(|existing| existing.belongs_to(topic)).unwrap_or(&created);
+        registry.insert(chosen.key.clone(), Arc::downgrade(chosen));
+        drop(registry);
+        let is_compatible = match (chosen.kind, kind) {
+            (SubscriptionType::KeyShared(one), SubscriptionType::KeyShared(other)) => {
+                (one.is_sticky, one.is_ordered) == (other.is_sticky, other.is_ordered)
+            }
+            (one, other) => discriminant(&one) == discriminant(&other),
+        };
+        if is_compatible { Ok(Arc::clone(chosen)) } else { Err(SubscribeError::OtherKind.into()) }
+    }
+}
