@@ -3,10 +3,13 @@
 #![allow(clippy::disallowed_types, reason = "the command uses the real clock and OS signals")]
 
 mod compare;
+mod consume;
 mod output;
 mod perf;
+mod produce;
 mod repair;
 mod serve;
+mod shell;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -28,7 +31,7 @@ Exit codes:
   1  verification failed, the run was interrupted or aborted, or the store is damaged
   2  the command could not start or could not write its output";
 
-/// Benchmark the Folio log broker, and inspect or repair its stores.
+/// Run the Folio log broker, publish and consume messages, benchmark a broker, and inspect or repair stores.
 #[derive(Debug, Parser)]
 #[command(name = "folio", version, after_help = EXIT_CODES)]
 struct Cli {
@@ -40,6 +43,12 @@ struct Cli {
 enum Command {
     /// Run a broker for Pulsar clients.
     Serve(serve::Serve),
+    /// Publish messages, or the lines of standard input, to a topic.
+    #[command(after_help = produce::EXIT_CODES)]
+    Produce(produce::Produce),
+    /// Print the messages of a topic, one per line.
+    #[command(after_help = consume::EXIT_CODES)]
+    Consume(consume::Consume),
     /// Run performance scenarios and verify message delivery.
     #[command(after_help = EXIT_CODES)]
     Perf {
@@ -70,6 +79,8 @@ fn main() -> ExitCode {
     let mut good = true;
     let result = match Cli::parse().command {
         Command::Serve(command) => command.run(),
+        Command::Produce(command) => command.run(),
+        Command::Consume(command) => command.run(),
         Command::Perf { command } => command.run(&mut good),
         Command::Inspect { dir, json } => look(&dir, json, &mut good),
         Command::Release(command) => command.run(),

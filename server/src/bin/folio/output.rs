@@ -12,7 +12,7 @@ use folio_perf::{Progress, RunError};
 pub(crate) enum Failure {
     /// The command could not be carried out (exit code 2).
     Begin(String),
-    /// A run failed, or a topic had no rescued entries to release (exit code 1).
+    /// The command started and then failed, or had no rescued entries to release (exit code 1).
     Wrong(String),
     /// Writing to standard output failed.
     Output(io::Error),
