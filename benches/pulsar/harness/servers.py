@@ -1,0 +1,82 @@
+"""Starts, observes and stops the servers."""
+
+import os
+import socket
+import subprocess
+import tempfile
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+from harness import ROOT, Options, RunError, last_lines
+
+START_LIMIT_SECONDS = 180
+
+
+@dataclass(frozen=True)
+class Server:
+    """A server that has acknowledged a publish."""
+
+    pid: int
+    url: str
+    start_seconds: float
+
+    def cpu_seconds(self) -> float:
+        """Returns the user and system time of all threads so far."""
+        fields = Path(f"/proc/{self.pid}/stat").read_text().rpartition(")")[2].split()
+        return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+
+    def peak_memory(self) -> int:
+        """Returns the peak resident memory in bytes."""
+        for line in Path(f"/proc/{self.pid}/status").read_text().splitlines():
+            if line.startswith("VmHWM:"):
+                return int(line.split()[1]) * 1024
+        raise RunError("the server has exited")
+
+
+@contextmanager
+def child(command: Sequence[str | Path], log: Path) -> Iterator[subprocess.Popen[bytes]]:
+    """Runs a process with its output in `log`, and kills it at the end: nothing that it holds is needed."""
+    with log.open("wb") as output:
+        process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=output, stderr=subprocess.STDOUT)
+    try:
+        yield process
+    finally:
+        process.kill()
+        process.wait()
+
+
+def free_ports() -> tuple[int, int]:
+    with socket.create_server(("127.0.0.1", 0)) as first, socket.create_server(("127.0.0.1", 0)) as second:
+        return first.getsockname()[1], second.getsockname()[1]
+
+
+def is_listening(port: int) -> bool:
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0
+
+
+@contextmanager
+def running(options: Options, name: str, logs: Path) -> Iterator[Server]:
+    """Starts the server `name` on a new data directory, and waits for its first acknowledged publish."""
+    port, http = free_ports()
+    url, log = f"pulsar://127.0.0.1:{port}", logs / "server.log"
+    program = options.folio.resolve() if name == "folio" else ROOT / "ci/pulsar"
+    publish = [str(options.folio.resolve()), "produce", "first-publish", "--url", url, "--message", "first"]
+    with tempfile.TemporaryDirectory(prefix=f"folio-compare-{name}-", dir=options.data) as data:
+        flags = ["--data", f"{data}/data", "--listen", f"127.0.0.1:{port}", "--http", f"127.0.0.1:{http}"]
+        # Write back what earlier runs left in the page cache.
+        os.sync()
+        began = time.monotonic()
+        with child([program, "serve", *flags], log) as process:
+            while not (is_listening(port) and subprocess.run(publish, capture_output=True).returncode == 0):
+                waited = time.monotonic() - began
+                if process.poll() is not None:
+                    raise RunError(f"the server exited with code {process.returncode}:\n{last_lines(log)}")
+                if waited > START_LIMIT_SECONDS:
+                    raise RunError(f"no publish was acknowledged in {START_LIMIT_SECONDS} s:\n{last_lines(log)}")
+                # The pause adds at most 1% or 0.5 ms to the measured time.
+                time.sleep(max(0.0005, waited / 100))
+            yield Server(process.pid, url, time.monotonic() - began)
