@@ -4,8 +4,8 @@ use std::borrow::Cow;
 
 use prost::Message as _;
 
-use super::Command;
 use super::command::{Empty, Envelope};
+use super::{Command, fast};
 use crate::entry::{MAGIC, UNCOVERED, write_checksum};
 use crate::field::{Fields, Out};
 
@@ -92,7 +92,12 @@ impl<'a> Frame<'a> {
     ///
     /// # Errors
     /// Fails if the command is malformed or [unsupported](FrameError::Unsupported).
+    #[inline(always)]
     pub fn decode(&self) -> Result<Command, FrameError> {
+        fast::decode(self.command).map_or_else(|| self.decode_any(), Ok)
+    }
+
+    fn decode_any(&self) -> Result<Command, FrameError> {
         let Envelope { kind, command } =
             Envelope::decode(self.command).map_err(|error| FrameError::Command(error.to_string()))?;
         match (command, kind) {
@@ -124,7 +129,14 @@ impl Command {
     ///
     /// # Panics
     /// Panics if the frame exceeds 4 GiB.
+    #[inline(always)]
     pub fn encode_frame(&self, payload_bytes: usize, out: &mut Vec<u8>) {
+        if fast::encode_frame(self, payload_bytes, out).is_none() {
+            self.encode_any(payload_bytes, out);
+        }
+    }
+
+    fn encode_any(&self, payload_bytes: usize, out: &mut Vec<u8>) {
         let start = out.len();
         out.extend_from_slice(&[0; 2 * SIZE_BYTES]);
         out.number(KIND, self.kind().cast_unsigned().into());
@@ -191,6 +203,7 @@ impl Command {
 /// Returns the payload of a frame as an encoded [`Entry`](crate::Entry).
 ///
 /// The checksum is optional in frames. If `payload` has none, the result is a copy with one added.
+#[inline]
 pub fn with_checksum(payload: &[u8]) -> Cow<'_, [u8]> {
     if payload.starts_with(&MAGIC) {
         return Cow::Borrowed(payload);

@@ -23,6 +23,7 @@
 //! # Ok::<(), folio_wire::protocol::FrameError>(())
 //! ```
 
+mod fast;
 mod frame;
 
 /// The fields of each [`Command`]. Build them with [`message!`](crate::message).
