@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
@@ -32,7 +33,12 @@ pub(crate) fn bind(address: SocketAddr) -> io::Result<TcpListener> {
 pub(crate) async fn next(listener: &TcpListener) -> TcpStream {
     loop {
         match listener.accept().await {
-            Ok((stream, _)) if stream.set_nodelay(true).is_ok() => return stream,
+            Ok((stream, _)) if stream.set_nodelay(true).is_ok() => {
+                // Otherwise the kernel queues megabytes for a slow client, and reports its progress as rarely.
+                #[cfg(target_os = "linux")]
+                let _limited = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(128 << 10);
+                return stream;
+            }
             Ok(_) => {}
             Err(error) => {
                 tracing::warn!(%error, "failed to accept a connection");
@@ -42,8 +48,13 @@ pub(crate) async fn next(listener: &TcpListener) -> TcpStream {
     }
 }
 
-/// Serves the binary protocol on `listener` until `stop` completes.
-pub(crate) async fn serve(listener: TcpListener, service: Arc<Service>, stop: impl Future<Output = ()>) {
+/// Serves the binary protocol on `listener` until `stop` completes. Consumers run on `consuming`.
+pub(crate) async fn serve(
+    listener: TcpListener,
+    service: Arc<Service>,
+    consuming: Handle,
+    stop: impl Future<Output = ()>,
+) {
     let buffers = Arc::new(Buffers::new(service.limits.max_buffered_bytes));
     let (mut tasks, mut mailboxes) = (JoinSet::new(), HashMap::new());
     let (mut stop, mut is_full) = (std::pin::pin!(stop), false);
@@ -62,14 +73,16 @@ pub(crate) async fn serve(listener: TcpListener, service: Arc<Service>, stop: im
                 } else if let Ok(address) = stream.local_addr() {
                     let connection = Connection::new(Arc::clone(&service), address);
                     let mailbox = Arc::clone(connection.mailbox());
-                    let task = tasks.spawn(socket::serve(stream, connection, Arc::clone(&buffers)));
+                    let task = tasks.spawn(socket::serve(stream, connection, Arc::clone(&buffers), consuming.clone()));
                     mailboxes.insert(task.id(), mailbox);
                 }
             }
         }
     }
     drop(listener);
-    mailboxes.values().for_each(|mailbox| mailbox.drain());
+    for mailbox in mailboxes.values() {
+        mailbox.drain();
+    }
     let _drained = timeout(DRAIN_TIMEOUT, async { while tasks.join_next().await.is_some() {} }).await;
     tasks.shutdown().await;
 }

@@ -8,6 +8,7 @@ use std::{fmt, io, thread};
 use folio_broker::ledger::LedgerOpenError;
 use folio_broker::{Broker, BrokerBuilder};
 use tokio::net::TcpListener;
+use tokio::runtime::{Handle, Runtime};
 use tokio::sync::oneshot;
 
 use crate::limits::Limits;
@@ -100,33 +101,60 @@ impl ServerBuilder {
         open: impl FnOnce(BrokerBuilder) -> Result<Broker, folio_broker::Error>,
     ) -> Result<Server, Error> {
         self.limits.validate().map_err(Error::Limits)?;
-        // The broker's workers need the other half of the CPUs.
-        let threads = thread::available_parallelism().map_or(1, |cpus| cpus.get().div_ceil(2));
-        let mut runtime = tokio::runtime::Builder::new_multi_thread();
-        let runtime = runtime.worker_threads(threads).thread_name("folio-net").enable_all().build();
-        let runtime = runtime.map_err(Error::Threads)?;
-        let entered = runtime.enter();
-        let parts =
-            (|| Ok((self.bind(self.listen)?, self.bind(self.http)?, Service::start(self.limits, open)?)))();
+        let (runtime, consuming) = (Threads::start("folio-net")?, Threads::start("folio-deliver")?);
+        let entered = runtime.handle.enter();
+        let ((listener, address), (http_listener, http_address)) =
+            (self.bind(self.listen)?, self.bind(self.http)?);
         drop(entered);
-        let ((listener, address), (http_listener, http_address), service) = match parts {
-            Ok(parts) => parts,
-            Err(error) => {
-                // Dropping a runtime would panic in an async caller.
-                runtime.shutdown_background();
-                return Err(error);
-            }
-        };
+        let service = Service::start(self.limits, open)?;
         let (broker, (stop, stopped)) = (service.broker.clone(), oneshot::channel::<()>());
         let run = move || {
-            runtime.spawn(admin::serve(http_listener, Arc::clone(&service)));
-            runtime.block_on(accept::serve(listener, Arc::clone(&service), async { drop(stopped.await) }));
-            drop(runtime);
+            runtime.handle.spawn(admin::serve(http_listener, Arc::clone(&service)));
+            let stop = async { drop(stopped.await) };
+            runtime.handle.block_on(accept::serve(
+                listener,
+                Arc::clone(&service),
+                consuming.handle.clone(),
+                stop,
+            ));
+            // In this order, because the consuming connections use the other runtime's timers.
+            consuming.join();
+            runtime.join();
             folio_broker::wait(service.close())
         };
         let thread =
             thread::Builder::new().name("folio-accept".to_owned()).spawn(run).map_err(Error::Threads)?;
         Ok(Server { address, http_address, broker, running: Some((stop, thread)) })
+    }
+}
+
+/// A tokio runtime that, unlike a plain one, may be dropped in an async context.
+struct Threads {
+    runtime: Option<Runtime>,
+    handle: Handle,
+}
+
+impl Threads {
+    fn start(name: &str) -> Result<Self, Error> {
+        // The broker's workers need CPUs too.
+        let threads = thread::available_parallelism().map_or(1, |cpus| cpus.get().div_ceil(2));
+        let mut builder = tokio::runtime::Builder::new_multi_thread();
+        let runtime =
+            builder.worker_threads(threads).thread_name(name).enable_all().build().map_err(Error::Threads)?;
+        Ok(Self { handle: runtime.handle().clone(), runtime: Some(runtime) })
+    }
+
+    /// Cancels the tasks, and blocks until the threads have stopped.
+    fn join(mut self) {
+        self.runtime = None;
+    }
+}
+
+impl Drop for Threads {
+    fn drop(&mut self) {
+        if let Some(runtime) = self.runtime.take() {
+            runtime.shutdown_background();
+        }
     }
 }
 
@@ -137,8 +165,10 @@ pub struct Server {
     address: SocketAddr,
     http_address: SocketAddr,
     broker: Broker,
-    running: Option<(oneshot::Sender<()>, thread::JoinHandle<Result<(), folio_broker::Error>>)>,
+    running: Option<(oneshot::Sender<()>, AcceptThread)>,
 }
+
+type AcceptThread = thread::JoinHandle<Result<(), folio_broker::Error>>;
 
 impl Server {
     /// Returns a builder for a server on free loopback ports.

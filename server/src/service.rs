@@ -28,12 +28,22 @@ pub(crate) struct Service {
     /// The in-memory broker of the non-persistent topics. Started on first use.
     non_persistent: Mutex<Option<Broker>>,
     pub(crate) catalog: Arc<Catalog>,
+    /// The partitioned topic that is being created or deleted, which clients must not open meanwhile.
+    changing: Mutex<Option<TopicName>>,
     pub(crate) transient: TransientSubscriptions,
     pub(crate) limits: Limits,
     pub(crate) producers: Total,
     pub(crate) consumers: Total,
     /// Starts at the wall-clock time in microseconds, so that a restart does not repeat an ID.
     next_id: AtomicU64,
+}
+
+pub(crate) struct Blocked<'a>(&'a Service);
+
+impl Drop for Blocked<'_> {
+    fn drop(&mut self) {
+        *self.0.changing.lock() = None;
+    }
 }
 
 fn broker_options(limits: &Limits) -> BrokerOptions {
@@ -67,6 +77,7 @@ impl Service {
             broker,
             non_persistent: Mutex::new(None),
             catalog,
+            changing: Mutex::new(None),
             transient: TransientSubscriptions::default(),
             limits,
             producers: Total::default(),
@@ -104,8 +115,20 @@ impl Service {
         name.parent().is_some_and(|(parent, index)| index < self.catalog.partitions(&parent))
     }
 
+    /// Makes clients retry instead of opening `name` or its partitions, until the guard is dropped.
+    ///
+    /// Only one topic can be blocked at a time.
+    pub(crate) fn block(&self, name: &TopicName) -> Blocked<'_> {
+        *self.changing.lock() = Some(name.clone());
+        Blocked(self)
+    }
+
     /// Opens a topic or partition for a producer or consumer. A missing topic is created if `create` is set.
     pub(crate) async fn open(&self, name: &TopicName, create: bool) -> Result<Topic, Refusal> {
+        let whole = name.parent().map_or_else(|| name.clone(), |(parent, _)| parent);
+        if self.changing.lock().as_ref() == Some(&whole) {
+            return Err(Refusal::temporary(format!("{whole} is being created or deleted")));
+        }
         if self.catalog.partitions(name) > 0 {
             return Err(Refusal::permanent(format!("{name} is partitioned; connect to its partitions")));
         }

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::TcpStream;
+use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, Sleep, sleep, timeout};
 
@@ -50,7 +51,7 @@ impl Buffers {
 enum Reservation {
     None,
     Waiting(Pin<Box<dyn Future<Output = Option<OwnedSemaphorePermit>> + Send>>),
-    Held(#[expect(dead_code, reason = "released on drop")] Option<OwnedSemaphorePermit>),
+    Held(Option<OwnedSemaphorePermit>),
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -73,6 +74,8 @@ struct Driver {
     buffers: Arc<Buffers>,
     keep_alive: Pin<Box<Sleep>>,
     reservation: Reservation,
+    /// The reservation of the previous frame, retained while the broker has no capacity for it.
+    storing: Option<OwnedSemaphorePermit>,
     /// This connection's part of the blocked output, while its socket is full.
     blocked: Option<Share>,
     /// Set while the connection has a reservation or blocked output.
@@ -82,19 +85,46 @@ struct Driver {
 }
 
 /// Serves `connection` until either side closes it.
-pub(crate) async fn serve(stream: TcpStream, connection: Connection, buffers: Arc<Buffers>) {
-    let client = stream.peer_addr().map_or_else(|error| error.to_string(), |address| address.to_string());
+///
+/// Once it has a consumer, it moves to the runtime `consuming`. Otherwise it would get one turn for each turn
+/// of every producer's connection, and fall behind many producers.
+pub(crate) async fn serve(
+    stream: TcpStream,
+    connection: Connection,
+    buffers: Arc<Buffers>,
+    consuming: Handle,
+) {
     let mut driver = Driver {
         stream,
         connection,
         buffers,
         keep_alive: Box::pin(sleep(STALL_TIMEOUT)),
         reservation: Reservation::None,
+        storing: None,
         blocked: None,
         stall_timer: None,
         progress: 0,
     };
-    let reason = poll_fn(|context| driver.poll(context).map_or_else(Poll::Ready, |()| Poll::Pending)).await;
+    let ended = poll_fn(|context| match driver.poll(context) {
+        Ok(()) if !driver.connection.has_consumers() => Poll::Pending,
+        result => Poll::Ready(result.err()),
+    });
+    if let Some(reason) = ended.await {
+        return close(driver, reason).await;
+    }
+    let moved = consuming.spawn(async move {
+        // Registers the socket with this runtime. The timers stay with the other one.
+        let Ok(stream) = driver.stream.into_std().and_then(TcpStream::from_std) else { return };
+        let mut driver = Driver { stream, ..driver };
+        let reason =
+            poll_fn(|context| driver.poll(context).map_or_else(Poll::Ready, |()| Poll::Pending)).await;
+        close(driver, reason).await;
+    });
+    let _ended = moved.await;
+}
+
+async fn close(mut driver: Driver, reason: End) {
+    let client = driver.stream.peer_addr().ok().map(tracing::field::display);
     match reason {
         End::Violation(_) | End::Stalled if driver.connection.is_established() => {
             tracing::warn!(client, %reason, "connection closed");
@@ -132,6 +162,9 @@ impl Driver {
 
     /// Reads once, unless input is paused. Returns `true` if there were bytes.
     fn read(&mut self, context: &mut Context<'_>) -> Result<bool, End> {
+        if !self.connection.is_waiting_for_broker() {
+            self.storing = None;
+        }
         if let Reservation::Waiting(waiting) = &mut self.reservation {
             let Poll::Ready(permit) = waiting.as_mut().poll(context) else { return Ok(false) };
             self.reservation = Reservation::Held(permit);
@@ -157,10 +190,13 @@ impl Driver {
         Ok(bytes > 0)
     }
 
-    /// Releases the reservation of the previous frame, and requests one if the incomplete frame is large.
+    /// Retires the reservation of the previous frame, and requests one if the incomplete frame is large.
     ///
     /// The whole frame is reserved at once, so connections cannot wait for each other's remaining bytes.
     fn reserve_next_frame(&mut self) {
+        if let Reservation::Held(permit) = &mut self.reservation {
+            self.storing = permit.take();
+        }
         self.reservation = match self.connection.partial_frame() {
             Some((_, size)) if size > SMALL_FRAME_BYTES => {
                 let buffers = Arc::clone(&self.buffers);
@@ -206,7 +242,8 @@ impl Driver {
             self.connection.on_timer(matches!(self.reservation, Reservation::Waiting(_)))?;
             return Ok(true);
         }
-        let is_receiving = matches!(self.reservation, Reservation::Held(_)) && self.connection.wants_input();
+        let is_receiving =
+            matches!(self.reservation, Reservation::Held(_)) && !self.connection.is_waiting_for_broker();
         if !is_receiving && self.blocked.is_none() {
             self.stall_timer = None;
             return Ok(false);

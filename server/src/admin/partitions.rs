@@ -75,6 +75,7 @@ pub(super) async fn create(
     }
     let partitions = validate(&name, parse_body(&body, "a number")?)?;
     let _changing = admin.changing.lock().await;
+    let _blocked = admin.service.block(&name);
     if admin.service.existing_partitions(&name).await?.is_some() {
         return Err(Failure::new(StatusCode::CONFLICT, format!("{name} already exists")));
     }
@@ -120,6 +121,7 @@ pub(super) async fn delete(
 ) -> Result<StatusCode, Failure> {
     let name = path.name()?;
     let _changing = admin.changing.lock().await;
+    let _blocked = admin.service.block(&name);
     let partitions = match admin.service.existing_partitions(&name).await? {
         None => return Err(Failure::not_found(&name)),
         Some(0) => return Err(not_partitioned(&name)),

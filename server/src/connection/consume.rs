@@ -37,6 +37,10 @@ fn frame_bytes(messages: &[Message]) -> usize {
 impl Consumer for Callbacks {
     fn deliver(&self, batch: Batch<'_>) -> WriteStatus {
         let Batch { messages, permits, epoch, redeliveries, .. } = batch;
+        #[expect(
+            clippy::drain_collect,
+            reason = "the dispatcher reuses its vector, which may be much larger"
+        )]
         let (messages, redeliveries): (Vec<_>, _) = (messages.drain(..).collect(), redeliveries.to_vec());
         let is_paused = self.mailbox.post_with(frame_bytes(&messages), |is_paused| {
             let delivery = Delivery { messages, redeliveries, permits, epoch, is_paused };
@@ -185,7 +189,7 @@ impl Connection {
                 });
             }
             Err(refusal) => {
-                (response.error, response.message) = (Some(refusal.code.into()), Some(refusal.message))
+                (response.error, response.message) = (Some(refusal.code.into()), Some(refusal.message));
             }
         }
         Command::ConsumerStatsResponse(response)

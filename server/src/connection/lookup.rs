@@ -10,6 +10,9 @@ use super::Connection;
 use crate::names::{TopicName, validate_namespace};
 use crate::refusal::Refusal;
 
+/// The maximum number of listings in progress on a connection. Each response can fill a frame.
+const MAX_LISTINGS: usize = 16;
+
 impl Connection {
     pub(super) fn lookup(&self, request: &command::Lookup) -> Command {
         let request_id = request.request_id;
@@ -62,6 +65,10 @@ impl Connection {
     /// Lists a namespace for a pattern subscription. The client applies the pattern.
     pub(super) fn on_get_topics(&mut self, request: command::GetTopics) {
         let (service, request_id) = (Arc::clone(&self.service), request.request_id);
+        if self.listings >= MAX_LISTINGS {
+            return self.refuse(request_id, Refusal::temporary("too many topic listings are in progress"));
+        }
+        self.listings += 1;
         self.respond_later(request_id, async move {
             validate_namespace(&request.namespace)?;
             let is_listed = |name: &TopicName| match request.filter() {
@@ -70,7 +77,11 @@ impl Connection {
                 _ => true,
             };
             let names = service.topics(&request.namespace).await?.into_iter().filter(is_listed);
-            let topics = names.map(|name| name.to_string()).collect();
+            let topics: Vec<_> = names.map(|name| name.to_string()).collect();
+            // Each name has a key and a length of up to 3 bytes.
+            if topics.iter().map(|name| name.len() + 3).sum::<usize>() > service.limits.max_message_bytes {
+                return Err(Refusal::permanent("the names of the namespace's topics exceed the frame size"));
+            }
             Ok(Command::GetTopicsResponse(message!(command::GetTopicsResponse { request_id, topics })))
         });
     }
@@ -86,9 +97,12 @@ pub(super) fn no_schema(request_id: u64) -> Command {
 }
 
 /// Returns the response that lets a producer publish without a schema version.
-pub(super) fn unversioned_schema(request_id: u64) -> Command {
+///
+/// Java clients fail if the version is absent. Go clients store an empty one in their messages, and then fail
+/// to look it up.
+pub(super) fn unversioned_schema(request_id: u64, is_go_client: bool) -> Command {
     Command::GetOrCreateSchemaResponse(message!(command::GetOrCreateSchemaResponse {
         request_id,
-        schema_version: Some(Vec::new()),
+        schema_version: (!is_go_client).then(Vec::new),
     }))
 }

@@ -22,6 +22,8 @@ pub(super) struct Key {
 pub(super) enum Event {
     /// The response to a request that ran in the background.
     Reply(Box<Command>),
+    /// A command that is not a response.
+    Notice(Box<Command>),
     Producer(Key, ProducerEvent),
     Consumer(Key, ConsumerEvent),
     /// Another client needs to know soon whether this one is still there.

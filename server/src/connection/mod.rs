@@ -77,6 +77,7 @@ pub(crate) struct Connection {
     /// The address at which the client reached the server.
     address: SocketAddr,
     phase: Phase,
+    is_go_client: bool,
     /// The start of a frame whose end has not arrived.
     partial: Vec<u8>,
     output: Output,
@@ -94,6 +95,8 @@ pub(crate) struct Connection {
     has_closed_producer: bool,
     /// The number of requests that will post a [`Event::Reply`].
     requests: usize,
+    /// An upper bound on how many of those list a namespace.
+    listings: usize,
     /// The number of publishes without a response.
     unanswered: usize,
 }
@@ -106,6 +109,7 @@ impl Connection {
             mailbox: Arc::default(),
             address,
             phase: Phase::Handshake,
+            is_go_client: false,
             partial: Vec::new(),
             output: Output::default(),
             events: Vec::new(),
@@ -116,6 +120,7 @@ impl Connection {
             paused_producers: 0,
             has_closed_producer: false,
             requests: 0,
+            listings: 0,
             unanswered: 0,
         }
     }
@@ -128,6 +133,10 @@ impl Connection {
         &mut self.output
     }
 
+    pub(crate) fn has_consumers(&self) -> bool {
+        !self.consumers.is_empty()
+    }
+
     pub(crate) fn is_established(&self) -> bool {
         self.phase != Phase::Handshake
     }
@@ -138,7 +147,7 @@ impl Connection {
     }
 
     /// Returns `true` if reading is paused because the broker has not caught up.
-    fn is_waiting_for_broker(&self) -> bool {
+    pub(crate) fn is_waiting_for_broker(&self) -> bool {
         self.paused_producers > 0 || self.requests >= MAX_REQUESTS || self.unanswered >= MAX_UNANSWERED
     }
 
@@ -233,6 +242,8 @@ impl Connection {
 
     fn on_connect(&mut self, connect: &command::Connect) {
         self.phase = Phase::Open;
+        self.is_go_client =
+            ["Pulsar-Go", "Pulsar Go"].iter().any(|name| connect.client_version.starts_with(name));
         self.output.push(&Command::Connected(message!(command::Connected {
             server_version: concat!("Folio ", env!("CARGO_PKG_VERSION")).to_owned(),
             protocol_version: Some(connect.protocol_version().min(PROTOCOL_VERSION)),
@@ -265,7 +276,9 @@ impl Connection {
             Command::ConsumerStats(request) => self.consumer_stats(&request),
             Command::Lookup(request) => self.lookup(&request),
             Command::GetSchema(request) => lookup::no_schema(request.request_id),
-            Command::GetOrCreateSchema(request) => lookup::unversioned_schema(request.request_id),
+            Command::GetOrCreateSchema(request) => {
+                lookup::unversioned_schema(request.request_id, self.is_go_client)
+            }
             Command::Ping(empty) => Command::Pong(empty),
             Command::NewTxn(request) => Command::NewTxnResponse(no_transactions(request)),
             Command::AddPartitionToTxn(request) => {
@@ -297,8 +310,10 @@ impl Connection {
                 Event::Consumer(key, event) => self.on_consumer_event(key, event),
                 Event::Reply(command) => {
                     self.requests -= 1;
+                    self.listings = self.listings.min(self.requests);
                     self.output.push(&command);
                 }
+                Event::Notice(command) => self.output.push(&command),
                 Event::Probe if self.keep_alive.probe() => {
                     self.output.push(&Command::Ping(command::Empty::default()));
                 }

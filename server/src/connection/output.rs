@@ -32,6 +32,7 @@ impl Output {
     }
 
     /// Appends a frame without a payload.
+    #[inline(never)]
     pub(super) fn push(&mut self, command: &Command) {
         self.push_with(|out| command.encode_frame(0, out));
     }

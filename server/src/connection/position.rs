@@ -86,7 +86,7 @@ async fn last_message_id(topic: &Topic) -> Result<command::MessageId, Refusal> {
     let cursor = Arc::new(topic.ledger().cursor(last, || ()));
     let entries = ask(|done: Done<_, SubscribeError>| {
         cursor.read(1, Vec::new(), |read| {
-            done.complete(read.map_err(|error| SubscribeError::Cursor(error.into())))
+            done.complete(read.map_err(|error| SubscribeError::Cursor(error.into())));
         });
     });
     let Some(entry) = entries.await?.pop() else { return Ok(message_id(Position::EARLIEST)) };

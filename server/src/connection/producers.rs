@@ -34,7 +34,7 @@ pub(super) struct ProducerSlot {
     /// Whether the producer is under backpressure.
     pub(super) is_paused: bool,
     is_exclusive: bool,
-    _counted: Share,
+    _counted: Arc<Share>,
 }
 
 impl Drop for ProducerSlot {
@@ -53,7 +53,7 @@ impl Connection {
             };
         }
         let max = self.service.limits.max_producers;
-        let Some(counted) = self.service.producers.try_add_one(max) else {
+        let Some(counted) = self.service.producers.try_add_one(max).map(Arc::new) else {
             let message = format!("the server has reached its limit of {max} producers");
             return self.refuse(request_id, Refusal::permanent(message));
         };
@@ -65,7 +65,7 @@ impl Connection {
             receipts: Receipts::default(),
             is_paused: false,
             is_exclusive: request.access_mode() != command::AccessMode::Shared,
-            _counted: counted,
+            _counted: Arc::clone(&counted),
         };
         self.producers.insert(key.id, Box::new(slot));
         if request.access_mode() == command::AccessMode::WaitForExclusive {
@@ -79,6 +79,8 @@ impl Connection {
         let (service, mailbox) = (Arc::clone(&self.service), Arc::clone(&self.mailbox));
         detach(async move {
             let created = create(&service, request, listener).await;
+            // The producer counts until here even if its client has given up.
+            drop(counted);
             mailbox.post(Event::Producer(key, ProducerEvent::Created(created)));
         });
     }
@@ -86,11 +88,12 @@ impl Connection {
     pub(super) fn on_close_producer(&mut self, request: &command::CloseProducer) {
         match self.producers.get_mut(&request.producer_id).map(|slot| &mut slot.state) {
             Some(ProducerState::Open(_)) => {
-                self.close_producer(request.producer_id, Some(request.request_id))
+                self.close_producer(request.producer_id, Some(request.request_id));
             }
             Some(ProducerState::Closing(request_id @ None)) => *request_id = Some(request.request_id),
-            Some(ProducerState::Creating { .. }) => {
+            Some(&mut ProducerState::Creating { request_id }) => {
                 self.producers.remove(&request.producer_id);
+                self.refuse(request_id, Refusal::temporary("the producer was closed before it was ready"));
                 self.succeed(request.request_id);
             }
             _ => self.succeed(request.request_id),

@@ -78,7 +78,7 @@ impl Receipts {
                         sequence_id: pending.sequence_id,
                         error: refusal.code.into(),
                         message: refusal.message,
-                    })))
+                    })));
                 }
             }
             count += 1;
@@ -90,12 +90,13 @@ impl Receipts {
 impl Pending {
     #[inline]
     fn write_receipt(&self, producer_id: u64, position: Position, output: &mut Output) {
-        output.push(&Command::SendReceipt(message!(command::SendReceipt {
+        let receipt = Command::SendReceipt(message!(command::SendReceipt {
             producer_id,
             sequence_id: self.sequence_id,
             message_id: Some(message_id(position)),
             highest_sequence_id: Some(self.highest_sequence_id),
-        })));
+        }));
+        output.push_with(|out| receipt.encode_frame(0, out));
     }
 }
 
@@ -170,12 +171,11 @@ impl Connection {
     }
 
     #[cold]
-    fn reject(&mut self, producer_id: u64, pending: Pending, refusal: Refusal) {
+    fn reject(&mut self, producer_id: u64, mut pending: Pending, refusal: Refusal) {
         tracing::debug!(error = refusal.message, "message rejected");
         let Some(slot) = self.producers.get_mut(&producer_id) else { return };
-        slot.receipts
-            .0
-            .push_back(Pending { unstored: Some(Box::new(Unstored::Rejected(refusal))), ..pending });
+        pending.unstored = Some(Box::new(Unstored::Rejected(refusal)));
+        slot.receipts.0.push_back(pending);
         self.unanswered += 1;
         self.unanswered -= slot.receipts.flush_unstored(producer_id, &mut self.output);
     }

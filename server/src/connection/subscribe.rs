@@ -70,7 +70,7 @@ pub(super) struct ConsumerSlot {
     state: ConsumerState,
     /// The transient subscription that a seek has moved, until the consumer has joined it again.
     seeked: Option<Arc<Transient>>,
-    _counted: Share,
+    _counted: Arc<Share>,
 }
 
 impl ConsumerSlot {
@@ -103,16 +103,19 @@ impl Connection {
             _ => self.consumers.remove(&id).and_then(|slot| slot.seeked),
         };
         let max = self.service.limits.max_consumers;
-        let Some(counted) = self.service.consumers.try_add_one(max) else {
+        let Some(counted) = self.service.consumers.try_add_one(max).map(Arc::new) else {
             let message = format!("the server has reached its limit of {max} consumers");
             return self.refuse(request_id, Refusal::permanent(message));
         };
         let key = self.next_key(id);
         let state = ConsumerState::Creating { request_id, epoch: request.consumer_epoch };
-        self.consumers.insert(id, Box::new(ConsumerSlot { key, state, seeked, _counted: counted }));
+        self.consumers
+            .insert(id, Box::new(ConsumerSlot { key, state, seeked, _counted: Arc::clone(&counted) }));
         let (service, mailbox) = (Arc::clone(&self.service), Arc::clone(&self.mailbox));
         detach(async move {
             let opened = open(&service, request).await;
+            // The consumer counts until here even if its client has given up.
+            drop(counted);
             mailbox.post(Event::Consumer(key, ConsumerEvent::Opened(Box::new(opened))));
         });
     }
@@ -160,10 +163,7 @@ impl Connection {
                 if slot.seeked.is_none() {
                     self.consumers.remove(&consumer_id);
                 }
-                Command::CloseConsumer(message!(command::ConsumerRequest {
-                    consumer_id,
-                    request_id: NO_REQUEST
-                }))
+                closed_notice(consumer_id)
             }
             _ => return,
         };
@@ -180,7 +180,10 @@ impl Connection {
     }
 
     pub(super) fn on_close_consumer(&mut self, request: &command::ConsumerRequest) {
-        self.consumers.remove(&request.consumer_id);
+        let state = self.consumers.remove(&request.consumer_id).map(|slot| slot.state);
+        if let Some(ConsumerState::Creating { request_id, .. }) = state {
+            self.refuse(request_id, Refusal::temporary("the consumer was closed before it was ready"));
+        }
         self.succeed(request.request_id);
     }
 
@@ -197,15 +200,22 @@ impl Connection {
         }
         let Source { topic, name, transient, .. } = &consumer.source;
         let (topic, name, is_durable) = (topic.clone(), name.clone(), transient.is_none());
-        self.consumers.remove(&request.consumer_id);
+        let (mailbox, consumer_id) = (Arc::clone(&self.mailbox), request.consumer_id);
+        self.consumers.remove(&consumer_id);
         self.respond_later(request_id, async move {
             // A consumer that has joined since the check reconnects to a new subscription.
-            if is_durable {
-                ask(|done| topic.force_unsubscribe(&name, done)).await?;
+            if is_durable && let Err(error) = ask(|done| topic.force_unsubscribe(&name, done)).await {
+                // The client still considers its consumer open, so make it reconnect.
+                mailbox.post(Event::Notice(Box::new(closed_notice(consumer_id))));
+                return Err(error.into());
             }
             Ok(success(request_id))
         });
     }
+}
+
+fn closed_notice(consumer_id: u64) -> Command {
+    Command::CloseConsumer(message!(command::ConsumerRequest { consumer_id, request_id: NO_REQUEST }))
 }
 
 impl Joinable {
