@@ -59,8 +59,7 @@ func TestMessageAboveTheLimitIsDeliveredInLargeChunks(t *testing.T) {
 	payload := make([]byte, 2*maxMessageBytes+1000)
 	rand.Read(payload)
 	consumer := f.subscribe(consumerOptions{})
-	// Pulsar retries a full-size chunk forever unless its bookie's nettyMaxFrameSizeBytes is raised.
-	producer := f.producer(producerOptions{EnableChunking: true, ChunkMaxMessageSize: maxMessageBytes - 64*1024})
+	producer := f.producer(producerOptions{EnableChunking: true})
 	f.publish(producer, &pulsar.ProducerMessage{Payload: payload})
 	f.True(bytes.Equal(payload, f.receive(consumer, 1)[0].Payload()), "the payload changed")
 }

@@ -16,7 +16,7 @@ class DeduplicationTest extends InteropCase {
 
     @BeforeEach
     void enableDeduplication() throws Exception {
-        consumer = consumer().subscribe();
+        consumer = consumer().isAckReceiptEnabled(true).subscribe();
         Server.update("POST", topic, ROUTE, "true");
         eventually("the policy is stored", () -> Server.topicRequest("GET", topic, ROUTE, "").body().equals("true"));
         awaitDeduplication(true);
@@ -87,7 +87,8 @@ class DeduplicationTest extends InteropCase {
         if (id.getEntryId() < 0) {
             return false;
         }
-        expect(consumer, List.of("probe"));
+        // Folio reloads the topic when the policy changes, which redelivers unacknowledged messages.
+        consumer.acknowledge(expect(consumer, List.of("probe")).get(0));
         return true;
     }
 }

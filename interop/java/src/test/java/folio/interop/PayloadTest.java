@@ -62,12 +62,10 @@ class PayloadTest extends InteropCase {
         byte[] payload = new byte[2 * MAX_MESSAGE_BYTES + 1000];
         new Random(1).nextBytes(payload);
         var consumer = client.newConsumer().topic(topic).subscriptionName("sub").subscribe();
-        // Pulsar retries a full-size chunk forever unless its bookie's nettyMaxFrameSizeBytes is raised.
         client.newProducer()
                 .topic(topic)
                 .enableBatching(false)
                 .enableChunking(true)
-                .chunkMaxMessageSize(MAX_MESSAGE_BYTES - 64 * 1024)
                 .create()
                 .send(payload);
         assertArrayEquals(payload, receive(consumer).getData());
