@@ -1,1 +1,117 @@
+//! Tests the state machine without sockets, mainly with random commands on several connections.
+//!
+//! `FOLIO_SEED` runs one seed. It repeats the random numbers, but not the timing of the broker's threads.
 
+mod generate;
+mod peer;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use folio_broker::BrokerBuilder;
+use folio_broker::ledger::wait;
+use folio_test_support::{env_number, quick_or_long, wait_until};
+use folio_wire::message;
+use folio_wire::protocol::{Command, command};
+
+use self::generate::Random;
+use self::peer::Peer;
+use crate::catalog::{Key, Record};
+use crate::limits::Limits;
+use crate::names::TopicName;
+use crate::service::Service;
+
+/// The number of times that each kind of action or response has occurred.
+#[derive(Debug, Default)]
+struct Counts(BTreeMap<String, u64>);
+
+impl Counts {
+    fn add(&mut self, kind: &str) {
+        *self.0.entry(kind.to_owned()).or_default() += 1;
+    }
+}
+
+/// Starts a service in which the topic `name` has `record`.
+fn service(limits: Limits, name: &str, record: Record) -> Arc<Service> {
+    let service = Service::start(limits, BrokerBuilder::in_memory).unwrap();
+    let key = Key::topic(&TopicName::parse(name).unwrap());
+    wait(service.catalog.store(service.broker.ledger_factory(), key, record)).unwrap();
+    service
+}
+
+fn run(seed: u64, counts: &mut Counts) {
+    let limits = Limits { max_producers: 5, max_consumers: 5, ..Limits::default() };
+    let service = service(limits, "parts", Record { partitions: 1, deduplication: Some(true) });
+    let (mut random, mut peers) = (Random(seed), [Peer::new(&service), Peer::new(&service)]);
+    for _ in 0..1_000 {
+        let peer = &mut peers[random.below(2)];
+        match random.below(200) {
+            0 => peer.drain(counts),
+            1 => peer.is_closed = true,
+            2 => peer.is_closed |= peer.connection.on_timer(false).is_err(),
+            3 => {
+                let name = TopicName::parse(random.topic()).map(|name| name.stored()).unwrap_or_default();
+                if wait(service.broker.unload_topic(&name)).is_ok() {
+                    counts.add("unload");
+                }
+            }
+            4..7 => peer.mutate(&mut random, counts),
+            7..30 => peer.settle(counts),
+            30..60 => peer.feed(random.below(300), counts),
+            60..80 => peer.poll(random.below(3_000), counts),
+            _ => peer.generate(&mut random),
+        }
+        if peer.is_closed {
+            *peer = Peer::new(&service);
+        }
+    }
+    for mut peer in peers {
+        peer.settle(counts);
+    }
+    wait_until("the totals are 0", || service.producers.get() + service.consumers.get() == 0);
+    for name in service.broker.open_topics() {
+        let topic = wait(service.broker.existing_topic(&name)).unwrap();
+        wait_until("the topic has no producers or consumers", || !topic.is_in_use());
+    }
+    wait(service.close()).unwrap();
+}
+
+#[test]
+fn random_input_gets_well_formed_and_ordered_responses() {
+    let mut counts = Counts::default();
+    if let Some(seed) = env_number("FOLIO_SEED") {
+        return run(seed, &mut counts);
+    }
+    for seed in 0..quick_or_long(15, 1_000) {
+        println!("FOLIO_SEED={seed}");
+        run(seed, &mut counts);
+    }
+    let kinds = "AckResponse ActiveConsumerChange CloseConsumer CloseProducer ConsumerStatsResponse Error \
+        GetLastMessageIdResponse GetTopicsResponse LookupResponse Message NewTxnResponse \
+        PartitionedMetadataResponse Ping Pong ProducerSuccess SendError SendReceipt Success \
+        drain duplicate mutation split unload violation";
+    for kind in kinds.split(' ') {
+        assert!(counts.0.contains_key(kind), "no {kind} in {counts:?}");
+    }
+    println!("{counts:?}");
+}
+
+#[test]
+fn one_read_of_requests_cannot_queue_unbounded_output() {
+    let limits = Limits { max_buffered_bytes: 16 << 20, ..Limits::default() };
+    let service = service(limits, &"x".repeat(400), Record { partitions: 100, deduplication: None });
+    let (mut peer, mut bytes) = (Peer::new(&service), Vec::new());
+    peer.settle(&mut Counts::default());
+    let list = Command::GetTopics(message!(command::GetTopics { namespace: "public/default".to_owned() }));
+    while bytes.len() < 60 << 10 {
+        list.encode_frame(0, &mut bytes);
+    }
+    let connection = &mut peer.connection;
+    connection.receive(&bytes).unwrap();
+    wait_until("no request is in progress", || {
+        connection.handle_events(std::task::Waker::noop());
+        connection.requests == 0
+    });
+    let queued = connection.output().len();
+    assert!(queued <= limits.max_buffered_bytes, "{queued} bytes are queued");
+}

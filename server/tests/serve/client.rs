@@ -1,0 +1,222 @@
+//! Blocking clients for the binary protocol and the admin routes.
+
+use std::io::{ErrorKind, Read, Write};
+use std::net::{SocketAddr, TcpStream};
+
+use folio::{Limits, Server};
+use folio_test_support::HANG_TIMEOUT;
+use folio_wire::protocol::command::{self, ErrorCode, InitialPosition};
+use folio_wire::protocol::{Command, Frame, MAX_FRAME_BYTES, PROTOCOL_VERSION};
+use folio_wire::{Entry, Metadata, message};
+
+/// The ID of the producer and of the consumer that the helpers create.
+pub(crate) const ID: u64 = 1;
+
+/// Starts an in-memory server with the default limits.
+pub(crate) fn server() -> Server {
+    server_with(|_| ())
+}
+
+/// Starts an in-memory server with the limits that `change` sets.
+pub(crate) fn server_with(change: impl FnOnce(&mut Limits)) -> Server {
+    let mut limits = Limits::default();
+    change(&mut limits);
+    Server::builder().limits(limits).in_memory().unwrap()
+}
+
+pub(crate) fn frame(command: &Command, payload: &[u8]) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    command.encode_frame(payload.len(), &mut bytes);
+    bytes.extend_from_slice(payload);
+    bytes
+}
+
+pub(crate) fn entry(sequence_id: u64, payload: &[u8]) -> Vec<u8> {
+    Entry::new(Metadata::new("producer", sequence_id, 1), payload).encode().unwrap()
+}
+
+/// Returns a `SEND` frame for an encoded entry.
+pub(crate) fn send_entry(sequence_id: u64, entry: &[u8]) -> Vec<u8> {
+    frame(&Command::Send(message!(command::Send { producer_id: ID, sequence_id })), entry)
+}
+
+/// Returns a `SEND` frame for a single message.
+pub(crate) fn send(sequence_id: u64, payload: &[u8]) -> Vec<u8> {
+    send_entry(sequence_id, &entry(sequence_id, payload))
+}
+
+pub(crate) fn connect() -> Command {
+    Command::Connect(message!(command::Connect { protocol_version: Some(PROTOCOL_VERSION) }))
+}
+
+pub(crate) fn producer(topic: &str, producer_id: u64) -> Command {
+    Command::Producer(message!(command::Producer { topic: topic.to_owned(), producer_id }))
+}
+
+/// Returns the request for an exclusive subscription that starts at the earliest message.
+pub(crate) fn subscribe(topic: &str, subscription: &str, consumer_id: u64) -> Command {
+    Command::Subscribe(message!(command::Subscribe {
+        topic: topic.to_owned(),
+        subscription: subscription.to_owned(),
+        consumer_id,
+        initial_position: Some(InitialPosition::Earliest.into()),
+    }))
+}
+
+/// Asserts that `response` is a `NotAllowed` error whose message contains `text`. Returns its request ID.
+#[track_caller]
+pub(crate) fn assert_not_allowed(response: &Command, text: &str) -> u64 {
+    let Command::Error(error) = response else { panic!("expected an error, not {response:?}") };
+    assert!(error.error() == ErrorCode::NotAllowed && error.message.contains(text), "{error:?}");
+    error.request_id
+}
+
+pub(crate) struct Client(pub(crate) TcpStream);
+
+impl Client {
+    /// Opens a connection without the handshake.
+    pub(crate) fn open(address: SocketAddr) -> Self {
+        let stream = TcpStream::connect(address).unwrap();
+        stream.set_nodelay(true).unwrap();
+        stream.set_read_timeout(Some(HANG_TIMEOUT)).unwrap();
+        stream.set_write_timeout(Some(HANG_TIMEOUT)).unwrap();
+        Self(stream)
+    }
+
+    pub(crate) fn connect(address: SocketAddr) -> Self {
+        let mut client = Self::open(address);
+        let response = client.request(&connect());
+        assert!(matches!(response, Command::Connected(_)), "{response:?}");
+        client
+    }
+
+    /// Connects, and creates a producer.
+    pub(crate) fn producer(server: &Server, topic: &str) -> Self {
+        let mut client = Self::connect(server.address());
+        let response = client.request(&producer(topic, ID));
+        assert!(matches!(response, Command::ProducerSuccess(_)), "{response:?}");
+        client
+    }
+
+    /// Connects, and creates a consumer without permits.
+    pub(crate) fn consumer(server: &Server, topic: &str, subscription: &str) -> Self {
+        let mut client = Self::connect(server.address());
+        client.succeed(&subscribe(topic, subscription, ID));
+        client
+    }
+
+    pub(crate) fn write(&mut self, bytes: &[u8]) {
+        self.0.write_all(bytes).unwrap();
+    }
+
+    /// Returns the next command and its payload, or `None` if the server has closed the connection.
+    pub(crate) fn read(&mut self) -> Option<(Command, Vec<u8>)> {
+        let mut fill = |buffer: &mut [u8]| match self.0.read_exact(buffer) {
+            Ok(()) => Some(()),
+            Err(error) if matches!(error.kind(), ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset) => {
+                None
+            }
+            Err(error) => panic!("the server neither responded nor closed the connection: {error}"),
+        };
+        let mut bytes = vec![0; 4];
+        fill(&mut bytes)?;
+        bytes.resize(Frame::size(&bytes, MAX_FRAME_BYTES).unwrap().unwrap(), 0);
+        fill(&mut bytes[4..])?;
+        let (frame, _) = Frame::split(&bytes, MAX_FRAME_BYTES).unwrap().unwrap();
+        Some((frame.decode().unwrap(), frame.payload.to_vec()))
+    }
+
+    #[track_caller]
+    pub(crate) fn response(&mut self) -> Command {
+        self.read().expect("the server closed the connection").0
+    }
+
+    #[track_caller]
+    pub(crate) fn request(&mut self, command: &Command) -> Command {
+        self.write(&frame(command, &[]));
+        self.response()
+    }
+
+    #[track_caller]
+    pub(crate) fn succeed(&mut self, command: &Command) {
+        let response = self.request(command);
+        assert!(matches!(response, Command::Success(_)), "{response:?}");
+    }
+
+    #[track_caller]
+    pub(crate) fn assert_open(&mut self) {
+        let response = self.request(&Command::Ping(command::Empty::default()));
+        assert!(matches!(response, Command::Pong(_)), "{response:?}");
+    }
+
+    #[track_caller]
+    pub(crate) fn assert_closed(&mut self) {
+        assert_eq!(self.read(), None);
+    }
+
+    /// Reads the receipt for `sequence_id`, and returns its message ID.
+    #[track_caller]
+    pub(crate) fn receipt(&mut self, sequence_id: u64) -> command::MessageId {
+        match self.response() {
+            Command::SendReceipt(receipt) if receipt.sequence_id == sequence_id => {
+                receipt.message_id.unwrap()
+            }
+            other => panic!("expected the receipt for {sequence_id}, not {other:?}"),
+        }
+    }
+
+    #[track_caller]
+    pub(crate) fn publish(&mut self, sequence_id: u64, payload: &[u8]) -> command::MessageId {
+        self.write(&send(sequence_id, payload));
+        self.receipt(sequence_id)
+    }
+
+    pub(crate) fn flow(&mut self, permits: u32) {
+        self.write(&frame(&Command::Flow(message!(command::Flow { consumer_id: ID, permits })), &[]));
+    }
+
+    /// Reads a message, verifies its checksum, and returns its command, sequence ID and payload.
+    #[track_caller]
+    pub(crate) fn message(&mut self) -> (command::Message, u64, Vec<u8>) {
+        let (command, bytes) = self.read().expect("the server closed the connection");
+        let Command::Message(message) = command else { panic!("expected a message, not {command:?}") };
+        let entry = Entry::parse(&bytes).unwrap();
+        (message, entry.metadata.sequence_id, entry.payload.to_vec())
+    }
+
+    /// Returns the ID of the last message in the consumer's topic.
+    pub(crate) fn last_message_id(&mut self) -> command::MessageId {
+        match self.request(&Command::GetLastMessageId(message!(command::ConsumerRequest { consumer_id: ID })))
+        {
+            Command::GetLastMessageIdResponse(response) => response.last_message_id,
+            other => panic!("expected a message ID, not {other:?}"),
+        }
+    }
+}
+
+/// Sends a request to `/admin/v2/{path}`, and returns the status and body. Each header must end with CRLF.
+pub(crate) fn http_with(
+    server: &Server,
+    method: &str,
+    path: &str,
+    headers: &str,
+    body: &str,
+) -> (u16, String) {
+    let mut client = Client::open(server.http_address());
+    let head = format!("{method} /admin/v2/{path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n");
+    client.write(format!("{head}{headers}Content-Length: {}\r\n\r\n{body}", body.len()).as_bytes());
+    let mut response = String::new();
+    client.0.read_to_string(&mut response).unwrap();
+    let (head, body) = response.split_once("\r\n\r\n").unwrap();
+    (head.split(' ').nth(1).unwrap().parse().unwrap(), body.to_owned())
+}
+
+pub(crate) fn http(server: &Server, method: &str, path: &str, body: &str) -> (u16, String) {
+    http_with(server, method, path, "", body)
+}
+
+/// Sends an admin request that must succeed without a body.
+#[track_caller]
+pub(crate) fn change(server: &Server, method: &str, path: &str, body: &str) {
+    assert_eq!(http(server, method, path, body), (204, String::new()));
+}

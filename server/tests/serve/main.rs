@@ -1,0 +1,17 @@
+//! Tests the server through its sockets, with a blocking client that sends exactly what a test asks for.
+#![allow(
+    clippy::disallowed_types,
+    clippy::disallowed_methods,
+    clippy::unwrap_used,
+    reason = "tests use real sockets and threads, and a failed unwrap fails the test"
+)]
+
+mod admin;
+#[cfg(unix)]
+mod binary;
+mod client;
+mod consume;
+mod lifecycle;
+mod limits;
+mod publish;
+mod requests;
