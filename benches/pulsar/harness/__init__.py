@@ -5,6 +5,9 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[3]
 
+# Without a JVM there is no compiler to wait for, so a verified run on Folio warms up for at most this long.
+FOLIO_WARM_UP_SECONDS = 5
+
 
 class RunError(Exception):
     """A run could not be completed, or failed verification."""
@@ -46,4 +49,4 @@ LOADS = {
 
 def last_lines(log: Path) -> str:
     """Returns the end of a log, for an error message."""
-    return "\n".join(log.read_text(errors="replace").splitlines()[-10:])
+    return "\n".join(line[:300] for line in log.read_text(errors="replace").splitlines()[-10:])

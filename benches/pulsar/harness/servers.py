@@ -19,6 +19,7 @@ START_LIMIT_SECONDS = 180
 class Server:
     """A server that has acknowledged a publish."""
 
+    name: str
     pid: int
     url: str
     start_seconds: float
@@ -79,4 +80,4 @@ def running(options: Options, name: str, logs: Path) -> Iterator[Server]:
                     raise RunError(f"no publish was acknowledged in {START_LIMIT_SECONDS} s:\n{last_lines(log)}")
                 # The pause adds at most 1% or 0.5 ms to the measured time.
                 time.sleep(max(0.0005, waited / 100))
-            yield Server(process.pid, url, time.monotonic() - began)
+            yield Server(name, process.pid, url, time.monotonic() - began)

@@ -3,7 +3,7 @@
 import statistics
 from dataclasses import dataclass, field
 
-from harness import Options
+from harness import FOLIO_WARM_UP_SECONDS, Options
 
 # The ratio of egress to ingress below which the consumers did not keep up.
 MIN_EGRESS = 0.98
@@ -16,6 +16,8 @@ FIGURES = {
     "cpu": ("server CPU per delivered message, µs", ",.2f"),
     "memory": ("peak memory, MiB", ",.0f"),
     "start": ("exec to first acknowledged publish, ms", ",.0f"),
+    "drained": ("including the drain: delivered messages/s", ",.0f"),
+    "drained_cpu": ("including the drain: server CPU per message, µs", ",.2f"),
     "load_cpu": ("load generator CPU per message, µs", ",.2f"),
 }
 
@@ -49,7 +51,7 @@ def ratio(folio: list[float], pulsar: list[float]) -> str:
     if not folio or not pulsar or statistics.median(pulsar) == 0:
         return "no result"
     value = statistics.median(folio) / statistics.median(pulsar)
-    return f"{value:.3g} (1/{1 / value:,.1f})" if 0 < value <= 0.5 else f"{value:.3g}"
+    return f"{value:.3g} (1/{1 / value:,.1f})" if 0 < value <= 0.5 else f"{value:,.2f}"
 
 
 def table(runs: list[Run]) -> list[str]:
@@ -59,10 +61,16 @@ def table(runs: list[Run]) -> list[str]:
     has_ratio = len(servers) == 2
     rows = [["", *map(str.capitalize, servers), "Folio / Pulsar"]]
     rows.append(["runs passed", *(f"{len(passed[n])} of {sum(run.server == n for run in runs)}" for n in servers), ""])
+    egress = [[run.figures["egress"] for run in passed[name]] for name in servers]
+    kept_up = all(statistics.median(some) >= MIN_EGRESS for some in egress if some)
     for key, (label, style) in FIGURES.items():
         values = [[run.figures[key] for run in passed[name] if key in run.figures] for name in servers]
         if any(values):
-            rows.append([label, *(spread(some, style) for some in values), ratio(*values) if has_ratio else ""])
+            compared = ratio(*values) if has_ratio and key != "egress" else ""
+            # While consumers starve, these figures show how a server divides its time, not what it can sustain.
+            if key in ("delivered", "cpu") and not kept_up:
+                compared = "none: consumers lagged"
+            rows.append([label, *(spread(some, style) for some in values), compared])
     rows = [row if has_ratio else row[:-1] for row in rows]
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     rows.insert(1, ["-" * width for width in widths])
@@ -77,9 +85,12 @@ def table(runs: list[Run]) -> list[str]:
 def summarize(options: Options, runs: list[Run]) -> str:
     generator = "pulsar-perf, unverified" if options.pulsar_perf else "folio perf run, verified"
     rate = f"{options.rate:,} messages/s" if options.rate else "unthrottled"
+    is_shorter = not options.pulsar_perf and options.warm_up > FOLIO_WARM_UP_SECONDS
+    warm_up = f"{options.warm_up} s" + (f" (Folio: {FOLIO_WARM_UP_SECONDS} s)" if is_shorter else "")
+    measured = f"{options.seconds} s" + (", rounded up to 10 s intervals" if options.pulsar_perf else "")
     lines = [
         f"Load: {', '.join([generator, f'{options.producers} producers', rate, *options.set])}.",
-        f"Each run: {options.warm_up:,} warm-up messages, then {options.seconds} s. Medians, with ranges.",
+        f"Warm-up: {warm_up}. Measured: {measured}. Medians, with ranges.",
     ]
     for load in dict.fromkeys(run.load for run in runs):
         lines += ["", f"## {load}", "", *table([run for run in runs if run.load == load])]
