@@ -78,9 +78,7 @@ impl Connection {
         }
         let (service, mailbox) = (Arc::clone(&self.service), Arc::clone(&self.mailbox));
         detach(async move {
-            let created = create(&service, request, listener).await;
-            // The producer counts until here even if its client has given up.
-            drop(counted);
+            let created = create(&service, request, listener, counted).await;
             mailbox.post(Event::Producer(key, ProducerEvent::Created(created)));
         });
     }
@@ -175,6 +173,7 @@ async fn create(
     service: &Service,
     request: command::Producer,
     listener: Arc<Listener>,
+    counted: Arc<Share>,
 ) -> Result<Producer, Refusal> {
     let topic_name = TopicName::parse(&request.topic)?;
     if request.txn_enabled() {
@@ -188,6 +187,8 @@ async fn create(
             ask(|done| topic.subscribe_at(name, options, Position::EARLIEST, done)).await?;
         }
     }
+    // Up to here the producer counts even if its client has given up. The broker drops abandoned requests.
+    drop(counted);
     let access = match request.access_mode() {
         command::AccessMode::Exclusive => AccessMode::Exclusive,
         command::AccessMode::WaitForExclusive => AccessMode::WaitForExclusive,
