@@ -98,7 +98,7 @@ impl Delivery {
         !self.ack_set.is_empty() && word >> (index % 64) & 1 == 0
     }
 
-    /// Returns the number of permits that the entry used: one for each unacknowledged message, and at least 1.
+    /// Returns the permits that the entry used: one for each unacknowledged message, and at least 1.
     pub fn permits(&self) -> u32 {
         if self.ack_set.is_empty() {
             Entry::parse_trusted(&self.entry).map_or(1, |entry| entry.metadata.messages())

@@ -138,8 +138,8 @@ fn oversize_message_is_refused_after_the_earlier_ones_are_stored() {
     let shell = Shell::with(Server::builder().limits(limits));
     let (code, _, error) =
         shell.run("produce t", &[&b"small\n"[..], &vec![b'x'; 300_000], b"\nlater\n"].concat());
-    let expected = "folio: message 2 is too large: the server accepts at most 100000 bytes, including metadata; \
-                    messages sent: 1, acknowledged: 1\n";
+    let expected = "folio: message 2 is too large: the server accepts at most 100000 bytes, including \
+                    metadata; messages sent: 1, acknowledged: 1\n";
     assert_eq!((code, error.as_str()), (1, expected));
     assert_eq!(shell.run("produce t -m end", b"").0, 0);
     assert_eq!(shell.consume("-n 2"), b"small\nend\n");

@@ -115,9 +115,7 @@ fn refusal(scenario: &Scenario) -> Option<&'static str> {
     } else if settings.consumers.watermarks.0 > 0 {
         Some("`consumers.highWatermark` must be 0 with a URL: the server limits its own write buffers")
     } else if settings.restarts.is_some() && !settings.consumers.is_durable {
-        Some(
-            "`consumers.durable` must be true with a URL and restarts: a restart could delete the subscription",
-        )
+        Some("`consumers.durable` must be true with a URL and restarts, which could end the subscription")
     } else {
         None
     }

@@ -76,9 +76,9 @@ fn batched_messages_have_their_own_metadata() {
     shell.publish(&[batch(0, &[keyed, compacted, null])]);
     let records = shell.consume_json("-n 2");
     let expected = json!({
-        "topic": "persistent://public/default/t", "id": records[1]["id"], "batch_index": 0, "producer": "other",
-        "publish_time_ms": 1_790_000_000_000_u64, "event_time_ms": 5, "redelivery_count": 0, "key_base64": "/w==",
-        "properties": {"colour": "red"}, "payload": "a",
+        "topic": "persistent://public/default/t", "id": records[1]["id"], "batch_index": 0,
+        "producer": "other", "publish_time_ms": 1_790_000_000_000_u64, "event_time_ms": 5,
+        "redelivery_count": 0, "key_base64": "/w==", "properties": {"colour": "red"}, "payload": "a",
     });
     assert_eq!(records[0], expected);
     assert_eq!((&records[1]["batch_index"], records[1].get("payload")), (&json!(2), Some(&json!(null))));

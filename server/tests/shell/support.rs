@@ -75,7 +75,7 @@ impl Shell {
     /// Returns the sorted names of the durable subscriptions of `t`.
     pub(crate) fn subscriptions(&self) -> Vec<String> {
         let topic = self.runtime.block_on(self.server.broker().existing_topic("t")).unwrap();
-        let mut names: Vec<_> = topic.subscriptions().into_iter().map(|info| info.name.to_string()).collect();
+        let mut names: Vec<_> = topic.subscriptions().into_iter().map(|info| info.name).collect();
         names.sort();
         names
     }

@@ -187,6 +187,7 @@ struct Reader<'a> {
 impl Reader<'_> {
     /// Prints and acknowledges messages until the count is reached or the command must stop.
     async fn read(&mut self) -> Result<(), Failure> {
+        let idle_timeout = self.options.idle_timeout.unwrap_or(Duration::MAX);
         loop {
             let room = self.options.count.map_or(u64::MAX, |count| count - self.printed);
             if room == 0 {
@@ -209,7 +210,7 @@ impl Reader<'_> {
                 biased;
                 received = receive(&mut self.partitions) => received?,
                 () = stopped(self.stop) => {}
-                () = sleep(self.options.idle_timeout.unwrap_or(Duration::MAX)) => return self.end_early("timed out"),
+                () = sleep(idle_timeout) => return self.end_early("timed out"),
             }
         }
     }

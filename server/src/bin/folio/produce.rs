@@ -83,7 +83,7 @@ impl Produce {
 
 /// Sends the lines of standard input, without their line feeds, as soon as they are complete.
 ///
-/// A line longer than `max_bytes` is cut off just above that length, so that it is refused without being read.
+/// A line longer than `max_bytes` is cut just above that length, so it is refused without being read.
 fn read_lines(max_bytes: usize, sender: &mpsc::Sender<io::Result<Vec<Vec<u8>>>>) {
     let mut reader = BufReader::with_capacity(READ_BYTES, io::stdin());
     let mut lines = Vec::new();

@@ -89,6 +89,6 @@ impl Chunks {
 
 fn skip(Joined { uuid, next_chunk, .. }: &Joined) {
     tell(format_args!(
-        "warning: skipped the chunked message {uuid:?} without acknowledging it: chunk {next_chunk} is missing"
+        "warning: left the chunked message {uuid:?} unacknowledged: chunk {next_chunk} is missing"
     ));
 }
