@@ -77,7 +77,9 @@ impl OpenConsumer {
         // A client drops messages with an old epoch, which only these types then deliver again.
         let is_ordered = matches!(self.source.kind, SubscriptionType::Exclusive | SubscriptionType::Failover);
         let consumer_epoch = self.epoch.filter(|_| is_ordered).map(|_| delivery.epoch);
-        output.reserve(frame_bytes(&delivery.messages));
+        output.reserve(
+            delivery.messages.iter().map(|entry| Output::copied_bytes(&entry.payload) + FRAME_OVERHEAD).sum(),
+        );
         for (index, entry) in delivery.messages.iter().enumerate() {
             let mut id = message_id(entry.position);
             id.partition = self.source.partition;

@@ -59,7 +59,12 @@ impl Output {
 
     /// Reserves capacity for `bytes` of commands and small payloads.
     pub(super) fn reserve(&mut self, bytes: usize) {
-        self.tail.reserve(bytes.min(MAX_IDLE_CAPACITY * 16));
+        self.tail.reserve(bytes);
+    }
+
+    /// Returns how many bytes of `payload` are copied when it is appended.
+    pub(super) fn copied_bytes(payload: &Bytes) -> usize {
+        if payload.len() <= MAX_COPIED_BYTES { payload.len() } else { 0 }
     }
 
     /// Moves the tail, except for its first `written` bytes, to `chunks`.
@@ -92,10 +97,11 @@ impl Output {
             self.chunks.pop_front();
         }
         if bytes < self.tail.len() {
-            return self.seal_tail(bytes);
+            self.seal_tail(bytes);
+        } else {
+            self.response_bytes = 0;
+            self.tail.clear();
         }
-        self.response_bytes = 0;
-        self.tail.clear();
         if self.tail.capacity() > MAX_IDLE_CAPACITY {
             self.tail = Vec::new();
         }

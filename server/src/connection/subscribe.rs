@@ -25,7 +25,7 @@ use crate::transient::Transient;
 
 const MAX_CONSUMER_NAME_BYTES: usize = 1_024;
 /// The maximum size of one read for a subscription, which bounds what a slow consumer's connection holds.
-const MAX_READ_BYTES: u64 = 512 << 10;
+const MAX_READ_BYTES: u64 = 128 << 10;
 
 /// The subscription that a consumer reads.
 pub(super) struct Source {
