@@ -25,8 +25,8 @@ fn message(name: &str, choices: Vec<Choice>) -> Vec<u8> {
     let mut unknown = Vec::new();
     for (field, number, bytes, text) in choices {
         let Some(field) = fields.get(field.index(fields.len() + 1)) else {
-            protox::prost::encoding::bytes::encode(1_000, &bytes, &mut unknown);
-            protox::prost::encoding::fixed64::encode(30, &number, &mut unknown);
+            prost::encoding::bytes::encode(1_000, &bytes, &mut unknown);
+            prost::encoding::fixed64::encode(30, &number, &mut unknown);
             continue;
         };
         let low = u32::try_from(number & u64::from(u32::MAX)).unwrap();
