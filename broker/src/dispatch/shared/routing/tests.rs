@@ -9,7 +9,7 @@ use folio_ledger::Position;
 use folio_wire::{Entry, Metadata};
 
 use super::*;
-use crate::options::PayloadFormat;
+use crate::options::{KeyShared, PayloadFormat};
 use crate::util::hash::murmur3_32;
 
 /// An xorshift64 random number generator.
@@ -310,7 +310,7 @@ fn consumers_take_turns_by_priority() {
 /// sequence ID. The hash is never 0.
 #[test]
 fn a_message_says_its_key() {
-    let sticky = crate::KeyShared { is_sticky: true, ..crate::KeyShared::default() };
+    let sticky = KeyShared { is_sticky: true, ..KeyShared::default() };
     let mut parser = RoutingParser::new(PayloadFormat::Entries, Some(sticky));
     let mut hash = |change: &dyn Fn(&mut Metadata<'static>)| {
         let mut metadata = Metadata::new("shop", 7, 0);
@@ -369,7 +369,7 @@ fn ring_assigns_keys_like_pulsar() {
     for (consumer, name) in (0..).zip(names) {
         selector.add_to_ring(consumer, name);
     }
-    let mut parser = RoutingParser::new(PayloadFormat::Raw, Some(crate::KeyShared::default()));
+    let mut parser = RoutingParser::new(PayloadFormat::Raw, Some(KeyShared::default()));
     let owner = |key| selector.owner(parser.parse(format!("key-{key}").as_bytes()).hash).unwrap();
     let initials: String = (0..64).map(owner).map(|owner| &names[usize::from(owner)][..1]).collect();
     assert_eq!(initials, "aaaagbbgbabgaggbaaagaabbgbaaaaaagaggagggbabbggbgbbgabagbggbbbgga");
