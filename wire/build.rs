@@ -4,7 +4,13 @@
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo::rerun-if-changed=proto/commands.proto");
     let descriptors = protox::compile(["commands.proto"], ["proto"])?;
-    prost_build::Config::new().type_attribute(".", "#[non_exhaustive]").compile_fds(descriptors)?;
+    let mut config = prost_build::Config::new();
+    config.type_attribute(".", "#[non_exhaustive]").skip_debug([".folio.Connect", ".folio.AuthData"]);
+    // prost omits these traits for messages that contain a list of messages.
+    for message in [".folio.Producer", ".folio.Schema"] {
+        config.message_attribute(message, "#[derive(Eq, Hash)]");
+    }
+    config.compile_fds(descriptors)?;
     Ok(())
 }
 

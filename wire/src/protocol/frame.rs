@@ -4,8 +4,8 @@ use std::borrow::Cow;
 
 use prost::Message as _;
 
-use super::command::{Empty, Envelope};
-use super::{Command, fast};
+use super::command::{Empty, Envelope, SchemaEnvelope};
+use super::{Command, SchemaRequest, fast};
 use crate::entry::{MAGIC, UNCOVERED, write_checksum};
 use crate::field::{Fields, Out};
 
@@ -97,6 +97,17 @@ impl<'a> Frame<'a> {
         fast::decode(self.command).map_or_else(|| self.decode_any(), Ok)
     }
 
+    /// Decodes all fields of a [`Command::GetSchema`] or [`Command::GetOrCreateSchema`].
+    ///
+    /// # Errors
+    /// Fails if the command is malformed, or is neither of these.
+    pub fn decode_schema_request(&self) -> Result<SchemaRequest, FrameError> {
+        let SchemaEnvelope { kind, schema_request } =
+            SchemaEnvelope::decode(self.command).map_err(|error| FrameError::Command(error.to_string()))?;
+        let request = schema_request.filter(|request| request.kind() == kind);
+        request.ok_or_else(|| FrameError::Command(format!("type {kind} is not a schema request")))
+    }
+
     fn decode_any(&self) -> Result<Command, FrameError> {
         let Envelope { kind, command } =
             Envelope::decode(self.command).map_err(|error| FrameError::Command(error.to_string()))?;
@@ -124,6 +135,36 @@ impl<'a> Frame<'a> {
     }
 }
 
+/// Appends the sizes and the envelope of a command of type `kind`, whose field `write_body` appends.
+fn write_frame(kind: i32, write_body: impl FnOnce(&mut Vec<u8>), payload_bytes: usize, out: &mut Vec<u8>) {
+    let start = out.len();
+    out.extend_from_slice(&[0; 2 * SIZE_BYTES]);
+    out.number(KIND, kind.cast_unsigned().into());
+    write_body(out);
+    let command_bytes = out.len() - start - 2 * SIZE_BYTES;
+    let sizes = [SIZE_BYTES + command_bytes + payload_bytes, command_bytes];
+    for (slot, size) in out[start..].chunks_exact_mut(SIZE_BYTES).zip(sizes) {
+        slot.copy_from_slice(&u32::try_from(size).expect("a frame is at most 4 GiB").to_be_bytes());
+    }
+}
+
+impl SchemaRequest {
+    /// Appends a frame to `out`.
+    ///
+    /// # Panics
+    /// Panics if the frame exceeds 4 GiB.
+    pub fn encode_frame(&self, out: &mut Vec<u8>) {
+        write_frame(self.kind(), |out| self.encode(out), 0, out);
+    }
+
+    const fn kind(&self) -> i32 {
+        match self {
+            Self::Get(_) => 34,
+            Self::GetOrCreate(_) => 39,
+        }
+    }
+}
+
 impl Command {
     /// Appends a frame to `out`, except for its payload: the caller must write `payload_bytes` more bytes.
     ///
@@ -137,15 +178,7 @@ impl Command {
     }
 
     fn encode_any(&self, payload_bytes: usize, out: &mut Vec<u8>) {
-        let start = out.len();
-        out.extend_from_slice(&[0; 2 * SIZE_BYTES]);
-        out.number(KIND, self.kind().cast_unsigned().into());
-        self.encode(out);
-        let command_bytes = out.len() - start - 2 * SIZE_BYTES;
-        let sizes = [SIZE_BYTES + command_bytes + payload_bytes, command_bytes];
-        for (slot, size) in out[start..].chunks_exact_mut(SIZE_BYTES).zip(sizes) {
-            slot.copy_from_slice(&u32::try_from(size).expect("a frame is at most 4 GiB").to_be_bytes());
-        }
+        write_frame(self.kind(), |out| self.encode(out), payload_bytes, out);
     }
 
     /// Returns the command's type number.
@@ -185,6 +218,8 @@ impl Command {
             Self::GetTopicsResponse(_) => 33,
             Self::GetSchema(_) => 34,
             Self::GetSchemaResponse(_) => 35,
+            Self::AuthChallenge(_) => 36,
+            Self::AuthResponse(_) => 37,
             Self::AckResponse(_) => 38,
             Self::GetOrCreateSchema(_) => 39,
             Self::GetOrCreateSchemaResponse(_) => 40,

@@ -23,6 +23,7 @@
 //! # Ok::<(), folio_wire::protocol::FrameError>(())
 //! ```
 
+mod credentials;
 mod fast;
 mod frame;
 
@@ -35,6 +36,7 @@ pub mod command {
 }
 
 pub use self::command::envelope::Command;
+pub use self::command::schema_envelope::SchemaRequest;
 pub use self::frame::{Frame, FrameError, with_checksum};
 
 /// The maximum message size that a Pulsar broker announces by default, in bytes.
