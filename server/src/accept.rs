@@ -11,8 +11,11 @@ use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::connection::Connection;
+use crate::Error;
+use crate::config::Listeners;
+use crate::connection::{Client, Connection, Mailbox};
 use crate::refusal::Refusal;
+use crate::security::tls::{self, ServerTls};
 use crate::service::Service;
 use crate::socket::{self, Buffers};
 
@@ -21,7 +24,39 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 const BACKLOG: u32 = 4_096;
 
-pub(crate) fn bind(address: SocketAddr) -> io::Result<TcpListener> {
+/// The open listeners of one protocol.
+pub(crate) struct Ports {
+    plain: Option<TcpListener>,
+    tls: Option<(TcpListener, Arc<ServerTls>)>,
+}
+
+impl Ports {
+    /// Opens the listeners, and replaces each of `addresses` with the one that was bound.
+    pub(crate) fn bind(addresses: &mut Listeners, tls: Option<Arc<ServerTls>>) -> Result<Self, Error> {
+        let open = |address: &mut SocketAddr| {
+            let bound = bind(*address).and_then(|listener| Ok((listener.local_addr()?, listener)));
+            let listener;
+            (*address, listener) = bound.map_err(|error| Error::Listen(*address, error))?;
+            Ok::<_, Error>(listener)
+        };
+        let plain = addresses.plain.as_mut().map(open).transpose()?;
+        Ok(Self { plain, tls: addresses.tls.as_mut().map(open).transpose()?.zip(tls) })
+    }
+
+    /// Returns the next connection, with the certificate if it needs a TLS handshake. Cancel safe.
+    pub(crate) async fn next(&self) -> (TcpStream, Option<Arc<ServerTls>>) {
+        tokio::select! {
+            Some(socket) = async { Some(next(self.plain.as_ref()?).await) } => (socket, None),
+            Some((socket, tls)) = async {
+                let (listener, tls) = self.tls.as_ref()?;
+                Some((next(listener).await, tls))
+            } => (socket, Some(Arc::clone(tls))),
+            else => std::future::pending().await,
+        }
+    }
+}
+
+fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
     // Allows a restart while old connections linger. On Windows, it would allow two servers on one port.
     socket.set_reuseaddr(cfg!(unix))?;
@@ -30,7 +65,7 @@ pub(crate) fn bind(address: SocketAddr) -> io::Result<TcpListener> {
 }
 
 /// Returns the next connection. Failures, such as a lack of file descriptors, are logged and retried.
-pub(crate) async fn next(listener: &TcpListener) -> TcpStream {
+async fn next(listener: &TcpListener) -> TcpStream {
     loop {
         match listener.accept().await {
             Ok((stream, _)) if stream.set_nodelay(true).is_ok() => {
@@ -48,15 +83,16 @@ pub(crate) async fn next(listener: &TcpListener) -> TcpStream {
     }
 }
 
-/// Serves the binary protocol on `listener` until `stop` completes. Consumers run on `consuming`.
+/// Serves the binary protocol on `ports` until `stop` completes. Consumers run on `consuming`.
 pub(crate) async fn serve(
-    listener: TcpListener,
+    ports: Ports,
     service: Arc<Service>,
     consuming: Handle,
     stop: impl Future<Output = ()>,
 ) {
     let buffers = Arc::new(Buffers::new(service.limits.max_buffered_bytes));
-    let (mut tasks, mut mailboxes) = (JoinSet::new(), HashMap::new());
+    let (mut tasks, mut mailboxes) = (JoinSet::new(), HashMap::<_, Arc<Mailbox>>::new());
+    let mut changes = service.catalog.changes();
     let (mut stop, mut is_full) = (std::pin::pin!(stop), false);
     loop {
         tokio::select! {
@@ -65,21 +101,30 @@ pub(crate) async fn serve(
             Some(ended) = tasks.join_next_with_id() => {
                 mailboxes.remove(&ended.map_or_else(|error| error.id(), |(id, ())| id));
             }
-            stream = next(&listener) => {
+            Ok(()) = changes.changed(), if service.settings.security.is_authorizing => {
+                mailboxes.values().for_each(|mailbox| mailbox.check_permissions());
+            }
+            (stream, tls) = ports.next() => {
                 let max = service.limits.max_connections;
                 let was_full = std::mem::replace(&mut is_full, tasks.len() >= max);
                 if is_full {
                     refuse(stream, max, !was_full);
-                } else if let Ok(address) = stream.local_addr() {
-                    let connection = Connection::new(Arc::clone(&service), address);
+                } else if let (Ok(address), Ok(server_address)) = (stream.peer_addr(), stream.local_addr()) {
+                    let client = Client::new(address, server_address, tls.is_some());
+                    let connection = Connection::new(Arc::clone(&service), client);
                     let mailbox = Arc::clone(connection.mailbox());
-                    let task = tasks.spawn(socket::serve(stream, connection, Arc::clone(&buffers), consuming.clone()));
+                    let (buffers, consuming) = (Arc::clone(&buffers), consuming.clone());
+                    let task = tasks.spawn(async move {
+                        if let Some(stream) = tls::accept(tls, stream).await {
+                            socket::serve(stream, connection, buffers, consuming).await;
+                        }
+                    });
                     mailboxes.insert(task.id(), mailbox);
                 }
             }
         }
     }
-    drop(listener);
+    drop(ports);
     for mailbox in mailboxes.values() {
         mailbox.drain();
     }

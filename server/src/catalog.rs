@@ -1,89 +1,180 @@
-//! The stored settings of partitioned topics and namespaces.
+//! The stored settings of clusters, tenants, namespaces, topics and the server.
 //!
-//! Each has a *record*: an empty managed ledger whose properties hold the settings. Its name starts with
-//! `folio://`, which no topic's does. All records are loaded when the server starts.
+//! Each has a *record*: an empty managed ledger with one property for each field, whose value is JSON. Its
+//! name starts with `folio://`, which no topic's does. All records are loaded when the server starts.
 
 use std::collections::BTreeMap;
 
-use folio_broker::TopicPolicies;
-use folio_broker::ledger::{LedgerFactory, LedgerOpenError, Properties, ask};
+use folio_broker::Broker;
+use folio_broker::ledger::{LedgerOpenError, Properties, ask};
 use folio_sync::Mutex;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use tokio::sync::watch;
 
 use crate::names::TopicName;
 use crate::refusal::Refusal;
 
-const TOPIC_PREFIX: &str = "folio://topic/";
-const NAMESPACE_PREFIX: &str = "folio://namespace/";
-const PARTITIONS: &str = "partitions";
-const DEDUPLICATION: &str = "deduplication";
+/// The field of a partitioned topic's record that holds the number of partitions.
+pub(crate) const PARTITIONS: &str = "partitions";
 
-/// The settings of a partitioned topic or of a namespace. The default is what no record means.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Record {
-    /// The number of partitions, or 0 for a namespace.
-    pub(crate) partitions: u32,
-    pub(crate) deduplication: Option<bool>,
+/// The maximum size of a record's fields, which leaves room within the metadata store's limit of 64 KiB.
+const MAX_RECORD_BYTES: usize = 48 << 10;
+
+/// What a record describes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Kind {
+    Cluster,
+    Tenant,
+    Namespace,
+    Topic,
+    Server,
 }
 
-impl Record {
-    fn decode(properties: &Properties) -> Self {
-        Self {
-            partitions: properties.get(PARTITIONS).and_then(|text| text.parse().ok()).unwrap_or(0),
-            deduplication: properties.get(DEDUPLICATION).and_then(|text| text.parse().ok()),
+impl Kind {
+    const ALL: [Self; 5] = [Self::Cluster, Self::Tenant, Self::Namespace, Self::Topic, Self::Server];
+
+    const fn prefix(self) -> &'static str {
+        match self {
+            Self::Cluster => "folio://cluster/",
+            Self::Tenant => "folio://tenant/",
+            Self::Namespace => "folio://namespace/",
+            Self::Topic => "folio://topic/",
+            Self::Server => "folio://server/",
         }
     }
-
-    fn encode(self) -> Properties {
-        let partitions = (self.partitions > 0).then(|| (PARTITIONS.to_owned(), self.partitions.to_string()));
-        let deduplication = self.deduplication.map(|is_on| (DEDUPLICATION.to_owned(), is_on.to_string()));
-        partitions.into_iter().chain(deduplication).collect()
-    }
 }
 
-/// The name of a record's ledger.
-pub(crate) struct Key(String);
+/// Identifies a record.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Key(Kind, String);
 
 impl Key {
-    pub(crate) fn topic(name: &TopicName) -> Self {
-        Self(format!("{TOPIC_PREFIX}{name}"))
+    pub(crate) fn new(kind: Kind, name: &str) -> Self {
+        Self(kind, name.to_owned())
+    }
+
+    pub(crate) fn tenant(tenant: &str) -> Self {
+        Self::new(Kind::Tenant, tenant)
     }
 
     pub(crate) fn namespace(namespace: &str) -> Self {
-        Self(format!("{NAMESPACE_PREFIX}{namespace}"))
+        Self::new(Kind::Namespace, namespace)
+    }
+
+    pub(crate) fn topic(name: &TopicName) -> Self {
+        Self(Kind::Topic, name.to_string())
+    }
+
+    fn ledger_name(&self) -> String {
+        format!("{}{}", self.0.prefix(), self.1)
+    }
+
+    fn from_ledger_name(name: &str) -> Option<Self> {
+        Kind::ALL.into_iter().find_map(|kind| Some(Self::new(kind, name.strip_prefix(kind.prefix())?)))
+    }
+}
+
+/// The fields of a record. A record without fields is not stored.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Record(BTreeMap<String, Value>);
+
+impl Record {
+    /// Returns the value of `field`, or `None` if it is missing or has another type.
+    pub(crate) fn get<T: DeserializeOwned>(&self, field: &str) -> Option<T> {
+        T::deserialize(self.0.get(field)?).ok()
+    }
+
+    /// Sets `field`, or removes it if `value` serializes as `null`, as `None` does.
+    pub(crate) fn set(&mut self, field: &str, value: impl Serialize) {
+        match serde_json::json!(value) {
+            Value::Null => self.0.remove(field),
+            value => self.0.insert(field.to_owned(), value),
+        };
+    }
+
+    fn decode(properties: Properties) -> Self {
+        let parse = |text: String| serde_json::from_str(&text).unwrap_or(Value::String(text));
+        Self(properties.into_iter().map(|(field, text)| (field, parse(text))).collect())
+    }
+
+    fn encode(&self) -> Properties {
+        self.0.iter().map(|(field, value)| (field.clone(), value.to_string())).collect()
     }
 }
 
 /// A copy of all records.
 #[derive(Default)]
-pub(crate) struct Catalog(Mutex<BTreeMap<String, Record>>);
+pub(crate) struct Catalog {
+    records: Mutex<BTreeMap<Key, Record>>,
+    /// Held while a record is being stored.
+    writing: tokio::sync::Mutex<()>,
+    changes: watch::Sender<()>,
+}
 
 impl Catalog {
-    pub(crate) async fn load(&self, factory: &LedgerFactory) -> Result<(), LedgerOpenError> {
-        let is_record = |name: &str| name.starts_with(TOPIC_PREFIX) || name.starts_with(NAMESPACE_PREFIX);
-        let records = factory.list().await?.into_iter().filter(|stored| is_record(&stored.name));
-        *self.0.lock() = records.map(|stored| (stored.name, Record::decode(&stored.properties))).collect();
+    pub(crate) async fn load(&self, broker: &Broker) -> Result<(), LedgerOpenError> {
+        let ledgers = broker.ledger_factory().list().await?.into_iter();
+        let records = ledgers.filter(|ledger| !ledger.properties.is_empty()).filter_map(|ledger| {
+            Some((Key::from_ledger_name(&ledger.name)?, Record::decode(ledger.properties)))
+        });
+        *self.records.lock() = records.collect();
         Ok(())
     }
 
-    pub(crate) fn get(&self, key: &Key) -> Record {
-        self.0.lock().get(&key.0).copied().unwrap_or_default()
+    /// Returns a receiver that is notified after each change of a record.
+    pub(crate) fn changes(&self) -> watch::Receiver<()> {
+        self.changes.subscribe()
     }
 
-    /// Stores `record`, and then applies it. The caller must not store two records at the same time.
-    pub(crate) async fn store(
+    /// Returns one field of a record.
+    pub(crate) fn get<T: DeserializeOwned>(&self, key: &Key, field: &str) -> Option<T> {
+        self.records.lock().get(key)?.get(field)
+    }
+
+    pub(crate) fn record(&self, key: &Key) -> Option<Record> {
+        self.records.lock().get(key).cloned()
+    }
+
+    /// Returns the sorted names of the records of `kind` that start with `prefix`.
+    pub(crate) fn names(&self, kind: Kind, prefix: &str) -> Vec<String> {
+        let records = self.records.lock();
+        let keys = records.range(Key::new(kind, prefix)..).map(|(key, _)| key);
+        keys.take_while(|key| key.0 == kind && key.1.starts_with(prefix)).map(|key| key.1.clone()).collect()
+    }
+
+    /// Stores the record that `change` makes of the current one, and then applies it.
+    ///
+    /// The future must not be dropped before it completes.
+    pub(crate) async fn update(
         &self,
-        factory: &LedgerFactory,
-        key: Key,
-        record: Record,
+        broker: &Broker,
+        key: &Key,
+        change: impl FnOnce(&mut Record),
     ) -> Result<(), Refusal> {
-        let ledger = factory.ledger(&key.0).await?;
-        let is_empty = record == Record::default();
-        let stored = ask(|done| ledger.set_properties(record.encode(), done)).await;
-        if stored.is_ok() && is_empty {
-            self.0.lock().remove(&key.0);
-        } else if stored.is_ok() {
-            self.0.lock().insert(key.0, record);
+        let _writing = self.writing.lock().await;
+        let previous = self.record(key).unwrap_or_default();
+        let mut record = previous.clone();
+        change(&mut record);
+        if record == previous {
+            return Ok(());
         }
+        let properties = record.encode();
+        if properties.iter().map(|(field, value)| field.len() + value.len()).sum::<usize>() > MAX_RECORD_BYTES
+        {
+            let message = format!("the settings of {} must be at most {MAX_RECORD_BYTES} bytes long", key.1);
+            return Err(Refusal::permanent(message));
+        }
+        let ledger = broker.ledger_factory().ledger(&key.ledger_name()).await?;
+        let is_empty = properties.is_empty();
+        let stored = ask(|done| ledger.set_properties(properties, done)).await;
+        if stored.is_ok() && is_empty {
+            self.records.lock().remove(key);
+        } else if stored.is_ok() {
+            self.records.lock().insert(key.clone(), record);
+        }
+        self.changes.send_replace(());
         // The properties decide, so a failure to delete or close the ledger does not undo the change.
         if !(stored.is_ok() && is_empty && ask(|done| ledger.delete(done)).await.is_ok()) {
             let _closed = ask(|done| ledger.close(done)).await;
@@ -91,26 +182,33 @@ impl Catalog {
         stored.map_err(Refusal::temporary)
     }
 
+    /// Stores one field of a record. See [`Record::set`].
+    pub(crate) async fn set(
+        &self,
+        broker: &Broker,
+        key: &Key,
+        field: &str,
+        value: impl Serialize,
+    ) -> Result<(), Refusal> {
+        self.update(broker, key, |record| record.set(field, value)).await
+    }
+
+    pub(crate) async fn remove(&self, broker: &Broker, key: &Key) -> Result<(), Refusal> {
+        self.update(broker, key, |record| record.0.clear()).await
+    }
+
     /// Returns the number of partitions of `name`, or 0 if it is not partitioned.
     pub(crate) fn partitions(&self, name: &TopicName) -> u32 {
-        self.get(&Key::topic(name)).partitions
+        self.get(&Key::topic(name), PARTITIONS).unwrap_or(0)
     }
 
     /// Returns the partitioned topics of `namespace`, each with its number of partitions.
     pub(crate) fn partitioned_topics(&self, namespace: &str) -> Vec<(TopicName, u32)> {
-        let records = self.0.lock();
-        let topics = records.iter().filter_map(|(key, record)| {
-            Some((TopicName::parse(key.strip_prefix(TOPIC_PREFIX)?).ok()?, record.partitions))
-        });
-        topics.filter(|(name, _)| name.namespace == namespace).collect()
-    }
-
-    /// Returns the policies that `name` inherits from its partitioned topic and its namespace.
-    pub(crate) fn inherited_policies(&self, name: &TopicName) -> TopicPolicies {
-        let of_parent = name.parent().and_then(|(parent, _)| self.get(&Key::topic(&parent)).deduplication);
-        let mut policies = TopicPolicies::new();
-        policies.deduplication = of_parent.or(self.get(&Key::namespace(&name.namespace)).deduplication);
-        policies
+        let prefixes = ["non-persistent", "persistent"].map(|domain| format!("{domain}://{namespace}/"));
+        let names = prefixes.iter().flat_map(|prefix| self.names(Kind::Topic, prefix));
+        let topics = names.filter_map(|name| TopicName::parse(&name).ok());
+        let counted = topics.map(|name| (self.partitions(&name), name));
+        counted.filter(|(count, _)| *count > 0).map(|(count, name)| (name, count)).collect()
     }
 }
 
@@ -120,14 +218,26 @@ mod tests {
 
     #[test]
     fn stored_form_is_stable() {
-        let name = TopicName::parse("orders").unwrap();
-        assert_eq!(Key::topic(&name).0, "folio://topic/persistent://public/default/orders");
-        assert_eq!(Key::namespace("shop/eu").0, "folio://namespace/shop/eu");
-        let record = Record { partitions: 3, deduplication: Some(false) };
+        for (key, name) in [
+            (
+                Key::topic(&TopicName::parse("orders").unwrap()),
+                "folio://topic/persistent://public/default/orders",
+            ),
+            (Key::namespace("shop/eu"), "folio://namespace/shop/eu"),
+            (Key::tenant("shop"), "folio://tenant/shop"),
+            (Key::new(Kind::Cluster, "eu"), "folio://cluster/eu"),
+            (Key::new(Kind::Server, "configuration"), "folio://server/configuration"),
+        ] {
+            assert_eq!(key.ledger_name(), name);
+            assert_eq!(Key::from_ledger_name(name), Some(key));
+        }
+        let mut record = Record::default();
+        record.set(PARTITIONS, 3);
+        record.set("deduplication", Some(false));
+        record.set("absent", None::<bool>);
         let pairs = [("partitions", "3"), ("deduplication", "false")];
         let properties = Properties::from(pairs.map(|(key, value)| (key.to_owned(), value.to_owned())));
         assert_eq!(record.encode(), properties);
-        assert_eq!(Record::decode(&properties), record);
-        assert_eq!(Record::decode(&Properties::new()), Record::default());
+        assert_eq!(Record::decode(properties), record);
     }
 }

@@ -15,15 +15,24 @@
 
 mod accept;
 mod admin;
+mod builder;
 mod catalog;
+mod config;
 mod connection;
 mod limits;
 mod names;
+mod policies;
 mod refusal;
+mod replication;
+mod schema;
+mod security;
 mod server;
 mod service;
 mod socket;
+mod stats;
 mod transient;
+mod transport;
 
+pub use self::builder::ServerBuilder;
 pub use self::limits::Limits;
-pub use self::server::{Error, Server, ServerBuilder};
+pub use self::server::{Error, Server};

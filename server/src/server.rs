@@ -1,19 +1,20 @@
 //! Starts and stops a server.
 
-use std::net::{Ipv4Addr, SocketAddr};
-use std::path::Path;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::{fmt, io, thread};
 
 use folio_broker::ledger::LedgerOpenError;
 use folio_broker::{Broker, BrokerBuilder};
-use tokio::net::TcpListener;
 use tokio::runtime::{Handle, Runtime};
 use tokio::sync::oneshot;
 
-use crate::limits::Limits;
+use crate::accept::{self, Ports};
+use crate::builder::ServerBuilder;
+use crate::config::{Listeners, Settings};
+use crate::security::Security;
 use crate::service::Service;
-use crate::{accept, admin};
+use crate::{admin, replication, stats};
 
 /// An error from starting or stopping a [`Server`].
 #[derive(Debug, thiserror::Error)]
@@ -22,12 +23,16 @@ pub enum Error {
     /// A listener could not be opened, for example because its port is in use.
     #[error("cannot listen on {0}: {1}")]
     Listen(SocketAddr, #[source] io::Error),
-    /// The address is reachable from other machines, which needs [`ServerBuilder::allow_unauthenticated`].
+    /// The address is reachable from other machines, which needs authentication or
+    /// [`ServerBuilder::allow_unauthenticated`].
     #[error("{0} is not a loopback address, and the server has no authentication")]
     Unauthenticated(SocketAddr),
-    /// One of the [`Limits`] is invalid.
+    /// One of the [`Limits`](crate::Limits) is invalid.
     #[error("invalid limit: {0}")]
     Limits(&'static str),
+    /// A setting is invalid, or names a key or certificate that cannot be used.
+    #[error("invalid configuration: {0}")]
+    Config(String),
     /// The store could not be opened or closed.
     #[error(transparent)]
     Broker(#[from] folio_broker::Error),
@@ -39,93 +44,21 @@ pub enum Error {
     Threads(#[source] io::Error),
 }
 
-/// Configures and starts a [`Server`].
-#[derive(Clone, Debug)]
-#[must_use = "a builder does nothing until `open` or `in_memory` is called"]
-pub struct ServerBuilder {
-    listen: SocketAddr,
-    http: SocketAddr,
-    limits: Limits,
-    allow_unauthenticated: bool,
-}
-
-impl ServerBuilder {
-    /// Sets the address of the binary protocol. Defaults to a free port on 127.0.0.1.
-    pub fn listen(self, listen: SocketAddr) -> Self {
-        Self { listen, ..self }
-    }
-
-    /// Sets the address of the admin routes. Defaults to a free port on 127.0.0.1.
-    pub fn http(self, http: SocketAddr) -> Self {
-        Self { http, ..self }
-    }
-
-    /// Sets the limits on messages, clients and buffers.
-    pub fn limits(self, limits: Limits) -> Self {
-        Self { limits, ..self }
-    }
-
-    /// Allows addresses other than loopback. Anyone who can reach them can read and delete all messages.
-    pub fn allow_unauthenticated(self, allow_unauthenticated: bool) -> Self {
-        Self { allow_unauthenticated, ..self }
-    }
-
-    /// Starts a server that syncs its messages to the directory `path`, which is created if necessary.
-    ///
-    /// Blocks while the store is recovered.
-    ///
-    /// # Errors
-    /// Fails if a setting is invalid, a port is in use, or the store cannot be [opened](BrokerBuilder::open).
-    pub fn open(self, path: impl AsRef<Path>) -> Result<Server, Error> {
-        self.start(|broker| broker.open(path))
-    }
-
-    /// Starts a server that stores everything in memory.
-    ///
-    /// # Errors
-    /// Fails if a setting is invalid or a port is in use.
-    pub fn in_memory(self) -> Result<Server, Error> {
-        self.start(BrokerBuilder::in_memory)
-    }
-
-    fn bind(&self, address: SocketAddr) -> Result<(TcpListener, SocketAddr), Error> {
-        if !self.allow_unauthenticated && !address.ip().to_canonical().is_loopback() {
+/// Fails if other machines could use the server without a token, and warns if they would send it unencrypted.
+fn check_exposure(settings: &Settings, security: &Security) -> Result<(), Error> {
+    let is_exposed = |address: &SocketAddr| !address.ip().to_canonical().is_loopback();
+    let plain = [settings.binary.plain, settings.http.plain].into_iter().flatten().find(is_exposed);
+    let tls = [settings.binary.tls, settings.http.tls].into_iter().flatten().find(is_exposed);
+    match (plain, plain.or(tls)) {
+        (_, Some(address)) if security.is_open() && !settings.allow_unauthenticated => {
             return Err(Error::Unauthenticated(address));
         }
-        let bound = accept::bind(address).and_then(|listener| Ok((listener.local_addr()?, listener)));
-        bound.map(|(address, listener)| (listener, address)).map_err(|error| Error::Listen(address, error))
+        (Some(address), _) if security.is_authenticating() => {
+            tracing::warn!(%address, "this port has no TLS, so tokens cross the network unencrypted");
+        }
+        _ => {}
     }
-
-    fn start(
-        self,
-        open: impl FnOnce(BrokerBuilder) -> Result<Broker, folio_broker::Error>,
-    ) -> Result<Server, Error> {
-        self.limits.validate().map_err(Error::Limits)?;
-        let (runtime, consuming) = (Threads::start("folio-net")?, Threads::start("folio-deliver")?);
-        let entered = runtime.handle.enter();
-        let ((listener, address), (http_listener, http_address)) =
-            (self.bind(self.listen)?, self.bind(self.http)?);
-        drop(entered);
-        let service = Service::start(self.limits, open)?;
-        let (broker, (stop, stopped)) = (service.broker.clone(), oneshot::channel::<()>());
-        let run = move || {
-            runtime.handle.spawn(admin::serve(http_listener, Arc::clone(&service)));
-            let stop = async { drop(stopped.await) };
-            runtime.handle.block_on(accept::serve(
-                listener,
-                Arc::clone(&service),
-                consuming.handle.clone(),
-                stop,
-            ));
-            // In this order, because the consuming connections use the other runtime's timers.
-            consuming.join();
-            runtime.join();
-            folio_broker::wait(service.close())
-        };
-        let thread =
-            thread::Builder::new().name("folio-accept".to_owned()).spawn(run).map_err(Error::Threads)?;
-        Ok(Server { address, http_address, broker, running: Some((stop, thread)) })
-    }
+    Ok(())
 }
 
 /// A tokio runtime that, unlike a plain one, may be dropped in an async context.
@@ -164,6 +97,8 @@ impl Drop for Threads {
 pub struct Server {
     address: SocketAddr,
     http_address: SocketAddr,
+    binary: Listeners,
+    http: Listeners,
     broker: Broker,
     running: Option<(oneshot::Sender<()>, AcceptThread)>,
 }
@@ -173,28 +108,77 @@ type AcceptThread = thread::JoinHandle<Result<(), folio_broker::Error>>;
 impl Server {
     /// Returns a builder for a server on free loopback ports.
     pub fn builder() -> ServerBuilder {
-        let any_port = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-        ServerBuilder {
-            listen: any_port,
-            http: any_port,
-            limits: Limits::default(),
-            allow_unauthenticated: false,
-        }
+        ServerBuilder::new()
     }
 
-    /// Returns the address of the binary protocol.
+    pub(crate) fn start(
+        mut settings: Settings,
+        open: impl FnOnce(BrokerBuilder) -> Result<Broker, folio_broker::Error>,
+    ) -> Result<Self, Error> {
+        settings.limits.validate().map_err(Error::Limits)?;
+        let has_tls_port = settings.binary.tls.or(settings.http.tls).is_some();
+        let security = Security::new(&settings.security, has_tls_port).map_err(Error::Config)?;
+        check_exposure(&settings, &security)?;
+        let (runtime, consuming) = (Threads::start("folio-net")?, Threads::start("folio-deliver")?);
+        let entered = runtime.handle.enter();
+        let ports = Ports::bind(&mut settings.binary, security.tls.clone())?;
+        let http_ports = Ports::bind(&mut settings.http, security.tls.clone())?;
+        drop(entered);
+        let (binary, http) = (settings.binary, settings.http);
+        let (Some(address), Some(http_address)) = (binary.plain.or(binary.tls), http.plain.or(http.tls))
+        else {
+            return Err(Error::Config("the binary protocol and the admin API each need a port".to_owned()));
+        };
+        let service = Service::start(settings, security, open)?;
+        let (broker, (stop, stopped)) = (service.broker.clone(), oneshot::channel::<()>());
+        let run = move || {
+            if let Some(tls) = service.security.tls.clone() {
+                runtime.handle.spawn(tls.refresh());
+            }
+            runtime.handle.spawn(admin::serve(http_ports, Arc::clone(&service)));
+            runtime.handle.spawn(stats::run(Arc::clone(&service)));
+            consuming.handle.spawn(replication::run(Arc::clone(&service)));
+            let stop = async { drop(stopped.await) };
+            runtime.handle.block_on(accept::serve(
+                ports,
+                Arc::clone(&service),
+                consuming.handle.clone(),
+                stop,
+            ));
+            // In this order, because the consuming connections use the other runtime's timers.
+            consuming.join();
+            runtime.join();
+            folio_broker::wait(service.close())
+        };
+        let thread =
+            thread::Builder::new().name("folio-accept".to_owned()).spawn(run).map_err(Error::Threads)?;
+        Ok(Self { address, http_address, binary, http, broker, running: Some((stop, thread)) })
+    }
+
+    /// Returns the address of the binary protocol. It is the one with TLS if there is no other.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Returns the address of the admin routes.
+    /// Returns the address of the admin API. It is the one with TLS if there is no other.
     pub fn http_address(&self) -> SocketAddr {
         self.http_address
     }
 
-    /// Returns the service URL for clients, such as `pulsar://127.0.0.1:6650`.
+    /// Returns the address of the binary protocol over TLS, if it has one.
+    pub fn tls_address(&self) -> Option<SocketAddr> {
+        self.binary.tls
+    }
+
+    /// Returns the address of the admin API over TLS, if it has one.
+    pub fn https_address(&self) -> Option<SocketAddr> {
+        self.http.tls
+    }
+
+    /// Returns the service URL of [`address`](Self::address), such as `pulsar://127.0.0.1:6650`.
     pub fn url(&self) -> String {
-        format!("pulsar://{}", self.address)
+        let scheme = if self.binary.plain.is_some() { "pulsar" } else { "pulsar+ssl" };
+        format!("{scheme}://{}", self.address)
     }
 
     /// Returns the broker of the persistent topics, for use within this process.

@@ -12,14 +12,16 @@ use folio_sync::Mutex;
 use folio_wire::protocol::command::ErrorCode;
 
 use crate::catalog::Catalog;
+use crate::config::{self, Settings};
 use crate::limits::{Limits, Total};
 use crate::names::TopicName;
 use crate::refusal::Refusal;
+use crate::replication::{self, Replication};
+use crate::security::Security;
+use crate::stats::Stats;
 use crate::transient::TransientSubscriptions;
+use crate::{policies, schema};
 
-/// How long, and how many bytes per topic, messages that no subscription needs stay readable.
-const RETENTION: (Duration, u64) = (Duration::from_secs(4 * 60 * 60), 1 << 30);
-const CACHE_BYTES: u64 = 64 << 20;
 /// The backlog at which a subscription of a non-persistent topic loses its oldest messages.
 const NON_PERSISTENT_BACKLOG_BYTES: u64 = 8 << 20;
 
@@ -31,7 +33,12 @@ pub(crate) struct Service {
     /// The partitioned topic that is being created or deleted, which clients must not open meanwhile.
     changing: Mutex<Option<TopicName>>,
     pub(crate) transient: TransientSubscriptions,
+    pub(crate) settings: Settings,
     pub(crate) limits: Limits,
+    pub(crate) security: Security,
+    pub(crate) schemas: schema::Registry,
+    pub(crate) stats: Stats,
+    pub(crate) replication: Replication,
     pub(crate) producers: Total,
     pub(crate) consumers: Total,
     /// Starts at the wall-clock time in microseconds, so that a restart does not repeat an ID.
@@ -46,8 +53,7 @@ impl Drop for Blocked<'_> {
     }
 }
 
-fn broker_options(limits: &Limits) -> BrokerOptions {
-    let mut options = BrokerOptions::default();
+fn broker_options(mut options: BrokerOptions, limits: &Limits) -> BrokerOptions {
     options.max_publish_bytes = Some(limits.max_buffered_bytes as u64);
     // The entry includes its metadata, so the frame limit is the one that applies.
     options.topic.max_message_bytes = limits.max_frame_bytes();
@@ -57,33 +63,48 @@ fn broker_options(limits: &Limits) -> BrokerOptions {
 impl Service {
     /// Starts the broker on the stores that `open` selects, and loads the catalogue.
     pub(crate) fn start(
-        limits: Limits,
+        settings: Settings,
+        security: Security,
         open: impl FnOnce(BrokerBuilder) -> Result<Broker, folio_broker::Error>,
     ) -> Result<Arc<Self>, crate::Error> {
-        let catalog = Arc::new(Catalog::default());
+        let (catalog, limits) = (Arc::new(Catalog::default()), settings.limits);
         let records = Arc::clone(&catalog);
         let inherit = move |stored: &str| {
-            TopicName::from_stored(stored).map(|name| records.inherited_policies(&name)).unwrap_or_default()
+            TopicName::from_stored(stored)
+                .map(|name| policies::inherited(&records, &name))
+                .unwrap_or_default()
         };
         let builder = Broker::builder()
-            .options(broker_options(&limits))
-            .cache(CacheOptions { budget: CACHE_BYTES, ..CacheOptions::default() })
-            .default_policies(TopicPolicies::new().retention(RETENTION.0, RETENTION.1))
+            .options(broker_options(settings.broker.clone(), &limits))
+            .cache(CacheOptions { budget: settings.cache_bytes, ..CacheOptions::default() })
+            .default_policies(settings.policies)
             .inherited_policies(inherit);
         let broker = open(builder)?;
-        folio_broker::wait(catalog.load(broker.ledger_factory())).map_err(crate::Error::Catalog)?;
+        folio_broker::wait(catalog.load(&broker)).map_err(crate::Error::Catalog)?;
         let now_us = UNIX_EPOCH.elapsed().map_or(0, |time| time.as_micros());
-        Ok(Arc::new(Self {
+        let service = Self {
             broker,
             non_persistent: Mutex::new(None),
             catalog,
             changing: Mutex::new(None),
             transient: TransientSubscriptions::default(),
+            settings,
             limits,
+            security,
+            schemas: schema::Registry::default(),
+            stats: Stats::default(),
+            replication: Replication::default(),
             producers: Total::default(),
             consumers: Total::default(),
             next_id: AtomicU64::new(now_us.try_into().unwrap_or(0)),
-        }))
+        };
+        config::restore(&service)?;
+        Ok(Arc::new(service))
+    }
+
+    /// Returns the broker of the non-persistent topics, if it has been started.
+    pub(crate) fn non_persistent_broker(&self) -> Option<Broker> {
+        self.non_persistent.lock().clone()
     }
 
     /// Returns a number that no other call returns.
@@ -101,7 +122,7 @@ impl Service {
         if let Some(broker) = &*slot {
             return Ok(broker.clone());
         }
-        let mut options = broker_options(&self.limits);
+        let mut options = broker_options(BrokerOptions::default(), &self.limits);
         options.topic.ledger.max_bytes_per_ledger = 1 << 20;
         options.topic.ledger.min_roll_age = Duration::ZERO;
         let quota = NON_PERSISTENT_BACKLOG_BYTES.max(2 * self.limits.max_frame_bytes() as u64);
@@ -150,20 +171,10 @@ impl Service {
             }?;
             // A policy may have changed while the topic was being opened.
             if !self.unload_if_outdated(name, &topic).await? {
+                replication::attach(self, name, &topic).await?;
                 return Ok(topic);
             }
         }
-    }
-
-    /// Unloads `topic` if its deduplication setting differs from its policies. Returns `true` if it did.
-    pub(crate) async fn unload_if_outdated(&self, name: &TopicName, topic: &Topic) -> Result<bool, Refusal> {
-        let wanted = topic.policies().deduplication.or(self.catalog.inherited_policies(name).deduplication);
-        let wanted = wanted.unwrap_or_else(|| self.broker.options().topic.deduplication.is_some());
-        let is_outdated = name.is_persistent && wanted != topic.options().deduplication.is_some();
-        if is_outdated {
-            self.broker.unload_topic(topic.name()).await?;
-        }
-        Ok(is_outdated)
     }
 
     /// Opens the topic or partition `name` if it is stored.
@@ -184,8 +195,7 @@ impl Service {
     /// Returns the topics and partitions of `namespace`. A non-persistent topic is listed while it is open.
     pub(crate) async fn topics(&self, namespace: &str) -> Result<BTreeSet<TopicName>, Refusal> {
         let mut stored = self.broker.topics().await?;
-        let non_persistent = self.non_persistent.lock().clone();
-        stored.extend(non_persistent.iter().flat_map(Broker::open_topics));
+        stored.extend(self.non_persistent_broker().iter().flat_map(Broker::open_topics));
         let names = stored.iter().filter_map(|stored| TopicName::from_stored(stored));
         let mut topics: BTreeSet<_> = names.filter(|name| name.namespace == namespace).collect();
         for (name, partitions) in self.catalog.partitioned_topics(namespace) {
@@ -196,8 +206,7 @@ impl Service {
 
     /// Persists all acknowledgements, and closes the stores.
     pub(crate) async fn close(&self) -> Result<(), folio_broker::Error> {
-        let non_persistent = self.non_persistent.lock().clone();
-        if let Some(broker) = non_persistent {
+        if let Some(broker) = self.non_persistent_broker() {
             let _nothing_to_persist = broker.close().await;
         }
         self.broker.close().await

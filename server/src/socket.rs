@@ -1,4 +1,4 @@
-//! Drives one [`Connection`] on a TCP socket.
+//! Drives one [`Connection`] on a socket.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -9,13 +9,13 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
-use tokio::net::TcpStream;
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, Sleep, sleep, timeout};
 
 use crate::connection::{Connection, SMALL_FRAME_BYTES, Violation};
 use crate::limits::{Share, Total};
+use crate::transport::Stream;
 
 /// The number of reads after which a connection yields to the others.
 const READS_PER_TURN: usize = 2;
@@ -69,10 +69,12 @@ enum End {
 }
 
 struct Driver {
-    stream: TcpStream,
+    stream: Stream,
     connection: Connection,
     buffers: Arc<Buffers>,
     keep_alive: Pin<Box<Sleep>>,
+    /// Set if the client's token expires.
+    token_timer: Option<Pin<Box<Sleep>>>,
     reservation: Reservation,
     /// The reservation of the previous frame, retained while the broker has no capacity for it.
     storing: Option<OwnedSemaphorePermit>,
@@ -88,17 +90,13 @@ struct Driver {
 ///
 /// Once it has a consumer, it moves to the runtime `consuming`. Otherwise it would get one turn for each turn
 /// of every producer's connection, and fall behind many producers.
-pub(crate) async fn serve(
-    stream: TcpStream,
-    connection: Connection,
-    buffers: Arc<Buffers>,
-    consuming: Handle,
-) {
+pub(crate) async fn serve(stream: Stream, connection: Connection, buffers: Arc<Buffers>, consuming: Handle) {
     let mut driver = Driver {
         stream,
         connection,
         buffers,
         keep_alive: Box::pin(sleep(STALL_TIMEOUT)),
+        token_timer: None,
         reservation: Reservation::None,
         storing: None,
         blocked: None,
@@ -113,9 +111,10 @@ pub(crate) async fn serve(
         return close(driver, reason).await;
     }
     let moved = consuming.spawn(async move {
-        // Registers the socket with this runtime. The timers stay with the other one.
-        let Ok(stream) = driver.stream.into_std().and_then(TcpStream::from_std) else { return };
-        let mut driver = Driver { stream, ..driver };
+        // The timers stay with the other runtime.
+        if let Err(error) = driver.stream.move_to_current_runtime() {
+            tracing::debug!(%error, "cannot move a consumer's socket to the delivery threads");
+        }
         let reason =
             poll_fn(|context| driver.poll(context).map_or_else(Poll::Ready, |()| Poll::Pending)).await;
         close(driver, reason).await;
@@ -124,17 +123,20 @@ pub(crate) async fn serve(
 }
 
 async fn close(mut driver: Driver, reason: End) {
-    let client = driver.stream.peer_addr().ok().map(tracing::field::display);
+    let client = driver.stream.socket().peer_addr().ok().map(tracing::field::display);
     match reason {
         End::Violation(_) | End::Stalled if driver.connection.is_established() => {
             tracing::warn!(client, %reason, "connection closed");
         }
         _ => tracing::debug!(client, %reason, "connection closed"),
     }
-    if matches!(reason, End::Drained) && driver.stream.shutdown().await.is_ok() {
+    if matches!(reason, End::Drained) {
         // Closing a socket with unread input resets it, which can discard the last receipts.
-        let _closed =
-            timeout(STALL_TIMEOUT, tokio::io::copy(&mut driver.stream, &mut tokio::io::sink())).await;
+        let linger = async {
+            driver.stream.shutdown().await?;
+            tokio::io::copy(&mut driver.stream, &mut tokio::io::sink()).await
+        };
+        let _closed = timeout(STALL_TIMEOUT, linger).await;
     }
 }
 
@@ -214,6 +216,7 @@ impl Driver {
         let output = self.connection.output();
         if output.len() == 0 {
             self.blocked = None;
+            let _flushed = Pin::new(&mut self.stream).poll_flush(context)?;
             return Ok(false);
         }
         let stream = Pin::new(&mut self.stream);
@@ -237,6 +240,13 @@ impl Driver {
     fn poll_timers(&mut self, context: &mut Context<'_>) -> Result<bool, End> {
         if let Some(duration) = self.connection.take_timer() {
             self.keep_alive.as_mut().reset(Instant::now() + duration);
+        }
+        if let Some(duration) = self.connection.take_token_timer() {
+            self.token_timer = Some(Box::pin(sleep(duration)));
+        }
+        if self.token_timer.take_if(|timer| timer.as_mut().poll(context).is_ready()).is_some() {
+            self.connection.on_token_timer()?;
+            return Ok(true);
         }
         if self.keep_alive.as_mut().poll(context).is_ready() {
             self.connection.on_timer(matches!(self.reservation, Reservation::Waiting(_)))?;

@@ -1,160 +1,85 @@
-//! The admin routes, with the paths, bodies and status codes of Pulsar's REST API.
+//! The admin API, with the paths, bodies and status codes of Pulsar's REST API.
 
-mod deduplication;
+mod brokers;
+mod clusters;
+mod failure;
+mod guard;
+mod messages;
+mod monitoring;
+mod namespaces;
 mod partitions;
+mod permissions;
+mod policies;
+mod request;
+mod routes;
+mod schemas;
+mod subscriptions;
+mod tenants;
+mod topics;
 
-use std::fmt::Display;
 use std::sync::Arc;
-use std::time::Duration;
 
-use axum::extract::Request;
-use axum::http::{StatusCode, header};
-use axum::middleware::{self, Next};
-use axum::response::{IntoResponse, Response};
-use axum::routing::get;
-use axum::{Json, Router};
-use folio_wire::protocol::command::ErrorCode;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
-use serde::de::DeserializeOwned;
-use tokio::net::TcpListener;
 use tokio::sync::{Mutex, Semaphore};
 
-use crate::accept;
-use crate::names::TopicName;
-use crate::refusal::Refusal;
+use self::failure::Failure;
+use self::guard::{MAX_HEAD_BYTES, READ_TIMEOUT};
+use self::request::{NAMESPACE, NamespacePath, TOPIC, TopicPath, parse_body};
+use self::routes::Routes;
+use crate::accept::Ports;
+use crate::connection::Client;
+use crate::security::{Access, tls};
 use crate::service::Service;
 
 /// The number of open HTTP connections at which new ones wait.
 const MAX_CONNECTIONS: usize = 128;
-const MAX_REQUEST_BYTES: usize = 64 << 10;
-/// How long a client may take to send a request's head, and again its body.
-const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The state of the routes.
+/// The state of the routes. Each request also has an `Extension<Arc<Client>>` and an `Extension<Principal>`.
 #[derive(Clone)]
 struct Admin {
     service: Arc<Service>,
-    /// Held while the catalogue is being changed.
+    /// Held by a request from its first check of what exists until its last change.
     changing: Arc<Mutex<()>>,
 }
 
-/// A failed request. Its body is `{"reason": ...}`.
-struct Failure(StatusCode, String);
-
-impl Failure {
-    fn new(status: StatusCode, reason: impl Display) -> Self {
-        Self(status, reason.to_string())
-    }
-
-    fn not_found(name: &TopicName) -> Self {
-        Self::new(StatusCode::NOT_FOUND, format!("{name} does not exist"))
-    }
+fn routes() -> Routes {
+    let mut routes = Routes::default();
+    brokers::add_routes(&mut routes);
+    clusters::add_routes(&mut routes);
+    messages::add_routes(&mut routes);
+    monitoring::add_routes(&mut routes);
+    namespaces::add_routes(&mut routes);
+    partitions::add_routes(&mut routes);
+    permissions::add_routes(&mut routes);
+    policies::add_routes(&mut routes);
+    schemas::add_routes(&mut routes);
+    subscriptions::add_routes(&mut routes);
+    tenants::add_routes(&mut routes);
+    topics::add_routes(&mut routes);
+    routes
 }
 
-impl From<Refusal> for Failure {
-    fn from(refusal: Refusal) -> Self {
-        let status = match refusal.code {
-            ErrorCode::InvalidTopicName => StatusCode::PRECONDITION_FAILED,
-            ErrorCode::TopicNotFound => StatusCode::NOT_FOUND,
-            ErrorCode::ServiceNotReady => StatusCode::SERVICE_UNAVAILABLE,
-            _ => StatusCode::INTERNAL_SERVER_ERROR,
-        };
-        Self(status, refusal.message)
-    }
-}
-
-impl From<folio_broker::Error> for Failure {
-    fn from(error: folio_broker::Error) -> Self {
-        Refusal::from(error).into()
-    }
-}
-
-impl IntoResponse for Failure {
-    fn into_response(self) -> Response {
-        (self.0, Json(serde_json::json!({ "reason": self.1 }))).into_response()
-    }
-}
-
-/// The segments of a path that name a topic.
-#[derive(serde::Deserialize)]
-struct TopicPath {
-    domain: String,
-    tenant: String,
-    namespace: String,
-    topic: String,
-}
-
-impl TopicPath {
-    fn name(&self) -> Result<TopicName, Failure> {
-        let Self { domain, tenant, namespace, topic } = self;
-        if !["persistent", "non-persistent"].contains(&domain.as_str())
-            || [tenant, namespace].iter().any(|part| part.contains('/'))
-        {
-            return Err(unknown_route());
-        }
-        Ok(TopicName::parse(&format!("{domain}://{tenant}/{namespace}/{topic}"))?)
-    }
-}
-
-fn unknown_route() -> Failure {
-    Failure::new(StatusCode::NOT_FOUND, "Folio does not have this admin route")
-}
-
-/// Parses a JSON body, which should be `expected`.
-fn parse_body<T: DeserializeOwned>(body: &[u8], expected: &str) -> Result<T, Failure> {
-    serde_json::from_slice(body).map_err(|error| {
-        Failure::new(StatusCode::BAD_REQUEST, format!("the body must be {expected}: {error}"))
-    })
-}
-
-/// Refuses requests that a web page could have made, and runs the others to completion.
-async fn guard(request: Request, next: Next) -> Result<Response, Failure> {
-    // Browsers send this header with every request that can change something.
-    if request.headers().contains_key(header::ORIGIN) {
-        return Err(Failure::new(StatusCode::FORBIDDEN, "requests from web pages are not allowed"));
-    }
-    let (head, body) = request.into_parts();
-    let body = tokio::time::timeout(READ_TIMEOUT, axum::body::to_bytes(body, MAX_REQUEST_BYTES)).await;
-    let body =
-        body.map_err(|_| Failure::new(StatusCode::REQUEST_TIMEOUT, "the body did not arrive in time"))?;
-    let too_large = format!("the body must be complete and at most {MAX_REQUEST_BYTES} bytes long");
-    let body = body.map_err(|_| Failure::new(StatusCode::PAYLOAD_TOO_LARGE, too_large))?;
-    // In its own task, so that a client that disconnects does not interrupt a change.
-    let response = tokio::spawn(next.run(Request::from_parts(head, body.into()))).await;
-    response.map_err(|error| Failure::new(StatusCode::INTERNAL_SERVER_ERROR, error))
-}
-
-fn router(admin: Admin) -> Router {
-    const TOPIC: &str = "/admin/v2/{domain}/{tenant}/{namespace}/{topic}";
-    let partitions =
-        get(partitions::get).put(partitions::create).post(partitions::grow).delete(partitions::delete);
-    let of_topic =
-        get(deduplication::of_topic).post(deduplication::set_on_topic).delete(deduplication::unset_on_topic);
-    let of_namespace = get(deduplication::of_namespace)
-        .post(deduplication::set_on_namespace)
-        .delete(deduplication::unset_on_namespace);
-    Router::new()
-        .route("/admin/v2/brokers/health", get(async || "ok"))
-        .route(&format!("{TOPIC}/partitions"), partitions)
-        .route(&format!("{TOPIC}/deduplicationEnabled"), of_topic)
-        .route("/admin/v2/namespaces/{tenant}/{namespace}/deduplication", of_namespace)
-        .fallback(async || unknown_route())
-        .layer(middleware::from_fn(guard))
-        .with_state(admin)
-}
-
-/// Serves the admin routes on `listener` until the runtime stops.
-pub(crate) async fn serve(listener: TcpListener, service: Arc<Service>) {
-    let router = router(Admin { service, changing: Arc::default() });
+/// Serves the admin API on `ports` until the runtime stops.
+pub(crate) async fn serve(ports: Ports, service: Arc<Service>) {
+    let router = routes().into_router(Admin { service, changing: Arc::default() });
     let slots = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     let mut http = hyper::server::conn::http1::Builder::new();
-    http.timer(TokioTimer::new()).header_read_timeout(READ_TIMEOUT).max_buf_size(MAX_REQUEST_BYTES);
+    http.timer(TokioTimer::new()).header_read_timeout(READ_TIMEOUT).max_buf_size(MAX_HEAD_BYTES);
     while let Ok(slot) = Arc::clone(&slots).acquire_owned().await {
-        let stream = TokioIo::new(accept::next(&listener).await);
-        let connection = http.serve_connection(stream, TowerToHyperService::new(router.clone()));
+        let (socket, tls) = ports.next().await;
+        let (Ok(address), Ok(server_address)) = (socket.peer_addr(), socket.local_addr()) else { continue };
+        let client = Arc::new(Client::new(address, server_address, tls.is_some()));
+        let (http, router) = (http.clone(), router.clone());
         tokio::spawn(async move {
-            if let Err(error) = connection.await {
+            let Some(stream) = tls::accept(tls, socket).await else { return };
+            let service = TowerToHyperService::new(router);
+            let service = hyper::service::service_fn(|mut request: hyper::Request<hyper::body::Incoming>| {
+                request.extensions_mut().insert(Arc::clone(&client));
+                guard::merge_slashes(request.uri_mut());
+                hyper::service::Service::call(&service, request)
+            });
+            if let Err(error) = http.serve_connection(TokioIo::new(stream), service).await {
                 tracing::debug!(%error, "HTTP connection closed");
             }
             drop(slot);

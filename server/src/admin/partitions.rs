@@ -10,8 +10,8 @@ use folio_broker::ledger::ask;
 use folio_broker::{SubscriptionOptions, SubscriptionType, Topic};
 use serde_json::{Value, json};
 
-use super::{Admin, Failure, TopicPath, parse_body};
-use crate::catalog::{Key, Record};
+use super::{Access, Admin, Failure, Routes, TOPIC, TopicPath, parse_body};
+use crate::catalog::{Key, PARTITIONS};
 use crate::names::{PARTITION_INFIX, TopicName};
 use crate::refusal::Refusal;
 
@@ -19,9 +19,18 @@ const MAX_PARTITIONS: u32 = 10_000;
 
 #[derive(Default, serde::Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub(super) struct Flags {
+struct Flags {
     check_allow_auto_creation: bool,
     force: bool,
+}
+
+pub(super) fn add_routes(routes: &mut Routes) {
+    routes
+        .at(&format!("{TOPIC}/partitions"))
+        .get(Access::Lookup, get)
+        .put(Access::NamespaceAdmin, create)
+        .post(Access::NamespaceAdmin, grow)
+        .delete(Access::NamespaceAdmin, delete);
 }
 
 /// Checks that `name` can have `count` partitions.
@@ -47,12 +56,12 @@ async fn stored_partitions(admin: &Admin, name: &TopicName, count: u32) -> Resul
     Ok(topics)
 }
 
-async fn store(admin: &Admin, name: &TopicName, record: Record) -> Result<StatusCode, Failure> {
-    admin.service.catalog.store(admin.service.broker.ledger_factory(), Key::topic(name), record).await?;
+async fn store(admin: &Admin, name: &TopicName, partitions: u32) -> Result<StatusCode, Failure> {
+    admin.service.catalog.set(&admin.service.broker, &Key::topic(name), PARTITIONS, partitions).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
-pub(super) async fn get(
+async fn get(
     State(admin): State<Admin>,
     Path(path): Path<TopicPath>,
     Query(flags): Query<Flags>,
@@ -63,7 +72,7 @@ pub(super) async fn get(
     Ok(Json(json!({ "partitions": partitions.ok_or_else(|| Failure::not_found(&name))?, "deleted": false })))
 }
 
-pub(super) async fn create(
+async fn create(
     State(admin): State<Admin>,
     Path(path): Path<TopicPath>,
     body: Bytes,
@@ -79,42 +88,42 @@ pub(super) async fn create(
     if admin.service.existing_partitions(&name).await?.is_some() {
         return Err(Failure::new(StatusCode::CONFLICT, format!("{name} already exists")));
     }
-    store(&admin, &name, Record { partitions, ..Record::default() }).await
+    store(&admin, &name, partitions).await
 }
 
-pub(super) async fn grow(
+async fn grow(
     State(admin): State<Admin>,
     Path(path): Path<TopicPath>,
     body: Bytes,
 ) -> Result<StatusCode, Failure> {
     let (name, count) = (path.name()?, parse_body::<i64>(&body, "a number")?);
     let _changing = admin.changing.lock().await;
-    let record = admin.service.catalog.get(&Key::topic(&name));
-    if record.partitions == 0 {
+    let current = admin.service.catalog.partitions(&name);
+    if current == 0 {
         return Err(not_partitioned(&name));
     }
-    if count < record.partitions.into() {
-        let reason = format!("{name} has {} partitions, and their number cannot decrease", record.partitions);
+    if count < current.into() {
+        let reason = format!("{name} has {current} partitions, and their number cannot decrease");
         return Err(Failure::new(StatusCode::UNPROCESSABLE_ENTITY, reason));
     }
     let partitions = validate(&name, count)?;
     if name.is_persistent {
         // The subscriptions must exist before a producer can find the new partitions.
-        let existing = stored_partitions(&admin, &name, record.partitions).await?;
+        let existing = stored_partitions(&admin, &name, current).await?;
         let subscriptions: BTreeSet<_> =
             existing.iter().flat_map(Topic::subscriptions).map(|info| info.name).collect();
         let options = SubscriptionOptions::new(SubscriptionType::Shared);
-        for index in (record.partitions..partitions).filter(|_| !subscriptions.is_empty()) {
+        for index in (current..partitions).filter(|_| !subscriptions.is_empty()) {
             let topic = admin.service.broker.create_topic(&name.partition(index).stored()).await?;
             for subscription in &subscriptions {
                 ask(|done| topic.subscribe(subscription, options, done)).await.map_err(Refusal::from)?;
             }
         }
     }
-    store(&admin, &name, Record { partitions, ..record }).await
+    store(&admin, &name, partitions).await
 }
 
-pub(super) async fn delete(
+async fn delete(
     State(admin): State<Admin>,
     Path(path): Path<TopicPath>,
     Query(flags): Query<Flags>,
@@ -136,5 +145,7 @@ pub(super) async fn delete(
     for partition in partitions {
         broker.force_delete_topic(partition.name()).await?;
     }
-    store(&admin, &name, Record::default()).await
+    crate::schema::delete_all(&admin.service, &name).await?;
+    admin.service.catalog.remove(&admin.service.broker, &Key::topic(&name)).await?;
+    Ok(StatusCode::NO_CONTENT)
 }

@@ -1,4 +1,4 @@
-//! Answers requests about topics: their broker, partitions, schemas and names.
+//! Answers requests about topics: their broker, partitions and names.
 
 use std::sync::Arc;
 
@@ -16,22 +16,19 @@ const MAX_LISTINGS: usize = 16;
 impl Connection {
     pub(super) fn lookup(&self, request: &command::Lookup) -> Command {
         let request_id = request.request_id;
-        Command::LookupResponse(match TopicName::parse(&request.topic) {
-            // The client may have come through a mapped port, so it must keep using its own address.
-            Ok(_) => message!(command::LookupResponse {
-                request_id,
-                outcome: Some(LookupOutcome::Connect.into()),
-                broker_url: Some(format!("pulsar://{}", self.address)),
-                authoritative: Some(true),
-                proxy_through_service_url: Some(true),
-            }),
-            Err(refusal) => message!(command::LookupResponse {
-                request_id,
-                outcome: Some(LookupOutcome::Failed.into()),
-                error: Some(refusal.code.into()),
-                message: Some(refusal.message),
-            }),
-        })
+        if let Err(refusal) = TopicName::parse(&request.topic) {
+            return failed_lookup(request_id, refusal);
+        }
+        let address = self.client.server_address;
+        // The client may have come through a mapped port, so it must keep using its own address.
+        Command::LookupResponse(message!(command::LookupResponse {
+            request_id,
+            outcome: Some(LookupOutcome::Connect.into()),
+            broker_url: Some(format!("pulsar://{address}")),
+            broker_url_tls: Some(format!("pulsar+ssl://{address}")),
+            authoritative: Some(true),
+            proxy_through_service_url: Some(true),
+        }))
     }
 
     pub(super) fn on_partitioned_metadata(&mut self, request: &command::PartitionedMetadata) {
@@ -46,19 +43,16 @@ impl Connection {
             service.existing_partitions(&name).await?.ok_or_else(missing)
         };
         self.respond_later(request_id, async move {
-            Ok(Command::PartitionedMetadataResponse(match partitions.await {
-                Ok(partitions) => message!(command::PartitionedMetadataResponse {
-                    request_id,
-                    failed: Some(false),
-                    partitions: Some(partitions),
-                }),
-                Err(refusal) => message!(command::PartitionedMetadataResponse {
-                    request_id,
-                    failed: Some(true),
-                    error: Some(refusal.code.into()),
-                    message: Some(refusal.message),
-                }),
-            }))
+            Ok(match partitions.await {
+                Ok(partitions) => {
+                    Command::PartitionedMetadataResponse(message!(command::PartitionedMetadataResponse {
+                        request_id,
+                        failed: Some(false),
+                        partitions: Some(partitions),
+                    }))
+                }
+                Err(refusal) => failed_metadata(request_id, refusal),
+            })
         });
     }
 
@@ -87,22 +81,20 @@ impl Connection {
     }
 }
 
-/// Returns the response for a topic without a schema. There is no schema registry, so no topic has one.
-pub(super) fn no_schema(request_id: u64) -> Command {
-    Command::GetSchemaResponse(message!(command::SchemaResponse {
+pub(super) fn failed_lookup(request_id: u64, refusal: Refusal) -> Command {
+    Command::LookupResponse(message!(command::LookupResponse {
         request_id,
-        error: Some(ErrorCode::TopicNotFound.into()),
-        message: Some("the topic has no schema: Folio has no schema registry".to_owned()),
+        outcome: Some(LookupOutcome::Failed.into()),
+        error: Some(refusal.code.into()),
+        message: Some(refusal.message),
     }))
 }
 
-/// Returns the response that lets a producer publish without a schema version.
-///
-/// Java clients fail if the version is absent. Go clients store an empty one in their messages, and then fail
-/// to look it up.
-pub(super) fn unversioned_schema(request_id: u64, is_go_client: bool) -> Command {
-    Command::GetOrCreateSchemaResponse(message!(command::GetOrCreateSchemaResponse {
+pub(super) fn failed_metadata(request_id: u64, refusal: Refusal) -> Command {
+    Command::PartitionedMetadataResponse(message!(command::PartitionedMetadataResponse {
         request_id,
-        schema_version: (!is_go_client).then(Vec::new),
+        failed: Some(true),
+        error: Some(refusal.code.into()),
+        message: Some(refusal.message),
     }))
 }

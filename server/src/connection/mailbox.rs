@@ -2,10 +2,11 @@
 
 use std::task::Waker;
 
-use folio_broker::{Message, Position, Producer};
+use folio_broker::{Message, Position};
 use folio_sync::Mutex;
 use folio_wire::protocol::Command;
 
+use super::producers::Created;
 use super::subscribe::Joinable;
 use crate::refusal::Refusal;
 
@@ -28,12 +29,14 @@ pub(super) enum Event {
     Consumer(Key, ConsumerEvent),
     /// Another client needs to know soon whether this one is still there.
     Probe,
+    /// A permission may have been revoked.
+    PermissionsChanged,
     /// The server is stopping.
     Drain,
 }
 
 pub(super) enum ProducerEvent {
-    Created(Result<Producer, Refusal>),
+    Created(Box<Result<Created, Refusal>>),
     /// The oldest `count` messages in flight were stored at consecutive positions.
     Stored {
         first: Position,
@@ -81,6 +84,11 @@ impl Mailbox {
     /// Asks the connection to finish its in-flight publishes and close.
     pub(crate) fn drain(&self) {
         self.post(Event::Drain);
+    }
+
+    /// Asks the connection to check that its client still has the permissions that it has used.
+    pub(crate) fn check_permissions(&self) {
+        self.post(Event::PermissionsChanged);
     }
 
     /// Queues `event`, or drops it if the connection is closed.

@@ -4,19 +4,22 @@
 //! [`Connection::handle_events`] when woken, and writes [`Connection::output`]. The broker's callbacks only
 //! post to the [`Mailbox`], so the connection's state needs no lock.
 
+mod authorize;
 mod consume;
+mod handshake;
 mod keep_alive;
 mod lookup;
 mod mailbox;
 mod output;
-mod position;
+pub(crate) mod position;
 mod producers;
 mod publish;
+mod schemas;
 mod subscribe;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::task::Waker;
@@ -25,8 +28,9 @@ use std::time::Duration;
 use folio_broker::ledger::detach;
 use folio_wire::message;
 use folio_wire::protocol::command::{self, ErrorCode};
-use folio_wire::protocol::{Command, Frame, FrameError, PROTOCOL_VERSION};
+use folio_wire::protocol::{Command, Frame, FrameError};
 
+use self::handshake::Credentials;
 use self::keep_alive::{KeepAlive, Verdict};
 use self::mailbox::{Event, HIGH_WATERMARK, Key};
 use self::output::Output;
@@ -34,6 +38,7 @@ use self::producers::ProducerSlot;
 use self::publish::PublishRun;
 use self::subscribe::ConsumerSlot;
 use crate::refusal::Refusal;
+use crate::security::Grant;
 use crate::service::Service;
 
 pub(crate) use self::mailbox::Mailbox;
@@ -62,6 +67,27 @@ pub(crate) enum Violation {
     UnknownProducer(u64),
     #[error("the client did not respond in time")]
     Silent,
+    #[error("the client's token has expired")]
+    Expired,
+}
+
+/// The other end of a connection.
+#[derive(Debug)]
+pub(crate) struct Client {
+    pub(crate) address: SocketAddr,
+    /// The address at which the client reached the server.
+    pub(crate) server_address: SocketAddr,
+    pub(crate) has_tls: bool,
+    /// The name and version of the client library.
+    pub(crate) version: String,
+    /// `None` if authentication is disabled.
+    pub(crate) role: Option<Arc<str>>,
+}
+
+impl Client {
+    pub(crate) fn new(address: SocketAddr, server_address: SocketAddr, has_tls: bool) -> Self {
+        Self { address, server_address, has_tls, version: String::new(), role: None }
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -74,10 +100,11 @@ enum Phase {
 pub(crate) struct Connection {
     service: Arc<Service>,
     mailbox: Arc<Mailbox>,
-    /// The address at which the client reached the server.
-    address: SocketAddr,
+    client: Arc<Client>,
     phase: Phase,
-    is_go_client: bool,
+    credentials: Credentials,
+    /// The permissions that producers and consumers were created with.
+    grants: BTreeSet<Grant>,
     /// The start of a frame whose end has not arrived.
     partial: Vec<u8>,
     output: Output,
@@ -102,14 +129,15 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    pub(crate) fn new(service: Arc<Service>, address: SocketAddr) -> Self {
+    pub(crate) fn new(service: Arc<Service>, client: Client) -> Self {
         Self {
             keep_alive: KeepAlive::new(service.limits.keep_alive),
             service,
             mailbox: Arc::default(),
-            address,
+            client: Arc::new(client),
             phase: Phase::Handshake,
-            is_go_client: false,
+            credentials: Credentials::default(),
+            grants: BTreeSet::new(),
             partial: Vec::new(),
             output: Output::default(),
             events: Vec::new(),
@@ -228,9 +256,17 @@ impl Connection {
             (Phase::Open, Ok(Command::Send(send))) => return self.on_send(&send, frame.payload, run),
             (Phase::Handshake, Ok(Command::Connect(connect))) => self.on_connect(&connect),
             (Phase::Handshake, Ok(_)) | (_, Ok(Command::Connect(_))) => return Err(Violation::Handshake),
+            (Phase::Open, Ok(Command::GetSchema(_) | Command::GetOrCreateSchema(_))) => {
+                let request = frame.decode_schema_request()?;
+                if self.is_schema_request_allowed(&request) {
+                    self.on_schema_request(request);
+                }
+            }
             (Phase::Open, Ok(command)) => {
                 self.publish(run);
-                self.handle_command(command);
+                if self.is_allowed(&command) {
+                    self.handle_command(command);
+                }
             }
             (Phase::Open, Err(error @ FrameError::Unsupported { request_id, .. })) => {
                 self.refuse(request_id.unwrap_or(NO_REQUEST), Refusal::permanent(error));
@@ -238,18 +274,6 @@ impl Connection {
             (_, Err(error)) => return Err(error.into()),
         }
         Ok(())
-    }
-
-    fn on_connect(&mut self, connect: &command::Connect) {
-        self.phase = Phase::Open;
-        self.is_go_client =
-            ["Pulsar-Go", "Pulsar Go"].iter().any(|name| connect.client_version.starts_with(name));
-        self.output.push(&Command::Connected(message!(command::Connected {
-            server_version: concat!("Folio ", env!("CARGO_PKG_VERSION")).to_owned(),
-            protocol_version: Some(connect.protocol_version().min(PROTOCOL_VERSION)),
-            max_message_size: self.service.limits.max_message_bytes.try_into().ok(),
-            features: Some(message!(command::Features { metadata_without_auto_creation: Some(true) })),
-        })));
     }
 
     fn handle_command(&mut self, command: Command) {
@@ -273,12 +297,9 @@ impl Connection {
             Command::GetLastMessageId(request) => return self.on_last_message_id(&request),
             Command::PartitionedMetadata(request) => return self.on_partitioned_metadata(&request),
             Command::GetTopics(request) => return self.on_get_topics(request),
+            Command::AuthResponse(response) => return self.on_auth_response(&response),
             Command::ConsumerStats(request) => self.consumer_stats(&request),
             Command::Lookup(request) => self.lookup(&request),
-            Command::GetSchema(request) => lookup::no_schema(request.request_id),
-            Command::GetOrCreateSchema(request) => {
-                lookup::unversioned_schema(request.request_id, self.is_go_client)
-            }
             Command::Ping(empty) => Command::Pong(empty),
             Command::NewTxn(request) => Command::NewTxnResponse(no_transactions(request)),
             Command::AddPartitionToTxn(request) => {
@@ -318,15 +339,19 @@ impl Connection {
                     self.output.push(&Command::Ping(command::Empty::default()));
                 }
                 Event::Probe => {}
-                Event::Drain => {
-                    self.phase = Phase::Draining;
-                    self.consumers.clear();
-                    self.close_all_producers();
-                }
+                Event::PermissionsChanged => self.on_permissions_changed(),
+                Event::Drain => self.drain(),
             }
         }
         self.events = events;
         has_events
+    }
+
+    /// Stops reading and delivering. The connection is closed after the responses that are still due.
+    fn drain(&mut self) {
+        self.phase = Phase::Draining;
+        self.consumers.clear();
+        self.close_all_producers();
     }
 
     fn next_key(&mut self, id: u64) -> Key {

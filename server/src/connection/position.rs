@@ -78,7 +78,7 @@ impl Connection {
 }
 
 /// Returns the ID of the last retained message, or -1:-1 if there is none.
-async fn last_message_id(topic: &Topic) -> Result<command::MessageId, Refusal> {
+pub(crate) async fn last_message_id(topic: &Topic) -> Result<command::MessageId, Refusal> {
     let last = topic.ledger().before(Position::LATEST);
     if last.entry < 0 {
         return Ok(message_id(Position::EARLIEST));

@@ -12,17 +12,26 @@ use folio_wire::protocol::command::{self, ErrorCode};
 
 use super::mailbox::{Event, Key, ProducerEvent};
 use super::publish::{Listener, Receipts, SharedListener};
-use super::{Connection, NO_REQUEST, NO_TRANSACTIONS, Phase};
+use super::{Client, Connection, NO_REQUEST, NO_TRANSACTIONS, Phase};
 use crate::limits::Share;
 use crate::names::TopicName;
 use crate::refusal::Refusal;
+use crate::schema;
 use crate::service::Service;
+use crate::stats::ProducerStats;
+
+/// A producer that the broker has admitted.
+pub(super) struct Created {
+    pub(super) producer: Producer,
+    pub(super) stats: ProducerStats,
+    schema_version: Vec<u8>,
+}
 
 pub(super) enum ProducerState {
     Creating {
         request_id: u64,
     },
-    Open(Producer),
+    Open(Created),
     /// Waiting for the messages in flight. Has the request ID if the client asked to close.
     Closing(Option<u64>),
 }
@@ -77,9 +86,10 @@ impl Connection {
             })));
         }
         let (service, mailbox) = (Arc::clone(&self.service), Arc::clone(&self.mailbox));
+        let client = Arc::clone(&self.client);
         detach(async move {
-            let created = create(&service, request, listener, counted).await;
-            mailbox.post(Event::Producer(key, ProducerEvent::Created(created)));
+            let created = create(&service, &client, request, listener, counted).await;
+            mailbox.post(Event::Producer(key, ProducerEvent::Created(Box::new(created))));
         });
     }
 
@@ -109,7 +119,7 @@ impl Connection {
     fn close_producer(&mut self, id: u64, request_id: Option<u64>) {
         let Some(slot) = self.producers.get_mut(&id) else { return };
         match std::mem::replace(&mut slot.state, ProducerState::Closing(request_id)) {
-            ProducerState::Open(producer) => {
+            ProducerState::Open(Created { producer, .. }) => {
                 self.paused_producers -= usize::from(std::mem::take(&mut slot.is_paused));
                 let listener = Arc::clone(&slot.listener);
                 producer.close(move || listener.post(ProducerEvent::Drained));
@@ -129,14 +139,16 @@ impl Connection {
             (ProducerEvent::Resumed, _) => {
                 self.paused_producers -= usize::from(std::mem::take(&mut slot.is_paused));
             }
-            (ProducerEvent::Created(Ok(producer)), &ProducerState::Creating { request_id }) => {
-                self.output.push(&ready(request_id, &producer, slot));
-                slot.state = ProducerState::Open(producer);
-            }
-            (ProducerEvent::Created(Err(refusal)), &ProducerState::Creating { request_id }) => {
-                self.producers.remove(&key.id);
-                self.refuse(request_id, refusal);
-            }
+            (ProducerEvent::Created(created), &ProducerState::Creating { request_id }) => match *created {
+                Ok(created) => {
+                    self.output.push(&ready(request_id, &created, slot));
+                    slot.state = ProducerState::Open(created);
+                }
+                Err(refusal) => {
+                    self.producers.remove(&key.id);
+                    self.refuse(request_id, refusal);
+                }
+            },
             // If this overtakes `Created`, the first publish reports it again.
             (ProducerEvent::Closed, _) => self.close_producer(key.id, None),
             (ProducerEvent::Drained, &ProducerState::Closing(request_id)) => {
@@ -158,12 +170,18 @@ impl Connection {
     }
 }
 
-fn ready(request_id: u64, producer: &Producer, slot: &ProducerSlot) -> Command {
+/// Returns the optional features that the server announces.
+pub(super) fn features() -> command::Features {
+    message!(command::Features { metadata_without_auto_creation: Some(true) })
+}
+
+fn ready(request_id: u64, created: &Created, slot: &ProducerSlot) -> Command {
+    let producer = &created.producer;
     Command::ProducerSuccess(message!(command::ProducerSuccess {
         request_id,
         producer_name: producer.name().to_owned(),
         last_sequence_id: Some(producer.last_sequence().map_or(-1, u64::cast_signed)),
-        schema_version: Some(Vec::new()),
+        schema_version: Some(created.schema_version.clone()),
         topic_epoch: slot.is_exclusive.then(|| producer.topic_epoch()),
         producer_ready: Some(true),
     }))
@@ -171,15 +189,17 @@ fn ready(request_id: u64, producer: &Producer, slot: &ProducerSlot) -> Command {
 
 async fn create(
     service: &Service,
+    client: &Arc<Client>,
     request: command::Producer,
     listener: Arc<Listener>,
     counted: Arc<Share>,
-) -> Result<Producer, Refusal> {
+) -> Result<Created, Refusal> {
     let topic_name = TopicName::parse(&request.topic)?;
     if request.txn_enabled() {
         return Err(Refusal::permanent(NO_TRANSACTIONS));
     }
     let topic = service.open(&topic_name, true).await?;
+    let schema_version = schema::admit_producer(service, &topic_name, request.schema.as_ref()).await?;
     if !request.initial_subscription().is_empty() && topic_name.is_persistent {
         let (name, options) =
             (request.initial_subscription(), SubscriptionOptions::new(SubscriptionType::Shared));
@@ -200,12 +220,15 @@ async fn create(
     let topic_epoch = request.topic_epoch.filter(|_| access != AccessMode::Shared);
     // The names that the in-memory broker generates would repeat after a restart.
     let generate = || (!topic_name.is_persistent).then(|| format!("folio-{}", service.unique_id()));
-    let name = request.producer_name.filter(|name| !name.is_empty()).or_else(generate);
+    let name = request.producer_name.clone().filter(|name| !name.is_empty()).or_else(generate);
     let options = ProducerOptions { name, access, epoch, topic_epoch };
-    ask(|done| topic.producer(options, SharedListener(listener), done)).await.map_err(|error| match error {
+    let admitted = ask(|done| topic.producer(options, SharedListener(listener), done)).await;
+    let producer = admitted.map_err(|error| match error {
         ProducerError::Busy if access == AccessMode::Exclusive => {
             Refusal::new(ErrorCode::ProducerFenced, error)
         }
         error => error.into(),
-    })
+    })?;
+    let stats = service.stats.add_producer(topic.name(), producer.name(), client, &request);
+    Ok(Created { producer, stats, schema_version })
 }

@@ -21,7 +21,7 @@ use folio_wire::{Entry, EntryError, message};
 use super::mailbox::{Event, Key, Mailbox, ProducerEvent};
 use super::output::Output;
 use super::position::message_id;
-use super::producers::ProducerState;
+use super::producers::{Created, ProducerState};
 use super::{Connection, NO_TRANSACTIONS, Violation};
 use crate::refusal::Refusal;
 
@@ -186,10 +186,14 @@ impl Connection {
             return;
         }
         let Some(slot) = self.producers.get_mut(&run.producer_id) else { return };
-        let ProducerState::Open(producer) = &mut slot.state else { return };
+        let ProducerState::Open(Created { producer, stats, .. }) = &mut slot.state else { return };
         // One allocation of the exact size, so that a cached entry does not keep a read buffer alive.
         let mut buffer = Vec::with_capacity(run.frames.iter().map(|(entry, ..)| entry.len()).sum());
         run.frames.iter().for_each(|(entry, ..)| buffer.extend_from_slice(entry));
+        stats.record(
+            run.messages.iter().map(|message| u64::from(message.messages)).sum(),
+            buffer.len() as u64,
+        );
         let mut buffer = Bytes::from(buffer);
         for (message, (entry, ..)) in run.messages.iter_mut().zip(&run.frames) {
             message.payload = buffer.split_to(entry.len());

@@ -20,6 +20,7 @@ use super::{Connection, NO_REQUEST, success};
 use crate::limits::Share;
 use crate::names::TopicName;
 use crate::refusal::Refusal;
+use crate::schema;
 use crate::service::Service;
 use crate::transient::Transient;
 
@@ -287,6 +288,7 @@ async fn open(service: &Service, request: command::Subscribe) -> Result<Joinable
         return Err(Refusal::permanent(format!("the subscription name must be 1 to {max} bytes long")));
     }
     let topic = service.open(&topic_name, request.force_topic_creation()).await?;
+    schema::admit_consumer(service, &topic_name, &topic, request.schema.as_ref()).await?;
     let transient = if !topic_name.is_persistent {
         let cursor = Some(service.unique_id().to_string());
         Some(service.transient.subscribe(&topic, name, (options, Position::LATEST), cursor).await?)

@@ -16,9 +16,11 @@ use folio_wire::protocol::{Command, command};
 
 use self::generate::Random;
 use self::peer::Peer;
-use crate::catalog::{Key, Record};
+use crate::catalog::{Key, PARTITIONS};
+use crate::config::Settings;
 use crate::limits::Limits;
 use crate::names::TopicName;
+use crate::security::Security;
 use crate::service::Service;
 
 /// The number of times that each kind of action or response has occurred.
@@ -31,17 +33,20 @@ impl Counts {
     }
 }
 
-/// Starts a service in which the topic `name` has `record`.
-fn service(limits: Limits, name: &str, record: Record) -> Arc<Service> {
-    let service = Service::start(limits, BrokerBuilder::in_memory).unwrap();
+/// Starts a service in which the topic `name` has `partitions`, and deduplication.
+fn service(limits: Limits, name: &str, partitions: u32) -> Arc<Service> {
+    let settings = Settings { limits, ..Settings::default() };
+    let security = Security::new(&settings.security, false).unwrap();
+    let service = Service::start(settings, security, BrokerBuilder::in_memory).unwrap();
     let key = Key::topic(&TopicName::parse(name).unwrap());
-    wait(service.catalog.store(service.broker.ledger_factory(), key, record)).unwrap();
+    wait(service.catalog.set(&service.broker, &key, PARTITIONS, partitions)).unwrap();
+    wait(service.catalog.set(&service.broker, &key, "deduplication", true)).unwrap();
     service
 }
 
 fn run(seed: u64, counts: &mut Counts) {
     let limits = Limits { max_producers: 5, max_consumers: 5, ..Limits::default() };
-    let service = service(limits, "parts", Record { partitions: 1, deduplication: Some(true) });
+    let service = service(limits, "parts", 1);
     let (mut random, mut peers) = (Random(seed), [Peer::new(&service), Peer::new(&service)]);
     for _ in 0..1_000 {
         let peer = &mut peers[random.below(2)];
@@ -99,7 +104,7 @@ fn random_input_gets_well_formed_and_ordered_responses() {
 #[test]
 fn one_read_of_requests_cannot_queue_unbounded_output() {
     let limits = Limits { max_buffered_bytes: 16 << 20, ..Limits::default() };
-    let service = service(limits, &"x".repeat(400), Record { partitions: 100, deduplication: None });
+    let service = service(limits, &"x".repeat(400), 100);
     let (mut peer, mut bytes) = (Peer::new(&service), Vec::new());
     peer.settle(&mut Counts::default());
     let list = Command::GetTopics(message!(command::GetTopics { namespace: "public/default".to_owned() }));

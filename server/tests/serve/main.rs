@@ -10,8 +10,15 @@ mod admin;
 #[cfg(unix)]
 mod binary;
 mod client;
+mod configuration;
 mod consume;
 mod lifecycle;
 mod limits;
+mod monitoring;
+mod policies;
 mod publish;
+mod replication;
 mod requests;
+mod schemas;
+mod security;
+mod topics;

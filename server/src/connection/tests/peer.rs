@@ -12,7 +12,7 @@ use folio_wire::{Entry, message};
 
 use super::Counts;
 use super::generate::Random;
-use crate::connection::{Connection, Violation};
+use crate::connection::{Client, Connection, Violation};
 use crate::service::Service;
 
 /// The `SEND`s with one producer ID.
@@ -44,10 +44,10 @@ pub(super) struct Peer {
 
 impl Peer {
     pub(super) fn new(service: &Arc<Service>) -> Self {
-        let mut input = Vec::new();
+        let (mut input, address) = (Vec::new(), (Ipv4Addr::LOCALHOST, 0).into());
         Command::Connect(command::Connect::default()).encode_frame(0, &mut input);
         Self {
-            connection: Connection::new(Arc::clone(service), (Ipv4Addr::LOCALHOST, 0).into()),
+            connection: Connection::new(Arc::clone(service), Client::new(address, address, false)),
             is_closed: false,
             is_mutated: false,
             input,

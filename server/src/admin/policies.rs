@@ -6,15 +6,29 @@ use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 
-use super::{Admin, Failure, TopicPath, parse_body};
-use crate::catalog::{Key, Record};
+use super::{Access, Admin, Failure, NAMESPACE, Routes, TOPIC, TopicPath, parse_body};
+use crate::catalog::Key;
 use crate::names::{TopicName, validate_namespace};
+use crate::policies::{self, DEDUPLICATION};
 
 #[derive(Default, serde::Deserialize)]
 #[serde(default)]
-pub(super) struct Flags {
+struct Flags {
     /// Whether to return the inherited setting if the topic has none.
     applied: bool,
+}
+
+pub(super) fn add_routes(routes: &mut Routes) {
+    routes
+        .at(&format!("{TOPIC}/deduplicationEnabled"))
+        .get(Access::NamespaceAdmin, of_topic)
+        .post(Access::NamespaceAdmin, set_on_topic)
+        .delete(Access::NamespaceAdmin, unset_on_topic);
+    routes
+        .at(&format!("{NAMESPACE}/deduplication"))
+        .get(Access::NamespaceAdmin, of_namespace)
+        .post(Access::NamespaceAdmin, set_on_namespace)
+        .delete(Access::NamespaceAdmin, unset_on_namespace);
 }
 
 /// Returns the policy as JSON, or an empty body if it is not set.
@@ -48,8 +62,7 @@ async fn store(
     policy: Option<bool>,
 ) -> Result<StatusCode, Failure> {
     let service = &admin.service;
-    let record = Record { deduplication: policy, ..service.catalog.get(&key) };
-    service.catalog.store(service.broker.ledger_factory(), key, record).await?;
+    service.catalog.set(&service.broker, &key, DEDUPLICATION, policy).await?;
     let open = service.broker.open_topics().into_iter().filter_map(|stored| TopicName::from_stored(&stored));
     for name in open.filter(|name| name.namespace == namespace) {
         if let Some(topic) = service.stored(&name).await? {
@@ -59,14 +72,14 @@ async fn store(
     Ok(StatusCode::NO_CONTENT)
 }
 
-pub(super) async fn of_namespace(
+async fn of_namespace(
     State(admin): State<Admin>,
     Path(path): Path<(String, String)>,
 ) -> Result<Response, Failure> {
-    Ok(respond(admin.service.catalog.get(&Key::namespace(&namespace(&path)?)).deduplication))
+    Ok(respond(admin.service.catalog.get(&Key::namespace(&namespace(&path)?), DEDUPLICATION)))
 }
 
-pub(super) async fn set_on_namespace(
+async fn set_on_namespace(
     State(admin): State<Admin>,
     Path(path): Path<(String, String)>,
     body: Bytes,
@@ -76,7 +89,7 @@ pub(super) async fn set_on_namespace(
     store(&admin, Key::namespace(&namespace), &namespace, Some(is_enabled)).await
 }
 
-pub(super) async fn unset_on_namespace(
+async fn unset_on_namespace(
     State(admin): State<Admin>,
     Path(path): Path<(String, String)>,
 ) -> Result<StatusCode, Failure> {
@@ -85,18 +98,18 @@ pub(super) async fn unset_on_namespace(
     store(&admin, Key::namespace(&namespace), &namespace, None).await
 }
 
-pub(super) async fn of_topic(
+async fn of_topic(
     State(admin): State<Admin>,
     Path(path): Path<TopicPath>,
     Query(flags): Query<Flags>,
 ) -> Result<Response, Failure> {
     let (service, (name, is_partitioned)) = (&admin.service, topic(&admin, &path).await?);
     let own = if is_partitioned {
-        service.catalog.get(&Key::topic(&name)).deduplication
+        service.catalog.get(&Key::topic(&name), DEDUPLICATION)
     } else {
         service.broker.policies(&name.stored()).await?.deduplication
     };
-    let inherited = service.catalog.inherited_policies(&name).deduplication.unwrap_or(false);
+    let inherited = policies::inherited(&service.catalog, &name).deduplication.unwrap_or(false);
     Ok(respond(own.or(flags.applied.then_some(inherited))))
 }
 
@@ -112,7 +125,7 @@ async fn change_topic(admin: &Admin, path: &TopicPath, policy: Option<bool>) -> 
     Ok(StatusCode::NO_CONTENT)
 }
 
-pub(super) async fn set_on_topic(
+async fn set_on_topic(
     State(admin): State<Admin>,
     Path(path): Path<TopicPath>,
     body: Bytes,
@@ -120,7 +133,7 @@ pub(super) async fn set_on_topic(
     change_topic(&admin, &path, parse_body(&body, "true, false or null")?).await
 }
 
-pub(super) async fn unset_on_topic(
+async fn unset_on_topic(
     State(admin): State<Admin>,
     Path(path): Path<TopicPath>,
 ) -> Result<StatusCode, Failure> {

@@ -1,0 +1,171 @@
+//! Checks the origin, the token, the permissions and the size of a request before its handler runs.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use axum::extract::{RawPathParams, Request, State};
+use axum::http::uri::Authority;
+use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use folio_wire::protocol::command::ErrorCode;
+
+use super::{Admin, Failure};
+use crate::refusal::Refusal;
+use crate::security::{Access, Principal};
+use crate::service::Service;
+
+pub(super) const MAX_HEAD_BYTES: usize = 64 << 10;
+const MAX_BODY_BYTES: usize = 64 << 10;
+const MAX_SCHEMA_BODY_BYTES: usize = 2 << 20;
+/// How long a client may take to send a request's head, and again its body.
+pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(10);
+/// The path of the status page, the only route for which a browser's password prompt supplies the token.
+pub(super) const STATUS_PAGE: &str = "/";
+
+/// Replaces doubled slashes in the path, which Go's admin client sends.
+pub(super) fn merge_slashes(uri: &mut Uri) {
+    if uri.path().contains("//") {
+        let segments: Vec<_> = uri.path().split('/').filter(|segment| !segment.is_empty()).collect();
+        if let Ok(merged) = format!("/{}?{}", segments.join("/"), uri.query().unwrap_or_default()).parse() {
+            *uri = merged;
+        }
+    }
+}
+
+/// Refuses the requests that a web page of another origin could have made.
+fn check_origin(service: &Service, headers: &HeaderMap) -> Result<(), Failure> {
+    // Browsers send this header with every request that can change something.
+    if headers.contains_key(header::ORIGIN) {
+        return Err(Failure::new(StatusCode::FORBIDDEN, "requests from web pages are not allowed"));
+    }
+    // A page can point its own host name at the loopback address, and then read the responses.
+    let text = |name| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let is_browser =
+        text(header::USER_AGENT).starts_with("Mozilla/") || headers.contains_key(header::ACCEPT_LANGUAGE);
+    let is_ours = |host: &str| {
+        host.eq_ignore_ascii_case("localhost")
+            || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
+            || service.settings.advertised_host.as_ref().is_some_and(|name| name.eq_ignore_ascii_case(host))
+    };
+    if is_browser
+        && !service.settings.allow_unauthenticated
+        && service.security.authenticate(None).is_ok()
+        && !text(header::HOST).parse::<Authority>().is_ok_and(|authority| is_ours(authority.host()))
+    {
+        let reason =
+            "a browser must address this server by `localhost`, an IP address or `advertisedAddress`";
+        return Err(Failure::new(StatusCode::FORBIDDEN, reason));
+    }
+    Ok(())
+}
+
+fn is_status_page(request: &Request) -> bool {
+    request.method() == Method::GET && request.uri().path() == STATUS_PAGE
+}
+
+fn authenticate(service: &Service, request: &Request) -> Result<Principal, Refusal> {
+    let security = &service.security;
+    let value = request.headers().get(header::AUTHORIZATION).filter(|_| security.is_authenticating());
+    let Some(value) = value else { return security.authenticate(None) };
+    let (scheme, credentials) = value.to_str().ok().and_then(|text| text.split_once(' ')).unwrap_or_default();
+    if scheme.eq_ignore_ascii_case("Bearer") {
+        security.authenticate(Some(credentials.as_bytes()))
+    } else if scheme.eq_ignore_ascii_case("Basic") && is_status_page(request) {
+        let user_and_password = STANDARD.decode(credentials).unwrap_or_default();
+        security.authenticate(user_and_password.rsplit(|byte| *byte == b':').next())
+    } else {
+        let message = "authentication failed: expected the header `Authorization: Bearer TOKEN`";
+        Err(Refusal::new(ErrorCode::Authentication, message))
+    }
+}
+
+fn authorize(
+    service: &Service,
+    access: Access,
+    scope: &str,
+    request: &Request,
+) -> Result<Principal, Refusal> {
+    if service.security.is_public(access) {
+        return Ok(Principal::default());
+    }
+    let principal = authenticate(service, request)?;
+    match service.security.authorize(&service.catalog, &principal, access, scope) {
+        Ok(_) => Ok(principal),
+        // A token may help, so ask for one.
+        Err(refusal) if principal.is_anonymous => {
+            Err(Refusal::new(ErrorCode::Authentication, refusal.message))
+        }
+        Err(refusal) => Err(refusal),
+    }
+}
+
+fn deny(refusal: Refusal, request: &Request) -> Response {
+    tracing::info!(method = %request.method(), path = request.uri().path(), error = refusal.message, "request denied");
+    let mut response = Failure::from(refusal).into_response();
+    if response.status() == StatusCode::UNAUTHORIZED {
+        let challenge = if is_status_page(request) { "Basic realm=\"Folio\"" } else { "Bearer" };
+        response.headers_mut().insert(header::WWW_AUTHENTICATE, HeaderValue::from_static(challenge));
+    }
+    response
+}
+
+/// Guards a route that needs `access`.
+pub(super) async fn guard(
+    State((admin, access)): State<(Admin, Access)>,
+    parameters: RawPathParams,
+    request: Request,
+    next: Next,
+) -> Result<Response, Failure> {
+    let parts = parameters.iter().filter(|(name, _)| ["tenant", "namespace"].contains(name));
+    let parts: Vec<_> = parts.map(|(_, value)| value).collect();
+    // An encoded slash would make the tenant that is checked differ from the one that the handler sees.
+    if parts.iter().any(|part| part.contains('/')) {
+        return Err(Failure::new(
+            StatusCode::PRECONDITION_FAILED,
+            "a tenant or namespace must not contain `/`",
+        ));
+    }
+    run(&admin.service, access, &parts.join("/"), request, next).await
+}
+
+/// Guards the response to an unknown route or method.
+pub(super) async fn guard_unknown(
+    State(admin): State<Admin>,
+    request: Request,
+    next: Next,
+) -> Result<Response, Failure> {
+    run(&admin.service, Access::Authenticated, "", request, next).await
+}
+
+async fn run(
+    service: &Service,
+    access: Access,
+    scope: &str,
+    request: Request,
+    next: Next,
+) -> Result<Response, Failure> {
+    check_origin(service, request.headers())?;
+    let authorized = authorize(service, access, scope, &request).map_err(|refusal| deny(refusal, &request));
+    let (mut head, body) = request.into_parts();
+    let is_schema = authorized.is_ok() && head.uri.path().starts_with("/admin/v2/schemas/");
+    let max = if is_schema { MAX_SCHEMA_BODY_BYTES } else { MAX_BODY_BYTES };
+    // Read even if the request is denied, because closing with unread input can discard the response.
+    let body = tokio::time::timeout(READ_TIMEOUT, axum::body::to_bytes(body, max)).await;
+    match authorized {
+        Ok(principal) => head.extensions.insert(principal),
+        Err(denied) => return Ok(denied),
+    };
+    let body =
+        body.map_err(|_| Failure::new(StatusCode::REQUEST_TIMEOUT, "the body did not arrive in time"))?;
+    let too_large = format!("the body must be complete and at most {max} bytes long");
+    let body = body.map_err(|_| Failure::new(StatusCode::PAYLOAD_TOO_LARGE, too_large))?;
+    // In its own task, so that a client that disconnects does not interrupt a change.
+    let response = tokio::spawn(next.run(Request::from_parts(head, body.into()))).await;
+    let mut response = response.map_err(|error| Failure::new(StatusCode::INTERNAL_SERVER_ERROR, error))?;
+    // Otherwise a browser could run a peeked message as a script or a page.
+    response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    Ok(response)
+}

@@ -1,0 +1,75 @@
+//! The table of routes. A route cannot be added without the access that it needs.
+
+use axum::Router;
+use axum::handler::Handler;
+use axum::http::{Method, StatusCode};
+use axum::middleware::from_fn_with_state;
+use axum::routing::{self, MethodRouter};
+
+use super::request::unknown_route;
+use super::{Admin, Failure, guard};
+use crate::security::Access;
+
+/// A route's access applies to the tenant and namespace in the parameters `{tenant}` and `{namespace}`.
+pub(super) struct Route {
+    pub(super) method: Method,
+    pub(super) path: String,
+    pub(super) access: Access,
+    handler: MethodRouter<Admin>,
+}
+
+#[derive(Default)]
+pub(super) struct Routes(pub(super) Vec<Route>);
+
+/// Adds the methods of one path.
+pub(super) struct Methods<'a> {
+    routes: &'a mut Routes,
+    path: &'a str,
+}
+
+impl Routes {
+    pub(super) fn at<'a>(&'a mut self, path: &'a str) -> Methods<'a> {
+        Methods { routes: self, path }
+    }
+
+    pub(super) fn into_router(self, admin: Admin) -> Router {
+        let add = |router: Router<Admin>, route: Route| {
+            tracing::trace!(method = %route.method, route.path, "route added");
+            let guard = from_fn_with_state((admin.clone(), route.access), guard::guard);
+            router.route(&route.path, route.handler.route_layer(guard))
+        };
+        let wrong_method = async || {
+            Failure::new(StatusCode::METHOD_NOT_ALLOWED, "this admin route does not have this method")
+        };
+        let guard = from_fn_with_state(admin.clone(), guard::guard_unknown);
+        let router = self.0.into_iter().fold(Router::new(), add);
+        router
+            .method_not_allowed_fallback(wrong_method.layer(guard.clone()))
+            .fallback((async || unknown_route()).layer(guard))
+            .with_state(admin)
+    }
+}
+
+impl Methods<'_> {
+    /// Adds a handler that must not change anything, because web pages can send GET requests.
+    pub(super) fn get<T: 'static>(self, access: Access, handler: impl Handler<T, Admin>) -> Self {
+        self.add(Method::GET, access, routing::get(handler))
+    }
+
+    pub(super) fn put<T: 'static>(self, access: Access, handler: impl Handler<T, Admin>) -> Self {
+        self.add(Method::PUT, access, routing::put(handler))
+    }
+
+    pub(super) fn post<T: 'static>(self, access: Access, handler: impl Handler<T, Admin>) -> Self {
+        self.add(Method::POST, access, routing::post(handler))
+    }
+
+    pub(super) fn delete<T: 'static>(self, access: Access, handler: impl Handler<T, Admin>) -> Self {
+        self.add(Method::DELETE, access, routing::delete(handler))
+    }
+
+    fn add(self, method: Method, access: Access, handler: MethodRouter<Admin>) -> Self {
+        self.routes.0.push(Route { method, path: self.path.to_owned(), access, handler });
+        self
+    }
+}

@@ -1,0 +1,135 @@
+//! Authenticates a connection, and asks for a new token when the current one expires.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use folio_wire::message;
+use folio_wire::protocol::command::{self, ErrorCode};
+use folio_wire::protocol::{Command, PROTOCOL_VERSION};
+
+use super::{Client, Connection, NO_REQUEST, Phase, Violation};
+use crate::refusal::Refusal;
+use crate::security::Principal;
+
+const SERVER_VERSION: &str = concat!("Folio ", env!("CARGO_PKG_VERSION"));
+const TOKEN_METHOD: &str = "token";
+/// The challenge to which clients respond with fresh credentials.
+const REFRESH: &[u8] = b"PulsarAuthRefresh";
+/// The time that a client has to replace an expired token.
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(5);
+/// The longest that the timer is set to, so that a change of the system clock is noticed.
+const MAX_WAIT: Duration = Duration::from_secs(60);
+/// The number of characters of a client's version that are retained.
+const MAX_VERSION_CHARS: usize = 200;
+
+/// What happens when the client's token expires.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum OnExpiry {
+    #[default]
+    Close,
+    Challenge,
+}
+
+#[derive(Default)]
+pub(super) struct Credentials {
+    pub(super) principal: Principal,
+    on_expiry: OnExpiry,
+    /// The duration to restart the token's timer with.
+    timer: Option<Duration>,
+}
+
+impl Credentials {
+    fn new(principal: Principal, on_expiry: OnExpiry) -> Self {
+        let mut credentials = Self { principal, on_expiry, timer: None };
+        credentials.restart_timer();
+        credentials
+    }
+
+    fn restart_timer(&mut self) {
+        self.timer = self.principal.time_left().map(|time| time.min(MAX_WAIT));
+    }
+
+    pub(super) fn is_expired(&self) -> bool {
+        self.principal.time_left() == Some(Duration::ZERO)
+    }
+}
+
+fn failed(cause: &str) -> Refusal {
+    Refusal::new(ErrorCode::Authentication, format!("authentication failed: {cause}"))
+}
+
+impl Connection {
+    pub(super) fn on_connect(&mut self, connect: &command::Connect) {
+        let principal = match self.authenticate(connect) {
+            Ok(principal) => principal,
+            Err(refusal) => return self.reject_client(refusal),
+        };
+        self.phase = Phase::Open;
+        let version = connect.client_version.chars().take(MAX_VERSION_CHARS).collect();
+        self.client = Arc::new(Client { version, role: principal.role.clone(), ..*self.client });
+        let can_refresh = connect.features.is_some_and(|features| features.auth_refresh());
+        let on_expiry = if can_refresh { OnExpiry::Challenge } else { OnExpiry::Close };
+        self.credentials = Credentials::new(principal, on_expiry);
+        self.output.push(&Command::Connected(message!(command::Connected {
+            server_version: SERVER_VERSION.to_owned(),
+            protocol_version: Some(connect.protocol_version().min(PROTOCOL_VERSION)),
+            max_message_size: self.service.limits.max_message_bytes.try_into().ok(),
+            features: Some(super::producers::features()),
+        })));
+    }
+
+    fn authenticate(&self, connect: &command::Connect) -> Result<Principal, Refusal> {
+        let security = &self.service.security;
+        match connect.auth_method() {
+            _ if !security.is_authenticating() => security.authenticate(None),
+            // The proxy's client would get the proxy's permissions.
+            _ if !connect.original_principal().is_empty() => Err(failed("Pulsar proxies are not supported")),
+            TOKEN_METHOD => security.authenticate(Some(connect.auth_data())),
+            "" | "none" => security.authenticate(None),
+            _ => Err(failed("the only supported method is `token`")),
+        }
+    }
+
+    /// Sends `refusal`, and closes the connection.
+    fn reject_client(&mut self, refusal: Refusal) {
+        tracing::info!(client = %self.client.address, error = refusal.message, "client rejected");
+        self.output.push(&refusal.into_command(NO_REQUEST));
+        self.drain();
+    }
+
+    pub(super) fn on_auth_response(&mut self, response: &command::AuthResponse) {
+        let token = response.response.as_ref().map(command::AuthData::data).unwrap_or_default();
+        match self.service.security.authenticate(Some(token)) {
+            Ok(principal) if principal.role == self.credentials.principal.role => {
+                self.credentials = Credentials::new(principal, OnExpiry::Challenge);
+            }
+            Ok(_) => self.reject_client(failed("the new token is for another role")),
+            Err(refusal) => self.reject_client(refusal),
+        }
+    }
+
+    /// Returns the duration after which [`on_token_timer`](Self::on_token_timer) must be called, if that has
+    /// changed.
+    pub(crate) fn take_token_timer(&mut self) -> Option<Duration> {
+        self.credentials.timer.take()
+    }
+
+    pub(crate) fn on_token_timer(&mut self) -> Result<(), Violation> {
+        if !self.credentials.is_expired() {
+            self.credentials.restart_timer();
+        } else if std::mem::take(&mut self.credentials.on_expiry) == OnExpiry::Challenge {
+            self.credentials.timer = Some(REFRESH_TIMEOUT);
+            self.output.push(&Command::AuthChallenge(message!(command::AuthChallenge {
+                server_version: Some(SERVER_VERSION.to_owned()),
+                challenge: Some(message!(command::AuthData {
+                    method: Some(TOKEN_METHOD.to_owned()),
+                    data: Some(REFRESH.to_vec()),
+                })),
+                protocol_version: Some(PROTOCOL_VERSION),
+            })));
+        } else {
+            return Err(Violation::Expired);
+        }
+        Ok(())
+    }
+}
