@@ -5,7 +5,7 @@ use std::path::Path;
 
 use folio_broker::BrokerBuilder;
 
-use crate::config::Settings;
+use crate::config::{self, Settings};
 use crate::limits::Limits;
 use crate::server::{Error, Server};
 
@@ -23,13 +23,13 @@ impl ServerBuilder {
 
     /// Sets the address of the binary protocol. Defaults to a free port on 127.0.0.1.
     pub fn listen(mut self, listen: SocketAddr) -> Self {
-        self.settings.binary.plain = Some(listen);
+        self.settings.binary.set_plain(listen);
         self
     }
 
     /// Sets the address of the admin routes. Defaults to a free port on 127.0.0.1.
     pub fn http(mut self, http: SocketAddr) -> Self {
-        self.settings.http.plain = Some(http);
+        self.settings.http.set_plain(http);
         self
     }
 
@@ -43,6 +43,15 @@ impl ServerBuilder {
     pub fn allow_unauthenticated(mut self, allow_unauthenticated: bool) -> Self {
         self.settings.allow_unauthenticated = allow_unauthenticated;
         self
+    }
+
+    /// Sets the setting that Pulsar's `broker.conf` calls `key`.
+    ///
+    /// # Errors
+    /// Returns [`Error::Config`] if Folio has no such setting, or `value` is invalid.
+    pub fn set(mut self, key: &str, value: &str) -> Result<Self, Error> {
+        config::set(&mut self.settings, key, value).map_err(Error::Config)?;
+        Ok(self)
     }
 
     /// Starts a server that syncs its messages to the directory `path`, which is created if necessary.

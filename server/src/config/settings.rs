@@ -1,6 +1,6 @@
 //! The typed settings that a server runs with.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use folio_broker::{BrokerOptions, TopicPolicies};
@@ -13,6 +13,22 @@ use crate::security::SecuritySettings;
 pub(crate) struct Listeners {
     pub(crate) plain: Option<SocketAddr>,
     pub(crate) tls: Option<SocketAddr>,
+    /// The host of both listeners, which is kept while they are disabled.
+    pub(super) host: IpAddr,
+}
+
+impl Listeners {
+    /// Moves both listeners to `host`.
+    pub(super) fn set_host(&mut self, host: IpAddr) {
+        self.host = host;
+        self.plain.iter_mut().chain(&mut self.tls).for_each(|address| address.set_ip(host));
+    }
+
+    /// Sets the address without TLS, and moves the listener with TLS to its host.
+    pub(crate) fn set_plain(&mut self, address: SocketAddr) {
+        self.set_host(address.ip());
+        self.plain = Some(address);
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -45,7 +61,8 @@ pub(crate) struct Settings {
 
 impl Default for Settings {
     fn default() -> Self {
-        let any_port = Listeners { plain: Some((Ipv4Addr::LOCALHOST, 0).into()), tls: None };
+        let host = IpAddr::from(Ipv4Addr::LOCALHOST);
+        let any_port = Listeners { plain: Some((host, 0).into()), tls: None, host };
         Self {
             binary: any_port,
             http: any_port,

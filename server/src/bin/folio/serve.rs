@@ -28,6 +28,9 @@ pub(crate) struct Serve {
     /// Allow addresses other than loopback. Anyone who can reach them can read and delete all messages.
     #[arg(long)]
     allow_unauthenticated: bool,
+    /// Change a setting. Can be repeated.
+    #[arg(long, value_name = "KEY=VALUE")]
+    set: Vec<String>,
     /// The lowest level to log to standard error: off, error, warn, info or debug.
     #[arg(long, value_name = "LEVEL", default_value = "warn")]
     log: LevelFilter,
@@ -84,7 +87,11 @@ impl Serve {
             // Clients must not take the descriptors that the store needs.
             limits.max_connections = limits.max_connections.min(files - RESERVED_FILES.min(files / 2));
         }
-        let builder = Server::builder().listen(self.listen).http(self.http).limits(limits);
+        let mut builder = Server::builder().listen(self.listen).http(self.http).limits(limits);
+        for pair in &self.set {
+            let (key, value) = pair.split_once('=').ok_or_else(|| Failure::begin("--set needs KEY=VALUE"))?;
+            builder = builder.set(key, value).map_err(Failure::begin)?;
+        }
         let server = builder.allow_unauthenticated(self.allow_unauthenticated).open(&self.data);
         let server = server.map_err(|error| match &error {
             Error::Unauthenticated(_) => {
