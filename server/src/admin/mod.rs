@@ -15,6 +15,8 @@ mod routes;
 mod schemas;
 mod subscriptions;
 mod tenants;
+#[cfg(test)]
+mod tests;
 mod topics;
 
 use std::sync::Arc;

@@ -12,6 +12,7 @@ use crate::security::Access;
 
 /// A route's access applies to the tenant and namespace in the parameters `{tenant}` and `{namespace}`.
 pub(super) struct Route {
+    #[cfg_attr(not(test), expect(dead_code, reason = "the tests send a request to every route"))]
     pub(super) method: Method,
     pub(super) path: String,
     pub(super) access: Access,
@@ -34,7 +35,6 @@ impl Routes {
 
     pub(super) fn into_router(self, admin: Admin) -> Router {
         let add = |router: Router<Admin>, route: Route| {
-            tracing::trace!(method = %route.method, route.path, "route added");
             let guard = from_fn_with_state((admin.clone(), route.access), guard::guard);
             router.route(&route.path, route.handler.route_layer(guard))
         };
