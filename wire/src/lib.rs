@@ -42,7 +42,7 @@ pub use entry::Entry;
 pub use error::EntryError;
 pub use metadata::Metadata;
 pub use properties::Properties;
-pub use replica::ReplicaBuffer;
+pub use replica::{ReplicaBuffer, with_schema_version};
 
 /// Runs the README example as a doctest.
 #[cfg(doctest)]

@@ -16,6 +16,7 @@ const UNCOMPRESSED_SIZE: u32 = 9;
 const MESSAGES_IN_BATCH: u32 = 11;
 const EVENT_TIME: u32 = 12;
 const ENCRYPTION_KEYS: u32 = 13;
+pub(crate) const SCHEMA_VERSION: u32 = 16;
 const PARTITION_KEY_IS_BASE64: u32 = 17;
 const ORDERING_KEY: u32 = 18;
 const DELIVER_AT: u32 = 19;
@@ -135,6 +136,11 @@ impl<'a> Metadata<'a> {
         };
         let parsed = Repeated { fields, number: REPLICATE_TO };
         given.iter().copied().chain(parsed.filter_map(|name| std::str::from_utf8(name).ok()))
+    }
+
+    /// Returns the version of the schema that the payload was written with, if the parsed metadata has one.
+    pub fn schema_version(&self) -> Option<&'a [u8]> {
+        Repeated { fields: self.read, number: SCHEMA_VERSION }.last()
     }
 
     /// Restricts geo-replication of the entry to `clusters`. An empty list allows all clusters.

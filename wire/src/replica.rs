@@ -1,9 +1,9 @@
 //! Copies encoded entries with the fields that replication adds.
 
-use crate::entry::{HEAD, UNCOVERED, head, split, write_checksum};
+use crate::entry::{Entry, HEAD, UNCOVERED, head, split, write_checksum};
 use crate::error::EntryError;
-use crate::field::Out as _;
-use crate::metadata::{PROPERTIES, REPLICATED_FROM};
+use crate::field::{Fields, Out as _};
+use crate::metadata::{PROPERTIES, REPLICATED_FROM, SCHEMA_VERSION};
 use crate::properties;
 
 /// Collects copies of encoded entries in one buffer, with `replicated_from` set and properties added.
@@ -77,4 +77,35 @@ impl ReplicaBuffer {
         }
         self.bytes
     }
+}
+
+/// Returns a copy of the encoded `entry` with its schema version replaced, or removed if `version` is `None`.
+///
+/// ```
+/// use folio_wire::{Entry, Metadata, with_schema_version};
+///
+/// let original = Entry::new(Metadata::new("orders-1", 7, 0), b"hello").encode()?;
+/// let copy = with_schema_version(&original, Some(&[0, 3]))?;
+/// assert_eq!(Entry::parse(&copy)?.metadata.schema_version(), Some(&[0, 3][..]));
+/// assert_eq!(with_schema_version(&copy, None)?, original);
+/// # Ok::<(), folio_wire::EntryError>(())
+/// ```
+///
+/// # Errors
+///
+/// Returns an error if the entry is malformed or does not match its checksum, or if the metadata would exceed
+/// `u32::MAX` bytes.
+pub fn with_schema_version(entry: &[u8], version: Option<&[u8]>) -> Result<Vec<u8>, EntryError> {
+    Entry::parse(entry)?;
+    let (metadata, payload) = split(head(entry)?.1)?;
+    let mut out = Vec::with_capacity(entry.len() + version.map_or(0, |version| version.len() + 3));
+    out.put(&entry[..HEAD]);
+    out.others(Fields(metadata), |field| field == SCHEMA_VERSION);
+    out.bytes_if(SCHEMA_VERSION, version);
+    let bytes = out.len() - HEAD;
+    let size = u32::try_from(bytes).map_err(|_| EntryError::TooLarge { bytes })?;
+    out[UNCOVERED..HEAD].copy_from_slice(&size.to_be_bytes());
+    out.put(payload);
+    write_checksum(&mut out);
+    Ok(out)
 }
