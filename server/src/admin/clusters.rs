@@ -1,5 +1,227 @@
 //! The routes for clusters, and the replication of namespaces.
 
-use super::Routes;
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::sync::Arc;
 
-pub(super) fn add_routes(_routes: &mut Routes) {} // SKELETON
+use axum::body::Bytes;
+use axum::extract::{Path, State};
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use axum::{Extension, Json};
+
+use super::{Access, Admin, Failure, NAMESPACE, NamespacePath, Routes, parse_body};
+use crate::catalog::{Key, Kind};
+use crate::connection::Client;
+use crate::replication::{self, CLUSTER_DATA, Cluster, DispatchRate, RATE};
+use crate::security::read_token;
+use crate::service::Service;
+
+pub(super) fn add_routes(routes: &mut Routes) {
+    routes.at("/admin/v2/clusters").get(Access::Authenticated, list);
+    routes
+        .at("/admin/v2/clusters/{cluster}")
+        .get(Access::Superuser, get)
+        .put(Access::Superuser, create)
+        .post(Access::Superuser, update)
+        .delete(Access::Superuser, delete);
+    // Setting the clusters makes the server publish to them with its own token.
+    routes
+        .at(&format!("{NAMESPACE}/replication"))
+        .get(Access::NamespaceAdmin, get_replication)
+        .post(Access::TenantAdmin, set_replication);
+    routes
+        .at(&format!("{NAMESPACE}/replicatorDispatchRate"))
+        .get(Access::NamespaceAdmin, get_rate)
+        .post(Access::NamespaceAdmin, set_rate)
+        .delete(Access::NamespaceAdmin, remove_rate);
+}
+
+fn precondition(reason: impl std::fmt::Display) -> Failure {
+    Failure::new(StatusCode::PRECONDITION_FAILED, reason)
+}
+
+/// Returns the record of `name`, which must not be the local cluster.
+fn stored(service: &Service, name: &str) -> Result<Cluster, Failure> {
+    if name == service.settings.cluster {
+        return Err(precondition("the local cluster is defined by the server's configuration"));
+    }
+    let missing = || Failure::new(StatusCode::NOT_FOUND, format!("the cluster {name:?} does not exist"));
+    Cluster::stored(&service.catalog, name).ok_or_else(missing)
+}
+
+/// Returns a namespace that replicates to the cluster `name`.
+fn user_of(service: &Service, name: &str) -> Option<String> {
+    let mut namespaces = service.catalog.names(Kind::Namespace, "").into_iter();
+    namespaces.find(|namespace| replication::clusters_of(service, namespace).iter().any(|used| used == name))
+}
+
+fn parse_cluster(service: &Service, body: &[u8]) -> Result<Cluster, Failure> {
+    let invalid = |reason| Failure::new(StatusCode::BAD_REQUEST, reason);
+    let cluster = Cluster::from_fields(parse_body(body, "the cluster's data")?).map_err(invalid)?;
+    if let Some(token) = cluster.token() {
+        if token.0.starts_with("file:") && service.security.is_open() {
+            // Anyone could make the server send one of its files to an address of their choice.
+            let reason = "`authenticationParameters` may name a file only if this server has authorization \
+                          enabled; pass the token, or set `brokerClientAuthenticationParameters`";
+            return Err(invalid(reason.to_owned()));
+        }
+        read_token(&token)
+            .map_err(|cause| invalid(format!("invalid `authenticationParameters`: {cause}")))?;
+    }
+    Ok(cluster)
+}
+
+async fn store(service: &Service, name: &str, cluster: Option<Cluster>) -> Result<(), Failure> {
+    service.catalog.set(&service.broker, &Cluster::key(name), CLUSTER_DATA, cluster).await?;
+    replication::register(service, name);
+    Ok(())
+}
+
+async fn list(State(Admin { service, .. }): State<Admin>) -> Json<BTreeSet<String>> {
+    let others = service.catalog.names(Kind::Cluster, "").into_iter();
+    Json(others.chain([service.settings.cluster.clone()]).collect())
+}
+
+async fn get(
+    State(Admin { service, .. }): State<Admin>,
+    Extension(client): Extension<Arc<Client>>,
+    Path(name): Path<String>,
+) -> Result<Json<Cluster>, Failure> {
+    let settings = &service.settings;
+    if name != settings.cluster {
+        return stored(&service, &name).map(Json);
+    }
+    let url = |scheme: &str, listener: Option<SocketAddr>| {
+        let port = listener?.port();
+        Some(match &settings.advertised_host {
+            Some(host) => format!("{scheme}://{host}:{port}"),
+            None => format!("{scheme}://{}", SocketAddr::new(client.server_address.ip(), port)),
+        })
+    };
+    Ok(Json(Cluster {
+        service_url: url("http", settings.http.plain),
+        service_url_tls: url("https", settings.http.tls),
+        broker_service_url: url("pulsar", settings.binary.plain),
+        broker_service_url_tls: url("pulsar+ssl", settings.binary.tls),
+        ..Cluster::default()
+    }))
+}
+
+async fn create(State(admin): State<Admin>, Path(name): Path<String>, body: Bytes) -> Result<(), Failure> {
+    replication::validate_cluster_name(&name).map_err(precondition)?;
+    let cluster = parse_cluster(&admin.service, &body)?;
+    let _changing = admin.changing.lock().await;
+    if replication::cluster_exists(&admin.service, &name) {
+        return Err(Failure::new(StatusCode::CONFLICT, format!("the cluster {name:?} already exists")));
+    }
+    store(&admin.service, &name, Some(cluster)).await
+}
+
+async fn update(State(admin): State<Admin>, Path(name): Path<String>, body: Bytes) -> Result<(), Failure> {
+    let cluster = parse_cluster(&admin.service, &body)?;
+    let _changing = admin.changing.lock().await;
+    stored(&admin.service, &name)?;
+    if let (Err(cause), Some(namespace)) = (cluster.address(), user_of(&admin.service, &name)) {
+        return Err(precondition(format!("{namespace} replicates to the cluster {name:?}, and {cause}")));
+    }
+    store(&admin.service, &name, Some(cluster)).await
+}
+
+async fn delete(State(admin): State<Admin>, Path(name): Path<String>) -> Result<StatusCode, Failure> {
+    let _changing = admin.changing.lock().await;
+    stored(&admin.service, &name)?;
+    if let Some(namespace) = user_of(&admin.service, &name) {
+        return Err(precondition(format!("{namespace} replicates to the cluster {name:?}")));
+    }
+    store(&admin.service, &name, None).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+async fn existing(_admin: &Admin, path: &NamespacePath) -> Result<String, Failure> {
+    path.name()
+}
+
+async fn get_replication(
+    State(admin): State<Admin>,
+    Path(path): Path<NamespacePath>,
+) -> Result<Json<Vec<String>>, Failure> {
+    Ok(Json(replication::clusters_of(&admin.service, &existing(&admin, &path).await?)))
+}
+
+async fn set_replication(
+    State(admin): State<Admin>,
+    Path(path): Path<NamespacePath>,
+    body: Bytes,
+) -> Result<StatusCode, Failure> {
+    let clusters = Vec::from_iter(parse_body::<BTreeSet<String>>(&body, "an array of cluster names")?);
+    if clusters.is_empty() || clusters.iter().any(|name| name == "global") {
+        return Err(precondition("the list of clusters must not be empty, or contain `global`"));
+    }
+    let _changing = admin.changing.lock().await;
+    let namespace = existing(&admin, &path).await?;
+    replication::validate_clusters(&admin.service, &path.tenant, &clusters)
+        .map_err(|reason| Failure::new(StatusCode::FORBIDDEN, reason))?;
+    replication::set_clusters(&admin.service, &namespace, &clusters).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Pulsar's `DispatchRate`. A limit of 0 or less means no limit.
+#[derive(Default, serde::Serialize, serde::Deserialize)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+struct Rate {
+    dispatch_throttling_rate_in_msg: i64,
+    dispatch_throttling_rate_in_byte: i64,
+    relative_to_publish_rate: bool,
+    rate_period_in_second: i64,
+}
+
+async fn get_rate(State(admin): State<Admin>, Path(path): Path<NamespacePath>) -> Result<Response, Failure> {
+    let key = Key::namespace(&existing(&admin, &path).await?);
+    let Some(rate) = admin.service.catalog.get::<DispatchRate>(&key, RATE) else {
+        return Ok(().into_response());
+    };
+    let limit = |value: u64| if value == 0 { -1 } else { value.cast_signed() };
+    let rate = Rate {
+        dispatch_throttling_rate_in_msg: limit(rate.messages),
+        dispatch_throttling_rate_in_byte: limit(rate.bytes),
+        relative_to_publish_rate: false,
+        rate_period_in_second: 1,
+    };
+    Ok(Json(rate).into_response())
+}
+
+async fn set_rate(
+    State(admin): State<Admin>,
+    Path(path): Path<NamespacePath>,
+    body: Bytes,
+) -> Result<StatusCode, Failure> {
+    let rate: Rate = parse_body(&body, "a dispatch rate")?;
+    if rate.relative_to_publish_rate || rate.rate_period_in_second > 1 {
+        return Err(precondition(
+            "a replicator's rate must be per second, and not relative to the publish rate",
+        ));
+    }
+    let messages = rate.dispatch_throttling_rate_in_msg.try_into().unwrap_or(0);
+    let bytes = rate.dispatch_throttling_rate_in_byte.try_into().unwrap_or(0);
+    store_rate(&admin, &path, Some(DispatchRate { messages, bytes })).await
+}
+
+async fn remove_rate(
+    State(admin): State<Admin>,
+    Path(path): Path<NamespacePath>,
+) -> Result<StatusCode, Failure> {
+    store_rate(&admin, &path, None).await
+}
+
+async fn store_rate(
+    admin: &Admin,
+    path: &NamespacePath,
+    rate: Option<DispatchRate>,
+) -> Result<StatusCode, Failure> {
+    let _changing = admin.changing.lock().await;
+    let (service, namespace) = (&admin.service, existing(admin, path).await?);
+    service.catalog.set(&service.broker, &Key::namespace(&namespace), RATE, rate).await?;
+    replication::update_namespace(service, &namespace).await?;
+    Ok(StatusCode::NO_CONTENT)
+}

@@ -6,7 +6,7 @@ use folio_broker::{Message, Position};
 use folio_sync::Mutex;
 use folio_wire::protocol::Command;
 
-use super::producers::Created;
+use super::producers::{Created, StreamEvent};
 use super::subscribe::Joinable;
 use crate::refusal::Refusal;
 
@@ -47,6 +47,8 @@ pub(super) enum ProducerEvent {
     Closed,
     /// The producer is closed, and has no more messages in flight.
     Drained,
+    /// An event of a replication stream.
+    Stream(StreamEvent),
 }
 
 pub(super) enum ConsumerEvent {

@@ -1,5 +1,8 @@
 //! Creates and closes the producers of a connection.
 
+mod inbound;
+mod pulsar;
+
 use std::sync::Arc;
 
 use folio_broker::ledger::{ask, detach};
@@ -10,6 +13,7 @@ use folio_wire::message;
 use folio_wire::protocol::Command;
 use folio_wire::protocol::command::{self, ErrorCode};
 
+use self::inbound::{Inbound, Source};
 use super::mailbox::{Event, Key, ProducerEvent};
 use super::publish::{Listener, Receipts, SharedListener};
 use super::{Client, Connection, NO_REQUEST, NO_TRANSACTIONS, Phase};
@@ -19,6 +23,8 @@ use crate::refusal::Refusal;
 use crate::schema;
 use crate::service::Service;
 use crate::stats::ProducerStats;
+
+pub(super) use self::inbound::StreamEvent;
 
 /// A producer that the broker has admitted.
 pub(super) struct Created {
@@ -32,6 +38,8 @@ pub(super) enum ProducerState {
         request_id: u64,
     },
     Open(Created),
+    /// The producer is the replicator of another cluster.
+    Stream(Box<Inbound>),
     /// Waiting for the messages in flight. Has the request ID if the client asked to close.
     Closing(Option<u64>),
 }
@@ -58,9 +66,14 @@ impl Connection {
         if let Some(slot) = self.producers.get(&request.producer_id) {
             return match &slot.state {
                 ProducerState::Open(producer) => self.output.push(&ready(request_id, producer, slot)),
+                ProducerState::Stream(stream) => self.output.push(&stream.ready(request_id)),
                 _ => self.refuse(request_id, Refusal::temporary("the producer ID is still in use")),
             };
         }
+        let source = match Source::of(&request) {
+            Ok(source) => source,
+            Err(refusal) => return self.refuse(request_id, refusal),
+        };
         let max = self.service.limits.max_producers;
         let Some(counted) = self.service.producers.try_add_one(max).map(Arc::new) else {
             let message = format!("the server has reached its limit of {max} producers");
@@ -87,6 +100,15 @@ impl Connection {
         }
         let (service, mailbox) = (Arc::clone(&self.service), Arc::clone(&self.mailbox));
         let client = Arc::clone(&self.client);
+        if let Some(source) = source {
+            let principal = self.credentials.principal.clone();
+            return detach(async move {
+                let opened = inbound::open(&service, (&client, &principal), &request, source, listener).await;
+                drop(counted);
+                mailbox
+                    .post(Event::Producer(key, ProducerEvent::Stream(StreamEvent::Opened(Box::new(opened)))));
+            });
+        }
         detach(async move {
             let created = create(&service, &client, request, listener, counted).await;
             mailbox.post(Event::Producer(key, ProducerEvent::Created(Box::new(created))));
@@ -95,7 +117,7 @@ impl Connection {
 
     pub(super) fn on_close_producer(&mut self, request: &command::CloseProducer) {
         match self.producers.get_mut(&request.producer_id).map(|slot| &mut slot.state) {
-            Some(ProducerState::Open(_)) => {
+            Some(ProducerState::Open(_) | ProducerState::Stream(_)) => {
                 self.close_producer(request.producer_id, Some(request.request_id));
             }
             Some(ProducerState::Closing(request_id @ None)) => *request_id = Some(request.request_id),
@@ -118,6 +140,9 @@ impl Connection {
     /// Starts closing an open producer. The client is notified after the receipts of its stored messages.
     fn close_producer(&mut self, id: u64, request_id: Option<u64>) {
         let Some(slot) = self.producers.get_mut(&id) else { return };
+        if matches!(slot.state, ProducerState::Stream(_)) {
+            return self.close_stream(id, request_id);
+        }
         match std::mem::replace(&mut slot.state, ProducerState::Closing(request_id)) {
             ProducerState::Open(Created { producer, .. }) => {
                 self.paused_producers -= usize::from(std::mem::take(&mut slot.is_paused));
@@ -136,6 +161,7 @@ impl Connection {
             (ProducerEvent::Stored { first, count }, _) => {
                 self.unanswered -= slot.receipts.on_stored(key.id, first, count, &mut self.output);
             }
+            (ProducerEvent::Stream(event), _) => self.on_stream_event(key, event),
             (ProducerEvent::Resumed, _) => {
                 self.paused_producers -= usize::from(std::mem::take(&mut slot.is_paused));
             }
@@ -172,7 +198,10 @@ impl Connection {
 
 /// Returns the optional features that the server announces.
 pub(super) fn features() -> command::Features {
-    message!(command::Features { metadata_without_auto_creation: Some(true) })
+    message!(command::Features {
+        metadata_without_auto_creation: Some(true),
+        replication_dedup_by_position: Some(true)
+    })
 }
 
 fn ready(request_id: u64, created: &Created, slot: &ProducerSlot) -> Command {

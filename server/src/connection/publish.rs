@@ -110,6 +110,8 @@ pub(super) struct PublishRun<'a> {
     messages: Vec<Publish>,
     /// For each message: its payload, the sequence ID in its metadata, and its `SEND`.
     frames: Vec<(Cow<'a, [u8]>, u64, Pending)>,
+    /// The replication stream that has an unflushed batch.
+    stream: Option<u64>,
 }
 
 /// Checks an entry, and returns its message without the payload.
@@ -151,9 +153,16 @@ impl Connection {
             unstored: None,
         };
         if !continues_run {
-            self.publish(run);
+            if run.stream != Some(producer_id) {
+                self.publish(run);
+            }
             match self.producers.get(&producer_id).map(|slot| &slot.state) {
                 Some(ProducerState::Open(_)) => run.producer_id = producer_id,
+                Some(ProducerState::Stream(_)) => {
+                    run.stream = Some(producer_id);
+                    self.on_stream_send(send, &entry, message.err());
+                    return Ok(());
+                }
                 // The client sent this before it learned that the producer is closed, and will resend it.
                 Some(ProducerState::Closing(_)) => return Ok(()),
                 None if self.has_closed_producer => return Ok(()),
@@ -183,6 +192,9 @@ impl Connection {
     /// Publishes the messages of `run`, and empties it.
     pub(super) fn publish(&mut self, run: &mut PublishRun<'_>) {
         if run.messages.is_empty() {
+            if let Some(id) = run.stream.take() {
+                self.flush_stream(id);
+            }
             return;
         }
         let Some(slot) = self.producers.get_mut(&run.producer_id) else { return };

@@ -1,32 +1,121 @@
-//! Geo-replication over TCP.
+//! Geo-replication over TCP. See `docs/geo-replication.md`.
+//!
+//! [`remotes`] gives each topic the remotes that its namespace asks for. Each remote sends one [`stream`] over
+//! the [`link`] to its cluster. The receiving side is part of the server's connections.
 
+mod cluster;
+mod header;
+mod link;
+mod remotes;
+mod stream;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
-use folio_broker::Topic;
+use folio_sync::Mutex;
+use tokio::sync::mpsc;
 
-use crate::names::TopicName;
-use crate::refusal::Refusal;
+use self::stream::{Connector, Request};
+use crate::catalog::{Key, Kind};
+use crate::limits::Total;
 use crate::service::Service;
+
+pub(crate) use self::cluster::{CLUSTER_DATA, Cluster, validate_cluster_name};
+pub(crate) use self::header::{ENTRY_OVERHEAD_BYTES, StreamHeader};
+pub(crate) use self::remotes::{DispatchRate, attach, set_clusters, update_namespace};
 
 /// The field of a namespace's record that lists the names of its replication clusters.
 pub(crate) const CLUSTERS: &str = "replicationClusters";
+/// The field of a namespace's record that holds its [`DispatchRate`].
+pub(crate) const RATE: &str = "replicatorDispatchRate";
 
-#[derive(Default)]
-pub(crate) struct Replication; // SKELETON
+/// The interval at which replicated topics that were unloaded are opened again.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Gives `topic` the remotes that its namespace asks for. Called each time a client opens a topic.
-pub(crate) async fn attach(_service: &Service, _name: &TopicName, _topic: &Topic) -> Result<(), Refusal> {
-    Ok(()) // SKELETON
+pub(crate) struct Replication {
+    /// The settings of the clusters whose connectors are registered with the broker.
+    registered: Mutex<BTreeMap<String, Cluster>>,
+    /// Passes the connectors' requests to [`run`], because the broker's threads cannot do I/O.
+    requests: mpsc::UnboundedSender<Request>,
+    /// Taken by [`run`].
+    receiver: Mutex<Option<mpsc::UnboundedReceiver<Request>>>,
+    /// Held while the remotes of a topic are being changed.
+    changing: tokio::sync::Mutex<()>,
+    /// The namespace whose clusters are being set, and the clusters that it had before.
+    setting: Mutex<Option<(String, Vec<String>)>>,
+    /// The stored names of the topics that have remotes from their namespace.
+    replicated: Mutex<BTreeSet<String>>,
+    /// The bytes that were received from other clusters and are not stored yet.
+    pub(crate) received_bytes: Total,
+}
+
+impl Default for Replication {
+    fn default() -> Self {
+        let (requests, receiver) = mpsc::unbounded_channel();
+        Self {
+            registered: Mutex::default(),
+            requests,
+            receiver: Mutex::new(Some(receiver)),
+            changing: tokio::sync::Mutex::default(),
+            setting: Mutex::default(),
+            replicated: Mutex::default(),
+            received_bytes: Total::default(),
+        }
+    }
+}
+
+pub(crate) fn cluster_exists(service: &Service, name: &str) -> bool {
+    name == service.settings.cluster || Cluster::stored(&service.catalog, name).is_some()
+}
+
+/// Returns the replication clusters of `namespace`, which default to the local cluster.
+pub(crate) fn clusters_of(service: &Service, namespace: &str) -> Vec<String> {
+    let stored = service.catalog.get::<Vec<String>>(&Key::namespace(namespace), CLUSTERS);
+    stored.filter(|names| !names.is_empty()).unwrap_or_else(|| vec![service.settings.cluster.clone()])
 }
 
 /// Checks that a namespace of `tenant` may have `clusters` as its replication clusters.
-pub(crate) fn validate_clusters(
-    _service: &Service,
-    _tenant: &str,
-    _clusters: &[String],
-) -> Result<(), String> {
-    Ok(()) // SKELETON
+pub(crate) fn validate_clusters(service: &Service, tenant: &str, clusters: &[String]) -> Result<(), String> {
+    let local = &service.settings.cluster;
+    let allowed = service.catalog.get::<Vec<String>>(&Key::tenant(tenant), "allowedClusters");
+    for name in clusters {
+        if name != local {
+            let cluster = Cluster::stored(&service.catalog, name);
+            let cluster = cluster.ok_or_else(|| format!("the cluster {name:?} does not exist"))?;
+            cluster.address().map_err(|cause| format!("cannot use the cluster {name:?}: {cause}"))?;
+        }
+        if allowed.as_ref().is_some_and(|allowed| !allowed.is_empty() && !allowed.contains(name)) {
+            return Err(format!(
+                "the cluster {name:?} is not among the allowed clusters of the tenant {tenant:?}"
+            ));
+        }
+    }
+    if !clusters.is_empty() && !clusters.contains(local) {
+        return Err(format!("the replication clusters must include the local cluster, {local:?}"));
+    }
+    Ok(())
 }
 
-/// Runs in the background until the server stops.
-pub(crate) async fn run(_service: Arc<Service>) {} // SKELETON
+/// Registers a connector for the cluster `name` if its settings have changed, which reconnects its remotes.
+pub(crate) fn register(service: &Service, name: &str) {
+    let mut registered = service.replication.registered.lock();
+    let Some(cluster) = Cluster::stored(&service.catalog, name) else { return drop(registered.remove(name)) };
+    if registered.get(name) != Some(&cluster) {
+        let connector = Connector::new(name, cluster.clone(), service.replication.requests.clone());
+        service.broker.register_cluster(name, connector);
+        registered.insert(name.to_owned(), cluster);
+    }
+}
+
+/// Runs the outgoing streams, and keeps the replicated topics open, until the server stops.
+pub(crate) async fn run(service: Arc<Service>) {
+    let Some(mut requests) = service.replication.receiver.lock().take() else { return };
+    for name in service.catalog.names(Kind::Cluster, "") {
+        register(&service, &name);
+    }
+    tokio::spawn(remotes::supervise(Arc::clone(&service)));
+    while let Some(request) = requests.recv().await {
+        tokio::spawn(stream::run(Arc::clone(&service), request));
+    }
+}

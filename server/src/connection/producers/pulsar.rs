@@ -1,0 +1,89 @@
+//! The conventions of Pulsar's replicator.
+
+use aws_lc_rs::digest::{SHA256, digest};
+use folio_broker::Position;
+use folio_wire::Metadata;
+use folio_wire::protocol::command;
+
+use crate::replication::validate_cluster_name;
+
+/// The property that holds an entry's position at the source, as `ledger:entry`.
+const SOURCE_POSITION: &[u8] = b"__MSG_PROP_REPL_SOURCE_POSITION";
+/// The `highest_sequence_id` of a marker's receipt.
+const MARKER_RECEIPT: u64 = i64::MIN.cast_unsigned();
+
+/// Returns `FROM` if `request` is for a persistent topic, and is named `pulsar.repl.FROM[-->TO]`.
+pub(super) fn source_cluster(request: &command::Producer) -> Option<&str> {
+    let clusters = request.producer_name().strip_prefix("pulsar.repl.")?;
+    let source = clusters.split("-->").next().filter(|name| validate_cluster_name(name).is_ok());
+    source.filter(|_| !request.topic.starts_with("non-persistent://"))
+}
+
+/// Returns the ID under which topics store the positions of `cluster`. It must not change between versions.
+///
+/// The two kinds of [`Numbering`] cannot be compared, so each has its own stream.
+pub(super) fn stream_id(cluster: &str, deduplicates: bool) -> u64 {
+    let hash = digest(&SHA256, format!("pulsar/{cluster}/{deduplicates}").as_bytes());
+    hash.as_ref().first_chunk().copied().map_or(0, u64::from_be_bytes)
+}
+
+/// Returns the source positions of an entry. If an application has republished a copy, it has several.
+fn source_positions<'a>(metadata: &Metadata<'a>) -> impl Iterator<Item = Position> + use<'a> {
+    let values = metadata.properties.iter().filter(|(name, _)| *name == SOURCE_POSITION);
+    values.filter_map(|(_, value)| std::str::from_utf8(value).ok()?.parse().ok())
+}
+
+/// Returns the two sequence IDs that the replicator expects in the receipt, unless it is too old to send
+/// source positions and expects those of its `SEND`.
+pub(super) fn receipt(metadata: &Metadata<'_>) -> Option<(u64, u64)> {
+    // The replicator compares the receipt with the first position, although the last one is its own.
+    let position = source_positions(metadata).next()?;
+    Some(match metadata.marker_type {
+        Some(_) => (metadata.sequence_id, MARKER_RECEIPT),
+        None => (position.ledger.cast_unsigned(), position.entry.cast_unsigned()),
+    })
+}
+
+/// Assigns the ascending positions that the broker's connector needs.
+///
+/// As in Pulsar, only a topic with deduplication uses the source's positions. Otherwise entries are counted,
+/// so that none is discarded even if the source's positions start again.
+pub(super) struct Numbering {
+    last: Position,
+    deduplicates: bool,
+}
+
+impl Numbering {
+    pub(super) fn new(last: Position, deduplicates: bool) -> Self {
+        Self { last, deduplicates }
+    }
+
+    /// Returns the position of the last entry to store.
+    pub(super) fn last(&self) -> Position {
+        self.last
+    }
+
+    /// Assigns a position to the next entry. Returns `false` if it is a marker or a duplicate instead.
+    pub(super) fn advance(&mut self, metadata: &Metadata<'_>) -> bool {
+        let counted = self.last.next().max(Position { ledger: 0, entry: 0 });
+        let position = source_positions(metadata).last().filter(|_| self.deduplicates).unwrap_or(counted);
+        let is_new = metadata.marker_type.is_none() && position > self.last;
+        if is_new {
+            self.last = position;
+        }
+        is_new
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stream_ids_are_stable() {
+        assert_eq!(
+            [true, false].map(|deduplicates| stream_id("us", deduplicates)),
+            [0xd973_5f76_ac88_a9a4, 0x760e_edd1_5f1e_7d91]
+        );
+    }
+}

@@ -1,0 +1,154 @@
+//! The stored address and credentials of another cluster.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use axum::http::Uri;
+use serde_json::Value;
+
+use crate::catalog::{Catalog, Key, Kind};
+use crate::security::Secret;
+
+/// The field of a cluster's record that holds its [`Cluster`].
+pub(crate) const CLUSTER_DATA: &str = "data";
+
+const MAX_NAME_BYTES: usize = 64;
+const TOKEN_PLUGINS: [&str; 2] = ["org.apache.pulsar.client.impl.auth.AuthenticationToken", "token"];
+/// The values that Pulsar's admin clients send for fields that the user has not set.
+const CLIENT_DEFAULTS: [(&str, &str); 3] = [
+    ("brokerClientTlsTrustStoreType", "JKS"),
+    ("brokerClientTlsKeyStoreType", "JKS"),
+    ("brokerClientSslFactoryPlugin", "org.apache.pulsar.common.util.DefaultPulsarSslFactory"),
+];
+
+/// The supported fields of Pulsar's `ClusterData`. It has no `Debug`, because it holds a token.
+#[derive(Clone, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+pub(crate) struct Cluster {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) service_url: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) service_url_tls: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) broker_service_url: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) broker_service_url_tls: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) authentication_plugin: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) authentication_parameters: Option<String>,
+    pub(crate) broker_client_tls_enabled: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) broker_client_trust_certs_file_path: Option<PathBuf>,
+}
+
+/// Where a cluster serves the binary protocol.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Address {
+    pub(super) host: String,
+    pub(super) port: u16,
+    pub(super) has_tls: bool,
+}
+
+pub(crate) fn validate_cluster_name(name: &str) -> Result<(), String> {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.=:".contains(&byte);
+    if (1..=MAX_NAME_BYTES).contains(&name.len()) && name.bytes().all(is_allowed) && name != "global" {
+        return Ok(());
+    }
+    Err(format!(
+        "a cluster name must have 1 to {MAX_NAME_BYTES} letters, digits or `-_.=:`, and not be `global`"
+    ))
+}
+
+/// Returns the host and port of the URL in `field`. The error omits the URL, which may contain a password.
+fn parse_url(field: &str, url: &str, scheme: &str, default_port: u16) -> Result<(String, u16), String> {
+    let parsed = url.parse::<Uri>().ok().and_then(|uri| {
+        let (authority, host) = (uri.authority()?.as_str(), uri.host()?);
+        let port = match authority.strip_prefix(host)? {
+            "" => default_port,
+            port => port.strip_prefix(':')?.parse().ok()?,
+        };
+        let is_valid = uri.scheme_str() == Some(scheme) && port > 0 && !host.is_empty();
+        (is_valid && !host.contains([',', ';'])).then(|| (host.trim_matches(['[', ']']).to_owned(), port))
+    });
+    parsed.ok_or_else(|| format!("`{field}` must be one URL, such as {scheme}://example.com:{default_port}"))
+}
+
+impl Cluster {
+    pub(crate) fn key(name: &str) -> Key {
+        Key::new(Kind::Cluster, name)
+    }
+
+    pub(crate) fn stored(catalog: &Catalog, name: &str) -> Option<Self> {
+        catalog.get(&Self::key(name), CLUSTER_DATA)
+    }
+
+    /// Parses the fields of a request. Fails if one that Folio does not support has a value.
+    pub(crate) fn from_fields(mut fields: BTreeMap<String, Value>) -> Result<Self, String> {
+        fields.retain(|field, value| match value {
+            Value::Null | Value::Bool(false) => false,
+            Value::String(text) => !text.is_empty() && !CLIENT_DEFAULTS.contains(&(field, text)),
+            Value::Array(items) => !items.is_empty(),
+            _ => true,
+        });
+        let cluster: Self = serde_json::from_value(fields.into_iter().collect())
+            .map_err(|error| format!("unsupported cluster data: {error}"))?;
+        cluster.validate()?;
+        Ok(cluster)
+    }
+
+    fn validate(&self) -> Result<(), String> {
+        for (field, url, scheme, port) in [
+            ("serviceUrl", &self.service_url, "http", 8080),
+            ("serviceUrlTls", &self.service_url_tls, "https", 8443),
+            ("brokerServiceUrl", &self.broker_service_url, "pulsar", 6650),
+            ("brokerServiceUrlTls", &self.broker_service_url_tls, "pulsar+ssl", 6651),
+        ] {
+            url.as_ref().map(|url| parse_url(field, url, scheme, port)).transpose()?;
+        }
+        if self.authentication_plugin.as_ref().is_some_and(|plugin| !TOKEN_PLUGINS.contains(&&**plugin)) {
+            return Err(format!("the only supported `authenticationPlugin` is {}", TOKEN_PLUGINS[0]));
+        }
+        if self.authentication_plugin.is_some() && self.authentication_parameters.is_none() {
+            return Err("`authenticationPlugin` needs `authenticationParameters`".to_owned());
+        }
+        let wants_tls = self.broker_client_tls_enabled || self.broker_client_trust_certs_file_path.is_some();
+        if wants_tls && self.broker_service_url_tls.is_none() {
+            return Err("the TLS settings need `brokerServiceUrlTls`".to_owned());
+        }
+        Ok(())
+    }
+
+    pub(crate) fn token(&self) -> Option<Secret> {
+        self.authentication_parameters.clone().map(Secret)
+    }
+
+    /// Returns the address to replicate to, which is the one with TLS if there are two.
+    pub(crate) fn address(&self) -> Result<Address, String> {
+        let (host, port) = match (&self.broker_service_url_tls, &self.broker_service_url) {
+            (Some(url), _) => parse_url("brokerServiceUrlTls", url, "pulsar+ssl", 6651)?,
+            (None, Some(url)) => parse_url("brokerServiceUrl", url, "pulsar", 6650)?,
+            (None, None) => {
+                return Err("replication needs `brokerServiceUrl` or `brokerServiceUrlTls`".to_owned());
+            }
+        };
+        Ok(Address { host, port, has_tls: self.broker_service_url_tls.is_some() })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_url_has_one_host_and_no_credentials() {
+        let parse = |url| parse_url("url", url, "pulsar", 6650).ok();
+        assert_eq!(parse("pulsar://example.com"), Some(("example.com".to_owned(), 6650)));
+        assert_eq!(parse("pulsar://[::1]:7/"), Some(("::1".to_owned(), 7)));
+        for url in
+            ["a:1", "http://a", "pulsar://a,b", "pulsar://a:1,b:1", "pulsar://u:p@a", "pulsar://a:65536"]
+        {
+            assert_eq!(parse(url), None, "{url}");
+        }
+    }
+}

@@ -1,0 +1,310 @@
+//! The connection to another cluster, which all streams to that cluster share.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bytes::{Buf, BytesMut};
+use folio_broker::Position;
+use folio_sync::Mutex;
+use folio_wire::message;
+use folio_wire::protocol::{
+    Command, FRAME_PADDING, Frame, FrameError, MAX_MESSAGE_BYTES, PROTOCOL_VERSION, command,
+};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::{Instant, timeout};
+
+use super::Cluster;
+use crate::limits::Total;
+use crate::security::{read_token, tls};
+use crate::service::Service;
+use crate::transport::Stream;
+
+const CLIENT_VERSION: &str = concat!("Folio replicator ", env!("CARGO_PKG_VERSION"));
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+/// The maximum size of a frame from the destination, which sends no messages.
+const MAX_RESPONSE_BYTES: usize = 1 << 20;
+/// The number of buffers that wait for the socket, at which streams wait too.
+const MAX_QUEUED_WRITES: usize = 16;
+
+/// What the destination has reported about a stream.
+#[derive(Clone, Default)]
+pub(super) struct Progress {
+    pub(super) acknowledged: Option<Position>,
+    pub(super) error: Option<String>,
+}
+
+impl Progress {
+    /// Records `error`, unless there is an earlier one.
+    fn fail(&mut self, error: String) {
+        self.error.get_or_insert(error);
+    }
+}
+
+/// The receivers of responses, by request ID and by producer ID.
+#[derive(Default)]
+struct Routes {
+    next_id: u64,
+    requests: BTreeMap<u64, oneshot::Sender<Command>>,
+    streams: BTreeMap<u64, watch::Sender<Progress>>,
+    /// The reason why the link has ended.
+    error: Option<String>,
+}
+
+/// An established connection. It is closed when the last stream drops it.
+pub(super) struct Link {
+    output: mpsc::Sender<Vec<u8>>,
+    routes: Mutex<Routes>,
+    pub(super) max_frame_bytes: usize,
+    /// The bytes that streams have accepted, and that the destination has not acknowledged.
+    pub(super) in_flight: Total,
+}
+
+/// A cluster, and the link to it.
+pub(super) struct Peer {
+    pub(super) name: String,
+    cluster: Cluster,
+    state: tokio::sync::Mutex<PeerState>,
+}
+
+#[derive(Default)]
+struct PeerState {
+    link: Weak<Link>,
+    /// When the last attempt to connect failed, and why.
+    failure: Option<(Instant, String)>,
+}
+
+impl Peer {
+    pub(super) fn new(name: &str, cluster: Cluster) -> Self {
+        Self { name: name.to_owned(), cluster, state: tokio::sync::Mutex::default() }
+    }
+
+    /// Returns the open link, or connects. Concurrent callers share one attempt.
+    pub(super) async fn link(&self, service: &Service) -> Result<Arc<Link>, String> {
+        let asked_at = Instant::now();
+        let mut state = self.state.lock().await;
+        if let Some(link) = state.link.upgrade().filter(|link| link.routes.lock().error.is_none()) {
+            return Ok(link);
+        }
+        if let Some((_, error)) = state.failure.as_ref().filter(|(failed_at, _)| *failed_at > asked_at) {
+            return Err(error.clone());
+        }
+        let connected = timeout(CONNECT_TIMEOUT, Link::connect(service, &self.cluster)).await;
+        let connected = connected.unwrap_or_else(|_| Err(format!("no response within {CONNECT_TIMEOUT:?}")));
+        let connected = connected.map_err(|cause| format!("cannot connect: {cause}"));
+        match &connected {
+            Ok(link) => state.link = Arc::downgrade(link),
+            Err(error) => state.failure = Some((Instant::now(), error.clone())),
+        }
+        connected
+    }
+}
+
+pub(super) fn frame(command: &Command) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    command.encode_frame(0, &mut bytes);
+    bytes
+}
+
+/// Returns the next command. If the future is dropped, the bytes that it has read remain in `buffer`.
+async fn read(input: &mut (impl AsyncRead + Unpin), buffer: &mut BytesMut) -> Result<Command, String> {
+    let invalid = |error: FrameError| format!("the response is not in Pulsar's binary protocol: {error}");
+    loop {
+        if let Some((frame, rest)) = Frame::split(buffer, MAX_RESPONSE_BYTES).map_err(invalid)? {
+            let (command, size) = (frame.decode(), buffer.len() - rest.len());
+            buffer.advance(size);
+            match command {
+                Err(FrameError::Unsupported { .. }) => continue,
+                command => return command.map_err(invalid),
+            }
+        }
+        buffer.reserve(4 << 10);
+        if input.read_buf(buffer).await.map_err(|error| error.to_string())? == 0 {
+            return Err("the destination closed the connection".to_owned());
+        }
+    }
+}
+
+async fn write(output: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> Result<(), String> {
+    output.write_all(bytes).await.and(output.flush().await).map_err(|error| error.to_string())
+}
+
+async fn open_socket(service: &Service, cluster: &Cluster) -> Result<Stream, String> {
+    let address = cluster.address()?;
+    let failed = |error| format!("{}:{}: {error}", address.host, address.port);
+    let socket = TcpStream::connect((&*address.host, address.port)).await.map_err(failed)?;
+    socket.set_nodelay(true).map_err(failed)?;
+    if !address.has_tls {
+        return Ok(Box::new(socket));
+    }
+    let trust = cluster.broker_client_trust_certs_file_path.as_deref();
+    let trust = trust.or(service.settings.security.peer_trust.as_deref());
+    tls::connect(trust, &address.host, socket).await.map_err(failed)
+}
+
+impl Link {
+    async fn connect(service: &Service, cluster: &Cluster) -> Result<Arc<Self>, String> {
+        // Read for each connection: the destination closes one whose token has expired.
+        let token = cluster.token().or_else(|| service.settings.security.peer_token.clone());
+        let token = token.as_ref().map(read_token).transpose()?;
+        let (mut socket, mut buffer) = (open_socket(service, cluster).await?, BytesMut::new());
+        let connect = Command::Connect(message!(command::Connect {
+            client_version: CLIENT_VERSION.to_owned(),
+            protocol_version: Some(PROTOCOL_VERSION),
+            auth_method: token.is_some().then(|| "token".to_owned()),
+            auth_data: token.map(|token| token.0.into_bytes()),
+        }));
+        write(&mut socket, &frame(&connect)).await?;
+        let connected = match read(&mut socket, &mut buffer).await? {
+            Command::Connected(connected) => connected,
+            Command::Error(error) => return Err(error.message),
+            other => return Err(format!("the handshake was answered with command type {}", other.kind())),
+        };
+        if !connected.server_version.starts_with("Folio ") {
+            let version: String = connected.server_version.chars().take(100).collect();
+            return Err(format!("the destination is {version:?}, and Folio replicates only to Folio"));
+        }
+        let max_message_bytes = connected.max_message_size.and_then(|bytes| usize::try_from(bytes).ok());
+        let (output, queued) = mpsc::channel(MAX_QUEUED_WRITES);
+        let link = Arc::new(Self {
+            output,
+            routes: Mutex::default(),
+            max_frame_bytes: max_message_bytes.unwrap_or(MAX_MESSAGE_BYTES) + FRAME_PADDING,
+            in_flight: Total::default(),
+        });
+        tokio::spawn(drive(Arc::downgrade(&link), socket, buffer, queued, service.limits.keep_alive));
+        Ok(link)
+    }
+
+    fn error(&self) -> String {
+        self.routes.lock().error.clone().unwrap_or_else(|| "the connection is closed".to_owned())
+    }
+
+    /// Queues complete frames for the socket.
+    pub(super) async fn send(&self, frames: Vec<u8>) -> Result<(), String> {
+        self.output.send(frames).await.map_err(|_| self.error())
+    }
+
+    /// Sends the frame that `encode` returns for a new request ID, and returns the response.
+    pub(super) async fn request(&self, encode: impl FnOnce(u64) -> Vec<u8>) -> Result<Command, String> {
+        let (sender, response) = oneshot::channel();
+        let id = self.add_route(|routes, id| {
+            routes.requests.retain(|_, waiting| !waiting.is_closed());
+            routes.requests.insert(id, sender);
+        })?;
+        self.send(encode(id)).await?;
+        let response = timeout(REQUEST_TIMEOUT, response).await;
+        match response.map_err(|_| format!("the destination did not respond within {REQUEST_TIMEOUT:?}"))? {
+            Ok(Command::Error(error)) => Err(error.message),
+            Ok(response) => Ok(response),
+            Err(_) => Err(self.error()),
+        }
+    }
+
+    /// Returns a new producer ID, and the receiver of what the destination reports for it.
+    pub(super) fn add_stream(&self) -> Result<(u64, watch::Receiver<Progress>), String> {
+        let (sender, progress) = watch::channel(Progress::default());
+        Ok((self.add_route(|routes, id| drop(routes.streams.insert(id, sender)))?, progress))
+    }
+
+    pub(super) async fn close_stream(&self, producer_id: u64) {
+        self.routes.lock().streams.remove(&producer_id);
+        // No request has the ID of a stream, so the response is ignored.
+        let close = message!(command::CloseProducer { producer_id, request_id: producer_id });
+        let _already_closed = self.send(frame(&Command::CloseProducer(close))).await;
+    }
+
+    fn add_route(&self, add: impl FnOnce(&mut Routes, u64)) -> Result<u64, String> {
+        let mut routes = self.routes.lock();
+        if let Some(error) = &routes.error {
+            return Err(error.clone());
+        }
+        routes.next_id += 1;
+        let id = routes.next_id;
+        add(&mut routes, id);
+        Ok(id)
+    }
+
+    /// Queues a ping or a pong. If the queue is full, the frames in it serve the same purpose.
+    fn send_sign_of_life(&self, command: &Command) {
+        let _full = self.output.try_send(frame(command));
+    }
+
+    fn update_stream(&self, producer_id: u64, update: impl FnOnce(&mut Progress)) {
+        if let Some(stream) = self.routes.lock().streams.get(&producer_id) {
+            stream.send_modify(update);
+        }
+    }
+
+    fn on_command(&self, command: Command) {
+        let fail = |id, error| self.update_stream(id, |progress| progress.fail(error));
+        let request_id = match &command {
+            Command::SendReceipt(receipt) => {
+                let (ledger, entry) = (receipt.sequence_id, receipt.highest_sequence_id());
+                let position = Position { ledger: ledger.cast_signed(), entry: entry.cast_signed() };
+                return self
+                    .update_stream(receipt.producer_id, |stream| stream.acknowledged = Some(position));
+            }
+            Command::SendError(error) => return fail(error.producer_id, error.message.clone()),
+            Command::CloseProducer(close) => {
+                return fail(close.producer_id, "the destination closed the stream".to_owned());
+            }
+            Command::Ping(empty) => return self.send_sign_of_life(&Command::Pong(*empty)),
+            Command::ProducerSuccess(response) => response.request_id,
+            Command::GetOrCreateSchemaResponse(response) => response.request_id,
+            Command::Error(response) => response.request_id,
+            _ => return,
+        };
+        if let Some(waiting) = self.routes.lock().requests.remove(&request_id) {
+            let _abandoned = waiting.send(command);
+        }
+    }
+
+    fn fail(&self, error: &str) {
+        let mut routes = self.routes.lock();
+        routes.error = Some(error.to_owned());
+        routes.requests.clear();
+        for stream in routes.streams.values() {
+            stream.send_modify(|progress| progress.fail(error.to_owned()));
+        }
+    }
+}
+
+/// Reads and writes until the connection fails or the link is dropped.
+async fn drive(
+    link: Weak<Link>,
+    socket: Stream,
+    mut buffer: BytesMut,
+    mut queued: mpsc::Receiver<Vec<u8>>,
+    keep_alive: Duration,
+) {
+    let (mut input, mut output) = tokio::io::split(socket);
+    let writing = async {
+        while let Some(frames) = queued.recv().await {
+            write(&mut output, &frames).await?;
+        }
+        Err::<Infallible, _>("the connection is no longer used".to_owned())
+    };
+    let reading = async {
+        let mut is_silent = false;
+        loop {
+            let received = timeout(keep_alive, read(&mut input, &mut buffer)).await.ok().transpose()?;
+            let link = link.upgrade().ok_or("the connection is no longer used")?;
+            match (std::mem::replace(&mut is_silent, received.is_none()), received) {
+                (_, Some(command)) => link.on_command(command),
+                (false, None) => link.send_sign_of_life(&Command::Ping(command::Empty::default())),
+                (true, None) => {
+                    break Err::<Infallible, _>("the destination did not answer a ping".to_owned());
+                }
+            }
+        }
+    };
+    let Err(error) = tokio::select! { ended = writing => ended, ended = reading => ended };
+    if let Some(link) = link.upgrade() {
+        link.fail(&error);
+    }
+}
