@@ -110,9 +110,9 @@ pub use error::{
     PublishError, RemoteError, ReplicationError, SubscribeError, TopicError,
 };
 pub use options::{
-    BacklogQuota, BacklogQuotaPolicy, BrokerOptions, ConsumerOptions, Deduplication, InitialPosition, KeyOf,
-    KeyShared, PayloadFormat, PublishRate, RemoteOptions, SubscriptionOptions, SubscriptionType,
-    TopicOptions, TopicPolicies,
+    BacklogQuota, BacklogQuotaPolicy, BrokerOptions, ConsumerOptions, Deduplication, DispatchRate,
+    InitialPosition, KeyOf, KeyShared, PayloadFormat, PublishRate, RemoteOptions, SubscriptionOptions,
+    SubscriptionType, TopicOptions, TopicPolicies,
 };
 pub use publish::{
     AccessMode, Backpressure, PendingPublish, Producer, ProducerListener, ProducerOptions, Publish,

@@ -9,7 +9,7 @@ use folio_sync::{Arc, Mutex};
 
 use super::{Broker, BrokerParts, Housekeeping, InheritedPolicies};
 use crate::error::Error;
-use crate::options::{BrokerOptions, TopicPolicies};
+use crate::options::{BrokerOptions, DispatchRates, TopicPolicies};
 use crate::topic::Dispatchers;
 
 /// Configures and starts a [`Broker`].
@@ -57,8 +57,8 @@ impl BrokerBuilder {
     /// Sets a function that returns the policies that a topic inherits, for example from its namespace.
     ///
     /// They override the [default policies](Self::default_policies), and a topic's own policies override
-    /// them. The broker calls `inherit` with the name of each topic that it opens, so [unload](Broker::unload)
-    /// a topic to apply a change. The function must not block.
+    /// them. The broker calls `inherit` with the name of a topic whenever it needs its policies. Call
+    /// [`Broker::refresh_policies`] to apply a change to open topics. The function must not block.
     pub fn inherited_policies(self, inherit: impl Fn(&str) -> TopicPolicies + Send + Sync + 'static) -> Self {
         Self { inherited: Some(InheritedPolicies(Box::new(inherit))), ..self }
     }
@@ -121,7 +121,14 @@ impl BrokerBuilder {
     /// # Errors
     /// Fails if an option is invalid.
     pub fn with_parts(self, parts: BrokerParts) -> Result<Broker, Error> {
-        start_on(self.validated_options()?, parts, None, self.unload_idle_after, self.inherited)
+        start_on(
+            self.validated_options()?,
+            parts,
+            None,
+            self.unload_idle_after,
+            self.inherited,
+            &self.policies,
+        )
     }
 
     fn validated_options(&self) -> Result<BrokerOptions, Error> {
@@ -146,7 +153,7 @@ impl BrokerBuilder {
             clock: Arc::clone(factory.parts().cache.clock()),
             factory,
         };
-        start_on(options, parts, Some(producers), self.unload_idle_after, self.inherited)
+        start_on(options, parts, Some(producers), self.unload_idle_after, self.inherited, &self.policies)
     }
 }
 
@@ -156,9 +163,16 @@ fn start_on(
     producer_executors: Option<Dispatchers>,
     unload_idle_after: Option<Duration>,
     inherited: Option<InheritedPolicies>,
+    defaults: &TopicPolicies,
 ) -> Result<Broker, Error> {
-    let housekeeping =
-        Housekeeping { producer_executors, unload_idle_after, inherited, sweep: Mutex::default() };
+    let dispatch_rates = defaults.apply_to_rates(DispatchRates::default());
+    let housekeeping = Housekeeping {
+        producer_executors,
+        unload_idle_after,
+        inherited,
+        dispatch_rates,
+        sweep: Mutex::default(),
+    };
     let broker = Broker::with_housekeeping(options, parts, Some(housekeeping))?;
     broker.schedule_maintenance();
     Ok(broker)

@@ -9,8 +9,21 @@ use crate::error::{Error, TopicError};
 use crate::options::TopicPolicies;
 use crate::topic::Topic;
 
+/// The kinds of ledger that the Folio server names `folio://KIND/...`.
+const RECORD_KINDS: [&str; 6] = ["cluster", "namespace", "schema", "server", "tenant", "topic"];
+
+/// Returns `false` if the ledger `name` holds settings or schemas of the Folio server.
+pub(super) fn is_topic(name: &str) -> bool {
+    let record = name.strip_prefix("folio://").and_then(|rest| rest.split_once('/'));
+    !record.is_some_and(|(kind, _)| RECORD_KINDS.contains(&kind))
+}
+
 impl Broker {
     /// Returns the names of all stored topics, sorted, without opening them.
+    ///
+    /// Names that start with `folio://cluster/`, `folio://namespace/`, `folio://schema/`, `folio://server/`,
+    /// `folio://tenant/` or `folio://topic/` are reserved for the records of the Folio server. They are not
+    /// listed, and are never opened to expire their entries.
     ///
     /// # Errors
     /// Fails if the broker is closed or the metadata store fails.
@@ -22,7 +35,7 @@ impl Broker {
             return Err(TopicError::Shut.into());
         }
         let stored = self.0.context.factory.list().await?;
-        Ok(stored.into_iter().map(|stored| stored.name).collect())
+        Ok(stored.into_iter().map(|stored| stored.name).filter(|name| is_topic(name)).collect())
     }
 
     /// Opens the topic `name`, and creates it if it does not exist.
@@ -164,16 +177,13 @@ impl Broker {
         let defaults = self.topic_defaults(topic).topic;
         policies.validate(defaults.contents).map_err(Error::of_topic(topic))?;
         let opened = ask(|done| self.topic(topic, done)).await.map_err(Error::of_topic(topic))?;
-        let (broker, name) = (self.clone(), topic.to_owned());
+        let (broker, stored_topic) = (self.clone(), opened.clone());
         let applied = ask(|done| {
-            let on_stored = Done::new(move |must_reopen| {
-                broker.schedule_maintenance();
-                match must_reopen {
-                    Ok(true) => broker.unload(&name, done),
-                    result => done.complete(result.map(drop)),
-                }
+            let on_stored = Done::new(move |stored| match stored {
+                Ok(()) => broker.apply_policies(stored_topic, done),
+                Err(error) => done.complete(Err(TopicError::Ledger(error))),
             });
-            opened.set_policies(&policies, defaults, on_stored);
+            opened.store_policies(&policies, on_stored);
         });
         applied.await.map_err(Error::of_topic(topic))
     }

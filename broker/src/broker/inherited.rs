@@ -2,9 +2,12 @@
 
 use std::fmt;
 
+use folio_ledger::{Done, ask};
+
 use super::Broker;
-use crate::options::{TopicOptions, TopicPolicies};
-use crate::topic::SharedOptions;
+use crate::error::{Error, TopicError};
+use crate::options::TopicPolicies;
+use crate::topic::{SharedOptions, Topic};
 
 /// A function that returns the policies that the named topic inherits.
 pub(super) struct InheritedPolicies(pub(super) Box<dyn Fn(&str) -> TopicPolicies + Send + Sync>);
@@ -16,17 +19,53 @@ impl fmt::Debug for InheritedPolicies {
 }
 
 impl Broker {
-    /// Returns the options of `topic` before its own policies are applied.
-    pub(super) fn topic_defaults(&self, topic: &str) -> SharedOptions {
-        let options = self.0.options.lock().topics.clone();
-        match self.inherit(topic, &options.topic) {
-            Some(inherited) => SharedOptions::new(&inherited),
-            None => options,
+    /// Applies the current [inherited policies](crate::BrokerBuilder::inherited_policies) to the open topics
+    /// whose names `is_affected` accepts, including those that are being opened.
+    ///
+    /// Call it after the inherited policies have changed. The change takes effect as described for
+    /// [`set_policies`](Self::set_policies). Other topics stay unloaded, until the periodic sweep finds that
+    /// their messages have expired.
+    ///
+    /// # Errors
+    /// Fails if a topic had to be reloaded and its state could not be stored. The others are updated anyway.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, some topics may keep their previous policies until they are reloaded.
+    pub async fn refresh_policies(&self, is_affected: impl Fn(&str) -> bool) -> Result<(), Error> {
+        if let Some(housekeeping) = &self.0.housekeeping {
+            housekeeping.sweep.lock().restart();
         }
+        // A topic is registered before its policies are read, so one that is missing here gets the new ones.
+        let names = self.0.registry.lock().names();
+        let mut result = Ok(());
+        for name in names.iter().filter(|name| is_affected(name)) {
+            if let Some(topic) = self.loaded_topic(name).await {
+                let applied = ask(|done| self.apply_policies(topic, done)).await;
+                result = result.and(applied.map_err(Error::of_topic(name)));
+            }
+        }
+        result
     }
 
-    fn inherit(&self, topic: &str, defaults: &TopicOptions) -> Option<TopicOptions> {
-        let policies = (self.0.housekeeping.as_ref()?.inherited.as_ref()?.0)(topic);
-        (policies != TopicPolicies::new()).then(|| policies.apply_to(defaults))
+    /// Makes the current policies of `topic` take effect, and unloads it if deduplication is switched.
+    pub(super) fn apply_policies(&self, topic: Topic, done: Done<(), TopicError>) {
+        let broker = self.clone();
+        self.0.context.policy_changes.run(move || {
+            let must_reopen = topic.apply_policies(&broker.topic_defaults(topic.name()));
+            broker.schedule_maintenance();
+            if must_reopen { broker.unload(topic.name(), done) } else { done.complete(Ok(())) }
+        });
+    }
+
+    /// Returns the options of `topic` before its own policies are applied.
+    pub(super) fn topic_defaults(&self, topic: &str) -> SharedOptions {
+        let mut options = self.0.options.lock().topics.clone();
+        let Some(housekeeping) = &self.0.housekeeping else { return options };
+        let policies = housekeeping.inherited.as_ref().map(|inherit| inherit.0(topic)).unwrap_or_default();
+        if policies != TopicPolicies::new() {
+            options = SharedOptions::new(&policies.apply_to(&options.topic));
+        }
+        options.dispatch_rates = policies.apply_to_rates(housekeeping.dispatch_rates);
+        options
     }
 }

@@ -57,7 +57,7 @@ impl Broker {
     /// Unloads the topics that have been idle, and not requested, for `idle_limit`.
     fn unload_idle_topics(&self, idle_limit: Duration) {
         let (now, mut topics) = (self.clock().now(), self.0.registry.lock().open());
-        topics.retain(|topic| topic.0.is_idle());
+        topics.retain(|topic| topic.0.is_idle(|| self.topic_defaults(topic.name())));
         let mut registry = self.0.registry.lock();
         let previous = std::mem::take(&mut registry.idle_since);
         let since = |topic: &Topic| previous.get(topic.name()).copied();

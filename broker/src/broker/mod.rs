@@ -25,10 +25,11 @@ use self::registry::TopicRegistry;
 use self::sweep::Sweep;
 use crate::dispatch::UnackedLimiter;
 use crate::error::OptionsError;
-use crate::options::BrokerOptions;
+use crate::options::{BrokerOptions, DispatchRates};
 use crate::publish::{PublishBufferLimiter, RateLimiter};
 use crate::topic::{Dispatchers, SharedOptions, TopicContext};
 use crate::util::StdArc;
+use crate::util::serial::SerialQueue;
 
 #[cfg(not(any(loom, shuttle)))]
 pub use self::builder::BrokerBuilder;
@@ -41,6 +42,8 @@ struct Housekeeping {
     producer_executors: Option<Dispatchers>,
     unload_idle_after: Option<Duration>,
     inherited: Option<InheritedPolicies>,
+    /// The dispatch rates of the default policies, which [`BrokerOptions`] has no fields for.
+    dispatch_rates: DispatchRates,
     sweep: Mutex<Sweep>,
 }
 
@@ -105,6 +108,7 @@ impl Broker {
             rate_limiter,
             unacked_limiter,
             clusters: Arc::default(),
+            policy_changes: SerialQueue::default(),
         };
         Ok(Self(StdArc::new(Inner {
             context: Arc::new(context),
@@ -158,7 +162,8 @@ impl Broker {
 
     /// Sets the options for topics that are opened later. Topics that are already open keep their options.
     ///
-    /// To change the settings of one topic, open or not, use [`set_policies`](Self::set_policies).
+    /// To change the settings of one topic, open or not, use [`set_policies`](Self::set_policies). To apply
+    /// the options that policies can override to open topics, call [`refresh_policies`](Self::refresh_policies).
     ///
     /// # Errors
     /// Returns an [`OptionsError`] and changes nothing if `options` is invalid, or if it changes
@@ -186,6 +191,7 @@ impl Broker {
     /// Returns the factory of the topics' ledgers, to list them or to store ledgers of your own.
     ///
     /// Topics and ledgers share one set of names. Do not open a topic's ledger through the factory.
+    /// The broker takes your own ledgers for topics, unless they have a [reserved name](Self::topics).
     pub fn ledger_factory(&self) -> &LedgerFactory {
         &self.0.context.factory
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use folio_ledger::{Done, LedgerError, LedgerOpenError};
+use folio_ledger::{Done, LedgerError, LedgerOpenError, ask};
 use folio_sync::time::Instant;
 
 use super::Broker;
@@ -62,6 +62,11 @@ impl TopicRegistry {
         self.by_name.values().filter_map(open).collect()
     }
 
+    /// Returns the names of the topics that are open, or are being opened or closed.
+    pub(super) fn names(&self) -> Vec<String> {
+        self.by_name.keys().cloned().collect()
+    }
+
     /// Returns `true` if the topic is open, or is being opened or closed.
     pub(super) fn contains(&self, name: &str) -> bool {
         self.by_name.contains_key(name)
@@ -92,6 +97,23 @@ impl Broker {
     /// Client producers use this to reconnect and finish their sends.
     pub(crate) fn topic_while_draining(&self, name: &str, create: bool, done: Done<Topic, TopicError>) {
         self.request_topic(name, OpenRequest { create, done });
+    }
+
+    /// Returns the topic `name` if it is open, or once it is open if it is being opened. Never opens it.
+    pub(super) async fn loaded_topic(&self, name: &str) -> Option<Topic> {
+        let loaded = ask(|done| {
+            let mut registry = self.0.registry.lock();
+            let open = match registry.by_name.get_mut(name) {
+                Some(TopicSlot::Opening(waiters)) => {
+                    return waiters.push(OpenRequest { create: false, done });
+                }
+                Some(TopicSlot::Open(topic)) => Ok(topic.clone()),
+                Some(TopicSlot::Closing { .. }) | None => Err(TopicError::Shut),
+            };
+            drop(registry);
+            done.complete(open);
+        });
+        loaded.await.ok()
     }
 
     /// Returns `true` if a missing topic is created on first use.

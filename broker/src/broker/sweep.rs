@@ -11,6 +11,7 @@ use folio_ledger::{LedgerOpenError, StoredLedger, ask, detach};
 use folio_sync::time::Instant;
 
 use super::Broker;
+use super::catalog::is_topic;
 use crate::error::TopicError;
 use crate::options::{TopicOptions, TopicPolicies};
 use crate::topic::TopicState;
@@ -88,7 +89,8 @@ impl Broker {
         postponed: &BTreeSet<String>,
     ) -> Result<BTreeSet<String>, LedgerOpenError> {
         let mut remaining = BTreeSet::new();
-        for stored in self.0.context.factory.list().await? {
+        for stored in self.0.context.factory.list().await?.into_iter().filter(|stored| is_topic(&stored.name))
+        {
             let defaults = self.topic_defaults(&stored.name).topic;
             if !postponed.contains(&stored.name) && !is_due(&stored, &defaults, period_ms) {
                 continue;

@@ -40,6 +40,7 @@
 //! - When the active consumer of a Failover subscription changes, delivery pauses until [`FAILOVER`], so that
 //!   the previous consumer's acknowledgements can arrive.
 //! - A failed read is retried on [`RETRY`], or earlier on other demand such as new permits.
+//! - When a dispatch rate is exhausted, reading pauses until [`RATE`]. See [`throttle`].
 //! - If the ledger is closed or fenced, reading stops and the consumers are closed.
 //! - If the executor rejects the turn, its demand stays recorded and its ownership is released. The next
 //!   demand or a timer schedules it again. At most one such timer is set at a time. If the executor is
@@ -56,6 +57,7 @@ mod reader;
 mod shared;
 mod single_active;
 mod state;
+mod throttle;
 mod unacked_limiter;
 
 use folio_sync::{Arc, Executor, RejectReason};
@@ -93,6 +95,8 @@ pub(crate) const ACKED: Demand = Demand::soft(6);
 pub(crate) const SKIPPED: Demand = Demand::soft(7);
 /// A delayed entry is due.
 const DELAY_DUE: Demand = Demand::soft(8);
+/// The wait for the dispatch rate has elapsed.
+const RATE: Demand = Demand::soft(9);
 /// The read in flight has completed.
 const READ_DONE: Demand = Demand::urgent(0);
 /// The subscription is closed.
@@ -168,6 +172,9 @@ impl Work for Dispatcher {
         }
         if demand.contains(RETRY) {
             self.reader.on_retry_timer();
+        }
+        if demand.contains(RATE) {
+            self.reader.on_rate_timer();
         }
         if demand.contains(MEMBERSHIP) {
             self.update_membership();

@@ -7,8 +7,10 @@ use folio_sync::{Arc, RejectReason, step};
 use folio_turn::Turn;
 
 use super::priority::DispatchPriority;
+use super::throttle::Throttle;
 use super::{DispatchState, Dispatcher, READ_DONE, RETRY, demand, subscription_event};
 use crate::consumer::Message;
+use crate::delivery_limits::ReadLimits;
 use crate::error::CloseReason;
 use crate::options::SubscriptionOptions;
 use crate::util::retry::{Backoff, cancel, schedule};
@@ -85,6 +87,8 @@ pub(super) struct Reader {
     /// Set once a read finds the ledger closed or fenced.
     pub(super) is_ledger_closed: bool,
     pub(super) priority: DispatchPriority,
+    /// Set while the topic has a dispatch rate.
+    throttle: Option<Box<Throttle>>,
 }
 
 impl Reader {
@@ -99,6 +103,7 @@ impl Reader {
             buffer: Vec::new(),
             is_ledger_closed: false,
             priority: DispatchPriority::CatchingUp,
+            throttle: None,
         }
     }
 
@@ -139,18 +144,36 @@ impl Reader {
         ReadCompletion { turn, state, is_normal: start.is_some(), is_completed: false }
     }
 
+    /// Returns the bounds of a read of up to `max_entries`, or `None` if it must wait for the dispatch rate.
+    #[inline]
+    pub(super) fn bounds(&mut self, max_entries: usize) -> Option<ReadBounds> {
+        let ReadLimits { max_position, rates } = self.state.delivery_limits.reads();
+        let bounds = ReadBounds { max_entries, max_bytes: self.options.max_read_bytes.max(1), max_position };
+        if rates.is_none() && self.throttle.is_none() {
+            return Some(bounds);
+        }
+        Throttle::update(&mut self.throttle, rates, &self.state);
+        self.throttle.as_mut().map_or(Some(bounds), |throttle| throttle.limit(&self.state, bounds))
+    }
+
+    /// Records that the wait for the dispatch rate has elapsed.
+    pub(super) fn on_rate_timer(&mut self) {
+        if let Some(throttle) = &mut self.throttle {
+            throttle.on_timer(&self.state);
+        }
+    }
+
     /// Starts a read of up to `max_entries` new entries, which may complete before this returns.
     ///
-    /// Returns `false` without reading if the cursor is past the topic's maximum read position.
+    /// Returns `false` without reading if the cursor is past the topic's maximum read position, or the
+    /// dispatch rate is exhausted.
     pub(super) fn read(&mut self, turn: &Turn<Dispatcher>, max_entries: usize) -> bool {
-        let (start, max_position) =
-            (self.state.cursor.position(), *self.state.delivery_limits.max_position.lock());
-        if start > max_position {
+        let start = self.state.cursor.position();
+        let Some(bounds) = self.bounds(max_entries).filter(|bounds| start <= bounds.max_position) else {
             return false;
-        }
+        };
         self.priority.before_read(&self.state);
         let mut completion = self.begin_read(turn, Some(start));
-        let bounds = ReadBounds { max_entries, max_bytes: self.options.max_read_bytes.max(1), max_position };
         self.state.cursor.read(bounds, std::mem::take(&mut self.buffer), move |result| {
             completion.complete(ReadResult::Normal(result));
         });
@@ -187,7 +210,11 @@ impl Reader {
                 self.backoff.halve();
                 self.batch_size = self.batch_size.saturating_mul(2);
                 if !is_stale {
-                    return self.without_expired(outcome);
+                    let outcome = self.without_expired(outcome);
+                    if let Some(throttle) = &mut self.throttle {
+                        throttle.charge(&self.state, &self.options, &outcome);
+                    }
+                    return outcome;
                 }
                 self.state.counters.stale_reads.add(1);
                 contained(|| drop(outcome));
@@ -300,8 +327,9 @@ impl Reader {
         true
     }
 
-    /// Cancels the retry timer, and drops the read result, the consumer events and the buffer.
+    /// Cancels the timers, and drops the read result, the consumer events and the buffer.
     pub(super) fn clear(&mut self) {
+        Throttle::update(&mut self.throttle, None, &self.state);
         self.cancel_retry();
         let result = self.state.read_result.lock().take();
         let events = std::mem::take(&mut *self.state.events.lock());

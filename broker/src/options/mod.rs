@@ -1,5 +1,6 @@
 //! Settings of topics and brokers.
 
+mod dispatch_rate;
 mod policies;
 mod remote;
 mod subscription;
@@ -10,6 +11,8 @@ use folio_ledger::{LedgerOptions, Policy};
 
 use crate::error::OptionsError;
 
+pub use self::dispatch_rate::DispatchRate;
+pub(crate) use self::dispatch_rate::DispatchRates;
 pub(crate) use self::policies::POLICIES_PROPERTY;
 pub use self::policies::TopicPolicies;
 pub use self::remote::RemoteOptions;

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use folio_ledger::Properties;
 
-use super::{BacklogQuota, BacklogQuotaPolicy, PayloadFormat, PublishRate, TopicOptions};
+use super::{
+    BacklogQuota, BacklogQuotaPolicy, DispatchRate, DispatchRates, PayloadFormat, PublishRate, TopicOptions,
+};
 use crate::error::OptionsError;
 use crate::util::time::millis;
 
@@ -50,6 +52,10 @@ pub struct TopicPolicies {
     pub deduplication: Option<bool>,
     /// Overrides [`TopicOptions::publish_rate`].
     pub publish_rate: Option<PublishRate>,
+    /// The limit on the deliveries of all subscriptions together. There is none by default.
+    pub dispatch_rate: Option<DispatchRate>,
+    /// The limit on the deliveries of each subscription. There is none by default.
+    pub subscription_dispatch_rate: Option<DispatchRate>,
 }
 
 impl TopicPolicies {
@@ -92,6 +98,39 @@ impl TopicPolicies {
         Self { publish_rate: Some(PublishRate { messages, bytes }), ..self }
     }
 
+    /// Limits the rate at which all subscriptions together deliver messages.
+    pub fn dispatch_rate(self, rate: DispatchRate) -> Self {
+        Self { dispatch_rate: Some(rate), ..self }
+    }
+
+    /// Limits the rate at which each subscription delivers messages.
+    pub fn subscription_dispatch_rate(self, rate: DispatchRate) -> Self {
+        Self { subscription_dispatch_rate: Some(rate), ..self }
+    }
+
+    /// Returns these policies, with those that are not set taken from `fallback`.
+    pub fn or(self, fallback: Self) -> Self {
+        Self {
+            retention: self.retention.or(fallback.retention),
+            message_ttl: self.message_ttl.or(fallback.message_ttl),
+            backlog_quota: self.backlog_quota.or(fallback.backlog_quota),
+            deduplication: self.deduplication.or(fallback.deduplication),
+            publish_rate: self.publish_rate.or(fallback.publish_rate),
+            dispatch_rate: self.dispatch_rate.or(fallback.dispatch_rate),
+            subscription_dispatch_rate: self
+                .subscription_dispatch_rate
+                .or(fallback.subscription_dispatch_rate),
+        }
+    }
+
+    /// Returns `defaults` with the dispatch rates of these policies applied.
+    pub(crate) fn apply_to_rates(&self, defaults: DispatchRates) -> DispatchRates {
+        DispatchRates {
+            topic: self.dispatch_rate.unwrap_or(defaults.topic),
+            subscription: self.subscription_dispatch_rate.unwrap_or(defaults.subscription),
+        }
+    }
+
     /// Fails if a policy cannot be enforced on payloads of `format`.
     pub(crate) fn validate(&self, format: PayloadFormat) -> Result<(), OptionsError> {
         let needs_metadata = self.message_ttl.and_then(finite).is_some() || self.deduplication == Some(true);
@@ -122,12 +161,16 @@ impl TopicPolicies {
         let quota_name = |quota: BacklogQuota| {
             QUOTA_POLICIES.iter().find(|(policy, _)| *policy == quota.then).map_or("", |(_, name)| name)
         };
+        let dispatch =
+            |rate: DispatchRate| format!("{},{},{}", rate.messages, rate.bytes, millis(rate.period));
         let pairs = [
             self.retention.map(|(time, bytes)| format!("retention={},{bytes}", millis(time))),
             self.message_ttl.map(|ttl| format!("ttl={}", millis(ttl))),
             self.backlog_quota.map(|quota| format!("quota={},{}", quota.bytes, quota_name(quota))),
             self.deduplication.map(|is_enabled| format!("deduplication={is_enabled}")),
             self.publish_rate.map(|rate| format!("rate={},{}", rate.messages, rate.bytes)),
+            self.dispatch_rate.map(|rate| format!("dispatch={}", dispatch(rate))),
+            self.subscription_dispatch_rate.map(|rate| format!("subscription_dispatch={}", dispatch(rate))),
         ];
         pairs.into_iter().flatten().collect::<Vec<_>>().join(";")
     }
@@ -156,6 +199,10 @@ impl TopicPolicies {
             u64::MAX => Some(Duration::MAX),
             millis => Some(Duration::from_millis(millis)),
         };
+        let dispatch = |messages: &str, rest: &str| {
+            let (bytes, period) = rest.split_once(',')?;
+            Some(DispatchRate::new(messages.parse().ok()?, bytes.parse().ok()?).per(duration(period)?))
+        };
         let (name, value) = pair.split_once('=')?;
         Some(match (name, value.split_once(',')) {
             ("retention", Some((time, bytes))) => self.retention(duration(time)?, bytes.parse().ok()?),
@@ -167,6 +214,10 @@ impl TopicPolicies {
             ("deduplication", None) => self.deduplication(value.parse().ok()?),
             ("rate", Some((messages, bytes))) => {
                 self.publish_rate(messages.parse().ok()?, bytes.parse().ok()?)
+            }
+            ("dispatch", Some((messages, rest))) => self.dispatch_rate(dispatch(messages, rest)?),
+            ("subscription_dispatch", Some((messages, rest))) => {
+                self.subscription_dispatch_rate(dispatch(messages, rest)?)
             }
             _ => return None,
         })
@@ -193,9 +244,11 @@ mod tests {
             .message_ttl(Duration::MAX)
             .backlog_quota(10, BacklogQuotaPolicy::DropOldest)
             .deduplication(true)
-            .publish_rate(3, 0);
+            .publish_rate(3, 0)
+            .dispatch_rate(DispatchRate::new(4, 5))
+            .subscription_dispatch_rate(DispatchRate::new(6, 0).per(Duration::from_secs(7)));
         let text = "retention=2000,18446744073709551615;ttl=18446744073709551615;quota=10,drop;\
-                    deduplication=true;rate=3,0";
+                    deduplication=true;rate=3,0;dispatch=4,5,1000;subscription_dispatch=6,0,7000";
         assert_eq!(policies.encode(), text);
         assert_eq!(decode(text), policies);
         assert_eq!(decode(&TopicPolicies::new().encode()), TopicPolicies::new());

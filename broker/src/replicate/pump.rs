@@ -262,7 +262,7 @@ impl Pump {
             return self.check_ledger().map(|()| Next::Idle);
         }
         let (start, max_position) =
-            (self.cursor.position(), *self.context.delivery_limits.max_position.lock());
+            (self.cursor.position(), self.context.delivery_limits.reads().max_position);
         if start > max_position {
             self.priority = Priority::CatchingUp;
             return Ok(Next::Idle);

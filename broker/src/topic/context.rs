@@ -9,9 +9,10 @@ use folio_sync::timers::Timers;
 use folio_sync::{Arc, Executor, arc_dyn};
 
 use crate::dispatch::UnackedLimiter;
-use crate::options::TopicOptions;
+use crate::options::{DispatchRates, TopicOptions};
 use crate::publish::{PublishBufferLimiter, RateLimiter};
 use crate::replicate::Clusters;
+use crate::util::serial::SerialQueue;
 
 /// Selects, by topic name, the executor that runs a topic's dispatchers and replicators.
 ///
@@ -71,12 +72,15 @@ pub(crate) struct TopicContext {
     pub(crate) rate_limiter: Option<Arc<RateLimiter>>,
     pub(crate) unacked_limiter: Option<Arc<UnackedLimiter>>,
     pub(crate) clusters: Arc<Clusters>,
+    /// Applies policy changes one at a time, so that the last of several concurrent changes takes effect.
+    pub(crate) policy_changes: SerialQueue,
 }
 
 /// Topic and ledger options, reference-counted so that topics can share them.
 #[derive(Clone)]
 pub(crate) struct SharedOptions {
     pub(crate) topic: Arc<TopicOptions>,
+    pub(crate) dispatch_rates: DispatchRates,
     /// The options for opening an existing ledger, and those for creating one if necessary.
     ledger: [Arc<LedgerOptions>; 2],
 }
@@ -88,7 +92,11 @@ impl SharedOptions {
             LedgerOptions { retention_time: None, retention_bytes: None, ..topic.ledger.clone() };
         let ledger =
             |create| Arc::new(LedgerOptions { stop_after_failure: true, create, ..retain_all.clone() });
-        Self { topic: Arc::new(topic.clone()), ledger: [false, true].map(ledger) }
+        Self {
+            topic: Arc::new(topic.clone()),
+            dispatch_rates: DispatchRates::default(),
+            ledger: [false, true].map(ledger),
+        }
     }
 
     pub(super) fn ledger(&self, create: bool) -> Arc<LedgerOptions> {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use folio_ledger::{CursorError, Done, Position};
 use folio_sync::{Arc, arc_dyn};
 
-use super::TopicState;
+use super::{SharedOptions, TopicState};
 use crate::backlog;
 use crate::options::{BacklogQuotaPolicy, TopicPolicies};
 use crate::publish::{EvictionGuard, Publisher, stored_dedup_cursors};
@@ -78,9 +78,11 @@ impl TopicState {
     }
 
     /// Returns `true` if nothing uses the topic, and it has no messages that closing it would discard early.
-    pub(crate) fn is_idle(&self) -> bool {
+    ///
+    /// `defaults` returns the options that the topic currently inherits.
+    pub(crate) fn is_idle(&self, defaults: impl FnOnce() -> SharedOptions) -> bool {
         let has_remotes = self.remotes.get().is_some_and(|remotes| !remotes.statuses().is_empty());
-        let withholds_entries = *self.delivery_limits.max_position.lock() != Position::LATEST;
+        let withholds_entries = self.delivery_limits.reads().max_position != Position::LATEST;
         if has_remotes
             || withholds_entries
             || self.publisher.registry.lock().is_in_use()
@@ -89,8 +91,8 @@ impl TopicState {
             return false;
         }
         // Such messages stay available to a first subscription until their ledger is closed.
-        let options = TopicPolicies::stored(self.ledger.name(), &self.ledger.properties())
-            .apply_to(&self.publisher.options);
+        let options =
+            TopicPolicies::stored(self.ledger.name(), &self.ledger.properties()).apply_to(&defaults().topic);
         let retains_nothing = options.ledger.retention_time == Some(Duration::ZERO)
             || options.ledger.retention_bytes == Some(0);
         !retains_nothing

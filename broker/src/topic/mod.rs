@@ -65,7 +65,7 @@ impl Topic {
         let (sink, ledger_options) = (PublishSink(producers.clone()), options.ledger(create));
         let on_opened = Done::new(move |opened: Result<ManagedLedger<_>, _>| match opened {
             Ok(ledger) => {
-                detach(Self::recover(topic_context, Arc::new(ledger), producers, options.topic, done));
+                detach(Self::recover(topic_context, Arc::new(ledger), producers, options, done));
             }
             Err(error) => done.complete(Err(TopicError::Open(error))),
         });
@@ -76,10 +76,11 @@ impl Topic {
         context: Arc<TopicContext>,
         ledger: Arc<ManagedLedger<PendingPublish>>,
         producers: ProducerTable,
-        mut options: Arc<TopicOptions>,
+        defaults: SharedOptions,
         done: Done<Self, TopicError>,
     ) {
         let policies = TopicPolicies::stored(ledger.name(), &ledger.properties());
+        let (mut options, rates) = (defaults.topic, policies.apply_to_rates(defaults.dispatch_rates));
         if policies != TopicPolicies::new() {
             options = Arc::new(policies.apply_to(&options));
         }
@@ -91,7 +92,11 @@ impl Topic {
             None => Ok(None),
         };
         match dedup {
-            Ok(dedup) => done.complete(Ok(Self::new(context, ledger, producers, options, dedup))),
+            Ok(dedup) => {
+                let topic = Self::new(context, ledger, producers, options, dedup);
+                topic.0.delivery_limits.set_rates(rates);
+                done.complete(Ok(topic));
+            }
             // Close the ledger first, so that the caller can open the topic again.
             Err(error) => ledger.close(Done::new(|_| done.complete(Err(error)))),
         }

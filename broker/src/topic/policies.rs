@@ -1,12 +1,12 @@
 //! Applies and stores the policies of an open topic.
 
-use folio_ledger::Done;
+use folio_ledger::{Done, LedgerError};
 use folio_sync::{Arc, Job};
 
-use super::{Topic, TopicState};
-use crate::error::TopicError;
+use super::{SharedOptions, Topic, TopicState};
 use crate::options::{POLICIES_PROPERTY, TopicOptions, TopicPolicies};
 use crate::publish::{EvictionGuard, Publisher, QuotaEnforcer};
+use crate::subscription::Subscription;
 use crate::util::StdArc;
 
 impl Topic {
@@ -15,30 +15,30 @@ impl Topic {
         TopicPolicies::stored(self.name(), &self.0.ledger.properties())
     }
 
-    /// Persists `policies` and applies them on top of `defaults`, except for deduplication.
-    ///
-    /// Completes `done` with `true` if the topic must be reopened to enable or disable deduplication.
-    pub(crate) fn set_policies(
-        &self,
-        policies: &TopicPolicies,
-        defaults: Arc<TopicOptions>,
-        done: Done<bool, TopicError>,
-    ) {
-        let topic = self.clone();
+    /// Persists `policies`, without applying them.
+    pub(crate) fn store_policies(&self, policies: &TopicPolicies, done: Done<(), LedgerError>) {
+        let (topic, policies) = (self.name().to_owned(), *policies);
         let on_stored = Done::new(move |stored: Result<(), _>| {
-            if let Err(error) = stored {
-                return done.complete(Err(TopicError::Ledger(error)));
-            }
-            // Read the policies back, so that the last of several concurrent changes takes effect.
-            let options = topic.policies().apply_to(&defaults);
-            tracing::info!(topic = topic.name(), policies = ?topic.policies(), "policies changed");
-            topic.0.ledger.set_retention(options.ledger.retention_time, options.ledger.retention_bytes);
-            TopicState::apply_limits(&topic.0, &options);
-            TopicState::expire_and_evict(&topic.0, None);
-            Publisher::enforce_quota(&topic.0.publisher);
-            done.complete(Ok(options.deduplication.is_some() != topic.0.publisher.dedup.is_some()));
+            done.complete(stored.inspect(|()| tracing::info!(topic, ?policies, "policies changed")));
         });
         self.0.ledger.set_property(POLICIES_PROPERTY, &policies.encode(), on_stored);
+    }
+
+    /// Applies the stored policies on top of `defaults`, except for deduplication. Calls must not overlap.
+    ///
+    /// Returns `true` if the topic must be reopened to enable or disable deduplication.
+    pub(crate) fn apply_policies(&self, defaults: &SharedOptions) -> bool {
+        let policies = self.policies();
+        let options = policies.apply_to(&defaults.topic);
+        self.0.ledger.set_retention(options.ledger.retention_time, options.ledger.retention_bytes);
+        TopicState::apply_limits(&self.0, &options);
+        if self.0.delivery_limits.set_rates(policies.apply_to_rates(defaults.dispatch_rates)) {
+            let open = self.0.subscriptions.lock().all_open();
+            open.iter().for_each(Subscription::wake);
+        }
+        TopicState::expire_and_evict(&self.0, None);
+        Publisher::enforce_quota(&self.0.publisher);
+        options.deduplication.is_some() != self.0.publisher.dedup.is_some()
     }
 }
 

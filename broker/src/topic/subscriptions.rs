@@ -39,7 +39,7 @@ pub(crate) struct SubscriptionRegistry {
 
 impl SubscriptionRegistry {
     /// Returns all open subscriptions, durable and non-durable.
-    fn all_open(&self) -> Vec<Subscription> {
+    pub(super) fn all_open(&self) -> Vec<Subscription> {
         let durable = self.durable.values().filter_map(|slot| match slot {
             SubscriptionSlot::Open(subscription) => Some(subscription.clone()),
             SubscriptionSlot::Opening(_) => None,
@@ -235,7 +235,7 @@ impl Topic {
     /// This can hide entries that are not committed yet, for example. [`Position::LATEST`] removes the limit.
     /// The limit is not stored, so it ends when the topic is unloaded. A topic with a limit is never idle.
     pub fn set_max_read_position(&self, position: Position) {
-        *self.0.delivery_limits.max_position.lock() = position;
+        self.0.delivery_limits.set_max_position(position);
         let open = self.0.subscriptions.lock().all_open();
         open.iter().for_each(Subscription::wake);
         if let Some(remotes) = self.0.remotes.get() {

@@ -4,6 +4,7 @@ pub(crate) mod gate;
 pub(crate) mod hash;
 pub(crate) mod key;
 pub(crate) mod retry;
+pub(crate) mod serial;
 pub(crate) mod stamp;
 pub(crate) mod time;
 

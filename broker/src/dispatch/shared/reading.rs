@@ -1,6 +1,6 @@
 //! Decides what a shared dispatcher reads next.
 
-use folio_ledger::{Position, Wait};
+use folio_ledger::{Position, ReadBounds, Wait};
 use folio_turn::{Next, Turn};
 
 use super::SharedDispatcher;
@@ -12,7 +12,8 @@ impl SharedDispatcher {
     pub(super) fn read_more(&mut self, reader: &mut Reader, turn: &Turn<Dispatcher>) -> Next {
         // Replays go first, because the wait for new entries may never end.
         if self.queue.size().to_replay > 0 && !reader.is_ledger_closed {
-            let positions = self.plan_replay(reader);
+            let Some(bounds) = reader.bounds(reader.batch_size()) else { return self.idle(reader) };
+            let positions = self.plan_replay(bounds);
             if !positions.is_empty() {
                 reader.replay(turn, positions);
                 return Next::Again;
@@ -33,8 +34,8 @@ impl SharedDispatcher {
     }
 
     /// Records the entries that ready consumers need replayed, and returns their positions in order.
-    fn plan_replay(&mut self, reader: &Reader) -> Vec<Position> {
-        let (max_entries, max_bytes) = (reader.batch_size(), reader.options.max_read_bytes);
+    fn plan_replay(&mut self, bounds: ReadBounds) -> Vec<Position> {
+        let ReadBounds { max_entries, max_bytes, .. } = bounds;
         let mut bytes = 0_u64;
         let replaying = &mut self.replaying;
         replaying.clear();
