@@ -1,31 +1,86 @@
-//! Finds the policies that apply to a topic.
+//! Tenants, namespaces, and the policies that topics inherit.
+//!
+//! The policies of a namespace or a partitioned topic are fields of its record. Those of any other topic are
+//! stored with the topic by the broker.
 
-use folio_broker::{Topic, TopicPolicies};
+mod json;
+mod tenancy;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use folio_broker::{BacklogQuota, BacklogQuotaPolicy, TopicPolicies};
 
 use crate::catalog::{Catalog, Key};
 use crate::names::TopicName;
 use crate::refusal::Refusal;
 use crate::service::Service;
 
-pub(crate) const DEDUPLICATION: &str = "deduplication";
+pub(crate) use self::json::{Policy, Rejection, check_quota_fits_retention};
+pub(crate) use self::tenancy::{ALLOWED_CLUSTERS, CREATED};
 
-/// Returns the policies that `name` inherits from its partitioned topic and its namespace.
-pub(crate) fn inherited(catalog: &Catalog, name: &TopicName) -> TopicPolicies {
-    let of_parent = name.parent().and_then(|(parent, _)| catalog.get(&Key::topic(&parent), DEDUPLICATION));
+const NO_QUOTA: BacklogQuota = BacklogQuota { bytes: u64::MAX, then: BacklogQuotaPolicy::HoldProducers };
+
+/// Returns the policies in the record of a namespace or a partitioned topic.
+pub(crate) fn stored(catalog: &Catalog, key: &Key) -> TopicPolicies {
     let mut policies = TopicPolicies::new();
-    policies.deduplication = of_parent.or(catalog.get(&Key::namespace(&name.namespace), DEDUPLICATION));
+    for policy in Policy::ALL {
+        let Some(value) = catalog.get(key, policy.field()) else { continue };
+        if policy.set(&mut policies, &value).is_err() {
+            tracing::warn!(?key, %value, "cannot decode a policy; retaining everything");
+            // It may have lifted a limit that deletes messages.
+            policies = policies.retain_all().message_ttl(Duration::MAX);
+            policies.backlog_quota = Some(NO_QUOTA);
+        }
+    }
     policies
 }
 
+/// Returns the policies that `name` inherits from its partitioned topic and its namespace.
+pub(crate) fn inherited(catalog: &Catalog, name: &TopicName) -> TopicPolicies {
+    let of_parent = name.parent().map(|(parent, _)| stored(catalog, &Key::topic(&parent)));
+    of_parent.unwrap_or_default().or(stored(catalog, &Key::namespace(&name.namespace)))
+}
+
+/// Returns the function that gives a non-persistent topic the publish rate of its namespace.
+pub(crate) fn of_non_persistent_topics(catalog: Arc<Catalog>) -> impl Fn(&str) -> TopicPolicies {
+    move |stored_name| {
+        let mut policies = TopicPolicies::new();
+        policies.publish_rate = TopicName::from_stored(stored_name)
+            .and_then(|name| stored(&catalog, &Key::namespace(&name.namespace)).publish_rate);
+        policies
+    }
+}
+
 impl Service {
-    /// Unloads `topic` if its deduplication setting differs from its policies. Returns `true` if it did.
-    pub(crate) async fn unload_if_outdated(&self, name: &TopicName, topic: &Topic) -> Result<bool, Refusal> {
-        let wanted = topic.policies().deduplication.or(inherited(&self.catalog, name).deduplication);
-        let wanted = wanted.unwrap_or_else(|| self.broker.options().topic.deduplication.is_some());
-        let is_outdated = name.is_persistent && wanted != topic.options().deduplication.is_some();
-        if is_outdated {
-            self.broker.unload_topic(topic.name()).await?;
+    /// Returns the policies of a topic that neither has nor inherits any. All of them are set.
+    pub(crate) fn default_policies(&self) -> TopicPolicies {
+        // The broker's options include `settings.policies`, except for the dispatch rates.
+        let (options, configured) = (self.broker.options().topic, self.settings.policies);
+        let quota = options.backlog_quota.unwrap_or(NO_QUOTA);
+        TopicPolicies::new()
+            .retention(
+                options.ledger.retention_time.unwrap_or(Duration::MAX),
+                options.ledger.retention_bytes.unwrap_or(u64::MAX),
+            )
+            .message_ttl(options.message_ttl.unwrap_or(Duration::MAX))
+            .backlog_quota(quota.bytes, quota.then)
+            .deduplication(options.deduplication.is_some())
+            .publish_rate(options.publish_rate.messages, options.publish_rate.bytes)
+            .dispatch_rate(configured.dispatch_rate.unwrap_or_default())
+            .subscription_dispatch_rate(configured.subscription_dispatch_rate.unwrap_or_default())
+    }
+
+    /// Applies the inherited policies to the open topics that `is_affected` accepts.
+    pub(crate) async fn refresh_policies(
+        &self,
+        is_affected: impl Fn(&TopicName) -> bool,
+    ) -> Result<(), Refusal> {
+        let is_affected =
+            |stored: &str| TopicName::from_stored(stored).is_some_and(|name| is_affected(&name));
+        if let Some(broker) = self.non_persistent_broker() {
+            broker.refresh_policies(&is_affected).await?;
         }
-        Ok(is_outdated)
+        Ok(self.broker.refresh_policies(&is_affected).await?)
     }
 }

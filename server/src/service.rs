@@ -127,7 +127,13 @@ impl Service {
         options.topic.ledger.min_roll_age = Duration::ZERO;
         let quota = NON_PERSISTENT_BACKLOG_BYTES.max(2 * self.limits.max_frame_bytes() as u64);
         let policies = TopicPolicies::new().backlog_quota(quota, BacklogQuotaPolicy::DropOldest);
-        let broker = Broker::builder().threads(1).options(options).default_policies(policies).in_memory()?;
+        let inherit = policies::of_non_persistent_topics(Arc::clone(&self.catalog));
+        let broker = Broker::builder()
+            .threads(1)
+            .options(options)
+            .default_policies(policies)
+            .inherited_policies(inherit)
+            .in_memory()?;
         Ok(slot.insert(broker).clone())
     }
 
@@ -163,18 +169,10 @@ impl Service {
             _ => create,
         };
         let (broker, stored) = (self.broker_of(name)?, name.stored());
-        loop {
-            let topic = if create {
-                broker.create_topic(&stored).await
-            } else {
-                broker.existing_topic(&stored).await
-            }?;
-            // A policy may have changed while the topic was being opened.
-            if !self.unload_if_outdated(name, &topic).await? {
-                replication::attach(self, name, &topic).await?;
-                return Ok(topic);
-            }
-        }
+        let topic =
+            if create { broker.create_topic(&stored).await } else { broker.existing_topic(&stored).await }?;
+        replication::attach(self, name, &topic).await?;
+        Ok(topic)
     }
 
     /// Opens the topic or partition `name` if it is stored.

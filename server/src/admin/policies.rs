@@ -1,141 +1,226 @@
-//! The routes for the deduplication policy of a topic or a namespace.
+//! The routes that get, set and remove the policies of namespaces and topics.
+
+mod unenforced;
 
 use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
+use folio_broker::TopicPolicies;
+use serde_json::{Value, json};
 
-use super::{Access, Admin, Failure, NAMESPACE, Routes, TOPIC, TopicPath, parse_body};
+use super::{
+    Access, Admin, Failure, NAMESPACE, NamespacePath, Routes, TOPIC, TopicPath, namespaces, parse_body,
+};
 use crate::catalog::Key;
-use crate::names::{TopicName, validate_namespace};
-use crate::policies::{self, DEDUPLICATION};
+use crate::names::TopicName;
+use crate::policies::{self, Policy, Rejection, check_quota_fits_retention};
+
+/// The only type of backlog quota that is enforced.
+pub(super) const SIZE_QUOTA: &str = "destination_storage";
 
 #[derive(Default, serde::Deserialize)]
-#[serde(default)]
+#[serde(default, rename_all = "camelCase")]
 struct Flags {
-    /// Whether to return the inherited setting if the topic has none.
+    /// Whether to return the inherited policy if the topic has none.
     applied: bool,
+    /// Whether the policy is for the topic in all clusters.
+    is_global: bool,
+    backlog_quota_type: Option<QuotaType>,
+    /// A topic's TTL is set here instead of in the body.
+    #[serde(rename = "messageTTL")]
+    message_ttl: Option<i64>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, serde::Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum QuotaType {
+    DestinationStorage,
+    MessageAge,
+}
+
+impl From<Rejection> for Failure {
+    fn from(rejection: Rejection) -> Self {
+        match rejection {
+            Rejection::Malformed(reason) => Self::new(StatusCode::BAD_REQUEST, reason),
+            Rejection::Invalid(reason) => Self::new(StatusCode::PRECONDITION_FAILED, reason),
+            Rejection::NotEnforced(feature) => not_enforced(&feature),
+        }
+    }
+}
+
+pub(super) fn not_enforced(feature: &str) -> Failure {
+    Failure::new(
+        StatusCode::NOT_IMPLEMENTED,
+        format!("Folio does not enforce {feature}, so nothing was changed"),
+    )
 }
 
 pub(super) fn add_routes(routes: &mut Routes) {
-    routes
-        .at(&format!("{TOPIC}/deduplicationEnabled"))
-        .get(Access::NamespaceAdmin, of_topic)
-        .post(Access::NamespaceAdmin, set_on_topic)
-        .delete(Access::NamespaceAdmin, unset_on_topic);
-    routes
-        .at(&format!("{NAMESPACE}/deduplication"))
-        .get(Access::NamespaceAdmin, of_namespace)
-        .post(Access::NamespaceAdmin, set_on_namespace)
-        .delete(Access::NamespaceAdmin, unset_on_namespace);
-}
-
-/// Returns the policy as JSON, or an empty body if it is not set.
-fn respond(policy: Option<bool>) -> Response {
-    policy.map_or_else(|| StatusCode::OK.into_response(), |is_enabled| Json(is_enabled).into_response())
-}
-
-fn namespace((tenant, namespace): &(String, String)) -> Result<String, Failure> {
-    let namespace = format!("{tenant}/{namespace}");
-    validate_namespace(&namespace)?;
-    Ok(namespace)
-}
-
-/// Returns the topic that `path` names, and whether it is partitioned.
-async fn topic(admin: &Admin, path: &TopicPath) -> Result<(TopicName, bool), Failure> {
-    let name = path.name()?;
-    if !name.is_persistent || admin.service.is_partition(&name) {
-        let reason = "deduplication is a policy of persistent topics, and of all their partitions together";
-        return Err(Failure::new(StatusCode::PRECONDITION_FAILED, reason));
+    for policy in Policy::ALL {
+        let of_topic = if policy == Policy::Deduplication { "deduplicationEnabled" } else { policy.field() };
+        add_policy::<NamespacePath>(routes, &format!("{NAMESPACE}/{}", policy.field()), policy);
+        add_policy::<TopicPath>(routes, &format!("{TOPIC}/{of_topic}"), policy);
     }
-    let partitions =
-        admin.service.existing_partitions(&name).await?.ok_or_else(|| Failure::not_found(&name))?;
-    Ok((name, partitions > 0))
+    unenforced::add_routes(routes);
 }
 
-/// Stores the policy in a record, and reloads the open topics of `namespace` that it changes.
-async fn store(
-    admin: &Admin,
-    key: Key,
-    namespace: &str,
-    policy: Option<bool>,
-) -> Result<StatusCode, Failure> {
-    let service = &admin.service;
-    service.catalog.set(&service.broker, &key, DEDUPLICATION, policy).await?;
-    let open = service.broker.open_topics().into_iter().filter_map(|stored| TopicName::from_stored(&stored));
-    for name in open.filter(|name| name.namespace == namespace) {
-        if let Some(topic) = service.stored(&name).await? {
-            service.unload_if_outdated(&name, &topic).await?;
+fn add_policy<P: TargetPath>(routes: &mut Routes, path: &str, policy: Policy) {
+    let get_path = if policy == Policy::BacklogQuota { format!("{path}Map") } else { path.to_owned() };
+    routes.at(&get_path).get(
+        Access::NamespaceAdmin,
+        async move |State(admin): State<Admin>, Path(path): Path<P>, Query(flags): Query<Flags>| {
+            get(&admin, &path.resolve(&admin, policy, &flags).await?, policy, &flags).await
+        },
+    );
+    let post = async move |State(admin): State<Admin>,
+                           Path(path): Path<P>,
+                           Query(flags): Query<Flags>,
+                           body: Bytes| {
+        let _changing = admin.changing.lock().await;
+        let target = path.resolve(&admin, policy, &flags).await?;
+        set(&admin, &target, policy, &flags, &requested_value(&target, policy, &flags, &body)?).await
+    };
+    let delete = async move |State(admin): State<Admin>, Path(path): Path<P>, Query(flags): Query<Flags>| {
+        let _changing = admin.changing.lock().await;
+        set(&admin, &path.resolve(&admin, policy, &flags).await?, policy, &flags, &Value::Null).await
+    };
+    routes.at(path).post(Access::NamespaceAdmin, post).delete(Access::NamespaceAdmin, delete);
+}
+
+/// The owner of a policy.
+enum Target {
+    Namespace(String),
+    Partitioned(TopicName),
+    Topic(TopicName),
+}
+
+impl Target {
+    async fn own(&self, admin: &Admin) -> Result<TopicPolicies, Failure> {
+        Ok(match self {
+            Self::Namespace(name) => policies::stored(&admin.service.catalog, &Key::namespace(name)),
+            Self::Partitioned(name) => policies::stored(&admin.service.catalog, &Key::topic(name)),
+            Self::Topic(name) => admin.service.broker.policies(&name.stored()).await?,
+        })
+    }
+
+    /// Returns the policies of a topic's namespace, or `None` if this is a namespace.
+    fn inherited(&self, admin: &Admin) -> Option<TopicPolicies> {
+        match self {
+            Self::Namespace(_) => None,
+            Self::Partitioned(name) | Self::Topic(name) => {
+                Some(policies::inherited(&admin.service.catalog, name))
+            }
         }
     }
-    Ok(StatusCode::NO_CONTENT)
 }
 
-async fn of_namespace(
-    State(admin): State<Admin>,
-    Path(path): Path<(String, String)>,
-) -> Result<Response, Failure> {
-    Ok(respond(admin.service.catalog.get(&Key::namespace(&namespace(&path)?), DEDUPLICATION)))
+/// The parameters of a route that names a [`Target`].
+trait TargetPath: serde::de::DeserializeOwned + Send + Sync + 'static {
+    /// Returns the target if it exists and can have `policy`.
+    fn resolve(
+        &self,
+        admin: &Admin,
+        policy: Policy,
+        flags: &Flags,
+    ) -> impl Future<Output = Result<Target, Failure>> + Send;
 }
 
-async fn set_on_namespace(
-    State(admin): State<Admin>,
-    Path(path): Path<(String, String)>,
-    body: Bytes,
-) -> Result<StatusCode, Failure> {
-    let (namespace, is_enabled) = (namespace(&path)?, parse_body(&body, "true or false")?);
-    let _changing = admin.changing.lock().await;
-    store(&admin, Key::namespace(&namespace), &namespace, Some(is_enabled)).await
-}
-
-async fn unset_on_namespace(
-    State(admin): State<Admin>,
-    Path(path): Path<(String, String)>,
-) -> Result<StatusCode, Failure> {
-    let namespace = namespace(&path)?;
-    let _changing = admin.changing.lock().await;
-    store(&admin, Key::namespace(&namespace), &namespace, None).await
-}
-
-async fn of_topic(
-    State(admin): State<Admin>,
-    Path(path): Path<TopicPath>,
-    Query(flags): Query<Flags>,
-) -> Result<Response, Failure> {
-    let (service, (name, is_partitioned)) = (&admin.service, topic(&admin, &path).await?);
-    let own = if is_partitioned {
-        service.catalog.get(&Key::topic(&name), DEDUPLICATION)
-    } else {
-        service.broker.policies(&name.stored()).await?.deduplication
-    };
-    let inherited = policies::inherited(&service.catalog, &name).deduplication.unwrap_or(false);
-    Ok(respond(own.or(flags.applied.then_some(inherited))))
-}
-
-async fn change_topic(admin: &Admin, path: &TopicPath, policy: Option<bool>) -> Result<StatusCode, Failure> {
-    let _changing = admin.changing.lock().await;
-    let (name, is_partitioned) = topic(admin, path).await?;
-    if is_partitioned {
-        return store(admin, Key::topic(&name), &name.namespace, policy).await;
+impl TargetPath for NamespacePath {
+    async fn resolve(&self, admin: &Admin, policy: Policy, _: &Flags) -> Result<Target, Failure> {
+        // Deduplication can be enabled before a client first uses the namespace.
+        let name = if policy == Policy::Deduplication {
+            self.name()
+        } else {
+            namespaces::existing(admin, self).await
+        };
+        name.map(Target::Namespace)
     }
-    let mut policies = admin.service.broker.policies(&name.stored()).await?;
-    policies.deduplication = policy;
-    admin.service.broker.set_policies(&name.stored(), policies).await?;
+}
+
+impl TargetPath for TopicPath {
+    async fn resolve(&self, admin: &Admin, policy: Policy, flags: &Flags) -> Result<Target, Failure> {
+        let (name, field) = (self.name()?, policy.field());
+        if flags.is_global {
+            return Err(not_enforced("global topic policies"));
+        }
+        if !name.is_persistent || admin.service.is_partition(&name) {
+            let reason =
+                format!("{field} is a policy of persistent topics, and of all their partitions together");
+            return Err(Failure::new(StatusCode::PRECONDITION_FAILED, reason));
+        }
+        match admin.service.existing_partitions(&name).await? {
+            None => Err(Failure::not_found(&name)),
+            Some(0) => Ok(Target::Topic(name)),
+            Some(_) => Ok(Target::Partitioned(name)),
+        }
+    }
+}
+
+/// Responds with the policy as JSON, or with an empty body if it is not set.
+async fn get(admin: &Admin, target: &Target, policy: Policy, flags: &Flags) -> Result<Response, Failure> {
+    let mut policies = target.own(admin).await?;
+    if let Some(inherited) = target.inherited(admin).filter(|_| flags.applied) {
+        policies = policies.or(inherited).or(admin.service.default_policies());
+    }
+    Ok(match (policy, policy.get(&policies), target) {
+        (Policy::BacklogQuota, quota, _) => Json(keyed(SIZE_QUOTA, quota)).into_response(),
+        (_, Some(value), _) => Json(value).into_response(),
+        (Policy::PublishRate, None, Target::Partitioned(_) | Target::Topic(_)) => {
+            StatusCode::NO_CONTENT.into_response()
+        }
+        (_, None, _) => StatusCode::OK.into_response(),
+    })
+}
+
+/// Returns an object that has `value` under `key`, or is empty.
+pub(super) fn keyed(key: &str, value: Option<Value>) -> Value {
+    value.map_or_else(|| json!({}), |value| json!({ key: value }))
+}
+
+fn requested_value(target: &Target, policy: Policy, flags: &Flags, body: &[u8]) -> Result<Value, Failure> {
+    match (target, policy) {
+        (Target::Namespace(_), Policy::Deduplication) => parse_body(body, "true or false").map(Value::Bool),
+        (Target::Namespace(_), _) => parse_body(body, "JSON"),
+        (_, Policy::MessageTtl) if flags.message_ttl.is_some() => Ok(json!(flags.message_ttl)),
+        _ => parse_body(body, "JSON"),
+    }
+}
+
+/// Stores `value` as the policy, or removes the policy if it is `null`, and applies the change.
+async fn set(
+    admin: &Admin,
+    target: &Target,
+    policy: Policy,
+    flags: &Flags,
+    value: &Value,
+) -> Result<StatusCode, Failure> {
+    if policy == Policy::BacklogQuota && flags.backlog_quota_type == Some(QuotaType::MessageAge) {
+        return value
+            .is_null()
+            .then_some(StatusCode::NO_CONTENT)
+            .ok_or_else(|| not_enforced("time-based backlog quotas"));
+    }
+    let (service, mut policies) = (&admin.service, target.own(admin).await?);
+    policy.set(&mut policies, value)?;
+    if matches!(policy, Policy::Retention | Policy::BacklogQuota) && !value.is_null() {
+        check_quota_fits_retention(&policies.or(target.inherited(admin).unwrap_or_default()))?;
+    }
+    let store =
+        async |key| service.catalog.set(&service.broker, &key, policy.field(), policy.get(&policies)).await;
+    match target {
+        Target::Namespace(namespace) => {
+            store(Key::namespace(namespace)).await?;
+            service.refresh_policies(|name| name.namespace == *namespace).await?;
+        }
+        Target::Partitioned(topic) => {
+            store(Key::topic(topic)).await?;
+            service
+                .refresh_policies(|name| name.parent().is_some_and(|(parent, _)| parent == *topic))
+                .await?;
+        }
+        Target::Topic(name) => service.broker.set_policies(&name.stored(), policies).await?,
+    }
     Ok(StatusCode::NO_CONTENT)
-}
-
-async fn set_on_topic(
-    State(admin): State<Admin>,
-    Path(path): Path<TopicPath>,
-    body: Bytes,
-) -> Result<StatusCode, Failure> {
-    change_topic(&admin, &path, parse_body(&body, "true, false or null")?).await
-}
-
-async fn unset_on_topic(
-    State(admin): State<Admin>,
-    Path(path): Path<TopicPath>,
-) -> Result<StatusCode, Failure> {
-    change_topic(&admin, &path, None).await
 }
