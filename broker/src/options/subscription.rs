@@ -41,7 +41,7 @@ pub enum SubscriptionType {
 
 impl SubscriptionType {
     /// Returns `true` if consumers of both types can use a subscription at the same time.
-    pub(crate) fn is_compatible_with(&self, other: &Self) -> bool {
+    pub fn is_compatible_with(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::KeyShared(one), Self::KeyShared(other)) => {
                 (one.is_sticky, one.is_ordered) == (other.is_sticky, other.is_ordered)

@@ -1,5 +1,6 @@
 //! Subscriptions, each of which combines a cursor, a dispatcher and a set of consumers.
 
+mod admin;
 mod expiry;
 mod handle;
 mod statistics;

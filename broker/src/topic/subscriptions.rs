@@ -103,6 +103,20 @@ impl Topic {
         TopicState::subscription(this, name, (Some((options, start)), done));
     }
 
+    /// Opens the durable subscription `name` without changing its options, whatever consumers it has.
+    ///
+    /// Fails with [`CursorError::NotFound`] if it does not exist.
+    pub fn existing_subscription(&self, name: &str, done: Done<Subscription, SubscribeError>) {
+        let close_reason = self.0.subscriptions.lock().close_reason;
+        match close_reason {
+            Some(reason) => done.complete(Err(SubscribeError::Closed(reason))),
+            None if backlog::subscription_cursors(&self.0.ledger).any(|cursor| cursor.name == name) => {
+                TopicState::subscription(&self.0, name, (None, done));
+            }
+            None => done.complete(Err(SubscribeError::Cursor(CursorError::NotFound))),
+        }
+    }
+
     /// [Subscribes](Self::subscribe) to a durable subscription, but fails if it no longer exists.
     pub(crate) fn resubscribe(
         &self,

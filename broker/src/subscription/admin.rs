@@ -1,0 +1,98 @@
+//! Inspects and discards a subscription's backlog on an operator's request.
+
+use folio_ledger::{CursorError, Done, Entry, Position, ScanOptions};
+use folio_sync::{Arc, Mutex};
+
+use super::Subscription;
+use crate::dispatch::{ENTRIES, SKIPPED};
+use crate::error::{CloseReason, SubscribeError};
+
+impl Subscription {
+    /// Completes `done` with the unacknowledged entry that has `index` others before it, or with `None`.
+    ///
+    /// Reads the backlog up to that entry. Delivery and acknowledgements are not affected.
+    pub fn peek(&self, index: u64, done: Done<Option<Entry>, SubscribeError>) {
+        if index >= self.0.state.cursor.backlog() {
+            return done.complete(Ok(None));
+        }
+        let mut remaining = index;
+        let visit = move |entry: &Entry, found: &mut Option<Entry>| {
+            if remaining == 0 {
+                *found = Some(Entry::new(entry.position, entry.payload.to_vec().into()));
+                return false;
+            }
+            remaining -= 1;
+            true
+        };
+        let batch = usize::try_from(index + 1).unwrap_or(usize::MAX).min(ScanOptions::default().batch);
+        self.search(ScanOptions { batch, ..ScanOptions::default() }, visit, done);
+    }
+
+    /// Acknowledges the entries before `end` and counts them as expired. Returns their number.
+    ///
+    /// # Errors
+    /// Returns a [`CursorError`] if an entry before `end` is not stored yet, or if the cursor cannot accept
+    /// acknowledgements, for example during a seek.
+    pub fn expire_before(&self, end: Position) -> Result<u64, CursorError> {
+        let state = &self.0.state;
+        let entries = state.cursor.mark_delete(end)?;
+        self.0.demand(ENTRIES | SKIPPED);
+        state.count_expired(entries, 0);
+        state.log_expired();
+        Ok(entries)
+    }
+
+    /// [Expires](Self::expire_before) the backlog up to its first entry that was published at or after
+    /// `publish_time_ms`, and completes `done` with the number of expired entries.
+    ///
+    /// An entry without a publish time expires only if a later entry does.
+    pub fn expire_before_time(&self, publish_time_ms: u64, done: Done<u64, SubscribeError>) {
+        let visit = move |entry: &Entry, end: &mut Option<Position>| {
+            let Ok(parsed) = folio_wire::Entry::parse_trusted(&entry.payload) else { return true };
+            let is_expired = parsed.metadata.publish_time_ms < publish_time_ms;
+            if is_expired {
+                *end = Some(entry.position.next());
+            }
+            is_expired
+        };
+        let (subscription, start) = (self.clone(), self.first_unacked());
+        let on_scanned = Done::new(move |end: Result<Option<Position>, _>| {
+            done.complete(end.and_then(|end| match end {
+                None => Ok(0),
+                // A seek has added entries to the backlog that the scan did not see.
+                Some(_) if subscription.first_unacked() < start => Err(SubscribeError::Moving),
+                Some(end) => subscription.expire_before(end).map_err(SubscribeError::Cursor),
+            }));
+        });
+        self.search(ScanOptions::default(), visit, on_scanned);
+    }
+
+    /// Ends a non-durable subscription, and closes its consumers with [`CloseReason::Deleted`].
+    ///
+    /// Does nothing to a durable one: use [`Topic::force_unsubscribe`](crate::Topic::force_unsubscribe).
+    pub fn close_non_durable(&self) {
+        let is_durable = self.0.state.membership.lock().options.is_durable;
+        if !is_durable {
+            self.close(CloseReason::Deleted);
+        }
+    }
+
+    /// Visits the backlog until `visit` returns `false`, and completes `done` with the value that it set.
+    fn search<T: Send + 'static>(
+        &self,
+        options: ScanOptions,
+        mut visit: impl FnMut(&Entry, &mut Option<T>) -> bool + Send + 'static,
+        done: Done<Option<T>, SubscribeError>,
+    ) {
+        let found = Arc::new(Mutex::new(None));
+        let (scan_found, retained) = (Arc::clone(&found), self.clone());
+        let visit = move |entry: &Entry| visit(entry, &mut scan_found.lock());
+        self.0.state.cursor.scan(options, visit, move |result| {
+            let found = found.lock().take();
+            done.complete(result.map(|_| found).map_err(|failure| {
+                failure.error.map_or(SubscribeError::Unanswered, |error| SubscribeError::Cursor(error.into()))
+            }));
+            drop(retained);
+        });
+    }
+}
