@@ -29,6 +29,7 @@ const CHUNK_UUID: u32 = 26;
 const CHUNKS: u32 = 27;
 const CHUNKED_BYTES: u32 = 28;
 const CHUNK_ID: u32 = 29;
+const ENCRYPTION_PARAMETER: u32 = 15;
 
 /// The fields of Pulsar's message metadata that a broker uses.
 ///
@@ -124,6 +125,16 @@ impl<'a> Metadata<'a> {
     /// Returns `true` if the payload is encrypted, as indicated by encryption keys in the parsed metadata.
     pub fn is_encrypted(&self) -> bool {
         self.encrypted
+    }
+
+    /// Returns an iterator over the encoded `EncryptionKeys` messages of the parsed metadata.
+    pub fn encryption_keys(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+        Repeated { fields: self.read, number: ENCRYPTION_KEYS }
+    }
+
+    /// Returns the initialization vector of an encrypted payload, if the parsed metadata has one.
+    pub fn encryption_parameter(&self) -> Option<&'a [u8]> {
+        Repeated { fields: self.read, number: ENCRYPTION_PARAMETER }.last()
     }
 
     /// Returns an iterator over the clusters that the producer selected for replication, if any.
