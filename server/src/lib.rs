@@ -17,6 +17,7 @@ mod accept;
 mod admin;
 mod builder;
 mod catalog;
+mod compression;
 mod config;
 mod connection;
 mod limits;

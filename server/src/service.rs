@@ -1,5 +1,10 @@
 //! The state that all connections share: the brokers, the catalogue and the limits.
 
+mod blocking;
+mod deletion;
+pub(crate) mod partitions;
+mod subscriptions;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,6 +16,7 @@ use folio_broker::{
 use folio_sync::Mutex;
 use folio_wire::protocol::command::ErrorCode;
 
+use self::blocking::Blocks;
 use crate::catalog::Catalog;
 use crate::config::{self, Settings};
 use crate::limits::{Limits, Total};
@@ -30,8 +36,9 @@ pub(crate) struct Service {
     /// The in-memory broker of the non-persistent topics. Started on first use.
     non_persistent: Mutex<Option<Broker>>,
     pub(crate) catalog: Arc<Catalog>,
-    /// The partitioned topic that is being created or deleted, which clients must not open meanwhile.
-    changing: Mutex<Option<TopicName>>,
+    /// Held by an administrative change from its first check of what exists until its last step.
+    pub(crate) changing: Arc<tokio::sync::Mutex<()>>,
+    blocks: Blocks,
     pub(crate) transient: TransientSubscriptions,
     pub(crate) settings: Settings,
     pub(crate) limits: Limits,
@@ -43,14 +50,6 @@ pub(crate) struct Service {
     pub(crate) consumers: Total,
     /// Starts at the wall-clock time in microseconds, so that a restart does not repeat an ID.
     next_id: AtomicU64,
-}
-
-pub(crate) struct Blocked<'a>(&'a Service);
-
-impl Drop for Blocked<'_> {
-    fn drop(&mut self) {
-        *self.0.changing.lock() = None;
-    }
 }
 
 fn broker_options(mut options: BrokerOptions, limits: &Limits) -> BrokerOptions {
@@ -86,7 +85,8 @@ impl Service {
             broker,
             non_persistent: Mutex::new(None),
             catalog,
-            changing: Mutex::new(None),
+            changing: Arc::default(),
+            blocks: Blocks::default(),
             transient: TransientSubscriptions::default(),
             settings,
             limits,
@@ -144,18 +144,14 @@ impl Service {
 
     /// Makes clients retry instead of opening `name` or its partitions, until the guard is dropped.
     ///
-    /// Only one topic can be blocked at a time.
-    pub(crate) fn block(&self, name: &TopicName) -> Blocked<'_> {
-        *self.changing.lock() = Some(name.clone());
-        Blocked(self)
+    /// Waits for the calls of [`open`](Self::open) that have already started.
+    pub(crate) async fn block(&self, name: &TopicName) -> blocking::Guard<'_> {
+        self.blocks.block(name).await
     }
 
     /// Opens a topic or partition for a producer or consumer. A missing topic is created if `create` is set.
     pub(crate) async fn open(&self, name: &TopicName, create: bool) -> Result<Topic, Refusal> {
-        let whole = name.parent().map_or_else(|| name.clone(), |(parent, _)| parent);
-        if self.changing.lock().as_ref() == Some(&whole) {
-            return Err(Refusal::temporary(format!("{whole} is being created or deleted")));
-        }
+        let _opening = self.blocks.start_open(name)?;
         if self.catalog.partitions(name) > 0 {
             return Err(Refusal::permanent(format!("{name} is partitioned; connect to its partitions")));
         }

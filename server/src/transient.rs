@@ -3,7 +3,6 @@
 //! Readers and non-durable consumers use them, and so do all consumers of non-persistent topics.
 
 use std::collections::BTreeMap;
-use std::mem::discriminant;
 use std::sync::{Arc, Weak};
 
 use folio_broker::ledger::{Done, ask};
@@ -41,6 +40,19 @@ impl Drop for Transient {
 }
 
 impl Transient {
+    /// Ends the subscription now, and closes its consumers. Those that reconnect create a new one.
+    pub(crate) fn close(&self) {
+        let mut registry = self.registry.lock();
+        if registry.get(&self.key).is_some_and(|entry| std::ptr::eq(entry.as_ptr(), self)) {
+            registry.remove(&self.key);
+        }
+        drop(registry);
+        match &self.cursor {
+            Some(cursor) => self.topic.force_unsubscribe(cursor, Done::new(drop)),
+            None => self.subscription.close_non_durable(),
+        }
+    }
+
     /// Returns `true` if the subscription belongs to this instance of its topic, and not to an unloaded one.
     fn belongs_to(&self, topic: &Topic) -> bool {
         std::ptr::eq(self.topic.ledger(), topic.ledger())
@@ -53,6 +65,18 @@ pub(crate) struct TransientSubscriptions(Arc<Registry>);
 impl TransientSubscriptions {
     pub(crate) fn contains(&self, topic: &Topic, name: &str) -> bool {
         self.0.lock().contains_key(&(topic.name().to_owned(), name.to_owned()))
+    }
+
+    pub(crate) fn get(&self, topic: &Topic, name: &str) -> Option<Arc<Transient>> {
+        let found = self.0.lock().get(&(topic.name().to_owned(), name.to_owned())).and_then(Weak::upgrade);
+        found.filter(|found| found.belongs_to(topic))
+    }
+
+    /// Returns the sorted names of the subscriptions of `topic`.
+    pub(crate) fn names(&self, topic: &Topic) -> Vec<String> {
+        let registry = self.0.lock();
+        let keys = registry.range((topic.name().to_owned(), String::new())..).map(|(key, _)| key);
+        keys.take_while(|(stored, _)| stored == topic.name()).map(|(_, name)| name.clone()).collect()
     }
 
     /// Returns the subscription `name`, and creates it at `start` if it does not exist.
@@ -77,12 +101,10 @@ impl TransientSubscriptions {
         let chosen = existing.as_ref().filter(|existing| existing.belongs_to(topic)).unwrap_or(&created);
         registry.insert(chosen.key.clone(), Arc::downgrade(chosen));
         drop(registry);
-        let is_compatible = match (chosen.kind, kind) {
-            (SubscriptionType::KeyShared(one), SubscriptionType::KeyShared(other)) => {
-                (one.is_sticky, one.is_ordered) == (other.is_sticky, other.is_ordered)
-            }
-            (one, other) => discriminant(&one) == discriminant(&other),
-        };
-        if is_compatible { Ok(Arc::clone(chosen)) } else { Err(SubscribeError::OtherKind.into()) }
+        if chosen.kind.is_compatible_with(&kind) {
+            Ok(Arc::clone(chosen))
+        } else {
+            Err(SubscribeError::OtherKind.into())
+        }
     }
 }

@@ -64,7 +64,7 @@ fn routes() -> Routes {
 
 /// Serves the admin API on `ports` until the runtime stops.
 pub(crate) async fn serve(ports: Ports, service: Arc<Service>) {
-    let router = routes().into_router(Admin { service, changing: Arc::default() });
+    let router = routes().into_router(Admin { changing: Arc::clone(&service.changing), service });
     let slots = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     let mut http = hyper::server::conn::http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(READ_TIMEOUT).max_buf_size(MAX_HEAD_BYTES);

@@ -1,5 +1,228 @@
-//! The routes for topics.
+//! The routes that list, create, delete, unload and terminate topics.
 
-use super::Routes;
+mod lookup;
+pub(super) mod properties;
 
-pub(super) fn add_routes(_routes: &mut Routes) {} // SKELETON
+use std::collections::BTreeMap;
+
+use axum::Json;
+use axum::body::Bytes;
+use axum::extract::{Path, Query, State};
+use axum::http::StatusCode;
+use folio_broker::ledger::ask;
+use folio_broker::{Broker, Position};
+use serde_json::Value;
+
+use super::messages::id_json;
+use super::{Access, Admin, Failure, NAMESPACE, NamespacePath, Routes, TOPIC, TopicPath};
+use crate::names::TopicName;
+
+#[derive(Default, serde::Deserialize)]
+#[serde(default)]
+pub(super) struct Force {
+    pub(super) force: bool,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, serde::Deserialize)]
+#[serde(rename_all = "SCREAMING_SNAKE_CASE")]
+enum Mode {
+    #[default]
+    Persistent,
+    NonPersistent,
+    All,
+}
+
+impl Mode {
+    fn includes(self, name: &TopicName) -> bool {
+        self == Self::All || name.is_persistent == (self == Self::Persistent)
+    }
+
+    /// Returns the topic that `path` names in this domain.
+    fn name(self, path: &TopicPath) -> Result<TopicName, Failure> {
+        let name = TopicName { is_persistent: self == Self::Persistent, ..path.name()? };
+        Ok(TopicName::parse(&name.to_string())?)
+    }
+}
+
+#[derive(Default, serde::Deserialize)]
+#[serde(default)]
+struct Filter {
+    mode: Mode,
+}
+
+pub(super) fn add_routes(routes: &mut Routes) {
+    // With a parameter for the domain, these paths would also match unknown routes of other resources.
+    for (domain, mode) in [("persistent", Mode::Persistent), ("non-persistent", Mode::NonPersistent)] {
+        let namespace = format!("/admin/v2/{domain}/{{tenant}}/{{namespace}}");
+        routes.at(&namespace).get(Access::Lookup, move |admin, path| list(admin, path, mode));
+        routes
+            .at(&format!("{namespace}/partitioned"))
+            .get(Access::Lookup, move |admin, path| list_partitioned(admin, path, mode));
+        routes
+            .at(&format!("{namespace}/{{topic}}"))
+            .put(Access::NamespaceAdmin, move |admin, path, body| create(admin, path, body, mode))
+            .delete(Access::NamespaceAdmin, move |admin, path, force| delete(admin, path, force, mode));
+    }
+    routes.at(&format!("{NAMESPACE}/topics")).get(Access::Lookup, list_for_pattern);
+    routes.at(&format!("{TOPIC}/unload")).put(Access::NamespaceAdmin, unload);
+    routes.at(&format!("{TOPIC}/terminate")).post(Access::NamespaceAdmin, terminate);
+    routes.at(&format!("{TOPIC}/terminate/partitions")).post(Access::NamespaceAdmin, terminate_partitions);
+    lookup::add_routes(routes);
+    properties::add_routes(routes);
+}
+
+/// Returns the number of partitions of `name`, which is 0 if it is not partitioned. Fails if it is missing.
+pub(super) async fn existing(admin: &Admin, name: &TopicName) -> Result<u32, Failure> {
+    admin.service.existing_partitions(name).await?.ok_or_else(|| Failure::not_found(name))
+}
+
+/// Checks that `name` is an existing persistent topic, partitioned or not.
+pub(super) async fn require_persistent(admin: &Admin, name: &TopicName) -> Result<(), Failure> {
+    existing(admin, name).await?;
+    if !name.is_persistent {
+        let reason = format!("this request is only for persistent topics, not for {name}");
+        return Err(Failure::new(StatusCode::METHOD_NOT_ALLOWED, reason));
+    }
+    Ok(())
+}
+
+/// Checks that `name` is an existing persistent topic without partitions, or a partition.
+pub(super) async fn require_single(admin: &Admin, name: &TopicName) -> Result<(), Failure> {
+    if admin.service.catalog.partitions(name) > 0 {
+        let reason = format!("{name} is partitioned; name a partition, such as {}", name.partition(0));
+        return Err(Failure::new(StatusCode::METHOD_NOT_ALLOWED, reason));
+    }
+    require_persistent(admin, name).await
+}
+
+/// Returns the topics and partitions of `namespace`. Non-persistent ones are listed only while they are open.
+async fn names(admin: &Admin, namespace: &str, mode: Mode) -> Result<Json<Vec<String>>, Failure> {
+    let mut open: Vec<_> =
+        admin.service.non_persistent_broker().iter().flat_map(Broker::open_topics).collect();
+    open.sort_unstable();
+    let is_listed = |name: &TopicName| {
+        mode.includes(name) && (name.is_persistent || open.binary_search(&name.stored()).is_ok())
+    };
+    let names = admin.service.topics(namespace).await?.into_iter().filter(is_listed);
+    Ok(Json(names.map(|name| name.to_string()).collect()))
+}
+
+async fn list(
+    State(admin): State<Admin>,
+    Path(path): Path<NamespacePath>,
+    mode: Mode,
+) -> Result<Json<Vec<String>>, Failure> {
+    names(&admin, &path.name()?, mode).await
+}
+
+/// Lists a namespace even if it does not exist, because a pattern subscription may start before its first use.
+async fn list_for_pattern(
+    State(admin): State<Admin>,
+    Path(path): Path<NamespacePath>,
+    Query(filter): Query<Filter>,
+) -> Result<Json<Vec<String>>, Failure> {
+    names(&admin, &path.name()?, filter.mode).await
+}
+
+async fn list_partitioned(
+    State(admin): State<Admin>,
+    Path(path): Path<NamespacePath>,
+    mode: Mode,
+) -> Result<Json<Vec<String>>, Failure> {
+    let topics = admin.service.catalog.partitioned_topics(&path.name()?).into_iter();
+    Ok(Json(topics.filter(|(name, _)| mode.includes(name)).map(|(name, _)| name.to_string()).collect()))
+}
+
+async fn create(
+    State(admin): State<Admin>,
+    Path(path): Path<TopicPath>,
+    body: Bytes,
+    mode: Mode,
+) -> Result<StatusCode, Failure> {
+    let (service, name, properties) = (&admin.service, mode.name(&path)?, properties::parse(&body)?);
+    let _changing = admin.changing.lock().await;
+    if service.existing_partitions(&name).await?.is_some() {
+        return Err(Failure::new(StatusCode::CONFLICT, format!("{name} already exists")));
+    }
+    if let Some((parent, index)) = name.parent() {
+        let reason = format!("{name} is the name of a partition, but {parent} has no partition {index}");
+        return Err(Failure::new(StatusCode::PRECONDITION_FAILED, reason));
+    }
+    // First, because properties that are too large must not leave a topic.
+    properties::store(&admin, &name, properties).await?;
+    service.open(&name, true).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+async fn delete(
+    State(admin): State<Admin>,
+    Path(path): Path<TopicPath>,
+    Query(Force { force }): Query<Force>,
+    mode: Mode,
+) -> Result<StatusCode, Failure> {
+    let name = mode.name(&path)?;
+    let _changing = admin.changing.lock().await;
+    if existing(&admin, &name).await? > 0 {
+        let reason =
+            format!("{name} is partitioned; use `delete-partitioned-topic`, or DELETE its `/partitions`");
+        return Err(Failure::new(StatusCode::CONFLICT, reason));
+    }
+    admin.service.delete_topic(&name, force).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+async fn unload(State(admin): State<Admin>, Path(path): Path<TopicPath>) -> Result<StatusCode, Failure> {
+    let (service, name) = (&admin.service, path.name()?);
+    existing(&admin, &name).await?;
+    if name.is_persistent {
+        for part in service.parts(&name) {
+            service.broker.unload_topic(&part.stored()).await?;
+        }
+    } else {
+        // Nothing of a non-persistent topic outlives its unloading.
+        let _blocked = service.block(&name).await;
+        service.discard(&name, service.stored_parts(&name).await?).await?;
+    }
+    Ok(StatusCode::NO_CONTENT)
+}
+
+fn require_terminable(name: &TopicName) -> Result<(), Failure> {
+    if !name.is_persistent {
+        return Err(Failure::new(StatusCode::NOT_ACCEPTABLE, "a non-persistent topic cannot be terminated"));
+    }
+    Ok(())
+}
+
+/// Terminates a topic or partition, and returns the ID of its last entry.
+async fn terminate_one(admin: &Admin, name: &TopicName) -> Result<Value, Failure> {
+    let topic = admin.service.open(name, false).await?;
+    let last: Position = ask(|done| topic.terminate(done)).await.map_err(folio_broker::Error::from)?;
+    Ok(id_json(last, None, None))
+}
+
+async fn terminate(State(admin): State<Admin>, Path(path): Path<TopicPath>) -> Result<Json<Value>, Failure> {
+    let name = path.name()?;
+    require_terminable(&name)?;
+    let _changing = admin.changing.lock().await;
+    require_single(&admin, &name).await?;
+    Ok(Json(terminate_one(&admin, &name).await?))
+}
+
+async fn terminate_partitions(
+    State(admin): State<Admin>,
+    Path(path): Path<TopicPath>,
+) -> Result<Json<BTreeMap<u32, Value>>, Failure> {
+    let name = path.name()?;
+    let _changing = admin.changing.lock().await;
+    let partitions = existing(&admin, &name).await?;
+    if partitions == 0 {
+        let reason = format!("{name} is not partitioned; use `terminate`");
+        return Err(Failure::new(StatusCode::METHOD_NOT_ALLOWED, reason));
+    }
+    require_terminable(&name)?;
+    let mut last_ids = BTreeMap::new();
+    for index in 0..partitions {
+        last_ids.insert(index, terminate_one(&admin, &name.partition(index)).await?);
+    }
+    Ok(Json(last_ids))
+}

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use folio_broker::ledger::{Done, ask};
+use folio_broker::ledger::{self, Done, ask};
 use folio_broker::{Position, SubscribeError, Topic};
 use folio_wire::protocol::{Command, command};
 use folio_wire::{Entry, message};
@@ -10,8 +10,9 @@ use folio_wire::{Entry, message};
 use super::{Connection, success};
 use crate::refusal::Refusal;
 
-/// The maximum length of an ack set, which covers a batch of 524,288 messages.
-const MAX_ACK_SET_WORDS: usize = 8_192;
+/// The size of the largest batch whose messages can be acknowledged separately.
+pub(crate) const MAX_BATCH_MESSAGES: u32 = 524_288;
+const MAX_ACK_SET_WORDS: usize = (MAX_BATCH_MESSAGES / u64::BITS) as usize;
 
 #[inline]
 pub(super) fn message_id(position: Position) -> command::MessageId {
@@ -79,20 +80,28 @@ impl Connection {
 
 /// Returns the ID of the last retained message, or -1:-1 if there is none.
 pub(crate) async fn last_message_id(topic: &Topic) -> Result<command::MessageId, Refusal> {
-    let last = topic.ledger().before(Position::LATEST);
-    if last.entry < 0 {
-        return Ok(message_id(Position::EARLIEST));
+    let last = read_entry(topic, topic.ledger().before(Position::LATEST)).await?;
+    let Some(entry) = last else { return Ok(message_id(Position::EARLIEST)) };
+    let mut id = message_id(entry.position);
+    id.batch_index = batch_size(&entry).map(|size| size.cast_signed() - 1);
+    Ok(id)
+}
+
+/// Returns the entry at `position`, or `None` if the topic does not retain one there.
+pub(crate) async fn read_entry(topic: &Topic, position: Position) -> Result<Option<ledger::Entry>, Refusal> {
+    if !topic.ledger().contains(position) {
+        return Ok(None);
     }
-    let cursor = Arc::new(topic.ledger().cursor(last, || ()));
+    let cursor = Arc::new(topic.ledger().cursor(position, || ()));
     let entries = ask(|done: Done<_, SubscribeError>| {
         cursor.read(1, Vec::new(), |read| {
             done.complete(read.map_err(|error| SubscribeError::Cursor(error.into())));
         });
     });
-    let Some(entry) = entries.await?.pop() else { return Ok(message_id(Position::EARLIEST)) };
-    let batch_size =
-        Entry::parse_trusted(&entry.payload).ok().and_then(|entry| entry.metadata.messages_in_batch);
-    let mut id = message_id(entry.position);
-    id.batch_index = batch_size.map(|size| size.cast_signed() - 1);
-    Ok(id)
+    Ok(entries.await?.pop().filter(|entry| entry.position == position))
+}
+
+/// Returns the number of messages in `entry`, or `None` if it is not a batch.
+pub(crate) fn batch_size(entry: &ledger::Entry) -> Option<u32> {
+    Entry::parse_trusted(&entry.payload).ok()?.metadata.messages_in_batch
 }

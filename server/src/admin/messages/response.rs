@@ -1,0 +1,153 @@
+//! Turns an entry into a response: its payload is the body, and its metadata is in `X-Pulsar-*` headers.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::fmt::{Display, Write as _};
+use std::time::{Duration, UNIX_EPOCH};
+
+use axum::http::{Extensions, HeaderMap, HeaderName, HeaderValue, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use folio_broker::ledger;
+use folio_wire::{Entry, Metadata};
+use hyper_util::rt::TokioIo;
+use tokio::io::AsyncWriteExt as _;
+use tokio::sync::{OnceCell, mpsc};
+
+use crate::admin::Failure;
+use crate::compression::decompress;
+
+const MAX_UNCOMPRESSED_BYTES: u32 = 64 << 20;
+/// The end of the year 9999, after which RFC 3339 has no form for a time.
+const MAX_TIME_MS: u64 = 253_402_300_799_999;
+/// The Java client recognizes this header only in this case.
+const PROPERTY: &str = "X-Pulsar-PROPERTY";
+
+pub(super) async fn respond(entry: ledger::Entry) -> Result<Response, Failure> {
+    // Decompression can take long enough to delay the connections that share this thread.
+    let built = tokio::task::spawn_blocking(move || {
+        build(&entry).map_err(|why| {
+            Failure::new(StatusCode::UNPROCESSABLE_ENTITY, format!("message {} {why}", entry.position))
+        })
+    });
+    let mut response =
+        built.await.map_err(|error| Failure::new(StatusCode::INTERNAL_SERVER_ERROR, error))??;
+    response.extensions_mut().extend(header_case().await);
+    Ok(response)
+}
+
+/// Returns the extensions that make hyper write [`PROPERTY`] as it is spelled, not in lower case.
+///
+/// hyper offers them only for proxies, on a request that it has parsed, so this gives it such a request.
+async fn header_case() -> Extensions {
+    static CASE: OnceCell<Extensions> = OnceCell::const_new();
+    let parse = async || {
+        let request = format!("GET / HTTP/1.1\r\n{PROPERTY}: 0\r\nconnection: close\r\n\r\n");
+        let ((mut client, server), (sender, mut parsed)) =
+            (tokio::io::duplex(1_024), mpsc::unbounded_channel());
+        let capture = hyper::service::service_fn(move |request: hyper::Request<_>| {
+            let _receiver_is_alive = sender.send(request.into_parts().0.extensions);
+            std::future::ready(Ok::<_, Infallible>(hyper::Response::new(String::new())))
+        });
+        let mut http = hyper::server::conn::http1::Builder::new();
+        // Neither call can fail on a pipe in memory that has room for the request and the response.
+        let _written = client.write_all(request.as_bytes()).await;
+        let _served = http.preserve_header_case(true).serve_connection(TokioIo::new(server), capture).await;
+        parsed.try_recv().unwrap_or_default()
+    };
+    CASE.get_or_init(parse).await.clone()
+}
+
+fn build(stored: &ledger::Entry) -> Result<Response, String> {
+    let Entry { metadata, payload, .. } =
+        Entry::parse_trusted(&stored.payload).map_err(|error| format!("is corrupt: {error}"))?;
+    // Compression comes before encryption and chunking, so only a consumer can undo it for those.
+    let body = if metadata.is_encrypted() || metadata.chunks.is_some_and(|chunks| chunks > 1) {
+        payload.to_vec()
+    } else {
+        decompress(&metadata, payload, MAX_UNCOMPRESSED_BYTES)?.into_owned()
+    };
+    let mut headers = Headers::default();
+    headers.0.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
+    headers.add("message-id", Some(format!("{}:{}", stored.position.ledger, stored.position.entry)));
+    headers.add("batch-size", metadata.messages_in_batch.map(|_| stored.payload.len()));
+    headers.add_metadata(&metadata);
+    Ok((headers.0, body).into_response())
+}
+
+#[derive(Default)]
+struct Headers(HeaderMap);
+
+impl Headers {
+    /// Adds `X-Pulsar-{name}` in Latin-1, as Java reads it, with `?` for characters that a header cannot hold.
+    fn add(&mut self, name: &str, values: impl IntoIterator<Item = impl Display>) {
+        for value in values {
+            let bytes: Vec<_> = value.to_string().chars().map(|char| latin1(char).unwrap_or(b'?')).collect();
+            if let (Ok(name), Ok(value)) =
+                (HeaderName::try_from(format!("x-pulsar-{name}")), HeaderValue::from_bytes(&bytes))
+            {
+                self.0.append(name, value);
+            }
+        }
+    }
+
+    fn add_metadata(&mut self, metadata: &Metadata<'_>) {
+        let base64 = |bytes| STANDARD.encode(bytes);
+        let time = |ms: u64| {
+            humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(ms.min(MAX_TIME_MS)))
+        };
+        self.add("property", Some(properties_json(metadata)));
+        self.add("publish-time", Some(time(metadata.publish_time_ms)));
+        self.add("event-time", metadata.event_time_ms.map(time));
+        self.add("deliver-at-time", metadata.deliver_at_ms.map(|ms| time(ms.max(0).unsigned_abs())));
+        self.add("producer-name", Some(metadata.producer_name));
+        self.add("sequence-id", Some(metadata.sequence_id));
+        self.add("highest-sequence-id", metadata.highest_sequence_id);
+        self.add("num-batch-message", metadata.messages_in_batch);
+        self.add("null-value", metadata.null_value.then_some(true));
+        self.add("marker-type", metadata.marker_type);
+        self.add("replicated-from", metadata.replicated_from);
+        self.add("replicated-to", metadata.replicate_to());
+        if let Some(key) = metadata.partition_key {
+            let is_intact = |key: &&str| key.trim() == *key && key.chars().all(|char| latin1(char).is_some());
+            let text = std::str::from_utf8(key).ok().filter(is_intact);
+            self.add("partition-key", Some(text.map_or_else(|| base64(key), str::to_owned)));
+            self.add(
+                "partition-key-b64-encoded",
+                (text.is_none() || metadata.partition_key_is_base64).then_some(true),
+            );
+        }
+        self.add("base64-ordering-key", metadata.ordering_key.map(base64));
+        let codec = usize::try_from(metadata.compression).ok().and_then(|codec| codec.checked_sub(1));
+        self.add("compression", codec.and_then(|codec| ["LZ4", "ZLIB", "ZSTD", "SNAPPY"].get(codec)));
+        self.add("uncompressed-size", Some(metadata.uncompressed_bytes).filter(|bytes| *bytes > 0));
+        self.add("is-encrypted", Some(metadata.is_encrypted()));
+        self.add("base64-encryption-keys", metadata.encryption_keys().map(base64));
+        self.add("base64-encryption-param", metadata.encryption_parameter().map(base64));
+        self.add("uuid", metadata.chunk_uuid);
+        self.add("num-chunks-from-msg", metadata.chunks);
+        self.add("total-chunk-msg-size", metadata.chunked_bytes);
+        self.add("chunk-id", metadata.chunk_id);
+    }
+}
+
+/// Returns the byte of a printable Latin-1 character.
+fn latin1(char: char) -> Option<u8> {
+    u8::try_from(char).ok().filter(|_| !char.is_control())
+}
+
+/// Returns the properties as a JSON object in printable ASCII.
+fn properties_json(metadata: &Metadata<'_>) -> String {
+    let text = String::from_utf8_lossy;
+    let properties: BTreeMap<_, _> =
+        metadata.properties.iter().map(|(key, value)| (text(key), text(value))).collect();
+    let mut json = String::new();
+    for unit in serde_json::json!(properties).to_string().encode_utf16() {
+        match u8::try_from(unit) {
+            Ok(byte @ b' '..=b'~') => json.push(byte.into()),
+            _ => drop(write!(json, "\\u{unit:04x}")),
+        }
+    }
+    json
+}

@@ -1,0 +1,74 @@
+//! The lookup of clients whose service URL starts with `http://` or `https://`.
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use axum::extract::{Path, State};
+use axum::http::uri::Authority;
+use axum::http::{HeaderMap, header};
+use axum::{Extension, Json};
+use serde_json::{Value, json};
+
+use crate::admin::{Access, Admin, Failure, Routes, TopicPath};
+use crate::connection::Client;
+
+pub(super) fn add_routes(routes: &mut Routes) {
+    routes.at("/lookup/v2/topic/{domain}/{tenant}/{namespace}/{topic}").get(Access::Lookup, lookup);
+}
+
+/// Returns the host that clients should connect to, in the form that it has in a URL.
+fn host(advertised: Option<&str>, headers: &HeaderMap, local: IpAddr) -> String {
+    let requested = headers.get(header::HOST).and_then(|value| Authority::try_from(value.as_bytes()).ok());
+    let host = advertised.or(requested.as_ref().map(Authority::host));
+    let host = host.map_or_else(|| local.to_canonical().to_string(), str::to_owned);
+    if host.contains(':') && !host.starts_with('[') { format!("[{host}]") } else { host }
+}
+
+async fn lookup(
+    State(admin): State<Admin>,
+    Path(path): Path<TopicPath>,
+    Extension(client): Extension<Arc<Client>>,
+    headers: HeaderMap,
+) -> Result<Json<Value>, Failure> {
+    path.name()?;
+    let settings = &admin.service.settings;
+    let host = host(settings.advertised_host.as_deref(), &headers, client.server_address.ip());
+    let url = |scheme: &str, listener: Option<SocketAddr>| {
+        listener.map(|address| format!("{scheme}://{host}:{}", address.port()))
+    };
+    let (plain, tls) = (url("pulsar", settings.binary.plain), url("pulsar+ssl", settings.binary.tls));
+    // The C++ client needs `brokerUrl`, and `brokerUrlTls` or `brokerUrlSsl`, even if they are empty.
+    let mut urls = json!({ "brokerUrl": plain.as_deref().unwrap_or_default(), "brokerUrlSsl": "" });
+    for (field, url) in [
+        ("nativeUrl", plain),
+        ("brokerUrlTls", tls),
+        ("httpUrl", url("http", settings.http.plain)),
+        ("httpUrlTls", url("https", settings.http.tls)),
+    ] {
+        if let Some(url) = url {
+            urls[field] = url.into();
+        }
+    }
+    Ok(Json(urls))
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::http::HeaderValue;
+
+    use super::*;
+
+    #[test]
+    fn the_host_is_the_advertised_one_or_the_requested_one_or_the_local_address() {
+        for (advertised, requested, expected) in [
+            (Some("broker.test"), "localhost:80", "broker.test"),
+            (Some("::2"), "localhost", "[::2]"),
+            (None, "localhost:80", "localhost"),
+            (None, "[::3]:80", "[::3]"),
+            (None, "not/a host", "[::1]"),
+        ] {
+            let headers = HeaderMap::from_iter([(header::HOST, HeaderValue::from_static(requested))]);
+            assert_eq!(host(advertised, &headers, "::1".parse().unwrap()), expected);
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! Keeps clients from opening a topic while it is being created or deleted.
+
+use std::collections::BTreeMap;
+
+use tokio::sync::watch;
+
+use crate::names::TopicName;
+use crate::refusal::Refusal;
+
+/// The operations in progress on a topic and its partitions.
+#[derive(Default, PartialEq, Eq)]
+struct Operations {
+    opens: usize,
+    blocks: usize,
+}
+
+#[derive(Default)]
+pub(super) struct Blocks(watch::Sender<BTreeMap<TopicName, Operations>>);
+
+/// Counts one operation until it is dropped.
+pub(crate) struct Guard<'a> {
+    blocks: &'a Blocks,
+    topic: TopicName,
+    counter: fn(&mut Operations) -> &mut usize,
+}
+
+impl Blocks {
+    fn count(&self, name: &TopicName, counter: fn(&mut Operations) -> &mut usize) -> Guard<'_> {
+        let topic = name.parent().map_or_else(|| name.clone(), |(parent, _)| parent);
+        self.0.send_modify(|topics| *counter(topics.entry(topic.clone()).or_default()) += 1);
+        Guard { blocks: self, topic, counter }
+    }
+
+    /// Registers an attempt to open `name`. Fails with an error that clients retry if it is blocked.
+    pub(super) fn start_open(&self, name: &TopicName) -> Result<Guard<'_>, Refusal> {
+        let guard = self.count(name, |operations| &mut operations.opens);
+        let is_blocked = self.0.borrow()[&guard.topic].blocks > 0;
+        if is_blocked {
+            return Err(Refusal::temporary(format!("{} is being created or deleted", guard.topic)));
+        }
+        Ok(guard)
+    }
+
+    /// Blocks `name` and its partitions, and waits for the opens that have already started.
+    pub(super) async fn block(&self, name: &TopicName) -> Guard<'_> {
+        let guard = self.count(name, |operations| &mut operations.blocks);
+        // This fails only if the sender is dropped.
+        drop(self.0.subscribe().wait_for(|topics| topics[&guard.topic].opens == 0).await);
+        guard
+    }
+}
+
+impl Drop for Guard<'_> {
+    fn drop(&mut self) {
+        self.blocks.0.send_modify(|topics| {
+            let Some(operations) = topics.get_mut(&self.topic) else { return };
+            *(self.counter)(operations) -= 1;
+            if *operations == Operations::default() {
+                topics.remove(&self.topic);
+            }
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+    use std::task::{Context, Poll, Waker};
+
+    use super::*;
+
+    #[test]
+    fn a_block_waits_for_earlier_opens_and_refuses_later_ones() {
+        let blocks = Blocks::default();
+        let [orders, other] = ["orders", "other"].map(|name| TopicName::parse(name).unwrap());
+        let mut context = Context::from_waker(Waker::noop());
+        let earlier = blocks.start_open(&orders.partition(1)).unwrap();
+        let mut block = pin!(blocks.block(&orders));
+        assert!(block.as_mut().poll(&mut context).is_pending());
+        assert!(blocks.start_open(&orders.partition(0)).is_err());
+        assert!(blocks.start_open(&other).is_ok());
+
+        drop(earlier);
+        let Poll::Ready(blocked) = block.poll(&mut context) else { panic!("no open is in progress") };
+        assert!(blocks.start_open(&orders).is_err());
+        drop(blocked);
+        assert!(blocks.start_open(&orders).is_ok());
+        assert!(blocks.0.borrow().is_empty());
+    }
+}

@@ -1,0 +1,50 @@
+//! Deletes topics.
+
+use folio_broker::{ErrorKind, Topic};
+
+use super::Service;
+use crate::catalog::Key;
+use crate::names::TopicName;
+use crate::refusal::Refusal;
+use crate::schema;
+
+impl Service {
+    /// Deletes a topic with its partitions, schemas and record. Succeeds if it does not exist.
+    ///
+    /// Deleting one partition removes only its messages and subscriptions. Without `force`, nothing is
+    /// deleted if the topic has clients or is replicated.
+    pub(crate) async fn delete_topic(&self, name: &TopicName, force: bool) -> Result<(), Refusal> {
+        let _blocked = self.block(name).await;
+        let topics = self.stored_parts(name).await?;
+        if !force && topics.iter().any(Topic::is_in_use) {
+            let message = format!("{name} has producers or consumers; close them, or pass `force=true`");
+            return Err(Refusal::permanent(message));
+        }
+        if !force && topics.iter().any(|topic| !topic.remotes().is_empty()) {
+            let message = format!("{name} is replicated to other clusters; stop that, or pass `force=true`");
+            return Err(Refusal::permanent(message));
+        }
+        self.discard(name, topics).await?;
+        if !self.is_partition(name) {
+            // The schemas of `x-partition-0` are those of `x`, even if `x` is not partitioned.
+            if name.parent().is_none() {
+                schema::delete_all(self, name).await?;
+            }
+            // Last, so that a request that has failed part-way can be repeated.
+            self.catalog.remove(&self.broker, &Key::topic(name)).await?;
+        }
+        Ok(())
+    }
+
+    /// Closes the clients of `topics`, which are parts of `name`, and deletes their messages and subscriptions.
+    pub(crate) async fn discard(&self, name: &TopicName, topics: Vec<Topic>) -> Result<(), Refusal> {
+        let broker = self.broker_of(name)?;
+        for topic in topics {
+            match broker.force_delete_topic(topic.name()).await {
+                Err(error) if error.kind() != ErrorKind::NotFound => return Err(error.into()),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,85 @@
+//! Lists, creates and adds the partitions of a topic.
+
+use std::collections::BTreeSet;
+
+use folio_broker::{Position, Topic};
+
+use super::Service;
+use crate::catalog::{Key, PARTITIONS};
+use crate::names::{PARTITION_INFIX, TopicName};
+use crate::refusal::Refusal;
+use crate::replication;
+
+pub(crate) const MAX_PARTITIONS: u32 = 10_000;
+
+/// Checks that `name` can be a topic with `count` partitions.
+pub(crate) fn validate(name: &TopicName, count: u32) -> Result<(), Refusal> {
+    if name.local.contains(PARTITION_INFIX) {
+        let message = format!("the name of a partitioned topic must not contain `{PARTITION_INFIX}`");
+        return Err(Refusal::permanent(message));
+    }
+    if !(1..=MAX_PARTITIONS).contains(&count) {
+        return Err(Refusal::permanent(format!(
+            "the number of partitions must be between 1 and {MAX_PARTITIONS}"
+        )));
+    }
+    TopicName::parse(&name.partition(count - 1).to_string()).map(drop)
+}
+
+impl Service {
+    /// Opens the stored partitions of `name`, or the topic itself if it is stored and not partitioned.
+    ///
+    /// A partition is stored when it is first used.
+    pub(crate) async fn stored_parts(&self, name: &TopicName) -> Result<Vec<Topic>, Refusal> {
+        let mut topics = Vec::new();
+        for part in self.parts(name) {
+            topics.extend(self.stored(&part).await?);
+        }
+        Ok(topics)
+    }
+
+    /// Returns the names of the partitions of `name`, or `name` itself if it is not partitioned.
+    pub(crate) fn parts(&self, name: &TopicName) -> Vec<TopicName> {
+        match self.catalog.partitions(name) {
+            0 => vec![name.clone()],
+            count => (0..count).map(|index| name.partition(index)).collect(),
+        }
+    }
+
+    /// Makes `name` a topic with at least `count` partitions. Fails if it exists and is not partitioned.
+    pub(crate) async fn ensure_partitions(&self, name: &TopicName, count: u32) -> Result<(), Refusal> {
+        validate(name, count)?;
+        if self.catalog.partitions(name) >= count {
+            return Ok(());
+        }
+        let _changing = self.changing.lock().await;
+        if self.catalog.partitions(name) > 0 {
+            return self.add_partitions(name, count).await;
+        }
+        let _blocked = self.block(name).await;
+        if self.stored(name).await?.is_some() {
+            return Err(Refusal::permanent(format!("{name} exists, and is not partitioned")));
+        }
+        self.catalog.set(&self.broker, &Key::topic(name), PARTITIONS, count).await
+    }
+
+    /// Grows the partitioned topic `name` to at least `count` partitions. The caller must hold `changing`.
+    pub(crate) async fn add_partitions(&self, name: &TopicName, count: u32) -> Result<(), Refusal> {
+        let current = self.catalog.partitions(name);
+        if name.is_persistent {
+            // The subscriptions must exist before a producer can find the new partitions.
+            let existing = self.stored_parts(name).await?;
+            let subscriptions: BTreeSet<_> =
+                existing.iter().flat_map(Topic::subscriptions).map(|info| info.name).collect();
+            for index in (current..count).filter(|_| !subscriptions.is_empty()) {
+                let partition = name.partition(index);
+                let topic = self.broker.create_topic(&partition.stored()).await?;
+                replication::attach(self, &partition, &topic).await?;
+                for subscription in &subscriptions {
+                    self.create_subscription(&topic, subscription, Position::EARLIEST).await?;
+                }
+            }
+        }
+        self.catalog.set(&self.broker, &Key::topic(name), PARTITIONS, count.max(current)).await
+    }
+}
