@@ -16,6 +16,7 @@ const UNCOMPRESSED_SIZE: u32 = 9;
 const MESSAGES_IN_BATCH: u32 = 11;
 const EVENT_TIME: u32 = 12;
 const ENCRYPTION_KEYS: u32 = 13;
+const ENCRYPTION_PARAMETER: u32 = 15;
 pub(crate) const SCHEMA_VERSION: u32 = 16;
 const PARTITION_KEY_IS_BASE64: u32 = 17;
 const ORDERING_KEY: u32 = 18;
@@ -29,7 +30,6 @@ const CHUNK_UUID: u32 = 26;
 const CHUNKS: u32 = 27;
 const CHUNKED_BYTES: u32 = 28;
 const CHUNK_ID: u32 = 29;
-const ENCRYPTION_PARAMETER: u32 = 15;
 
 /// The fields of Pulsar's message metadata that a broker uses.
 ///

@@ -119,6 +119,7 @@ impl Headers {
             );
         }
         self.add("base64-ordering-key", metadata.ordering_key.map(base64));
+        self.add("base64-schema-version-b64encoded", metadata.schema_version().map(base64));
         let codec = usize::try_from(metadata.compression).ok().and_then(|codec| codec.checked_sub(1));
         self.add("compression", codec.and_then(|codec| ["LZ4", "ZLIB", "ZSTD", "SNAPPY"].get(codec)));
         self.add("uncompressed-size", Some(metadata.uncompressed_bytes).filter(|bytes| *bytes > 0));
