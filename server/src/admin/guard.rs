@@ -25,13 +25,22 @@ pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// The path of the status page, the only route for which a browser's password prompt supplies the token.
 pub(super) const STATUS_PAGE: &str = "/";
 
-/// Replaces doubled slashes in the path, which Go's admin client sends.
-pub(super) fn merge_slashes(uri: &mut Uri) {
-    if uri.path().contains("//") {
-        let segments: Vec<_> = uri.path().split('/').filter(|segment| !segment.is_empty()).collect();
-        if let Ok(merged) = format!("/{}?{}", segments.join("/"), uri.query().unwrap_or_default()).parse() {
-            *uri = merged;
+/// Removes doubled slashes, which Go's admin client sends, and decodes `+` in the routes of topics.
+///
+/// Java's clients encode the names of topics and subscriptions like form values, so `+` is a space.
+pub(super) fn normalize_path(uri: &mut Uri) {
+    if !uri.path().contains("//") && !uri.path().contains('+') {
+        return;
+    }
+    let segments: Vec<_> = uri.path().split('/').filter(|segment| !segment.is_empty()).collect();
+    let path = match segments[..] {
+        ["lookup", ..] | ["admin", "v2", "persistent" | "non-persistent" | "schemas", ..] => {
+            segments.join("/").replace('+', "%20")
         }
+        _ => segments.join("/"),
+    };
+    if let Ok(normalized) = format!("/{path}?{}", uri.query().unwrap_or_default()).parse() {
+        *uri = normalized;
     }
 }
 

@@ -78,7 +78,7 @@ pub(crate) async fn serve(ports: Ports, service: Arc<Service>) {
             let service = TowerToHyperService::new(router);
             let service = hyper::service::service_fn(|mut request: hyper::Request<hyper::body::Incoming>| {
                 request.extensions_mut().insert(Arc::clone(&client));
-                guard::merge_slashes(request.uri_mut());
+                guard::normalize_path(request.uri_mut());
                 hyper::service::Service::call(&service, request)
             });
             if let Err(error) = http.serve_connection(TokioIo::new(stream), service).await {

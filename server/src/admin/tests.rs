@@ -181,3 +181,19 @@ async fn an_encoded_slash_does_not_reach_another_namespace() {
         assert!(status.is_client_error(), "{path}: {status}");
     }
 }
+
+#[test]
+fn paths_are_decoded_as_the_clients_encode_them() {
+    for (sent, routed) in [
+        (
+            "/admin/v2/persistent/t/n//a+b%2Bc/subscription/d+e",
+            "/admin/v2/persistent/t/n/a%20b%2Bc/subscription/d%20e",
+        ),
+        ("/lookup/v2/topic/persistent/t/n/a+b", "/lookup/v2/topic/persistent/t/n/a%20b"),
+        ("/admin/v2/namespaces/t/n/permissions/a+b", "/admin/v2/namespaces/t/n/permissions/a+b"),
+    ] {
+        let mut uri = format!("{sent}?force=true").parse().unwrap();
+        super::guard::normalize_path(&mut uri);
+        assert_eq!((uri.path(), uri.query()), (routed, Some("force=true")));
+    }
+}
