@@ -16,6 +16,7 @@ mod keys;
 mod order;
 mod permits;
 mod priority;
+mod rates;
 mod retries;
 mod sharing;
 // Channels of the standard library report themselves under ThreadSanitizer.

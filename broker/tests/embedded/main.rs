@@ -13,6 +13,7 @@ mod deduplication;
 mod delays;
 mod expiry;
 mod helpers;
+mod inherited;
 mod keys;
 mod lifecycle;
 mod producers;
