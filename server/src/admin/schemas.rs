@@ -1,5 +1,148 @@
 //! The routes for schemas.
 
-use super::Routes;
+mod policies;
 
-pub(super) fn add_routes(_routes: &mut Routes) {} // SKELETON
+use std::collections::BTreeMap;
+
+use axum::Json;
+use axum::body::Bytes;
+use axum::extract::{Path, Query, State};
+use axum::http::StatusCode;
+use serde_json::{Value, json};
+
+use super::{Access, Admin, Failure, Routes, TopicPath, parse_body};
+use crate::schema::{Definition, Error, Policy, Schemas, Version};
+
+const SCHEMAS: &str = "/admin/v2/schemas/{tenant}/{namespace}/{topic}";
+/// The version in a response that has none.
+const NO_VERSION: i64 = -1;
+
+type Reply = Result<Json<Value>, Failure>;
+
+pub(super) fn add_routes(routes: &mut Routes) {
+    routes
+        .at(&format!("{SCHEMAS}/schema"))
+        .get(Access::Lookup, latest)
+        .post(Access::Produce, register)
+        .delete(Access::NamespaceAdmin, delete);
+    routes.at(&format!("{SCHEMAS}/schema/{{version}}")).get(Access::Lookup, by_version);
+    routes.at(&format!("{SCHEMAS}/schemas")).get(Access::Lookup, all);
+    routes.at(&format!("{SCHEMAS}/version")).post(Access::Lookup, version_of);
+    routes.at(&format!("{SCHEMAS}/compatibility")).post(Access::NamespaceAdmin, test_compatibility);
+    policies::add_routes(routes);
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        let status = match error {
+            Error::Invalid(_) => StatusCode::UNPROCESSABLE_ENTITY,
+            Error::Incompatible(_) => StatusCode::CONFLICT,
+            Error::Full(_) => StatusCode::PRECONDITION_FAILED,
+            Error::Damaged(_) => StatusCode::INTERNAL_SERVER_ERROR,
+            Error::Unavailable(_) => StatusCode::SERVICE_UNAVAILABLE,
+        };
+        Self::new(status, error)
+    }
+}
+
+fn parse_definition(body: &[u8]) -> Result<Definition, Failure> {
+    #[derive(serde::Deserialize)]
+    struct Payload {
+        r#type: String,
+        schema: Option<String>,
+        properties: Option<BTreeMap<String, String>>,
+    }
+    let Payload { r#type, schema, properties } =
+        parse_body(body, "an object with `type`, `schema` and `properties`")?;
+    Ok(Definition::from_text(&r#type, schema.unwrap_or_default(), properties.unwrap_or_default())?)
+}
+
+fn describe(version: &Version) -> Result<Value, Failure> {
+    let (definition, text) = (&version.definition, |bytes| String::from_utf8_lossy(bytes));
+    let properties: BTreeMap<_, _> =
+        definition.properties.iter().map(|(key, value)| (text(key), text(value))).collect();
+    Ok(json!({
+        "version": version.number,
+        "type": definition.kind.to_string(),
+        "timestamp": version.timestamp,
+        "data": definition.text()?,
+        "properties": properties,
+    }))
+}
+
+fn not_found() -> Failure {
+    Failure::new(StatusCode::NOT_FOUND, "Schema not found")
+}
+
+async fn get(admin: &Admin, path: &TopicPath, number: Option<u64>) -> Reply {
+    let version = Schemas::of(&admin.service, &path.name()?).get(number).await?.ok_or_else(not_found)?;
+    describe(&version).map(Json)
+}
+
+async fn latest(State(admin): State<Admin>, Path(path): Path<TopicPath>) -> Reply {
+    get(&admin, &path, None).await
+}
+
+#[derive(serde::Deserialize)]
+struct VersionPath {
+    version: String,
+}
+
+async fn by_version(
+    State(admin): State<Admin>,
+    Path(path): Path<TopicPath>,
+    Path(VersionPath { version }): Path<VersionPath>,
+) -> Reply {
+    let malformed = |_| Failure::new(StatusCode::BAD_REQUEST, "the version must be an integer");
+    let number: i64 = version.parse().map_err(malformed)?;
+    get(&admin, &path, Some(number.try_into().map_err(|_| not_found())?)).await
+}
+
+async fn all(State(admin): State<Admin>, Path(path): Path<TopicPath>) -> Reply {
+    let versions = Schemas::of(&admin.service, &path.name()?).all().await?;
+    let described = versions.iter().map(|version| describe(version)).collect::<Result<Vec<_>, _>>()?;
+    Ok(Json(json!({ "getSchemaResponses": described })))
+}
+
+async fn register(State(admin): State<Admin>, Path(path): Path<TopicPath>, body: Bytes) -> Reply {
+    let (name, definition) = (path.name()?, parse_definition(&body)?);
+    let strategy = Policy::of(&admin.service, &name).strategy;
+    let version = Schemas::of(&admin.service, &name).register(definition, strategy).await?;
+    Ok(Json(json!({ "version": { "version": version } })))
+}
+
+#[derive(Default, serde::Deserialize)]
+#[serde(default)]
+struct DeleteFlags {
+    force: bool,
+}
+
+async fn delete(
+    State(admin): State<Admin>,
+    Path(path): Path<TopicPath>,
+    Query(flags): Query<DeleteFlags>,
+) -> Reply {
+    let schemas = Schemas::of(&admin.service, &path.name()?);
+    if flags.force {
+        schemas.purge().await?;
+        return Ok(Json(json!({ "version": NO_VERSION })));
+    }
+    Ok(Json(json!({ "version": schemas.delete().await? })))
+}
+
+async fn version_of(State(admin): State<Admin>, Path(path): Path<TopicPath>, body: Bytes) -> Reply {
+    let version = Schemas::of(&admin.service, &path.name()?).version_of(parse_definition(&body)?).await?;
+    Ok(Json(json!({ "version": version.map_or(json!(NO_VERSION), Value::from) })))
+}
+
+async fn test_compatibility(
+    State(admin): State<Admin>,
+    Path(path): Path<TopicPath>,
+    body: Bytes,
+) -> Result<(StatusCode, Json<Value>), Failure> {
+    let (name, definition) = (path.name()?, parse_definition(&body)?);
+    let strategy = Policy::of(&admin.service, &name).strategy;
+    Schemas::of(&admin.service, &name).check(definition, strategy).await?;
+    let verdict = json!({ "compatibility": true, "schemaCompatibilityStrategy": strategy.name() });
+    Ok((StatusCode::ACCEPTED, Json(verdict)))
+}

@@ -1,44 +1,147 @@
-//! The schema registry.
+//! The schema registry, and the rules for producers and consumers. See docs/schemas.md.
+
+mod avro;
+mod definition;
+mod error;
+mod history;
+mod json;
+mod key_value;
+pub(crate) mod policy;
+mod store;
+mod topic;
+mod upgrade;
+mod workers;
+
+use std::time::UNIX_EPOCH;
 
 use folio_broker::Topic;
+use folio_broker::ledger::Position;
 use folio_wire::protocol::command;
 
+pub(crate) use self::definition::Definition;
+use self::definition::Type;
+pub(crate) use self::error::Error;
+use self::history::History;
+pub(crate) use self::history::Version;
+pub(crate) use self::policy::{Policy, Strategy, validate_strategy};
+use self::store::Store;
+pub(crate) use self::topic::Schemas;
+pub(crate) use self::workers::Registry;
 use crate::names::TopicName;
 use crate::refusal::Refusal;
 use crate::service::Service;
 
-#[derive(Default)]
-pub(crate) struct Registry; // SKELETON
+fn now_ms() -> u64 {
+    UNIX_EPOCH.elapsed().map_or(0, |time| time.as_millis().try_into().unwrap_or(0))
+}
+
+/// Converts a client's schema, unless it stands for raw bytes or for any schema.
+fn definition(schema: Option<&command::Schema>) -> Option<Definition> {
+    let is_typed = |kind: Type| kind.0 > Type::NONE.0 && kind != Type::AUTO_CONSUME;
+    schema.filter(|schema| is_typed(Type(schema.schema_type))).map(Definition::from_command)
+}
+
+/// Returns the version of a client's schema, which is registered if `policy` allows it.
+fn register(history: &mut History, store: &Store<'_>, definition: Definition, policy: Policy) -> Result<u64, Error> {
+    if policy.allows_updates {
+        return history.register(store, definition, policy.strategy);
+    }
+    let unknown = || Error::incompatible("it is not registered, and schema auto-update is disabled");
+    history.find_equivalent(&definition).ok_or_else(unknown)
+}
 
 /// Checks or registers the schema of a new producer. Returns its version, which is empty without a schema.
 pub(crate) async fn admit_producer(
-    _service: &Service,
-    _name: &TopicName,
-    _schema: Option<&command::Schema>,
+    service: &Service,
+    name: &TopicName,
+    schema: Option<&command::Schema>,
 ) -> Result<Vec<u8>, Refusal> {
-    Ok(Vec::new()) // SKELETON
+    if name.is_persistent {
+        upgrade::record_first_producer(service).await;
+    }
+    let policy = Policy::of(service, name);
+    let Some(definition) = definition(schema) else {
+        if policy.requires_schema && !Schemas::of(service, name).is_empty().await? {
+            let cause = "the topic has a schema and schemaValidationEnforced is set, but the producer has none";
+            return Err(Error::incompatible(cause).into());
+        }
+        return Ok(Vec::new());
+    };
+    let schemas = Schemas::of(service, name);
+    let version = schemas.run_with(definition, move |history, store, new| register(history, store, new, policy));
+    Ok(version.await?.to_be_bytes().to_vec())
 }
 
-/// Checks or registers the schema of a new consumer of `topic`.
+/// Checks the schema of a new consumer of `topic`, or registers it if the topic is unused and has none.
 pub(crate) async fn admit_consumer(
-    _service: &Service,
-    _name: &TopicName,
-    _topic: &Topic,
-    _schema: Option<&command::Schema>,
+    service: &Service,
+    name: &TopicName,
+    topic: &Topic,
+    schema: Option<&command::Schema>,
 ) -> Result<(), Refusal> {
-    Ok(()) // SKELETON
+    let Some(definition) = definition(schema) else { return Ok(()) };
+    let (policy, statistics) = (Policy::of(service, name), topic.statistics());
+    let has_messages = if name.is_persistent {
+        topic.ledger().entries_between(Position::EARLIEST, Position::LATEST) > 0
+    } else {
+        statistics.messages > 0
+    };
+    let is_unused = !has_messages && statistics.producers.is_empty();
+    let schemas = Schemas::of(service, name);
+    let is_checked = schemas.run_with(definition, move |history, store, definition| {
+        if history.is_empty() && is_unused {
+            register(history, store, definition, policy)?;
+        } else {
+            history.check(&definition, policy.strategy.for_consumers())?;
+        }
+        Ok(!history.is_empty())
+    });
+    if is_checked.await?
+        || policy.strategy == Strategy::AlwaysCompatible
+        || name.is_persistent && upgrade::has_older_messages(service, topic).await?
+    {
+        return Ok(());
+    }
+    Err(Error::incompatible("the topic has messages or producers, but no schema to compare with").into())
 }
 
-/// Deletes all schemas of the topic `name`, which has been deleted.
-pub(crate) async fn delete_all(_service: &Service, _name: &TopicName) -> Result<(), Refusal> {
-    Ok(()) // SKELETON
+/// Deletes all schemas of the topic `name`, which has been deleted, unless another topic shares them.
+pub(crate) async fn delete_all(service: &Service, name: &TopicName) -> Result<(), Refusal> {
+    let namesake = TopicName { is_persistent: !name.is_persistent, ..name.clone() };
+    let is_shared = name.parent().is_some()
+        || service.catalog.partitions(&namesake) > 0
+        || (namesake.is_persistent || service.non_persistent_broker().is_some())
+            && service.stored(&namesake).await?.is_some();
+    if !is_shared {
+        Schemas::of(service, name).purge().await?;
+    }
+    Ok(())
+}
+
+/// Deletes all schemas in `namespace`, including those of topics that were never created.
+pub(crate) async fn delete_namespace(service: &Service, namespace: &str) -> Result<(), Refusal> {
+    for ledger in service.broker.ledger_factory().list().await? {
+        let name = ledger.name.strip_prefix(store::PREFIX).and_then(|name| TopicName::parse(name).ok());
+        if let Some(name) = name.filter(|name| name.namespace == namespace) {
+            // `Schemas::of` removes one partition suffix, so this keeps one that `name` has itself.
+            Schemas::of(service, &name.partition(0)).purge().await?;
+        }
+    }
+    Ok(())
+}
+
+/// Parses the version in a message or a request. Returns `None` if no schema can have it.
+pub(crate) fn parse_version(bytes: &[u8]) -> Option<u64> {
+    bytes.try_into().ok().map(u64::from_be_bytes)
 }
 
 /// Returns the schema that has `version`, for the replicator to register at its destination.
 pub(crate) async fn find(
-    _service: &Service,
-    _name: &TopicName,
-    _version: &[u8],
+    service: &Service,
+    name: &TopicName,
+    version: &[u8],
 ) -> Result<Option<command::Schema>, Refusal> {
-    Ok(None) // SKELETON
+    let Some(number) = parse_version(version) else { return Ok(None) };
+    let schemas = Schemas::of(service, name);
+    Ok(schemas.get(Some(number)).await?.map(|version| version.definition.to_command(schemas.name())))
 }

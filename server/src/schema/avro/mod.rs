@@ -1,0 +1,54 @@
+//! Avro definitions, with the verdicts of the Java library that Pulsar uses.
+//!
+//! The `apache-avro` crate parses a [simplified](mod@simplify) definition and decides which primitive types can
+//! read each other. [`resolve`] pairs up the rest, because the crate's checker follows neither references nor
+//! aliases of types, and is stricter than Pulsar about names, enums and decimals.
+
+mod resolve;
+mod simplify;
+#[cfg(test)]
+mod tests;
+
+use std::collections::HashMap;
+
+use apache_avro::Schema;
+use aws_lc_rs::digest::{SHA256, digest};
+
+pub(super) use self::resolve::Budget;
+use self::simplify::simplify;
+use super::Error;
+
+/// A hash of everything in a definition except layout, documentation, aliases and the defaults of enums.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Fingerprint(Vec<u8>);
+
+pub(super) fn fingerprint(data: &[u8]) -> Result<Fingerprint, Error> {
+    let mut canonical = simplify(data)?.canonical;
+    canonical.sort_all_objects();
+    Ok(Fingerprint(digest(&SHA256, canonical.to_string().as_bytes()).as_ref().to_vec()))
+}
+
+/// A valid Avro definition.
+pub(super) struct Avro {
+    root: Schema,
+    /// The full names of the records, enums and fixed types, by their names in `root`.
+    names: HashMap<String, String>,
+    /// The full name of the type that each alias stands for.
+    aliases: HashMap<String, String>,
+}
+
+impl Avro {
+    pub(super) fn parse(data: &[u8]) -> Result<Self, Error> {
+        let simplified = simplify(data)?;
+        let root = Schema::parse(simplified.plain).map_err(Error::invalid)?;
+        if matches!(root, Schema::Union(_)) {
+            return Err(Error::invalid("the outermost type must not be a union"));
+        }
+        Ok(Self { root, names: simplified.names, aliases: simplified.aliases })
+    }
+
+    /// Checks that this schema can read what `writer` writes. The error is the cause.
+    pub(super) fn can_read(&self, writer: &Self, budget: &mut Budget) -> Result<(), String> {
+        resolve::can_read(self, writer, budget)
+    }
+}

@@ -1,0 +1,176 @@
+//! The versions of one topic's schema, and the rules for adding to them.
+
+use std::cell::OnceCell;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::avro::{Budget, Fingerprint};
+use super::definition::{Definition, Parsed};
+use super::store::{Entry, Store};
+use super::{Error, Strategy, now_ms};
+
+/// The maximum number of versions of a topic, including deleted ones and the deletions.
+pub(super) const MAX_VERSIONS: u64 = 1_000;
+/// The maximum total [weight](Definition::weight) of those versions.
+pub(super) const MAX_HISTORY_BYTES: usize = 16 << 20;
+
+/// A registered schema.
+#[derive(Debug)]
+pub(crate) struct Version {
+    pub(crate) number: u64,
+    /// When it was registered, in milliseconds since the Unix epoch.
+    pub(crate) timestamp: u64,
+    pub(crate) definition: Definition,
+}
+
+struct Slot {
+    version: Arc<Version>,
+    fingerprint: OnceCell<Option<Fingerprint>>,
+}
+
+/// A copy of what is stored for a topic.
+pub(super) struct History {
+    topic: String,
+    /// The versions from `first` up to `next`. One that is absent has been lost.
+    versions: BTreeMap<u64, Slot>,
+    /// The version after the last deletion.
+    first: u64,
+    next: u64,
+    /// The weight of all stored versions, including deleted ones.
+    weight: usize,
+}
+
+impl History {
+    pub(super) fn load(store: &Store<'_>) -> Result<Self, Error> {
+        let (entries, next) = store.load()?;
+        let topic = store.topic.to_owned();
+        let mut history = Self { topic, versions: BTreeMap::new(), first: 0, next, weight: 0 };
+        for entry in entries {
+            history.apply(entry);
+        }
+        Ok(history)
+    }
+
+    fn apply(&mut self, Entry { version: number, timestamp, definition }: Entry) {
+        self.next = self.next.max(number + 1);
+        if let Some(definition) = definition {
+            self.weight += definition.weight();
+            let version = Arc::new(Version { number, timestamp, definition });
+            self.versions.insert(number, Slot { version, fingerprint: OnceCell::new() });
+        } else {
+            self.versions.clear();
+            self.first = number + 1;
+        }
+    }
+
+    /// Returns an estimate of the memory that this history uses.
+    pub(super) fn weight(&self) -> usize {
+        self.weight + 2 * self.topic.len() + 1_024
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.first == self.next
+    }
+
+    /// Returns version `number`, or `None` if it does not exist or has been deleted.
+    pub(super) fn get(&self, number: u64) -> Result<Option<Arc<Version>>, Error> {
+        (self.first..self.next).contains(&number).then(|| self.existing(number).cloned()).transpose()
+    }
+
+    fn existing(&self, number: u64) -> Result<&Arc<Version>, Error> {
+        let lost = || Error::Damaged(format!("version {number} of the schema of {} has been lost", self.topic));
+        self.versions.get(&number).map(|slot| &slot.version).ok_or_else(lost)
+    }
+
+    pub(super) fn latest(&self) -> Result<Option<Arc<Version>>, Error> {
+        self.next.checked_sub(1).map_or(Ok(None), |number| self.get(number))
+    }
+
+    /// Returns the versions that have been neither deleted nor lost.
+    pub(super) fn all(&self) -> impl Iterator<Item = &Arc<Version>> {
+        self.versions.values().map(|slot| &slot.version)
+    }
+
+    /// Returns the version that has the type and the bytes of `definition`.
+    pub(super) fn find_identical(&self, definition: &Definition) -> Option<u64> {
+        self.all().find(|version| version.definition.is_identical(definition)).map(|version| version.number)
+    }
+
+    /// Returns the version that counts as the same schema as `definition`.
+    pub(super) fn find_equivalent(&self, definition: &Definition) -> Option<u64> {
+        self.find_identical(definition).or_else(|| {
+            let fingerprint = Some(definition.fingerprint()?);
+            let found = self.versions.values().find(|Slot { version, fingerprint: cached }| {
+                version.definition.kind == definition.kind
+                    && *cached.get_or_init(|| version.definition.fingerprint()) == fingerprint
+            });
+            found.map(|slot| slot.version.number)
+        })
+    }
+
+    /// Checks that `definition` is valid, and compatible with the versions that `strategy` selects.
+    pub(super) fn check(&self, definition: &Definition, strategy: Strategy) -> Result<(), Error> {
+        // An identical version was validated when it was registered.
+        let mut parsed: Option<Parsed> = match self.find_identical(definition) {
+            Some(_) => None,
+            None => Some(definition.parse()?),
+        };
+        if self.is_empty() || strategy == Strategy::AlwaysCompatible {
+            return Ok(());
+        }
+        if strategy == Strategy::AlwaysIncompatible {
+            let changed = || Error::incompatible(format!("the strategy {strategy} allows no changes"));
+            return self.find_equivalent(definition).map(drop).ok_or_else(changed);
+        }
+        let first = if strategy.is_transitive() { self.first } else { self.next - 1 };
+        let mut budget = Budget::default();
+        for number in (first..self.next).rev() {
+            let old = &self.existing(number)?.definition;
+            if !old.is_identical(definition) {
+                let new = parsed.take().map_or_else(|| definition.parse(), Ok)?;
+                new.check(&old.parse()?, strategy, &mut budget).map_err(|cause| {
+                    Error::incompatible(format!("compared with version {number} under {strategy}, {cause}"))
+                })?;
+                parsed = Some(new);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the version of `definition`, which is added if it is new and `strategy` allows it.
+    pub(super) fn register(
+        &mut self,
+        store: &Store<'_>,
+        definition: Definition,
+        strategy: Strategy,
+    ) -> Result<u64, Error> {
+        if let Some(number) = self.find_equivalent(&definition) {
+            return Ok(number);
+        }
+        self.check(&definition, strategy)?;
+        if self.next >= MAX_VERSIONS || self.weight + definition.weight() > MAX_HISTORY_BYTES {
+            return Err(self.full());
+        }
+        self.append(store, Some(definition))
+    }
+
+    /// Deletes all versions. Returns the version of the deletion, which later versions follow.
+    pub(super) fn delete(&mut self, store: &Store<'_>) -> Result<u64, Error> {
+        if self.next >= MAX_VERSIONS && self.is_empty() { Err(self.full()) } else { self.append(store, None) }
+    }
+
+    fn full(&self) -> Error {
+        Error::Full(format!(
+            "the schemas of {} are limited to {MAX_VERSIONS} versions and {MAX_HISTORY_BYTES} bytes; \
+             only a forced deletion resets these counts",
+            self.topic
+        ))
+    }
+
+    fn append(&mut self, store: &Store<'_>, definition: Option<Definition>) -> Result<u64, Error> {
+        let entry = Entry { version: self.next, timestamp: now_ms(), definition };
+        store.append(&entry)?;
+        self.apply(entry);
+        Ok(self.next - 1)
+    }
+}

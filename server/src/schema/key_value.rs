@@ -1,0 +1,65 @@
+//! Key-value schemas, which combine two definitions.
+//!
+//! The data is each definition after its length as a big-endian `i32`. The types are in the properties.
+
+use serde_json::value::RawValue;
+
+use super::definition::{Definition, Type};
+use super::{Error, json};
+
+/// Splits the data into the key's and the value's definitions.
+fn split(mut data: &[u8]) -> Result<[&[u8]; 2], Error> {
+    let mut next = || {
+        let (length, rest) = data.split_first_chunk()?;
+        // -1 stands for an absent definition.
+        let length = Some(i32::from_be_bytes(*length)).filter(|length| *length != -1).unwrap_or(0);
+        let (part, rest) = rest.split_at_checked(length.try_into().ok()?)?;
+        data = rest;
+        Some(part)
+    };
+    let parts = next().zip(next());
+    parts.map(Into::into).ok_or_else(|| Error::invalid("a KEY_VALUE definition must have two parts"))
+}
+
+/// Returns the schemas of the key and the value.
+pub(super) fn parts(definition: &Definition) -> Result<[Definition; 2], Error> {
+    let part = |property: &str, data: &[u8]| {
+        let name = definition.properties.get(property.as_bytes());
+        let kind = name.map_or(Ok(Type::NONE), |name| Type::from_name(&String::from_utf8_lossy(name)))?;
+        if kind == Type::KEY_VALUE {
+            return Err(Error::invalid("a KEY_VALUE schema must not contain another"));
+        }
+        Ok(Definition { kind, data: data.to_vec(), ..Definition::default() })
+    };
+    let [key, value] = split(&definition.data)?;
+    Ok([part("key.schema.type", key)?, part("value.schema.type", value)?])
+}
+
+/// Converts the admin API's form, `{"key": ..., "value": ...}`, to the data.
+pub(super) fn from_json(text: &str) -> Result<Vec<u8>, Error> {
+    #[derive(serde::Deserialize)]
+    struct Parts<'a> {
+        #[serde(borrow)]
+        key: &'a RawValue,
+        #[serde(borrow)]
+        value: &'a RawValue,
+    }
+    let Parts { key, value } = serde_json::from_str(text).map_err(|error| {
+        Error::invalid(format!(r#"a KEY_VALUE definition must be {{"key": ..., "value": ...}}: {error}"#))
+    })?;
+    let mut data = Vec::new();
+    for part in [key.get(), value.get()] {
+        let part = if part == "\"\"" { Vec::new() } else { json::compact(part.as_bytes()) };
+        data.extend(i32::try_from(part.len()).map_err(Error::invalid)?.to_be_bytes());
+        data.extend(part);
+    }
+    Ok(data)
+}
+
+/// Converts the data to the admin API's form.
+pub(super) fn to_json(data: &[u8]) -> Result<String, Error> {
+    let [key, value] = split(data)?.map(|part| {
+        if part.is_empty() { "\"\"".to_owned() } else { String::from_utf8_lossy(&json::compact(part)).into() }
+    });
+    Ok(format!(r#"{{"key":{key},"value":{value}}}"#))
+}

@@ -1,0 +1,173 @@
+//! Stores a topic's schemas as the entries of a managed ledger. docs/schemas.md describes the format.
+//!
+//! The ledger is open only during a call. All calls block, so they run on the registry's own threads.
+
+use bytes::{Buf, BufMut, Bytes};
+use folio_broker::ledger::{
+    LedgerFactory, LedgerOpenError, LedgerOptions, ManagedLedger, Position, Promise, Promises, ask, wait,
+};
+
+use super::Error;
+use super::definition::{Definition, Type};
+
+/// The start of the name of each ledger. The topic's full name follows.
+pub(super) const PREFIX: &str = "folio://schema/";
+/// The property that counts the versions, so that the loss of the last entry is detected.
+const NEXT_VERSION: &str = "nextVersion";
+
+const FORMAT: u8 = 1;
+const SCHEMA: u8 = 0;
+const DELETION: u8 = 1;
+
+/// A version of a topic's schema, or the deletion of all earlier versions.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Entry {
+    pub(super) version: u64,
+    /// When it was stored, in milliseconds since the Unix epoch.
+    pub(super) timestamp: u64,
+    /// `None` for a deletion.
+    pub(super) definition: Option<Definition>,
+}
+
+impl Entry {
+    fn encode(&self) -> Bytes {
+        let mut bytes = vec![FORMAT, if self.definition.is_some() { SCHEMA } else { DELETION }];
+        bytes.put_u64(self.version);
+        bytes.put_u64(self.timestamp);
+        if let Some(definition) = &self.definition {
+            bytes.put_i32(definition.kind.0);
+            let properties = definition.properties.iter().flat_map(<[_; 2]>::from);
+            for part in [&definition.data].into_iter().chain(properties) {
+                bytes.put_u32(part.len().try_into().expect("the size of a schema is limited"));
+                bytes.put_slice(part);
+            }
+        }
+        bytes.into()
+    }
+
+    /// Returns `None` if the entry is malformed, or has a newer format.
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        fn part(bytes: &mut &[u8]) -> Option<Vec<u8>> {
+            let length = bytes.try_get_u32().ok()?.try_into().ok()?;
+            Some(bytes.split_off(..length)?.to_vec())
+        }
+        let (&[FORMAT, kind], mut rest) = bytes.split_first_chunk()? else { return None };
+        let (version, timestamp) = (rest.try_get_i64().ok()?.try_into().ok()?, rest.try_get_u64().ok()?);
+        if kind != SCHEMA {
+            return (kind == DELETION && rest.is_empty()).then_some(Self { version, timestamp, definition: None });
+        }
+        let (kind, data) = (Type(rest.try_get_i32().ok()?), part(&mut rest)?);
+        let mut definition = Definition { kind, data, ..Definition::default() };
+        while !rest.is_empty() {
+            definition.properties.insert(part(&mut rest)?, part(&mut rest)?);
+        }
+        Some(Self { version, timestamp, definition: Some(definition) })
+    }
+}
+
+/// The stored schemas of one topic.
+pub(super) struct Store<'a> {
+    pub(super) factory: &'a LedgerFactory,
+    /// The topic's full name.
+    pub(super) topic: &'a str,
+}
+
+fn unavailable(error: impl std::fmt::Display) -> Error {
+    Error::Unavailable(error.to_string())
+}
+
+impl Store<'_> {
+    fn damaged(&self, cause: impl std::fmt::Display) -> Error {
+        tracing::warn!(topic = self.topic, error = %cause, "stored schemas cannot be read");
+        Error::Damaged(format!("the schemas of {} cannot be read: {cause}; run `folio inspect`", self.topic))
+    }
+
+    /// Calls `action` with the open ledger. Returns `None` if the ledger is missing and `create` is not set.
+    fn with_ledger<T>(
+        &self,
+        create: bool,
+        action: impl FnOnce(&ManagedLedger<Promise>) -> Result<T, Error>,
+    ) -> Result<Option<T>, Error> {
+        let options = LedgerOptions { retention_time: None, retention_bytes: None, create, ..Default::default() };
+        let name = format!("{PREFIX}{}", self.topic);
+        let ledger = match wait(ask(|done| self.factory.open_with(&name, options, Promises, done))) {
+            Ok(ledger) => ledger,
+            Err(LedgerOpenError::NotFound) => return Ok(None),
+            Err(error @ (LedgerOpenError::Shut | LedgerOpenError::AlreadyOpen)) => return Err(unavailable(error)),
+            Err(error) if error.is_retryable() => return Err(unavailable(error)),
+            Err(error) => return Err(self.damaged(error)),
+        };
+        let result = action(&ledger);
+        // After a failure to close, the next open recovers the ledger.
+        let _closed = wait(ask(|done| ledger.close(done)));
+        result.map(Some)
+    }
+
+    /// Returns the entries by ascending version, and the first version that has never been used.
+    pub(super) fn load(&self) -> Result<(Vec<Entry>, u64), Error> {
+        let loaded = self.with_ledger(false, |ledger| {
+            let mut entries: Vec<Entry> = Vec::new();
+            let cursor = ledger.cursor(Position::EARLIEST, || ());
+            while ledger.contains(ledger.valid_from(cursor.position())) {
+                let read = wait(ask(|done| cursor.read(16, Vec::new(), |read| done.complete(read))));
+                let read = read
+                    .map_err(|error| if error.is_retryable() { unavailable(error) } else { self.damaged(error) })?;
+                for stored in read {
+                    let entry = Entry::decode(&stored.payload).ok_or_else(|| {
+                        self.damaged(format!("entry {} is malformed or has a newer format", stored.position))
+                    })?;
+                    // A repair can bring back an entry whose append failed, and whose version was used again.
+                    entries.truncate(entries.partition_point(|earlier| earlier.version < entry.version));
+                    entries.push(entry);
+                }
+            }
+            let counted = ledger.properties().get(NEXT_VERSION).and_then(|text| text.parse().ok());
+            let next = entries.last().map_or(0, |last| last.version + 1);
+            if counted.unwrap_or(0) < next {
+                // The server stopped between an append and its count, or a repair lost the properties.
+                set_next_version(ledger, next)?;
+            }
+            Ok((entries, next.max(counted.unwrap_or(0))))
+        });
+        Ok(loaded?.unwrap_or_default())
+    }
+
+    /// Appends `entry`, and returns when it is durable. After an error, it may or may not be stored.
+    pub(super) fn append(&self, entry: &Entry) -> Result<(), Error> {
+        let appended = self.with_ledger(true, |ledger| {
+            wait(ledger.append_future(entry.encode())).map_err(unavailable)?;
+            set_next_version(ledger, entry.version + 1)
+        });
+        appended?.ok_or_else(|| unavailable("the ledger was not created"))
+    }
+
+    /// Deletes the ledger without reading its entries.
+    pub(super) fn delete(&self) -> Result<(), Error> {
+        self.with_ledger(false, |ledger| wait(ask(|done| ledger.delete(done))).map_err(unavailable)).map(drop)
+    }
+}
+
+fn set_next_version(ledger: &ManagedLedger<Promise>, next: u64) -> Result<(), Error> {
+    wait(ask(|done| ledger.set_property(NEXT_VERSION, &next.to_string(), done))).map_err(unavailable)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stored_form_is_stable() {
+        let properties = [(b"k".to_vec(), b"vw".to_vec())].into();
+        let definition = Some(Definition { kind: Type(4), data: b"\"int\"".to_vec(), properties });
+        let head = b"\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\x01\x03";
+        let schema = [b"\x01\0", &head[..], b"\0\0\0\x04\0\0\0\x05\"int\"\0\0\0\x01k\0\0\0\x02vw"].concat();
+        for (definition, bytes) in [(definition, schema), (None, [b"\x01\x01", &head[..]].concat())] {
+            let entry = Entry { version: 2, timestamp: 259, definition };
+            assert_eq!(entry.encode(), bytes);
+            assert_eq!(Entry::decode(&bytes), Some(entry));
+            assert_eq!(Entry::decode(&bytes[..bytes.len() - 1]), None);
+            assert_eq!(Entry::decode(&[&bytes[..], b"\0"].concat()), None);
+            assert_eq!(Entry::decode(&[b"\x02", &bytes[1..]].concat()), None);
+        }
+    }
+}

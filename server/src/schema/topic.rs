@@ -1,0 +1,98 @@
+//! The operations on the schemas of one topic.
+
+use std::sync::Arc;
+
+use super::history::History;
+use super::store::Store;
+use super::{Definition, Error, Strategy, Version};
+use crate::names::TopicName;
+use crate::service::Service;
+
+/// The schemas of a topic.
+///
+/// As in Pulsar, all partitions share them, and so do a persistent and a non-persistent topic of one name.
+pub(crate) struct Schemas<'a> {
+    service: &'a Service,
+    /// The full name of the persistent topic, without a partition.
+    topic: String,
+}
+
+impl<'a> Schemas<'a> {
+    pub(crate) fn of(service: &'a Service, name: &TopicName) -> Self {
+        let whole = name.parent().map_or_else(|| name.clone(), |(parent, _)| parent);
+        Self { service, topic: TopicName { is_persistent: true, ..whole }.to_string() }
+    }
+
+    /// Returns the name that clients see in a schema: `tenant/namespace/topic`.
+    pub(crate) fn name(&self) -> String {
+        self.topic.split_once("://").map_or("", |(_, path)| path).to_owned()
+    }
+
+    async fn run<T: Send + 'static>(
+        &self,
+        bytes: usize,
+        action: impl FnOnce(&mut History, &Store<'_>) -> Result<T, Error> + Send + 'static,
+    ) -> Result<T, Error> {
+        let (factory, topic) = (self.service.broker.ledger_factory().clone(), self.topic.clone());
+        let result = self.service.schemas.run(&self.topic, bytes, move |cache| {
+            let store = Store { factory: &factory, topic: &topic };
+            cache.with_history(&store, |history| action(history, &store))
+        });
+        result.await
+    }
+
+    /// Calls `action` on the topic's thread with its history and `definition`.
+    pub(super) async fn run_with<T: Send + 'static>(
+        &self,
+        definition: Definition,
+        action: impl FnOnce(&mut History, &Store<'_>, Definition) -> Result<T, Error> + Send + 'static,
+    ) -> Result<T, Error> {
+        definition.check_size()?;
+        self.run(definition.weight(), |history, store| action(history, store, definition)).await
+    }
+
+    pub(super) async fn is_empty(&self) -> Result<bool, Error> {
+        self.run(0, |history, _| Ok(history.is_empty())).await
+    }
+
+    /// Returns version `number`, or the latest version if that is `None`.
+    pub(crate) async fn get(&self, number: Option<u64>) -> Result<Option<Arc<Version>>, Error> {
+        self.run(0, move |history, _| number.map_or_else(|| history.latest(), |number| history.get(number)))
+            .await
+    }
+
+    pub(crate) async fn all(&self) -> Result<Vec<Arc<Version>>, Error> {
+        self.run(0, |history, _| Ok(history.all().cloned().collect())).await
+    }
+
+    /// Returns the version that has the type and the bytes of `definition`.
+    pub(crate) async fn version_of(&self, definition: Definition) -> Result<Option<u64>, Error> {
+        self.run_with(definition, |history, _, definition| Ok(history.find_identical(&definition))).await
+    }
+
+    /// Checks that `definition` is valid and compatible, without registering it.
+    pub(crate) async fn check(&self, definition: Definition, strategy: Strategy) -> Result<(), Error> {
+        self.run_with(definition, move |history, _, definition| history.check(&definition, strategy)).await
+    }
+
+    /// Returns the version of `definition`, which is registered if it is new and `strategy` allows it.
+    pub(crate) async fn register(&self, definition: Definition, strategy: Strategy) -> Result<u64, Error> {
+        self.run_with(definition, move |history, store, definition| history.register(store, definition, strategy))
+            .await
+    }
+
+    /// Deletes all versions, without reusing their numbers. Returns the version of the deletion.
+    pub(crate) async fn delete(&self) -> Result<u64, Error> {
+        self.run(0, History::delete).await
+    }
+
+    /// Removes all versions from the store, even if they are damaged. The next version is 0.
+    pub(crate) async fn purge(&self) -> Result<(), Error> {
+        let (factory, topic) = (self.service.broker.ledger_factory().clone(), self.topic.clone());
+        let result = self.service.schemas.run(&self.topic, 0, move |cache| {
+            cache.remove(&topic);
+            Store { factory: &factory, topic: &topic }.delete()
+        });
+        result.await
+    }
+}

@@ -1,0 +1,134 @@
+//! The registry's threads and their caches.
+//!
+//! Each topic belongs to one thread, which runs its requests in order. That makes versions consistent without
+//! locks, and keeps parsing and waiting for the store away from the threads that move messages.
+
+use std::collections::{BTreeMap, HashMap};
+use std::hash::{BuildHasher, RandomState};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::{Arc, mpsc};
+
+use folio_sync::Mutex;
+use tokio::sync::{Semaphore, oneshot};
+
+use super::Error;
+use super::history::{History, MAX_HISTORY_BYTES};
+use super::store::Store;
+
+const THREADS: usize = 4;
+/// The maximum total size of the schemas in waiting requests. Further requests must be retried.
+const MAX_QUEUED_BYTES: usize = 64 << 20;
+/// Enough for a definition of the maximum depth in an unoptimized build.
+const STACK_BYTES: usize = 16 << 20;
+
+type Job = Box<dyn FnOnce(&mut Cache) + Send>;
+
+pub(crate) struct Registry {
+    /// Each thread is started on first use, and ends when its sender is dropped.
+    queues: [Mutex<Option<mpsc::Sender<Job>>>; THREADS],
+    hasher: RandomState,
+    queued_bytes: Arc<Semaphore>,
+}
+
+impl Default for Registry {
+    fn default() -> Self {
+        Self {
+            queues: std::array::from_fn(|_| Mutex::new(None)),
+            hasher: RandomState::new(),
+            queued_bytes: Arc::new(Semaphore::new(MAX_QUEUED_BYTES)),
+        }
+    }
+}
+
+impl Registry {
+    /// Runs `job`, which holds `bytes` of memory, on the thread of `topic`. Dropping the future does not stop
+    /// it.
+    pub(super) async fn run<T: Send + 'static>(
+        &self,
+        topic: &str,
+        bytes: usize,
+        job: impl FnOnce(&mut Cache) -> Result<T, Error> + Send + 'static,
+    ) -> Result<T, Error> {
+        let unavailable = |cause: &str| Error::Unavailable(cause.to_owned());
+        let permit = Arc::clone(&self.queued_bytes).try_acquire_many_owned(bytes.try_into().unwrap_or(u32::MAX));
+        let permit = permit.map_err(|_| unavailable("too many requests are waiting"))?;
+        let (sender, receiver) = oneshot::channel();
+        self.send(
+            topic,
+            Box::new(move |cache| {
+                let result = job(cache);
+                drop(permit);
+                let _abandoned = sender.send(result);
+            }),
+        )?;
+        receiver.await.map_err(|_| unavailable("the request was interrupted"))?
+    }
+
+    fn send(&self, topic: &str, job: Job) -> Result<(), Error> {
+        let index = usize::from(self.hasher.hash_one(topic).to_le_bytes()[0]) % THREADS;
+        let mut queue = self.queues[index].lock();
+        let sender = match &mut *queue {
+            Some(sender) => sender,
+            unstarted => unstarted.insert(start().map_err(|error| Error::Unavailable(error.to_string()))?),
+        };
+        sender.send(job).map_err(|error| Error::Unavailable(error.to_string()))
+    }
+}
+
+fn start() -> std::io::Result<mpsc::Sender<Job>> {
+    let (sender, jobs) = mpsc::channel::<Job>();
+    std::thread::Builder::new().name("folio-schemas".to_owned()).stack_size(STACK_BYTES).spawn(|| {
+        let mut cache = Cache::default();
+        for job in jobs {
+            // The history that a job uses is not in the cache meanwhile, so a panic leaves nothing stale.
+            let _reported_to_the_caller = catch_unwind(AssertUnwindSafe(|| job(&mut cache)));
+        }
+    })?;
+    Ok(sender)
+}
+
+/// The most recently used histories of one thread, up to about [`MAX_HISTORY_BYTES`].
+#[derive(Default)]
+pub(super) struct Cache {
+    /// Each topic's history, and when it was last used.
+    histories: HashMap<String, (History, u64)>,
+    by_last_use: BTreeMap<u64, String>,
+    uses: u64,
+    weight: usize,
+}
+
+impl Cache {
+    /// Calls `action` with the history that `store` holds.
+    pub(super) fn with_history<T>(
+        &mut self,
+        store: &Store<'_>,
+        action: impl FnOnce(&mut History) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let mut history = self.remove(store.topic).map_or_else(|| History::load(store), Ok)?;
+        let result = action(&mut history);
+        // After a failed append, only the store knows whether the version exists.
+        if !matches!(result, Err(Error::Unavailable(_))) {
+            self.insert(store.topic, history);
+        }
+        result
+    }
+
+    pub(super) fn remove(&mut self, topic: &str) -> Option<History> {
+        let (history, last_use) = self.histories.remove(topic)?;
+        self.by_last_use.remove(&last_use);
+        self.weight -= history.weight();
+        Some(history)
+    }
+
+    fn insert(&mut self, topic: &str, history: History) {
+        while self.weight + history.weight() > MAX_HISTORY_BYTES
+            && let Some((_, oldest)) = self.by_last_use.pop_first()
+        {
+            self.remove(&oldest);
+        }
+        self.uses += 1;
+        self.weight += history.weight();
+        self.by_last_use.insert(self.uses, topic.to_owned());
+        self.histories.insert(topic.to_owned(), (history, self.uses));
+    }
+}
