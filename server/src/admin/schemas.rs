@@ -10,7 +10,7 @@ use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use serde_json::{Value, json};
 
-use super::{Access, Admin, Failure, Routes, TopicPath, parse_body};
+use super::{Access, Admin, Failure, NamespacePath, Routes, TopicPath, namespaces, parse_body};
 use crate::schema::{Definition, Error, Policy, Schemas, Version};
 
 const SCHEMAS: &str = "/admin/v2/schemas/{tenant}/{namespace}/{topic}";
@@ -104,7 +104,13 @@ async fn all(State(admin): State<Admin>, Path(path): Path<TopicPath>) -> Reply {
     Ok(Json(json!({ "getSchemaResponses": described })))
 }
 
-async fn register(State(admin): State<Admin>, Path(path): Path<TopicPath>, body: Bytes) -> Reply {
+async fn register(
+    State(admin): State<Admin>,
+    Path(path): Path<TopicPath>,
+    Path(namespace): Path<NamespacePath>,
+    body: Bytes,
+) -> Reply {
+    namespaces::existing(&admin, &namespace).await?;
     let (name, definition) = (path.name()?, parse_definition(&body)?);
     let strategy = Policy::of(&admin.service, &name).strategy;
     let version = Schemas::of(&admin.service, &name).register(definition, strategy).await?;
@@ -120,6 +126,7 @@ struct DeleteFlags {
 async fn delete(
     State(admin): State<Admin>,
     Path(path): Path<TopicPath>,
+    Path(namespace): Path<NamespacePath>,
     Query(flags): Query<DeleteFlags>,
 ) -> Reply {
     let schemas = Schemas::of(&admin.service, &path.name()?);
@@ -127,6 +134,7 @@ async fn delete(
         schemas.purge().await?;
         return Ok(Json(json!({ "version": NO_VERSION })));
     }
+    namespaces::existing(&admin, &namespace).await?;
     Ok(Json(json!({ "version": schemas.delete().await? })))
 }
 

@@ -48,7 +48,8 @@ async fn get(service: &Service, request: &command::GetSchema) -> Result<command:
     // Clients take this code to mean "no schema", and then decode with their own. Messages from before the
     // registry rely on that, because their version can be empty.
     let missing = || Refusal::new(ErrorCode::TopicNotFound, format!("{name} has no such schema"));
-    let number = request.schema_version.as_deref().map(|bytes| schema::parse_version(bytes).ok_or_else(missing));
+    let number =
+        request.schema_version.as_deref().map(|bytes| schema::parse_version(bytes).ok_or_else(missing));
     let schemas = Schemas::of(service, &name);
     let version = schemas.get(number.transpose()?).await?.ok_or_else(missing)?;
     Ok(message!(command::SchemaResponse {

@@ -194,7 +194,10 @@ fn root_message(data: &[u8]) -> Result<String, Error> {
     let descriptors = BASE64_STANDARD_NO_PAD
         .decode(native.file_descriptor_set.trim_end_matches('='))
         .map_err(|error| Error::invalid(format!("fileDescriptorSet must be Base64: {error}")))?;
-    if descriptors.is_empty() || native.root_message_type_name.is_empty() || native.root_file_descriptor_name.is_empty() {
+    if descriptors.is_empty()
+        || native.root_message_type_name.is_empty()
+        || native.root_file_descriptor_name.is_empty()
+    {
         return Err(Error::invalid("the fields of a PROTOBUF_NATIVE definition must not be empty"));
     }
     Ok(native.root_message_type_name)
@@ -223,10 +226,12 @@ impl Parsed {
         match (&self.structure, &old.structure) {
             (Structure::Avro(new), Structure::Avro(old)) => {
                 if strategy.is_backward() {
-                    new.can_read(old, budget).map_err(|cause| format!("it cannot read old messages: {cause}"))?;
+                    new.can_read(old, budget)
+                        .map_err(|cause| format!("it cannot read old messages: {cause}"))?;
                 }
                 if strategy.is_forward() {
-                    old.can_read(new, budget).map_err(|cause| format!("its messages cannot be read: {cause}"))?;
+                    old.can_read(new, budget)
+                        .map_err(|cause| format!("its messages cannot be read: {cause}"))?;
                 }
                 Ok(())
             }

@@ -78,7 +78,8 @@ impl History {
     }
 
     fn existing(&self, number: u64) -> Result<&Arc<Version>, Error> {
-        let lost = || Error::Damaged(format!("version {number} of the schema of {} has been lost", self.topic));
+        let lost =
+            || Error::Damaged(format!("version {number} of the schema of {} has been lost", self.topic));
         self.versions.get(&number).map(|slot| &slot.version).ok_or_else(lost)
     }
 

@@ -18,7 +18,10 @@ pub(super) fn compact(text: &[u8]) -> Vec<u8> {
         };
         let (token, after) = rest.split_at(gap.unwrap_or_else(|| token_length(rest)));
         if gap.is_none() {
-            if is_after_gap && first.is_ascii_alphanumeric() && output.last().is_some_and(u8::is_ascii_alphanumeric) {
+            if is_after_gap
+                && first.is_ascii_alphanumeric()
+                && output.last().is_some_and(u8::is_ascii_alphanumeric)
+            {
                 output.push(b' ');
             }
             output.extend_from_slice(token);

@@ -42,7 +42,12 @@ fn definition(schema: Option<&command::Schema>) -> Option<Definition> {
 }
 
 /// Returns the version of a client's schema, which is registered if `policy` allows it.
-fn register(history: &mut History, store: &Store<'_>, definition: Definition, policy: Policy) -> Result<u64, Error> {
+fn register(
+    history: &mut History,
+    store: &Store<'_>,
+    definition: Definition,
+    policy: Policy,
+) -> Result<u64, Error> {
     if policy.allows_updates {
         return history.register(store, definition, policy.strategy);
     }
@@ -62,13 +67,15 @@ pub(crate) async fn admit_producer(
     let policy = Policy::of(service, name);
     let Some(definition) = definition(schema) else {
         if policy.requires_schema && !Schemas::of(service, name).is_empty().await? {
-            let cause = "the topic has a schema and schemaValidationEnforced is set, but the producer has none";
+            let cause =
+                "the topic has a schema and schemaValidationEnforced is set, but the producer has none";
             return Err(Error::incompatible(cause).into());
         }
         return Ok(Vec::new());
     };
     let schemas = Schemas::of(service, name);
-    let version = schemas.run_with(definition, move |history, store, new| register(history, store, new, policy));
+    let version =
+        schemas.run_with(definition, move |history, store, new| register(history, store, new, policy));
     Ok(version.await?.to_be_bytes().to_vec())
 }
 

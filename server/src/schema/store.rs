@@ -54,7 +54,11 @@ impl Entry {
         let (&[FORMAT, kind], mut rest) = bytes.split_first_chunk()? else { return None };
         let (version, timestamp) = (rest.try_get_i64().ok()?.try_into().ok()?, rest.try_get_u64().ok()?);
         if kind != SCHEMA {
-            return (kind == DELETION && rest.is_empty()).then_some(Self { version, timestamp, definition: None });
+            return (kind == DELETION && rest.is_empty()).then_some(Self {
+                version,
+                timestamp,
+                definition: None,
+            });
         }
         let (kind, data) = (Type(rest.try_get_i32().ok()?), part(&mut rest)?);
         let mut definition = Definition { kind, data, ..Definition::default() };
@@ -88,12 +92,15 @@ impl Store<'_> {
         create: bool,
         action: impl FnOnce(&ManagedLedger<Promise>) -> Result<T, Error>,
     ) -> Result<Option<T>, Error> {
-        let options = LedgerOptions { retention_time: None, retention_bytes: None, create, ..Default::default() };
+        let options =
+            LedgerOptions { retention_time: None, retention_bytes: None, create, ..Default::default() };
         let name = format!("{PREFIX}{}", self.topic);
         let ledger = match wait(ask(|done| self.factory.open_with(&name, options, Promises, done))) {
             Ok(ledger) => ledger,
             Err(LedgerOpenError::NotFound) => return Ok(None),
-            Err(error @ (LedgerOpenError::Shut | LedgerOpenError::AlreadyOpen)) => return Err(unavailable(error)),
+            Err(error @ (LedgerOpenError::Shut | LedgerOpenError::AlreadyOpen)) => {
+                return Err(unavailable(error));
+            }
             Err(error) if error.is_retryable() => return Err(unavailable(error)),
             Err(error) => return Err(self.damaged(error)),
         };
@@ -110,8 +117,9 @@ impl Store<'_> {
             let cursor = ledger.cursor(Position::EARLIEST, || ());
             while ledger.contains(ledger.valid_from(cursor.position())) {
                 let read = wait(ask(|done| cursor.read(16, Vec::new(), |read| done.complete(read))));
-                let read = read
-                    .map_err(|error| if error.is_retryable() { unavailable(error) } else { self.damaged(error) })?;
+                let read = read.map_err(|error| {
+                    if error.is_retryable() { unavailable(error) } else { self.damaged(error) }
+                })?;
                 for stored in read {
                     let entry = Entry::decode(&stored.payload).ok_or_else(|| {
                         self.damaged(format!("entry {} is malformed or has a newer format", stored.position))

@@ -77,8 +77,10 @@ impl<'a> Schemas<'a> {
 
     /// Returns the version of `definition`, which is registered if it is new and `strategy` allows it.
     pub(crate) async fn register(&self, definition: Definition, strategy: Strategy) -> Result<u64, Error> {
-        self.run_with(definition, move |history, store, definition| history.register(store, definition, strategy))
-            .await
+        self.run_with(definition, move |history, store, definition| {
+            history.register(store, definition, strategy)
+        })
+        .await
     }
 
     /// Deletes all versions, without reusing their numbers. Returns the version of the deletion.

@@ -50,7 +50,8 @@ impl Registry {
         job: impl FnOnce(&mut Cache) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
         let unavailable = |cause: &str| Error::Unavailable(cause.to_owned());
-        let permit = Arc::clone(&self.queued_bytes).try_acquire_many_owned(bytes.try_into().unwrap_or(u32::MAX));
+        let permit =
+            Arc::clone(&self.queued_bytes).try_acquire_many_owned(bytes.try_into().unwrap_or(u32::MAX));
         let permit = permit.map_err(|_| unavailable("too many requests are waiting"))?;
         let (sender, receiver) = oneshot::channel();
         self.send(

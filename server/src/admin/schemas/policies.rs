@@ -8,6 +8,7 @@ use axum::response::{IntoResponse, Response};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::admin::namespaces::existing;
 use crate::admin::{Access, Admin, Failure, NAMESPACE, NamespacePath, Routes, TOPIC, TopicPath, parse_body};
 use crate::catalog::Key;
 use crate::names::TopicName;
@@ -38,7 +39,10 @@ pub(super) fn add_routes(routes: &mut Routes) {
         .at(&format!("{NAMESPACE}/{DEPRECATED_STRATEGY}"))
         .get(access, deprecated_strategy)
         .put(access, set_deprecated_strategy);
-    routes.at(&format!("{NAMESPACE}/{AUTO_UPDATE}")).get(access, auto_update).post(access, set_flag(AUTO_UPDATE));
+    routes
+        .at(&format!("{NAMESPACE}/{AUTO_UPDATE}"))
+        .get(access, auto_update)
+        .post(access, set_flag(AUTO_UPDATE));
     routes
         .at(&format!("{NAMESPACE}/{VALIDATION_ENFORCED}"))
         .get(access, validation_of_namespace)
@@ -69,14 +73,26 @@ fn parse_strategy(body: &[u8]) -> Result<Option<String>, Failure> {
     Ok(name.filter(|name| name != UNDEFINED))
 }
 
-fn of_namespace<T: DeserializeOwned>(admin: &Admin, path: &NamespacePath, field: &str) -> Result<Option<T>, Failure> {
-    Ok(admin.service.catalog.get(&Key::namespace(&path.name()?), field))
+async fn of_namespace<T: DeserializeOwned>(
+    admin: &Admin,
+    path: &NamespacePath,
+    field: &str,
+) -> Result<Option<T>, Failure> {
+    Ok(admin.service.catalog.get(&Key::namespace(&existing(admin, path).await?), field))
 }
 
-async fn set_on_namespace(admin: &Admin, path: &NamespacePath, field: &str, value: impl Serialize) -> Changed {
+async fn set_on_namespace(
+    admin: &Admin,
+    path: &NamespacePath,
+    field: &str,
+    value: impl Serialize,
+) -> Changed {
     let _changing = admin.changing.lock().await;
     let service = &admin.service;
-    service.catalog.set(&service.broker, &Key::namespace(&path.name()?), field, value).await?;
+    service
+        .catalog
+        .set(&service.broker, &Key::namespace(&existing(admin, path).await?), field, value)
+        .await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -84,26 +100,44 @@ async fn strategy_of_namespace(
     State(admin): State<Admin>,
     Path(path): Path<NamespacePath>,
 ) -> Result<Json<String>, Failure> {
-    Ok(Json(of_namespace(&admin, &path, STRATEGY)?.unwrap_or_else(|| UNDEFINED.to_owned())))
+    Ok(Json(of_namespace(&admin, &path, STRATEGY).await?.unwrap_or_else(|| UNDEFINED.to_owned())))
 }
 
-async fn set_strategy_on_namespace(State(admin): State<Admin>, Path(path): Path<NamespacePath>, body: Bytes) -> Changed {
+async fn set_strategy_on_namespace(
+    State(admin): State<Admin>,
+    Path(path): Path<NamespacePath>,
+    body: Bytes,
+) -> Changed {
     set_on_namespace(&admin, &path, STRATEGY, parse_strategy(&body)?).await
 }
 
-async fn deprecated_strategy(State(admin): State<Admin>, Path(path): Path<NamespacePath>) -> Result<Response, Failure> {
-    let name: Option<String> = of_namespace(&admin, &path, DEPRECATED_STRATEGY)?;
+async fn deprecated_strategy(
+    State(admin): State<Admin>,
+    Path(path): Path<NamespacePath>,
+) -> Result<Response, Failure> {
+    let name: Option<String> = of_namespace(&admin, &path, DEPRECATED_STRATEGY).await?;
     Ok(name.map_or_else(|| StatusCode::NO_CONTENT.into_response(), |name| Json(name).into_response()))
 }
 
-async fn set_deprecated_strategy(State(admin): State<Admin>, Path(path): Path<NamespacePath>, body: Bytes) -> Changed {
+async fn set_deprecated_strategy(
+    State(admin): State<Admin>,
+    Path(path): Path<NamespacePath>,
+    body: Bytes,
+) -> Changed {
     let name: Option<String> = parse_body(&body, "the name of a strategy as a JSON string")?;
     name.as_deref().map(Strategy::from_deprecated).transpose().map_err(bad_request)?;
     set_on_namespace(&admin, &path, DEPRECATED_STRATEGY, name).await
 }
 
-async fn auto_update(State(admin): State<Admin>, Path(path): Path<NamespacePath>) -> Result<Json<bool>, Failure> {
-    Ok(Json(of_namespace(&admin, &path, AUTO_UPDATE)?.unwrap_or(admin.service.settings.allows_schema_updates)))
+async fn auto_update(
+    State(admin): State<Admin>,
+    Path(path): Path<NamespacePath>,
+) -> Result<Json<bool>, Failure> {
+    Ok(Json(
+        of_namespace(&admin, &path, AUTO_UPDATE)
+            .await?
+            .unwrap_or(admin.service.settings.allows_schema_updates),
+    ))
 }
 
 async fn validation_of_namespace(
@@ -111,7 +145,7 @@ async fn validation_of_namespace(
     Path(path): Path<NamespacePath>,
     Query(flags): Query<Flags>,
 ) -> Result<Json<bool>, Failure> {
-    let is_enforced = of_namespace(&admin, &path, VALIDATION_ENFORCED)?.unwrap_or(false);
+    let is_enforced = of_namespace(&admin, &path, VALIDATION_ENFORCED).await?.unwrap_or(false);
     Ok(Json(is_enforced || flags.applied && admin.service.settings.requires_schemas))
 }
 
@@ -122,7 +156,7 @@ async fn topic(admin: &Admin, path: &TopicPath) -> Result<TopicName, Failure> {
         let reason = "a schema policy applies to all partitions together, so name the topic instead";
         return Err(Failure::new(StatusCode::PRECONDITION_FAILED, reason));
     }
-    admin.service.existing_partitions(&name).await?.ok_or_else(|| Failure::not_found(&name))?;
+    crate::admin::topics::existing(admin, &name).await?;
     Ok(name)
 }
 
@@ -147,7 +181,11 @@ async fn strategy_of_topic(
     Ok(strategy.map_or_else(|| StatusCode::OK.into_response(), |name| Json(name).into_response()))
 }
 
-async fn set_strategy_on_topic(State(admin): State<Admin>, Path(path): Path<TopicPath>, body: Bytes) -> Changed {
+async fn set_strategy_on_topic(
+    State(admin): State<Admin>,
+    Path(path): Path<TopicPath>,
+    body: Bytes,
+) -> Changed {
     set_on_topic(&admin, &path, STRATEGY, parse_strategy(&body)?).await
 }
 
@@ -168,6 +206,10 @@ async fn validation_of_topic(
     }))
 }
 
-async fn set_validation_on_topic(State(admin): State<Admin>, Path(path): Path<TopicPath>, body: Bytes) -> Changed {
+async fn set_validation_on_topic(
+    State(admin): State<Admin>,
+    Path(path): Path<TopicPath>,
+    body: Bytes,
+) -> Changed {
     set_on_topic(&admin, &path, VALIDATION_ENFORCED, parse_flag(&body)?).await
 }

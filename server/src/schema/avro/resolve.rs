@@ -69,7 +69,9 @@ impl<'a> Side<'a> {
             Schema::Array(_) => "an array".to_owned(),
             Schema::Map(_) => "a map".to_owned(),
             Schema::Union(_) => "any type of the union".to_owned(),
-            Schema::Fixed(fixed) => format!("{} of {} bytes", self.full_name(schema).unwrap_or(""), fixed.size),
+            Schema::Fixed(fixed) => {
+                format!("{} of {} bytes", self.full_name(schema).unwrap_or(""), fixed.size)
+            }
             _ => self.full_name(schema).map_or_else(|| format!("{schema:?}").to_lowercase(), str::to_owned),
         }
     }
@@ -122,7 +124,8 @@ pub(super) fn can_read(reader: &Avro, writer: &Avro, budget: &mut Budget) -> Res
     let mut seen = HashSet::new();
     while let Some(pair) = pending.pop() {
         if seen.insert((ptr::from_ref(pair.written), ptr::from_ref(pair.read))) {
-            pending.extend(resolver.expand(pair, false).map_err(|mismatch| resolver.explain(pair, mismatch))?);
+            pending
+                .extend(resolver.expand(pair, false).map_err(|mismatch| resolver.explain(pair, mismatch))?);
         }
     }
     Ok(())
@@ -149,7 +152,9 @@ impl<'a> Resolver<'a, '_> {
             (Mismatch::NoDefault(field), _) => {
                 format!("field `{field}` of {read} is not written, and has no valid default")
             }
-            (Mismatch::Types, Some(field)) => format!("in field `{field}`, {written} cannot be read as {read}"),
+            (Mismatch::Types, Some(field)) => {
+                format!("in field `{field}`, {written} cannot be read as {read}")
+            }
             (Mismatch::Types, None) => format!("{written} cannot be read as {read}"),
         }
     }
@@ -174,11 +179,24 @@ impl<'a> Resolver<'a, '_> {
     fn expand(&mut self, pair: Pair<'a>, is_trial: bool) -> Result<Vec<Pair<'a>>, Mismatch<'a>> {
         self.spend(1)?;
         let Pair { written, read, field } = pair;
-        let has_same_name = || self.renamed(written).map(short) == self.reader.full_name(read).map(short);
+        let has_same_name = || self.has_same_short_name(written, read);
         match (written, read) {
             (Schema::Union(union), _) => {
                 self.spend(union.variants().len())?;
-                Ok(union.variants().iter().map(|branch| self.pair(branch, read, field)).collect())
+                let opposite = match read {
+                    Schema::Union(other) if other.variants().len() == union.variants().len() => {
+                        other.variants()
+                    }
+                    _ => &[],
+                };
+                let mut pairs = Vec::new();
+                for (index, branch) in union.variants().iter().enumerate() {
+                    let twin = opposite.get(index).map(|other| self.pair(branch, other, field));
+                    if !twin.map_or(Ok(false), |twin| self.is_moved(twin))? {
+                        pairs.push(self.pair(branch, read, field));
+                    }
+                }
+                Ok(pairs)
             }
             (_, Schema::Union(union)) => {
                 let branch = self.select_branch(written, union.variants(), is_trial)?;
@@ -192,10 +210,29 @@ impl<'a> Resolver<'a, '_> {
             (Schema::Map(from), Schema::Map(to)) => Ok(vec![self.pair(&from.types, &to.types, field)]),
             // Nor does it compare the symbols of enums.
             (Schema::Enum(_), Schema::Enum(_)) if has_same_name() => Ok(Vec::new()),
-            (Schema::Fixed(from), Schema::Fixed(to)) if has_same_name() && from.size == to.size => Ok(Vec::new()),
+            (Schema::Fixed(from), Schema::Fixed(to)) if has_same_name() && from.size == to.size => {
+                Ok(Vec::new())
+            }
             _ if is_promotable(written, read) => Ok(Vec::new()),
             _ => Err(Mismatch::Types),
         }
+    }
+
+    /// Returns `true` if `pair` is the same enum or fixed type, whatever its namespace.
+    fn is_moved(&mut self, Pair { written, read, .. }: Pair<'a>) -> Result<bool, Mismatch<'a>> {
+        let is_alike = match (written, read) {
+            (Schema::Enum(from), Schema::Enum(to)) => {
+                self.spend(from.symbols.len())?;
+                from.symbols == to.symbols
+            }
+            (Schema::Fixed(from), Schema::Fixed(to)) => from.size == to.size,
+            _ => false,
+        };
+        Ok(is_alike && self.has_same_short_name(written, read))
+    }
+
+    fn has_same_short_name(&self, written: &Schema, read: &Schema) -> bool {
+        self.renamed(written).map(short) == self.reader.full_name(read).map(short)
     }
 
     /// Pairs the fields of two records. Aliases of fields apply only between records of the same name.
@@ -206,12 +243,14 @@ impl<'a> Resolver<'a, '_> {
         uses_aliases: bool,
     ) -> Result<Vec<Pair<'a>>, Mismatch<'a>> {
         self.spend(written.fields.len() + read.fields.len() + read.lookup.len())?;
-        let by_name: HashMap<_, _> = written.fields.iter().map(|field| (&field.name, &field.schema)).collect();
+        let by_name: HashMap<_, _> =
+            written.fields.iter().map(|field| (&field.name, &field.schema)).collect();
         let mut pairs = Vec::new();
         for field in &read.fields {
             let aliases = if uses_aliases { field.aliases.as_slice() } else { &[] };
             self.spend(aliases.len())?;
-            if let Some(schema) = [&field.name].into_iter().chain(aliases).find_map(|name| by_name.get(name)) {
+            if let Some(schema) = [&field.name].into_iter().chain(aliases).find_map(|name| by_name.get(name))
+            {
                 pairs.push(self.pair(schema, &field.schema, Some(&field.name)));
                 continue;
             }
@@ -256,7 +295,9 @@ impl<'a> Resolver<'a, '_> {
     /// Returns `true` if two records match in their own fields, without looking further inside.
     fn fields_fit(&mut self, records: Pair<'a>) -> Result<bool, Mismatch<'a>> {
         let fields = self.expand(records, true);
-        match fields.and_then(|fields| fields.into_iter().try_for_each(|pair| self.expand(pair, true).map(drop))) {
+        match fields
+            .and_then(|fields| fields.into_iter().try_for_each(|pair| self.expand(pair, true).map(drop)))
+        {
             Err(exhausted @ Mismatch::Budget(_)) => Err(exhausted),
             result => Ok(result.is_ok()),
         }

@@ -33,7 +33,9 @@ pub(super) fn simplify(data: &[u8]) -> Result<Simplified, Error> {
     // The JSON parser refuses more than 127 levels, which bounds the recursion here and in `apache-avro`.
     let value = serde_json::from_slice(data)
         .or_else(|error| serde_json::from_slice(&compact(data)).map_err(|_| error))
-        .map_err(|error| Error::invalid(format!("the definition must be JSON of at most 127 levels: {error}")))?;
+        .map_err(|error| {
+            Error::invalid(format!("the definition must be JSON of at most 127 levels: {error}"))
+        })?;
     let mut simplifier = Simplifier::default();
     let (plain, canonical) = simplifier.schema(value, "")?;
     let names = simplifier.plain_names.into_iter().map(|(full_name, plain)| (plain, full_name));
@@ -75,8 +77,11 @@ fn to_ascii(name: &str) -> Result<String, Error> {
 
 fn qualify(name: &str, namespace: &str) -> Result<String, Error> {
     let is_qualified = name.contains('.') || namespace.is_empty();
-    let full_name =
-        if is_qualified { name.strip_prefix('.').unwrap_or(name).to_owned() } else { format!("{namespace}.{name}") };
+    let full_name = if is_qualified {
+        name.strip_prefix('.').unwrap_or(name).to_owned()
+    } else {
+        format!("{namespace}.{name}")
+    };
     check_length(&full_name)?;
     Ok(full_name)
 }
@@ -137,9 +142,10 @@ impl Simplifier {
     /// Simplifies a type in the form of an object. What remains of `object` is its canonical form.
     fn complex(&mut self, mut object: Map<String, Value>, namespace: &str) -> Result<Forms, Error> {
         let kind: String = take_as(&mut object, "type")?;
+        let kind = if kind == "error" { "record".to_owned() } else { kind };
         object.remove("doc");
         let plain = match kind.as_str() {
-            "record" | "error" | "enum" | "fixed" => self.named(&kind, &mut object, namespace)?,
+            "record" | "enum" | "fixed" => self.named(&kind, &mut object, namespace)?,
             "array" | "map" => {
                 let key = if kind == "array" { "items" } else { "values" };
                 let (plain, canonical) = self.schema(take(&mut object, key)?, namespace)?;
@@ -176,8 +182,12 @@ impl Simplifier {
         } else if kind == "enum" {
             let symbols = self.take_names(object, "symbols")?;
             plain["symbols"] = symbols.iter().map(|symbol| to_ascii(symbol)).collect::<Result<_, _>>()?;
-            if let Some(Value::String(default)) = object.remove("default") {
-                plain["default"] = to_ascii(&default)?.into();
+            if let Some(Value::String(default)) = object.remove("default")
+                && !symbols.contains(&default)
+            {
+                return Err(Error::invalid(format!(
+                    "the default of {full_name:?} must be one of its symbols"
+                )));
             }
             object.insert("symbols".to_owned(), symbols.into());
         } else {
@@ -188,7 +198,7 @@ impl Simplifier {
             let forms = fields.into_iter().map(|field| self.field(field, namespace));
             let (fields, canonical): (Vec<_>, Vec<_>) = forms.collect::<Result<_, _>>()?;
             self.depth -= 1;
-            (plain["type"], plain["fields"]) = ("record".into(), fields.into());
+            plain["fields"] = fields.into();
             object.insert("fields".to_owned(), canonical.into());
         }
         Ok(plain)
