@@ -22,18 +22,21 @@ pub(crate) use self::tenancy::{ALLOWED_CLUSTERS, CREATED};
 const NO_QUOTA: BacklogQuota = BacklogQuota { bytes: u64::MAX, then: BacklogQuotaPolicy::HoldProducers };
 
 /// Returns the policies in the record of a namespace or a partitioned topic.
+///
+/// If one cannot be decoded, it may have replaced a limit, so the limits that delete messages are lifted.
 pub(crate) fn stored(catalog: &Catalog, key: &Key) -> TopicPolicies {
-    let mut policies = TopicPolicies::new();
+    let (mut policies, mut is_intact) = (TopicPolicies::new(), true);
     for policy in Policy::ALL {
         let Some(value) = catalog.get(key, policy.field()) else { continue };
         if policy.set(&mut policies, &value).is_err() {
             tracing::warn!(?key, %value, "cannot decode a policy; retaining everything");
-            // It may have lifted a limit that deletes messages.
-            policies = policies.retain_all().message_ttl(Duration::MAX);
-            policies.backlog_quota = Some(NO_QUOTA);
+            is_intact = false;
         }
     }
-    policies
+    if is_intact {
+        return policies;
+    }
+    policies.retain_all().message_ttl(Duration::MAX).backlog_quota(NO_QUOTA.bytes, NO_QUOTA.then)
 }
 
 /// Returns the policies that `name` inherits from its partitioned topic and its namespace.

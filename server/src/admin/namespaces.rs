@@ -6,7 +6,8 @@ use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
-use folio_broker::{ErrorKind, SubscriptionInfo, Topic};
+use folio_broker::ledger::ask;
+use folio_broker::{ErrorKind, SubscribeError, SubscriptionInfo, Topic};
 use serde_json::Value;
 
 use super::{Access, Admin, Failure, NAMESPACE, NamespacePath, Routes, parse_body, tenants};
@@ -139,13 +140,10 @@ async fn clear_backlog(
     Path(path): Path<SubscriptionPath>,
 ) -> Result<StatusCode, Failure> {
     for (topic, info) in subscriptions(&admin, &path).await? {
-        // SKELETON: use Service::subscription.
-        let options = folio_broker::SubscriptionOptions::new(folio_broker::SubscriptionType::Exclusive);
-        let opened = folio_broker::ledger::ask(|done| topic.subscribe(&info.name, options, done)).await;
-        opened
-            .map_err(crate::refusal::Refusal::from)?
-            .skip(info.backlog)
-            .map_err(crate::refusal::Refusal::temporary)?;
+        if let Some(subscription) = admin.service.subscription(&topic, &info.name).await? {
+            subscription.skip(u64::MAX).map_err(SubscribeError::Cursor)?;
+            ask(|done| subscription.flush(done)).await.map_err(SubscribeError::Cursor)?;
+        }
     }
     Ok(StatusCode::NO_CONTENT)
 }

@@ -115,7 +115,8 @@ async fn every_route_refuses_missing_expired_and_wrongly_signed_tokens() {
         ("unsigned", unsigned),
         ("without a role", token(&json!({}), &KEY)),
     ];
-    let known = routes().0.into_iter().map(|route| (route.method, example(&route.path)));
+    let protected = routes().0.into_iter().filter(|route| route.path != "/status.html");
+    let known = protected.map(|route| (route.method, example(&route.path)));
     let unknown = [(Method::GET, "/unknown".to_owned()), (Method::PATCH, "/admin/v2/tenants".to_owned())];
     for (method, path) in known.chain(unknown) {
         assert_eq!(fixture.status(&method, &path, &[]).await, StatusCode::UNAUTHORIZED, "{method} {path}");
@@ -133,7 +134,7 @@ async fn every_route_admits_exactly_the_roles_that_have_its_access() {
         let (method, path) = (&route.method, example(&route.path));
         for (role, levels) in ROLES {
             let status = fixture.status_with(method, &path, &token(&json!({ "sub": role }), &KEY)).await;
-            let is_allowed = route.access == Access::Authenticated || levels.contains(&route.access);
+            let is_allowed = route.access <= Access::Authenticated || levels.contains(&route.access);
             assert_ne!(status, StatusCode::UNAUTHORIZED, "{method} {path} as {role}");
             assert_eq!(status != StatusCode::FORBIDDEN, is_allowed, "{method} {path} as {role}: {status}");
         }
@@ -156,7 +157,7 @@ fn only_the_listed_changes_and_messages_need_less_than_an_administrator() {
     for route in routes().0 {
         let (path, is_change) = (route.path.as_str(), route.method != Method::GET);
         let lowest =
-            if path.contains("/subscription/") || path.contains("/entry/") || path.contains("examine") {
+            if path.contains("subscription/") || path.contains("/entry/") || path.contains("examine") {
                 Access::Consume
             } else if path.starts_with("/admin/v2/schemas/") && route.method != Method::DELETE {
                 Access::Lookup
@@ -166,6 +167,8 @@ fn only_the_listed_changes_and_messages_need_less_than_an_administrator() {
                 Access::TenantAdmin
             } else if is_change {
                 Access::Superuser
+            } else if path == "/status.html" {
+                Access::Public
             } else {
                 Access::Authenticated
             };

@@ -10,6 +10,7 @@ use folio_broker::Broker;
 use crate::catalog::{Key, Kind};
 use crate::names::TopicName;
 use crate::refusal::Refusal;
+use crate::schema;
 use crate::service::Service;
 
 /// The field of a tenant's record that lists the clusters that its namespaces may be replicated to.
@@ -71,16 +72,17 @@ impl Service {
     /// Deletes the topics of a namespace, even if they are in use.
     pub(crate) async fn delete_topics_of(&self, namespace: &str) -> Result<(), Refusal> {
         for (name, _) in self.catalog.partitioned_topics(namespace) {
-            self.catalog.remove(&self.broker, &Key::topic(&name)).await?; // SKELETON
+            self.delete_topic(&name, true).await?;
         }
         for name in self.topics(namespace).await? {
-            self.broker_of(&name)?.force_delete_topic(&name.stored()).await?; // SKELETON
+            self.delete_topic(&name, true).await?;
         }
         Ok(())
     }
 
-    /// Deletes the permissions and policies of a namespace that has no topics.
+    /// Deletes the schemas, permissions and policies of a namespace that has no topics.
     pub(crate) async fn delete_namespace(&self, namespace: &str) -> Result<(), Refusal> {
+        schema::delete_namespace(self, namespace).await?;
         self.delete_record(Kind::Namespace, namespace).await?;
         // A client may have created a topic in the meantime.
         self.refresh_policies(|name| name.namespace == namespace).await

@@ -31,6 +31,8 @@ pub(crate) enum Action {
 /// `Consume` do not include each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Access {
+    /// Nothing, not even a token.
+    Public,
     /// Any role.
     Authenticated,
     /// Any permission in the namespace.
@@ -62,7 +64,7 @@ pub(crate) fn validate_role(role: &str) -> Result<(), String> {
 impl Security {
     /// Returns `true` if `access` needs no token.
     pub(crate) fn is_public(&self, access: Access) -> bool {
-        access == Access::Metrics && !self.settings.is_protecting_metrics
+        access == Access::Public || access == Access::Metrics && !self.settings.is_protecting_metrics
     }
 
     /// Checks that `principal` has `access` to `scope`, which is a namespace, a tenant or empty.
@@ -75,7 +77,7 @@ impl Security {
         access: Access,
         scope: &str,
     ) -> Result<Option<Grant>, Refusal> {
-        if access == Access::Authenticated || self.is_superuser(principal) {
+        if access <= Access::Authenticated || self.is_superuser(principal) {
             return Ok(None);
         }
         let role = principal.role.as_deref().unwrap_or_default();
@@ -88,7 +90,9 @@ impl Security {
         let actions = permissions.and_then(|mut permissions| permissions.remove(role)).unwrap_or_default();
         let has = |action| actions.contains(&action) || actions.contains(&Action::Admin);
         let (is_allowed, needed) = match access {
-            Access::Authenticated | Access::Lookup => (!actions.is_empty(), "produce or consume in"),
+            Access::Public | Access::Authenticated | Access::Lookup => {
+                (!actions.is_empty(), "produce or consume in")
+            }
             Access::Produce => (has(Action::Produce), "produce in"),
             Access::Consume => (has(Action::Consume), "consume in"),
             Access::NamespaceAdmin => (has(Action::Admin), "administer"),

@@ -1,7 +1,7 @@
 //! Converts between a namespace's record and Pulsar's `Policies` object, which has all its settings.
 
 use axum::http::StatusCode;
-use folio_broker::TopicPolicies;
+use folio_broker::{DispatchRate, TopicPolicies};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 
@@ -10,13 +10,12 @@ use crate::admin::policies::{SIZE_QUOTA, keyed, not_enforced};
 use crate::catalog::{Key, Record};
 use crate::policies::{self, Policy, Rejection, check_quota_fits_retention};
 use crate::replication;
+use crate::schema::policy::{AUTO_UPDATE, DEPRECATED_STRATEGY, STRATEGY, UNDEFINED, VALIDATION_ENFORCED};
+use crate::schema::{Strategy, validate_strategy};
 use crate::security::{PERMISSIONS, Permissions, validate_role};
 use crate::service::Service;
 
-/// The fields of the record that hold the schema policies.
-const SCHEMA_STRATEGY: &str = "schemaCompatibilityStrategy";
-const ALLOWS_SCHEMA_UPDATES: &str = "isAllowAutoUpdateSchema";
-const REQUIRES_SCHEMAS: &str = "schemaValidationEnforced";
+const DEPRECATED_STRATEGY_FIELD: &str = "schema_auto_update_compatibility_strategy";
 
 /// How a field of the object holds its policy.
 #[derive(Clone, Copy)]
@@ -65,10 +64,10 @@ pub(super) fn of_namespace(service: &Service, namespace: &str) -> Value {
             "subscription_auth_roles": {},
         },
         "replication_clusters": replication::clusters_of(service, namespace),
-        "replicatorDispatchRate": keyed(&settings.cluster, record.get(replication::RATE)),
-        "schema_compatibility_strategy": record.get(SCHEMA_STRATEGY).unwrap_or_else(|| json!("UNDEFINED")),
-        "is_allow_auto_update_schema": record.get(ALLOWS_SCHEMA_UPDATES).unwrap_or(settings.allows_schema_updates),
-        "schema_validation_enforced": record.get(REQUIRES_SCHEMAS).unwrap_or(false),
+        "replicatorDispatchRate": keyed(&settings.cluster, replicator_rate(&record)),
+        "schema_compatibility_strategy": record.get(STRATEGY).unwrap_or_else(|| json!(UNDEFINED)),
+        "is_allow_auto_update_schema": record.get(AUTO_UPDATE).unwrap_or(settings.allows_schema_updates),
+        "schema_validation_enforced": record.get(VALIDATION_ENFORCED).unwrap_or(false),
         "bundles": bundles(),
         // The features that Folio does not have are shown as disabled.
         "allowed_clusters": [],
@@ -83,6 +82,9 @@ pub(super) fn of_namespace(service: &Service, namespace: &str) -> Value {
         "properties": {},
         "migrated": false,
     });
+    if let Some(strategy) = record.get(DEPRECATED_STRATEGY) {
+        document[DEPRECATED_STRATEGY_FIELD] = strategy;
+    }
     let policies = policies::stored(&service.catalog, &key);
     for (field, policy, shape) in POLICY_FIELDS {
         match (shape.key(service), policy.get(&policies)) {
@@ -92,6 +94,11 @@ pub(super) fn of_namespace(service: &Service, namespace: &str) -> Value {
         }
     }
     document
+}
+
+fn replicator_rate(record: &Record) -> Option<Value> {
+    let replication::DispatchRate { messages, bytes } = record.get(replication::RATE)?;
+    Policy::DispatchRate.get(&TopicPolicies::new().dispatch_rate(DispatchRate::new(messages, bytes)))
 }
 
 /// Returns the record for a new namespace of `tenant`. Fails if a field asks for what is not enforced.
@@ -113,16 +120,8 @@ pub(super) fn to_record(
             .map_err(|reason| Failure::new(StatusCode::FORBIDDEN, reason))?;
         record.set(replication::CLUSTERS, clusters);
     }
-    let strategy = take::<String>(&mut fields, "schema_compatibility_strategy")?;
-    if let Some(strategy) = strategy.filter(|name| !["", "UNDEFINED"].contains(&name.as_str())) {
-        // SKELETON: validate
-        record.set(SCHEMA_STRATEGY, strategy);
-    }
-    record.set(ALLOWS_SCHEMA_UPDATES, take::<bool>(&mut fields, "is_allow_auto_update_schema")?);
-    record.set(
-        REQUIRES_SCHEMAS,
-        take::<bool>(&mut fields, "schema_validation_enforced")?.filter(|is_set| *is_set),
-    );
+    record.set(replication::RATE, take_replicator_rate(service, &mut fields)?);
+    take_schema_policies(&mut fields, &mut record)?;
     refuse_remaining(&fields)?;
     Ok(record)
 }
@@ -133,25 +132,61 @@ fn take<T: DeserializeOwned>(fields: &mut Map<String, Value>, field: &str) -> Re
         .map_err(|error| Rejection::Malformed(format!("invalid {field}: {error}")))
 }
 
+/// Removes `field` and returns the policy in it, or `null` if it has none.
+fn take_policy(
+    service: &Service,
+    fields: &mut Map<String, Value>,
+    field: &str,
+    shape: Shape,
+) -> Result<Value, Failure> {
+    let Some(key) = shape.key(service) else { return Ok(fields.remove(field).unwrap_or_default()) };
+    let mut by_key: Map<_, _> = take(fields, field)?.unwrap_or_default();
+    let value = by_key.remove(key).unwrap_or_default();
+    by_key.keys().next().map_or(Ok(value), |other| Err(not_enforced(&format!("`{field}` for {other:?}"))))
+}
+
 fn take_policies(service: &Service, fields: &mut Map<String, Value>) -> Result<TopicPolicies, Failure> {
     let mut policies = TopicPolicies::new();
     for (field, policy, shape) in POLICY_FIELDS {
-        let value = if let Some(key) = shape.key(service) {
-            let mut by_key: Map<_, _> = take(fields, field)?.unwrap_or_default();
-            let value = take(&mut by_key, key)?;
-            if let Some(other) = by_key.keys().next() {
-                return Err(not_enforced(&format!("`{field}` for {other:?}")));
-            }
-            value
-        } else {
-            take(fields, field)?
-        };
-        if let Some(value) = value {
+        let value = take_policy(service, fields, field, shape)?;
+        if !value.is_null() {
             policy.set(&mut policies, &value)?;
         }
     }
     check_quota_fits_retention(&policies)?;
     Ok(policies)
+}
+
+fn take_replicator_rate(
+    service: &Service,
+    fields: &mut Map<String, Value>,
+) -> Result<Option<replication::DispatchRate>, Failure> {
+    let mut parsed = TopicPolicies::new();
+    Policy::DispatchRate
+        .set(&mut parsed, &take_policy(service, fields, "replicatorDispatchRate", Shape::ByCluster)?)?;
+    if parsed.dispatch_rate.is_some_and(|rate| rate.period.as_secs() != 1) {
+        return Err(not_enforced("a replicator's rate that is not per second"));
+    }
+    Ok(parsed
+        .dispatch_rate
+        .map(|rate| replication::DispatchRate { messages: rate.messages, bytes: rate.bytes }))
+}
+
+fn take_schema_policies(fields: &mut Map<String, Value>, record: &mut Record) -> Result<(), Rejection> {
+    let is_set = |name: &String| !name.is_empty() && name != UNDEFINED;
+    let malformed = |name, cause| Rejection::Malformed(format!("invalid schema strategy {name:?}: {cause}"));
+    if let Some(name) = take(fields, "schema_compatibility_strategy")?.filter(is_set) {
+        record.set(STRATEGY, &name);
+        validate_strategy(&name).map_err(|cause| malformed(name, cause))?;
+    }
+    if let Some(name) = take(fields, DEPRECATED_STRATEGY_FIELD)?.filter(is_set) {
+        record.set(DEPRECATED_STRATEGY, &name);
+        Strategy::from_deprecated(&name).map_err(|cause| malformed(name, cause))?;
+    }
+    record.set(AUTO_UPDATE, take::<bool>(fields, "is_allow_auto_update_schema")?);
+    record
+        .set(VALIDATION_ENFORCED, take::<bool>(fields, "schema_validation_enforced")?.filter(|is_on| *is_on));
+    Ok(())
 }
 
 fn take_permissions(
@@ -180,7 +215,6 @@ fn refuse_remaining(fields: &Map<String, Value>) -> Result<(), Failure> {
         // Bundles only spread the topics over brokers.
         ("bundles", _) | (_, Value::Null | Value::Bool(false)) => true,
         ("subscription_auth_mode", Value::String(mode)) => ["", "None"].contains(&mode.as_str()),
-        ("schema_auto_update_compatibility_strategy", _) => *value == "" || *value == "Full",
         ("offload_threshold" | "offload_threshold_in_seconds" | "compaction_threshold", _) => {
             *value == -1 || *value == 0
         }

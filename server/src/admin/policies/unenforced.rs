@@ -3,7 +3,7 @@
 use super::not_enforced;
 use crate::admin::{Access, NAMESPACE, Routes, TOPIC};
 
-const OF_BOTH: [&str; 14] = [
+const OF_BOTH: [&str; 13] = [
     "autoSubscriptionCreation",
     "compactionThreshold",
     "deduplicationSnapshotInterval",
@@ -17,10 +17,9 @@ const OF_BOTH: [&str; 14] = [
     "persistence",
     "subscribeRate",
     "subscriptionTypesEnabled",
-    "subscriptionExpirationTime",
 ];
 
-const OF_NAMESPACES: [&str; 18] = [
+const OF_NAMESPACES: [&str; 19] = [
     "allowedClusters",
     "antiAffinity",
     "autoTopicCreation",
@@ -39,6 +38,7 @@ const OF_NAMESPACES: [&str; 18] = [
     "resourcegroup",
     "resourcegroup/{group}",
     "subscriptionAuthMode",
+    "subscriptionExpirationTime",
 ];
 
 const OF_TOPICS: [&str; 6] = [
@@ -56,6 +56,9 @@ pub(super) fn add_routes(routes: &mut Routes) {
             let name = policy.trim_end_matches("/{group}");
             refuse(routes, &format!("{owner}/{policy}"), format!("the policy `{name}`"));
         }
+    }
+    for policy in ["replication", "replicatorDispatchRate"] {
+        refuse(routes, &format!("{TOPIC}/{policy}"), format!("the policy `{policy}` on a single topic"));
     }
     let feature = "a dispatch rate for one named subscription".to_owned();
     refuse(routes, &format!("{TOPIC}/{{subscription}}/dispatchRate"), feature);
