@@ -156,22 +156,22 @@ async fn every_route_refuses_web_pages() {
 fn only_the_listed_changes_and_messages_need_less_than_an_administrator() {
     for route in routes().0 {
         let (path, is_change) = (route.path.as_str(), route.method != Method::GET);
-        let lowest =
-            if path.contains("subscription/") || path.contains("/entry/") || path.contains("examine") {
-                Access::Consume
-            } else if path.starts_with("/admin/v2/schemas/") && route.method != Method::DELETE {
-                Access::Lookup
-            } else if path.contains("{namespace}") {
-                if is_change { Access::NamespaceAdmin } else { Access::Lookup }
-            } else if path.contains("{tenant}") && !is_change {
-                Access::TenantAdmin
-            } else if is_change {
-                Access::Superuser
-            } else if path == "/status.html" {
-                Access::Public
-            } else {
-                Access::Authenticated
-            };
+        let lowest = if path.contains("subscription/") || path.contains("/entry/") || path.contains("examine")
+        {
+            Access::Consume
+        } else if path.starts_with("/admin/v2/schemas/") && route.method != Method::DELETE {
+            Access::Lookup
+        } else if path.contains("{namespace}") {
+            if is_change { Access::NamespaceAdmin } else { Access::Lookup }
+        } else if path.contains("{tenant}") && !is_change {
+            Access::TenantAdmin
+        } else if is_change {
+            Access::Superuser
+        } else if path == "/status.html" {
+            Access::Public
+        } else {
+            Access::Authenticated
+        };
         assert!(route.access >= lowest, "{} {path} needs only {:?}", route.method, route.access);
     }
 }
