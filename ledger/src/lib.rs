@@ -90,7 +90,7 @@ pub use future::{Answer, AppendFuture, Promise, Promises, ask};
 pub use inspect::inspect;
 pub use managed::{
     CursorInfo, CursorOptions, FactoryParts, Handover, LedgerFactory, LedgerOptions, LedgerState,
-    LedgerStatistics, ManagedLedger, StoredLedger, Workers,
+    LedgerStatistics, LedgerSummary, ManagedLedger, StoredLedger, Workers,
 };
 #[cfg(not(any(loom, shuttle)))]
 pub use managed::{FactoryBuilder, StartError};

@@ -342,17 +342,15 @@ impl<T: Send + 'static> ManagedLedger<T> {
         if let Some(bytes) = sizes.and_then(|sizes| sizes.bytes_from(first, end)) {
             return bytes;
         }
-        let bytes = spans.iter().rev().take_while(|span| span.end() > first).map(|span| {
-            let end = span.end().min(confirmed);
-            let [total, remaining] =
-                [span.base, first.max(span.base)].map(|from| u64::try_from(end - from).unwrap_or(0));
-            let remaining = u128::from(span.bytes()) * u128::from(remaining);
-            remaining
-                .checked_div(total.into())
-                .and_then(|remaining| u64::try_from(remaining).ok())
-                .unwrap_or(0)
-        });
-        bytes.sum()
+        spans.estimate_bytes(first, confirmed)
+    }
+
+    /// Returns the ID, the number of confirmed entries and the payload size of each ledger, oldest first.
+    pub fn ledger_sizes(&self) -> Vec<(i64, u64, u64)> {
+        let spans = self.core.spans.lock();
+        let confirmed = self.core.confirmed();
+        let entries = |span: &LedgerSpan| u64::try_from(span.end().min(confirmed) - span.base).unwrap_or(0);
+        spans.iter().map(|span| (span.ledger, entries(span), span.bytes())).collect()
     }
 
     /// Returns the position of the first confirmed entry at or after `position`, or the position just after

@@ -35,7 +35,7 @@ pub(super) type DurableCursors = BTreeMap<String, Arc<AckState>>;
 type FetchedValue = ((String, u64), Result<Option<Versioned>, StoreError>);
 
 /// The stored values of one cursor, by piece index. Piece 0 is the head.
-type CursorPieces = BTreeMap<usize, Result<Versioned, StoreError>>;
+pub(super) type CursorPieces = BTreeMap<usize, Result<Versioned, StoreError>>;
 
 /// The pending rewrite of one cursor.
 struct Rewrite {
@@ -247,7 +247,7 @@ impl<T: Send + 'static> OpenOp<T> {
 ///
 /// A cursor that cannot be decoded is marked as unusable. It retains all entries from the position in its
 /// head, or from the start of the log if the head is unreadable too.
-fn restore_ack_state(name: &str, values: &CursorPieces, spans: &LedgerSpans) -> AckState {
+pub(super) fn restore_ack_state(name: &str, values: &CursorPieces, spans: &LedgerSpans) -> AckState {
     let mut persist = PersistState::new(name.to_owned());
     persist.pieces = values.keys().last().copied().unwrap_or(0);
     let end = spans.last().base;

@@ -21,6 +21,7 @@ mod span;
 mod state;
 mod stores;
 mod submit;
+mod summary;
 mod write_queue;
 mod writer;
 
@@ -46,6 +47,7 @@ pub use listing::StoredLedger;
 pub use options::LedgerOptions;
 pub use state::LedgerState;
 pub use submit::Handover;
+pub use summary::LedgerSummary;
 
 use std::time::UNIX_EPOCH;
 

@@ -116,6 +116,21 @@ impl LedgerSpans {
         self.bytes_before_last + self.last().bytes()
     }
 
+    /// Estimates the payload size from offset `first` to `confirmed`, using each ledger's average entry size.
+    pub(crate) fn estimate_bytes(&self, first: i64, confirmed: i64) -> u64 {
+        let bytes = self.iter().rev().take_while(|span| span.end() > first).map(|span| {
+            let end = span.end().min(confirmed);
+            let [total, remaining] =
+                [span.base, first.max(span.base)].map(|from| u64::try_from(end - from).unwrap_or(0));
+            let remaining = u128::from(span.bytes()) * u128::from(remaining);
+            remaining
+                .checked_div(total.into())
+                .and_then(|remaining| u64::try_from(remaining).ok())
+                .unwrap_or(0)
+        });
+        bytes.sum()
+    }
+
     pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = &Arc<LedgerSpan>> {
         self.all.iter()
     }
