@@ -107,11 +107,16 @@ pub(crate) fn is_reserved<T: Send + 'static>(ledger: &ManagedLedger<T>, name: &s
     name == DEDUP_CURSOR || name.starts_with(NAME_PREFIX) && ledger.cursors().iter().any(is_taken)
 }
 
+/// Returns `true` if `cursor` belongs to a subscription.
+pub(crate) fn is_subscription(cursor: &CursorInfo) -> bool {
+    cursor.name != DEDUP_CURSOR && !has_kind(&cursor.properties)
+}
+
 /// Returns the durable cursors that belong to subscriptions.
 pub(crate) fn subscription_cursors<T: Send + 'static>(
     ledger: &ManagedLedger<T>,
 ) -> impl Iterator<Item = CursorInfo> {
-    ledger.cursors().into_iter().filter(|cursor| cursor.name != DEDUP_CURSOR && !has_kind(&cursor.properties))
+    ledger.cursors().into_iter().filter(is_subscription)
 }
 
 /// Returns `true` if the payload bytes from the cursor's first unacknowledged entry on exceed `quota`.

@@ -103,7 +103,7 @@ pub use folio_ledger::{CacheOptions, LedgerOptions, ParsePositionError, Position
 
 #[cfg(not(any(loom, shuttle)))]
 pub use broker::BrokerBuilder;
-pub use broker::{Broker, BrokerParts};
+pub use broker::{Broker, BrokerParts, StoredTopic};
 pub use consumer::{Batch, Consumer, Filter, Filtered, Message, WriteStatus};
 pub use error::{
     AckError, CloseReason, Error, ErrorKind, MAX_PRODUCER_NAME_BYTES, OptionsError, ProducerError,

@@ -5,6 +5,7 @@ mod builder;
 mod catalog;
 mod connector;
 mod inherited;
+mod inspect;
 mod maintenance;
 mod parts;
 mod registry;
@@ -33,6 +34,7 @@ use crate::util::serial::SerialQueue;
 
 #[cfg(not(any(loom, shuttle)))]
 pub use self::builder::BrokerBuilder;
+pub use self::inspect::StoredTopic;
 pub use self::parts::BrokerParts;
 pub(crate) use self::senders::{ActiveSenders, SenderGuard};
 

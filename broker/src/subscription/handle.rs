@@ -6,7 +6,7 @@ use folio_ledger::{ManagedCursor, Position};
 use folio_sync::atomic::Ordering;
 use folio_sync::{Arc, step};
 
-use super::Subscription;
+use super::{ConsumerStatistics, Subscription};
 use crate::dispatch::{ACKED, AckGuard, ConsumerState, DispatchState, FLOW, REDELIVER};
 use crate::error::AckError;
 
@@ -185,6 +185,11 @@ impl ConsumerHandle {
     /// Returns the consumer's subscription.
     pub fn subscription(&self) -> &Subscription {
         &self.subscription
+    }
+
+    /// Returns a snapshot of this consumer's statistics.
+    pub fn statistics(&self) -> ConsumerStatistics {
+        ConsumerStatistics::of(&self.consumer)
     }
 
     /// Returns a guard that delays any seek until the acknowledgement is done. Fails if the consumer is

@@ -1,5 +1,7 @@
 //! Statistics of subscriptions and consumers.
 
+use crate::dispatch::ConsumerState;
+
 /// A snapshot of a subscription's statistics. Counters start at 0 when the subscription is opened.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -68,4 +70,17 @@ pub struct ConsumerStatistics {
     /// Number of delivered but unacknowledged messages, as last seen by the dispatcher (`Shared` and
     /// `Key_Shared` only).
     pub unacked: u64,
+}
+
+impl ConsumerStatistics {
+    pub(super) fn of(consumer: &ConsumerState) -> Self {
+        Self {
+            name: consumer.options.name.clone(),
+            is_active: consumer.is_active(),
+            delivered: consumer.delivered.get(),
+            permits: consumer.permits.get().cast_signed(),
+            panics: consumer.panics.get(),
+            unacked: consumer.unacked.get(),
+        }
+    }
 }
