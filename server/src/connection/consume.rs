@@ -14,6 +14,7 @@ use super::position::{check_ack_set, message_id, position};
 use super::subscribe::OpenConsumer;
 use super::{Connection, NO_TRANSACTIONS};
 use crate::refusal::Refusal;
+use crate::stats::type_name;
 
 /// An estimate of the bytes that a `MESSAGE` frame adds to its entry.
 const FRAME_OVERHEAD: usize = 32;
@@ -93,6 +94,8 @@ impl OpenConsumer {
             }));
             output.push_message(|out| command.encode_frame(entry.payload.len(), out), &entry.payload);
         }
+        let bytes = delivery.messages.iter().map(|entry| entry.payload.len() as u64).sum();
+        self.stats.record(delivery.permits.into(), bytes);
         if !self.source.is_persistent {
             // A non-persistent topic delivers at most once. This fails only if the consumer is closed.
             let positions: Vec<_> = delivery.messages.iter().map(|entry| entry.position).collect();
@@ -179,16 +182,16 @@ impl Connection {
         let mut response = message!(command::ConsumerStatsResponse { request_id: request.request_id });
         match self.consumer(request.consumer_id) {
             Ok(consumer) => {
-                let statistics = consumer.handle.subscription().statistics();
-                let own = statistics.consumers.iter().find(|other| other.name == consumer.name);
-                response.consumer_name = Some(consumer.name.clone());
-                response.permits = own.map(|own| own.permits.try_into().unwrap_or(0));
-                response.unacked_messages = own.map(|own| own.unacked);
-                response.backlog = Some(statistics.backlog);
-                response.subscription_type = Some(match consumer.source.kind {
-                    SubscriptionType::KeyShared => "Key_Shared".to_owned(),
-                    kind => format!("{kind:?}"),
-                });
+                let own = consumer.stats.snapshot();
+                response.consumer_name = Some(own.name);
+                response.message_rate_bits = Some(own.traffic.message_rate.to_bits());
+                response.byte_rate_bits = Some(own.traffic.byte_rate.to_bits());
+                response.permits = Some(own.permits.try_into().unwrap_or(0));
+                response.unacked_messages = Some(own.unacked);
+                response.address = Some(own.peer.address());
+                response.connected_since = Some(own.peer.connected_since());
+                response.backlog = Some(consumer.handle.subscription().statistics().backlog);
+                response.subscription_type = Some(type_name(consumer.source.kind).to_owned());
             }
             Err(refusal) => {
                 (response.error, response.message) = (Some(refusal.code.into()), Some(refusal.message));

@@ -37,6 +37,7 @@ use self::output::Output;
 use self::producers::ProducerSlot;
 use self::publish::PublishRun;
 use self::subscribe::ConsumerSlot;
+use crate::limits::Share;
 use crate::refusal::Refusal;
 use crate::security::Grant;
 use crate::service::Service;
@@ -126,12 +127,14 @@ pub(crate) struct Connection {
     listings: usize,
     /// The number of publishes without a response.
     unanswered: usize,
+    _counted: Share,
 }
 
 impl Connection {
     pub(crate) fn new(service: Arc<Service>, client: Client) -> Self {
         Self {
             keep_alive: KeepAlive::new(service.limits.keep_alive),
+            _counted: service.stats.connections.add(1),
             service,
             mailbox: Arc::default(),
             client: Arc::new(client),

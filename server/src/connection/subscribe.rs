@@ -16,12 +16,13 @@ use folio_wire::protocol::command::{self, ErrorCode, InitialPosition};
 use super::consume::Callbacks;
 use super::mailbox::{ConsumerEvent, Event, Key};
 use super::position::position;
-use super::{Connection, NO_REQUEST, success};
+use super::{Client, Connection, NO_REQUEST, success};
 use crate::limits::Share;
 use crate::names::TopicName;
 use crate::refusal::Refusal;
 use crate::schema;
 use crate::service::Service;
+use crate::stats::{ConsumerDetails, ConsumerStats, Stats};
 use crate::transient::Transient;
 
 const MAX_CONSUMER_NAME_BYTES: usize = 1_024;
@@ -43,13 +44,15 @@ pub(super) struct Joinable {
     source: Source,
     subscription: Subscription,
     options: ConsumerOptions,
+    details: ConsumerDetails,
 }
 
 pub(super) struct OpenConsumer {
-    /// Declared first, so that the consumer leaves before a transient subscription ends.
-    pub(super) handle: ConsumerHandle,
+    /// Holds the only other reference to `handle`.
+    pub(super) stats: ConsumerStats,
+    /// Declared before `source`, so that the consumer leaves before a transient subscription ends.
+    pub(super) handle: Arc<ConsumerHandle>,
     pub(super) source: Source,
-    pub(super) name: String,
     /// The consumer's epoch, or `None` if its client does not use epochs.
     pub(super) epoch: Option<u64>,
 }
@@ -113,8 +116,9 @@ impl Connection {
         self.consumers
             .insert(id, Box::new(ConsumerSlot { key, state, seeked, _counted: Arc::clone(&counted) }));
         let (service, mailbox) = (Arc::clone(&self.service), Arc::clone(&self.mailbox));
+        let client = Arc::clone(&self.client);
         detach(async move {
-            let opened = open(&service, request).await;
+            let opened = open(&service, &client, request).await;
             // The consumer counts until here even if its client has given up.
             drop(counted);
             mailbox.post(Event::Consumer(key, ConsumerEvent::Opened(Box::new(opened))));
@@ -132,7 +136,7 @@ impl Connection {
             (ConsumerEvent::Opened(opened), &ConsumerState::Creating { request_id, epoch }) => {
                 // Joining here, not in the background, puts the response ahead of the consumer's events.
                 let callbacks = Callbacks { mailbox: Arc::clone(&self.mailbox), key };
-                match opened.and_then(|joinable| joinable.join(epoch, callbacks)) {
+                match opened.and_then(|joinable| joinable.join(&self.service.stats, epoch, callbacks)) {
                     Ok(consumer) => {
                         (slot.state, slot.seeked) = (ConsumerState::Open(consumer), None);
                         success(request_id)
@@ -200,9 +204,13 @@ impl Connection {
             return self.refuse(request_id, refusal);
         }
         let Source { topic, name, transient, .. } = &consumer.source;
-        let (topic, name, is_durable) = (topic.clone(), name.clone(), transient.is_none());
+        let (topic, name, transient) = (topic.clone(), name.clone(), transient.clone());
         let (mailbox, consumer_id) = (Arc::clone(&self.mailbox), request.consumer_id);
         self.consumers.remove(&consumer_id);
+        let is_durable = transient.is_none();
+        if let Some(transient) = transient.filter(|_| force) {
+            transient.close();
+        }
         self.respond_later(request_id, async move {
             // A consumer that has joined since the check reconnects to a new subscription.
             if is_durable && let Err(error) = ask(|done| topic.force_unsubscribe(&name, done)).await {
@@ -220,10 +228,10 @@ fn closed_notice(consumer_id: u64) -> Command {
 }
 
 impl Joinable {
-    fn join(self, epoch: Option<u64>, callbacks: Callbacks) -> Result<OpenConsumer, Refusal> {
-        let name = self.options.name.clone();
-        let handle = self.subscription.consumer(self.options, callbacks)?;
-        Ok(OpenConsumer { handle, source: self.source, name, epoch })
+    fn join(self, stats: &Stats, epoch: Option<u64>, callbacks: Callbacks) -> Result<OpenConsumer, Refusal> {
+        let handle = Arc::new(self.subscription.consumer(self.options, callbacks)?);
+        let stats = stats.add_consumer(&self.source.topic, &self.source.name, &handle, self.details);
+        Ok(OpenConsumer { stats, handle, source: self.source, epoch })
     }
 }
 
@@ -280,7 +288,11 @@ async fn start_position(topic: &Topic, request: &command::Subscribe) -> Result<P
     })
 }
 
-async fn open(service: &Service, request: command::Subscribe) -> Result<Joinable, Refusal> {
+async fn open(
+    service: &Service,
+    client: &Arc<Client>,
+    request: command::Subscribe,
+) -> Result<Joinable, Refusal> {
     let (topic_name, name) = (TopicName::parse(&request.topic)?, &request.subscription);
     let (options, consumer) = (subscription_options(&request), consumer_options(&request)?);
     if !(1..=folio_broker::ledger::MAX_CURSOR_NAME_BYTES).contains(&name.len()) {
@@ -310,6 +322,7 @@ async fn open(service: &Service, request: command::Subscribe) -> Result<Joinable
             ask(|done| topic.subscribe_at(name, options, start, done)).await?
         }
     };
+    let details = ConsumerDetails::new(client, &request, transient.is_none());
     let source = Source {
         topic,
         is_persistent: topic_name.is_persistent,
@@ -318,5 +331,5 @@ async fn open(service: &Service, request: command::Subscribe) -> Result<Joinable
         name: request.subscription,
         transient,
     };
-    Ok(Joinable { source, subscription, options: consumer })
+    Ok(Joinable { source, subscription, options: consumer, details })
 }

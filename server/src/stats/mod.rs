@@ -1,32 +1,50 @@
 //! Statistics of topics and their clients.
+//!
+//! A producer or consumer adds only to its own meter. Its counts are added to those of its subscription
+//! and topic when they are read, and when it leaves. A background task derives the rates.
+
+mod clients;
+mod json;
+mod metrics;
+mod page;
+mod registry;
+mod snapshot;
+mod traffic;
 
 use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
 
 use crate::service::Service;
 
-#[derive(Default)]
-pub(crate) struct Stats; // SKELETON
+pub(crate) use self::clients::{ConsumerDetails, type_name};
+pub(crate) use self::json::{JsonOptions, internal_stats, topic_stats};
+pub(crate) use self::metrics::write_metrics;
+pub(crate) use self::page::{PageQuery, content_security_policy, status_page};
+pub(crate) use self::registry::{ConsumerStats, ProducerStats, Stats};
+pub(crate) use self::snapshot::{ServerSnapshot, TopicSnapshot};
 
-/// Lists a producer in the statistics until it is dropped.
-pub(crate) struct ProducerStats; // SKELETON
+/// The period over which rates are averaged.
+const RATE_PERIOD: Duration = Duration::from_secs(5);
+/// The number of rate periods between two removals of closed topics and deleted subscriptions.
+const PERIODS_PER_PRUNE: u64 = 12;
 
-impl Stats {
-    /// Lists an open producer of `topic`, which is the stored name.
-    pub(crate) fn add_producer(
-        &self,
-        _topic: &str,
-        _name: &str,
-        _client: &Arc<crate::connection::Client>,
-        _request: &folio_wire::protocol::command::Producer,
-    ) -> ProducerStats {
-        ProducerStats // SKELETON
+/// Updates the rates and removes obsolete counters, until the server stops.
+pub(crate) async fn run(service: Arc<Service>) {
+    let mut started = Instant::now();
+    for period in 1_u64.. {
+        sleep(RATE_PERIOD).await;
+        let (service, elapsed) = (Arc::clone(&service), started.elapsed());
+        started += elapsed;
+        let updated = tokio::task::spawn_blocking(move || {
+            service.stats.update_rates(elapsed);
+            if period % PERIODS_PER_PRUNE == 0 {
+                service
+                    .stats
+                    .prune([service.broker.clone()].into_iter().chain(service.non_persistent_broker()));
+            }
+        });
+        let _cancelled_by_shutdown = updated.await;
     }
 }
-
-impl ProducerStats {
-    /// Counts the messages of one publish call.
-    pub(crate) fn record(&self, _messages: u64, _bytes: u64) {} // SKELETON
-}
-
-/// Runs in the background until the server stops.
-pub(crate) async fn run(_service: Arc<Service>) {} // SKELETON

@@ -1,0 +1,66 @@
+//! What the statistics show about a producer or consumer, apart from its traffic.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use folio_wire::protocol::command::{self, KeyValue, SubscriptionType};
+
+use crate::connection::Client;
+
+const MAX_METADATA_PAIRS: usize = 32;
+/// The maximum total length of the keys and values that are retained.
+const MAX_METADATA_BYTES: usize = 1_024;
+
+/// The application behind a producer or consumer.
+pub(crate) struct Peer {
+    pub(super) client: Arc<Client>,
+    connected_at: SystemTime,
+    pub(super) metadata: BTreeMap<String, String>,
+}
+
+impl Peer {
+    /// Retains the pairs of `metadata` that fit within the limits.
+    pub(super) fn new(client: &Arc<Client>, metadata: &[KeyValue]) -> Arc<Self> {
+        let mut remaining = MAX_METADATA_BYTES;
+        let fitting = metadata.iter().filter_map(|pair| {
+            remaining = remaining.checked_sub(pair.key.len() + pair.value.len())?;
+            Some((String::from_utf8_lossy(&pair.key).into(), String::from_utf8_lossy(&pair.value).into()))
+        });
+        let metadata = fitting.take(MAX_METADATA_PAIRS).collect();
+        Arc::new(Self { client: Arc::clone(client), connected_at: SystemTime::now(), metadata })
+    }
+
+    /// Returns the client's address as Pulsar formats it, such as `/127.0.0.1:40000`.
+    pub(crate) fn address(&self) -> String {
+        format!("/{}", self.client.address)
+    }
+
+    /// Returns the time of connection in RFC 3339 format.
+    pub(crate) fn connected_since(&self) -> String {
+        humantime::format_rfc3339_millis(self.connected_at.max(SystemTime::UNIX_EPOCH)).to_string()
+    }
+}
+
+/// The part of a `SUBSCRIBE` request that the statistics show.
+pub(crate) struct ConsumerDetails {
+    pub(super) peer: Arc<Peer>,
+    pub(super) kind: SubscriptionType,
+    pub(super) is_durable: bool,
+}
+
+impl ConsumerDetails {
+    pub(crate) fn new(client: &Arc<Client>, request: &command::Subscribe, is_durable: bool) -> Self {
+        Self { peer: Peer::new(client, &request.metadata), kind: request.subscription_type(), is_durable }
+    }
+}
+
+/// Returns Pulsar's name for a subscription type.
+pub(crate) fn type_name(kind: SubscriptionType) -> &'static str {
+    match kind {
+        SubscriptionType::Shared => "Shared",
+        SubscriptionType::Failover => "Failover",
+        SubscriptionType::KeyShared => "Key_Shared",
+        _ => "Exclusive",
+    }
+}

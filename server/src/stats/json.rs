@@ -1,0 +1,227 @@
+//! Renders statistics as the JSON of Pulsar's admin API. Fields that Folio does not measure are omitted.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use folio_broker::ledger::LedgerState;
+use folio_broker::{RemoteState, Topic};
+use serde_json::{Map, Value, json};
+
+use super::clients::{Peer, type_name};
+use super::snapshot::{ConsumerSnapshot, ProducerSnapshot, SubscriptionSnapshot, TopicSnapshot};
+use super::traffic::{Traffic, float};
+
+/// The query parameters of the routes for statistics.
+#[derive(Clone, Copy, Default, serde::Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct JsonOptions {
+    exclude_publishers: bool,
+    exclude_consumers: bool,
+    pub(crate) per_partition: Option<bool>,
+}
+
+/// Returns the union of JSON objects, without their `null` fields.
+fn union<const N: usize>(objects: [Value; N]) -> Value {
+    let fields =
+        objects.into_iter().flat_map(|object| if let Value::Object(map) = object { map } else { Map::new() });
+    Value::Object(fields.filter(|(_, value)| !value.is_null()).collect())
+}
+
+fn rates_in(traffic: Traffic) -> Value {
+    let average = if traffic.message_rate > 0.0 { traffic.byte_rate / traffic.message_rate } else { 0.0 };
+    json!({ "msgRateIn": traffic.message_rate, "msgThroughputIn": traffic.byte_rate, "averageMsgSize": average })
+}
+
+fn traffic_out(traffic: Traffic) -> Value {
+    json!({
+        "msgRateOut": traffic.message_rate,
+        "msgThroughputOut": traffic.byte_rate,
+        "msgOutCounter": traffic.messages,
+        "bytesOutCounter": traffic.bytes,
+    })
+}
+
+fn peer(peer: &Peer) -> Value {
+    json!({
+        "address": peer.address(),
+        "connectedSince": peer.connected_since(),
+        "clientVersion": peer.client.version,
+        "metadata": peer.metadata,
+    })
+}
+
+fn producer(producer: &ProducerSnapshot) -> Value {
+    let own = json!({
+        "producerName": producer.name,
+        "producerId": producer.id.cast_signed(),
+        "accessMode": format!("{:?}", producer.access),
+    });
+    union([own, rates_in(producer.traffic), peer(&producer.peer)])
+}
+
+fn subscription(subscription: &SubscriptionSnapshot, options: JsonOptions) -> Value {
+    let is_shared = subscription.is_shared();
+    let consumer = |consumer: &ConsumerSnapshot| {
+        let own = json!({
+            "consumerName": consumer.name,
+            "availablePermits": consumer.permits.min(i32::MAX.into()),
+            "unackedMessages": consumer.unacked,
+        });
+        union([own, traffic_out(consumer.traffic), peer(&consumer.peer)])
+    };
+    let active = subscription.consumers.iter().find(|consumer| consumer.is_active && !is_shared);
+    let consumers = subscription.consumers.iter().filter(|_| !options.exclude_consumers);
+    let own = json!({
+        "type": subscription.kind.map_or("None", type_name),
+        "isDurable": subscription.is_durable,
+        "durable": subscription.is_durable,
+        "msgBacklog": subscription.backlog,
+        "msgBacklogNoDelayed": subscription.backlog.saturating_sub(subscription.delayed),
+        "backlogSize": subscription.backlog_bytes,
+        "msgDelayed": subscription.delayed,
+        "unackedMessages": subscription.unacked,
+        "totalMsgExpired": subscription.expired,
+        "activeConsumerName": active.map(|consumer| &consumer.name),
+        "consumers": consumers.map(consumer).collect::<Value>(),
+    });
+    union([own, traffic_out(subscription.traffic)])
+}
+
+/// Returns the statistics of a topic, or the sum of those of its `partitions`. There must be at least one.
+pub(crate) fn topic_stats(partitions: &[TopicSnapshot], options: JsonOptions) -> Value {
+    let Some((first, others)) = partitions.split_first() else { return Value::Null };
+    let mut topic = first.clone();
+    others.iter().for_each(|other| add_partition(&mut topic, other));
+    let replication = topic.remotes.iter().map(|remote| {
+        let fields = json!({
+            "connected": remote.state == RemoteState::Connected,
+            "replicationBacklog": remote.backlog,
+            "msgRateOut": float(remote.entries_per_second),
+            "msgThroughputOut": float(remote.bytes_per_second),
+            "msgOutCount": remote.replicated,
+            "bytesOutCount": remote.replicated_bytes,
+        });
+        (remote.name.clone(), fields)
+    });
+    let subscriptions =
+        topic.subscriptions.iter().map(|(name, each)| (name.clone(), subscription(each, options)));
+    let producers = topic.producers.iter().filter(|_| !options.exclude_publishers);
+    let own = json!({
+        "msgInCounter": topic.inbound.messages,
+        "bytesInCounter": topic.inbound.bytes,
+        "publishers": producers.map(producer).collect::<Value>(),
+        "subscriptions": subscriptions.collect::<Map<_, _>>(),
+        "replication": replication.collect::<Map<_, _>>(),
+    });
+    let storage = json!({
+        "storageSize": topic.storage_bytes,
+        "backlogSize": topic.backlog_bytes,
+        "deduplicationStatus": if topic.is_deduplicated { "Enabled" } else { "Disabled" },
+    });
+    let storage = if topic.name.is_persistent { storage } else { Value::Null };
+    union([own, storage, rates_in(topic.inbound), traffic_out(topic.outbound)])
+}
+
+/// Adds each of `others` to the item of `sum` that has its name, or else appends it.
+///
+/// Items of `others` that share a name stay separate.
+fn add_by_name<T: Clone>(sum: &mut Vec<T>, others: &[T], name: fn(&T) -> &String, add: fn(&mut T, &T)) {
+    let mut indexes: BTreeMap<String, VecDeque<usize>> = BTreeMap::new();
+    for (index, item) in sum.iter().enumerate() {
+        indexes.entry(name(item).clone()).or_default().push_back(index);
+    }
+    for other in others {
+        match indexes.get_mut(name(other)).and_then(VecDeque::pop_front) {
+            Some(index) => add(&mut sum[index], other),
+            None => sum.push(other.clone()),
+        }
+    }
+}
+
+fn add_partition(sum: &mut TopicSnapshot, other: &TopicSnapshot) {
+    sum.is_deduplicated |= other.is_deduplicated;
+    sum.storage_bytes += other.storage_bytes;
+    sum.backlog_bytes += other.backlog_bytes;
+    sum.inbound += other.inbound;
+    sum.outbound += other.outbound;
+    add_by_name(
+        &mut sum.producers,
+        &other.producers,
+        |producer| &producer.name,
+        |sum, other| sum.traffic += other.traffic,
+    );
+    add_by_name(
+        &mut sum.remotes,
+        &other.remotes,
+        |remote| &remote.name,
+        |sum, other| {
+            sum.backlog += other.backlog;
+            sum.replicated += other.replicated;
+            sum.replicated_bytes += other.replicated_bytes;
+            sum.entries_per_second += other.entries_per_second;
+            sum.bytes_per_second += other.bytes_per_second;
+            if other.state != RemoteState::Connected {
+                sum.state = other.state;
+            }
+        },
+    );
+    for (name, other) in &other.subscriptions {
+        let sum = sum.subscriptions.entry(name.clone()).or_default();
+        sum.kind = sum.kind.or(other.kind);
+        sum.is_durable |= other.is_durable;
+        sum.backlog += other.backlog;
+        sum.backlog_bytes += other.backlog_bytes;
+        sum.delayed += other.delayed;
+        sum.unacked += other.unacked;
+        sum.expired += other.expired;
+        sum.traffic += other.traffic;
+        add_by_name(
+            &mut sum.consumers,
+            &other.consumers,
+            |consumer| &consumer.name,
+            |sum, other| {
+                sum.traffic += other.traffic;
+                sum.permits += other.permits;
+                sum.unacked += other.unacked;
+            },
+        );
+    }
+}
+
+/// Returns the name of Pulsar's equivalent state.
+fn state_name(state: LedgerState) -> String {
+    match state {
+        LedgerState::Opened => "LedgerOpened".to_owned(),
+        state => format!("{state:?}"),
+    }
+}
+
+/// Returns the state of the managed ledger of `topic`, whose statistics are `snapshot`.
+pub(crate) fn internal_stats(topic: &Topic, snapshot: &TopicSnapshot) -> Value {
+    let (ledger, statistics) = (topic.ledger(), topic.ledger().statistics());
+    let cursors = snapshot.subscriptions.iter().map(|(name, subscription)| {
+        let mark_delete = subscription.first_unacked.map(|first| ledger.before(first).to_string());
+        let fields =
+            json!({ "markDeletePosition": mark_delete, "active": !subscription.consumers.is_empty() });
+        (name.clone(), if snapshot.name.is_persistent { fields } else { json!({}) })
+    });
+    let common = json!({
+        "entriesAddedCounter": statistics.appended_entries,
+        "cursors": cursors.collect::<Map<_, _>>(),
+    });
+    if !snapshot.name.is_persistent {
+        return common;
+    }
+    let ledgers = ledger.ledger_sizes();
+    let (_, current_entries, current_bytes) = ledgers.last().copied().unwrap_or_default();
+    let describe = |&(id, entries, bytes)| json!({ "ledgerId": id, "entries": entries, "size": bytes });
+    let stored = json!({
+        "numberOfEntries": statistics.entries,
+        "totalSize": statistics.bytes,
+        "currentLedgerEntries": current_entries,
+        "currentLedgerSize": current_bytes,
+        "lastConfirmedEntry": ledger.last_confirmed().to_string(),
+        "state": state_name(statistics.state),
+        "ledgers": ledgers.iter().map(describe).collect::<Value>(),
+    });
+    union([common, stored])
+}

@@ -1,0 +1,260 @@
+//! Renders a snapshot in Prometheus's text format.
+//!
+//! A metric has Pulsar's name and labels if it has the same meaning, and otherwise starts with `folio_`.
+
+use std::collections::BTreeMap;
+use std::io::Write;
+
+use folio_broker::ledger::{LedgerState, LedgerStatistics};
+use folio_broker::{RemoteState, RemoteStatus};
+use prometheus::proto::{Counter, Gauge, LabelPair, Metric, MetricFamily, MetricType};
+use prometheus::{Encoder, Result, TextEncoder};
+
+use super::snapshot::{ServerSnapshot, SubscriptionSnapshot, TopicSnapshot};
+use super::traffic::float;
+
+/// A metric's name, its help text, and its value for one subject. It is a counter if the name ends in `_total`.
+type Definition<T> = (&'static str, &'static str, fn(&T) -> f64);
+
+fn count(count: usize) -> f64 {
+    float(count as u64)
+}
+
+fn sum(server: &ServerSnapshot, value: impl Fn(&TopicSnapshot) -> f64) -> f64 {
+    // `Iterator::sum` returns -0 for no items.
+    server.topics.iter().fold(0.0, |sum, topic| sum + value(topic))
+}
+
+#[rustfmt::skip]
+const SERVER: &[Definition<ServerSnapshot>] = &[
+    ("pulsar_active_connections", "Open connections of the binary protocol.", |s| count(s.connections)),
+    ("pulsar_broker_topics_count", "Open topics.", |s| sum(s, |t| t.ledger.is_some().into())),
+    ("pulsar_broker_subscriptions_count", "Subscriptions.", |s| sum(s, |t| count(t.subscriptions.len()))),
+    ("pulsar_broker_producers_count", "Connected producers.", |s| sum(s, |t| count(t.producers.len()))),
+    ("pulsar_broker_consumers_count", "Connected consumers.", |s| sum(s, |t| count(t.consumers()))),
+    ("pulsar_broker_rate_in", "Messages received per second.", |s| sum(s, |t| t.inbound.message_rate)),
+    ("pulsar_broker_rate_out", "Messages delivered per second.", |s| sum(s, |t| t.outbound.message_rate)),
+    ("pulsar_broker_throughput_in", "Bytes received per second.", |s| sum(s, |t| t.inbound.byte_rate)),
+    ("pulsar_broker_throughput_out", "Bytes delivered per second.", |s| sum(s, |t| t.outbound.byte_rate)),
+    ("pulsar_broker_storage_size", "Stored bytes.", |s| sum(s, storage_bytes)),
+    ("pulsar_broker_msg_backlog", "Backlog of all subscriptions and remotes.", |s| sum(s, backlog)),
+    ("folio_stored_topics_read_errors", "Errors from reading unopened topics.", |s| count(s.errors.len())),
+];
+
+const NAMESPACE: &[Definition<usize>] = &[("pulsar_topics_count", "Open topics.", |open| count(*open))];
+
+#[rustfmt::skip]
+const TOPIC: &[Definition<TopicSnapshot>] = &[
+    ("folio_topic_open", "1 if the topic is open, and 0 if it is only stored.",
+        |t| t.ledger.is_some().into()),
+    ("pulsar_subscriptions_count", "Subscriptions.", |t| count(t.subscriptions.len())),
+    ("pulsar_producers_count", "Connected producers.", |t| count(t.producers.len())),
+    ("pulsar_consumers_count", "Connected consumers.", |t| count(t.consumers())),
+    ("pulsar_storage_size", "Stored bytes.", storage_bytes),
+    ("pulsar_storage_backlog_size", "Bytes of the largest backlog.", |t| float(t.backlog_bytes)),
+    ("pulsar_msg_backlog", "Backlog of the subscriptions and remotes, in entries.", backlog),
+];
+
+#[rustfmt::skip]
+const OPEN_TOPIC: &[Definition<TopicSnapshot>] = &[
+    ("pulsar_rate_in", "Messages received per second.", |t| t.inbound.message_rate),
+    ("pulsar_rate_out", "Messages delivered per second.", |t| t.outbound.message_rate),
+    ("pulsar_throughput_in", "Bytes received per second.", |t| t.inbound.byte_rate),
+    ("pulsar_throughput_out", "Bytes delivered per second.", |t| t.outbound.byte_rate),
+    ("pulsar_in_messages_total", "Messages stored.", |t| float(t.inbound.messages)),
+    ("pulsar_in_bytes_total", "Bytes stored.", |t| float(t.inbound.bytes)),
+    ("folio_duplicates_total", "Entries that deduplication has discarded.", |t| float(t.duplicates)),
+];
+
+#[rustfmt::skip]
+const STORAGE: &[Definition<LedgerStatistics>] = &[
+    ("folio_storage_writes_blocked", "1 while failed writes block the topic.",
+        |l| (l.state == LedgerState::WriteFailed).into()),
+    ("folio_storage_write_failures_total", "Failed writes of entries, and failures to create a ledger.",
+        |l| float(l.failed_batches + l.failed_creations)),
+    ("folio_storage_read_failures_total", "Failed reads of entries.", |l| float(l.failed_reads)),
+    ("folio_storage_cursor_failures_total", "Failures to persist acknowledgements.",
+        |l| float(l.failed_cursor_writes)),
+    ("folio_storage_trim_failures_total", "Failures to trim or delete a ledger.",
+        |l| float(l.failed_trims + l.failed_deletions)),
+];
+
+#[rustfmt::skip]
+const SUBSCRIPTION: &[Definition<SubscriptionSnapshot>] = &[
+    ("pulsar_subscription_back_log", "Unacknowledged entries.", |s| float(s.backlog)),
+    ("pulsar_subscription_back_log_no_delayed",
+        "Unacknowledged entries, except those known to be delayed.",
+        |s| float(s.backlog.saturating_sub(s.delayed))),
+    ("pulsar_subscription_consumers_count", "Connected consumers.", |s| count(s.consumers.len())),
+];
+
+#[rustfmt::skip]
+const OPEN_SUBSCRIPTION: &[Definition<SubscriptionSnapshot>] = &[
+    ("pulsar_subscription_delayed", "Delayed entries that are not due yet.", |s| float(s.delayed)),
+    ("pulsar_subscription_unacked_messages", "Messages in flight to Shared or Key_Shared consumers.",
+        |s| float(s.unacked)),
+    ("pulsar_subscription_msg_rate_out", "Messages delivered per second.", |s| s.traffic.message_rate),
+    ("pulsar_subscription_msg_throughput_out", "Bytes delivered per second.", |s| s.traffic.byte_rate),
+    ("pulsar_out_messages_total", "Messages delivered.", |s| float(s.traffic.messages)),
+    ("pulsar_out_bytes_total", "Bytes delivered.", |s| float(s.traffic.bytes)),
+    ("pulsar_subscription_total_msg_expired", "Entries discarded by the message TTL.", |s| float(s.expired)),
+    ("folio_subscription_dropped_total", "Entries discarded by the backlog quota.", |s| float(s.dropped)),
+];
+
+#[rustfmt::skip]
+const REMOTE: &[Definition<RemoteStatus>] = &[
+    ("pulsar_replication_backlog", "Entries that the remote has not acknowledged.", |r| float(r.backlog)),
+    ("folio_replication_backlog_bytes", "Bytes that the remote has not acknowledged.",
+        |r| float(r.backlog_bytes)),
+    ("pulsar_replication_connected_count", "1 if the replicator is connected.",
+        |r| (r.state == RemoteState::Connected).into()),
+    ("pulsar_replication_disconnected_count", "1 if the replicator is not connected.",
+        |r| (r.state != RemoteState::Connected).into()),
+    ("pulsar_replication_rate_out", "Entries replicated per second.", |r| float(r.entries_per_second)),
+    ("pulsar_replication_throughput_out", "Bytes replicated per second.", |r| float(r.bytes_per_second)),
+    ("folio_replication_out_entries_total", "Entries replicated.", |r| float(r.replicated)),
+];
+
+fn storage_bytes(topic: &TopicSnapshot) -> f64 {
+    if topic.name.is_persistent { float(topic.storage_bytes) } else { 0.0 }
+}
+
+fn backlog(topic: &TopicSnapshot) -> f64 {
+    float(topic.backlog() + topic.remotes.iter().map(|remote| remote.backlog).sum::<u64>())
+}
+
+fn labelled(labels: &[(&str, &str)]) -> Metric {
+    let pair = |&(name, value): &(&str, &str)| {
+        let mut pair = LabelPair::default();
+        pair.set_name(name.to_owned());
+        pair.set_value(value.to_owned());
+        pair
+    };
+    let mut metric = Metric::default();
+    metric.set_label(labels.iter().map(pair).collect());
+    metric
+}
+
+/// Writes each of `definitions` for all `subjects`. Their labels are built once, and reused for each metric.
+fn write_all<'a, T: 'a>(
+    out: &mut impl Write,
+    definitions: &[Definition<T>],
+    subjects: impl IntoIterator<Item = (&'a T, Metric)>,
+) -> Result<()> {
+    let (subjects, metrics): (Vec<_>, Vec<_>) = subjects.into_iter().unzip();
+    if subjects.is_empty() {
+        return Ok(());
+    }
+    let mut family = MetricFamily::default();
+    family.set_metric(metrics);
+    for &(name, help, value) in definitions {
+        let is_counter = name.ends_with("_total");
+        family.set_name(name.to_owned());
+        family.set_help(help.to_owned());
+        family.set_field_type(if is_counter { MetricType::COUNTER } else { MetricType::GAUGE });
+        for (metric, subject) in family.mut_metric().iter_mut().zip(&subjects) {
+            if is_counter {
+                let mut counter = Counter::default();
+                counter.set_value(value(subject));
+                metric.set_counter(counter);
+            } else {
+                let mut gauge = Gauge::default();
+                gauge.set_value(value(subject));
+                metric.set_gauge(gauge);
+            }
+        }
+        TextEncoder.encode(std::slice::from_ref(&family), out)?;
+    }
+    Ok(())
+}
+
+/// Writes all metrics to `out`.
+pub(crate) fn write_metrics(server: &ServerSnapshot, out: &mut impl Write) -> Result<()> {
+    let cluster = ("cluster", server.cluster.as_str());
+    let version = labelled(&[cluster, ("version", env!("CARGO_PKG_VERSION"))]);
+    write_all(
+        out,
+        &[("folio_version_info", "The server's version, as a label.", |()| 1.0)],
+        [(&(), version)],
+    )?;
+    write_all(out, SERVER, [(server, labelled(&[cluster]))])?;
+
+    let mut namespaces = BTreeMap::new();
+    for topic in &server.topics {
+        *namespaces.entry(topic.name.namespace.as_str()).or_default() += usize::from(topic.ledger.is_some());
+    }
+    write_all(
+        out,
+        NAMESPACE,
+        namespaces.iter().map(|(name, open)| (open, labelled(&[cluster, ("namespace", name)]))),
+    )?;
+
+    let labels = |topic: &TopicSnapshot, extra: Option<(&str, &str)>| {
+        let (namespace, name) = (("namespace", topic.name.namespace.as_str()), topic.name.to_string());
+        match extra {
+            Some(extra) => labelled(&[cluster, namespace, ("topic", &name), extra]),
+            None => labelled(&[cluster, namespace, ("topic", &name)]),
+        }
+    };
+    let topics =
+        |only_open: bool| server.topics.iter().filter(move |topic| !only_open || topic.ledger.is_some());
+    for (only_open, of_topics, of_subscriptions) in
+        [(false, TOPIC, SUBSCRIPTION), (true, OPEN_TOPIC, OPEN_SUBSCRIPTION)]
+    {
+        write_all(out, of_topics, topics(only_open).map(|topic| (topic, labels(topic, None))))?;
+        let subscriptions = topics(only_open).flat_map(|topic| {
+            let each = topic.subscriptions.iter();
+            each.map(move |(name, subscription)| (subscription, labels(topic, Some(("subscription", name)))))
+        });
+        write_all(out, of_subscriptions, subscriptions)?;
+    }
+    let persistent = topics(true).filter(|topic| topic.name.is_persistent);
+    write_all(
+        out,
+        STORAGE,
+        persistent.filter_map(|topic| Some((topic.ledger.as_ref()?, labels(topic, None)))),
+    )?;
+    let remotes = topics(false).flat_map(|topic| {
+        topic
+            .remotes
+            .iter()
+            .map(move |remote| (remote, labels(topic, Some(("remote_cluster", &remote.name)))))
+    });
+    write_all(out, REMOTE, remotes)
+}
+
+#[cfg(test)]
+mod tests {
+    use folio_broker::{Broker, wait};
+
+    use super::*;
+    use crate::names::TopicName;
+    use crate::stats::Stats;
+
+    #[test]
+    fn storage_failures_are_reported_by_operation() {
+        let broker = Broker::in_memory().unwrap();
+        let topic = wait(broker.create_topic("t")).unwrap();
+        let mut topic = TopicSnapshot::open(&Stats::default(), TopicName::parse("t").unwrap(), &topic);
+        let ledger = topic.ledger.as_mut().unwrap();
+        (ledger.state, ledger.failed_batches, ledger.failed_creations) = (LedgerState::WriteFailed, 2, 4);
+        (ledger.failed_reads, ledger.failed_cursor_writes) = (8, 16);
+        (ledger.failed_trims, ledger.failed_deletions) = (32, 64);
+        let (cluster, mut text) = ("c".to_owned(), Vec::new());
+        let server = ServerSnapshot { cluster, connections: 0, topics: vec![topic], errors: Vec::new() };
+        write_metrics(&server, &mut text).unwrap();
+        let text = String::from_utf8(text).unwrap();
+        let samples = text.lines().filter_map(|line| {
+            let (name, rest) = line.strip_prefix("folio_storage_")?.split_once('{')?;
+            Some(format!("{name} {}", rest.rsplit_once(' ')?.1))
+        });
+        let expected = [
+            "writes_blocked 1",
+            "write_failures_total 6",
+            "read_failures_total 8",
+            "cursor_failures_total 16",
+            "trim_failures_total 96",
+        ];
+        assert_eq!(samples.collect::<Vec<_>>(), expected);
+    }
+}

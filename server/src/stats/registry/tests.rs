@@ -1,0 +1,84 @@
+use folio_broker::ledger::ask;
+use folio_broker::{
+    Batch, Consumer, ConsumerOptions, SubscriptionOptions, SubscriptionType as Kind, WriteStatus, wait,
+};
+
+use super::*;
+use crate::names::TopicName;
+use crate::stats::TopicSnapshot;
+use crate::stats::traffic::Traffic;
+
+struct Idle;
+
+impl Consumer for Idle {
+    fn deliver(&self, _: Batch<'_>) -> WriteStatus {
+        WriteStatus::On
+    }
+}
+
+fn client() -> Arc<Client> {
+    let address = ([127, 0, 0, 1], 1).into();
+    Arc::new(Client::new(address, address, false))
+}
+
+fn consumer(stats: &Stats, topic: &Topic, name: &str) -> ConsumerStats {
+    let subscription = wait(ask(|done| topic.subscribe(name, SubscriptionOptions::new(Kind::Shared), done)));
+    let handle = Arc::new(subscription.unwrap().consumer(ConsumerOptions::default(), Idle).unwrap());
+    stats.add_consumer(
+        topic,
+        name,
+        &handle,
+        ConsumerDetails::new(&client(), &command::Subscribe::default(), true),
+    )
+}
+
+fn producer(stats: &Stats, topic: &Topic) -> ProducerStats {
+    stats.add_producer(topic.name(), "producer", &client(), &command::Producer::default())
+}
+
+#[test]
+fn rates_cover_one_period_and_include_clients_that_have_left() {
+    let (broker, stats) = (Broker::in_memory().unwrap(), Stats::default());
+    let topic = wait(broker.create_topic("orders")).unwrap();
+    let snapshot = || TopicSnapshot::open(&stats, TopicName::parse("orders").unwrap(), &topic);
+    let rates = |traffic: Traffic| (traffic.message_rate, traffic.byte_rate);
+    let (sending, receiving) = (producer(&stats, &topic), consumer(&stats, &topic, "a"));
+    sending.record(10, 1_000);
+    producer(&stats, &topic).record(30, 200);
+    receiving.record(8, 80);
+    consumer(&stats, &topic, "a").record(4, 40);
+    consumer(&stats, &topic, "b").record(2, 20);
+    assert_eq!(rates(snapshot().inbound), (0.0, 0.0));
+
+    stats.update_rates(Duration::from_secs(4));
+    let first = snapshot();
+    assert_eq!([first.inbound, first.producers[0].traffic].map(rates), [(10.0, 300.0), (2.5, 250.0)]);
+    let outbound = [first.outbound, first.subscriptions["a"].traffic, receiving.snapshot().traffic];
+    assert_eq!(outbound.map(rates), [(3.5, 35.0), (3.0, 30.0), (2.0, 20.0)]);
+
+    sending.record(1, 10);
+    stats.update_rates(Duration::from_secs(2));
+    assert_eq!([snapshot().inbound, snapshot().outbound].map(rates), [(0.5, 5.0), (0.0, 0.0)]);
+    assert_eq!(snapshot().outbound.messages, 14);
+}
+
+#[test]
+fn pruning_removes_closed_topics_and_deleted_subscriptions() {
+    let (broker, stats) = (Broker::in_memory().unwrap(), Stats::default());
+    let [open, unloaded, closing] =
+        ["open", "unloaded", "closing"].map(|name| wait(broker.create_topic(name)).unwrap());
+    for (topic, subscription) in [(&open, "idle"), (&open, "deleted"), (&unloaded, "idle")] {
+        drop(consumer(&stats, topic, subscription));
+    }
+    let connected = producer(&stats, &closing);
+    wait(broker.unsubscribe("open", "deleted")).unwrap();
+    wait(broker.unload_topic("unloaded")).unwrap();
+    wait(broker.unload_topic("closing")).unwrap();
+
+    stats.prune([broker.clone()]);
+    assert!(stats.topics.lock().keys().eq(["closing", "open"]));
+    assert!(stats.get("open").unwrap().lock().subscriptions.keys().eq(["idle"]));
+    drop(connected);
+    stats.prune([broker]);
+    assert!(stats.topics.lock().keys().eq(["open"]));
+}

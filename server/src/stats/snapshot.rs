@@ -1,0 +1,242 @@
+//! Combines the broker's statistics with those of the clients. All output formats render these snapshots.
+
+use std::collections::{BTreeMap, HashSet};
+use std::sync::Arc;
+
+use folio_broker::ledger::LedgerStatistics;
+use folio_broker::{ConsumerStatistics, Position, RemoteStatus, StoredTopic, SubscriptionStatistics, Topic};
+use folio_wire::protocol::command::{AccessMode, SubscriptionType};
+
+use super::Stats;
+use super::clients::Peer;
+use super::registry::{ConsumerEntry, ProducerEntry, TopicEntry};
+use super::traffic::Traffic;
+use crate::names::TopicName;
+use crate::service::Service;
+
+#[derive(Clone)]
+pub(super) struct ProducerSnapshot {
+    pub(super) name: String,
+    pub(super) id: u64,
+    pub(super) access: AccessMode,
+    pub(super) peer: Arc<Peer>,
+    pub(super) traffic: Traffic,
+}
+
+#[derive(Clone)]
+pub(crate) struct ConsumerSnapshot {
+    pub(crate) name: String,
+    pub(crate) peer: Arc<Peer>,
+    pub(crate) traffic: Traffic,
+    pub(crate) permits: i64,
+    pub(crate) unacked: u64,
+    pub(super) is_active: bool,
+}
+
+impl ConsumerSnapshot {
+    pub(super) fn new(statistics: ConsumerStatistics, peer: &Arc<Peer>, traffic: Traffic) -> Self {
+        let ConsumerStatistics { name, permits, unacked, is_active, .. } = statistics;
+        Self { name, peer: Arc::clone(peer), traffic, permits, unacked, is_active }
+    }
+}
+
+#[derive(Clone, Default)]
+pub(super) struct SubscriptionSnapshot {
+    /// `None` if no client has consumed from the subscription since the topic was opened.
+    pub(super) kind: Option<SubscriptionType>,
+    pub(super) is_durable: bool,
+    /// The number of unacknowledged entries.
+    pub(super) backlog: u64,
+    pub(super) backlog_bytes: u64,
+    /// `None` for a topic that is not open.
+    pub(super) first_unacked: Option<Position>,
+    pub(super) delayed: u64,
+    pub(super) unacked: u64,
+    pub(super) expired: u64,
+    /// The number of entries discarded to meet the backlog quota.
+    pub(super) dropped: u64,
+    pub(super) traffic: Traffic,
+    pub(super) consumers: Vec<ConsumerSnapshot>,
+}
+
+impl SubscriptionSnapshot {
+    fn new(topic: &Topic, first_unacked: Position, statistics: &SubscriptionStatistics) -> Self {
+        let &SubscriptionStatistics { backlog, delayed, unacked, expired, dropped, .. } = statistics;
+        Self { delayed, unacked, expired, dropped, ..Self::unopened(topic, first_unacked, backlog) }
+    }
+
+    fn unopened(topic: &Topic, first_unacked: Position, backlog: u64) -> Self {
+        let backlog_bytes = topic.ledger().bytes_from(first_unacked);
+        Self {
+            is_durable: true,
+            backlog,
+            backlog_bytes,
+            first_unacked: Some(first_unacked),
+            ..Self::default()
+        }
+    }
+
+    /// Returns `true` if several consumers receive messages at once.
+    pub(super) fn is_shared(&self) -> bool {
+        matches!(self.kind, Some(SubscriptionType::Shared | SubscriptionType::KeyShared))
+    }
+}
+
+#[derive(Clone)]
+pub(crate) struct TopicSnapshot {
+    pub(super) name: TopicName,
+    /// `None` if the topic is not open. It then has only sizes and backlogs.
+    pub(super) ledger: Option<LedgerStatistics>,
+    pub(super) is_deduplicated: bool,
+    pub(super) storage_bytes: u64,
+    /// The size of the largest backlog of a durable subscription or a remote.
+    pub(super) backlog_bytes: u64,
+    /// The totals count what was stored, and the rates what producers have sent.
+    pub(super) inbound: Traffic,
+    pub(super) outbound: Traffic,
+    pub(super) duplicates: u64,
+    pub(super) producers: Vec<ProducerSnapshot>,
+    pub(super) subscriptions: BTreeMap<String, SubscriptionSnapshot>,
+    pub(super) remotes: Vec<RemoteStatus>,
+}
+
+impl TopicSnapshot {
+    /// Returns the snapshot of a topic without messages, subscriptions or clients.
+    pub(crate) fn empty(name: TopicName) -> Self {
+        Self {
+            name,
+            ledger: None,
+            is_deduplicated: false,
+            storage_bytes: 0,
+            backlog_bytes: 0,
+            inbound: Traffic::default(),
+            outbound: Traffic::default(),
+            duplicates: 0,
+            producers: Vec::new(),
+            subscriptions: BTreeMap::new(),
+            remotes: Vec::new(),
+        }
+    }
+
+    fn stored(name: TopicName, stored: StoredTopic) -> Self {
+        let subscriptions = stored.subscriptions.into_iter().map(|(cursor, backlog_bytes)| {
+            let (backlog, empty) = (cursor.backlog, SubscriptionSnapshot::default());
+            (cursor.name, SubscriptionSnapshot { is_durable: true, backlog, backlog_bytes, ..empty })
+        });
+        let (subscriptions, remotes) = (subscriptions.collect(), stored.remotes);
+        Self { storage_bytes: stored.bytes, subscriptions, remotes, ..Self::empty(name) }.with_backlog_bytes()
+    }
+
+    pub(crate) fn open(stats: &Stats, name: TopicName, topic: &Topic) -> Self {
+        let (statistics, ledger) = (topic.statistics(), topic.ledger().statistics());
+        let mut snapshot = Self {
+            ledger: Some(ledger),
+            is_deduplicated: topic.options().deduplication.is_some(),
+            storage_bytes: ledger.bytes,
+            duplicates: statistics.duplicates,
+            remotes: topic.remotes(),
+            ..Self::empty(name)
+        };
+        // The subscriptions that have delivered nothing since they were opened or created.
+        let mut unused = HashSet::new();
+        // The cursors of a non-persistent topic have generated names, and end with their consumers.
+        if snapshot.name.is_persistent {
+            let cursors = topic.ledger().cursors();
+            for info in topic.subscriptions() {
+                let Ok(index) = cursors.binary_search_by(|cursor| cursor.name.cmp(&info.name)) else {
+                    continue;
+                };
+                let first_unacked = cursors[index].mark_deleted;
+                let subscription = match &info.statistics {
+                    Some(statistics) => SubscriptionSnapshot::new(topic, first_unacked, statistics),
+                    None => SubscriptionSnapshot::unopened(topic, first_unacked, info.backlog),
+                };
+                if info.statistics.is_none_or(|statistics| statistics.delivered == 0) {
+                    unused.insert(info.name.clone());
+                }
+                snapshot.subscriptions.insert(info.name, subscription);
+            }
+        }
+        if let Some(entry) = stats.get(topic.name()) {
+            snapshot.add_clients(topic, &mut entry.lock(), &unused);
+        }
+        (snapshot.inbound.messages, snapshot.inbound.bytes) = (statistics.messages, statistics.bytes);
+        snapshot.with_backlog_bytes()
+    }
+
+    fn add_clients(&mut self, topic: &Topic, entry: &mut TopicEntry, unused: &HashSet<String>) {
+        entry.follow(topic);
+        entry.collect();
+        (self.inbound, self.outbound) = (entry.inbound.traffic, entry.outbound.traffic);
+        self.producers = entry.producers.values().map(ProducerEntry::snapshot).collect();
+        for (name, listed) in &entry.subscriptions {
+            if let Some(consumer) = listed.consumers.values().next_back().filter(|_| !listed.is_durable) {
+                let transient = consumer.handle.subscription();
+                let snapshot =
+                    SubscriptionSnapshot::new(topic, transient.first_unacked(), &transient.statistics());
+                self.subscriptions
+                    .insert(name.clone(), SubscriptionSnapshot { is_durable: false, ..snapshot });
+            }
+            let Some(subscription) = self.subscriptions.get_mut(name) else { continue };
+            subscription.kind = listed.kind;
+            subscription.consumers = listed.consumers.values().map(ConsumerEntry::snapshot).collect();
+            // Otherwise any counts are those of a deleted subscription with the same name.
+            if !listed.consumers.is_empty() || !unused.contains(name) {
+                subscription.traffic = listed.tally.traffic;
+            }
+        }
+    }
+
+    fn with_backlog_bytes(self) -> Self {
+        let durable = self.subscriptions.values().filter(|subscription| subscription.is_durable);
+        let remotes = self.remotes.iter().map(|remote| remote.backlog_bytes);
+        let largest = durable.map(|subscription| subscription.backlog_bytes).chain(remotes).max();
+        Self { backlog_bytes: largest.unwrap_or(0), ..self }
+    }
+
+    /// Returns the sum of the subscriptions' backlogs, in entries.
+    pub(super) fn backlog(&self) -> u64 {
+        self.subscriptions.values().map(|subscription| subscription.backlog).sum()
+    }
+
+    pub(super) fn consumers(&self) -> usize {
+        self.subscriptions.values().map(|subscription| subscription.consumers.len()).sum()
+    }
+}
+
+/// All topics that clients can name, whether or not they are open.
+pub(crate) struct ServerSnapshot {
+    pub(super) cluster: String,
+    pub(super) connections: usize,
+    pub(super) topics: Vec<TopicSnapshot>,
+    /// Why topics are missing: an error for each unreadable topic, or one if none could be listed.
+    pub(super) errors: Vec<String>,
+}
+
+impl ServerSnapshot {
+    /// Reads the statistics without opening any topic. Blocks while it reads the metadata store.
+    pub(crate) fn take(service: &Service) -> Self {
+        let (mut topics, mut errors, mut open) = (Vec::new(), Vec::new(), HashSet::new());
+        let mut visit = |topic: &Topic| {
+            open.insert(topic.name().to_owned());
+            let name = TopicName::from_stored(topic.name());
+            topics.extend(name.map(|name| TopicSnapshot::open(&service.stats, name, topic)));
+        };
+        service.broker.visit_open_topics(&mut visit);
+        service.non_persistent_broker().iter().for_each(|broker| broker.visit_open_topics(&mut visit));
+        let is_wanted = |name: &str| !open.contains(name) && TopicName::from_stored(name).is_some();
+        let stored = folio_broker::wait(service.broker.stored_topics(is_wanted)).unwrap_or_else(|error| {
+            errors.push(format!("cannot list the stored topics: {error}"));
+            Vec::new()
+        });
+        for (name, stored) in stored {
+            let Some(name) = TopicName::from_stored(&name) else { continue };
+            match stored {
+                Ok(stored) => topics.push(TopicSnapshot::stored(name, stored)),
+                Err(error) => errors.push(format!("cannot read {name}: {error}")),
+            }
+        }
+        let (cluster, connections) = (service.settings.cluster.clone(), service.stats.connections.get());
+        Self { cluster, connections, topics, errors }
+    }
+}

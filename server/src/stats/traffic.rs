@@ -1,0 +1,73 @@
+//! Counters of messages and bytes, and their rates.
+
+use std::ops::AddAssign;
+use std::time::Duration;
+
+use folio_sync::Counter;
+
+/// The counters that one client's connection adds to.
+#[derive(Default)]
+pub(super) struct Meter {
+    messages: Counter,
+    bytes: Counter,
+}
+
+impl Meter {
+    #[inline]
+    pub(super) fn add(&self, messages: u64, bytes: u64) {
+        self.messages.add(messages);
+        self.bytes.add(bytes);
+    }
+}
+
+/// Totals, and their rates per second in the last complete period.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(crate) struct Traffic {
+    pub(crate) messages: u64,
+    pub(crate) bytes: u64,
+    pub(crate) message_rate: f64,
+    pub(crate) byte_rate: f64,
+}
+
+impl AddAssign for Traffic {
+    fn add_assign(&mut self, other: Self) {
+        self.messages += other.messages;
+        self.bytes += other.bytes;
+        self.message_rate += other.message_rate;
+        self.byte_rate += other.byte_rate;
+    }
+}
+
+/// The traffic of a client, a subscription or a topic.
+#[derive(Default)]
+pub(super) struct Tally {
+    pub(super) traffic: Traffic,
+    /// The messages and bytes at the start of the current period.
+    at_start: (u64, u64),
+}
+
+impl Tally {
+    /// Sets the totals to those of `meter`, and adds the increase to each of `sums`.
+    pub(super) fn collect<const N: usize>(&mut self, meter: &Meter, sums: [&mut Self; N]) {
+        let messages = meter.messages.get() - self.traffic.messages;
+        let increase =
+            Traffic { messages, bytes: meter.bytes.get() - self.traffic.bytes, ..Traffic::default() };
+        self.traffic += increase;
+        for sum in sums {
+            sum.traffic += increase;
+        }
+    }
+
+    /// Computes the rates of a period that has lasted for `elapsed`, and starts the next one.
+    pub(super) fn end_period(&mut self, elapsed: Duration) {
+        let Traffic { messages, bytes, .. } = self.traffic;
+        self.traffic.message_rate = float(messages - self.at_start.0) / elapsed.as_secs_f64();
+        self.traffic.byte_rate = float(bytes - self.at_start.1) / elapsed.as_secs_f64();
+        self.at_start = (messages, bytes);
+    }
+}
+
+#[expect(clippy::cast_precision_loss, reason = "statistics need no more than 53 bits")]
+pub(super) fn float(count: u64) -> f64 {
+    count as f64
+}

@@ -1,0 +1,178 @@
+//! Tests the routes that cover all topics: the metrics and the status page.
+
+use std::io::Read;
+use std::time::Duration;
+
+use folio::Server;
+use folio_broker::{Broker, wait};
+use folio_wire::protocol::command::SubscriptionType;
+use serde_json::json;
+
+use super::{acknowledge, assert_has, bytes, eventually, join, leave, publish, receive, stats, subscription};
+use crate::client::{Client, change, http, server};
+
+/// Returns the head and the body of the response. HTTP/1.0 has no chunks to decode.
+fn fetch(server: &Server, path: &str) -> (String, String) {
+    let (mut client, mut response) = (Client::open(server.http_address()), String::new());
+    client.write(format!("GET {path} HTTP/1.0\r\nHost: localhost\r\n\r\n").as_bytes());
+    client.0.read_to_string(&mut response).unwrap();
+    let (head, body) = response.split_once("\r\n\r\n").unwrap();
+    (head.to_owned(), body.to_owned())
+}
+
+/// Returns the value of the only sample of `name` whose labels contain `labels`.
+#[track_caller]
+fn sample(metrics: &str, name: &str, labels: &str) -> Option<u64> {
+    let is_match = |line: &&str| line.starts_with(&format!("{name}{{")) && line.contains(labels);
+    let lines: Vec<_> = metrics.lines().filter(is_match).collect();
+    assert!(lines.len() <= 1, "{lines:?}");
+    lines.first().map(|line| line.rsplit_once(' ').unwrap().1.parse().unwrap())
+}
+
+#[test]
+fn metrics_have_pulsars_names_and_escaped_labels() {
+    let server = server();
+    let (head, empty) = fetch(&server, "/metrics/");
+    assert!(head.contains("text/plain; version=0.0.4"), "{head}");
+    assert!(empty.contains("\npulsar_broker_msg_backlog{cluster=\"standalone\"} 0\n"), "{empty}");
+
+    let topic = "shop/eu/a\"b\\é";
+    let mut consumer = Client::consumer(&server, topic, "two\nlines");
+    let (_producer, ids) = publish(&server, topic, 5);
+    receive(&mut consumer, 3);
+    acknowledge(&mut consumer, &ids[..1]);
+    let (_, metrics) = fetch(&server, "/metrics");
+    let of_topic = r#"{cluster="standalone",namespace="shop/eu",topic="persistent://shop/eu/a\"b\\é""#;
+    let of_subscription = format!(r#"{of_topic},subscription="two\nlines"}}"#);
+    for (name, labels, expected) in [
+        ("pulsar_active_connections", "", 2),
+        ("pulsar_broker_msg_backlog", "", 4),
+        ("pulsar_topics_count", "shop/eu", 1),
+        ("pulsar_in_messages_total", of_topic, 5),
+        ("pulsar_in_bytes_total", of_topic, bytes(5)),
+        ("pulsar_storage_size", of_topic, bytes(5)),
+        ("pulsar_storage_backlog_size", of_topic, bytes(4)),
+        ("pulsar_producers_count", of_topic, 1),
+        ("pulsar_consumers_count", of_topic, 1),
+        ("pulsar_subscription_back_log", &of_subscription, 4),
+        ("pulsar_out_messages_total", &of_subscription, 3),
+        ("pulsar_out_bytes_total", &of_subscription, bytes(3)),
+    ] {
+        assert_eq!(sample(&metrics, name, labels), Some(expected), "{name}");
+    }
+}
+
+#[test]
+fn backlog_of_an_unopened_topic_is_reported_without_opening_it() {
+    let directory = tempfile::tempdir().unwrap();
+    let check = |server: &Server| {
+        let (_, metrics) = fetch(server, "/metrics");
+        for (name, labels, expected) in [
+            ("folio_topic_open", "", Some(0)),
+            ("folio_stored_topics_read_errors", "", Some(0)),
+            ("pulsar_subscription_back_log", "\"slow\"", Some(6)),
+            ("pulsar_subscription_back_log", "\"gaps\"", Some(3)),
+            ("pulsar_subscriptions_count", "", Some(2)),
+            ("pulsar_storage_size", "", Some(bytes(6))),
+            ("pulsar_storage_backlog_size", "", Some(bytes(6))),
+            ("pulsar_in_messages_total", "", None),
+        ] {
+            assert_eq!(sample(&metrics, name, labels), expected, "{name}");
+        }
+        assert!(fetch(server, "/").1.contains("not open"));
+        assert_eq!(server.broker().open_topics(), [""; 0]);
+    };
+    let server = Server::builder().open(directory.path()).unwrap();
+    // Deduplication has a cursor, and the policy is stored in a ledger. Neither may be listed.
+    change(&server, "POST", "namespaces/public/default/deduplication", "true");
+    leave(Client::consumer(&server, "t", "slow"));
+    let mut consumer = Client::consumer(&server, "t", "gaps");
+    let (_producer, ids) = publish(&server, "t", 6);
+    acknowledge(&mut consumer, &[ids[0].clone(), ids[2].clone(), ids[5].clone()]);
+    // The metadata of an open ledger has no size, which is also the state after a crash.
+    let (_, stored) = wait(server.broker().stored_topics(|name| name == "t")).unwrap().remove(0);
+    let stored = stored.unwrap();
+    assert_eq!((stored.bytes, stored.subscriptions[1].0.backlog), (bytes(6), 6));
+
+    wait(server.broker().unload_topic("t")).unwrap();
+    check(&server);
+    server.shutdown().unwrap();
+    let server = Server::builder().open(directory.path()).unwrap();
+    check(&server);
+    wait(server.broker().delete_topic("t")).unwrap();
+    assert_eq!(sample(&fetch(&server, "/metrics").1, "folio_topic_open", ""), None);
+}
+
+#[test]
+fn visits_do_not_keep_an_idle_topic_open() {
+    let broker = Broker::builder().unload_idle_after(Duration::from_millis(100)).in_memory().unwrap();
+    wait(broker.create_topic("idle")).unwrap();
+    eventually(|| {
+        let mut visited = Vec::new();
+        broker.visit_open_topics(|topic| visited.push(topic.name().to_owned()));
+        visited.is_empty()
+    });
+    assert_eq!(broker.open_topics(), [""; 0]);
+}
+
+#[test]
+fn replication_backlog_and_state_are_reported() {
+    let start = |cluster| Server::builder().set("clusterName", cluster).unwrap().in_memory().unwrap();
+    let (east, west) = (start("east"), start("west"));
+    let cluster = json!({ "brokerServiceUrl": west.url() }).to_string();
+    assert_eq!(http(&east, "PUT", "clusters/west", &cluster).0, 200);
+    change(&east, "POST", "namespaces/public/default/replication", r#"["east", "west"]"#);
+    let (mut producer, _) = publish(&east, "t", 2);
+    let remote = || stats(&east, "t")["replication"]["west"].clone();
+    eventually(|| remote()["msgOutCount"] == 2 && remote()["replicationBacklog"] == 0);
+    let state = || {
+        let (_, metrics) = fetch(&east, "/metrics");
+        let names = ["pulsar_replication_connected_count", "pulsar_replication_backlog"];
+        names.map(|name| sample(&metrics, name, "remote_cluster=\"west\"").unwrap())
+    };
+    assert_eq!(state(), [1, 0]);
+    assert!(fetch(&east, "/").1.contains(">1 of 1<"));
+
+    drop(west);
+    producer.publish(2, b"late");
+    eventually(|| state() == [0, 1]);
+    assert_has(&remote(), &json!({ "connected": false, "replicationBacklog": 1 }));
+    assert!(fetch(&east, "/").1.contains(">0 of 1<"));
+    wait(east.broker().unload_topic("t")).unwrap();
+    eventually(|| state() == [0, 1]);
+}
+
+#[test]
+fn status_page_escapes_names_and_forbids_scripts() {
+    let server = server();
+    let (head, page) = fetch(&server, "/");
+    assert!(head.contains("content-security-policy: default-src 'none'; style-src 'sha256-"), "{head}");
+    assert!(page.contains("no topics yet"), "{page}");
+    let _consumer =
+        join(&server, subscription("<x-topic>", "<x-sub>", SubscriptionType::Shared, "<x-consumer>"));
+    let (_, page) = fetch(&server, "/");
+    assert!(["topic", "sub", "consumer"].iter().all(|name| page.contains(&format!("&lt;x-{name}&gt;"))));
+    let (_, filtered) = fetch(&server, "/?filter=%22%3E%3Cx-filter%3E");
+    assert!(filtered.contains("&quot;&gt;&lt;x-filter&gt;"), "{filtered}");
+    assert!(!page.contains("<x-") && !filtered.contains("<x-"));
+    assert!(fetch(&server, "/?sort=colour").0.contains(" 400 "));
+}
+
+#[test]
+fn status_page_sorts_filters_and_pages_the_topics() {
+    let server = server();
+    for index in 0..60 {
+        wait(server.broker().create_topic(&format!("t{index}"))).unwrap();
+    }
+    let _clients = (Client::consumer(&server, "t7", "s"), publish(&server, "t7", 1));
+    let listed = |query: &str| -> Vec<String> {
+        let (_, page) = fetch(&server, &format!("/?{query}"));
+        let names = page.split("<bdi>persistent://public/default/").skip(1);
+        names.map(|rest| rest.split_once('<').unwrap().0.to_owned()).collect()
+    };
+    assert_eq!((listed("").len(), &listed("")[..2]), (50, &["t7", "t0"].map(String::from)[..]));
+    assert_eq!(listed("sort=name")[..3], ["t0", "t1", "t10"]);
+    assert_eq!((listed("page=2").len(), listed("page=99")), (10, listed("page=2")));
+    assert_eq!(listed("filter=/T5").len(), 11);
+    assert_eq!(listed("filter=persistent://public/default/t5"), ["t5"]);
+}
