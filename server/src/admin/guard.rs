@@ -25,11 +25,11 @@ pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// The path of the status page, the only route for which a browser's password prompt supplies the token.
 pub(super) const STATUS_PAGE: &str = "/";
 
-/// Removes doubled slashes, which Go's admin client sends, and decodes `+` in the routes of topics.
+/// Removes trailing and doubled slashes, which admin clients send, and decodes `+` in the routes of topics.
 ///
 /// Java's clients encode the names of topics and subscriptions like form values, so `+` is a space.
 pub(super) fn normalize_path(uri: &mut Uri) {
-    if !uri.path().contains("//") && !uri.path().contains('+') {
+    if !uri.path().contains("//") && !uri.path().ends_with('/') && !uri.path().contains('+') {
         return;
     }
     let segments: Vec<_> = uri.path().split('/').filter(|segment| !segment.is_empty()).collect();

@@ -192,6 +192,8 @@ fn paths_are_decoded_as_the_clients_encode_them() {
             "/admin/v2/persistent/t/n//a+b%2Bc/subscription/d+e",
             "/admin/v2/persistent/t/n/a%20b%2Bc/subscription/d%20e",
         ),
+        ("/admin/v2/clusters/", "/admin/v2/clusters"),
+        ("/", "/"),
         ("/lookup/v2/topic/persistent/t/n/a+b", "/lookup/v2/topic/persistent/t/n/a%20b"),
         ("/admin/v2/namespaces/t/n/permissions/a+b", "/admin/v2/namespaces/t/n/permissions/a+b"),
     ] {
