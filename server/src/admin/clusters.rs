@@ -10,6 +10,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 
+use super::namespaces::existing;
 use super::{Access, Admin, Failure, NAMESPACE, NamespacePath, Routes, parse_body};
 use crate::catalog::{Key, Kind};
 use crate::connection::Client;
@@ -74,7 +75,7 @@ fn parse_cluster(service: &Service, body: &[u8]) -> Result<Cluster, Failure> {
 
 async fn store(service: &Service, name: &str, cluster: Option<Cluster>) -> Result<(), Failure> {
     service.catalog.set(&service.broker, &Cluster::key(name), CLUSTER_DATA, cluster).await?;
-    replication::register(service, name);
+    replication::register(service, name).await;
     Ok(())
 }
 
@@ -136,10 +137,6 @@ async fn delete(State(admin): State<Admin>, Path(name): Path<String>) -> Result<
     }
     store(&admin.service, &name, None).await?;
     Ok(StatusCode::NO_CONTENT)
-}
-
-async fn existing(_admin: &Admin, path: &NamespacePath) -> Result<String, Failure> {
-    path.name()
 }
 
 async fn get_replication(

@@ -19,6 +19,7 @@ use tokio::sync::mpsc;
 use self::stream::{Connector, Request};
 use crate::catalog::{Key, Kind};
 use crate::limits::Total;
+use crate::policies::ALLOWED_CLUSTERS;
 use crate::service::Service;
 
 pub(crate) use self::cluster::{CLUSTER_DATA, Cluster, validate_cluster_name};
@@ -34,14 +35,12 @@ pub(crate) const RATE: &str = "replicatorDispatchRate";
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) struct Replication {
-    /// The settings of the clusters whose connectors are registered with the broker.
-    registered: Mutex<BTreeMap<String, Cluster>>,
     /// Passes the connectors' requests to [`run`], because the broker's threads cannot do I/O.
     requests: mpsc::UnboundedSender<Request>,
     /// Taken by [`run`].
     receiver: Mutex<Option<mpsc::UnboundedReceiver<Request>>>,
-    /// Held while the remotes of a topic are being changed.
-    changing: tokio::sync::Mutex<()>,
+    /// Held while connectors or the remotes of a topic are being changed.
+    changing: tokio::sync::Mutex<Registered>,
     /// The namespace whose clusters are being set, and the clusters that it had before.
     setting: Mutex<Option<(String, Vec<String>)>>,
     /// The stored names of the topics that have remotes from their namespace.
@@ -54,7 +53,6 @@ impl Default for Replication {
     fn default() -> Self {
         let (requests, receiver) = mpsc::unbounded_channel();
         Self {
-            registered: Mutex::default(),
             requests,
             receiver: Mutex::new(Some(receiver)),
             changing: tokio::sync::Mutex::default(),
@@ -78,7 +76,7 @@ pub(crate) fn clusters_of(service: &Service, namespace: &str) -> Vec<String> {
 /// Checks that a namespace of `tenant` may have `clusters` as its replication clusters.
 pub(crate) fn validate_clusters(service: &Service, tenant: &str, clusters: &[String]) -> Result<(), String> {
     let local = &service.settings.cluster;
-    let allowed = service.catalog.get::<Vec<String>>(&Key::tenant(tenant), "allowedClusters");
+    let allowed = service.catalog.get::<Vec<String>>(&Key::tenant(tenant), ALLOWED_CLUSTERS);
     for name in clusters {
         if name != local {
             let cluster = Cluster::stored(&service.catalog, name);
@@ -97,22 +95,31 @@ pub(crate) fn validate_clusters(service: &Service, tenant: &str, clusters: &[Str
     Ok(())
 }
 
-/// Registers a connector for the cluster `name` if its settings have changed, which reconnects its remotes.
-pub(crate) fn register(service: &Service, name: &str) {
-    let mut registered = service.replication.registered.lock();
-    let Some(cluster) = Cluster::stored(&service.catalog, name) else { return drop(registered.remove(name)) };
-    if registered.get(name) != Some(&cluster) {
-        let connector = Connector::new(name, cluster.clone(), service.replication.requests.clone());
-        service.broker.register_cluster(name, connector);
-        registered.insert(name.to_owned(), cluster);
+/// The settings of the clusters whose connectors are registered with the broker.
+#[derive(Default)]
+struct Registered(BTreeMap<String, Cluster>);
+
+impl Registered {
+    fn update(&mut self, service: &Service, name: &str) {
+        let Some(cluster) = Cluster::stored(&service.catalog, name) else { return drop(self.0.remove(name)) };
+        if self.0.get(name) != Some(&cluster) {
+            let connector = Connector::new(name, cluster.clone(), service.replication.requests.clone());
+            service.broker.register_cluster(name, connector);
+            self.0.insert(name.to_owned(), cluster);
+        }
     }
+}
+
+/// Registers a connector for the cluster `name` if its settings have changed, which reconnects its remotes.
+pub(crate) async fn register(service: &Service, name: &str) {
+    service.replication.changing.lock().await.update(service, name);
 }
 
 /// Runs the outgoing streams, and keeps the replicated topics open, until the server stops.
 pub(crate) async fn run(service: Arc<Service>) {
     let Some(mut requests) = service.replication.receiver.lock().take() else { return };
     for name in service.catalog.names(Kind::Cluster, "") {
-        register(&service, &name);
+        register(&service, &name).await;
     }
     tokio::spawn(remotes::supervise(Arc::clone(&service)));
     while let Some(request) = requests.recv().await {

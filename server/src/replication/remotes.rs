@@ -7,7 +7,7 @@ use folio_broker::ledger::{Properties, ask};
 use folio_broker::{InitialPosition, RemoteOptions, Topic};
 use folio_wire::protocol::command::ErrorCode;
 
-use super::{CHECK_INTERVAL, CLUSTERS, Cluster, RATE, clusters_of, register};
+use super::{CHECK_INTERVAL, CLUSTERS, Cluster, RATE, clusters_of};
 use crate::catalog::{Key, Kind};
 use crate::names::TopicName;
 use crate::refusal::Refusal;
@@ -107,14 +107,14 @@ pub(crate) async fn attach(service: &Service, name: &TopicName, topic: &Topic) -
 }
 
 async fn apply(service: &Service, name: &TopicName, topic: &Topic) -> Result<(), Refusal> {
-    let _changing = service.replication.changing.lock().await;
+    let mut registered = service.replication.changing.lock().await;
     let managed = managed(&topic.ledger().properties());
     let Plan { wanted, add, remove } = plan(service, &name.namespace, topic, &managed);
     let failed = |error| Refusal::temporary(format!("cannot change the replication of {name}: {error}"));
     // The property lists a remote for as long as it may exist, so that a crash cannot orphan it.
     set_managed(topic, &managed | &wanted).await?;
     for options in add {
-        register(service, &options.cluster);
+        registered.update(service, &options.cluster);
         ask(|done| topic.add_remote(options, done)).await.map_err(failed)?;
     }
     for remote in remove {

@@ -122,11 +122,7 @@ async fn add_partitions(
             )
         })?;
     }
-    // SKELETON: use `Service::ensure_partitions`.
-    service
-        .catalog
-        .set(&service.broker, &crate::catalog::Key::topic(&parent), crate::catalog::PARTITIONS, count)
-        .await
+    service.ensure_partitions(&parent, count).await
 }
 
 pub(super) async fn open(
