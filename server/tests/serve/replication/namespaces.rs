@@ -1,0 +1,108 @@
+//! How a topic's remotes follow the settings of its namespace.
+
+use folio_broker::ledger::ask;
+use folio_broker::{RemoteOptions, wait};
+use folio_test_support::{TempDir, wait_until};
+
+use super::forwarder::Forwarder;
+use super::{
+    NAMESPACE, REPLICATION, builder, cluster_data, pair, publish, receive, remotes, replicate, start, text,
+    wait_for_error, wait_until_replicated,
+};
+use crate::client::{Client, change, http};
+
+#[test]
+fn exactly_the_messages_after_the_change_are_copied() {
+    let (us, eu) = (start("us"), start("eu"));
+    let mut connected = Client::producer(&us, "open");
+    connected.publish(0, b"old");
+    publish(&us, "closed", "old");
+    wait(us.broker().unload_topic("closed")).unwrap();
+    replicate(&us, "us", &[("eu", eu.address())]);
+    connected.publish(1, b"new");
+    for topic in ["closed", "created", "other/namespace/topic"] {
+        publish(&us, topic, "new");
+    }
+    for topic in ["open", "closed", "created"] {
+        wait_until_replicated(&us, topic);
+        assert_eq!(text(&eu, topic), "new", "{topic}");
+    }
+    assert_eq!(remotes(&us, "other/namespace/topic"), []);
+}
+
+#[test]
+fn removing_a_cluster_drops_its_backlog_but_not_the_remotes_of_the_program() {
+    let (us, eu, own) = (start("us"), start("eu"), start("own"));
+    let forwarder = Forwarder::new(None);
+    replicate(&us, "us", &[("eu", forwarder.address)]);
+    publish(&us, "orders", "old");
+    us.broker().register_cluster("own", own.broker().connector());
+    let topic = wait(us.broker().existing_topic("orders")).unwrap();
+    wait(ask(|done| topic.add_remote(RemoteOptions::geo("us", "own"), done))).unwrap();
+    let names = || topic.remotes().into_iter().map(|remote| remote.name).collect::<Vec<_>>();
+    assert_eq!(names(), ["eu", "own"]);
+
+    change(&us, "POST", REPLICATION, r#"["us"]"#);
+    assert_eq!(names(), ["own"]);
+    forwarder.state().target = Some(eu.address());
+    change(&us, "POST", REPLICATION, r#"["us","eu"]"#);
+    publish(&us, "orders", "new");
+    wait_until_replicated(&us, "orders");
+    assert_eq!([text(&eu, "orders"), text(&own, "orders")], ["new", "oldnew"]);
+}
+
+#[test]
+fn a_backlog_is_sent_after_a_restart_and_an_unload_without_a_client() {
+    let (directory, eu, forwarder) = (TempDir::new("replication-restart"), start("eu"), Forwarder::new(None));
+    let us = builder("us").open(directory.path()).unwrap();
+    replicate(&us, "us", &[("eu", forwarder.address)]);
+    publish(&us, "orders", "abc");
+    us.shutdown().unwrap();
+    forwarder.state().target = Some(eu.address());
+    let us = builder("us").open(directory.path()).unwrap();
+    assert_eq!(receive(&eu, "orders", 3), "abc");
+
+    let unreachable = Forwarder::new(None);
+    assert_eq!(http(&us, "POST", "clusters/eu", &cluster_data(unreachable.address)).0, 200);
+    wait_for_error(&us, "orders", "cannot connect");
+    publish(&us, "orders", "de");
+    wait(us.broker().unload_topic("orders")).unwrap();
+    unreachable.state().target = Some(eu.address());
+    assert_eq!(receive(&eu, "orders", 5), "abcde");
+}
+
+#[test]
+fn a_topic_of_the_embedding_program_is_copied_from_its_start() {
+    let (us, eu) = pair();
+    let producer = wait(us.broker().producer("orders")).unwrap();
+    wait(producer.send("a").unwrap()).unwrap();
+    assert_eq!(receive(&eu, "orders", 1), "a");
+}
+
+#[test]
+fn a_deleted_topic_is_not_created_again() {
+    let (us, eu) = pair();
+    publish(&us, "deleted", "a");
+    publish(&us, "unloaded", "a");
+    wait_until_replicated(&us, "deleted");
+    wait(us.broker().force_delete_topic("deleted")).unwrap();
+    wait(us.broker().unload_topic("unloaded")).unwrap();
+    wait_until("the unloaded topic is open", || us.broker().open_topics().contains(&"unloaded".to_owned()));
+    assert_eq!(us.broker().open_topics(), ["unloaded"]);
+    assert_eq!(text(&eu, "deleted"), "a");
+}
+
+#[test]
+fn the_dispatch_rate_applies_to_existing_remotes() {
+    let ((us, _eu), path) = (pair(), format!("{NAMESPACE}/replicatorDispatchRate"));
+    publish(&us, "orders", "a");
+    let rate = || remotes(&us, "orders").remove(0).options.rate;
+    change(&us, "POST", &path, r#"{"dispatchThrottlingRateInMsg":10,"dispatchThrottlingRateInByte":-1}"#);
+    assert_eq!((rate().messages, rate().bytes), (10, 0));
+    assert!(http(&us, "GET", &path, "").1.contains(r#""dispatchThrottlingRateInMsg":10"#));
+    for unsupported in [r#"{"ratePeriodInSecond":2}"#, r#"{"relativeToPublishRate":true}"#] {
+        assert_eq!(http(&us, "POST", &path, unsupported).0, 412);
+    }
+    change(&us, "DELETE", &path, "");
+    assert_eq!((rate().messages, http(&us, "GET", &path, "")), (0, (200, String::new())));
+}

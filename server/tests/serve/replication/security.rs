@@ -1,0 +1,144 @@
+//! Replication with TLS and tokens.
+
+use std::path::Path;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use folio::Server;
+use folio_broker::wait;
+use folio_test_support::{TempDir, wait_until};
+use jsonwebtoken::{EncodingKey, Header};
+use serde_json::{Value, json};
+
+use super::{
+    NAMESPACE, REPLICATION, builder, publish, remotes, replicate, start, wait_for_error,
+    wait_until_replicated,
+};
+use crate::client::{change, http, http_with};
+
+const KEY: [u8; 32] = [9; 32];
+
+fn sign(claims: &Value) -> String {
+    jsonwebtoken::encode(&Header::default(), claims, &EncodingKey::from_secret(&KEY).unwrap()).unwrap()
+}
+
+fn token(role: &str) -> String {
+    sign(&json!({ "sub": role }))
+}
+
+fn http_as(server: &Server, role: &str, method: &str, path: &str, body: &str) -> (u16, String) {
+    http_with(server, method, path, &format!("Authorization: Bearer {}\r\n", token(role)), body)
+}
+
+fn grant(server: &Server, action: &str) {
+    let path = format!("{NAMESPACE}/permissions/us");
+    assert_eq!(http_as(server, "root", "POST", &path, &json!([action]).to_string()).0, 204);
+}
+
+/// Starts the server `eu` with TLS and authorization. Its certificate is `cert.pem` in `folder`.
+fn secured(folder: &Path) -> Server {
+    let issued = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+    let (key, certificate) = (folder.join("key.pem"), folder.join("cert.pem"));
+    std::fs::write(&key, issued.signing_key.serialize_pem()).unwrap();
+    std::fs::write(&certificate, issued.cert.pem()).unwrap();
+    let settings = [
+        ("brokerServicePortTls", "0"),
+        ("tlsCertificateFilePath", certificate.to_str().unwrap()),
+        ("tlsKeyFilePath", key.to_str().unwrap()),
+        ("authenticationEnabled", "true"),
+        ("authorizationEnabled", "true"),
+        ("superUserRoles", "root"),
+        ("tokenSecretKey", &format!("data:;base64,{}", STANDARD.encode(KEY))),
+    ];
+    settings
+        .iter()
+        .fold(builder("eu"), |builder, (key, value)| builder.set(key, value).unwrap())
+        .in_memory()
+        .unwrap()
+}
+
+fn stored_entries(server: &Server, topic: &str) -> u64 {
+    wait(server.broker().existing_topic(topic)).unwrap().ledger().statistics().entries
+}
+
+#[test]
+fn a_stream_needs_a_trusted_certificate_a_valid_token_and_the_produce_permission() {
+    let folder = TempDir::new("replication-tls");
+    let (us, eu) = (start("us"), secured(folder.path()));
+    let mut data = json!({ "brokerServiceUrlTls": format!("pulsar+ssl://{}", eu.tls_address().unwrap()) });
+    assert_eq!(http(&us, "PUT", "clusters/eu", &data.to_string()).0, 200);
+    change(&us, "POST", REPLICATION, r#"["us","eu"]"#);
+    publish(&us, "orders", "abc");
+    wait_for_error(&us, "orders", "certificate");
+
+    let (trusted, expired) = (folder.path().join("cert.pem"), sign(&json!({ "sub": "us", "exp": 1 })));
+    grant(&eu, "consume");
+    for (field, value, cause) in [
+        ("brokerClientTrustCertsFilePath", trusted.to_str().unwrap(), "a token is required"),
+        ("authenticationParameters", &format!("token:{expired}"), "expired"),
+        ("authenticationParameters", &token("us"), "may not produce"),
+    ] {
+        data[field] = value.into();
+        assert_eq!(http(&us, "POST", "clusters/eu", &data.to_string()).0, 200);
+        assert!(!wait_for_error(&us, "orders", cause).contains(value.trim_start_matches("token:")));
+    }
+    assert!(wait(eu.broker().existing_topic("orders")).is_err());
+    grant(&eu, "produce");
+    wait_until_replicated(&us, "orders");
+    assert_eq!(stored_entries(&eu, "orders"), 3);
+}
+
+#[test]
+fn an_expired_token_is_replaced_from_its_file() {
+    let folder = TempDir::new("replication-token");
+    let (eu, file) = (secured(folder.path()), folder.path().join("token"));
+    let expiry = (SystemTime::now() + Duration::from_secs(2)).duration_since(UNIX_EPOCH).unwrap();
+    std::fs::write(&file, sign(&json!({ "sub": "root", "exp": expiry.as_secs() }))).unwrap();
+    let us = builder("us")
+        .set("brokerClientAuthenticationParameters", &format!("file://{}", file.display()))
+        .and_then(|us| {
+            us.set("brokerClientTrustCertsFilePath", folder.path().join("cert.pem").to_str().unwrap())
+        });
+    let us = us.unwrap().in_memory().unwrap();
+    let data = json!({ "brokerServiceUrlTls": format!("pulsar+ssl://{}", eu.tls_address().unwrap()) });
+    assert_eq!(http(&us, "PUT", "clusters/eu", &data.to_string()).0, 200);
+    change(&us, "POST", REPLICATION, r#"["us","eu"]"#);
+    publish(&us, "orders", "a");
+    wait_for_error(&us, "orders", "expired");
+    publish(&us, "orders", "b");
+    assert!(remotes(&us, "orders")[0].backlog > 0);
+    std::fs::write(&file, token("root")).unwrap();
+    wait_until_replicated(&us, "orders");
+    assert_eq!(stored_entries(&eu, "orders"), 2);
+}
+
+#[test]
+fn a_producer_may_create_a_partitioned_topic_but_only_an_administrator_may_grow_it() {
+    let (folder, path) = (TempDir::new("replication-grow"), "persistent/public/default/orders/partitions");
+    let eu = secured(folder.path());
+    let us =
+        builder("us").set("brokerClientAuthenticationParameters", &token("us")).unwrap().in_memory().unwrap();
+    let has =
+        |count: u32| http_as(&eu, "root", "GET", path, "").1.contains(&format!("\"partitions\":{count}"));
+    grant(&eu, "produce");
+    replicate(&us, "us", &[("eu", eu.address())]);
+    change(&us, "PUT", path, "2");
+    wait_until("the topic is created", || has(2));
+    change(&us, "POST", path, "3");
+    publish(&us, "orders-partition-2", "a");
+    wait_for_error(&us, "orders-partition-2", "may not administer");
+    grant(&eu, "admin");
+    wait_until("the topic has grown", || has(3));
+}
+
+#[test]
+fn only_a_superuser_sees_a_clusters_token() {
+    let folder = TempDir::new("replication-secret");
+    let eu = secured(folder.path());
+    grant(&eu, "admin");
+    assert_eq!(http_as(&eu, "root", "PUT", "clusters/us", r#"{"authenticationParameters":"hidden"}"#).0, 200);
+    assert!(http_as(&eu, "root", "GET", "clusters/us", "").1.contains("hidden"));
+    assert_eq!(http_as(&eu, "us", "GET", "clusters/us", "").0, 403);
+    assert_eq!(http_as(&eu, "us", "GET", "clusters", ""), (200, r#"["eu","us"]"#.to_owned()));
+}
