@@ -22,6 +22,8 @@ class Forwarder(socketserver.ThreadingTCPServer):
         self.to_server: list[bytearray] = []
         self.to_client: list[bytearray] = []
         self.sockets: list[socket.socket] = []
+        # While this is set, what the server sends is discarded.
+        self.muted = threading.Event()
 
     def drop_connections(self) -> None:
         """Closes the current connections. New connections are still accepted."""
@@ -36,20 +38,22 @@ class _Connection(socketserver.BaseRequestHandler):
     def handle(self) -> None:
         with socket.create_connection(self.server.target) as upstream:
             self.server.sockets += [self.request, upstream]
-            replies = threading.Thread(target=_copy, args=(upstream, self.request, self.server.to_client), daemon=True)
+            arguments = (upstream, self.request, self.server.to_client, self.server.muted)
+            replies = threading.Thread(target=_copy, args=arguments, daemon=True)
             replies.start()
-            _copy(self.request, upstream, self.server.to_server)
+            _copy(self.request, upstream, self.server.to_server, threading.Event())
             replies.join()
 
 
-def _copy(source: socket.socket, sink: socket.socket, records: list[bytearray]) -> None:
+def _copy(source: socket.socket, sink: socket.socket, records: list[bytearray], muted: threading.Event) -> None:
     record = bytearray()
     records.append(record)
     with contextlib.suppress(OSError):
         sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         while data := source.recv(65536):
             record += data
-            sink.sendall(data)
+            if not muted.is_set():
+                sink.sendall(data)
     with contextlib.suppress(OSError):
         sink.shutdown(socket.SHUT_RDWR)
 
