@@ -77,6 +77,7 @@ pub use completion::{Completion, Refusable, refusable};
 pub use depth::current_depth;
 pub use limit::{
     DEFAULT_DEPTH_LIMIT, DEPTH_LIMIT_VARIABLE, DepthLimitSource, depth_limit, depth_limit_source,
+    set_depth_limit,
 };
 
 /// Runs the README example as a doctest.

@@ -7,6 +7,7 @@
 //! # Protocol
 //! A thread that finds `UNREAD` reads the environment variable and tries to store the limit and its source
 //! with a compare-and-set. The first store is final, and only that thread warns about a malformed value.
+//! `set_depth_limit` takes part in the same race, with its argument in place of the variable.
 //!
 //! # Orderings
 //! All accesses are Relaxed, because the word publishes no other data.
@@ -39,6 +40,8 @@ pub enum DepthLimitSource {
     Raised,
     /// The environment variable is not a valid `i32`, so the limit is [`DEFAULT_DEPTH_LIMIT`].
     Malformed,
+    /// The limit was given to [`set_depth_limit`].
+    Program,
 }
 
 /// Returns the depth limit for completers that do not set their own.
@@ -55,6 +58,28 @@ pub enum DepthLimitSource {
 /// ```
 pub fn depth_limit() -> u32 {
     of_process().0
+}
+
+/// Sets the process-wide [`depth_limit`], in place of the environment variable. 0 is treated as 1.
+///
+/// Call this before any completer is built, because the limit cannot change once it has been read.
+///
+/// # Errors
+/// Returns the current limit if it has already been read or set, and differs from `limit`.
+///
+/// ```
+/// assert_eq!(folio_completer::set_depth_limit(4), Ok(()));
+/// assert_eq!(folio_completer::set_depth_limit(5), Err(4));
+/// assert_eq!(folio_completer::depth_limit(), 4);
+/// ```
+pub fn set_depth_limit(limit: u32) -> Result<(), u32> {
+    let limit = limit.max(1);
+    let word = pack(limit, DepthLimitSource::Program);
+    // Relaxed, also on failure: the word publishes no other data.
+    match LIMIT.compare_exchange(UNREAD, word, Ordering::Relaxed, Ordering::Relaxed).map_err(unpack) {
+        Err((current, _)) if current != limit => Err(current),
+        _ => Ok(()),
+    }
 }
 
 /// Returns how [`depth_limit`] was determined.
@@ -105,25 +130,27 @@ fn read_for_all() -> (u32, DepthLimitSource) {
     (limit, source)
 }
 
-/// Encodes `source` in the lowest two bits and the non-zero `limit` above them.
+/// Encodes `source` in the lowest three bits and the non-zero `limit` above them.
 fn pack(limit: u32, source: DepthLimitSource) -> u64 {
     let source = match source {
         DepthLimitSource::Default => 0,
         DepthLimitSource::Environment => 1,
         DepthLimitSource::Raised => 2,
         DepthLimitSource::Malformed => 3,
+        DepthLimitSource::Program => 4,
     };
-    (u64::from(limit) << 2) | source
+    (u64::from(limit) << 3) | source
 }
 
 fn unpack(word: u64) -> (u32, DepthLimitSource) {
-    let source = match word & 3 {
+    let source = match word & 7 {
         0 => DepthLimitSource::Default,
         1 => DepthLimitSource::Environment,
         2 => DepthLimitSource::Raised,
-        _ => DepthLimitSource::Malformed,
+        3 => DepthLimitSource::Malformed,
+        _ => DepthLimitSource::Program,
     };
-    (u32::try_from(word >> 2).expect("the packed limit fits in a u32"), source)
+    (u32::try_from(word >> 3).expect("the packed limit fits in a u32"), source)
 }
 
 fn interpret(value: Option<&OsStr>) -> (u32, DepthLimitSource) {

@@ -2,7 +2,7 @@
 
 use std::ffi::OsStr;
 
-use super::DepthLimitSource::{Default, Environment, Malformed, Raised};
+use super::DepthLimitSource::{Default, Environment, Malformed, Program, Raised};
 use super::{UNREAD, interpret, pack, unpack};
 
 #[test]
@@ -80,7 +80,7 @@ fn no_limit_means_the_default() {
 
 #[test]
 fn a_limit_and_its_source_are_one_word() {
-    for source in [Default, Environment, Raised, Malformed] {
+    for source in [Default, Environment, Raised, Malformed, Program] {
         for limit in [1, 10, 2_147_483_647, u32::MAX] {
             assert_ne!(pack(limit, source), UNREAD);
             assert_eq!(unpack(pack(limit, source)), (limit, source));
