@@ -5,6 +5,7 @@ use std::fmt;
 use crate::error::Error;
 
 const DEFAULT_PORT: u16 = 6650;
+const DEFAULT_TLS_PORT: u16 = 6651;
 
 /// The host and port of a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -12,17 +13,20 @@ pub(crate) struct Address {
     /// A host name, or an IP address without brackets.
     pub(crate) host: String,
     pub(crate) port: u16,
+    pub(crate) has_tls: bool,
 }
 
 impl Address {
-    /// Parses `pulsar://host[:port][/]`.
+    /// Parses `pulsar://host[:port][/]`, or the same with `pulsar+ssl`.
     pub(crate) fn parse(url: &str) -> Result<Self, Error> {
         let invalid = |reason| Error::InvalidUrl { url: url.to_owned(), reason };
-        let authority = match url.split_once("://") {
-            Some(("pulsar", rest)) => rest.strip_suffix('/').unwrap_or(rest),
-            Some(("pulsar+ssl", _)) => return Err(invalid("TLS is not supported")),
+        let (has_tls, rest) = match url.split_once("://") {
+            Some(("pulsar", rest)) => (false, rest),
+            Some(("pulsar+ssl", rest)) if cfg!(feature = "tls") => (true, rest),
+            Some(("pulsar+ssl", _)) => return Err(invalid("TLS needs the feature `tls` of folio-client")),
             _ => return Err(invalid("expected pulsar://host:port")),
         };
+        let authority = rest.strip_suffix('/').unwrap_or(rest);
         if authority.contains([',', ';']) {
             return Err(invalid("only one host is supported"));
         }
@@ -37,17 +41,17 @@ impl Address {
             return Err(invalid("the host is missing"));
         }
         let port = match port {
-            "" => Some(DEFAULT_PORT),
+            "" => Some(if has_tls { DEFAULT_TLS_PORT } else { DEFAULT_PORT }),
             _ => port.strip_prefix(':').and_then(|port| port.parse().ok()).filter(|port| *port > 0),
         };
         let port = port.ok_or_else(|| invalid("the port must be a number from 1 to 65535"))?;
-        Ok(Self { host: host.to_owned(), port })
+        Ok(Self { host: host.to_owned(), port, has_tls })
     }
 }
 
 impl fmt::Display for Address {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { host, port } = self;
+        let Self { host, port, .. } = self;
         if host.contains(':') { write!(f, "[{host}]:{port}") } else { write!(f, "{host}:{port}") }
     }
 }
@@ -63,6 +67,8 @@ mod tests {
             ("pulsar://127.0.0.1/", "127.0.0.1:6650"),
             ("pulsar://[::1]:7", "[::1]:7"),
             ("pulsar://[::1]", "[::1]:6650"),
+            #[cfg(feature = "tls")]
+            ("pulsar+ssl://localhost", "localhost:6651"),
         ] {
             assert_eq!(Address::parse(url).unwrap().to_string(), address);
         }
@@ -73,6 +79,7 @@ mod tests {
         for (url, problem) in [
             ("localhost:6650", "expected pulsar://host:port"),
             ("http://localhost:8080", "expected pulsar://host:port"),
+            #[cfg(not(feature = "tls"))]
             ("pulsar+ssl://localhost:6651", "TLS"),
             ("pulsar://:6650", "host is missing"),
             ("pulsar://a:1,b:2", "one host"),

@@ -7,7 +7,7 @@ use folio_wire::protocol::command::LookupOutcome;
 use folio_wire::protocol::{Command, command};
 
 use crate::address::Address;
-use crate::connection::{Connection, Timeouts};
+use crate::connection::{Connection, Options, Timeouts, Token};
 use crate::consumer::ConsumerBuilder;
 use crate::error::Error;
 use crate::producer::ProducerBuilder;
@@ -18,24 +18,49 @@ const MAX_REDIRECTS: usize = 20;
 /// The number of partitions above which a server's answer is taken to be corrupt.
 const MAX_PARTITIONS: u32 = 1_000_000;
 
-/// The address of a service, and the time limits for its connections. It holds no connection itself.
+/// The address of a service, and the settings of its connections. It holds no connection itself.
 ///
 /// A topic is named `persistent://tenant/namespace/topic`, `tenant/namespace/topic`, or just `topic` in the
 /// namespace `public/default`.
 #[derive(Clone, Debug)]
 pub struct Client {
     address: Address,
-    timeouts: Timeouts,
+    options: Options,
 }
 
 impl Client {
     /// Creates a client for `pulsar://host:port`. The port defaults to 6650.
     ///
+    /// With the feature `tls`, it also accepts `pulsar+ssl://host:port`, whose port defaults to 6651.
+    ///
     /// # Errors
     /// Returns [`Error::InvalidUrl`] if `url` has any other form.
     pub fn new(url: &str) -> Result<Self, Error> {
         let timeouts = Timeouts { request: DEFAULT_TIMEOUT, keep_alive: DEFAULT_TIMEOUT };
-        Ok(Self { address: Address::parse(url)?, timeouts })
+        let options = Options {
+            timeouts,
+            token: None,
+            #[cfg(feature = "tls")]
+            trust: crate::tls::Trust::default(),
+        };
+        Ok(Self { address: Address::parse(url)?, options })
+    }
+
+    /// Authenticates each connection with `token`. The server closes the connections when it expires.
+    #[must_use]
+    pub fn token(mut self, token: impl Into<String>) -> Self {
+        self.options.token = Some(Token(token.into().into()));
+        self
+    }
+
+    /// Trusts the certificates in the PEM file `path` instead of the system's. Needs the feature `tls`.
+    ///
+    /// # Errors
+    /// Returns [`Error::TrustFile`] if the file cannot be read or contains no certificate.
+    #[cfg(feature = "tls")]
+    pub fn trust_file(mut self, path: impl AsRef<std::path::Path>) -> Result<Self, Error> {
+        self.options.trust = crate::tls::Trust::read(path.as_ref())?;
+        Ok(self)
     }
 
     /// Sets the time limit for each connection attempt and each request. Defaults to 30 seconds.
@@ -43,7 +68,7 @@ impl Client {
     /// It does not apply to receipts or deliveries.
     #[must_use]
     pub fn timeout(mut self, timeout: Duration) -> Self {
-        self.timeouts.request = timeout;
+        self.options.timeouts.request = timeout;
         self
     }
 
@@ -52,7 +77,7 @@ impl Client {
     /// A connection sends a ping after one interval without input, and fails after a second one.
     #[must_use]
     pub fn keep_alive(mut self, interval: Duration) -> Self {
-        self.timeouts.keep_alive = interval.clamp(Duration::from_millis(1), MAX_KEEP_ALIVE);
+        self.options.timeouts.keep_alive = interval.clamp(Duration::from_millis(1), MAX_KEEP_ALIVE);
         self
     }
 
@@ -72,7 +97,7 @@ impl Client {
     /// Fails if the server cannot be reached or refuses the request.
     pub async fn partitions(&self, topic: &str) -> Result<Vec<String>, Error> {
         let topic = full_name(topic);
-        let mut connection = Connection::open(&self.address, None, self.timeouts).await?;
+        let mut connection = Connection::open(&self.address, None, &self.options).await?;
         let build = |request_id| {
             Command::PartitionedMetadata(message!(command::PartitionedMetadata {
                 topic: topic.clone(),
@@ -100,7 +125,7 @@ impl Client {
     pub(crate) async fn connect(&self, topic: &str) -> Result<Connection, Error> {
         // The address to connect to, and the broker that it should forward to.
         let mut route = (self.address.clone(), None);
-        let mut connection = Connection::open(&self.address, None, self.timeouts).await?;
+        let mut connection = Connection::open(&self.address, None, &self.options).await?;
         let mut authoritative = Some(false);
         for _ in 0..=MAX_REDIRECTS {
             let build = |request_id| {
@@ -121,17 +146,21 @@ impl Client {
                     reply.message.unwrap_or_default(),
                 ));
             }
-            let url = reply.broker_url.as_deref();
-            let url =
-                url.ok_or_else(|| self.violation("the lookup returned no plain-text URL".to_owned()))?;
-            let broker = Address::parse(url)?;
+            let has_tls = self.address.has_tls;
+            let (url, kind) =
+                if has_tls { (&reply.broker_url_tls, "TLS") } else { (&reply.broker_url, "plain-text") };
+            // A lookup must not make the client send its token or messages unencrypted.
+            let broker = url.as_deref().map(Address::parse).transpose()?;
+            let broker = broker.filter(|broker| broker.has_tls == has_tls);
+            let broker =
+                broker.ok_or_else(|| self.violation(format!("the lookup returned no {kind} URL")))?;
             let next = if reply.proxy_through_service_url() {
                 (self.address.clone(), Some(broker))
             } else {
                 (broker, None)
             };
             if next != route {
-                connection = Connection::open(&next.0, next.1.as_ref(), self.timeouts).await?;
+                connection = Connection::open(&next.0, next.1.as_ref(), &self.options).await?;
                 route = next;
             }
             if reply.outcome() == LookupOutcome::Connect {

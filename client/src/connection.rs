@@ -13,11 +13,11 @@ use folio_wire::protocol::{
     Command, FRAME_PADDING, Frame, FrameError, MAX_MESSAGE_BYTES, PROTOCOL_VERSION, command,
 };
 use tokio::io::{AsyncReadExt, AsyncWrite};
-use tokio::net::TcpStream;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at, timeout};
 
 use crate::address::Address;
 use crate::error::Error;
+use crate::stream::Stream;
 
 /// The bounds of the read size, which doubles whenever a read returns at least half of it.
 const MIN_READ_BYTES: usize = 4 << 10;
@@ -30,6 +30,25 @@ pub(crate) struct Timeouts {
     pub(crate) keep_alive: Duration,
 }
 
+/// A token that `Debug` does not show.
+#[derive(Clone)]
+pub(crate) struct Token(pub(crate) Arc<str>);
+
+impl fmt::Debug for Token {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("<secret>")
+    }
+}
+
+/// The settings that all connections of a client share.
+#[derive(Clone, Debug)]
+pub(crate) struct Options {
+    pub(crate) timeouts: Timeouts,
+    pub(crate) token: Option<Token>,
+    #[cfg(feature = "tls")]
+    pub(crate) trust: crate::tls::Trust,
+}
+
 /// What has happened since the last tick of the keep-alive timer.
 #[derive(Clone, Copy)]
 enum Liveness {
@@ -40,7 +59,7 @@ enum Liveness {
 
 /// A connection that has completed its handshake.
 pub(crate) struct Connection {
-    stream: TcpStream,
+    stream: Stream,
     address: Address,
     timeouts: Timeouts,
     input: BytesMut,
@@ -63,14 +82,14 @@ impl Connection {
     pub(crate) async fn open(
         address: &Address,
         proxy_to: Option<&Address>,
-        timeouts: Timeouts,
+        options: &Options,
     ) -> Result<Self, Error> {
+        let timeouts = options.timeouts;
         let failed = |cause| Error::Connect { address: address.to_string(), cause: Arc::new(cause) };
         let timed_out =
             || io::Error::new(io::ErrorKind::TimedOut, format!("timed out after {:?}", timeouts.request));
-        let connected = timeout(timeouts.request, TcpStream::connect((address.host.as_str(), address.port)));
+        let connected = timeout(timeouts.request, Stream::connect(address, options));
         let stream = connected.await.unwrap_or_else(|_| Err(timed_out())).map_err(failed)?;
-        stream.set_nodelay(true).map_err(failed)?;
         let mut keep_alive = interval_at(Instant::now() + timeouts.keep_alive, timeouts.keep_alive);
         keep_alive.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut connection = Self {
@@ -93,6 +112,8 @@ impl Connection {
                 client_version: concat!("folio-client-", env!("CARGO_PKG_VERSION")).to_owned(),
                 protocol_version: Some(PROTOCOL_VERSION),
                 proxy_to_broker_url: proxy_to.map(Address::to_string),
+                auth_method: options.token.as_ref().map(|_| "token".to_owned()),
+                auth_data: options.token.as_ref().map(|token| token.0.as_bytes().to_vec()),
             }))
         };
         let accept =
@@ -245,7 +266,8 @@ impl Connection {
         }
         self.output.clear();
         self.written = 0;
-        Poll::Ready(Ok(()))
+        // TLS has a buffer of its own.
+        Pin::new(&mut self.stream).poll_flush(cx).map_err(|cause| self.lost(cause))
     }
 
     fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Error>> {
@@ -253,6 +275,9 @@ impl Connection {
             self.input.reserve(self.read_bytes);
         }
         let read = ready!(pin!(self.stream.read_buf(&mut self.input)).poll(cx));
+        // TLS reports the end of the input as an error, unless the server has announced it.
+        let read = read
+            .or_else(|error| if error.kind() == io::ErrorKind::UnexpectedEof { Ok(0) } else { Err(error) });
         Poll::Ready(match read {
             Ok(0) => Err(self.lost(io::Error::new(io::ErrorKind::UnexpectedEof, "closed by the server"))),
             Ok(bytes) => {
@@ -290,6 +315,9 @@ impl Connection {
     fn malformed(&self, error: &FrameError) -> Error {
         let problem = if self.input.starts_with(b"HTTP/") {
             "it answered with HTTP; use the port of the binary protocol".to_owned()
+        } else if self.input.starts_with(&[21, 3]) {
+            // The header of a TLS alert.
+            "it answered with TLS; use a pulsar+ssl:// URL".to_owned()
         } else {
             error.to_string()
         };

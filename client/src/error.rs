@@ -1,6 +1,7 @@
 //! The client's error type.
 
 use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,7 +21,7 @@ pub enum Error {
         /// What is wrong with it.
         reason: &'static str,
     },
-    /// The TCP connection could not be established.
+    /// The TCP connection could not be established, or the TLS handshake failed.
     #[error("cannot connect to {address}: {cause}")]
     #[non_exhaustive]
     Connect {
@@ -82,6 +83,15 @@ pub enum Error {
     /// The entry is malformed. It was not sent.
     #[error("invalid entry: {0}")]
     InvalidEntry(EntryError),
+    /// The file of trusted certificates could not be loaded.
+    #[error("cannot load trusted certificates from {}: {problem}", path.display())]
+    #[non_exhaustive]
+    TrustFile {
+        /// The file.
+        path: PathBuf,
+        /// What is wrong with it.
+        problem: String,
+    },
 }
 
 impl Error {
@@ -89,7 +99,9 @@ impl Error {
     pub fn is_retryable(&self) -> bool {
         use ErrorCode::{Metadata, Persistence, ProducerHeldByQuota, ServiceNotReady, TooManyRequests};
         match self {
-            Self::Connect { .. } | Self::Timeout { .. } | Self::Disconnected { .. } | Self::Closed => true,
+            // This kind means that TLS failed, for example because the certificate is not trusted.
+            Self::Connect { cause, .. } => cause.kind() != io::ErrorKind::InvalidData,
+            Self::Timeout { .. } | Self::Disconnected { .. } | Self::Closed => true,
             Self::Server { code, .. } => {
                 matches!(
                     code,

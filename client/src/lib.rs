@@ -28,6 +28,10 @@
 //! Nothing reconnects. Once a connection has failed, those two methods keep returning the same [`Error`].
 //!
 //! All asynchronous methods need a tokio runtime with I/O and timers enabled.
+//!
+//! # Security
+//!
+//! [`Client::token`] authenticates with a token. The feature `tls` adds `pulsar+ssl://` URLs.
 #![forbid(unsafe_code)]
 
 mod address;
@@ -37,6 +41,9 @@ mod consumer;
 mod error;
 mod message_id;
 mod producer;
+mod stream;
+#[cfg(feature = "tls")]
+mod tls;
 
 pub use client::Client;
 pub use consumer::{Consumer, ConsumerBuilder, Delivery};

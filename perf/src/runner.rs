@@ -3,6 +3,8 @@
 use std::fmt;
 use std::sync::atomic::AtomicBool;
 
+use folio_client::Client;
+
 use crate::progress::Progress;
 use crate::report::{Outcome, Report};
 use crate::run::RunError;
@@ -14,6 +16,7 @@ use crate::{local, remote};
 pub struct Runner<'a> {
     scenario: &'a Scenario,
     url: Option<String>,
+    client: Option<Client>,
     server_pid: Option<u32>,
     stop: Option<&'a AtomicBool>,
     on_progress: Box<dyn FnMut(&Progress) + 'a>,
@@ -22,7 +25,14 @@ pub struct Runner<'a> {
 impl<'a> Runner<'a> {
     /// Creates a runner for `scenario`.
     pub fn new(scenario: &'a Scenario) -> Self {
-        Self { scenario, url: None, server_pid: None, stop: None, on_progress: Box::new(|_| ()) }
+        Self {
+            scenario,
+            url: None,
+            client: None,
+            server_pid: None,
+            stop: None,
+            on_progress: Box::new(|_| ()),
+        }
     }
 
     /// Runs against the server at `pulsar://host:port` instead of an in-process broker.
@@ -33,6 +43,13 @@ impl<'a> Runner<'a> {
     /// meaningless.
     pub fn url(self, url: impl Into<String>) -> Self {
         Self { url: Some(url.into()), ..self }
+    }
+
+    /// Connects with `client`, which can have a token and trusted certificates.
+    ///
+    /// It must have been created for the [`url`](Self::url), which the report shows.
+    pub fn client(self, client: Client) -> Self {
+        Self { client: Some(client), ..self }
     }
 
     /// Also measures the CPU time and peak memory of the server at [`url`](Self::url).
@@ -69,8 +86,11 @@ impl<'a> Runner<'a> {
         }
         let (stop, on_progress) = (self.stop.unwrap_or(&never), &mut self.on_progress);
         match (&self.url, self.server_pid) {
-            (Some(url), pid) => remote::execute(scenario, url, pid, stop, on_progress),
+            (Some(url), pid) => remote::execute(scenario, url, self.client, pid, stop, on_progress),
             (None, Some(_)) => Err(RunError::Settings("a server's process ID requires its URL".to_owned())),
+            (None, None) if self.client.is_some() => {
+                Err(RunError::Settings("a client requires its URL".to_owned()))
+            }
             (None, None) => local::execute(scenario, stop, on_progress),
         }
     }

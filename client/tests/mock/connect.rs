@@ -144,3 +144,12 @@ async fn unanswered_ping_ends_the_connection() {
     let (ended, _) = join!(producer.receipts(&mut receipts), async { read_command!(peer, Ping) });
     assert!(ended.unwrap_err().to_string().ends_with("did not answer a keep-alive ping within 200ms"));
 }
+
+#[tokio::test]
+async fn the_token_is_sent_but_not_shown() {
+    let mock = Mock::bind().await;
+    let client = mock.client().token("hunter2");
+    assert!(!format!("{client:?}").contains("hunter2"));
+    let (_, connect) = join!(client.partitions("orders"), async { mock.accept_silently().await.1 });
+    assert_eq!((connect.auth_method(), connect.auth_data()), ("token", &b"hunter2"[..]));
+}

@@ -57,6 +57,7 @@ fn runtime() -> Result<Runtime, RunError> {
 pub(crate) fn execute(
     scenario: &Scenario,
     url: &str,
+    client: Option<Client>,
     pid: Option<u32>,
     stop: &AtomicBool,
     on_progress: &mut dyn FnMut(&Progress),
@@ -72,7 +73,9 @@ pub(crate) fn execute(
     let settings = &scenario.settings;
     let micros = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_micros();
     let session = Arc::new(Session {
-        client: Client::new(url).map_err(|error| RunError::Settings(error.to_string()))?,
+        client: client
+            .map_or_else(|| Client::new(url), Ok)
+            .map_err(|error| RunError::Settings(error.to_string()))?,
         prefix: format!("persistent://public/default/folio-perf-{micros}-{}", std::process::id()),
         around: Around::new(scenario, &Arc::new(SystemClock::new()), settings.consumers.threads),
         failure: OnceLock::new(),

@@ -1,0 +1,56 @@
+//! The client's side of the TLS handshake.
+
+use std::path::Path;
+use std::sync::{Arc, LazyLock};
+use std::{fmt, io};
+
+use rustls::pki_types::pem::{self, PemObject};
+use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::{ClientConfig, RootCertStore};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+
+use crate::error::Error;
+
+static SYSTEM_ROOTS: LazyLock<Arc<RootCertStore>> =
+    LazyLock::new(|| roots(rustls_native_certs::load_native_certs().certs));
+
+fn roots(certificates: Vec<CertificateDer<'static>>) -> Arc<RootCertStore> {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(certificates);
+    Arc::new(roots)
+}
+
+/// The certificates that a server's must be signed by. Defaults to those that the system trusts.
+#[derive(Clone, Default)]
+pub(crate) struct Trust(Option<Arc<RootCertStore>>);
+
+impl Trust {
+    pub(crate) fn read(path: &Path) -> Result<Self, Error> {
+        let problem = match CertificateDer::pem_file_iter(path).and_then(Iterator::collect).map(roots) {
+            Ok(roots) if !roots.is_empty() => return Ok(Self(Some(roots))),
+            Err(pem::Error::Io(error)) => error.to_string(),
+            // The parser's text can quote a line, which may be part of a key.
+            _ => "it does not contain a certificate in PEM format".to_owned(),
+        };
+        Err(Error::TrustFile { path: path.to_owned(), problem })
+    }
+
+    pub(crate) async fn connect(&self, host: &str, socket: TcpStream) -> io::Result<TlsStream<TcpStream>> {
+        let roots = Arc::clone(self.0.as_ref().unwrap_or_else(|| &SYSTEM_ROOTS));
+        // Named, because the program may have enabled another provider too.
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+        let config = builder.map_err(io::Error::other)?.with_root_certificates(roots).with_no_client_auth();
+        let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
+        let handshake = TlsConnector::from(Arc::new(config)).connect(name, socket).await;
+        handshake.map_err(|error| io::Error::new(error.kind(), format!("the TLS handshake failed: {error}")))
+    }
+}
+
+impl fmt::Debug for Trust {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(if self.0.is_some() { "File" } else { "System" })
+    }
+}
