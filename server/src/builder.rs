@@ -1,56 +1,101 @@
 //! Configures a server.
 
+use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::Path;
 
 use folio_broker::BrokerBuilder;
 
-use crate::config::{self, Settings};
+use crate::config::Config;
 use crate::limits::Limits;
 use crate::server::{Error, Server};
 
-/// Configures and starts a [`Server`].
+/// Configures and starts a [`Server`]. A later call overrides what an earlier one has set.
 #[derive(Clone, Debug)]
 #[must_use = "a builder does nothing until `open` or `in_memory` is called"]
 pub struct ServerBuilder {
-    settings: Settings,
+    config: Config,
 }
 
 impl ServerBuilder {
     pub(crate) fn new() -> Self {
-        Self { settings: Settings::default() }
+        Self { config: Config::default() }
     }
 
     /// Sets the address of the binary protocol. Defaults to a free port on 127.0.0.1.
+    ///
+    /// The TLS port, if there is one, uses the same host.
     pub fn listen(mut self, listen: SocketAddr) -> Self {
-        self.settings.binary.set_plain(listen);
+        self.config.settings.binary.set_plain(listen);
         self
     }
 
     /// Sets the address of the admin routes. Defaults to a free port on 127.0.0.1.
+    ///
+    /// The TLS port, if there is one, uses the same host.
     pub fn http(mut self, http: SocketAddr) -> Self {
-        self.settings.http.set_plain(http);
+        self.config.settings.http.set_plain(http);
         self
     }
 
     /// Sets the limits on messages, clients and buffers.
     pub fn limits(mut self, limits: Limits) -> Self {
-        self.settings.limits = limits;
+        self.config.settings.limits = limits;
         self
     }
 
     /// Allows addresses other than loopback. Anyone who can reach them can read and delete all messages.
     pub fn allow_unauthenticated(mut self, allow_unauthenticated: bool) -> Self {
-        self.settings.allow_unauthenticated = allow_unauthenticated;
+        self.config.settings.allow_unauthenticated = allow_unauthenticated;
         self
     }
 
-    /// Sets the setting that Pulsar's `broker.conf` calls `key`.
+    /// Changes a setting. The names are those of Pulsar's `broker.conf`, and `docs/operations.md` lists them.
+    ///
+    /// ```
+    /// let builder = folio::Server::builder().set("maxMessageSize", "1048576")?;
+    /// assert_eq!(builder.get("maxMessageSize").as_deref(), Some("1048576"));
+    /// # Ok::<(), folio::Error>(())
+    /// ```
     ///
     /// # Errors
     /// Returns [`Error::Config`] if Folio has no such setting, or `value` is invalid.
     pub fn set(mut self, key: &str, value: &str) -> Result<Self, Error> {
-        config::set(&mut self.settings, key, value).map_err(Error::Config)?;
+        self.config.set(key, value).map_err(Error::Config)?;
+        Ok(self)
+    }
+
+    /// Returns the value of a setting, or `None` if there is no such setting. Secrets are masked.
+    #[must_use]
+    pub fn get(&self, key: &str) -> Option<String> {
+        self.config.get(key)
+    }
+
+    /// Reads settings from a Java properties file, such as Pulsar's `standalone.conf`.
+    ///
+    /// When the server starts, it logs one warning that lists the keys that Folio does not have.
+    ///
+    /// # Errors
+    /// Returns [`Error::Config`] if the file cannot be read, or has an invalid value or an unsupported
+    /// security setting.
+    pub fn config_file(mut self, path: impl AsRef<Path>) -> Result<Self, Error> {
+        self.config.read_file(path.as_ref()).map_err(Error::Config)?;
+        Ok(self)
+    }
+
+    /// Reads settings from environment variables, such as those of [`std::env::vars_os`].
+    ///
+    /// `PULSAR_PREFIX_<name>` is treated like a line of a [file](Self::config_file). `FOLIO_SET_<name>`
+    /// overrides it and is treated like a call of [`set`](Self::set); its name may be in upper snake case.
+    ///
+    /// # Errors
+    /// Fails like those methods, and if a variable names a setting without the right prefix.
+    pub fn environment(
+        mut self,
+        variables: impl IntoIterator<Item = (impl Into<OsString>, impl Into<OsString>)>,
+    ) -> Result<Self, Error> {
+        let variables = variables.into_iter().map(|(name, value)| (name.into(), value.into()));
+        self.config.read_environment(variables).map_err(Error::Config)?;
         Ok(self)
     }
 
@@ -61,7 +106,7 @@ impl ServerBuilder {
     /// # Errors
     /// Fails if a setting is invalid, a port is in use, or the store cannot be [opened](BrokerBuilder::open).
     pub fn open(self, path: impl AsRef<Path>) -> Result<Server, Error> {
-        Server::start(self.settings, |broker| broker.open(path))
+        Server::start(self.config.finish().map_err(Error::Config)?, |broker| broker.open(path))
     }
 
     /// Starts a server that stores everything in memory.
@@ -69,6 +114,6 @@ impl ServerBuilder {
     /// # Errors
     /// Fails if a setting is invalid or a port is in use.
     pub fn in_memory(self) -> Result<Server, Error> {
-        Server::start(self.settings, BrokerBuilder::in_memory)
+        Server::start(self.config.finish().map_err(Error::Config)?, BrokerBuilder::in_memory)
     }
 }

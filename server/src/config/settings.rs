@@ -1,9 +1,12 @@
 //! The typed settings that a server runs with.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
 use std::time::Duration;
 
-use folio_broker::{BrokerOptions, TopicPolicies};
+use folio_broker::{
+    BacklogQuota, BacklogQuotaPolicy, BrokerOptions, SubscriptionOptions, SubscriptionType, TopicPolicies,
+};
 
 use crate::limits::Limits;
 use crate::security::SecuritySettings;
@@ -31,6 +34,24 @@ impl Listeners {
     }
 }
 
+/// The three settings that make up the default backlog quota.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct QuotaSettings {
+    /// Overrides `bytes` if it is greater than 0.
+    pub(super) gibibytes: f64,
+    pub(super) bytes: u64,
+    pub(super) policy: BacklogQuotaPolicy,
+}
+
+impl QuotaSettings {
+    #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "positive, and saturates")]
+    pub(super) fn quota(self) -> Option<BacklogQuota> {
+        let bytes =
+            if self.gibibytes > 0.0 { (self.gibibytes * f64::from(1 << 30)) as u64 } else { self.bytes };
+        (bytes != u64::MAX).then_some(BacklogQuota { bytes, then: self.policy })
+    }
+}
+
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
     /// The addresses of the binary protocol. In a running server, they have the ports that were bound.
@@ -48,7 +69,14 @@ pub(crate) struct Settings {
     pub(crate) broker: BrokerOptions,
     /// The policies of topics that neither have nor inherit their own.
     pub(crate) policies: TopicPolicies,
+    pub(crate) quota: QuotaSettings,
+    /// The options of subscriptions, except for those that a consumer's request determines.
+    pub(crate) subscription: SubscriptionOptions,
     pub(crate) cache_bytes: u64,
+    /// `pulsar.managedLedger.maxReadCompletionDepth`, which applies to the whole process.
+    pub(crate) completion_depth: Option<u32>,
+    /// `statusFilePath`
+    pub(crate) status_file: Option<PathBuf>,
     /// `replicationMaxReadProcessingStepsPerTurn`
     pub(crate) replication_steps: u32,
     /// `schemaCompatibilityStrategy`, as Pulsar spells it.
@@ -73,7 +101,15 @@ impl Default for Settings {
             security: SecuritySettings::default(),
             broker: BrokerOptions::default(),
             policies: TopicPolicies::new().retention(Duration::from_secs(4 * 60 * 60), 1 << 30),
+            quota: QuotaSettings {
+                gibibytes: -1.0,
+                bytes: u64::MAX,
+                policy: BacklogQuotaPolicy::HoldProducers,
+            },
+            subscription: SubscriptionOptions::new(SubscriptionType::Exclusive),
             cache_bytes: 64 << 20,
+            completion_depth: None,
+            status_file: None,
             replication_steps: 64,
             schema_strategy: "FULL".to_owned(),
             allows_schema_updates: true,

@@ -1,74 +1,245 @@
-//! The settings that Folio enforces, by name.
+//! The settings that Folio enforces. This table drives parsing, the admin routes and the check of the docs.
+
+use std::time::Duration;
+
+use folio_broker::ledger::{Handover, Policy};
+use folio_broker::{BacklogQuotaPolicy, DispatchRate, PublishRate};
 
 use super::Settings;
-use super::values::{Flag, Form, Optional, Range, Roles, Seconds, Text, items};
-
-const DAY: u64 = 24 * 60 * 60;
+use super::values::{
+    COUNT, Choice, Decimal, Flag, Form, Host, MEBIBYTES, MILLISECONDS, MINUTES, Name, Optional, Range, Rate,
+    Roles, SECONDS, Strategy, Text, TlsVersions, ZeroIsNone,
+};
 
 pub(super) struct Setting {
     pub(super) name: &'static str,
     /// Stores a value, or returns the expected form.
-    pub(super) set: fn(&mut Settings, &str) -> Result<(), String>,
-    #[allow(dead_code)]
+    store: fn(&mut Settings, &str) -> Result<(), String>,
+    /// Returns the value as text, with secrets masked.
     pub(super) show: fn(&Settings) -> String,
+    /// A value, other than the empty one, that selects the default. `Some("")` if there is only the empty one.
+    reset: Option<&'static str>,
+    /// Whether the admin API can change it.
+    pub(super) is_dynamic: bool,
+}
+
+impl Setting {
+    const fn new(
+        name: &'static str,
+        store: fn(&mut Settings, &str) -> Result<(), String>,
+        show: fn(&Settings) -> String,
+    ) -> Self {
+        Self { name, store, show, reset: None, is_dynamic: false }
+    }
+
+    /// Makes `text` and the empty value select the default, because Pulsar's stock files have them.
+    const fn default_if(self, text: &'static str) -> Self {
+        Self { reset: Some(text), ..self }
+    }
+
+    const fn dynamic(self) -> Self {
+        Self { is_dynamic: true, ..self }
+    }
+
+    /// Stores `text`, or describes the expected form. The error does not contain `text`.
+    pub(super) fn set(&self, settings: &mut Settings, text: &str) -> Result<(), String> {
+        let text = text.trim();
+        let stored = if text.starts_with(['"', '\'', '`', '“', '”', '„', '‘', '’']) {
+            Err("written without quotes".to_owned())
+        } else if self.reset.is_some_and(|reset| text.is_empty() || text == reset) {
+            (self.store)(settings, &(self.show)(&Settings::default()))
+        } else {
+            (self.store)(settings, text)
+        };
+        stored.map_err(|expected| format!("`{}` must be {expected}", self.name))
+    }
+}
+
+/// Declares a setting with a form, and code that reads and writes its value.
+macro_rules! setting {
+    ($name:literal, $form:expr, |$settings:ident| $get:expr, |$value:ident| $set:expr) => {
+        Setting::new(
+            $name,
+            |$settings, text| {
+                let $value = $form.parse(text)?;
+                $set;
+                Ok(())
+            },
+            |$settings| $form.show(&$get),
+        )
+    };
 }
 
 /// Declares a setting that is stored in one field of [`Settings`].
 macro_rules! field {
     ($name:literal, $form:expr, $($field:ident).+) => {
-        Setting {
-            name: $name,
-            set: |settings, text| $form.parse(text).map(|value| settings.$($field).+ = value),
-            show: |settings| $form.show(&settings.$($field).+),
-        }
+        setting!($name, $form, |settings| settings.$($field).+, |value| settings.$($field).+ = value)
     };
 }
 
 /// Declares the port of a listener.
 macro_rules! port {
     ($name:literal, $protocol:ident.$listener:ident) => {
-        Setting {
-            name: $name,
-            set: |settings, text| {
-                let port = Optional(Range(0, u16::MAX)).parse(text)?;
-                settings.$protocol.$listener = port.map(|port| (settings.$protocol.host, port).into());
-                Ok(())
-            },
-            show: |settings| settings.$protocol.$listener.map(|at| at.port().to_string()).unwrap_or_default(),
-        }
+        setting!(
+            $name,
+            Optional(Range(0, u16::MAX)),
+            |settings| settings.$protocol.$listener.map(|address| address.port()),
+            |port| settings.$protocol.$listener = port.map(|port| (settings.$protocol.host, port).into())
+        )
     };
 }
 
-pub(super) const SETTINGS: &[Setting] = &[
-    field!("clusterName", Text, cluster),
-    field!("advertisedAddress", Optional(Text), advertised_host),
+/// Declares a setting that is one part of a default policy.
+macro_rules! policy {
+    ($name:literal, $form:expr, $policy:ident or $unset:expr, $part:tt) => {
+        setting!($name, $form, |settings| settings.policies.$policy.unwrap_or($unset).$part, |value| {
+            settings.policies.$policy.get_or_insert($unset).$part = value
+        })
+    };
+}
+
+/// Declares a setting of the default backlog quota.
+macro_rules! quota {
+    ($name:literal, $form:expr, $field:ident) => {
+        setting!($name, $form, |settings| settings.quota.$field, |value| {
+            settings.quota.$field = value;
+            settings.policies.backlog_quota = settings.quota.quota();
+        })
+    };
+}
+
+/// Returns the limits of a hand-over batch, in items and in bytes.
+fn handover(settings: &Settings) -> (usize, u64) {
+    match settings.broker.topic.ledger.handover {
+        Handover::Batched { items, bytes } => (items, bytes),
+        _ => (0, 0),
+    }
+}
+
+const NO_RETENTION: (Duration, u64) = (Duration::ZERO, 0);
+const NO_PUBLISH_RATE: PublishRate = PublishRate { messages: 0, bytes: 0 };
+const NO_RATE: DispatchRate = DispatchRate::new(0, 0);
+
+const DAY: u64 = 24 * 60 * 60;
+const MAX_INT: u64 = i32::MAX as u64;
+
+const QUOTA_POLICIES: Choice<'_, BacklogQuotaPolicy> = Choice(&[
+    ("producer_request_hold", BacklogQuotaPolicy::HoldProducers),
+    ("producer_exception", BacklogQuotaPolicy::RefuseProducers),
+    ("consumer_backlog_eviction", BacklogQuotaPolicy::DropOldest),
+]);
+
+/// The settings other than those of [`SECURITY`].
+const GENERAL: &[Setting] = &[
+    field!("clusterName", Name(64, "-_=:."), cluster).default_if(""),
+    field!("advertisedAddress", Optional(Host), advertised_host),
+    field!("statusFilePath", Optional(Text), status_file),
+    field!("maxMessageSize", COUNT.min(1).max(32 << 20), limits.max_message_bytes),
+    field!("brokerMaxConnections", COUNT.max(MAX_INT).min(1), limits.max_connections).default_if("0"),
+    field!("brokerMaxProducers", COUNT.max(MAX_INT).min(1), limits.max_producers),
+    field!("brokerMaxConsumers", COUNT.max(MAX_INT).min(1), limits.max_consumers),
+    field!("maxMessagePublishBufferSizeInMB", MEBIBYTES.min(1).max(1 << 20), limits.max_buffered_bytes)
+        .default_if(""),
+    field!("keepAliveIntervalSeconds", SECONDS.min(1).max(DAY), limits.keep_alive),
+    field!("maxProducersPerTopic", COUNT.unlimited_at(0), broker.topic.max_producers),
+    field!("brokerPublisherThrottlingMaxMessageRate", Rate, broker.publish_rate.messages),
+    field!("brokerPublisherThrottlingMaxByteRate", Rate, broker.publish_rate.bytes),
+    field!("maxUnackedMessagesPerBroker", ZeroIsNone(COUNT), broker.max_unacked),
+    field!("delayedDeliveryMaxDelayInMillis", ZeroIsNone(MILLISECONDS), broker.topic.max_delay),
+    field!("maxConsumersPerSubscription", COUNT.unlimited_at(0), subscription.max_consumers),
+    field!("maxUnackedMessagesPerConsumer", COUNT.unlimited_at(0), subscription.max_unacked_per_consumer),
+    field!("maxUnackedMessagesPerSubscription", COUNT.unlimited_at(0), subscription.max_unacked),
+    field!("dispatcherMaxReadBatchSize", COUNT.min(1).max(1_000_000), subscription.read_batch),
+    field!("activeConsumerFailoverDelayTimeMillis", MILLISECONDS.max(MAX_INT), subscription.takeover_delay),
+    field!("delayedDeliveryTickTimeMillis", MILLISECONDS.min(1).max(MAX_INT), subscription.delay_tick),
+    field!("isDelayedDeliveryDeliverAtTimeStrict", Flag, subscription.is_delay_strict),
+    policy!("defaultRetentionTimeInMinutes", MINUTES.unlimited_at(-1), retention or NO_RETENTION, 0),
+    policy!("defaultRetentionSizeInMB", MEBIBYTES.unlimited_at(-1), retention or NO_RETENTION, 1),
+    field!("ttlDurationDefaultInSeconds", ZeroIsNone(SECONDS), policies.message_ttl),
+    quota!("backlogQuotaDefaultLimitBytes", COUNT.unlimited_at(-1).min(1), bytes),
+    quota!("backlogQuotaDefaultLimitGB", Decimal, gibibytes),
+    quota!("backlogQuotaDefaultRetentionPolicy", QUOTA_POLICIES, policy),
+    setting!(
+        "brokerDeduplicationEnabled",
+        Flag,
+        |settings| settings.policies.deduplication.unwrap_or(false),
+        |is_enabled| settings.policies.deduplication = is_enabled.then_some(true)
+    ),
+    policy!("maxPublishRatePerTopicInMessages", Rate, publish_rate or NO_PUBLISH_RATE, messages),
+    policy!("maxPublishRatePerTopicInBytes", Rate, publish_rate or NO_PUBLISH_RATE, bytes),
+    policy!("dispatchThrottlingRatePerTopicInMsg", Rate, dispatch_rate or NO_RATE, messages),
+    policy!("dispatchThrottlingRatePerTopicInByte", Rate, dispatch_rate or NO_RATE, bytes),
+    policy!("dispatchThrottlingRatePerSubscriptionInMsg", Rate, subscription_dispatch_rate or NO_RATE, messages),
+    policy!("dispatchThrottlingRatePerSubscriptionInByte", Rate, subscription_dispatch_rate or NO_RATE, bytes),
+    field!("schemaCompatibilityStrategy", Strategy, schema_strategy).default_if("UNDEFINED"),
+    field!("isAllowAutoUpdateSchemaEnabled", Flag, allows_schema_updates),
+    field!("isSchemaValidationEnforced", Flag, requires_schemas),
+    field!("managedLedgerCacheSizeMB", MEBIBYTES.max(1 << 20), cache_bytes).default_if(""),
+    field!("managedLedgerMaxEntriesPerLedger", COUNT.min(1), broker.topic.ledger.max_entries_per_ledger),
+    field!("managedLedgerMaxSizePerLedgerMbytes", MEBIBYTES.min(1), broker.topic.ledger.max_bytes_per_ledger),
+    field!("managedLedgerMinLedgerRolloverTimeMinutes", MINUTES, broker.topic.ledger.min_roll_age),
+    field!("managedLedgerMaxLedgerRolloverTimeMinutes", MINUTES.min(1), broker.topic.ledger.max_roll_age),
+    setting!(
+        "managedLedgerAddEntryHandoverMaxBatchItems",
+        COUNT.max(MAX_INT),
+        |settings| handover(settings).0,
+        |items| settings.broker.topic.ledger.handover =
+            Handover::Batched { items, bytes: handover(settings).1 }
+    )
+    .dynamic(),
+    setting!(
+        "managedLedgerAddEntryHandoverMaxBatchBytesSize",
+        COUNT,
+        |settings| handover(settings).1,
+        |bytes| settings.broker.topic.ledger.handover =
+            Handover::Batched { items: handover(settings).0, bytes }
+    )
+    .dynamic(),
+    field!(
+        "managedLedgerReadEntriesCallbackInline",
+        Choice(&[("true", Policy::Inline), ("false", Policy::Affine)]),
+        broker.topic.ledger.completion
+    ),
+    setting!(
+        "pulsar.managedLedger.maxReadCompletionDepth",
+        Range(i32::MIN, i32::MAX),
+        |settings| settings.completion_depth.unwrap_or(folio_completer::DEFAULT_DEPTH_LIMIT).cast_signed(),
+        |depth| settings.completion_depth = Some(depth.max(1).cast_unsigned())
+    ),
+    field!("replicationMaxReadProcessingStepsPerTurn", Range(1, i32::MAX as u32), replication_steps),
+];
+
+/// The settings that decide who can reach and use the server. A file must not misspell them.
+pub(super) const SECURITY: &[Setting] = &[
+    setting!("bindAddress", Host, |settings| settings.binary.host, |host| {
+        settings.binary.set_host(host);
+        settings.http.set_host(host);
+    })
+    .default_if(""),
     port!("brokerServicePort", binary.plain),
     port!("brokerServicePortTls", binary.tls),
     port!("webServicePort", http.plain),
     port!("webServicePortTls", http.tls),
-    field!("schemaCompatibilityStrategy", Text, schema_strategy),
-    field!("isAllowAutoUpdateSchemaEnabled", Flag, allows_schema_updates),
-    field!("isSchemaValidationEnforced", Flag, requires_schemas),
-    field!("replicationMaxReadProcessingStepsPerTurn", Range(1, u32::MAX), replication_steps),
     field!("tlsCertificateFilePath", Optional(Text), security.tls_certificate),
     field!("tlsKeyFilePath", Optional(Text), security.tls_key),
-    field!("tlsCertRefreshCheckDurationSec", Seconds(1, 365 * DAY), security.tls_refresh),
-    Setting {
-        name: "tlsProtocols",
-        set: |settings, text| {
-            settings.security.allows_tls12 = text.is_empty() || items(text).any(|item| item == "TLSv1.2");
-            Ok(())
-        },
-        show: |settings| if settings.security.allows_tls12 { "TLSv1.3,TLSv1.2" } else { "TLSv1.3" }.into(),
-    },
+    // In Pulsar, 0 checks on every connection.
+    setting!("tlsCertRefreshCheckDurationSec", SECONDS, |settings| settings.security.tls_refresh, |time| {
+        settings.security.tls_refresh = Duration::from_secs(1).max(time);
+    }),
+    field!("tlsProtocols", TlsVersions, security.allows_tls12).default_if(""),
     field!("authenticationEnabled", Flag, security.is_authenticating),
     field!("tokenSecretKey", Optional(Text), security.token_secret_key),
     field!("tokenPublicKey", Optional(Text), security.token_public_key),
-    field!("tokenPublicAlg", Text, security.token_public_algorithm),
-    field!("tokenAuthClaim", Text, security.role_claim),
+    field!(
+        "tokenPublicAlg",
+        Choice(&["RS256", "RS384", "RS512", "ES256", "ES384"].map(|name| (name, name.to_owned()))),
+        security.token_public_algorithm
+    )
+    .default_if(""),
+    field!("tokenAuthClaim", Text, security.role_claim).default_if(""),
     field!("tokenAudienceClaim", Optional(Text), security.audience_claim),
     field!("tokenAudience", Optional(Text), security.audience),
-    field!("tokenAllowedClockSkewSeconds", Seconds(0, DAY), security.clock_skew),
+    field!("tokenAllowedClockSkewSeconds", SECONDS.max(DAY), security.clock_skew).default_if(""),
     field!("anonymousUserRole", Optional(Text), security.anonymous_role),
     field!("authenticateMetricsEndpoint", Flag, security.is_protecting_metrics),
     field!("authorizationEnabled", Flag, security.is_authorizing),
@@ -76,3 +247,11 @@ pub(super) const SETTINGS: &[Setting] = &[
     field!("brokerClientAuthenticationParameters", Optional(Text), security.peer_token),
     field!("brokerClientTrustCertsFilePath", Optional(Text), security.peer_trust),
 ];
+
+pub(super) fn all() -> impl Iterator<Item = &'static Setting> {
+    GENERAL.iter().chain(SECURITY)
+}
+
+pub(super) fn find(name: &str) -> Option<&'static Setting> {
+    all().find(|setting| setting.name == name)
+}

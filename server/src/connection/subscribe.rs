@@ -235,7 +235,7 @@ impl Joinable {
     }
 }
 
-fn subscription_options(request: &command::Subscribe) -> SubscriptionOptions {
+fn subscription_options(service: &Service, request: &command::Subscribe) -> SubscriptionOptions {
     let policy = request.key_shared.as_ref();
     let kind = match request.subscription_type() {
         command::SubscriptionType::Shared => SubscriptionType::Shared,
@@ -250,7 +250,8 @@ fn subscription_options(request: &command::Subscribe) -> SubscriptionOptions {
     SubscriptionOptions {
         max_read_bytes: MAX_READ_BYTES,
         retry_first: Duration::from_secs(1),
-        ..SubscriptionOptions::new(kind)
+        kind,
+        ..service.settings.subscription
     }
 }
 
@@ -294,7 +295,7 @@ async fn open(
     request: command::Subscribe,
 ) -> Result<Joinable, Refusal> {
     let (topic_name, name) = (TopicName::parse(&request.topic)?, &request.subscription);
-    let (options, consumer) = (subscription_options(&request), consumer_options(&request)?);
+    let (options, consumer) = (subscription_options(service, &request), consumer_options(&request)?);
     if !(1..=folio_broker::ledger::MAX_CURSOR_NAME_BYTES).contains(&name.len()) {
         let max = folio_broker::ledger::MAX_CURSOR_NAME_BYTES;
         return Err(Refusal::permanent(format!("the subscription name must be 1 to {max} bytes long")));

@@ -1,7 +1,11 @@
-//! The output and exit codes of `folio serve`.
+//! The options, output and exit codes of `folio serve`, and the commands that go with it.
+
+mod secured;
+mod settings;
 
 use std::io::{BufRead, BufReader, Read};
 use std::net::TcpListener;
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 use folio_test_support::{TempDir, wait_until};
@@ -11,14 +15,49 @@ use crate::client::Client;
 
 const ANY_PORT: &str = "127.0.0.1:0";
 
-/// A `folio serve` process, which is killed if the test fails.
+/// Returns a `folio` command that runs in `folder`, with the space-separated `arguments`.
+fn folio(folder: &Path, arguments: &str) -> Command {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_folio"));
+    command.current_dir(folder).env_remove("FOLIO_TOKEN").args(arguments.split(' '));
+    command
+}
+
+/// Runs a command that must fail to start, and returns its standard error.
+#[track_caller]
+fn refusal(command: &mut Command) -> String {
+    let (code, error) = Process::spawn(command).finish();
+    assert_eq!(code, Some(2), "{error}");
+    error
+}
+
+/// A `folio` process, which is killed if the test fails.
 struct Process(Child);
 
 impl Process {
     fn start(data: &TempDir, listen: &str, http: &str) -> Self {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_folio"));
-        command.args(["serve", "--listen", listen, "--http", http, "--data"]).arg(data.path());
+        Self::spawn(
+            folio(data.path(), "serve --data").arg(data.path()).args(["--listen", listen, "--http", http]),
+        )
+    }
+
+    fn spawn(command: &mut Command) -> Self {
         Self(command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap())
+    }
+
+    /// Waits until the server is ready, and returns the URLs that it printed.
+    fn urls(&mut self) -> Vec<String> {
+        let lines = BufReader::new(self.0.stdout.take().unwrap()).lines().take(4);
+        let text = lines.map(|line| line.unwrap() + " ").collect::<String>();
+        assert!(text.starts_with("Folio is ready"), "{:?}", self.finish());
+        text.split(' ').filter(|word| word.contains("://")).map(str::to_owned).collect()
+    }
+
+    /// Stops the server, and returns its standard error.
+    fn stop(mut self) -> String {
+        kill_process(Pid::from_child(&self.0), Signal::TERM).unwrap();
+        let (code, error) = self.finish();
+        assert_eq!(code, Some(0), "{error}");
+        error
     }
 
     /// Waits for the process to exit, and returns its exit code and standard error.

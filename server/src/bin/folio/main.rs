@@ -4,12 +4,14 @@
 
 mod compare;
 mod consume;
+mod credentials;
 mod output;
 mod perf;
 mod produce;
 mod repair;
 mod serve;
 mod shell;
+mod token;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -42,7 +44,11 @@ struct Cli {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Run a broker for Pulsar clients.
+    #[command(after_help = serve::SETTINGS_HELP)]
     Serve(serve::Serve),
+    /// Create keys and tokens for authentication.
+    #[command(subcommand)]
+    Token(token::Token),
     /// Publish messages, or the lines of standard input, to a topic.
     #[command(after_help = produce::EXIT_CODES)]
     Produce(produce::Produce),
@@ -79,6 +85,7 @@ fn main() -> ExitCode {
     let mut good = true;
     let result = match Cli::parse().command {
         Command::Serve(command) => command.run(),
+        Command::Token(command) => command.run(),
         Command::Produce(command) => command.run(),
         Command::Consume(command) => command.run(),
         Command::Perf { command } => command.run(&mut good),

@@ -13,6 +13,7 @@ use signal_hook::flag;
 
 use crate::EXIT_CODES;
 use crate::compare::Compare;
+use crate::credentials::Credentials;
 use crate::output::{Failure, Teller, print, tell};
 
 /// The default scenario.
@@ -100,6 +101,8 @@ pub(crate) struct Run {
     #[arg(long)]
     #[expect(clippy::doc_markdown, reason = "the comment is the help text")]
     url: Option<String>,
+    #[command(flatten)]
+    credentials: Credentials,
     /// Also report the CPU time and peak memory of the server, which is this process on this machine (Linux).
     #[arg(long, value_name = "PID", requires = "url")]
     server_pid: Option<u32>,
@@ -157,6 +160,10 @@ impl Run {
             changes.set.splice(0..0, HALF_A_MINUTE.map(str::to_owned));
         }
         let scenario = Scenario::find(self.scenario.as_deref().unwrap_or(MAIN), &changes)?;
+        if self.url.is_none() && self.credentials.is_given() {
+            return Err(Failure::begin("--token-file and --trust-file need --url"));
+        }
+        let client = self.url.as_ref().map(|url| self.credentials.client(url)).transpose()?;
         let stop = stop()?;
         if let Some(folder) = &self.out {
             let refused = |error| {
@@ -172,8 +179,8 @@ impl Run {
         let mut teller = Teller::new(self.quiet);
         let mut runner =
             Runner::new(&scenario).stop_flag(&stop).on_progress(|progress| teller.hear(progress));
-        if let Some(url) = self.url {
-            runner = runner.url(url);
+        if let Some((url, client)) = self.url.zip(client) {
+            runner = runner.url(url).client(client);
         }
         if let Some(pid) = self.server_pid {
             runner = runner.server_pid(pid);

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use folio::{Error, Limits, Server};
+use folio::{Error, Server, ServerBuilder};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use tracing_subscriber::filter::LevelFilter;
 
@@ -14,20 +14,33 @@ use crate::output::{Failure, print};
 /// The file descriptors that are left for the store and the admin routes.
 const RESERVED_FILES: usize = 512;
 
+pub(crate) const SETTINGS_HELP: &str = "\
+Settings have the names of Pulsar's broker.conf, and docs/operations.md lists them. Later sources override
+earlier ones:
+  1. --config FILE
+  2. environment variables PULSAR_PREFIX_<name>, such as PULSAR_PREFIX_clusterName
+  3. environment variables FOLIO_SET_<NAME>, such as FOLIO_SET_CLUSTER_NAME
+  4. --set KEY=VALUE
+  5. --listen and --http";
+
 #[derive(Debug, clap::Args)]
 pub(crate) struct Serve {
     /// The directory that stores the messages. It is created if necessary.
     #[arg(long, value_name = "DIR", default_value = "folio-data")]
     data: PathBuf,
-    /// The address for Pulsar clients, as HOST:PORT or PORT.
-    #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:6650", value_parser = parse_address)]
-    listen: SocketAddr,
-    /// The address for the admin routes, as HOST:PORT or PORT.
-    #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:8080", value_parser = parse_address)]
-    http: SocketAddr,
-    /// Allow addresses other than loopback. Anyone who can reach them can read and delete all messages.
+    /// The address for Pulsar clients, as HOST:PORT or PORT. Defaults to the settings, or 127.0.0.1:6650.
+    #[arg(long, value_name = "ADDR", value_parser = parse_address)]
+    listen: Option<SocketAddr>,
+    /// The address for the admin API, as HOST:PORT or PORT. Defaults to the settings, or 127.0.0.1:8080.
+    #[arg(long, value_name = "ADDR", value_parser = parse_address)]
+    http: Option<SocketAddr>,
+    /// Allow addresses other than loopback without authentication. Anyone who can reach them can read and
+    /// delete all messages.
     #[arg(long)]
     allow_unauthenticated: bool,
+    /// Read settings from a file, such as Pulsar's standalone.conf.
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
     /// Change a setting. Can be repeated.
     #[arg(long, value_name = "KEY=VALUE")]
     set: Vec<String>,
@@ -78,37 +91,88 @@ fn stop_signal() -> std::io::Result<impl FnOnce()> {
     })
 }
 
+/// Lowers the limit on connections, so that clients cannot take the file descriptors that the store needs.
+fn limit_connections(builder: ServerBuilder) -> Result<ServerBuilder, Error> {
+    const KEY: &str = "brokerMaxConnections";
+    let configured = builder.get(KEY).and_then(|text| text.parse::<usize>().ok());
+    let Some((configured, files)) = configured.zip(raise_file_limit()) else { return Ok(builder) };
+    builder.set(KEY, &configured.min(files - RESERVED_FILES.min(files / 2)).to_string())
+}
+
+/// Describes a failure to start, with the flags or settings that resolve it.
+fn explain(error: &Error, builder: &ServerBuilder) -> String {
+    match error {
+        Error::Unauthenticated(_) => format!(
+            "{error}; set `authenticationEnabled`, choose loopback addresses with --listen and --http or \
+             `bindAddress`, or pass --allow-unauthenticated"
+        ),
+        Error::Listen(address, _) => {
+            let remedies = [
+                ("brokerServicePort", "--listen, or `bindAddress` and `brokerServicePort`"),
+                ("webServicePort", "--http, or `bindAddress` and `webServicePort`"),
+                ("brokerServicePortTls", "`brokerServicePortTls`"),
+                ("webServicePortTls", "`webServicePortTls`"),
+            ];
+            let port = Some(address.port().to_string());
+            let remedies = remedies.iter().filter(|(key, _)| builder.get(key) == port).map(|pair| pair.1);
+            format!(
+                "{error}; choose another address with {}",
+                remedies.collect::<Vec<_>>().join(", or with ")
+            )
+        }
+        // The range of each limit is checked when it is set, which leaves only this relation.
+        Error::Limits(_) => "invalid configuration: `maxMessagePublishBufferSizeInMB` must exceed \
+                             `maxMessageSize` by at least 10 KiB"
+            .to_owned(),
+        _ => error.to_string(),
+    }
+}
+
+/// Returns the URLs of the listeners that a protocol has. `first` is the one with TLS if there is no other.
+fn urls(schemes: [&str; 2], first: SocketAddr, tls: Option<SocketAddr>) -> String {
+    let addresses = [Some(first).filter(|first| Some(*first) != tls), tls];
+    let urls = schemes.iter().zip(addresses).filter_map(|(scheme, at)| Some(format!("{scheme}://{}", at?)));
+    urls.collect::<Vec<_>>().join("  ")
+}
+
 impl Serve {
+    /// Applies the sources of settings, in the order of [`SETTINGS_HELP`].
+    fn configure(&self) -> Result<ServerBuilder, Error> {
+        let mut builder =
+            Server::builder().set("brokerServicePort", "6650")?.set("webServicePort", "8080")?;
+        if let Some(path) = &self.config {
+            builder = builder.config_file(path)?;
+        }
+        builder = builder.environment(std::env::vars_os())?;
+        for pair in &self.set {
+            // An empty key is reported without showing the argument, which may be a secret.
+            let (key, value) = pair.split_once('=').unwrap_or_default();
+            builder = builder.set(key, value).map_err(|error| match error {
+                Error::Config(cause) => Error::Config(format!("--set: {cause}")),
+                other => other,
+            })?;
+        }
+        if let Some(address) = self.listen {
+            builder = builder.listen(address);
+        }
+        if let Some(address) = self.http {
+            builder = builder.http(address);
+        }
+        limit_connections(builder.allow_unauthenticated(self.allow_unauthenticated))
+    }
+
     pub(crate) fn run(self) -> Result<(), Failure> {
         let wait_for_signal = stop_signal().map_err(Failure::begin)?;
         tracing_subscriber::fmt().with_writer(std::io::stderr).with_max_level(self.log).init();
-        let mut limits = Limits::default();
-        if let Some(files) = raise_file_limit() {
-            // Clients must not take the descriptors that the store needs.
-            limits.max_connections = limits.max_connections.min(files - RESERVED_FILES.min(files / 2));
-        }
-        let mut builder = Server::builder().listen(self.listen).http(self.http).limits(limits);
-        for pair in &self.set {
-            let (key, value) = pair.split_once('=').ok_or_else(|| Failure::begin("--set needs KEY=VALUE"))?;
-            builder = builder.set(key, value).map_err(Failure::begin)?;
-        }
-        let server = builder.allow_unauthenticated(self.allow_unauthenticated).open(&self.data);
-        let server = server.map_err(|error| match &error {
-            Error::Unauthenticated(_) => {
-                Failure::begin(format_args!("{error}; pass --allow-unauthenticated"))
-            }
-            Error::Listen(address, _) => {
-                let flag = if *address == self.listen { "--listen" } else { "--http" };
-                Failure::begin(format_args!("{error}; choose another address with {flag}"))
-            }
-            _ => Failure::begin(error),
-        })?;
+        let builder = self.configure().map_err(Failure::begin)?;
+        let server =
+            builder.clone().open(&self.data).map_err(|error| Failure::Begin(explain(&error, &builder)))?;
         let data = std::path::absolute(&self.data).unwrap_or(self.data);
         // The server is useful even if nobody reads its output.
         let _printed = print(&format_args!(
-            "Folio is ready. Press Ctrl-C to stop it.\n  clients  {}\n  admin    http://{}\n  data     {}",
-            server.url(),
-            server.http_address(),
+            "Folio is ready. Press Ctrl-C to stop it.\n  clients  {}\n  admin    {}\n  data     {}",
+            urls(["pulsar", "pulsar+ssl"], server.address(), server.tls_address()),
+            urls(["http", "https"], server.http_address(), server.https_address()),
             data.display()
         ));
         wait_for_signal();

@@ -6,6 +6,7 @@ use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use folio_client::Client;
 
+use crate::credentials::{Credentials, explain};
 use crate::output::Failure;
 
 /// The longest time that an option accepts, which is about a year.
@@ -18,9 +19,11 @@ pub(crate) struct Endpoint {
     /// The topic: NAME (in public/default), TENANT/NAMESPACE/NAME, or persistent://TENANT/NAMESPACE/NAME.
     #[arg(value_parser = NonEmptyStringValueParser::new())]
     pub(crate) topic: String,
-    /// The server's URL.
+    /// The server's URL: pulsar://HOST:PORT, or pulsar+ssl://HOST:PORT for TLS.
     #[arg(long, default_value = "pulsar://127.0.0.1:6650")]
     url: String,
+    #[command(flatten)]
+    credentials: Credentials,
     /// How long to wait for the server to answer.
     #[arg(long, value_name = "SECONDS", default_value = "30", value_parser = parse_seconds)]
     pub(crate) timeout: Duration,
@@ -29,8 +32,8 @@ pub(crate) struct Endpoint {
 impl Endpoint {
     /// Returns a client, and the full names of the topic's partitions or of the topic itself.
     pub(crate) async fn resolve(&self) -> Result<(Client, Vec<String>), Failure> {
-        let client = Client::new(&self.url).map_err(Failure::begin)?.timeout(self.timeout);
-        let partitions = client.partitions(&self.topic).await.map_err(Failure::begin)?;
+        let client = self.credentials.client(&self.url)?.timeout(self.timeout);
+        let partitions = client.partitions(&self.topic).await.map_err(|error| explain(&error))?;
         Ok((client, partitions))
     }
 }

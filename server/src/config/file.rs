@@ -1,0 +1,70 @@
+//! Reads a configuration file, which has the syntax of Java properties.
+
+use std::fs::File;
+use std::io::Read;
+use std::path::Path;
+
+use java_properties::{LineContent, PropertiesIter};
+
+const MAX_FILE_BYTES: usize = 1 << 20;
+const BYTE_ORDER_MARK: &str = "\u{feff}";
+
+/// A key and its value.
+pub(super) struct Pair {
+    /// The number of the line on which the pair starts.
+    pub(super) line: usize,
+    pub(super) key: String,
+    pub(super) value: String,
+    /// Whether `=` or `:` follows the key. Java also accepts a space, or nothing.
+    pub(super) has_separator: bool,
+}
+
+/// Returns the pairs in the file at `path`. The error names the file, and does not quote its contents.
+pub(super) fn read(path: &Path) -> Result<Vec<Pair>, String> {
+    let (name, mut bytes) = (path.display(), Vec::new());
+    File::open(path)
+        .and_then(|file| file.take(MAX_FILE_BYTES as u64 + 1).read_to_end(&mut bytes))
+        .map_err(|error| format!("cannot read {name}: {error}"))?;
+    if bytes.len() > MAX_FILE_BYTES {
+        return Err(format!("{name} must be at most {MAX_FILE_BYTES} bytes long"));
+    }
+    parse(&decode(&bytes)).map_err(|(line, cause)| format!("{name}, line {line}: {cause}"))
+}
+
+/// Decodes UTF-8, or UTF-16 with a byte order mark. Invalid sequences become U+FFFD.
+fn decode(bytes: &[u8]) -> String {
+    let unit = match bytes {
+        [0xff, 0xfe, ..] => u16::from_le_bytes,
+        [0xfe, 0xff, ..] => u16::from_be_bytes,
+        _ => return String::from_utf8_lossy(bytes).into_owned(),
+    };
+    let units = bytes.chunks(2).map(|pair| pair.try_into().map_or(0xfffd, unit));
+    String::from_utf16_lossy(&units.collect::<Vec<_>>())
+}
+
+fn parse(text: &str) -> Result<Vec<Pair>, (usize, &'static str)> {
+    // Concatenated files can have a byte order mark in the middle.
+    let text = text.replace(BYTE_ORDER_MARK, "").replace("\r\n", "\n").replace('\r', "\n");
+    // The parser takes only ASCII for indentation.
+    let lines: Vec<_> = text.lines().map(str::trim_start).collect();
+    // The mark makes the parser decode UTF-8. Without the blank line, it drops a last line that ends with `\`.
+    let input = format!("{BYTE_ORDER_MARK}{}\n\n", lines.join("\n"));
+    let source = |number: usize| lines.get(number.wrapping_sub(1)).copied().unwrap_or_default();
+    let mut pairs = Vec::new();
+    for parsed in PropertiesIter::new(input.as_bytes()) {
+        let (line, content) = match parsed.map_err(|error| error.line_number().unwrap_or(0)) {
+            Ok(parsed) => (parsed.line_number(), parsed.consume_content()),
+            // Unlike Java, the parser checks the escapes in comments.
+            Err(line) if source(line).starts_with(['#', '!']) => continue,
+            Err(line) => return Err((line, r"`\u` must start a Unicode escape; write a backslash as `\\`")),
+        };
+        let LineContent::KVPair(key, value) = content else { continue };
+        if [&key, &value].iter().any(|text| text.contains([char::REPLACEMENT_CHARACTER, '\0'])) {
+            return Err((line, "the file must be encoded as UTF-8"));
+        }
+        let rest = source(line).strip_prefix(&key).unwrap_or_default();
+        let has_separator = rest.trim_start().starts_with(['=', ':']);
+        pairs.push(Pair { line, key: key.trim().to_owned(), value, has_separator });
+    }
+    Ok(pairs)
+}

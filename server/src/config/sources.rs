@@ -1,0 +1,174 @@
+//! Collects settings from a file, the environment and single calls.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsString;
+use std::path::Path;
+
+use super::unsupported::{FIXED, is_about_security};
+use super::{Settings, file, table};
+
+const PULSAR_PREFIX: &str = "PULSAR_PREFIX_";
+/// Longer than `FOLIO_`, which scripts and container platforms use for variables of their own.
+const FOLIO_PREFIX: &str = "FOLIO_SET_";
+
+const MAX_KEY_BYTES: usize = 128;
+/// The number of edits within which an unknown key counts as a misspelt security setting.
+const MAX_TYPOS: usize = 2;
+
+/// The settings of a server that has not started. No error contains a value, which may be a secret.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Config {
+    pub(crate) settings: Settings,
+    /// The keys from Pulsar's configuration that Folio does not have.
+    pub(super) ignored: BTreeSet<String>,
+}
+
+/// Returns the names of the settings that are enforced or checked.
+fn names() -> impl Iterator<Item = &'static str> {
+    table::all().map(|setting| setting.name).chain(FIXED.iter().map(|fixed| fixed.name))
+}
+
+fn security_names() -> impl Iterator<Item = &'static str> {
+    table::SECURITY.iter().map(|setting| setting.name).chain(FIXED.iter().map(|fixed| fixed.name))
+}
+
+/// Removes the case and the punctuation of a key.
+fn normalize(key: &str) -> String {
+    key.chars().filter(char::is_ascii_alphanumeric).map(|letter| letter.to_ascii_lowercase()).collect()
+}
+
+/// Returns the setting whose name differs from `key` only in case and punctuation.
+fn canonical(key: &str) -> Option<&'static str> {
+    let key = normalize(key);
+    names().find(|name| normalize(name) == key)
+}
+
+/// Returns the security setting that `key` probably misspells.
+fn misspelt(key: &str) -> Option<&'static str> {
+    let key = normalize(key);
+    let candidates = security_names().filter(|name| name.len().abs_diff(key.len()) <= MAX_TYPOS);
+    let distances = candidates.map(|name| (strsim::osa_distance(&key, &normalize(name)), name));
+    distances.min().filter(|(distance, _)| *distance <= MAX_TYPOS).map(|(_, name)| name)
+}
+
+/// Describes an unknown key, and suggests the most similar setting.
+fn unknown(key: &str) -> String {
+    let similarity = |name: &str| strsim::sorensen_dice(&normalize(key), &normalize(name));
+    let closest =
+        table::all().map(|setting| setting.name).max_by(|a, b| similarity(a).total_cmp(&similarity(b)));
+    match canonical(key).or_else(|| misspelt(key)).or(closest.filter(|name| similarity(name) > 0.5)) {
+        Some(name) => format!("Folio has no setting `{key}`; did you mean `{name}`?"),
+        None => format!("Folio has no setting `{key}`; docs/operations.md lists the settings"),
+    }
+}
+
+/// Fails if `key` cannot be a name. It is then not shown, because it may be part of a value.
+fn check_syntax(key: &str) -> Result<(), String> {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+    if (1..=MAX_KEY_BYTES).contains(&key.len()) && key.bytes().all(is_allowed) {
+        return Ok(());
+    }
+    Err("expected KEY=VALUE, with a key of ASCII letters, digits, `.`, `_` and `-`".to_owned())
+}
+
+impl Config {
+    pub(crate) fn get(&self, key: &str) -> Option<String> {
+        table::find(key).map(|setting| (setting.show)(&self.settings))
+    }
+
+    /// Changes a setting. An unknown key is an error.
+    pub(crate) fn set(&mut self, key: &str, value: &str) -> Result<(), String> {
+        let key = key.trim();
+        check_syntax(key)?;
+        match (table::find(key), FIXED.iter().find(|fixed| fixed.name == key)) {
+            (Some(setting), _) => setting.set(&mut self.settings, value),
+            (None, Some(fixed)) => fixed.check(value),
+            (None, None) => Err(unknown(key)),
+        }
+    }
+
+    /// Changes a setting from Pulsar's configuration. An unknown key is ignored, unless that may be unsafe.
+    fn import(&mut self, key: &str, value: &str) -> Result<(), String> {
+        check_syntax(key)?;
+        if canonical(key).is_some() || misspelt(key).is_some() {
+            return self.set(key, value);
+        }
+        if is_about_security(key) && !value.trim().is_empty() {
+            return Err(format!("`{key}` looks like a security setting, and Folio does not support it"));
+        }
+        self.ignored.insert(key.to_owned());
+        Ok(())
+    }
+
+    pub(crate) fn read_file(&mut self, path: &Path) -> Result<(), String> {
+        for file::Pair { line, key, value, has_separator } in file::read(path)? {
+            let is_known = names().any(|name| name == key);
+            // Java would make the comment part of the value.
+            let has_comment = value.split_whitespace().any(|word| word.starts_with('#'));
+            let imported = if !has_separator && (!is_known || value.is_empty()) || value.starts_with('=') {
+                Err("expected KEY=VALUE, or a comment that starts with `#`".to_owned())
+            } else if is_known && has_comment {
+                Err(format!("the comment after `{key}` must be on a line of its own"))
+            } else {
+                self.import(&key, &value)
+            };
+            imported.map_err(|cause| format!("{}, line {line}: {cause}", path.display()))?;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn read_environment(
+        &mut self,
+        variables: impl Iterator<Item = (OsString, OsString)>,
+    ) -> Result<(), String> {
+        // Folio's variables come last, so that they override Pulsar's.
+        let variables: BTreeMap<_, _> = variables
+            .map(|(name, value)| (name.to_string_lossy().into_owned(), value))
+            .map(|(name, value)| ((name.starts_with(FOLIO_PREFIX), name), value))
+            .collect();
+        for ((_, name), value) in variables {
+            let text = value.to_str().ok_or_else(|| "the value must be UTF-8".to_owned());
+            let result = if let Some(key) = name.strip_prefix(FOLIO_PREFIX) {
+                text.and_then(|text| self.set(canonical(key).unwrap_or(key), text))
+            } else if let Some(key) = name.strip_prefix(PULSAR_PREFIX) {
+                text.and_then(|text| self.import(key, text))
+            } else if let Some(key) = name.strip_prefix("FOLIO_").filter(|key| canonical(key).is_some()) {
+                Err(format!("rename it to {FOLIO_PREFIX}{key}"))
+            } else if security_names().any(|key| key == name) {
+                // Pulsar's images also apply variables without a prefix.
+                Err(format!("rename it to {PULSAR_PREFIX}{name}"))
+            } else {
+                Ok(())
+            };
+            result.map_err(|cause| format!("environment variable {}: {cause}", name.escape_debug()))?;
+        }
+        Ok(())
+    }
+
+    /// Warns about the ignored keys, checks the settings against each other, and applies the process-wide one.
+    pub(crate) fn finish(self) -> Result<Settings, String> {
+        let Self { mut settings, ignored } = self;
+        if !ignored.is_empty() {
+            let keys = Vec::from_iter(ignored).join(", ");
+            tracing::warn!("ignoring settings that Folio does not have: {keys}");
+        }
+        let ledger = &settings.broker.topic.ledger;
+        if ledger.min_roll_age > ledger.max_roll_age {
+            return Err("`managedLedgerMinLedgerRolloverTimeMinutes` must not exceed \
+                        `managedLedgerMaxLedgerRolloverTimeMinutes`"
+                .to_owned());
+        }
+        for (listeners, name) in [(settings.binary, "brokerServicePort"), (settings.http, "webServicePort")] {
+            if listeners.plain.or(listeners.tls).is_none() {
+                return Err(format!("`{name}` and `{name}Tls` must not both be empty"));
+            }
+        }
+        if let Some(depth) = settings.completion_depth {
+            folio_completer::set_depth_limit(depth).map_err(|current| {
+                format!("`pulsar.managedLedger.maxReadCompletionDepth` is already {current} in this process")
+            })?;
+        }
+        settings.completion_depth = Some(folio_completer::depth_limit());
+        Ok(settings)
+    }
+}

@@ -1,0 +1,147 @@
+//! Recognizes the security settings that Folio cannot enforce, so that none is ignored.
+
+/// A setting of Pulsar that Folio accepts only if it is empty or has a value that asks for nothing more.
+pub(super) struct Fixed {
+    pub(super) name: &'static str,
+    accepted: &'static [&'static str],
+    reason: &'static str,
+}
+
+impl Fixed {
+    /// Fails unless `value` is accepted. The error does not contain `value`.
+    pub(super) fn check(&self, value: &str) -> Result<(), String> {
+        let Self { name, accepted, reason } = self;
+        let value = value.trim();
+        if value.is_empty() || accepted.iter().any(|accepted| accepted.eq_ignore_ascii_case(value)) {
+            return Ok(());
+        }
+        let values: String = accepted.iter().flat_map(|value| [" or `", value, "`"]).collect();
+        Err(format!("`{name}` must be empty{values}: {reason}"))
+    }
+}
+
+const TOKENS: &str = "Folio authenticates only with JSON Web Tokens";
+const PERMISSIONS: &str = "Folio has only its built-in permissions, for exact role names";
+const CLIENT_CERTIFICATES: &str = "Folio does not support client certificates";
+const KEY_STORES: &str = "Folio reads certificates and keys only from PEM files";
+const TLS_LIBRARY: &str = "Folio's TLS implementation and ciphers cannot be changed";
+const TLS_PORTS: &str = "set `brokerServicePortTls` and `webServicePortTls` to enable TLS";
+const PEER_TLS: &str = "give the cluster a TLS service URL to replicate over TLS";
+const PROXIES: &str = "Folio does not accept identities or addresses that a proxy forwards";
+const PLUGINS: &str = "Folio does not run plugins";
+const BOOKKEEPER: &str = "Folio does not use BookKeeper";
+
+const FALSE: &[&str] = &["false"];
+const SSL_FACTORY: &[&str] = &["org.apache.pulsar.common.util.DefaultPulsarSslFactory"];
+
+macro_rules! fixed {
+    ($($name:literal, $accepted:expr, $reason:expr;)+) => {
+        &[$(Fixed { name: $name, accepted: $accepted, reason: $reason }),+]
+    };
+}
+
+pub(super) const FIXED: &[Fixed] = fixed! {
+    "authenticationProviders", &["org.apache.pulsar.broker.authentication.AuthenticationProviderToken"], TOKENS;
+    "brokerClientAuthenticationPlugin", &[
+        "org.apache.pulsar.client.impl.auth.AuthenticationToken",
+        "org.apache.pulsar.client.impl.auth.AuthenticationDisabled",
+    ], TOKENS;
+    "authenticationRefreshCheckSeconds", &["60"], "Folio checks each token when it expires";
+    "authenticationRoleLoggingAnonymizer", &["NONE"], "Folio logs roles as they are";
+    "athenzDomainNames", &[], TOKENS;
+    "basicAuthConf", &[], TOKENS;
+    "saslJaasClientAllowedIds", &[".*pulsar.*"], TOKENS;
+    "saslJaasServerSectionName", &["PulsarBroker"], TOKENS;
+    "saslJaasBrokerSectionName", &["PulsarBroker", "Broker"], TOKENS;
+    "inflightSaslContextExpiryMs", &["30000"], TOKENS;
+    "maxInflightSaslContext", &["50000"], TOKENS;
+    "kinitCommand", &["/usr/bin/kinit"], TOKENS;
+    "authorizationProvider", &["org.apache.pulsar.broker.authorization.PulsarAuthorizationProvider"], PERMISSIONS;
+    "authorizationAllowWildcardsMatching", FALSE, PERMISSIONS;
+    "allowAclChangesOnNonExistentTopics", FALSE, PERMISSIONS;
+    "proxyRoles", &[], PROXIES;
+    "authenticateOriginalAuthData", FALSE, PROXIES;
+    "haProxyProtocolEnabled", FALSE, PROXIES;
+    "webServiceHaProxyProtocolEnabled", FALSE, PROXIES;
+    "webServiceTrustXForwardedFor", FALSE, PROXIES;
+    "bindAddresses", &[], "Folio listens only on `bindAddress`";
+    "encryptionRequireOnProducer", FALSE, "Folio does not check that messages are encrypted";
+    "brokerInterceptors", &[], PLUGINS;
+    "entryFilterNames", &[], PLUGINS;
+    "tlsEnabled", FALSE, TLS_PORTS;
+    "brokerClientTlsEnabled", FALSE, PEER_TLS;
+    "replicationTlsEnabled", FALSE, PEER_TLS;
+    "tlsHostnameVerificationEnabled", &["false", "true"], "Folio always verifies host names";
+    "tlsAllowInsecureConnection", FALSE, "Folio always verifies the certificates of other clusters";
+    "tlsRequireTrustedClientCertOnConnect", FALSE, CLIENT_CERTIFICATES;
+    "tlsTrustCertsFilePath", &[], CLIENT_CERTIFICATES;
+    "brokerClientCertificateFilePath", &[], CLIENT_CERTIFICATES;
+    "brokerClientKeyFilePath", &[], CLIENT_CERTIFICATES;
+    "tlsEnabledWithKeyStore", FALSE, KEY_STORES;
+    "tlsKeyStore", &[], KEY_STORES;
+    "tlsKeyStoreType", &["JKS"], KEY_STORES;
+    "tlsTrustStore", &[], KEY_STORES;
+    "tlsTrustStoreType", &["JKS"], KEY_STORES;
+    "brokerClientTlsEnabledWithKeyStore", FALSE, KEY_STORES;
+    "brokerClientTlsKeyStoreType", &["JKS"], KEY_STORES;
+    "brokerClientTlsTrustStoreType", &["JKS"], KEY_STORES;
+    "tlsCiphers", &[], TLS_LIBRARY;
+    "webServiceTlsCiphers", &[], TLS_LIBRARY;
+    "webServiceTlsProtocols", &[], "`tlsProtocols` applies to both TLS ports";
+    "tlsProvider", &[], TLS_LIBRARY;
+    "webServiceTlsProvider", &["Conscrypt"], TLS_LIBRARY;
+    "sslFactoryPlugin", SSL_FACTORY, TLS_LIBRARY;
+    "brokerClientSslFactoryPlugin", SSL_FACTORY, TLS_LIBRARY;
+    "bookkeeperTLSProviderFactoryClass", &["org.apache.bookkeeper.tls.TLSContextFactory"], BOOKKEEPER;
+    "bookkeeperTLSClientAuthentication", FALSE, BOOKKEEPER;
+    "bookkeeperTLSKeyFileType", &["PEM"], BOOKKEEPER;
+    "bookkeeperTLSTrustCertTypes", &["PEM"], BOOKKEEPER;
+    "bookkeeperTlsCertFilesRefreshDurationSeconds", &["300"], BOOKKEEPER;
+    "bookkeeper_tlsHostnameVerificationEnabled", FALSE, BOOKKEEPER;
+};
+
+/// How the words that mark a key as a security setting start.
+const STEMS: &[&str] = &[
+    "acl",
+    "anonym",
+    "athenz",
+    "auth",
+    "cert",
+    "cipher",
+    "credential",
+    "crypt",
+    "encrypt",
+    "insecure",
+    "jaas",
+    "jwk",
+    "jwt",
+    "kerberos",
+    "keystore",
+    "mtls",
+    "oauth",
+    "oidc",
+    "openid",
+    "passw",
+    "permission",
+    "role",
+    "sasl",
+    "secret",
+    "secur",
+    "ssl",
+    "superuser",
+    "tls",
+    "token",
+    "trust",
+];
+
+/// Returns `true` if a word of `key`, which is in camel or snake case, is about security.
+pub(super) fn is_about_security(key: &str) -> bool {
+    let (bytes, lowercase) = (key.as_bytes(), key.to_ascii_lowercase());
+    let starts_word = |index: usize| {
+        let Some(previous) = index.checked_sub(1).map(|index| bytes[index]) else { return true };
+        let ends_acronym = bytes.get(index + 1).is_some_and(u8::is_ascii_lowercase);
+        !previous.is_ascii_alphabetic()
+            || bytes[index].is_ascii_uppercase() && (previous.is_ascii_lowercase() || ends_acronym)
+    };
+    STEMS.iter().flat_map(|stem| lowercase.match_indices(stem)).any(|(index, _)| starts_word(index))
+}
