@@ -188,11 +188,17 @@ fn backlogs_and_subscriptions_are_cleared_across_a_namespace() {
         }
         Client::producer(&server, topic).publish(0, b"message");
     }
-    let of_each_topic = |read: &dyn Fn(&Value) -> Value| {
-        let paths = ["public/default/one", "public/default/two", "public/other/three"];
-        json!(paths.map(|path| read(&get(&server, &format!("persistent/{path}/stats"))["subscriptions"])))
+    // For each topic, the number of unacknowledged messages, or `null` if the subscription is missing.
+    let backlogs = |name: &str| {
+        json!(["default/one", "default/two", "other/three"].map(|topic| {
+            let path = format!("persistent/public/{topic}");
+            let exists =
+                get(&server, &format!("{path}/subscriptions")).as_array().unwrap().contains(&json!(name));
+            exists.then(|| {
+                u8::from(http(&server, "GET", &format!("{path}/subscription/{name}/position/1"), "").0 == 200)
+            })
+        }))
     };
-    let backlogs = |name: &str| of_each_topic(&|subscriptions| subscriptions[name]["msgBacklog"].clone());
     change(&server, "POST", &format!("{NAMESPACE}/clearBacklog/a"), "");
     assert_eq!([backlogs("a"), backlogs("b")], [json!([0, 0, 1]), json!([1, 1, 1])]);
     change(&server, "POST", &format!("{NAMESPACE}/clearBacklog"), "");
@@ -202,4 +208,44 @@ fn backlogs_and_subscriptions_are_cleared_across_a_namespace() {
     assert_refused(&server, ("POST", &format!("{NAMESPACE}/unsubscribe/b"), ""), 412, "has consumers");
     change(&server, "POST", &format!("{NAMESPACE}/unsubscribe/a"), "");
     assert_eq!([backlogs("a"), backlogs("b")], [json!([null, null, 1]), json!([0, 0, 1])]);
+}
+
+#[test]
+fn deleting_a_namespace_removes_its_permissions_and_schemas() {
+    let key = format!("data:;base64,{}", "A".repeat(44));
+    let settings = [
+        ("authenticationEnabled", "true"),
+        ("authorizationEnabled", "true"),
+        ("tokenSecretKey", &key),
+        ("anonymousUserRole", "root"),
+        ("superUserRoles", "root"),
+    ];
+    let builder =
+        settings.iter().fold(Server::builder(), |builder, (key, value)| builder.set(key, value).unwrap());
+    let (server, schema) = (builder.in_memory().unwrap(), "schemas/public/new/unused/schema");
+    let permissions = json!({ "alice": ["produce"] });
+    let body = json!({ "auth_policies": { "namespace_auth": permissions } }).to_string();
+    change(&server, "PUT", "namespaces/public/new", &body);
+    assert_eq!(get(&server, "namespaces/public/new/permissions"), permissions);
+    http(&server, "POST", schema, r#"{"type": "STRING", "schema": "", "properties": {}}"#);
+    assert_eq!(get(&server, schema)["type"], "STRING");
+
+    change(&server, "DELETE", "namespaces/public/new", "");
+    change(&server, "PUT", "namespaces/public/new", "");
+    assert_eq!(get(&server, "namespaces/public/new/permissions"), json!({}));
+    assert_eq!(http(&server, "GET", schema, "").0, 404);
+}
+
+#[test]
+fn a_tenant_keeps_the_clusters_that_its_namespaces_are_replicated_to() {
+    let (server, remote) = (server(), server());
+    let cluster = json!({ "brokerServiceUrl": format!("pulsar://{}", remote.address()) });
+    assert_eq!(http(&server, "PUT", "clusters/remote", &cluster.to_string()).0, 200);
+    let both = r#"{"replication_clusters": ["remote", "standalone"]}"#;
+    change(&server, "PUT", "tenants/shop", TENANT);
+    assert_refused(&server, ("PUT", "namespaces/shop/eu", both), 403, "allowed clusters");
+    change(&server, "POST", "tenants/shop", r#"{"allowedClusters": ["remote", "standalone"]}"#);
+    change(&server, "PUT", "namespaces/shop/eu", both);
+    assert_refused(&server, ("POST", "tenants/shop", TENANT), 412, "shop/eu");
+    assert_eq!(get(&server, "tenants/shop")["allowedClusters"], json!(["remote", "standalone"]));
 }
