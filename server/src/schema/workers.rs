@@ -133,3 +133,39 @@ impl Cache {
         self.histories.insert(topic.to_owned(), (history, self.uses));
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use folio_broker::ledger::{LedgerFactory, wait};
+
+    use super::*;
+    use crate::schema::{Definition, Strategy};
+
+    #[test]
+    fn the_cache_evicts_the_least_recently_used_history_and_reloads_it() {
+        let (factory, mut cache) = (LedgerFactory::in_memory().unwrap(), Cache::default());
+        let definition = Definition { data: vec![7; 999_000], ..Definition::default() };
+        for topic in (1..20).flat_map(|index| ["0".to_owned(), index.to_string()]) {
+            let store = Store { factory: &factory, topic: &topic };
+            let register =
+                |history: &mut History| history.register(&store, definition.clone(), Strategy::Full);
+            assert_eq!(cache.with_history(&store, register), Ok(0));
+        }
+        assert_eq!(cache.histories.len(), 16);
+        assert!(cache.histories.contains_key("0") && !cache.histories.contains_key("1"));
+        let reloaded =
+            cache.with_history(&Store { factory: &factory, topic: "1" }, |history| history.latest());
+        assert!(reloaded.unwrap().unwrap().definition == definition);
+    }
+
+    #[test]
+    fn a_thread_outlives_a_panic_and_a_full_queue_refuses_requests() {
+        let registry = Registry::default();
+        let panicked = wait(registry.run::<()>("topic", MAX_QUEUED_BYTES, |_| panic!("expected")));
+        assert!(matches!(panicked, Err(Error::Unavailable(_))));
+        assert_eq!(wait(registry.run("topic", 0, |_| Ok(1))), Ok(1));
+        assert_eq!(wait(registry.run("topic", MAX_QUEUED_BYTES, |_| Ok(2))), Ok(2));
+        let refused = wait(registry.run("topic", MAX_QUEUED_BYTES + 1, |_| Ok(3)));
+        assert!(matches!(refused, Err(Error::Unavailable(_))));
+    }
+}

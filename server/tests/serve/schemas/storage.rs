@@ -1,0 +1,130 @@
+//! Restarts, upgrades, damage and repair.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command as Process;
+
+use folio_broker::ledger::{LedgerFactory, LedgerOptions, wait};
+use folio_test_support::TempDir;
+
+use super::*;
+
+fn open(path: &Path) -> Server {
+    Server::builder().open(path).unwrap()
+}
+
+/// Runs `folio`, and returns its exit code and output.
+fn folio(command: &str, data: &Path, into: Option<&Path>) -> (i32, String) {
+    let mut process = Process::new(env!("CARGO_BIN_EXE_folio"));
+    process.arg(command).arg(data).args(into.into_iter().flat_map(|into| [Path::new("--into"), into]));
+    let output = process.output().unwrap();
+    (output.status.code().unwrap(), String::from_utf8(output.stdout).unwrap())
+}
+
+/// Stores three versions of the schema of `t`.
+fn fill(data: &Path) {
+    let server = open(data);
+    assert_eq!(
+        ["first?", "second?", "third?"].map(|fields| register(&server, "t", fields)),
+        [Ok(0), Ok(1), Ok(2)]
+    );
+    server.shutdown().unwrap();
+}
+
+/// Flips a bit of `text` in the log.
+fn damage(data: &Path, text: &[u8]) {
+    let mut found = 0;
+    for file in fs::read_dir(data).unwrap().map(|file| file.unwrap().path()) {
+        let mut bytes = fs::read(&file).unwrap();
+        if let Some(index) = bytes.windows(text.len()).position(|window| window == text) {
+            bytes[index] ^= 1;
+            fs::write(file, bytes).unwrap();
+            found += 1;
+        }
+    }
+    assert_eq!(found, 1);
+}
+
+#[track_caller]
+fn assert_damaged(server: &Server, route: &str, cause: &str) {
+    let (status, body) = request(server, "GET", route, "");
+    assert!(status == 500 && body["reason"].as_str().unwrap().contains(cause), "{status} {body}");
+}
+
+#[test]
+fn versions_and_deletions_survive_a_restart_and_a_repair() {
+    let directory = TempDir::new("serve-schemas");
+    let [data, copy, rebuilt] = ["data", "copy", "rebuilt"].map(|name| directory.path().join(name));
+    fill(&data);
+    let server = open(&data);
+    assert_eq!(request(&server, "DELETE", "t/schema", "").0, 200);
+    assert_eq!(register(&server, "t", "a"), Ok(4));
+    let before = request(&server, "GET", "t/schemas", "");
+    server.shutdown().unwrap();
+
+    let (code, report) = folio("inspect", &data, None);
+    assert!(
+        code == 0 && report.contains("managed ledger folio://schema/persistent://public/default/t "),
+        "{report}"
+    );
+    assert_eq!(folio("repair", &data, Some(&copy)).0, 0);
+    fs::remove_file(data.join("metadata.redb")).unwrap();
+    assert_eq!(folio("repair", &data, Some(&rebuilt)).0, 1);
+    for path in [copy, rebuilt] {
+        let server = open(&path);
+        assert_eq!(request(&server, "GET", "t/schemas", ""), before);
+        assert_eq!(
+            ["a", "a b", "a b?"].map(|fields| register(&server, "t", fields)),
+            [Ok(4), Err(409), Ok(5)]
+        );
+    }
+}
+
+#[test]
+fn a_damaged_version_is_an_error_and_its_number_is_never_reused() {
+    for (lost, text, intact) in [(1, "second", [0, 2]), (2, "third", [0, 1])] {
+        let directory = TempDir::new("serve-schemas-damaged");
+        let [data, repaired] = ["data", "repaired"].map(|name| directory.path().join(name));
+        fill(&data);
+        damage(&data, text.as_bytes());
+        assert_eq!(folio("inspect", &data, None).0, 1);
+        assert_eq!(folio("repair", &data, Some(&repaired)).0, 1);
+
+        let server = open(&data);
+        assert_damaged(&server, "t/schema", "cannot be read");
+        assert_eq!(produce(&server, "t", Some(avro("a?"))), Err(ErrorCode::NotAllowed));
+        assert_eq!(request(&server, "DELETE", "t/schema?force=true", "").0, 200);
+        assert_eq!(register(&server, "t", "a"), Ok(0));
+
+        let server = open(&repaired);
+        assert_damaged(&server, &format!("t/schema/{lost}"), "has been lost");
+        assert_eq!(versions(&server, "t"), intact);
+        set_strategy(&server, "FULL_TRANSITIVE");
+        assert_eq!(["first?", "a?"].map(|fields| register(&server, "t", fields)), [Ok(0), Err(500)]);
+        set_strategy(&server, "ALWAYS_COMPATIBLE");
+        assert_eq!(register(&server, "t", "a?"), Ok(3));
+    }
+}
+
+#[test]
+fn an_entry_of_a_newer_format_is_an_error() {
+    let data = TempDir::new("serve-schemas-format");
+    fill(data.path());
+    let options = LedgerOptions { retention_time: None, retention_bytes: None, ..LedgerOptions::default() };
+    let factory = LedgerFactory::builder().options(options).open(data.path()).unwrap();
+    let ledger = wait(factory.ledger("folio://schema/persistent://public/default/t")).unwrap();
+    wait(ledger.append_future(vec![2; 40].into())).unwrap();
+    wait(factory.close()).unwrap();
+    drop((ledger, factory));
+    assert_damaged(&open(data.path()), "t/schema", "newer format");
+}
+
+#[test]
+fn consumers_with_any_schema_read_messages_from_before_the_registry() {
+    let server = crate::client::server();
+    // The helper publishes with a time of 1 ms after the epoch.
+    Client::producer(&server, "t").publish(0, b"old");
+    assert_eq!(["a", "b"].map(|fields| consume(&server, "t", avro(fields))), [Ok(()); 2]);
+    assert_eq!(produce(&server, "t", Some(avro("a"))), Ok(Some(0)));
+    assert_eq!(consume(&server, "t", avro("b")), Err(ErrorCode::IncompatibleSchema));
+}
