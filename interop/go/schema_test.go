@@ -26,7 +26,8 @@ func TestEachMessageIsDecodedWithItsOwnSchemaVersion(t *testing.T) {
 		}
 		older, newer := orderSchema(""), orderSchema(`, {"name": "count", "type": "int", "default": 0}`)
 		consumer := f.subscribe(consumerOptions{Schema: older})
-		producer := f.producer(producerOptions{Schema: older})
+		// The client sends the version only in batches.
+		producer := f.batchingProducer(producerOptions{Schema: older})
 		for version, schema := range []pulsar.Schema{older, newer} {
 			f.publish(producer, &pulsar.ProducerMessage{Value: order{"tea", 2}, Schema: schema})
 			message := f.receive(consumer, 1)[0]

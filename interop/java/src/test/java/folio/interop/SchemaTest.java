@@ -14,7 +14,6 @@ import java.util.Map;
 import org.apache.pulsar.client.api.*;
 import org.apache.pulsar.client.api.PulsarClientException.IncompatibleSchemaException;
 import org.apache.pulsar.client.api.schema.GenericRecord;
-import org.apache.pulsar.client.api.schema.SchemaDefinition;
 import org.apache.pulsar.common.schema.KeyValue;
 import org.apache.pulsar.common.schema.KeyValueEncodingType;
 import org.junit.jupiter.api.Test;
@@ -113,7 +112,7 @@ class SchemaTest extends InteropCase {
 
     @Test
     void autoProduceUsesTheTopicsSchema() throws Exception {
-        var schema = Schema.JSON(SchemaDefinition.<Order>builder().withPojo(Order.class).build());
+        var schema = Schema.JSON(Order.class);
         var consumer = subscribe(schema, "sub");
         var producer = create(Schema.AUTO_PRODUCE_BYTES());
         assertThrows(SchemaSerializationException.class, () -> producer.newMessage().value(new byte[] {'{'}).send());
