@@ -175,3 +175,46 @@ impl History {
         Ok(self.next - 1)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use folio_broker::ledger::LedgerFactory;
+
+    use super::*;
+
+    fn raw(byte: u8, length: usize) -> Definition {
+        Definition { data: vec![byte; length], ..Definition::default() }
+    }
+
+    fn stored(store: &Store<'_>, versions: &[(u64, u8)]) -> History {
+        for &(version, byte) in versions {
+            store.append(&Entry { version, timestamp: 0, definition: Some(raw(byte, 1)) }).unwrap();
+        }
+        History::load(store).unwrap()
+    }
+
+    #[test]
+    fn a_full_history_refuses_only_new_versions() {
+        let factory = LedgerFactory::in_memory().unwrap();
+        let store = Store { factory: &factory, topic: "large" };
+        let mut history = stored(&store, &[]);
+        let mut register = |byte| history.register(&store, raw(byte, 999_000), Strategy::Full);
+        assert!((0..16).all(|byte| register(byte) == Ok(byte.into())));
+        assert!(matches!([16, 15].map(register), [Err(Error::Full(_)), Ok(15)]));
+
+        let store = Store { factory: &factory, topic: "many" };
+        let mut history = stored(&store, &[(998, 0)]);
+        let registered = [1, 2, 0].map(|byte| history.register(&store, raw(byte, 1), Strategy::Full));
+        assert!(matches!(registered, [Ok(999), Err(Error::Full(_)), Ok(998)]));
+        assert!(matches!([history.delete(&store), history.delete(&store)], [Ok(1_000), Err(Error::Full(_))]));
+    }
+
+    #[test]
+    fn an_entry_replaces_those_whose_append_had_failed() {
+        let factory = LedgerFactory::in_memory().unwrap();
+        let history = stored(&Store { factory: &factory, topic: "t" }, &[(0, 10), (1, 11), (2, 12), (1, 13)]);
+        let versions: Vec<_> =
+            history.all().map(|version| (version.number, version.definition.data[0])).collect();
+        assert_eq!(versions, [(0, 10), (1, 13)]);
+    }
+}

@@ -132,11 +132,12 @@ impl Simplifier {
         if PRIMITIVES.contains(&name) {
             return Ok((name.into(), name.into()));
         }
-        let found = self.plain_names.get_key_value(&qualify(name, namespace)?);
-        let (full_name, plain) = found
-            .or_else(|| self.plain_names.get_key_value(name))
+        let found = self.plain_names.get(&qualify(name, namespace)?);
+        let plain = found
+            .or_else(|| self.plain_names.get(name))
             .ok_or_else(|| Error::invalid(format!("the type {name:?} is not defined")))?;
-        Ok((plain.as_str().into(), full_name.as_str().into()))
+        // The plain name identifies the type as well as the full name does, and has no namespace to copy.
+        Ok((plain.as_str().into(), plain.as_str().into()))
     }
 
     /// Simplifies a type in the form of an object. What remains of `object` is its canonical form.
@@ -150,7 +151,8 @@ impl Simplifier {
                 let key = if kind == "array" { "items" } else { "values" };
                 let (plain, canonical) = self.schema(take(&mut object, key)?, namespace)?;
                 object.insert(key.to_owned(), canonical);
-                json!({ "type": kind, key: plain })
+                // `json!` would copy the inner type at every level.
+                Value::from_iter([("type", kind.as_str().into()), (key, plain)])
             }
             primitive if PRIMITIVES.contains(&primitive) && !object.is_empty() => primitive.into(),
             name => return self.reference(name, namespace),
@@ -169,9 +171,10 @@ impl Simplifier {
         {
             return Err(Error::invalid(format!("the type {full_name:?} is already defined")));
         }
-        for alias in self.take_aliases(object)? {
-            // Each entry holds two names, which may be much longer than the alias.
-            self.count(full_name.len() / 64)?;
+        let aliases = self.take_aliases(object)?;
+        // The type and each alias hold a copy of the full name, which can be much longer than their text.
+        self.count((1 + aliases.len()) * (full_name.len() / 64))?;
+        for alias in aliases {
             self.aliases.insert(qualify(&alias, namespace)?, full_name.clone());
         }
         object.insert("name".to_owned(), full_name.as_str().into());

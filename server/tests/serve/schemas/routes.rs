@@ -166,18 +166,3 @@ fn invalid_and_oversized_schemas_are_refused_with_the_cause() {
     assert_eq!(post(&server, "t", &payload("AVRO", &arrays(127))), Ok(0));
     assert_eq!(post(&server, "u", &payload("AVRO", &format!("\"int\"{}", " ".repeat(999_995)))), Ok(0));
 }
-
-#[test]
-fn the_versions_of_a_topic_are_limited_in_number_and_size() {
-    let server = server();
-    let large = |index: u64| payload("NONE", &format!("{index:02}").repeat(499_000));
-    for index in 0..16 {
-        assert_eq!(post(&server, "large", &large(index)), Ok(index));
-    }
-    assert_eq!([16, 15].map(|index| post(&server, "large", &large(index))), [Err(412), Ok(15)]);
-    for index in 0..1_000 {
-        assert_eq!(post(&server, "many", &payload("NONE", &index.to_string())), Ok(index));
-    }
-    assert_eq!(post(&server, "many", &payload("NONE", "more")), Err(412));
-    assert_eq!([(); 2].map(|()| request(&server, "DELETE", "many/schema", "").0), [200, 412]);
-}

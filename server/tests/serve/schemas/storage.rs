@@ -1,6 +1,7 @@
 //! Restarts, upgrades, damage and repair.
 
 use std::fs;
+use std::io::{Seek, SeekFrom, Write};
 use std::path::Path;
 use std::process::Command as Process;
 
@@ -35,10 +36,11 @@ fn fill(data: &Path) {
 fn damage(data: &Path, text: &[u8]) {
     let mut found = 0;
     for file in fs::read_dir(data).unwrap().map(|file| file.unwrap().path()) {
-        let mut bytes = fs::read(&file).unwrap();
+        let bytes = fs::read(&file).unwrap();
         if let Some(index) = bytes.windows(text.len()).position(|window| window == text) {
-            bytes[index] ^= 1;
-            fs::write(file, bytes).unwrap();
+            let mut file = fs::File::options().write(true).open(file).unwrap();
+            file.seek(SeekFrom::Start(index as u64)).unwrap();
+            file.write_all(&[bytes[index] ^ 1]).unwrap();
             found += 1;
         }
     }
@@ -86,15 +88,13 @@ fn a_damaged_version_is_an_error_and_its_number_is_never_reused() {
         let directory = TempDir::new("serve-schemas-damaged");
         let [data, repaired] = ["data", "repaired"].map(|name| directory.path().join(name));
         fill(&data);
-        damage(&data, text.as_bytes());
-        assert_eq!(folio("inspect", &data, None).0, 1);
-        assert_eq!(folio("repair", &data, Some(&repaired)).0, 1);
-
         let server = open(&data);
+        damage(&data, text.as_bytes());
         assert_damaged(&server, "t/schema", "cannot be read");
         assert_eq!(produce(&server, "t", Some(avro("a?"))), Err(ErrorCode::NotAllowed));
-        assert_eq!(request(&server, "DELETE", "t/schema?force=true", "").0, 200);
-        assert_eq!(register(&server, "t", "a"), Ok(0));
+        server.shutdown().unwrap();
+        assert_eq!(folio("inspect", &data, None).0, 1);
+        assert_eq!(folio("repair", &data, Some(&repaired)).0, 1);
 
         let server = open(&repaired);
         assert_damaged(&server, &format!("t/schema/{lost}"), "has been lost");
@@ -107,7 +107,7 @@ fn a_damaged_version_is_an_error_and_its_number_is_never_reused() {
 }
 
 #[test]
-fn an_entry_of_a_newer_format_is_an_error() {
+fn an_entry_of_a_newer_format_is_an_error_until_a_forced_deletion() {
     let data = TempDir::new("serve-schemas-format");
     fill(data.path());
     let options = LedgerOptions { retention_time: None, retention_bytes: None, ..LedgerOptions::default() };
@@ -116,7 +116,10 @@ fn an_entry_of_a_newer_format_is_an_error() {
     wait(ledger.append_future(vec![2; 40].into())).unwrap();
     wait(factory.close()).unwrap();
     drop((ledger, factory));
-    assert_damaged(&open(data.path()), "t/schema", "newer format");
+    let server = open(data.path());
+    assert_damaged(&server, "t/schema", "newer format");
+    assert_eq!(request(&server, "DELETE", "t/schema?force=true", "").0, 200);
+    assert_eq!(register(&server, "t", "a"), Ok(0));
 }
 
 #[test]
