@@ -22,6 +22,7 @@ class Server:
     name: str
     pid: int
     url: str
+    http_url: str
     start_seconds: float
 
     def cpu_seconds(self) -> float:
@@ -80,4 +81,4 @@ def running(options: Options, name: str, logs: Path) -> Iterator[Server]:
                     raise RunError(f"no publish was acknowledged in {START_LIMIT_SECONDS} s:\n{last_lines(log)}")
                 # The pause adds at most 1% or 0.5 ms to the measured time.
                 time.sleep(max(0.0005, waited / 100))
-            yield Server(name, process.pid, url, time.monotonic() - began)
+            yield Server(name, process.pid, url, f"http://127.0.0.1:{http}", time.monotonic() - began)
