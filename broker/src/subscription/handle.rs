@@ -4,7 +4,7 @@ use std::fmt;
 
 use folio_ledger::{ManagedCursor, Position};
 use folio_sync::atomic::Ordering;
-use folio_sync::{Arc, step};
+use folio_sync::{Arc, Job, step};
 
 use super::{ConsumerStatistics, Subscription};
 use crate::dispatch::{ACKED, AckGuard, ConsumerState, DispatchState, FLOW, REDELIVER};
@@ -190,6 +190,19 @@ impl ConsumerHandle {
     /// Returns a snapshot of this consumer's statistics.
     pub fn statistics(&self) -> ConsumerStatistics {
         ConsumerStatistics::of(&self.consumer)
+    }
+
+    /// Makes the dispatcher apply the subscription's buffered acknowledgements to its statistics.
+    ///
+    /// An idle `Shared` or `Key_Shared` dispatcher is not woken by acknowledgements, so it keeps counting
+    /// their messages as unacknowledged. `done` is queued on the executor after the dispatcher, or is called
+    /// at once if nothing is buffered. It is dropped if the executor rejects it.
+    pub fn refresh_statistics(&self, done: impl FnOnce() + Send + 'static) {
+        if !self.state().has_buffered_acks() {
+            return done();
+        }
+        self.subscription.0.demand(ACKED);
+        let _submitted = self.state().executor.submit(Job::new(done));
     }
 
     /// Returns a guard that delays any seek until the acknowledgement is done. Fails if the consumer is

@@ -5,7 +5,16 @@ use folio_sync::atomic::Ordering;
 
 use super::SharedDispatcher;
 use super::routing::{ConsumerIndex, QueuedEntry};
+use crate::dispatch::DispatchState;
 use crate::dispatch::reader::Reader;
+
+impl DispatchState {
+    /// Returns `true` if there are acknowledgements that the dispatcher has not applied yet.
+    pub(crate) fn has_buffered_acks(&self) -> bool {
+        let events = self.events.lock();
+        !events.acked.is_empty() || !events.partially_acked.is_empty()
+    }
+}
 
 impl SharedDispatcher {
     /// Takes all buffered consumer events and applies them.
