@@ -48,7 +48,11 @@ impl Found {
     async fn topic(service: &Service, name: TopicName) -> Result<Self, Failure> {
         match service.stored(&name).await? {
             None if !service.is_partition(&name) => Err(Failure::not_found(&name)),
-            topic => Ok(Self(name, topic)),
+            None => Ok(Self(name, None)),
+            Some(topic) => {
+                service.stats.refresh(&topic).await;
+                Ok(Self(name, Some(topic)))
+            }
         }
     }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 use folio_broker::{Broker, ConsumerHandle, Topic};
 use folio_sync::Mutex;
 use folio_wire::protocol::command::{self, AccessMode, SubscriptionType};
+use tokio::sync::mpsc;
 
 use super::clients::{ConsumerDetails, Peer};
 use super::snapshot::{ConsumerSnapshot, ProducerSnapshot};
@@ -97,12 +98,21 @@ impl TopicEntry {
         }
     }
 
+    /// Makes the dispatchers update their counts of unacknowledged messages, and drops `guard` afterwards.
+    fn refresh(&self, guard: &(impl Clone + Send + 'static)) {
+        for consumer in self.subscriptions.values().filter_map(|entry| entry.consumers.values().next_back()) {
+            let guard = guard.clone();
+            consumer.handle.refresh_statistics(move || drop(guard));
+        }
+    }
+
     fn next_id(&mut self) -> u64 {
         self.last_id += 1;
         self.last_id
     }
 
     fn end_period(&mut self, elapsed: Duration) {
+        self.refresh(&());
         self.collect();
         self.inbound.end_period(elapsed);
         self.outbound.end_period(elapsed);
@@ -181,6 +191,16 @@ impl Stats {
             peer,
             meter,
         }
+    }
+
+    /// Waits until the statistics of `topic` include the acknowledgements received so far.
+    pub(crate) async fn refresh(&self, topic: &Topic) {
+        let (sender, mut receiver) = mpsc::channel::<()>(1);
+        if let Some(entry) = self.get(topic.name()) {
+            entry.lock().refresh(&sender);
+        }
+        drop(sender);
+        receiver.recv().await;
     }
 
     /// Computes all rates for a period that has lasted for `elapsed`.

@@ -199,7 +199,7 @@ fn consumers_with_one_name_get_their_own_statistics() {
     let server = server();
     let mut clients =
         [(); 2].map(|()| join(&server, subscription("t", "s", SubscriptionType::Shared, "twin")));
-    let _published = publish(&server, "t", 3);
+    let (_producer, ids) = publish(&server, "t", 3);
     receive(&mut clients[0], 1);
     receive(&mut clients[1], 2);
     for (client, unacked) in clients.iter_mut().zip([1, 2]) {
@@ -215,6 +215,12 @@ fn consumers_with_one_name_get_their_own_statistics() {
     }
     let consumers = json!([{ "unackedMessages": 1 }, { "unackedMessages": 2 }]);
     assert_has(&stats(&server, "t")["subscriptions"]["s"]["consumers"], &consumers);
+
+    // No permit or message follows, so nothing else wakes the dispatcher.
+    acknowledge(&mut clients[1], &ids[1..]);
+    let consumers = json!([{ "unackedMessages": 1 }, { "unackedMessages": 0 }]);
+    let expected = json!({ "unackedMessages": 1, "consumers": consumers });
+    eventually(|| has(&stats(&server, "t")["subscriptions"]["s"], &expected));
 }
 
 #[test]

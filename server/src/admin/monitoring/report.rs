@@ -140,3 +140,61 @@ impl hyper::body::Body for ChunkBody {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use axum::body::to_bytes;
+    use axum::response::IntoResponse;
+    use folio_broker::BrokerBuilder;
+
+    use super::*;
+    use crate::config::Settings;
+    use crate::security::Security;
+
+    fn service() -> Arc<Service> {
+        let settings = Settings::default();
+        let security = Security::new(&settings.security, false).unwrap();
+        Service::start(settings, security, BrokerBuilder::in_memory).unwrap()
+    }
+
+    /// Writes more than the queue holds, so that the report runs until its body is read or dropped.
+    fn large(_: &ServerSnapshot, out: &mut ChunkWriter) -> io::Result<()> {
+        out.write_all(&vec![7; (QUEUED_CHUNKS + 2) * CHUNK_BYTES + 1])
+    }
+
+    #[tokio::test]
+    async fn reports_wait_for_stalled_ones_and_are_refused_beyond_the_limit() {
+        let (service, reports) = (service(), Reports::default());
+        let start = || reports.clone().start(Arc::clone(&service), large);
+        let mut stalled = Vec::new();
+        for _ in 0..MAX_RUNNING {
+            stalled.push(start().await.ok().unwrap());
+        }
+        let read = |_| {
+            let body = start();
+            tokio::spawn(async { to_bytes(body.await.ok().unwrap(), usize::MAX).await.unwrap().len() })
+        };
+        let waiting: Vec<_> = (MAX_RUNNING..MAX_ADMITTED).map(read).collect();
+        while reports.admitted.available_permits() > 0 {
+            tokio::task::yield_now().await;
+        }
+        assert_eq!(start().await.into_response().status(), StatusCode::SERVICE_UNAVAILABLE);
+        assert!(!waiting.iter().any(tokio::task::JoinHandle::is_finished));
+        drop(stalled);
+        for report in waiting {
+            assert_eq!(report.await.unwrap(), (QUEUED_CHUNKS + 2) * CHUNK_BYTES + 1);
+        }
+    }
+
+    #[tokio::test]
+    async fn body_fails_if_the_client_misses_the_deadline() {
+        let reports = Reports::default();
+        let late = |server: &ServerSnapshot, out: &mut ChunkWriter| {
+            out.deadline = Instant::now();
+            large(server, out)
+        };
+        let body = reports.clone().start(service(), late).await.ok().unwrap();
+        let _ended = reports.running.acquire_many(MAX_RUNNING.try_into().unwrap()).await;
+        assert!(to_bytes(body, usize::MAX).await.unwrap_err().to_string().contains("incomplete"));
+    }
+}
