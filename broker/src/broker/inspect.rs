@@ -7,6 +7,7 @@ use super::Broker;
 use super::catalog::is_topic;
 use crate::backlog::{self, CursorKind};
 use crate::error::Error;
+use crate::options::BacklogQuota;
 use crate::replicate::{Progress, RemoteState, RemoteStatus};
 use crate::topic::Topic;
 use crate::util::StdArc;
@@ -32,6 +33,13 @@ impl StoredTopic {
             remotes.map(|(cursor, bytes)| stopped.status(cursor, *bytes, Instant::ORIGIN)).collect();
         cursors.retain(|(cursor, _)| backlog::is_subscription(cursor));
         Self { bytes, subscriptions: cursors, remotes }
+    }
+}
+
+impl Topic {
+    /// Returns the backlog quota in effect, whether it is the topic's own, inherited or the default.
+    pub fn backlog_quota(&self) -> Option<BacklogQuota> {
+        self.0.publisher.backlog_quota()
     }
 }
 

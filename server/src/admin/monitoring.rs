@@ -12,6 +12,7 @@ use folio_broker::Topic;
 use serde_json::{Map, Value, json};
 
 use self::report::Reports;
+use super::topics::properties;
 use super::{Admin, Failure, Routes, TOPIC, TopicPath, guard};
 use crate::names::TopicName;
 use crate::security::Access;
@@ -56,20 +57,6 @@ impl Found {
         }
     }
 
-    async fn partitions(service: &Service, name: &TopicName) -> Result<Vec<Self>, Failure> {
-        let mut partitions = Vec::new();
-        for index in 0..service.catalog.partitions(name) {
-            partitions.push(Self::topic(service, name.partition(index)).await?);
-        }
-        if partitions.is_empty() {
-            return Err(Failure::new(
-                StatusCode::NOT_FOUND,
-                format!("the partitioned topic {name} does not exist"),
-            ));
-        }
-        Ok(partitions)
-    }
-
     fn snapshot(&self, service: &Service) -> TopicSnapshot {
         match &self.1 {
             Some(topic) => TopicSnapshot::open(&service.stats, self.0.clone(), topic),
@@ -97,8 +84,22 @@ async fn respond(
     Ok(([(header::CONTENT_TYPE, "application/json")], body).into_response())
 }
 
-fn partition_metadata(partitions: &[Found]) -> Value {
-    json!({ "partitions": partitions.len(), "deleted": false })
+/// Returns the partitions and the metadata of a partitioned topic.
+async fn partitioned(admin: &Admin, name: &TopicName) -> Result<(Vec<Found>, Value), Failure> {
+    let mut partitions = Vec::new();
+    for index in 0..admin.service.catalog.partitions(name) {
+        partitions.push(Found::topic(&admin.service, name.partition(index)).await?);
+    }
+    if partitions.is_empty() {
+        let reason = format!("the partitioned topic {name} does not exist");
+        return Err(Failure::new(StatusCode::NOT_FOUND, reason));
+    }
+    let (mut metadata, properties) =
+        (json!({ "partitions": partitions.len(), "deleted": false }), properties::of(admin, name));
+    if !properties.is_empty() {
+        metadata["properties"] = json!(properties);
+    }
+    Ok((partitions, metadata))
 }
 
 async fn topic_stats(
@@ -123,7 +124,7 @@ async fn partitioned_stats(
     Path(path): Path<TopicPath>,
     query: Parameters<JsonOptions>,
 ) -> Result<Response, Failure> {
-    let (options, partitions) = (parameters(query)?, Found::partitions(&admin.service, &path.name()?).await?);
+    let (options, (partitions, metadata)) = (parameters(query)?, partitioned(&admin, &path.name()?).await?);
     let render = move |service: &Service| {
         let snapshots: Vec<_> = partitions.iter().map(|found| found.snapshot(service)).collect();
         let each =
@@ -131,7 +132,7 @@ async fn partitioned_stats(
         let each = each.map(|(found, snapshot)| (found.0.to_string(), stats::topic_stats(snapshot, options)));
         let mut sum = stats::topic_stats(&snapshots, options);
         sum["partitions"] = each.collect::<Map<_, _>>().into();
-        sum["metadata"] = partition_metadata(&partitions);
+        sum["metadata"] = metadata;
         sum
     };
     respond(admin, render).await
@@ -141,10 +142,10 @@ async fn partitioned_internal_stats(
     State(admin): State<Admin>,
     Path(path): Path<TopicPath>,
 ) -> Result<Response, Failure> {
-    let partitions = Found::partitions(&admin.service, &path.name()?).await?;
+    let (partitions, metadata) = partitioned(&admin, &path.name()?).await?;
     let render = move |service: &Service| {
         let each = partitions.iter().map(|found| (found.0.to_string(), found.internal_stats(service)));
-        json!({ "metadata": partition_metadata(&partitions), "partitions": each.collect::<Map<_, _>>() })
+        json!({ "metadata": metadata, "partitions": each.collect::<Map<_, _>>() })
     };
     respond(admin, render).await
 }

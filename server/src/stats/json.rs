@@ -45,6 +45,7 @@ fn peer(peer: &Peer) -> Value {
         "address": peer.address(),
         "connectedSince": peer.connected_since(),
         "clientVersion": peer.client.version,
+        "appId": peer.client.role.as_deref(),
         "metadata": peer.metadata,
     })
 }
@@ -115,6 +116,10 @@ pub(crate) fn topic_stats(partitions: &[TopicSnapshot], options: JsonOptions) ->
     let storage = json!({
         "storageSize": topic.storage_bytes,
         "backlogSize": topic.backlog_bytes,
+        "backlogQuotaLimitSize": topic.quota.map_or(-1, |bytes| i64::try_from(bytes).unwrap_or(i64::MAX)),
+        // Pulsar's values for "no limit" and "unknown". Its client would show 0 for a missing field.
+        "backlogQuotaLimitTime": -1,
+        "oldestBacklogMessageAgeSeconds": -1,
         "deduplicationStatus": if topic.is_deduplicated { "Enabled" } else { "Disabled" },
     });
     let storage = if topic.name.is_persistent { storage } else { Value::Null };
@@ -139,6 +144,7 @@ fn add_by_name<T: Clone>(sum: &mut Vec<T>, others: &[T], name: fn(&T) -> &String
 
 fn add_partition(sum: &mut TopicSnapshot, other: &TopicSnapshot) {
     sum.is_deduplicated |= other.is_deduplicated;
+    sum.quota = sum.quota.or(other.quota);
     sum.storage_bytes += other.storage_bytes;
     sum.backlog_bytes += other.backlog_bytes;
     sum.inbound += other.inbound;

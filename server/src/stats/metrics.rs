@@ -63,6 +63,7 @@ const OPEN_TOPIC: &[Definition<TopicSnapshot>] = &[
     ("pulsar_throughput_out", "Bytes delivered per second.", |t| t.outbound.byte_rate),
     ("pulsar_in_messages_total", "Messages stored.", |t| float(t.inbound.messages)),
     ("pulsar_in_bytes_total", "Bytes stored.", |t| float(t.inbound.bytes)),
+    ("pulsar_storage_backlog_quota_limit", "Backlog quota in bytes, or -1.", |t| t.quota.map_or(-1.0, float)),
     ("folio_duplicates_total", "Entries that deduplication has discarded.", |t| float(t.duplicates)),
 ];
 

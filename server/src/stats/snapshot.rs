@@ -91,6 +91,8 @@ pub(crate) struct TopicSnapshot {
     pub(super) storage_bytes: u64,
     /// The size of the largest backlog of a durable subscription or a remote.
     pub(super) backlog_bytes: u64,
+    /// The backlog quota in bytes.
+    pub(super) quota: Option<u64>,
     /// The totals count what was stored, and the rates what producers have sent.
     pub(super) inbound: Traffic,
     pub(super) outbound: Traffic,
@@ -109,6 +111,7 @@ impl TopicSnapshot {
             is_deduplicated: false,
             storage_bytes: 0,
             backlog_bytes: 0,
+            quota: None,
             inbound: Traffic::default(),
             outbound: Traffic::default(),
             duplicates: 0,
@@ -133,6 +136,7 @@ impl TopicSnapshot {
             ledger: Some(ledger),
             is_deduplicated: topic.options().deduplication.is_some(),
             storage_bytes: ledger.bytes,
+            quota: topic.backlog_quota().map(|quota| quota.bytes),
             duplicates: statistics.duplicates,
             remotes: topic.remotes(),
             ..Self::empty(name)

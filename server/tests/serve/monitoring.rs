@@ -125,7 +125,7 @@ fn stats_list_producers_subscriptions_and_consumers() {
     });
     let expected = json!({
         "msgInCounter": 5, "bytesInCounter": bytes(5), "msgOutCounter": 8, "storageSize": bytes(5),
-        "backlogSize": bytes(4), "deduplicationStatus": "Disabled",
+        "backlogSize": bytes(4), "deduplicationStatus": "Disabled", "backlogQuotaLimitSize": -1,
         "publishers": [{ "producerId": ID, "accessMode": "Shared", "address": address(&producer) }],
         "subscriptions": { "billing": billing, "reader": { "isDurable": false, "msgBacklog": 5, "msgOutCounter": 5 } },
     });
@@ -227,6 +227,9 @@ fn consumers_with_one_name_get_their_own_statistics() {
 fn partitioned_stats_sum_the_partitions() {
     let server = server();
     change(&server, "PUT", "persistent/public/default/p/partitions", "3");
+    change(&server, "PUT", "persistent/public/default/p/properties", r#"{"owner": "shop"}"#);
+    let quota = r#"{"limitSize": 50000, "policy": "producer_exception"}"#;
+    change(&server, "POST", "namespaces/public/default/backlogQuota", quota);
     let _clients = [("p-partition-0", 2), ("p-partition-1", 3)].map(|(partition, count)| {
         let mut consumer = join(&server, subscription(partition, "s", SubscriptionType::Shared, "worker"));
         let published = publish(&server, partition, count);
@@ -235,7 +238,8 @@ fn partitioned_stats_sum_the_partitions() {
     });
     let partition = |index: u32| format!("persistent://public/default/p-partition-{index}");
     let expected = json!({
-        "msgInCounter": 5, "storageSize": bytes(5), "backlogSize": bytes(5), "metadata": { "partitions": 3 },
+        "msgInCounter": 5, "storageSize": bytes(5), "backlogSize": bytes(5), "backlogQuotaLimitSize": 50_000,
+        "metadata": { "partitions": 3, "properties": { "owner": "shop" } },
         "subscriptions": { "s": { "msgBacklog": 5, "consumers": [{ "consumerName": "worker", "msgOutCounter": 4 }] } },
         "partitions": {
             partition(0): { "msgInCounter": 2 }, partition(1): { "msgInCounter": 3 }, partition(2): { "msgInCounter": 0 },
