@@ -91,7 +91,9 @@ fn subscription(subscription: &SubscriptionSnapshot, options: JsonOptions) -> Va
 pub(crate) fn topic_stats(partitions: &[TopicSnapshot], options: JsonOptions) -> Value {
     let Some((first, others)) = partitions.split_first() else { return Value::Null };
     let mut topic = first.clone();
-    others.iter().for_each(|other| add_partition(&mut topic, other));
+    for other in others {
+        add_partition(&mut topic, other);
+    }
     let replication = topic.remotes.iter().map(|remote| {
         let fields = json!({
             "connected": remote.state == RemoteState::Connected,

@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::time::SystemTime;
 
 use aws_lc_rs::digest::{SHA256, digest};
@@ -74,7 +75,7 @@ pub(crate) fn content_security_policy() -> String {
 }
 
 /// Formats an integer with thousands separators.
-fn number(value: impl ToString) -> String {
+fn number(value: impl Display + Copy) -> String {
     let mut text = value.to_string();
     for index in (1..text.len()).rev().skip(2).step_by(3) {
         text.insert(index, ',');
