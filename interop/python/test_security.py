@@ -12,7 +12,7 @@ from pathlib import Path
 import pulsar
 import pytest
 
-from support.messages import DEADLINE_MS, EARLIEST, wait_until
+from support.messages import DEADLINE_MS, DEADLINE_SECONDS, EARLIEST, wait_until
 
 pytestmark = pytest.mark.skipif("SECURE_URL" not in os.environ, reason="needs the secured Folio server")
 
@@ -29,14 +29,16 @@ def sign(claims: dict[str, object], key: bytes | None = None) -> str:
 
 
 @contextlib.contextmanager
-def connect(token: str | Callable[[], str] | None, url: str = "SECURE_URL") -> Iterator[pulsar.Client]:
+def connect(
+    token: str | Callable[[], str] | None, url: str = "SECURE_URL", seconds: int = DEADLINE_SECONDS
+) -> Iterator[pulsar.Client]:
     client = pulsar.Client(
         # This client compares only DNS names with the certificate.
         os.environ[url].replace("127.0.0.1", "localhost"),
         authentication=None if token is None else pulsar.AuthenticationToken(token),
         tls_trust_certs_file_path=str(FOLDER / "cert.pem"),
         tls_validate_hostname=True,
-        operation_timeout_seconds=5,
+        operation_timeout_seconds=seconds,
         logger=pulsar.ConsoleLogger(pulsar.LoggerLevel.Warn),
     )
     try:
@@ -66,8 +68,11 @@ def test_role_without_permissions_cannot_look_up_a_topic(topic: str) -> None:
 @pytest.mark.parametrize("kind", ["missing", "expired", "wrongly signed"])
 def test_invalid_token_is_rejected(topic: str, kind: str) -> None:
     tokens = {"expired": sign({"sub": "root", "exp": 1}), "wrongly signed": sign({"sub": "root"}, b"x" * 32)}
-    with connect(tokens.get(kind)) as client, pytest.raises(pulsar.AuthenticationError):
+    # This client ignores the error and reconnects until its timeout, as it does with Pulsar.
+    with connect(tokens.get(kind), seconds=1) as client, pytest.raises(pulsar.Timeout):
         client.create_producer(topic)
+    cause = {"missing": "token is required", "expired": "has expired", "wrongly signed": "not signed with"}[kind]
+    wait_until(lambda: cause in (FOLDER / "secure.log").read_text(), "the server has logged the rejection")
 
 
 def test_expiring_token_is_replaced_without_a_redelivery(topic: str) -> None:
