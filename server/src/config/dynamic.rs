@@ -1,7 +1,7 @@
 //! The settings that the admin API can change while the server runs.
 //!
-//! Each is a field of the record `folio://server/configuration`, with its value as a JSON string. It overrides
-//! the configured value until it is deleted.
+//! Each is a field of the record `folio://server/configuration`, with its value as a JSON string. It
+//! overrides the configured value until it is deleted.
 
 use std::collections::BTreeMap;
 

@@ -47,7 +47,7 @@ fn parse(text: &str) -> Result<Vec<Pair>, (usize, &'static str)> {
     let text = text.replace(BYTE_ORDER_MARK, "").replace("\r\n", "\n").replace('\r', "\n");
     // The parser takes only ASCII for indentation.
     let lines: Vec<_> = text.lines().map(str::trim_start).collect();
-    // The mark makes the parser decode UTF-8. Without the blank line, it drops a last line that ends with `\`.
+    // The mark makes the parser decode UTF-8. Without the blank line, it drops a last line ending in `\`.
     let input = format!("{BYTE_ORDER_MARK}{}\n\n", lines.join("\n"));
     let source = |number: usize| lines.get(number.wrapping_sub(1)).copied().unwrap_or_default();
     let mut pairs = Vec::new();

@@ -51,6 +51,10 @@ fn misspelt(key: &str) -> Option<&'static str> {
     distances.min().filter(|(distance, _)| *distance <= MAX_TYPOS).map(|(_, name)| name)
 }
 
+fn resembles_setting(key: &str) -> bool {
+    canonical(key).is_some() || misspelt(key).is_some()
+}
+
 /// Describes an unknown key, and suggests the most similar setting.
 fn unknown(key: &str) -> String {
     let similarity = |name: &str| strsim::sorensen_dice(&normalize(key), &normalize(name));
@@ -90,7 +94,7 @@ impl Config {
     /// Changes a setting from Pulsar's configuration. An unknown key is ignored, unless that may be unsafe.
     fn import(&mut self, key: &str, value: &str) -> Result<(), String> {
         check_syntax(key)?;
-        if canonical(key).is_some() || misspelt(key).is_some() {
+        if resembles_setting(key) {
             return self.set(key, value);
         }
         if is_about_security(key) && !value.trim().is_empty() {
@@ -126,13 +130,18 @@ impl Config {
             .map(|(name, value)| (name.to_string_lossy().into_owned(), value))
             .map(|(name, value)| ((name.starts_with(FOLIO_PREFIX), name), value))
             .collect();
-        for ((_, name), value) in variables {
+        // For a service named `folio-web`, Kubernetes sets `FOLIO_WEB_SERVICE_HOST` and `_PORT`.
+        let is_service_link = |name: &str| {
+            let host = name.split_once("_SERVICE_").map(|(service, _)| format!("{service}_SERVICE_HOST"));
+            host.is_some_and(|host| variables.contains_key(&(false, host)))
+        };
+        for ((_, name), value) in variables.iter().filter(|((_, name), _)| !is_service_link(name)) {
             let text = value.to_str().ok_or_else(|| "the value must be UTF-8".to_owned());
             let result = if let Some(key) = name.strip_prefix(FOLIO_PREFIX) {
                 text.and_then(|text| self.set(canonical(key).unwrap_or(key), text))
             } else if let Some(key) = name.strip_prefix(PULSAR_PREFIX) {
                 text.and_then(|text| self.import(key, text))
-            } else if let Some(key) = name.strip_prefix("FOLIO_").filter(|key| canonical(key).is_some()) {
+            } else if let Some(key) = name.strip_prefix("FOLIO_").filter(|key| resembles_setting(key)) {
                 Err(format!("rename it to {FOLIO_PREFIX}{key}"))
             } else if security_names().any(|key| key == name) {
                 // Pulsar's images also apply variables without a prefix.
@@ -145,7 +154,7 @@ impl Config {
         Ok(())
     }
 
-    /// Warns about the ignored keys, checks the settings against each other, and applies the process-wide one.
+    /// Warns about ignored keys, checks the settings against each other, and applies the process-wide one.
     pub(crate) fn finish(self) -> Result<Settings, String> {
         let Self { mut settings, ignored } = self;
         if !ignored.is_empty() {

@@ -17,7 +17,7 @@ pub(super) struct Setting {
     store: fn(&mut Settings, &str) -> Result<(), String>,
     /// Returns the value as text, with secrets masked.
     pub(super) show: fn(&Settings) -> String,
-    /// A value, other than the empty one, that selects the default. `Some("")` if there is only the empty one.
+    /// If set, this value and the empty one select the default.
     reset: Option<&'static str>,
     /// Whether the admin API can change it.
     pub(super) is_dynamic: bool,

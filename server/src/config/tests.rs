@@ -203,7 +203,9 @@ fn folios_variables_override_pulsars() {
         ("FOLIO_SET_keepAliveIntervalSeconds", "5"),
         ("FOLIO_SET_PULSAR_MANAGED_LEDGER_MAX_READ_COMPLETION_DEPTH", "3"),
         ("PULSAR_PREFIX_numIOThreads", "2"),
-        ("FOLIO_SERVICE_HOST", "unrelated"),
+        ("FOLIO_VERSION", "unrelated"),
+        ("FOLIO_WEB_SERVICE_HOST", "unrelated"),
+        ("FOLIO_WEB_SERVICE_PORT", "80"),
     ]);
     let Config { settings, ignored } = config.unwrap();
     assert_eq!((settings.cluster.as_str(), settings.completion_depth), ("folio", Some(3)));
@@ -219,6 +221,8 @@ fn errors_name_the_variable() {
         ("FOLIO_SET_WEB_SERVICE_PORT", "`webServicePort` must be an integer"),
         ("PULSAR_PREFIX_proxyRoles", "`proxyRoles` must be empty"),
         ("FOLIO_TOKEN_SECRET_KEY", "rename it to FOLIO_SET_TOKEN_SECRET_KEY"),
+        ("FOLIO_AUTHENTICATON_ENABLED", "rename it to FOLIO_SET_"),
+        ("FOLIO_WEB_SERVICE_PORT", "rename it to FOLIO_SET_WEB_SERVICE_PORT"),
         ("authenticationEnabled", "rename it to PULSAR_PREFIX_authenticationEnabled"),
     ] {
         let error = environment(&[(name, SECRET)]).unwrap_err();

@@ -157,11 +157,11 @@ impl Token {
                     claims["aud"] = audience.into();
                 }
                 let token = jsonwebtoken::encode(&Header::new(algorithm), &claims, &key);
-                print(
-                    &token.map_err(|error| {
-                        Failure::begin(format_args!("cannot sign with this key: {error}"))
-                    })?,
-                )
+                print(&token.map_err(|error| {
+                    Failure::begin(format_args!(
+                        "cannot sign with this key ({error}); an RSA key needs 2048 to 8192 bits"
+                    ))
+                })?)
             }
         }
     }
