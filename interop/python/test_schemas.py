@@ -1,5 +1,8 @@
 """The schema registry: evolution, rejection, partitions, verdicts and restarts."""
 
+# The constructors of records are inherited from the client, which does not annotate them.
+# mypy: disable-error-code="no-untyped-call"
+
 import json
 import signal
 from pathlib import Path
@@ -41,7 +44,7 @@ def versions(admin: Admin, name: str) -> list[int]:
 
 
 def version(message: pulsar.Message) -> int:
-    return int(message._message.int_schema_version())
+    return int.from_bytes(message.schema_version().encode(), "big")
 
 
 @pytest.mark.parametrize("partitions", [0, 3])
@@ -101,7 +104,8 @@ def test_verdicts_match_the_table(admin: Admin, name: str) -> None:
             text = definition if isinstance(definition, str) else json.dumps(definition)
             body = json.dumps({"type": row["type"], "schema": text, "properties": {}})
             response = admin.request("POST", f"schemas/public/{name}/t{index}/schema", body)
-            outcomes.append(json.loads(response.body)["version"]["version"] if response.status == 200 else response.status)
+            status = response.status
+            outcomes.append(json.loads(response.body)["version"]["version"] if status == 200 else status)
         expected = {"same": 0, "compatible": 1, "incompatible": 409, "invalid": 422}[row["verdict"]]
         assert outcomes == [0, expected] or (row.get("failsInPulsar") and outcomes == [0, 500]), row["case"]
 

@@ -1,8 +1,8 @@
 //! Avro definitions, with the verdicts of the Java library that Pulsar uses.
 //!
-//! The `apache-avro` crate parses a [simplified](mod@simplify) definition and decides which primitive types can
-//! read each other. [`resolve`] pairs up the rest, because the crate's checker follows neither references nor
-//! aliases of types, and is stricter than Pulsar about names, enums and decimals.
+//! The `apache-avro` crate parses a [simplified](mod@simplify) definition and decides which primitive types
+//! can read each other. [`resolve`] pairs up the rest, because the crate's checker follows neither references
+//! nor aliases of types, and is stricter than Pulsar about names, enums and decimals.
 
 mod resolve;
 mod simplify;

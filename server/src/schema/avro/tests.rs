@@ -1,6 +1,7 @@
 //! Definitions that are built to exhaust the stack, memory or time. server/tests/serve/schemas has verdicts.
 
 use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
 use serde_json::{Value, json};
 
 use super::{Avro, Budget};
@@ -88,14 +89,15 @@ fn definitions() -> impl Strategy<Value = Value> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { rng_seed: prop::test_runner::RngSeed::Fixed(1), ..Default::default() })]
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..Default::default() })]
 
     #[test]
     fn a_valid_schema_reads_itself_and_ignores_layout(definition in definitions()) {
         if let Ok(avro) = parse(&definition) {
             prop_assert_eq!(avro.can_read(&avro, &mut Budget::default()), Ok(()));
-            let [compact, pretty] = [format!("{definition}"), format!("{definition:#}")];
-            prop_assert_eq!(super::fingerprint(compact.as_bytes()).unwrap(), super::fingerprint(pretty.as_bytes()).unwrap());
+            let [compact, pretty] = [format!("{definition}"), format!("{definition:#}")]
+                .map(|text| super::fingerprint(text.as_bytes()).unwrap());
+            prop_assert_eq!(compact, pretty);
         }
     }
 }

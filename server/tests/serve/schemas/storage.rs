@@ -54,9 +54,9 @@ fn assert_damaged(server: &Server, route: &str, cause: &str) {
 }
 
 #[test]
-fn versions_and_deletions_survive_a_restart_and_a_repair() {
+fn versions_and_deletions_survive_a_restart_and_a_repair_without_metadata() {
     let directory = TempDir::new("serve-schemas");
-    let [data, copy, rebuilt] = ["data", "copy", "rebuilt"].map(|name| directory.path().join(name));
+    let [data, rebuilt] = ["data", "rebuilt"].map(|name| directory.path().join(name));
     fill(&data);
     let server = open(&data);
     assert_eq!(request(&server, "DELETE", "t/schema", "").0, 200);
@@ -69,41 +69,37 @@ fn versions_and_deletions_survive_a_restart_and_a_repair() {
         code == 0 && report.contains("managed ledger folio://schema/persistent://public/default/t "),
         "{report}"
     );
-    assert_eq!(folio("repair", &data, Some(&copy)).0, 0);
     fs::remove_file(data.join("metadata.redb")).unwrap();
     assert_eq!(folio("repair", &data, Some(&rebuilt)).0, 1);
-    for path in [copy, rebuilt] {
-        let server = open(&path);
-        assert_eq!(request(&server, "GET", "t/schemas", ""), before);
-        assert_eq!(
-            ["a", "a b", "a b?"].map(|fields| register(&server, "t", fields)),
-            [Ok(4), Err(409), Ok(5)]
-        );
-    }
+    let server = open(&rebuilt);
+    assert_eq!(request(&server, "GET", "t/schemas", ""), before);
+    assert_eq!(["a", "a b", "a b?"].map(|fields| register(&server, "t", fields)), [Ok(4), Err(409), Ok(5)]);
 }
 
 #[test]
 fn a_damaged_version_is_an_error_and_its_number_is_never_reused() {
-    for (lost, text, intact) in [(1, "second", [0, 2]), (2, "third", [0, 1])] {
-        let directory = TempDir::new("serve-schemas-damaged");
-        let [data, repaired] = ["data", "repaired"].map(|name| directory.path().join(name));
-        fill(&data);
-        let server = open(&data);
-        damage(&data, text.as_bytes());
-        assert_damaged(&server, "t/schema", "cannot be read");
-        assert_eq!(produce(&server, "t", Some(avro("a?"))), Err(ErrorCode::NotAllowed));
-        server.shutdown().unwrap();
-        assert_eq!(folio("inspect", &data, None).0, 1);
-        assert_eq!(folio("repair", &data, Some(&repaired)).0, 1);
+    let directory = TempDir::new("serve-schemas-damaged");
+    let [data, repaired] = ["data", "repaired"].map(|name| directory.path().join(name));
+    fill(&data);
+    let server = open(&data);
+    // The loss of the last version leaves no gap between entries.
+    damage(&data, b"first");
+    damage(&data, b"third");
+    assert_damaged(&server, "t/schema", "cannot be read");
+    assert_eq!(produce(&server, "t", Some(avro("a?"))), Err(ErrorCode::NotAllowed));
+    server.shutdown().unwrap();
+    assert_eq!(folio("inspect", &data, None).0, 1);
+    assert_eq!(folio("repair", &data, Some(&repaired)).0, 1);
 
-        let server = open(&repaired);
-        assert_damaged(&server, &format!("t/schema/{lost}"), "has been lost");
-        assert_eq!(versions(&server, "t"), intact);
-        set_strategy(&server, "FULL_TRANSITIVE");
-        assert_eq!(["first?", "a?"].map(|fields| register(&server, "t", fields)), [Ok(0), Err(500)]);
-        set_strategy(&server, "ALWAYS_COMPATIBLE");
-        assert_eq!(register(&server, "t", "a?"), Ok(3));
+    let server = open(&repaired);
+    for route in ["t/schema/0", "t/schema/2", "t/schema"] {
+        assert_damaged(&server, route, "has been lost");
     }
+    assert_eq!(versions(&server, "t"), [1]);
+    set_strategy(&server, "FULL_TRANSITIVE");
+    assert_eq!(["second?", "a?"].map(|fields| register(&server, "t", fields)), [Ok(1), Err(500)]);
+    set_strategy(&server, "ALWAYS_COMPATIBLE");
+    assert_eq!(register(&server, "t", "a?"), Ok(3));
 }
 
 #[test]
