@@ -165,7 +165,8 @@ impl Broker {
     /// Sets the options for topics that are opened later. Topics that are already open keep their options.
     ///
     /// To change the settings of one topic, open or not, use [`set_policies`](Self::set_policies). To apply
-    /// the options that policies can override to open topics, call [`refresh_policies`](Self::refresh_policies).
+    /// the options that policies can override to open topics, call
+    /// [`refresh_policies`](Self::refresh_policies).
     ///
     /// # Errors
     /// Returns an [`OptionsError`] and changes nothing if `options` is invalid, or if it changes

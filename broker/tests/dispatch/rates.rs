@@ -56,9 +56,9 @@ fn one_period_is_delivered_at_once_and_the_rest_at_the_rate() {
             set(&house, policies);
             let consumer = join(&house.subscribe(&topic, kind), "one", 1_000);
             house.run();
-            assert_eq!(consumer.0.entries(), Vec::from_iter(0..10), "{kind:?} {policies:?}");
+            assert_eq!(consumer.0.entries(), (0..10).collect::<Vec<_>>(), "{kind:?} {policies:?}");
             pass(&house, 3 * SECOND);
-            assert_eq!(consumer.0.entries(), Vec::from_iter(10..40), "{kind:?} {policies:?}");
+            assert_eq!(consumer.0.entries(), (10..40).collect::<Vec<_>>(), "{kind:?} {policies:?}");
         }
     }
 }
@@ -119,7 +119,7 @@ fn a_change_applies_to_waiting_consumers_and_survives_a_restart() {
         next.run();
         assert_eq!(consumer.0.entries().len(), 5);
         set(&next, TopicPolicies::new());
-        assert_eq!(consumer.0.entries(), Vec::from_iter(5..100));
+        assert_eq!(consumer.0.entries(), (5..100).collect::<Vec<_>>());
     }
 }
 
@@ -152,9 +152,9 @@ fn redeliveries_are_limited_too() {
         set(&house, per_subscription(10, 0));
         consumer.1.redeliver(1);
         house.run();
-        assert_eq!(consumer.0.entries(), Vec::from_iter(0..10), "{kind:?}");
+        assert_eq!(consumer.0.entries(), (0..10).collect::<Vec<_>>(), "{kind:?}");
         pass(&house, 4 * SECOND);
-        assert_eq!(consumer.0.entries(), Vec::from_iter(10..50), "{kind:?}");
+        assert_eq!(consumer.0.entries(), (10..50).collect::<Vec<_>>(), "{kind:?}");
     }
 }
 
@@ -172,7 +172,7 @@ fn a_delayed_message_is_charged_when_it_is_due() {
     house.run();
     assert_eq!(consumer.0.entries(), [100]);
     house.wait(10 * SECOND);
-    assert_eq!(consumer.0.entries(), Vec::from_iter(0..10));
+    assert_eq!(consumer.0.entries(), (0..10).collect::<Vec<_>>());
 }
 
 #[test]
