@@ -59,7 +59,7 @@ fn concurrent_producers_get_consistent_versions() {
             .map(|thread| thread.join().unwrap())
     });
     assert_eq!(results, [results[0]; 4]);
-    assert_eq!(versions(&server, "t"), Vec::from_iter(0..8));
+    assert_eq!(versions(&server, "t"), [0, 1, 2, 3, 4, 5, 6, 7]);
     for (index, number) in results[0].into_iter().enumerate() {
         let stored = get_schema(&server, "t", Some(&number.to_be_bytes())).schema.unwrap();
         assert_eq!(stored.data, avro(&format!("f{index}?")).data);

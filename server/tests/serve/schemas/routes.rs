@@ -3,7 +3,7 @@
 use super::*;
 use crate::client::server;
 
-/// interop/python/test_schemas.py checks the same table against Pulsar.
+/// `interop/python/test_schemas.py` checks the same table against Pulsar.
 #[test]
 fn verdicts_match_the_table() {
     let server = server();
