@@ -270,9 +270,12 @@ async fn expire_by_id(
 }
 
 async fn expire(subscriptions: Vec<Subscription>, seconds: u64) -> Result<StatusCode, Failure> {
+    // Like a TTL of 0, this expires nothing.
+    if seconds == 0 {
+        return Ok(StatusCode::NO_CONTENT);
+    }
     let cutoff = UNIX_EPOCH.elapsed().unwrap_or_default().saturating_sub(Duration::from_secs(seconds));
-    // A message that was published in the same millisecond is also old enough.
-    let end_ms = u64::try_from(cutoff.as_millis() + 1).unwrap_or(u64::MAX);
+    let end_ms = u64::try_from(cutoff.as_millis()).unwrap_or(u64::MAX);
     for subscription in subscriptions {
         let expired = ask(|done| subscription.expire_before_time(end_ms, done)).await?;
         persist(&subscription, Ok(expired)).await?;

@@ -14,7 +14,7 @@ use folio_broker::{Broker, Position};
 use serde_json::Value;
 
 use super::messages::id_json;
-use super::{Access, Admin, Failure, NAMESPACE, NamespacePath, Routes, TOPIC, TopicPath};
+use super::{Access, Admin, Failure, NAMESPACE, NamespacePath, Routes, TOPIC, TopicPath, namespaces};
 use crate::names::TopicName;
 
 #[derive(Default, serde::Deserialize)]
@@ -112,7 +112,7 @@ async fn list(
     Path(path): Path<NamespacePath>,
     mode: Mode,
 ) -> Result<Json<Vec<String>>, Failure> {
-    names(&admin, &path.name()?, mode).await
+    names(&admin, &namespaces::existing(&admin, &path).await?, mode).await
 }
 
 /// Lists a namespace even if it does not exist, because a pattern subscription may start before its first use.
@@ -129,7 +129,8 @@ async fn list_partitioned(
     Path(path): Path<NamespacePath>,
     mode: Mode,
 ) -> Result<Json<Vec<String>>, Failure> {
-    let topics = admin.service.catalog.partitioned_topics(&path.name()?).into_iter();
+    let namespace = namespaces::existing(&admin, &path).await?;
+    let topics = admin.service.catalog.partitioned_topics(&namespace).into_iter();
     Ok(Json(topics.filter(|(name, _)| mode.includes(name)).map(|(name, _)| name.to_string()).collect()))
 }
 

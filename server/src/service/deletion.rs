@@ -26,10 +26,7 @@ impl Service {
         }
         self.discard(name, topics).await?;
         if !self.is_partition(name) {
-            // The schemas of `x-partition-0` are those of `x`, even if `x` is not partitioned.
-            if name.parent().is_none() {
-                schema::delete_all(self, name).await?;
-            }
+            schema::delete_all(self, name).await?;
             // Last, so that a request that has failed part-way can be repeated.
             self.catalog.remove(&self.broker, &Key::topic(name)).await?;
         }

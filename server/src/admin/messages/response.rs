@@ -10,15 +10,19 @@ use axum::response::{IntoResponse, Response};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use folio_broker::ledger;
-use folio_wire::{Entry, Metadata};
+use folio_wire::{BatchMessage, Entry, Metadata};
 use hyper_util::rt::TokioIo;
 use tokio::io::AsyncWriteExt as _;
 use tokio::sync::{OnceCell, mpsc};
 
 use crate::admin::Failure;
-use crate::compression::decompress;
+use crate::compression::{corrupt, decompress};
 
 const MAX_UNCOMPRESSED_BYTES: u32 = 64 << 20;
+/// Leaves room for the standard headers within the 8 KiB that the Java client accepts.
+const MAX_HEADER_BYTES: usize = 7 << 10;
+/// The size of an entry's magic number, checksum and metadata length, which Pulsar counts in a batch's size.
+const ENTRY_HEADER_BYTES: usize = 10;
 /// The end of the year 9999, after which RFC 3339 has no form for a time.
 const MAX_TIME_MS: u64 = 253_402_300_799_999;
 /// The Java client recognizes this header only in this case.
@@ -60,10 +64,9 @@ async fn header_case() -> Extensions {
 }
 
 fn build(stored: &ledger::Entry) -> Result<Response, String> {
-    let Entry { metadata, payload, .. } =
-        Entry::parse_trusted(&stored.payload).map_err(|error| format!("is corrupt: {error}"))?;
+    let Entry { metadata, payload, .. } = Entry::parse_trusted(&stored.payload).map_err(corrupt)?;
     // Compression comes before encryption and chunking, so only a consumer can undo it for those.
-    let body = if metadata.is_encrypted() || metadata.chunks.is_some_and(|chunks| chunks > 1) {
+    let mut body = if metadata.is_encrypted() || metadata.chunks.is_some_and(|chunks| chunks > 1) {
         payload.to_vec()
     } else {
         decompress(&metadata, payload, MAX_UNCOMPRESSED_BYTES)?.into_owned()
@@ -71,15 +74,42 @@ fn build(stored: &ledger::Entry) -> Result<Response, String> {
     let mut headers = Headers::default();
     headers.0.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
     headers.add("message-id", Some(format!("{}:{}", stored.position.ledger, stored.position.entry)));
-    headers.add("batch-size", metadata.messages_in_batch.map(|_| stored.payload.len()));
+    headers.add("batch-size", metadata.messages_in_batch.map(|_| ENTRY_HEADER_BYTES + payload.len()));
     headers.add_metadata(&metadata);
+    // The messages of a batch carry their own keys and properties, so these can move to the body.
+    if headers.bytes() > MAX_HEADER_BYTES && !metadata.is_encrypted() {
+        for name in ["partition-key", "partition-key-b64-encoded", "base64-ordering-key"] {
+            headers.0.remove(format!("x-pulsar-{name}"));
+        }
+        if metadata.messages_in_batch.is_none() {
+            body = batch_of_one(&metadata, &body)?;
+            headers.0.remove(PROPERTY);
+            headers.add("num-batch-message", Some(1));
+        }
+    }
     Ok((headers.0, body).into_response())
+}
+
+fn batch_of_one(metadata: &Metadata<'_>, payload: &[u8]) -> Result<Vec<u8>, String> {
+    let (mut message, mut batch) = (BatchMessage::new(payload), Vec::new());
+    message.properties = metadata.properties;
+    message.partition_key = metadata.partition_key;
+    message.partition_key_is_base64 = metadata.partition_key_is_base64;
+    message.ordering_key = metadata.ordering_key;
+    message.event_time_ms = metadata.event_time_ms;
+    message.null_value = metadata.null_value;
+    message.encode_into(&mut batch).map_err(corrupt)?;
+    Ok(batch)
 }
 
 #[derive(Default)]
 struct Headers(HeaderMap);
 
 impl Headers {
+    fn bytes(&self) -> usize {
+        self.0.iter().map(|(name, value)| name.as_str().len() + value.len() + ": \r\n".len()).sum()
+    }
+
     /// Adds `X-Pulsar-{name}` in Latin-1, as Java reads it, with `?` for characters that a header cannot hold.
     fn add(&mut self, name: &str, values: impl IntoIterator<Item = impl Display>) {
         for value in values {

@@ -4,7 +4,7 @@ use std::io::Read;
 
 use folio::Server;
 use folio_wire::protocol::{Command, command};
-use folio_wire::{Entry, Metadata, message};
+use folio_wire::{Batch, Entry, Metadata, message};
 
 use super::subscriptions::publish;
 use super::{get, orders};
@@ -54,6 +54,19 @@ fn metadata_stays_inside_its_headers() {
     assert_headers(&head, &expected);
     assert!(!head.contains("\nSet-Cookie"), "{head}");
     assert_eq!(body, b"<script>");
+}
+
+#[test]
+fn metadata_that_is_too_large_for_headers_moves_to_the_body() {
+    let long = "x".repeat(10_000);
+    let (mut metadata, properties) = (Metadata::new("p", 0, 1), [("name", long.as_str())]);
+    (metadata.properties, metadata.partition_key) = ((&properties).into(), Some(long.as_bytes()));
+    let (head, body) = round_trip(metadata, b"payload");
+    assert_headers(&head, &["x-pulsar-num-batch-message: 1"]);
+    assert!(head.len() < 1_000, "{head}");
+    let message = Batch::new(1, &body).next().unwrap().unwrap();
+    assert_eq!([message.properties.get("name"), message.partition_key], [Some(long.as_bytes()); 2]);
+    assert_eq!(message.payload, b"payload");
 }
 
 #[test]

@@ -169,7 +169,8 @@ fn requests_cover_all_partitions_or_none() {
     for (route, expected) in [
         ("skip_all", ["", ""]),
         ("resetcursor/2", ["1", "0"]),
-        ("expireMessages/0", ["", ""]),
+        ("expireMessages/0", ["1", "0"]),
+        ("expireMessages/1", ["", ""]),
         ("resetcursor/0", ["01", "0"]),
     ] {
         change(&server, "POST", &format!("{subscription}/{route}"), "");
