@@ -102,8 +102,9 @@ pub(crate) fn topic_stats(partitions: &[TopicSnapshot], options: JsonOptions) ->
             "msgThroughputOut": float(remote.bytes_per_second),
             "msgOutCount": remote.replicated,
             "bytesOutCount": remote.replicated_bytes,
+            "lastError": remote.last_error.as_ref().map(ToString::to_string),
         });
-        (remote.name.clone(), fields)
+        (remote.name.clone(), union([fields]))
     });
     let subscriptions =
         topic.subscriptions.iter().map(|(name, each)| (name.clone(), subscription(each, options)));
@@ -168,7 +169,7 @@ fn add_partition(sum: &mut TopicSnapshot, other: &TopicSnapshot) {
             sum.entries_per_second += other.entries_per_second;
             sum.bytes_per_second += other.bytes_per_second;
             if other.state != RemoteState::Connected {
-                sum.state = other.state;
+                (sum.state, sum.last_error) = (other.state, other.last_error.clone());
             }
         },
     );

@@ -121,7 +121,9 @@ fn replication_backlog_and_state_are_reported() {
     let (east, west) = (start("east"), start("west"));
     let cluster = json!({ "brokerServiceUrl": west.url() }).to_string();
     assert_eq!(http(&east, "PUT", "clusters/west", &cluster).0, 200);
-    change(&east, "POST", "namespaces/public/default/replication", r#"["east", "west"]"#);
+    let (status, reason) =
+        http(&east, "POST", "namespaces/public/default/replication", r#"["east", "west"]"#);
+    assert!(status < 300, "{reason}");
     let (mut producer, _) = publish(&east, "t", 2);
     let remote = || stats(&east, "t")["replication"]["west"].clone();
     eventually(|| remote()["msgOutCount"] == 2 && remote()["replicationBacklog"] == 0);
@@ -137,6 +139,7 @@ fn replication_backlog_and_state_are_reported() {
     producer.publish(2, b"late");
     eventually(|| state() == [0, 1]);
     assert_has(&remote(), &json!({ "connected": false, "replicationBacklog": 1 }));
+    eventually(|| remote()["lastError"].as_str().is_some_and(|error| error.contains("west")));
     assert!(fetch(&east, "/").1.contains(">0 of 1<"));
     wait(east.broker().unload_topic("t")).unwrap();
     eventually(|| state() == [0, 1]);
