@@ -23,7 +23,7 @@ fn builder(settings: &[(&str, &str)]) -> ServerBuilder {
 }
 
 /// Returns a builder for a server that needs tokens, and whose superuser is `root`.
-fn secured(settings: &[(&str, &str)]) -> ServerBuilder {
+pub(crate) fn secured(settings: &[(&str, &str)]) -> ServerBuilder {
     let key = format!("data:;base64,{}", STANDARD.encode(KEY));
     let base = [
         ("authenticationEnabled", "true"),
@@ -65,11 +65,11 @@ fn try_connect(server: &Server, connect: command::Connect) -> Result<Client, Str
 }
 
 #[track_caller]
-fn connect_as(server: &Server, role: &str) -> Client {
+pub(crate) fn connect_as(server: &Server, role: &str) -> Client {
     try_connect(server, connect_with(&token(role))).unwrap()
 }
 
-fn http_as(server: &Server, role: &str, method: &str, path: &str, body: &str) -> (u16, String) {
+pub(crate) fn http_as(server: &Server, role: &str, method: &str, path: &str, body: &str) -> (u16, String) {
     http_with(server, method, path, &format!("Authorization: Bearer {}\r\n", token(role)), body)
 }
 
