@@ -8,6 +8,7 @@ mod forwarder;
 mod messages;
 mod namespaces;
 mod pulsar;
+mod schemas;
 mod security;
 
 use std::net::SocketAddr;
@@ -19,7 +20,7 @@ use folio_wire::Entry;
 use folio_wire::protocol::Command;
 use serde_json::json;
 
-use crate::client::{Client, change, http};
+use crate::client::{Client, http};
 
 const NAMESPACE: &str = "namespaces/public/default";
 const REPLICATION: &str = "namespaces/public/default/replication";
@@ -36,6 +37,11 @@ fn cluster_data(address: SocketAddr) -> String {
     json!({ "brokerServiceUrl": format!("pulsar://{address}") }).to_string()
 }
 
+#[track_caller]
+fn set_clusters(server: &Server, clusters: &str) {
+    assert_eq!(http(server, "POST", REPLICATION, clusters), (204, String::new()));
+}
+
 /// Makes `public/default` of `source`, whose name is `local`, replicate to `destinations`.
 #[track_caller]
 fn replicate(source: &Server, local: &str, destinations: &[(&str, SocketAddr)]) {
@@ -43,7 +49,7 @@ fn replicate(source: &Server, local: &str, destinations: &[(&str, SocketAddr)]) 
         assert_eq!(http(source, "PUT", &format!("clusters/{name}"), &cluster_data(*address)).0, 200);
     }
     let names: Vec<_> = destinations.iter().map(|(name, _)| *name).chain([local]).collect();
-    change(source, "POST", REPLICATION, &json!(names).to_string());
+    set_clusters(source, &json!(names).to_string());
 }
 
 /// Starts the servers `us` and `eu`, of which the first replicates to the second.

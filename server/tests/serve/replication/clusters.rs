@@ -4,7 +4,7 @@ use folio_test_support::TempDir;
 use serde_json::{Value, json};
 
 use super::forwarder::Forwarder;
-use super::{NAMESPACE, REPLICATION, builder, cluster_data, replicate, start};
+use super::{NAMESPACE, REPLICATION, builder, cluster_data, replicate, set_clusters, start};
 use crate::client::{change, http, server};
 
 #[test]
@@ -34,7 +34,7 @@ fn a_cluster_survives_a_restart_and_is_deleted_only_when_unused() {
     assert_eq!(http(&server, "PUT", "clusters/eu", "{}").0, 409);
     assert_eq!(http(&server, "POST", "clusters/eu", "{}").0, 412);
     assert_eq!(http(&server, "DELETE", "clusters/eu", "").0, 412);
-    change(&server, "POST", REPLICATION, r#"["us"]"#);
+    set_clusters(&server, r#"["us"]"#);
     change(&server, "DELETE", "clusters/eu", "");
     for method in ["GET", "POST", "DELETE"] {
         assert_eq!(http(&server, method, "clusters/eu", "{}").0, 404, "{method}");

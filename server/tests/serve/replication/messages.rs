@@ -38,7 +38,7 @@ fn a_copy_keeps_its_payload_and_metadata() {
         encode(b"last chunk", chunk(1)),
         encode(b"batch", |metadata| (metadata.messages_in_batch, metadata.compression) = (Some(3), 3)),
         encode(b"", |metadata| {
-            (metadata.deliver_at_ms, metadata.partition_key) = (Some(1 << 50), Some(&b"key"[..]))
+            (metadata.deliver_at_ms, metadata.partition_key) = (Some(1 << 50), Some(&b"key"[..]));
         }),
     ];
     publish_entries(&us, &originals);

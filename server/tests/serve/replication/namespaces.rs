@@ -6,7 +6,7 @@ use folio_test_support::{TempDir, wait_until};
 
 use super::forwarder::Forwarder;
 use super::{
-    NAMESPACE, REPLICATION, builder, cluster_data, pair, publish, receive, remotes, replicate, start, text,
+    NAMESPACE, builder, cluster_data, pair, publish, receive, remotes, replicate, set_clusters, start, text,
     wait_for_error, wait_until_replicated,
 };
 use crate::client::{Client, change, http};
@@ -42,10 +42,10 @@ fn removing_a_cluster_drops_its_backlog_but_not_the_remotes_of_the_program() {
     let names = || topic.remotes().into_iter().map(|remote| remote.name).collect::<Vec<_>>();
     assert_eq!(names(), ["eu", "own"]);
 
-    change(&us, "POST", REPLICATION, r#"["us"]"#);
+    set_clusters(&us, r#"["us"]"#);
     assert_eq!(names(), ["own"]);
     forwarder.state().target = Some(eu.address());
-    change(&us, "POST", REPLICATION, r#"["us","eu"]"#);
+    set_clusters(&us, r#"["us","eu"]"#);
     publish(&us, "orders", "new");
     wait_until_replicated(&us, "orders");
     assert_eq!([text(&eu, "orders"), text(&own, "orders")], ["new", "oldnew"]);

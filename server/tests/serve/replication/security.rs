@@ -12,7 +12,7 @@ use jsonwebtoken::{EncodingKey, Header};
 use serde_json::{Value, json};
 
 use super::{
-    NAMESPACE, REPLICATION, builder, publish, remotes, replicate, start, wait_for_error,
+    NAMESPACE, builder, publish, remotes, replicate, set_clusters, start, wait_for_error,
     wait_until_replicated,
 };
 use crate::client::{change, http, http_with};
@@ -68,7 +68,7 @@ fn a_stream_needs_a_trusted_certificate_a_valid_token_and_the_produce_permission
     let (us, eu) = (start("us"), secured(folder.path()));
     let mut data = json!({ "brokerServiceUrlTls": format!("pulsar+ssl://{}", eu.tls_address().unwrap()) });
     assert_eq!(http(&us, "PUT", "clusters/eu", &data.to_string()).0, 200);
-    change(&us, "POST", REPLICATION, r#"["us","eu"]"#);
+    set_clusters(&us, r#"["us","eu"]"#);
     publish(&us, "orders", "abc");
     wait_for_error(&us, "orders", "certificate");
 
@@ -103,7 +103,7 @@ fn an_expired_token_is_replaced_from_its_file() {
     let us = us.unwrap().in_memory().unwrap();
     let data = json!({ "brokerServiceUrlTls": format!("pulsar+ssl://{}", eu.tls_address().unwrap()) });
     assert_eq!(http(&us, "PUT", "clusters/eu", &data.to_string()).0, 200);
-    change(&us, "POST", REPLICATION, r#"["us","eu"]"#);
+    set_clusters(&us, r#"["us","eu"]"#);
     publish(&us, "orders", "a");
     wait_for_error(&us, "orders", "expired");
     publish(&us, "orders", "b");
