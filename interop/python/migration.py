@@ -5,6 +5,7 @@ import os
 import shlex
 import signal
 import time
+import urllib.request
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -22,6 +23,8 @@ from support.server import Server
 pytestmark = pytest.mark.timeout(120)
 
 CLUSTERS = ["standalone", "folio"]
+# Pulsar skips a message that exceeds the destination's limit once it has added its own metadata.
+FOLIO_SETTINGS = ["--set", "clusterName=folio", "--set", f"maxMessageSize={6 << 20}"]
 
 
 @dataclass(frozen=True)
@@ -51,7 +54,7 @@ class Migration:
 def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Servers]:
     script = Path(__file__).parents[2] / "ci" / "pulsar"
     old = Server(["bash", str(script), "serve", "--no-sync"], tmp_path_factory.mktemp("pulsar"))
-    command = [*shlex.split(os.environ["SERVER_COMMAND"]), "--set", "clusterName=folio"]
+    command = [*shlex.split(os.environ["SERVER_COMMAND"]), *FOLIO_SETTINGS]
     new = Server(command, tmp_path_factory.mktemp("folio"))
     try:
         old.ensure_running()
@@ -71,6 +74,7 @@ def migration(servers: Servers, name: str) -> Iterator[Migration]:
     namespace, old_admin, new_admin = f"shop/{name}", Admin(servers.pulsar.http_url), Admin(servers.folio.http_url)
     assert new_admin.request("PUT", "tenants/shop", '{"allowedClusters": ["folio"]}').status in (204, 409)
     new_admin.change("PUT", f"namespaces/{namespace}")
+    new_admin.change("POST", f"namespaces/{namespace}/deduplication", "true")
     old_admin.change("PUT", f"namespaces/{namespace}", json.dumps({"replication_clusters": CLUSTERS}))
     with connect(servers.pulsar.url) as old, connect(servers.folio.url) as new:
         yield Migration(namespace, old, new, old_admin, new_admin)
@@ -144,12 +148,12 @@ def test_pulsar_creates_and_grows_a_partitioned_topic(migration: Migration) -> N
 
 def test_an_existing_partitioned_topic_follows_the_documented_steps(migration: Migration) -> None:
     topic, path = migration.topic, f"namespaces/{migration.namespace}/replication"
-    migration.old_admin.change("POST", path, '["standalone"]')
+    assert migration.old_admin.request("POST", path, '["standalone"]').status == 200
     migration.old_admin.create_partitions(topic, 2)
     producer = migration.old.create_producer(topic, batching_enabled=False)
     producer.send(b"before")
     migration.new_admin.create_partitions(topic, 2)
-    migration.old_admin.change("POST", path, json.dumps(CLUSTERS))
+    assert migration.old_admin.request("POST", path, json.dumps(CLUSTERS)).status == 200
     for partition in (f"{topic}-partition-0", f"{topic}-partition-1"):
         wait_until(lambda: replication(migration.old_admin, partition, "folio").get("connected"), "it is connected")
     send(producer, numbered(10))
@@ -216,8 +220,13 @@ def test_lost_receipts_and_a_kill_of_folio(servers: Servers, migration: Migratio
 def test_folio_does_not_replicate_to_pulsar(servers: Servers, migration: Migration, topic: str) -> None:
     admin, cluster = migration.new_admin, json.dumps({"brokerServiceUrl": servers.pulsar.url})
     assert admin.request("PUT", "clusters/standalone", cluster).status == 200
-    admin.change("POST", "namespaces/public/default/replication", json.dumps(CLUSTERS))
+    assert admin.request("POST", "namespaces/public/default/replication", json.dumps(CLUSTERS)).status == 204
     migration.new.create_producer(topic).send(b"message")
-    wait_until(lambda: "replicates only to Folio" in str(replication(admin, topic, "standalone")), "it is reported")
+
+    def status_page() -> bytes:
+        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(servers.folio.http_url) as response:
+            return bytes(response.read())
+
+    wait_until(lambda: b"replicates only to Folio" in status_page(), "it is reported")
     assert replication(admin, topic, "standalone")["replicationBacklog"] == 1
     assert migration.old_admin.request("GET", topic_path(topic, "stats")).status == 404

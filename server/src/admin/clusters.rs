@@ -166,7 +166,7 @@ async fn set_replication(
 /// Pulsar's `DispatchRate`. A limit of 0 or less means no limit.
 #[derive(Default, serde::Serialize, serde::Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
-struct Rate {
+struct RateBody {
     dispatch_throttling_rate_in_msg: i64,
     dispatch_throttling_rate_in_byte: i64,
     relative_to_publish_rate: bool,
@@ -179,7 +179,7 @@ async fn get_rate(State(admin): State<Admin>, Path(path): Path<NamespacePath>) -
         return Ok(().into_response());
     };
     let limit = |value: u64| if value == 0 { -1 } else { value.cast_signed() };
-    let rate = Rate {
+    let rate = RateBody {
         dispatch_throttling_rate_in_msg: limit(rate.messages),
         dispatch_throttling_rate_in_byte: limit(rate.bytes),
         relative_to_publish_rate: false,
@@ -193,7 +193,7 @@ async fn set_rate(
     Path(path): Path<NamespacePath>,
     body: Bytes,
 ) -> Result<StatusCode, Failure> {
-    let rate: Rate = parse_body(&body, "a dispatch rate")?;
+    let rate: RateBody = parse_body(&body, "a dispatch rate")?;
     if rate.relative_to_publish_rate || rate.rate_period_in_second > 1 {
         return Err(precondition(
             "a replicator's rate must be per second, and not relative to the publish rate",

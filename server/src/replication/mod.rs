@@ -1,7 +1,7 @@
 //! Geo-replication over TCP. See `docs/geo-replication.md`.
 //!
-//! [`remotes`] gives each topic the remotes that its namespace asks for. Each remote sends one [`stream`] over
-//! the [`link`] to its cluster. The receiving side is part of the server's connections.
+//! [`remotes`] gives each topic the remotes that its namespace asks for. Each remote sends one [`stream`]
+//! over the [`link`] to its cluster. The receiving side is part of the server's connections.
 
 mod cluster;
 mod header;
@@ -10,7 +10,7 @@ mod remotes;
 mod stream;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use folio_sync::Mutex;
@@ -47,6 +47,8 @@ pub(crate) struct Replication {
     replicated: Mutex<BTreeSet<String>>,
     /// The bytes that were received from other clusters and are not stored yet.
     pub(crate) received_bytes: Total,
+    /// Completed once the server has warned that Pulsar may skip large messages.
+    pub(crate) size_warning: Once,
 }
 
 impl Default for Replication {
@@ -59,6 +61,7 @@ impl Default for Replication {
             setting: Mutex::default(),
             replicated: Mutex::default(),
             received_bytes: Total::default(),
+            size_warning: Once::new(),
         }
     }
 }

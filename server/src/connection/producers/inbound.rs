@@ -148,6 +148,7 @@ pub(super) async fn open(
             (stream, format!("folio.replication.{:016x}", header.id), Vec::new())
         }
         Source::Pulsar { cluster } => {
+            pulsar::warn_about_message_size(service);
             let stream =
                 ReplicationStream::new(pulsar::stream_id(cluster, deduplicates), cluster, topic.name());
             let version = schema::admit_producer(service, &name, request.schema.as_ref()).await?;
@@ -220,7 +221,7 @@ impl Inbound {
 }
 
 impl Connection {
-    /// Adds an entry to the batch of the stream `send.producer_id`. `refusal` is why a producer could not send it.
+    /// Adds an entry to the batch of its stream. `refusal` comes from the checks for ordinary producers.
     #[inline(never)]
     pub(in crate::connection) fn on_stream_send(
         &mut self,

@@ -3,9 +3,10 @@
 use aws_lc_rs::digest::{SHA256, digest};
 use folio_broker::Position;
 use folio_wire::Metadata;
-use folio_wire::protocol::command;
+use folio_wire::protocol::{MAX_MESSAGE_BYTES, command};
 
 use crate::replication::validate_cluster_name;
+use crate::service::Service;
 
 /// The property that holds an entry's position at the source, as `ledger:entry`.
 const SOURCE_POSITION: &[u8] = b"__MSG_PROP_REPL_SOURCE_POSITION";
@@ -17,6 +18,21 @@ pub(super) fn source_cluster(request: &command::Producer) -> Option<&str> {
     let clusters = request.producer_name().strip_prefix("pulsar.repl.")?;
     let source = clusters.split("-->").next().filter(|name| validate_cluster_name(name).is_ok());
     source.filter(|_| !request.topic.starts_with("non-persistent://"))
+}
+
+/// Warns once if the server's message size limit does not exceed Pulsar's default.
+///
+/// The replicator adds metadata, and then skips a message that exceeds the limit, without telling anyone.
+/// It connects like any Java client, so the server cannot announce a higher limit to it alone.
+pub(super) fn warn_about_message_size(service: &Service) {
+    if service.limits.max_message_bytes <= MAX_MESSAGE_BYTES {
+        service.replication.size_warning.call_once(|| {
+            tracing::warn!(
+                "Pulsar's replicator skips full-size messages and chunks unless `maxMessageSize` is higher \
+                 here than in Pulsar"
+            );
+        });
+    }
 }
 
 /// Returns the ID under which topics store the positions of `cluster`. It must not change between versions.
