@@ -115,7 +115,7 @@ async fn list(
     names(&admin, &namespaces::existing(&admin, &path).await?, mode).await
 }
 
-/// Lists a namespace even if it does not exist, because a pattern subscription may start before its first use.
+/// Lists a namespace even if it is missing, because a pattern subscription may precede its first use.
 async fn list_for_pattern(
     State(admin): State<Admin>,
     Path(path): Path<NamespacePath>,

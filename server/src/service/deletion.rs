@@ -33,7 +33,7 @@ impl Service {
         Ok(())
     }
 
-    /// Closes the clients of `topics`, which are parts of `name`, and deletes their messages and subscriptions.
+    /// Closes the clients of `topics`, which are parts of `name`, and deletes their stored data.
     pub(crate) async fn discard(&self, name: &TopicName, topics: Vec<Topic>) -> Result<(), Refusal> {
         let broker = self.broker_of(name)?;
         for topic in topics {

@@ -110,7 +110,7 @@ impl Headers {
         self.0.iter().map(|(name, value)| name.as_str().len() + value.len() + ": \r\n".len()).sum()
     }
 
-    /// Adds `X-Pulsar-{name}` in Latin-1, as Java reads it, with `?` for characters that a header cannot hold.
+    /// Adds `X-Pulsar-{name}` in Latin-1, as Java reads it, with `?` for any other or control character.
     fn add(&mut self, name: &str, values: impl IntoIterator<Item = impl Display>) {
         for value in values {
             let bytes: Vec<_> = value.to_string().chars().map(|char| latin1(char).unwrap_or(b'?')).collect();

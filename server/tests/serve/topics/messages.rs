@@ -21,10 +21,10 @@ pub(super) fn request(server: &Server, path: &str) -> (String, Vec<u8>) {
 }
 
 /// Publishes one entry, and returns the response to a request for it.
-fn round_trip(metadata: Metadata<'_>, payload: &[u8]) -> (String, Vec<u8>) {
+fn round_trip(metadata: &Metadata<'_>, payload: &[u8]) -> (String, Vec<u8>) {
     let server = server();
     let mut producer = Client::producer(&server, "orders");
-    producer.write(&send_entry(0, &Entry::new(metadata, payload).encode().unwrap()));
+    producer.write(&send_entry(0, &Entry::new(*metadata, payload).encode().unwrap()));
     let ledger = producer.receipt(0).ledger;
     request(&server, &format!("/admin/v2/{}", orders(&format!("ledger/{ledger}/entry/0"))))
 }
@@ -41,7 +41,7 @@ fn metadata_stays_inside_its_headers() {
     let mut metadata = Metadata::new("pé\r\nSet-Cookie: a", 0, u64::MAX);
     metadata.properties = (&[("a\r\nSet-Cookie: b", "é😀\x7f")]).into();
     (metadata.partition_key, metadata.event_time_ms) = (Some(&b"k\r\n"[..]), Some(1_500));
-    let (head, body) = round_trip(metadata, b"<script>");
+    let (head, body) = round_trip(&metadata, b"<script>");
     let expected = [
         "content-type: application/octet-stream",
         r#"X-Pulsar-PROPERTY: {"a\r\nSet-Cookie: b":"\u00e9\ud83d\ude00\u007f"}"#,
@@ -61,7 +61,7 @@ fn metadata_that_is_too_large_for_headers_moves_to_the_body() {
     let long = "x".repeat(10_000);
     let (mut metadata, properties) = (Metadata::new("p", 0, 1), [("name", long.as_str())]);
     (metadata.properties, metadata.partition_key) = ((&properties).into(), Some(long.as_bytes()));
-    let (head, body) = round_trip(metadata, b"payload");
+    let (head, body) = round_trip(&metadata, b"payload");
     assert_headers(&head, &["x-pulsar-num-batch-message: 1"]);
     assert!(head.len() < 1_000, "{head}");
     let message = Batch::new(1, &body).next().unwrap().unwrap();
@@ -74,13 +74,13 @@ fn a_payload_is_decompressed_unless_it_is_a_chunk() {
     let mut metadata = Metadata::new("p", 0, 1);
     (metadata.compression, metadata.uncompressed_bytes, metadata.partition_key) = (1, 100, Some(&b"key"[..]));
     let compressed = lz4_flex::block::compress(&[7; 100]);
-    let (head, body) = round_trip(metadata, &compressed);
+    let (head, body) = round_trip(&metadata, &compressed);
     assert_headers(&head, &["x-pulsar-compression: LZ4", "x-pulsar-partition-key: key"]);
     assert_eq!(body, [7; 100]);
 
     for (stated, reason) in [(101, "is corrupt"), (1 << 30, "above the limit")] {
         metadata.uncompressed_bytes = stated;
-        let (head, body) = round_trip(metadata, &compressed);
+        let (head, body) = round_trip(&metadata, &compressed);
         assert!(
             head.starts_with("HTTP/1.1 422") && String::from_utf8(body).unwrap().contains(reason),
             "{head}"
@@ -88,7 +88,7 @@ fn a_payload_is_decompressed_unless_it_is_a_chunk() {
     }
 
     (metadata.chunks, metadata.chunk_id) = (Some(2), Some(0));
-    assert_eq!(round_trip(metadata, &compressed[..3]).1, compressed[..3]);
+    assert_eq!(round_trip(&metadata, &compressed[..3]).1, compressed[..3]);
 }
 
 #[test]
