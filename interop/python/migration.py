@@ -220,7 +220,7 @@ def test_lost_receipts_and_a_kill_of_folio(servers: Servers, migration: Migratio
 def test_folio_does_not_replicate_to_pulsar(servers: Servers, migration: Migration, topic: str) -> None:
     admin, cluster = migration.new_admin, json.dumps({"brokerServiceUrl": servers.pulsar.url})
     assert admin.request("PUT", "clusters/standalone", cluster).status == 200
-    assert admin.request("POST", "namespaces/public/default/replication", json.dumps(CLUSTERS)).status == 204
+    assert admin.request("POST", "namespaces/public/default/replication", json.dumps(CLUSTERS)).status == 200
     migration.new.create_producer(topic).send(b"message")
 
     def status_page() -> bytes:

@@ -150,7 +150,7 @@ async fn set_replication(
     State(admin): State<Admin>,
     Path(path): Path<NamespacePath>,
     body: Bytes,
-) -> Result<StatusCode, Failure> {
+) -> Result<(), Failure> {
     let clusters = Vec::from_iter(parse_body::<BTreeSet<String>>(&body, "an array of cluster names")?);
     if clusters.is_empty() || clusters.iter().any(|name| name == "global") {
         return Err(precondition("the list of clusters must not be empty, or contain `global`"));
@@ -160,7 +160,7 @@ async fn set_replication(
     replication::validate_clusters(&admin.service, &path.tenant, &clusters)
         .map_err(|reason| Failure::new(StatusCode::FORBIDDEN, reason))?;
     replication::set_clusters(&admin.service, &namespace, &clusters).await?;
-    Ok(StatusCode::NO_CONTENT)
+    Ok(())
 }
 
 /// Pulsar's `DispatchRate`. A limit of 0 or less means no limit.

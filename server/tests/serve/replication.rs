@@ -39,7 +39,7 @@ fn cluster_data(address: SocketAddr) -> String {
 
 #[track_caller]
 fn set_clusters(server: &Server, clusters: &str) {
-    assert_eq!(http(server, "POST", REPLICATION, clusters), (204, String::new()));
+    assert_eq!(http(server, "POST", REPLICATION, clusters), (200, String::new()));
 }
 
 /// Makes `public/default` of `source`, whose name is `local`, replicate to `destinations`.
