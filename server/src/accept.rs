@@ -102,7 +102,9 @@ pub(crate) async fn serve(
                 mailboxes.remove(&ended.map_or_else(|error| error.id(), |(id, ())| id));
             }
             Ok(()) = changes.changed(), if service.settings.security.is_authorizing => {
-                mailboxes.values().for_each(|mailbox| mailbox.check_permissions());
+                for mailbox in mailboxes.values() {
+                    mailbox.check_permissions();
+                }
             }
             (stream, tls) = ports.next() => {
                 let max = service.limits.max_connections;

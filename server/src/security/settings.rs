@@ -17,6 +17,7 @@ impl fmt::Debug for Secret {
 
 /// Each field is the Pulsar setting that its doc names.
 #[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "the settings are independent")]
 pub(crate) struct SecuritySettings {
     /// `tlsCertificateFilePath`
     pub(crate) tls_certificate: Option<PathBuf>,

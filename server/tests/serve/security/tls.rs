@@ -38,8 +38,16 @@ fn with_tls(folder: &Path) -> ServerBuilder {
 fn open(address: SocketAddr, trusted: &CertificateDer<'static>) -> std::io::Result<TlsStream> {
     let mut roots = RootCertStore::empty();
     roots.add(trusted.clone()).unwrap();
-    let config = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
-    let mut tls = ClientConnection::new(Arc::new(config), "localhost".try_into().unwrap()).unwrap();
+    let builder =
+        ClientConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()));
+    let config = Arc::new(
+        builder
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_root_certificates(roots)
+            .with_no_client_auth(),
+    );
+    let mut tls = ClientConnection::new(config, "localhost".try_into().unwrap()).unwrap();
     let mut socket = TcpStream::connect(address)?;
     socket.set_read_timeout(Some(HANG_TIMEOUT))?;
     tls.complete_io(&mut socket)?;
