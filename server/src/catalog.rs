@@ -4,6 +4,7 @@
 //! name starts with `folio://`, which no topic's does. All records are loaded when the server starts.
 
 use std::collections::BTreeMap;
+use std::sync::OnceLock;
 
 use folio_broker::Broker;
 use folio_broker::ledger::{LedgerOpenError, Properties, ask};
@@ -108,6 +109,7 @@ impl Record {
 #[derive(Default)]
 pub(crate) struct Catalog {
     records: Mutex<BTreeMap<Key, Record>>,
+    loaded: OnceLock<()>,
     /// Held while a record is being stored.
     writing: tokio::sync::Mutex<()>,
     changes: watch::Sender<()>,
@@ -120,7 +122,12 @@ impl Catalog {
             Some((Key::from_ledger_name(&ledger.name)?, Record::decode(ledger.properties)))
         });
         *self.records.lock() = records.collect();
+        self.loaded.get_or_init(|| ());
         Ok(())
+    }
+
+    pub(crate) fn is_loaded(&self) -> bool {
+        self.loaded.get().is_some()
     }
 
     /// Returns a receiver that is notified after each change of a record.

@@ -33,14 +33,19 @@ pub(crate) fn stored(catalog: &Catalog, key: &Key) -> TopicPolicies {
             is_intact = false;
         }
     }
-    if is_intact {
-        return policies;
-    }
+    if is_intact { policies } else { deleting_nothing(policies) }
+}
+
+fn deleting_nothing(policies: TopicPolicies) -> TopicPolicies {
     policies.retain_all().message_ttl(Duration::MAX).backlog_quota(NO_QUOTA.bytes, NO_QUOTA.then)
 }
 
 /// Returns the policies that `name` inherits from its partitioned topic and its namespace.
 pub(crate) fn inherited(catalog: &Catalog, name: &TopicName) -> TopicPolicies {
+    // The broker starts first, and its expiry sweep must not apply the defaults in place of unread policies.
+    if !catalog.is_loaded() {
+        return deleting_nothing(TopicPolicies::new());
+    }
     let of_parent = name.parent().map(|(parent, _)| stored(catalog, &Key::topic(&parent)));
     of_parent.unwrap_or_default().or(stored(catalog, &Key::namespace(&name.namespace)))
 }
@@ -85,5 +90,21 @@ impl Service {
             broker.refresh_policies(&is_affected).await?;
         }
         Ok(self.broker.refresh_policies(&is_affected).await?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use folio_broker::{Broker, wait};
+
+    use super::*;
+
+    #[test]
+    fn nothing_expires_before_the_catalogue_is_loaded() {
+        let (catalog, name) = (Catalog::default(), TopicName::parse("orders").unwrap());
+        assert_eq!(inherited(&catalog, &name).retention, Some((Duration::MAX, u64::MAX)));
+        assert_eq!(inherited(&catalog, &name).message_ttl, Some(Duration::MAX));
+        wait(catalog.load(&Broker::in_memory().unwrap())).unwrap();
+        assert_eq!(inherited(&catalog, &name), TopicPolicies::new());
     }
 }
