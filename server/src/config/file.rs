@@ -17,6 +17,8 @@ pub(super) struct Pair {
     pub(super) value: String,
     /// Whether `=` or `:` follows the key. Java also accepts a space, or nothing.
     pub(super) has_separator: bool,
+    /// Whether the first line ends with `\`, so that the value may include the next.
+    pub(super) is_continued: bool,
 }
 
 /// Returns the pairs in the file at `path`. The error names the file, and does not quote its contents.
@@ -64,7 +66,8 @@ fn parse(text: &str) -> Result<Vec<Pair>, (usize, &'static str)> {
         }
         let rest = source(line).strip_prefix(&key).unwrap_or_default();
         let has_separator = rest.trim_start().starts_with(['=', ':']);
-        pairs.push(Pair { line, key: key.trim().to_owned(), value, has_separator });
+        let is_continued = source(line).ends_with('\\');
+        pairs.push(Pair { line, key: key.trim().to_owned(), value, has_separator, is_continued });
     }
     Ok(pairs)
 }

@@ -69,7 +69,11 @@ fn unknown(key: &str) -> String {
 /// Fails if `key` cannot be a name. It is then not shown, because it may be part of a value.
 fn check_syntax(key: &str) -> Result<(), String> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
-    if (1..=MAX_KEY_BYTES).contains(&key.len()) && key.bytes().all(is_allowed) {
+    // A key in base64 on a line of its own looks like a name and `=`, but it is not in camel case.
+    let is_base64 = key.len() >= 40
+        && key.bytes().all(|byte| byte.is_ascii_alphanumeric())
+        && key.bytes().filter(|byte| !byte.is_ascii_lowercase()).count() > key.len() / 3;
+    if !is_base64 && (1..=MAX_KEY_BYTES).contains(&key.len()) && key.bytes().all(is_allowed) {
         return Ok(());
     }
     Err("expected KEY=VALUE, with a key of ASCII letters, digits, `.`, `_` and `-`".to_owned())
@@ -105,12 +109,16 @@ impl Config {
     }
 
     pub(crate) fn read_file(&mut self, path: &Path) -> Result<(), String> {
-        for file::Pair { line, key, value, has_separator } in file::read(path)? {
+        for file::Pair { line, key, value, has_separator, is_continued } in file::read(path)? {
             let is_known = names().any(|name| name == key);
             // Java would make the comment part of the value.
             let has_comment = value.split_whitespace().any(|word| word.starts_with('#'));
             let imported = if !has_separator && (!is_known || value.is_empty()) || value.starts_with('=') {
                 Err("expected KEY=VALUE, or a comment that starts with `#`".to_owned())
+            } else if let Some(name) = names().find(|name| is_continued && value.contains(name)) {
+                Err(format!(
+                    r"the `\` at the end makes `{name}` part of this value; write a backslash as `\\`"
+                ))
             } else if is_known && has_comment {
                 Err(format!("the comment after `{key}` must be on a line of its own"))
             } else {

@@ -145,6 +145,8 @@ fn errors_name_the_line_the_key_and_the_expected_form_but_not_the_value() {
         ("advertisedAddress=localhost:6650", "without a scheme or port"),
         ("tlsProtocols=TLSv1.2", "`tlsProtocols` must be `TLSv1.3` or `TLSv1.3,TLSv1.2`"),
         ("superUserRoles=[a, b]", "without quotes or brackets"),
+        ("someDir=C:\\data\\\nauthorizationEnabled=true", "makes `authorizationEnabled` part of this value"),
+        ("q3Zr8LmW0xVbN7cYt1KfH5sDj9GaE2uPoI4RwX6hTnM=", "expected KEY=VALUE"),
         (
             "superUserRoles=a # the operators",
             "the comment after `superUserRoles` must be on a line of its own",
