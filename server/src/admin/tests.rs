@@ -50,7 +50,7 @@ impl Fixture {
     fn new() -> Self {
         let mut settings = Settings::default();
         (settings.security.is_authenticating, settings.security.is_authorizing) = (true, true);
-        settings.security.token_secret_key = Some(Secret(STANDARD.encode(KEY)));
+        settings.security.token_secret_key = Some(Secret(format!("data:;base64,{}", STANDARD.encode(KEY))));
         settings.security.superusers.insert("root".to_owned());
         let security = Security::new(&settings.security, false).unwrap();
         let service = Service::start(settings, security, BrokerBuilder::in_memory).unwrap();
@@ -165,12 +165,15 @@ fn only_the_listed_changes_and_messages_need_less_than_an_administrator() {
             if is_change { Access::NamespaceAdmin } else { Access::Lookup }
         } else if path.contains("{tenant}") && !is_change {
             Access::TenantAdmin
-        } else if is_change {
-            Access::Superuser
         } else if path == "/status.html" {
             Access::Public
-        } else {
+        } else if ["/clusters", "/brokers/health", "/brokers/ready", "/brokers/version"]
+            .iter()
+            .any(|end| path.ends_with(end))
+        {
             Access::Authenticated
+        } else {
+            Access::Superuser
         };
         assert!(route.access >= lowest, "{} {path} needs only {:?}", route.method, route.access);
     }
@@ -181,7 +184,7 @@ async fn an_encoded_slash_does_not_reach_another_namespace() {
     let (fixture, token) = (Fixture::new(), token(&json!({ "sub": "namespace-admin" }), &KEY));
     for path in ["/admin/v2/namespaces/shop%2Feu", "/admin/v2/namespaces/shop/eu%2Fx/permissions"] {
         let status = fixture.status_with(&Method::GET, path, &token).await;
-        assert!(status.is_client_error(), "{path}: {status}");
+        assert_eq!(status, StatusCode::PRECONDITION_FAILED, "{path}");
     }
 }
 

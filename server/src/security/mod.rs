@@ -44,7 +44,7 @@ pub(crate) struct Security {
 }
 
 impl Security {
-    /// Checks `settings` and loads the keys. The certificate is only loaded if `has_tls_port` is set.
+    /// Checks `settings` and loads the keys.
     pub(crate) fn new(settings: &SecuritySettings, has_tls_port: bool) -> Result<Self, String> {
         if settings.is_authorizing && !settings.is_authenticating {
             return Err("`authorizationEnabled` needs `authenticationEnabled`".to_owned());
@@ -52,9 +52,17 @@ impl Security {
         if settings.is_authorizing && settings.superusers.is_empty() {
             return Err("`authorizationEnabled` needs `superUserRoles`, who grant the permissions".to_owned());
         }
+        if settings.is_authenticating && !settings.is_authorizing && !settings.superusers.is_empty() {
+            return Err(
+                "`superUserRoles` needs `authorizationEnabled`, or every role is a superuser".to_owned()
+            );
+        }
         let has_key = settings.token_secret_key.is_some() || settings.token_public_key.is_some();
-        if has_key && !settings.is_authenticating {
-            tracing::warn!("a token key is configured, but `authenticationEnabled` is false");
+        if !settings.is_authenticating && (has_key || !settings.superusers.is_empty()) {
+            tracing::warn!("token keys and roles have no effect, because `authenticationEnabled` is false");
+        }
+        if !has_tls_port && (settings.tls_certificate.is_some() || settings.tls_key.is_some()) {
+            return Err("a certificate needs `brokerServicePortTls` or `webServicePortTls`".to_owned());
         }
         let verifier = settings.is_authenticating.then(|| Verifier::new(settings)).transpose()?;
         let tls = has_tls_port.then(|| ServerTls::new(settings).map(Arc::new)).transpose()?;

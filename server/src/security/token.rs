@@ -113,15 +113,14 @@ fn read_file(location: &str) -> Result<Vec<u8>, String> {
     std::fs::read(path).map_err(|error| format!("cannot be read from {path}: {error}"))
 }
 
-/// Reads a key that is given as a `data:` URL, a `file:` URL, a path, or base64.
+/// Reads a key that is given as a `data:` URL, a `file:` URL or a path.
 fn read_key(Secret(text): &Secret) -> Result<Vec<u8>, String> {
     if text.starts_with("file:") || Path::new(text).exists() {
         return read_file(text);
     }
     let encoded = text.strip_prefix("data:").and_then(|url| url.split_once("base64,")).map(|(_, data)| data);
-    // A mistyped path can be valid base64, and would make a key that others can guess.
-    let plain = Some(text.as_str()).filter(|text| !text.starts_with('/'));
-    let decoded = encoded.or(plain).and_then(|encoded| STANDARD.decode(encoded).ok());
+    // Unlike Pulsar, this takes no plain base64: a mistyped path can be that, and would be a guessable key.
+    let decoded = encoded.and_then(|encoded| STANDARD.decode(encoded).ok());
     decoded.ok_or_else(|| "must be an existing file, `file:///PATH` or `data:;base64,KEY`".to_owned())
 }
 

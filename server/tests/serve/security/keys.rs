@@ -15,11 +15,11 @@ fn accepts(server: &Server, token: &str) -> bool {
 }
 
 #[test]
-fn a_secret_key_can_be_a_file_or_base64() {
+fn a_secret_key_can_be_a_path_or_a_file_url() {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, KEY).unwrap();
-    let (path, base64) = (file.path().to_str().unwrap(), STANDARD.encode(KEY));
-    for key in [path, &format!("file://{path}"), &format!("file:{path}"), &base64] {
+    let path = file.path().to_str().unwrap();
+    for key in [path, &format!("file://{path}"), &format!("file:{path}")] {
         assert!(accepts(&secured(&[("tokenSecretKey", key)]).in_memory().unwrap(), &token("app")), "{key}");
     }
 }
@@ -55,23 +55,26 @@ fn a_public_key_can_be_der_or_pem_and_is_never_used_as_a_secret() {
 
 #[test]
 fn unusable_settings_stop_the_start_without_showing_a_secret() {
-    let private = STANDARD.encode(rcgen::KeyPair::generate().unwrap().serialize_pem());
+    let private =
+        format!("data:;base64,{}", STANDARD.encode(rcgen::KeyPair::generate().unwrap().serialize_pem()));
     let on = ("authenticationEnabled", "true");
     for (builder, cause) in [
         (builder(&[on]), "`tokenSecretKey` or `tokenPublicKey`"),
         (builder(&[("authorizationEnabled", "true")]), "needs `authenticationEnabled`"),
         (builder(&[on, ("tokenPublicKey", &private), ("tokenPublicAlg", "ES256")]), "not a public key"),
+        (secured(&[("authorizationEnabled", "false")]), "needs `authorizationEnabled`"),
+        (builder(&[("tlsKeyFilePath", "key.pem")]), "needs `brokerServicePortTls`"),
         (secured(&[("superUserRoles", "")]), "needs `superUserRoles`"),
         (secured(&[("tokenSecretKey", "data:;base64,hunter22")]), "at least 32"),
         (secured(&[("tokenSecretKey", "hunter22!")]), "must be an existing file"),
-        (secured(&[("tokenSecretKey", &"/missing".repeat(8))]), "must be an existing file"),
+        (secured(&[("tokenSecretKey", &"missing/".repeat(8))]), "must be an existing file"),
         (secured(&[("tokenSecretKey", "file:///missing")]), "cannot be read from /missing"),
         (secured(&[("tokenAudienceClaim", "aud")]), "needs `tokenAudience`"),
     ] {
         let shown = format!("{builder:?}");
         let error = builder.in_memory().unwrap_err().to_string();
         assert!(error.contains(cause), "{error}");
-        for secret in ["hunter22", &private[40..80], &STANDARD.encode(KEY)] {
+        for secret in ["hunter22", &private[60..100], &STANDARD.encode(KEY)] {
             assert!(!error.contains(secret) && !shown.contains(secret), "{error}\n{shown}");
         }
     }
