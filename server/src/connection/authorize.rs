@@ -6,6 +6,7 @@
 use folio_wire::message;
 use folio_wire::protocol::{Command, SchemaRequest, command};
 
+use super::producers::is_stream;
 use super::{Connection, lookup};
 use crate::names::{TopicName, validate_namespace};
 use crate::refusal::Refusal;
@@ -16,7 +17,9 @@ impl Connection {
     pub(super) fn is_allowed(&mut self, command: &Command) -> bool {
         let refused = match command {
             Command::Producer(request) => {
-                let mut allowed = self.authorize_topic(Access::Produce, &request.topic);
+                // A stream can add partitions, and its positions decide which later entries are discarded.
+                let access = if is_stream(request) { Access::NamespaceAdmin } else { Access::Produce };
+                let mut allowed = self.authorize_topic(access, &request.topic);
                 if !request.initial_subscription().is_empty() {
                     allowed = allowed.and_then(|()| self.authorize_topic(Access::Consume, &request.topic));
                 }

@@ -101,9 +101,8 @@ impl Connection {
         let (service, mailbox) = (Arc::clone(&self.service), Arc::clone(&self.mailbox));
         let client = Arc::clone(&self.client);
         if let Some(source) = source {
-            let principal = self.credentials.principal.clone();
             return detach(async move {
-                let opened = inbound::open(&service, (&client, &principal), &request, source, listener).await;
+                let opened = inbound::open(&service, &client, &request, source, listener).await;
                 drop(counted);
                 mailbox
                     .post(Event::Producer(key, ProducerEvent::Stream(StreamEvent::Opened(Box::new(opened)))));
@@ -194,6 +193,11 @@ impl Connection {
             (ProducerEvent::Created(_) | ProducerEvent::Drained, _) => {}
         }
     }
+}
+
+/// Returns `true` if `request` is from another cluster's replicator.
+pub(super) fn is_stream(request: &command::Producer) -> bool {
+    matches!(Source::of(request), Ok(Some(_)))
 }
 
 /// Returns the optional features that the server announces.

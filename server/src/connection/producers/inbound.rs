@@ -26,7 +26,6 @@ use crate::names::TopicName;
 use crate::refusal::Refusal;
 use crate::replication::{ENTRY_OVERHEAD_BYTES, StreamHeader};
 use crate::schema;
-use crate::security::{Access, Principal};
 use crate::service::Service;
 use crate::stats::ProducerStats;
 
@@ -71,6 +70,8 @@ pub(in crate::connection) struct Inbound {
     producer: Box<dyn RemoteProducer>,
     /// `None` if the source is a Folio server.
     pulsar: Option<pulsar::Numbering>,
+    /// The reason why entries without a schema are refused, if they are.
+    without_schema: Option<String>,
     success: command::ProducerSuccess,
     stats: ProducerStats,
     /// The entries of the current socket read, and the number of their messages.
@@ -98,36 +99,19 @@ impl RemoteListener for StreamListener {
 }
 
 /// Gives the partitioned topic of the partition `name` at least `count` partitions.
-async fn add_partitions(
-    service: &Service,
-    principal: &Principal,
-    name: &TopicName,
-    count: u32,
-) -> Result<(), Refusal> {
+async fn add_partitions(service: &Service, name: &TopicName, count: u32) -> Result<(), Refusal> {
     let Some((parent, _)) = name.parent().filter(|(_, index)| *index < count) else {
         return Err(Refusal::permanent(format!("{name} is not one of {count} partitions")));
     };
-    let current = service.catalog.partitions(&parent);
-    if current >= count {
+    if service.catalog.partitions(&parent) >= count {
         return Ok(());
-    }
-    // Any producer can create a topic, but more partitions change the routing of other producers' keys.
-    if current > 0 {
-        let allowed =
-            service.security.authorize(&service.catalog, principal, Access::NamespaceAdmin, &name.namespace);
-        allowed.map_err(|Refusal { code, message }| {
-            Refusal::new(
-                code,
-                format!("cannot grow {parent} from {current} to {count} partitions: {message}"),
-            )
-        })?;
     }
     service.ensure_partitions(&parent, count).await
 }
 
 pub(super) async fn open(
     service: &Service,
-    (client, principal): (&Arc<Client>, &Principal),
+    client: &Arc<Client>,
     request: &command::Producer,
     source: Source,
     listener: Arc<Listener>,
@@ -137,14 +121,19 @@ pub(super) async fn open(
         return Err(Refusal::permanent("a non-persistent topic cannot receive a replication stream"));
     }
     if let Source::Folio(StreamHeader { partitions: Some(count), .. }) = source {
-        add_partitions(service, principal, &name, count).await?;
+        add_partitions(service, &name, count).await?;
     }
     let topic = service.open(&name, true).await?;
     let deduplicates = topic.options().deduplication.is_some();
+    let mut without_schema = None;
     let (stream, producer_name, schema_version) = match &source {
         Source::Folio(header) => {
             let mut stream = ReplicationStream::new(header.id, &header.source_cluster, topic.name());
             stream.shadow_of.clone_from(&header.shadow_of);
+            without_schema = match schema::admit_producer(service, &name, None).await {
+                Err(refusal) if refusal.code == ErrorCode::IncompatibleSchema => Some(refusal.message),
+                admitted => admitted.map(|_| None)?,
+            };
             (stream, format!("folio.replication.{:016x}", header.id), Vec::new())
         }
         Source::Pulsar { cluster } => {
@@ -177,6 +166,7 @@ pub(super) async fn open(
         acknowledged: if pulsar.is_some() { last } else { Position::EARLIEST },
         producer,
         pulsar,
+        without_schema,
         success,
         stats,
         batch: (Vec::new(), 0),
@@ -237,6 +227,13 @@ impl Connection {
         let corrupt = refusal.filter(|refusal| refusal.code == ErrorCode::Checksum);
         match corrupt.map_or_else(|| Entry::parse_trusted(entry).map_err(Refusal::permanent), Err) {
             Ok(_) if stream.closing.is_some() => {}
+            Ok(parsed)
+                if stream.without_schema.is_some()
+                    && parsed.metadata.schema_version().is_none_or(<[u8]>::is_empty) =>
+            {
+                let reason = stream.without_schema.take();
+                self.remove_stream(id, reason);
+            }
             Ok(parsed) => stream.push(&self.service, send, entry, &parsed.metadata),
             // Storing a later entry would make the broker discard this one when it is sent again.
             Err(refusal) => self.remove_stream(id, Some(format!("malformed entry: {}", refusal.message))),

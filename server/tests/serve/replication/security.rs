@@ -7,13 +7,12 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use folio::Server;
 use folio_broker::wait;
-use folio_test_support::{TempDir, wait_until};
+use folio_test_support::TempDir;
 use jsonwebtoken::{EncodingKey, Header};
 use serde_json::{Value, json};
 
 use super::{
-    NAMESPACE, builder, publish, remotes, replicate, set_clusters, start, wait_for_error,
-    wait_until_replicated,
+    NAMESPACE, builder, publish, remotes, set_clusters, start, wait_for_error, wait_until_replicated,
 };
 use crate::client::{change, http, http_with};
 
@@ -63,7 +62,7 @@ fn stored_entries(server: &Server, topic: &str) -> u64 {
 }
 
 #[test]
-fn a_stream_needs_a_trusted_certificate_a_valid_token_and_the_produce_permission() {
+fn a_stream_needs_a_trusted_certificate_a_valid_token_and_the_admin_permission() {
     let folder = TempDir::new("replication-tls");
     let (us, eu) = (start("us"), secured(folder.path()));
     let mut data = json!({ "brokerServiceUrlTls": format!("pulsar+ssl://{}", eu.tls_address().unwrap()) });
@@ -73,18 +72,18 @@ fn a_stream_needs_a_trusted_certificate_a_valid_token_and_the_produce_permission
     wait_for_error(&us, "orders", "certificate");
 
     let (trusted, expired) = (folder.path().join("cert.pem"), sign(&json!({ "sub": "us", "exp": 1 })));
-    grant(&eu, "consume");
+    grant(&eu, "produce");
     for (field, value, cause) in [
         ("brokerClientTrustCertsFilePath", trusted.to_str().unwrap(), "a token is required"),
         ("authenticationParameters", &format!("token:{expired}"), "expired"),
-        ("authenticationParameters", &token("us"), "may not produce"),
+        ("authenticationParameters", &token("us"), "may not administer"),
     ] {
         data[field] = value.into();
         assert_eq!(http(&us, "POST", "clusters/eu", &data.to_string()).0, 200);
         assert!(!wait_for_error(&us, "orders", cause).contains(value.trim_start_matches("token:")));
     }
     assert!(wait(eu.broker().existing_topic("orders")).is_err());
-    grant(&eu, "produce");
+    grant(&eu, "admin");
     wait_until_replicated(&us, "orders");
     assert_eq!(stored_entries(&eu, "orders"), 3);
 }
@@ -114,25 +113,6 @@ fn an_expired_token_is_replaced_from_its_file() {
 }
 
 #[test]
-fn a_producer_may_create_a_partitioned_topic_but_only_an_administrator_may_grow_it() {
-    let (folder, path) = (TempDir::new("replication-grow"), "persistent/public/default/orders/partitions");
-    let eu = secured(folder.path());
-    let us =
-        builder("us").set("brokerClientAuthenticationParameters", &token("us")).unwrap().in_memory().unwrap();
-    let has =
-        |count: u32| http_as(&eu, "root", "GET", path, "").1.contains(&format!("\"partitions\":{count}"));
-    grant(&eu, "produce");
-    replicate(&us, "us", &[("eu", eu.address())]);
-    change(&us, "PUT", path, "2");
-    wait_until("the topic is created", || has(2));
-    change(&us, "POST", path, "3");
-    publish(&us, "orders-partition-2", "a");
-    wait_for_error(&us, "orders-partition-2", "may not administer");
-    grant(&eu, "admin");
-    wait_until("the topic has grown", || has(3));
-}
-
-#[test]
 fn only_a_superuser_sees_a_clusters_token() {
     let folder = TempDir::new("replication-secret");
     let eu = secured(folder.path());
@@ -141,4 +121,18 @@ fn only_a_superuser_sees_a_clusters_token() {
     assert!(http_as(&eu, "root", "GET", "clusters/us", "").1.contains("hidden"));
     assert_eq!(http_as(&eu, "us", "GET", "clusters/us", "").0, 403);
     assert_eq!(http_as(&eu, "us", "GET", "clusters", ""), (200, r#"["eu","us"]"#.to_owned()));
+}
+
+#[test]
+fn a_destination_that_enforces_schemas_refuses_copies_without_one() {
+    let (us, eu) = super::pair();
+    let path = "namespaces/public/default/schemaValidationEnforced";
+    assert_eq!(http(&eu, "POST", "schemas/public/default/orders/schema", r#"{"type":"INT32"}"#).0, 200);
+    change(&eu, "POST", path, "true");
+    publish(&us, "orders", "a");
+    wait_for_error(&us, "orders", "schemaValidationEnforced");
+    assert_eq!(stored_entries(&eu, "orders"), 0);
+    change(&eu, "POST", path, "false");
+    wait_until_replicated(&us, "orders");
+    assert_eq!(stored_entries(&eu, "orders"), 1);
 }

@@ -32,9 +32,17 @@ fn requests() -> Vec<(&'static str, Vec<u8>, &'static [&'static str])> {
         message!(command::Producer { topic: topic(), initial_subscription: Some("s".into()) });
     let reader =
         message!(command::Subscribe { topic: topic(), subscription: "r".into(), durable: Some(false) });
-    let commands: [(_, _, &[&str]); 7] = [
+    let pulsar_stream =
+        message!(command::Producer { topic: topic(), producer_name: Some("pulsar.repl.us".into()) });
+    let pair =
+        |(key, value): (&str, &str)| message!(command::KeyValue { key: key.into(), value: value.into() });
+    let metadata = [("folio.replication.stream", "1"), ("folio.replication.cluster", "us")].map(pair).into();
+    let folio_stream = message!(command::Producer { topic: topic(), metadata });
+    let commands: [(_, _, &[&str]); 9] = [
         ("producer", producer("orders", ID), &["produce"]),
         ("producer with a subscription", Command::Producer(with_subscription), &["produce", "consume"]),
+        ("stream from Pulsar", Command::Producer(pulsar_stream), &["admin"]),
+        ("stream from Folio", Command::Producer(folio_stream), &["admin"]),
         ("subscribe", subscribe("orders", "s", ID), &["consume"]),
         ("reader", Command::Subscribe(reader), &["consume"]),
         ("lookup", Command::Lookup(message!(command::Lookup { topic: topic() })), &[]),
@@ -176,7 +184,7 @@ fn permissions_survive_a_restart() {
 
 #[test]
 fn permissions_that_would_not_be_enforced_are_refused() {
-    let server = secured(&[("authorizationEnabled", "false")]).in_memory().unwrap();
+    let server = secured(&[("authorizationEnabled", "false"), ("superUserRoles", "")]).in_memory().unwrap();
     let path = "namespaces/public/default/permissions";
     assert_eq!(http_as(&server, "app", "POST", &format!("{path}/app"), r#"["produce"]"#).0, 501);
     assert_eq!(http_as(&server, "app", "GET", path, ""), (200, "{}".to_owned()));
