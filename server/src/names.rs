@@ -67,7 +67,9 @@ impl TopicName {
 
     /// Returns the topic that is [stored](Self::stored) as `stored`, or `None` if clients cannot name it.
     pub(crate) fn from_stored(stored: &str) -> Option<Self> {
-        Self::parse(stored).ok().filter(|name| name.stored() == stored)
+        // The namespace `a/b:` and the topic `/c` make a short name that seems to have a scheme.
+        let parsed = Self::parse(stored).or_else(|_| Self::parse(&format!("{PERSISTENT}://{stored}")));
+        parsed.ok().filter(|name| name.stored() == stored)
     }
 
     /// Returns the name of partition `index` of this topic.
@@ -115,6 +117,7 @@ mod tests {
             ("persistent://public/default/orders", "orders"),
             ("persistent://public/default/a/b", "public/default/a/b"),
             ("persistent://shop/eu/orders", "shop/eu/orders"),
+            ("persistent://shop/eu://orders", "shop/eu://orders"),
             ("non-persistent://public/default/orders", "non-persistent://public/default/orders"),
         ] {
             let name = TopicName::parse(text).unwrap();
