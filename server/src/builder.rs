@@ -106,7 +106,14 @@ impl ServerBuilder {
     /// # Errors
     /// Fails if a setting is invalid, a port is in use, or the store cannot be [opened](BrokerBuilder::open).
     pub fn open(self, path: impl AsRef<Path>) -> Result<Server, Error> {
-        Server::start(self.config.finish().map_err(Error::Config)?, |broker| broker.open(path))
+        Server::start(self.config.finish().map_err(Error::Config)?, |broker| {
+            let is_new = !path.as_ref().exists();
+            broker.open(&path).inspect(|_| {
+                if is_new {
+                    make_private(path.as_ref())
+                }
+            })
+        })
     }
 
     /// Starts a server that stores everything in memory.
@@ -117,3 +124,15 @@ impl ServerBuilder {
         Server::start(self.config.finish().map_err(Error::Config)?, BrokerBuilder::in_memory)
     }
 }
+
+/// Lets only the owner of `folder` read the messages and the cluster tokens in it.
+#[cfg(unix)]
+fn make_private(folder: &Path) {
+    if let Err(error) = std::fs::set_permissions(folder, std::os::unix::fs::PermissionsExt::from_mode(0o700))
+    {
+        tracing::warn!(%error, "cannot restrict access to the data directory");
+    }
+}
+
+#[cfg(not(unix))]
+fn make_private(_: &Path) {}
