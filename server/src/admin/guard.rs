@@ -1,6 +1,7 @@
 //! Checks the origin, the token, the permissions and the size of a request before its handler runs.
 
 use std::net::IpAddr;
+use std::sync::Weak;
 use std::time::Duration;
 
 use axum::extract::{RawPathParams, Request, State};
@@ -12,6 +13,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use folio_wire::protocol::command::ErrorCode;
 
+use super::slots::Slot;
 use super::{Admin, Failure};
 use crate::refusal::Refusal;
 use crate::security::{Access, Principal};
@@ -158,6 +160,12 @@ async fn run(
 ) -> Result<Response, Failure> {
     check_origin(service, request.headers())?;
     let authorized = authorize(service, access, scope, &request).map_err(|refusal| deny(refusal, &request));
+    let has_token = |principal: &Principal| principal.role.is_some() && !principal.is_anonymous;
+    if (!service.security.is_authenticating() || authorized.as_ref().is_ok_and(has_token))
+        && let Some(slot) = request.extensions().get().and_then(Weak::<Slot>::upgrade)
+    {
+        slot.mark_authenticated();
+    }
     let (mut head, body) = request.into_parts();
     let is_schema = authorized.is_ok() && head.uri.path().starts_with("/admin/v2/schemas/");
     let max = if is_schema { MAX_SCHEMA_BODY_BYTES } else { MAX_BODY_BYTES };

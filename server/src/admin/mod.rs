@@ -13,6 +13,7 @@ mod policies;
 mod request;
 mod routes;
 mod schemas;
+mod slots;
 mod subscriptions;
 mod tenants;
 #[cfg(test)]
@@ -23,19 +24,21 @@ use std::sync::Arc;
 
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
-use tokio::sync::{Mutex, Semaphore};
+use tokio::sync::Mutex;
 
 use self::failure::Failure;
 use self::guard::{MAX_HEAD_BYTES, READ_TIMEOUT};
 use self::request::{NAMESPACE, NamespacePath, TOPIC, TopicPath, parse_body};
 use self::routes::Routes;
+use self::slots::Slots;
 use crate::accept::Ports;
 use crate::connection::Client;
 use crate::security::{Access, tls};
 use crate::service::Service;
 
-/// The number of open HTTP connections at which new ones wait.
-const MAX_CONNECTIONS: usize = 128;
+/// How long a client may leave a response unread, before Linux closes its connection.
+#[cfg(target_os = "linux")]
+const WRITE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
 
 /// The state of the routes. Each request also has an `Extension<Arc<Client>>` and an `Extension<Principal>`.
 #[derive(Clone)]
@@ -65,26 +68,33 @@ fn routes() -> Routes {
 /// Serves the admin API on `ports` until the runtime stops.
 pub(crate) async fn serve(ports: Ports, service: Arc<Service>) {
     let router = routes().into_router(Admin { changing: Arc::clone(&service.changing), service });
-    let slots = Arc::new(Semaphore::new(MAX_CONNECTIONS));
-    let mut http = hyper::server::conn::http1::Builder::new();
+    let (mut slots, mut http) = (Slots::new(), hyper::server::conn::http1::Builder::new());
     http.timer(TokioTimer::new()).header_read_timeout(READ_TIMEOUT).max_buf_size(MAX_HEAD_BYTES);
-    while let Ok(slot) = Arc::clone(&slots).acquire_owned().await {
+    loop {
         let (socket, tls) = ports.next().await;
         let (Ok(address), Ok(server_address)) = (socket.peer_addr(), socket.local_addr()) else { continue };
+        #[cfg(target_os = "linux")]
+        let _limited = socket2::SockRef::from(&socket).set_tcp_user_timeout(Some(WRITE_TIMEOUT));
+        let Some(slot) = slots.acquire().await else { return };
         let client = Arc::new(Client::new(address, server_address, tls.is_some()));
-        let (http, router) = (http.clone(), router.clone());
+        let (http, router) = (http.clone(), TowerToHyperService::new(router.clone()));
         tokio::spawn(async move {
-            let Some(stream) = tls::accept(tls, socket).await else { return };
-            let service = TowerToHyperService::new(router);
             let service = hyper::service::service_fn(|mut request: hyper::Request<hyper::body::Incoming>| {
                 request.extensions_mut().insert(Arc::clone(&client));
+                request.extensions_mut().insert(Arc::downgrade(&slot));
                 guard::normalize_path(request.uri_mut());
-                hyper::service::Service::call(&service, request)
+                hyper::service::Service::call(&router, request)
             });
-            if let Err(error) = http.serve_connection(TokioIo::new(stream), service).await {
-                tracing::debug!(%error, "HTTP connection closed");
+            let serving = async {
+                let Some(stream) = tls::accept(tls, socket).await else { return };
+                if let Err(error) = http.serve_connection(TokioIo::new(stream), service).await {
+                    tracing::debug!(%error, "HTTP connection closed");
+                }
+            };
+            tokio::select! {
+                () = serving => {}
+                () = slot.evicted() => tracing::debug!(client = %address, "HTTP connection evicted"),
             }
-            drop(slot);
         });
     }
 }

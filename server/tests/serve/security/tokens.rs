@@ -1,8 +1,10 @@
 //! Tests the claims of tokens, their expiry on open connections, and clients without one.
 
+use std::io::{Read, Write};
 use std::net::Ipv4Addr;
 
 use folio::{Error, Server};
+use folio_test_support::wait_until;
 use folio_wire::message;
 use folio_wire::protocol::{Command, command};
 use jsonwebtoken::get_current_timestamp;
@@ -96,7 +98,7 @@ fn a_server_that_anyone_could_control_does_not_listen_beyond_loopback() {
     for open in [
         builder(&[]),
         secured(&[("anonymousUserRole", "root")]),
-        secured(&[("anonymousUserRole", "guest"), ("authorizationEnabled", "false")]),
+        secured(&[("anonymousUserRole", "guest"), ("authorizationEnabled", "false"), ("superUserRoles", "")]),
     ] {
         assert!(matches!(open.clone().listen(everywhere).in_memory(), Err(Error::Unauthenticated(_))));
         assert!(matches!(open.http(everywhere).in_memory(), Err(Error::Unauthenticated(_))));
@@ -132,4 +134,42 @@ fn a_password_that_a_browser_has_saved_opens_no_admin_route() {
     let mut client = Client::open(server.http_address());
     client.write(format!("GET / HTTP/1.0\r\n{header}\r\n").as_bytes());
     assert!(std::io::read_to_string(client.0).unwrap().starts_with("HTTP/1.0 200"));
+}
+
+#[test]
+fn clients_without_a_token_cannot_take_all_http_connections() {
+    let server = secured(&[]).in_memory().unwrap();
+    let request = |client: &mut Client, path: &str, header: &str| {
+        let head = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n{header}\r\n");
+        let (mut response, mut byte) = (Vec::new(), [0]);
+        client.0.write_all(head.as_bytes())?;
+        while !response.ends_with(b"\r\n\r\nok") && !response.ends_with(b"\r\n\r\nOK") {
+            client.0.read_exact(&mut byte)?;
+            response.extend(byte);
+        }
+        std::io::Result::Ok(())
+    };
+    let (mut admin, header) =
+        (Client::open(server.http_address()), format!("Authorization: Bearer {}\r\n", token("root")));
+    request(&mut admin, "/admin/v2/brokers/health", &header).unwrap();
+    let mut strangers: Vec<_> = (0..127).map(|_| Client::open(server.http_address())).collect();
+    std::thread::scope(|scope| {
+        let waiting = scope.spawn(|| http_with(&server, "GET", "brokers/health", &header, "").0);
+        // The requests keep the connections from timing out.
+        wait_until("a stranger is evicted", || {
+            request(&mut admin, "/admin/v2/brokers/health", &header).unwrap();
+            strangers.iter_mut().any(|stranger| request(stranger, "/status.html", "").is_err())
+        });
+        assert_eq!(waiting.join().unwrap(), 200);
+    });
+}
+
+#[cfg(unix)]
+#[test]
+fn only_its_owner_can_read_a_new_data_directory() {
+    use std::os::unix::fs::PermissionsExt;
+    let parent = tempfile::tempdir().unwrap();
+    let data = parent.path().join("new/data");
+    builder(&[]).open(&data).unwrap().shutdown().unwrap();
+    assert_eq!(data.metadata().unwrap().permissions().mode() & 0o777, 0o700);
 }
