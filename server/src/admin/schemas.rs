@@ -11,6 +11,7 @@ use axum::http::StatusCode;
 use serde_json::{Value, json};
 
 use super::{Access, Admin, Failure, NamespacePath, Routes, TopicPath, namespaces, parse_body};
+use crate::replication;
 use crate::schema::{Definition, Error, Policy, Schemas, Version};
 
 const SCHEMAS: &str = "/admin/v2/schemas/{tenant}/{namespace}/{topic}";
@@ -129,13 +130,23 @@ async fn delete(
     Path(namespace): Path<NamespacePath>,
     Query(flags): Query<DeleteFlags>,
 ) -> Reply {
-    let schemas = Schemas::of(&admin.service, &path.name()?);
-    if flags.force {
-        schemas.purge().await?;
-        return Ok(Json(json!({ "version": NO_VERSION })));
+    let (service, name) = (&admin.service, path.name()?);
+    if !flags.force {
+        namespaces::existing(&admin, &namespace).await?;
     }
-    namespaces::existing(&admin, &namespace).await?;
-    Ok(Json(json!({ "version": schemas.delete().await? })))
+    // Unloading first disconnects the producers, which could send a reused version to a stream that has
+    // cached its old meaning.
+    let _blocked = service.block(&name).await;
+    replication::restart_streams(service, &name).await?;
+    let schemas = Schemas::of(service, &name);
+    let version = if flags.force {
+        schemas.purge().await.map(|()| json!(NO_VERSION))
+    } else {
+        schemas.delete().await.map(Value::from)
+    };
+    // The topic may have been opened again to send its backlog.
+    replication::restart_streams(service, &name).await?;
+    Ok(Json(json!({ "version": version? })))
 }
 
 async fn version_of(State(admin): State<Admin>, Path(path): Path<TopicPath>, body: Bytes) -> Reply {

@@ -19,7 +19,9 @@ use tokio::sync::mpsc;
 use self::stream::{Connector, Request};
 use crate::catalog::{Key, Kind};
 use crate::limits::Total;
+use crate::names::TopicName;
 use crate::policies::ALLOWED_CLUSTERS;
+use crate::refusal::Refusal;
 use crate::service::Service;
 
 pub(crate) use self::cluster::{CLUSTER_DATA, Cluster, validate_cluster_name};
@@ -94,6 +96,28 @@ pub(crate) fn validate_clusters(service: &Service, tenant: &str, clusters: &[Str
     }
     if !clusters.is_empty() && !clusters.contains(local) {
         return Err(format!("the replication clusters must include the local cluster, {local:?}"));
+    }
+    Ok(())
+}
+
+/// Returns `true` if `producer_name` is the name that the broker gives to an incoming stream.
+pub(crate) fn is_stream(producer_name: &str) -> bool {
+    producer_name.starts_with("folio.replication.")
+}
+
+/// Ends the incoming and outgoing streams of all partitions of `name`, by unloading those that have any.
+///
+/// The streams reconnect without the schema versions that they had cached.
+pub(crate) async fn restart_streams(service: &Service, name: &TopicName) -> Result<(), Refusal> {
+    let whole = |name: &TopicName| name.parent().map_or_else(|| name.clone(), |(parent, _)| parent);
+    let open = service.broker.open_topics().into_iter().filter_map(|stored| TopicName::from_stored(&stored));
+    let parent = whole(name);
+    for part in open.filter(|part| whole(part) == parent) {
+        let Some(topic) = service.stored(&part).await? else { continue };
+        if !topic.remotes().is_empty() || topic.statistics().producers.iter().any(|(name, _)| is_stream(name))
+        {
+            service.broker.unload_topic(topic.name()).await?;
+        }
     }
     Ok(())
 }

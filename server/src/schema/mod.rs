@@ -29,6 +29,7 @@ pub(crate) use self::topic::Schemas;
 pub(crate) use self::workers::Registry;
 use crate::names::TopicName;
 use crate::refusal::Refusal;
+use crate::replication;
 use crate::service::Service;
 
 fn now_ms() -> u64 {
@@ -93,7 +94,9 @@ pub(crate) async fn admit_consumer(
     } else {
         statistics.messages > 0
     };
-    let is_unused = !has_messages && statistics.producers.is_empty();
+    // A replication stream does not count, because it registers a schema only when it has an entry to send.
+    let is_unused =
+        !has_messages && statistics.producers.iter().all(|(name, _)| replication::is_stream(name));
     let schemas = Schemas::of(service, name);
     let is_checked = schemas.run_with(definition, move |history, store, definition| {
         if history.is_empty() && is_unused {

@@ -1,12 +1,14 @@
 //! Schemas at the destination.
 
 use folio::Server;
+use folio_broker::RemoteState;
+use folio_test_support::wait_until;
 use folio_wire::protocol::{Command, SchemaRequest, command};
 use folio_wire::{Entry, message, with_schema_version};
 
 use super::messages::publish_entries;
-use super::{entries, pair, text, wait_for_error, wait_until_replicated};
-use crate::client::{Client, entry, http};
+use super::{entries, pair, remotes, text, wait_for_error, wait_until_replicated};
+use crate::client::{Client, ID, entry, http, subscribe};
 
 /// Returns an Avro schema whose optional fields have the one-letter names in `fields`.
 fn schema(fields: &str) -> command::Schema {
@@ -65,4 +67,35 @@ fn an_incompatible_schema_stalls_its_topic_until_it_is_accepted() {
     assert_eq!(http(&eu, "DELETE", "schemas/public/default/orders/schema", "").0, 200);
     wait_until_replicated(&us, "orders");
     assert_eq!(text(&eu, "orders"), "ab");
+}
+
+#[test]
+fn a_consumer_registers_its_schema_at_the_destination_before_the_first_copy() {
+    let (us, eu) = pair();
+    register(&us, schema("a"));
+    wait_until("the stream is connected", || remotes(&us, "orders")[0].state == RemoteState::Connected);
+    let Command::Subscribe(mut request) = subscribe("orders", "typed", ID) else { unreachable!() };
+    request.schema = Some(schema("a"));
+    Client::connect(eu.address()).succeed(&Command::Subscribe(request));
+    assert_eq!(http(&eu, "GET", "schemas/public/default/orders/schema", "").0, 200);
+}
+
+#[test]
+fn schemas_are_registered_again_after_a_deletion_on_either_side() {
+    for (is_at_source, query, fields) in
+        [(true, "?force=true", "ab"), (false, "?force=true", "a"), (false, "", "a")]
+    {
+        let (us, eu) = pair();
+        let publish = |fields| {
+            let version = register(&us, schema(fields));
+            publish_entries(&us, &[with_schema_version(&entry(0, b"x"), Some(&version)).unwrap()]);
+            wait_until_replicated(&us, "orders");
+        };
+        publish("a");
+        let path = format!("schemas/public/default/orders/schema{query}");
+        assert_eq!(http(if is_at_source { &us } else { &eu }, "DELETE", &path, "").0, 200);
+        publish(fields);
+        let copies = entries(&eu, "orders");
+        assert_eq!((copies.len(), definition(&eu, &copies[1])), (2, Some(schema(fields).data)));
+    }
 }
