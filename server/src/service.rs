@@ -149,6 +149,11 @@ impl Service {
         self.blocks.block(name).await
     }
 
+    /// Like [`block`](Self::block), for all topics of `namespace`.
+    pub(crate) async fn block_namespace(&self, namespace: &str) -> blocking::Guard<'_> {
+        self.blocks.block_namespace(namespace).await
+    }
+
     /// Opens a topic or partition for a producer or consumer. A missing topic is created if `create` is set.
     pub(crate) async fn open(&self, name: &TopicName, create: bool) -> Result<Topic, Refusal> {
         let _opening = self.blocks.start_open(name)?;

@@ -98,9 +98,10 @@ async fn delete(
 ) -> Result<StatusCode, Failure> {
     let _changing = admin.changing.lock().await;
     let name = existing(&admin, &path).await?;
-    if flags.force {
-        admin.service.delete_topics_of(&name).await?;
-    } else if let Some(topic) = admin.service.topics(&name).await?.first() {
+    let _blocked = admin.service.block_namespace(&name).await;
+    if !flags.force
+        && let Some(topic) = admin.service.topics(&name).await?.first()
+    {
         let reason = format!("the namespace still has the topic {topic}; delete it, or pass `force=true`");
         return Err(Failure::new(StatusCode::CONFLICT, reason));
     }

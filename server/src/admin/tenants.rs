@@ -137,7 +137,7 @@ async fn delete(
                 format!("the tenant still has the namespace {namespace}; delete it, or pass `force=true`");
             return Err(Failure::new(StatusCode::CONFLICT, reason));
         }
-        admin.service.delete_topics_of(&namespace).await?;
+        let _blocked = admin.service.block_namespace(&namespace).await;
         admin.service.delete_namespace(&namespace).await?;
     }
     admin.service.delete_tenant(&tenant).await?;

@@ -15,6 +15,7 @@ use serde_json::Value;
 
 use super::messages::id_json;
 use super::{Access, Admin, Failure, NAMESPACE, NamespacePath, Routes, TOPIC, TopicPath, namespaces};
+use crate::catalog::Key;
 use crate::names::TopicName;
 
 #[derive(Default, serde::Deserialize)]
@@ -163,7 +164,11 @@ async fn delete(
 ) -> Result<StatusCode, Failure> {
     let name = mode.name(&path)?;
     let _changing = admin.changing.lock().await;
-    if existing(&admin, &name).await? > 0 {
+    // The record of a non-persistent topic outlives a restart, and must remain deletable.
+    if admin.service.catalog.record(&Key::topic(&name)).is_none() {
+        existing(&admin, &name).await?;
+    }
+    if admin.service.catalog.partitions(&name) > 0 {
         let reason =
             format!("{name} is partitioned; use `delete-partitioned-topic`, or DELETE its `/partitions`");
         return Err(Failure::new(StatusCode::CONFLICT, reason));

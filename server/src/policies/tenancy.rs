@@ -1,7 +1,7 @@
 //! Decides which tenants and namespaces exist.
 //!
-//! Clients can use any namespace without creating it. A namespace therefore exists if it has a record or a
-//! topic, and a tenant exists if it has a record or a namespace.
+//! Clients can use any namespace without creating it. A namespace therefore exists if it has a record, a
+//! topic or a schema, and a tenant exists if it has a record or a namespace.
 
 use std::collections::BTreeSet;
 
@@ -10,8 +10,8 @@ use folio_broker::Broker;
 use crate::catalog::{Key, Kind};
 use crate::names::TopicName;
 use crate::refusal::Refusal;
-use crate::schema;
 use crate::service::Service;
+use crate::{replication, schema};
 
 /// The field of a tenant's record that lists the clusters that its namespaces may be replicated to.
 pub(crate) const ALLOWED_CLUSTERS: &str = "allowedClusters";
@@ -39,7 +39,8 @@ impl Service {
         stored.extend(self.non_persistent_broker().iter().flat_map(Broker::open_topics));
         let partitioned = self.catalog.names(Kind::Topic, "");
         let topics = (stored.iter().filter_map(|stored| TopicName::from_stored(stored)))
-            .chain(partitioned.iter().filter_map(|name| TopicName::parse(name).ok()));
+            .chain(partitioned.iter().filter_map(|name| TopicName::parse(name).ok()))
+            .chain(schema::topics(self).await?);
         let initial = self.is_initial(INITIAL_NAMESPACE).then(|| INITIAL_NAMESPACE.to_owned());
         let recorded = self.catalog.names(Kind::Namespace, "");
         Ok(topics.map(|name| name.namespace).chain(recorded).chain(initial).collect())
@@ -69,23 +70,27 @@ impl Service {
         Ok(is_known || self.tenants().await?.contains(tenant))
     }
 
-    /// Deletes the topics of a namespace, even if they are in use.
-    pub(crate) async fn delete_topics_of(&self, namespace: &str) -> Result<(), Refusal> {
+    /// Deletes a namespace with its schemas, permissions, policies and topics, even if they are in use.
+    ///
+    /// The caller must [block](Self::block_namespace) the namespace, so that clients create no topics in it.
+    pub(crate) async fn delete_namespace(&self, namespace: &str) -> Result<(), Refusal> {
         for (name, _) in self.catalog.partitioned_topics(namespace) {
             self.delete_topic(&name, true).await?;
         }
         for name in self.topics(namespace).await? {
             self.delete_topic(&name, true).await?;
         }
-        Ok(())
-    }
-
-    /// Deletes the schemas, permissions and policies of a namespace that has no topics.
-    pub(crate) async fn delete_namespace(&self, namespace: &str) -> Result<(), Refusal> {
+        // A record can outlive its topic, as that of a non-persistent topic does after a restart.
+        for domain in ["persistent", "non-persistent"] {
+            for name in self.catalog.names(Kind::Topic, &format!("{domain}://{namespace}/")) {
+                self.catalog.remove(&self.broker, &Key::new(Kind::Topic, &name)).await?;
+            }
+        }
         schema::delete_namespace(self, namespace).await?;
         self.delete_record(Kind::Namespace, namespace).await?;
-        // A client may have created a topic in the meantime.
-        self.refresh_policies(|name| name.namespace == namespace).await
+        // A program that embeds the server may have created a topic in the meantime.
+        let updated = replication::update_namespace(self, namespace).await;
+        self.refresh_policies(|name| name.namespace == namespace).await.and(updated)
     }
 
     /// Deletes the roles and clusters of a tenant that has no namespaces.

@@ -16,7 +16,7 @@ use std::time::Duration;
 use folio_sync::Mutex;
 use tokio::sync::mpsc;
 
-use self::stream::{Connector, Request};
+use self::stream::{Connector, DeletedCluster, Request};
 use crate::catalog::{Key, Kind};
 use crate::limits::Total;
 use crate::names::TopicName;
@@ -128,7 +128,12 @@ struct Registered(BTreeMap<String, Cluster>);
 
 impl Registered {
     fn update(&mut self, service: &Service, name: &str) {
-        let Some(cluster) = Cluster::stored(&service.catalog, name) else { return drop(self.0.remove(name)) };
+        let Some(cluster) = Cluster::stored(&service.catalog, name) else {
+            if self.0.remove(name).is_some() {
+                service.broker.register_cluster(name, DeletedCluster);
+            }
+            return;
+        };
         if self.0.get(name) != Some(&cluster) {
             let connector = Connector::new(name, cluster.clone(), service.replication.requests.clone());
             service.broker.register_cluster(name, connector);

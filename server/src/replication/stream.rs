@@ -61,6 +61,20 @@ impl RemoteConnector for Connector {
     }
 }
 
+/// Replaces the connector of a deleted cluster, so that nothing more is sent to its address.
+pub(super) struct DeletedCluster;
+
+impl RemoteConnector for DeletedCluster {
+    fn connect(
+        &self,
+        _: &ReplicationStream,
+        _: Box<dyn RemoteListener>,
+        done: Done<Box<dyn RemoteProducer>, RemoteError>,
+    ) {
+        done.complete(Err(RemoteError::retryable("the cluster has been deleted")));
+    }
+}
+
 /// The last position of each unacknowledged batch, and its part of the link's bytes in flight.
 type InFlight = Arc<Mutex<VecDeque<(Position, Share)>>>;
 

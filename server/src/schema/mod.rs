@@ -115,7 +115,7 @@ pub(crate) async fn admit_consumer(
     Err(Error::incompatible("the topic has messages or producers, but no schema to compare with").into())
 }
 
-/// Deletes all schemas of the topic `name`, which has been deleted, unless another topic shares them.
+/// Deletes all schemas of the topic `name`, which is being deleted, unless another topic shares them.
 pub(crate) async fn delete_all(service: &Service, name: &TopicName) -> Result<(), Refusal> {
     let namesake = TopicName { is_persistent: !name.is_persistent, ..name.clone() };
     let is_shared = name.parent().is_some()
@@ -128,14 +128,17 @@ pub(crate) async fn delete_all(service: &Service, name: &TopicName) -> Result<()
     Ok(())
 }
 
-/// Deletes all schemas in `namespace`, including those of topics that were never created.
+/// Returns the topics that have stored schemas, including topics that were never created.
+pub(crate) async fn topics(service: &Service) -> Result<Vec<TopicName>, Refusal> {
+    let ledgers = service.broker.ledger_factory().list().await?.into_iter();
+    Ok(ledgers.filter_map(|ledger| TopicName::parse(ledger.name.strip_prefix(store::PREFIX)?).ok()).collect())
+}
+
+/// Deletes all schemas in `namespace`.
 pub(crate) async fn delete_namespace(service: &Service, namespace: &str) -> Result<(), Refusal> {
-    for ledger in service.broker.ledger_factory().list().await? {
-        let name = ledger.name.strip_prefix(store::PREFIX).and_then(|name| TopicName::parse(name).ok());
-        if let Some(name) = name.filter(|name| name.namespace == namespace) {
-            // `Schemas::of` removes one partition suffix, so this keeps one that `name` has itself.
-            Schemas::of(service, &name.partition(0)).purge().await?;
-        }
+    for name in topics(service).await?.into_iter().filter(|name| name.namespace == namespace) {
+        // `Schemas::of` removes one partition suffix, so this keeps one that `name` has itself.
+        Schemas::of(service, &name.partition(0)).purge().await?;
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Keeps clients from opening a topic while it is being created or deleted.
+//! Keeps clients from opening a topic while it is being created or deleted, or its namespace is being deleted.
 
 use std::collections::BTreeMap;
 
@@ -24,6 +24,11 @@ pub(crate) struct Guard<'a> {
     counter: fn(&mut Operations) -> &mut usize,
 }
 
+/// Returns the key that counts the blocks of a whole namespace. No topic has an empty name.
+fn namespace_key(namespace: &str) -> TopicName {
+    TopicName { is_persistent: true, namespace: namespace.to_owned(), local: String::new() }
+}
+
 impl Blocks {
     fn count(&self, name: &TopicName, counter: fn(&mut Operations) -> &mut usize) -> Guard<'_> {
         let topic = name.parent().map_or_else(|| name.clone(), |(parent, _)| parent);
@@ -38,6 +43,11 @@ impl Blocks {
         if is_blocked {
             return Err(Refusal::temporary(format!("{} is being created or deleted", guard.topic)));
         }
+        let is_blocked =
+            self.0.borrow().get(&namespace_key(&name.namespace)).is_some_and(|all| all.blocks > 0);
+        if is_blocked {
+            return Err(Refusal::temporary(format!("the namespace {} is being deleted", name.namespace)));
+        }
         Ok(guard)
     }
 
@@ -46,6 +56,16 @@ impl Blocks {
         let guard = self.count(name, |operations| &mut operations.blocks);
         // This fails only if the sender is dropped.
         drop(self.0.subscribe().wait_for(|topics| topics[&guard.topic].opens == 0).await);
+        guard
+    }
+
+    /// Blocks all topics of `namespace`, and waits for the opens that have already started.
+    pub(super) async fn block_namespace(&self, namespace: &str) -> Guard<'_> {
+        let guard = self.count(&namespace_key(namespace), |operations| &mut operations.blocks);
+        let is_idle = |topics: &BTreeMap<TopicName, Operations>| {
+            topics.iter().all(|(name, operations)| name.namespace != namespace || operations.opens == 0)
+        };
+        drop(self.0.subscribe().wait_for(is_idle).await);
         guard
     }
 }
@@ -86,5 +106,23 @@ mod tests {
         drop(blocked);
         assert!(blocks.start_open(&orders).is_ok());
         assert!(blocks.0.borrow().is_empty());
+    }
+
+    #[test]
+    fn a_namespace_block_covers_exactly_its_topics() {
+        let blocks = Blocks::default();
+        let [first, second, other] = ["a/b/first", "non-persistent://a/b/second", "a/c/other"]
+            .map(|name| TopicName::parse(name).unwrap());
+        let mut context = Context::from_waker(Waker::noop());
+        let earlier = blocks.start_open(&first).unwrap();
+        let mut block = pin!(blocks.block_namespace("a/b"));
+        assert!(block.as_mut().poll(&mut context).is_pending());
+        assert!(blocks.start_open(&second).is_err());
+        let _unrelated = blocks.start_open(&other).unwrap();
+
+        drop(earlier);
+        let Poll::Ready(blocked) = block.poll(&mut context) else { panic!("no open is in progress") };
+        drop(blocked);
+        assert!(blocks.start_open(&second).is_ok());
     }
 }

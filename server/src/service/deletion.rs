@@ -24,12 +24,20 @@ impl Service {
             let message = format!("{name} is replicated to other clusters; stop that, or pass `force=true`");
             return Err(Refusal::permanent(message));
         }
-        self.discard(name, topics).await?;
-        if !self.is_partition(name) {
-            schema::delete_all(self, name).await?;
-            // Last, so that a request that has failed part-way can be repeated.
-            self.catalog.remove(&self.broker, &Key::topic(name)).await?;
+        if self.is_partition(name) {
+            return self.discard(name, topics).await;
         }
+        // Whatever makes the topic exist is removed last, so that an interrupted request can be repeated.
+        // That is the record of a partitioned topic, and the stored data of any other.
+        let key = Key::topic(name);
+        if self.catalog.partitions(name) == 0 {
+            schema::delete_all(self, name).await?;
+            self.catalog.remove(&self.broker, &key).await?;
+        }
+        self.discard(name, topics).await?;
+        // Producers can register schemas until they are closed.
+        schema::delete_all(self, name).await?;
+        self.catalog.remove(&self.broker, &key).await?;
         Ok(())
     }
 

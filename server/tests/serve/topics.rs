@@ -4,6 +4,7 @@ mod messages;
 mod subscriptions;
 
 use folio::Server;
+use folio_broker::ledger::{ask, wait};
 use folio_test_support::TempDir;
 use folio_wire::protocol::Command;
 use folio_wire::protocol::command::ErrorCode;
@@ -179,4 +180,18 @@ fn a_lookup_returns_the_bound_ports() {
     let http_url = format!("http://localhost:{}", server.http_address().port());
     let expected = json!({ "brokerUrl": url, "nativeUrl": url, "httpUrl": http_url, "brokerUrlSsl": "" });
     assert_eq!(serde_json::from_slice::<Value>(&body).unwrap(), expected);
+}
+
+#[test]
+fn a_deletion_that_fails_part_way_can_be_repeated() {
+    let (server, schema) = (server(), "schemas/public/default/orders/schema");
+    change(&server, "PUT", ORDERS, "");
+    assert_eq!(http(&server, "POST", schema, r#"{"type": "STRING"}"#).0, 200);
+    // The schemas cannot be deleted while their ledger is open.
+    let name = "folio://schema/persistent://public/default/orders";
+    let ledger = wait(server.broker().ledger_factory().ledger(name)).unwrap();
+    assert_eq!(http(&server, "DELETE", ORDERS, "").0, 503);
+    wait(ask(|done| ledger.close(done))).unwrap();
+    change(&server, "DELETE", ORDERS, "");
+    assert_eq!(http(&server, "GET", schema, "").0, 404);
 }

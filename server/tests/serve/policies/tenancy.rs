@@ -249,3 +249,28 @@ fn a_tenant_keeps_the_clusters_that_its_namespaces_are_replicated_to() {
     assert_refused(&server, ("POST", "tenants/shop", TENANT), 412, "shop/eu");
     assert_eq!(get(&server, "tenants/shop")["allowedClusters"], json!(["remote", "standalone"]));
 }
+
+#[test]
+fn the_record_of_a_topic_that_no_longer_exists_does_not_keep_its_namespace() {
+    for path in ["non-persistent/shop/eu/t", "namespaces/shop/eu", "tenants/shop?force=true"] {
+        let directory = TempDir::new("serve-stale-record");
+        let server = Server::builder().open(directory.path()).unwrap();
+        change(&server, "PUT", "non-persistent/shop/eu/t", r#"{"key": "value"}"#);
+        server.shutdown().unwrap();
+        let server = Server::builder().open(directory.path()).unwrap();
+        change(&server, "DELETE", path, "");
+        assert_eq!(get(&server, "tenants"), json!(["public"]), "{path}");
+    }
+}
+
+#[test]
+fn a_schema_keeps_its_namespace_until_the_namespace_is_deleted() {
+    let (server, schema) = (server(), "schemas/shop/eu/unused/schema");
+    change(&server, "PUT", "persistent/shop/eu/t", "");
+    assert_eq!(http(&server, "POST", schema, r#"{"type": "STRING"}"#).0, 200);
+    change(&server, "DELETE", "persistent/shop/eu/t", "");
+    assert_eq!(get(&server, "namespaces/shop"), json!(["shop/eu"]));
+    change(&server, "DELETE", "namespaces/shop/eu", "");
+    assert_eq!(http(&server, "GET", schema, "").0, 404);
+    assert_eq!(get(&server, "tenants"), json!(["public"]));
+}

@@ -3,13 +3,14 @@
 use folio_broker::ledger::ask;
 use folio_broker::{RemoteOptions, wait};
 use folio_test_support::{TempDir, wait_until};
+use folio_wire::protocol::Command;
 
 use super::forwarder::Forwarder;
 use super::{
     NAMESPACE, builder, cluster_data, pair, publish, receive, remotes, replicate, set_clusters, start, text,
     wait_for_error, wait_until_replicated,
 };
-use crate::client::{Client, change, http};
+use crate::client::{Client, ID, change, http, producer};
 
 #[test]
 fn exactly_the_messages_after_the_change_are_copied() {
@@ -105,4 +106,37 @@ fn the_dispatch_rate_applies_to_existing_remotes() {
     }
     change(&us, "DELETE", &path, "");
     assert_eq!((rate().messages, http(&us, "GET", &path, "")), (0, (200, String::new())));
+}
+
+#[test]
+fn a_topic_that_is_created_again_during_the_deletion_of_its_namespace_is_not_replicated() {
+    let (us, _eu) = pair();
+    // Topics are deleted in the order of their names, so the producer reconnects while these remain.
+    for index in 0..50 {
+        change(&us, "PUT", &format!("persistent/public/default/later-{index}"), "");
+    }
+    let mut client = Client::producer(&us, "first");
+    std::thread::scope(|scope| {
+        scope.spawn(|| change(&us, "DELETE", &format!("{NAMESPACE}?force=true"), ""));
+        assert!(matches!(client.response(), Command::CloseProducer(_)));
+        wait_until("the producer has reconnected", || {
+            matches!(client.request(&producer("first", ID)), Command::ProducerSuccess(_))
+        });
+    });
+    client.publish(0, b"local");
+    assert_eq!(remotes(&us, "first"), []);
+}
+
+#[test]
+fn nothing_is_sent_to_a_deleted_cluster() {
+    let (us, eu) = (start("us"), start("eu"));
+    assert_eq!(http(&us, "PUT", "clusters/eu", &cluster_data(eu.address())).0, 200);
+    let topic = wait(us.broker().create_topic("orders")).unwrap();
+    wait(ask(|done| topic.add_remote(RemoteOptions::geo("us", "eu"), done))).unwrap();
+    publish(&us, "orders", "a");
+    wait_until_replicated(&us, "orders");
+    change(&us, "DELETE", "clusters/eu", "");
+    publish(&us, "orders", "b");
+    wait_for_error(&us, "orders", "has been deleted");
+    assert_eq!(text(&eu, "orders"), "a");
 }
