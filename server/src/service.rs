@@ -80,6 +80,7 @@ impl Service {
             .inherited_policies(inherit);
         let broker = open(builder)?;
         folio_broker::wait(catalog.load(&broker)).map_err(crate::Error::Catalog)?;
+        replication::check_local_name(&catalog, &settings.cluster).map_err(crate::Error::Config)?;
         let now_us = UNIX_EPOCH.elapsed().map_or(0, |time| time.as_micros());
         let service = Self {
             broker,

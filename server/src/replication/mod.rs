@@ -17,7 +17,7 @@ use folio_sync::Mutex;
 use tokio::sync::mpsc;
 
 use self::stream::{Connector, DeletedCluster, Request};
-use crate::catalog::{Key, Kind};
+use crate::catalog::{Catalog, Key, Kind};
 use crate::limits::Total;
 use crate::names::TopicName;
 use crate::policies::ALLOWED_CLUSTERS;
@@ -70,6 +70,17 @@ impl Default for Replication {
 
 pub(crate) fn cluster_exists(service: &Service, name: &str) -> bool {
     name == service.settings.cluster || Cluster::stored(&service.catalog, name).is_some()
+}
+
+/// Checks that `local` is not the name of a remote cluster, whose remotes and backlogs would be removed.
+pub(crate) fn check_local_name(catalog: &Catalog, local: &str) -> Result<(), String> {
+    if Cluster::stored(catalog, local).is_none() {
+        return Ok(());
+    }
+    Err(format!(
+        "`clusterName` is {local:?}, but this store has a remote cluster of that name; use this server's \
+         own name, or start with it and delete that cluster first"
+    ))
 }
 
 /// Returns the replication clusters of `namespace`, which default to the local cluster.

@@ -140,3 +140,29 @@ fn nothing_is_sent_to_a_deleted_cluster() {
     wait_for_error(&us, "orders", "has been deleted");
     assert_eq!(text(&eu, "orders"), "a");
 }
+
+#[test]
+fn a_start_with_the_wrong_cluster_name_neither_loses_nor_repeats_messages() {
+    let (directory, eu, unreachable) = (TempDir::new("replication-name"), start("eu"), Forwarder::new(None));
+    let us = builder("us").open(directory.path()).unwrap();
+    publish(&us, "orders", "old");
+    replicate(&us, "us", &[("eu", eu.address())]);
+    publish(&us, "orders", "ab");
+    wait_until_replicated(&us, "orders");
+    assert_eq!(http(&us, "POST", "clusters/eu", &cluster_data(unreachable.address)).0, 200);
+    wait_for_error(&us, "orders", "cannot connect");
+    publish(&us, "orders", "cd");
+    us.shutdown().unwrap();
+
+    let error = builder("eu").open(directory.path()).unwrap_err();
+    assert!(matches!(&error, folio::Error::Config(cause) if cause.contains("`clusterName`")), "{error}");
+    let misnamed = builder("other").open(directory.path()).unwrap();
+    publish(&misnamed, "orders", "e");
+    misnamed.shutdown().unwrap();
+
+    unreachable.state().target = Some(eu.address());
+    let us = builder("us").open(directory.path()).unwrap();
+    publish(&us, "orders", "f");
+    wait_until_replicated(&us, "orders");
+    assert_eq!(text(&eu, "orders"), "abcdef");
+}
