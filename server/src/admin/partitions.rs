@@ -86,6 +86,9 @@ async fn create(
     if service.existing_partitions(&name).await?.is_some() {
         return Err(Failure::new(StatusCode::CONFLICT, format!("{name} already exists")));
     }
+    if let Some(conflict) = service.partition_conflict(&name, partitions).await? {
+        return Err(Failure::new(StatusCode::CONFLICT, conflict));
+    }
     let fill = |record: &mut Record| {
         record.set(PARTITIONS, partitions);
         record.set(PROPERTIES, properties);

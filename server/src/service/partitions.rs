@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use folio_broker::{Position, Topic};
+use folio_broker::{Position, Topic, TopicPolicies};
 
 use super::Service;
 use crate::catalog::{Key, PARTITIONS};
@@ -60,7 +60,37 @@ impl Service {
         if self.stored(name).await?.is_some() {
             return Err(Refusal::permanent(format!("{name} exists, and is not partitioned")));
         }
+        if let Some(conflict) = self.partition_conflict(name, count).await? {
+            return Err(Refusal::permanent(conflict));
+        }
         self.catalog.set(&self.broker, &Key::topic(name), PARTITIONS, count).await
+    }
+
+    /// Returns why the existing topics `name-partition-N` cannot become `count` partitions of `name`, if so.
+    ///
+    /// A partition's own policies could not be read or changed, and removing them could delete its messages.
+    /// The caller must [block](Self::block) `name`.
+    pub(crate) async fn partition_conflict(
+        &self,
+        name: &TopicName,
+        count: u32,
+    ) -> Result<Option<String>, Refusal> {
+        for topic in self.topics(&name.namespace).await? {
+            let Some((_, index)) = topic.parent().filter(|(parent, _)| parent == name) else { continue };
+            if index >= count {
+                return Ok(Some(format!(
+                    "{topic} exists; delete it, or give {name} more than {index} partitions"
+                )));
+            }
+            if self.catalog.record(&Key::topic(&topic)).is_some()
+                || topic.is_persistent && self.broker.policies(&topic.stored()).await? != TopicPolicies::new()
+            {
+                return Ok(Some(format!(
+                    "{topic} exists and has its own policies or properties; remove them first"
+                )));
+            }
+        }
+        Ok(None)
     }
 
     /// Grows the partitioned topic `name` to at least `count` partitions. The caller must hold `changing`.

@@ -195,3 +195,23 @@ fn a_deletion_that_fails_part_way_can_be_repeated() {
     change(&server, "DELETE", ORDERS, "");
     assert_eq!(http(&server, "GET", schema, "").0, 404);
 }
+
+#[test]
+fn a_partitioned_topic_is_created_only_if_it_can_adopt_its_existing_partitions() {
+    let (server, ttl) = (server(), format!("{ORDERS}-partition-0/messageTTL"));
+    let assert_conflict = |count, cause| {
+        let (status, body) = http(&server, "PUT", &orders("partitions"), count);
+        assert!(status == 409 && body.contains(cause), "{status} {body}");
+    };
+    for topic in ["orders-partition-0", "orders-partition-5"] {
+        Client::producer(&server, topic).publish(0, b"kept");
+    }
+    assert_conflict("5", "orders-partition-5");
+    change(&server, "POST", &format!("{ttl}?messageTTL=1000"), "");
+    assert_conflict("6", "own policies");
+    change(&server, "DELETE", &ttl, "");
+    change(&server, "PUT", &orders("partitions"), "6");
+    let mut consumer = Client::consumer(&server, "orders-partition-5", "s");
+    consumer.flow(1);
+    assert_eq!(consumer.message().2, b"kept");
+}
