@@ -123,12 +123,15 @@ async fn create_missed(
     Path(path): Path<TopicPath>,
 ) -> Result<StatusCode, Failure> {
     let name = path.name()?;
-    let _changing = admin.changing.lock().await;
     if admin.service.catalog.partitions(&name) == 0 {
         return Err(Failure::new(StatusCode::NOT_FOUND, format!("no partitioned topic is named {name}")));
     }
-    for partition in admin.service.parts(&name).iter().filter(|_| name.is_persistent) {
-        admin.service.open(partition, true).await?;
+    if name.is_persistent {
+        // `open` creates a partition for as long as its partitioned topic exists.
+        let service = &admin.service;
+        service
+            .for_each_part(&name, |part| async move { service.open(&part, false).await.map(drop) })
+            .await?;
     }
     Ok(StatusCode::NO_CONTENT)
 }

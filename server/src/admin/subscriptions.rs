@@ -17,6 +17,7 @@ use super::{Access, Admin, Failure, Routes, TOPIC, TopicPath, parse_body};
 use crate::connection::position::{MAX_BATCH_MESSAGES, batch_size, read_entry};
 use crate::names::TopicName;
 use crate::refusal::Refusal;
+use crate::service::partitions::concurrently;
 
 /// The segment of a path that names a subscription.
 #[derive(serde::Deserialize)]
@@ -179,13 +180,13 @@ async fn create(
         return Err(Failure::new(StatusCode::NOT_IMPLEMENTED, reason));
     }
     let start = target.map_or(Position::LATEST, |target| target.position());
-    let _changing = admin.changing.lock().await;
-    let mut is_new = false;
-    for part in admin.service.parts(&name) {
-        let topic = admin.service.open(&part, true).await?;
-        is_new |= admin.service.create_subscription(&topic, &subscription, start).await?;
-    }
-    if !is_new {
+    let (service, name, subscription) = (&admin.service, &name, &subscription);
+    let created = service.for_each_part(name, |part| async move {
+        // A partition is created only while its partitioned topic exists.
+        let topic = service.open(&part, part == *name).await?;
+        service.create_subscription(&topic, subscription, start).await
+    });
+    if !created.await?.contains(&true) {
         let reason = format!("{name} already has the subscription {subscription:?}");
         return Err(Failure::new(StatusCode::CONFLICT, reason));
     }
@@ -199,21 +200,20 @@ async fn delete(
     Query(Force { force }): Query<Force>,
 ) -> Result<StatusCode, Failure> {
     let (service, name, subscription) = (&admin.service, path.name()?, subscription.name());
-    let _changing = admin.changing.lock().await;
     existing(&admin, &name).await?;
-    let (mut transient, mut durable, mut is_in_use) = (Vec::new(), Vec::new(), false);
+    let durable = |topic: &Topic| {
+        topic.subscriptions().into_iter().find(|info| name.is_persistent && info.name == subscription)
+    };
+    let (mut is_found, mut is_in_use) = (false, false);
     for topic in service.stored_parts(&name).await? {
-        if let Some(found) = service.transient.get(&topic, &subscription) {
-            transient.push(found);
-            is_in_use = true;
-        } else if name.is_persistent
-            && let Some(info) = topic.subscriptions().into_iter().find(|info| info.name == subscription)
-        {
-            durable.push(topic);
+        if service.transient.get(&topic, &subscription).is_some() {
+            (is_found, is_in_use) = (true, true);
+        } else if let Some(info) = durable(&topic) {
+            is_found = true;
             is_in_use |= info.statistics.is_some_and(|statistics| !statistics.consumers.is_empty());
         }
     }
-    if transient.is_empty() && durable.is_empty() {
+    if !is_found {
         return Err(missing(&name, &subscription));
     }
     // All partitions are checked first, so that a refused request changes none.
@@ -222,12 +222,17 @@ async fn delete(
             format!("the subscription {subscription:?} has consumers; close them, or pass `force=true`");
         return Err(Failure::new(StatusCode::PRECONDITION_FAILED, reason));
     }
-    for transient in transient {
-        transient.close();
-    }
-    for topic in durable {
-        ask(|done| topic.force_unsubscribe(&subscription, done)).await?;
-    }
+    let subscription = &subscription;
+    let deleted = service.for_each_part(&name, |part| async move {
+        let Some(topic) = service.stored(&part).await? else { return Ok(()) };
+        if let Some(transient) = service.transient.get(&topic, subscription) {
+            transient.close();
+        } else if durable(&topic).is_some() {
+            ask(|done| topic.force_unsubscribe(subscription, done)).await?;
+        }
+        Ok(())
+    });
+    deleted.await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -246,9 +251,9 @@ async fn skip_all(
     Path(path): Path<TopicPath>,
     Path(subscription): Path<SubscriptionPath>,
 ) -> Result<StatusCode, Failure> {
-    for subscription in find_all(&admin, &path.name()?, &subscription.name()).await? {
-        persist(&subscription, subscription.skip(u64::MAX)).await?;
-    }
+    let skip = |found: Subscription| async move { persist(&found, found.skip(u64::MAX)).await };
+    let found = find_all(&admin, &path.name()?, &subscription.name()).await?;
+    concurrently(found.into_iter().map(skip).collect()).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -276,10 +281,11 @@ async fn expire(subscriptions: Vec<Subscription>, seconds: u64) -> Result<Status
     }
     let cutoff = UNIX_EPOCH.elapsed().unwrap_or_default().saturating_sub(Duration::from_secs(seconds));
     let end_ms = u64::try_from(cutoff.as_millis()).unwrap_or(u64::MAX);
-    for subscription in subscriptions {
+    let expire = |subscription: Subscription| async move {
         let expired = ask(|done| subscription.expire_before_time(end_ms, done)).await?;
-        persist(&subscription, Ok(expired)).await?;
-    }
+        persist(&subscription, Ok(expired)).await
+    };
+    concurrently(subscriptions.into_iter().map(expire).collect()).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -347,8 +353,8 @@ async fn reset_to_time(
     // `pulsar-admin` subtracts an age from the current time, which can give a time before 1970.
     let time_ms =
         if time_ms.number.parse::<i64>().is_ok_and(i64::is_negative) { 0 } else { time_ms.value()? };
-    for subscription in find_all(&admin, &path.name()?, &subscription.name()).await? {
-        ask(|done| subscription.seek_to_time(time_ms, done)).await?;
-    }
+    let seek = |found: Subscription| async move { ask(|done| found.seek_to_time(time_ms, done)).await };
+    let found = find_all(&admin, &path.name()?, &subscription.name()).await?;
+    concurrently(found.into_iter().map(seek).collect()).await?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -17,6 +17,7 @@ use super::messages::id_json;
 use super::{Access, Admin, Failure, NAMESPACE, NamespacePath, Routes, TOPIC, TopicPath, namespaces};
 use crate::catalog::Key;
 use crate::names::TopicName;
+use crate::service::partitions::concurrently;
 
 #[derive(Default, serde::Deserialize)]
 #[serde(default)]
@@ -226,9 +227,7 @@ async fn terminate_partitions(
         return Err(Failure::new(StatusCode::METHOD_NOT_ALLOWED, reason));
     }
     require_terminable(&name)?;
-    let mut last_ids = BTreeMap::new();
-    for index in 0..partitions {
-        last_ids.insert(index, terminate_one(&admin, &name.partition(index)).await?);
-    }
-    Ok(Json(last_ids))
+    let parts = admin.service.parts(&name);
+    let last_ids = concurrently(parts.iter().map(|part| terminate_one(&admin, part)).collect()).await?;
+    Ok(Json((0..).zip(last_ids).collect()))
 }

@@ -3,6 +3,7 @@
 use folio_broker::{ErrorKind, Topic};
 
 use super::Service;
+use super::partitions::concurrently;
 use crate::catalog::Key;
 use crate::names::TopicName;
 use crate::refusal::Refusal;
@@ -43,13 +44,13 @@ impl Service {
 
     /// Closes the clients of `topics`, which are parts of `name`, and deletes their stored data.
     pub(crate) async fn discard(&self, name: &TopicName, topics: Vec<Topic>) -> Result<(), Refusal> {
-        let broker = self.broker_of(name)?;
-        for topic in topics {
+        let broker = &self.broker_of(name)?;
+        let delete = |topic: Topic| async move {
             match broker.force_delete_topic(topic.name()).await {
-                Err(error) if error.kind() != ErrorKind::NotFound => return Err(error.into()),
-                _ => {}
+                Err(error) if error.kind() != ErrorKind::NotFound => Err(error.into()),
+                _ => Ok(()),
             }
-        }
-        Ok(())
+        };
+        concurrently(topics.into_iter().map(delete).collect()).await.map(drop)
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use folio_broker::{Position, Topic, TopicPolicies};
+use futures_util::{FutureExt, StreamExt, stream};
 
 use super::Service;
 use crate::catalog::{Key, PARTITIONS};
@@ -11,6 +12,18 @@ use crate::refusal::Refusal;
 use crate::replication;
 
 pub(crate) const MAX_PARTITIONS: u32 = 10_000;
+
+/// The number of partitions that one request works on at a time, so that their writes share syncs.
+const CONCURRENCY: usize = 32;
+
+/// Runs `tasks`, a bounded number at a time, and returns their results in order.
+///
+/// Returns the first error, but only after all tasks have completed, because they need not be cancel safe.
+pub(crate) fn concurrently<T, E>(
+    tasks: Vec<impl Future<Output = Result<T, E>>>,
+) -> impl Future<Output = Result<Vec<T>, E>> {
+    stream::iter(tasks).buffered(CONCURRENCY).collect::<Vec<_>>().map(Result::from_iter)
+}
 
 /// Checks that `name` can be a topic with `count` partitions.
 pub(crate) fn validate(name: &TopicName, count: u32) -> Result<(), Refusal> {
@@ -31,11 +44,29 @@ impl Service {
     ///
     /// A partition is stored when it is first used.
     pub(crate) async fn stored_parts(&self, name: &TopicName) -> Result<Vec<Topic>, Refusal> {
-        let mut topics = Vec::new();
-        for part in self.parts(name) {
-            topics.extend(self.stored(&part).await?);
+        let parts = self.parts(name);
+        let topics = concurrently(parts.iter().map(|part| self.stored(part)).collect()).await?;
+        Ok(topics.into_iter().flatten().collect())
+    }
+
+    /// Calls `action` for each of the [parts](Self::parts) of `name`, including those added in the meantime.
+    ///
+    /// The caller must not hold `changing`. Other administrative changes can run while `action` does.
+    pub(crate) async fn for_each_part<T, F: Future<Output = Result<T, Refusal>>>(
+        &self,
+        name: &TopicName,
+        action: impl Fn(TopicName) -> F,
+    ) -> Result<Vec<T>, Refusal> {
+        let mut results = Vec::new();
+        loop {
+            // Waits for `add_partitions`, which may have copied the subscriptions before `action` ran.
+            drop(self.changing.lock().await);
+            let tasks: Vec<_> = self.parts(name).into_iter().skip(results.len()).map(&action).collect();
+            if tasks.is_empty() {
+                return Ok(results);
+            }
+            results.extend(concurrently(tasks).await?);
         }
-        Ok(topics)
     }
 
     /// Returns the names of the partitions of `name`, or `name` itself if it is not partitioned.
@@ -101,14 +132,18 @@ impl Service {
             let existing = self.stored_parts(name).await?;
             let subscriptions: BTreeSet<_> =
                 existing.iter().flat_map(Topic::subscriptions).map(|info| info.name).collect();
-            for index in (current..count).filter(|_| !subscriptions.is_empty()) {
+            let subscriptions = &subscriptions;
+            let create = |index| async move {
                 let partition = name.partition(index);
                 let topic = self.broker.create_topic(&partition.stored()).await?;
                 replication::attach(self, &partition, &topic).await?;
-                for subscription in &subscriptions {
+                for subscription in subscriptions {
                     self.create_subscription(&topic, subscription, Position::EARLIEST).await?;
                 }
-            }
+                Ok::<_, Refusal>(())
+            };
+            concurrently((current..count).filter(|_| !subscriptions.is_empty()).map(create).collect())
+                .await?;
         }
         self.catalog.set(&self.broker, &Key::topic(name), PARTITIONS, count.max(current)).await
     }

@@ -5,7 +5,7 @@ mod subscriptions;
 
 use folio::Server;
 use folio_broker::ledger::{ask, wait};
-use folio_test_support::TempDir;
+use folio_test_support::{TempDir, wait_until};
 use folio_wire::protocol::Command;
 use folio_wire::protocol::command::ErrorCode;
 use serde_json::{Value, json};
@@ -214,4 +214,31 @@ fn a_partitioned_topic_is_created_only_if_it_can_adopt_its_existing_partitions()
     let mut consumer = Client::consumer(&server, "orders-partition-5", "s");
     consumer.flow(1);
     assert_eq!(consumer.message().2, b"kept");
+}
+
+#[test]
+fn work_on_many_partitions_does_not_block_other_changes() {
+    for request in ["PUT {T}/subscription/s", "POST {T}/createMissedPartitions"] {
+        let server = server();
+        change(&server, "PUT", &orders("partitions"), "10000");
+        let line = request.replace("{T}", &format!("/admin/v2/{ORDERS}"));
+        let mut pending = Client::open(server.http_address());
+        pending.write(format!("{line} HTTP/1.1\r\nHost: localhost\r\n\r\n").as_bytes());
+        wait_until("the request has started", || !server.broker().open_topics().is_empty());
+        change(&server, "POST", "namespaces/public/default/deduplication", "false");
+        assert!(server.broker().open_topics().len() < 10_000, "{request}");
+    }
+}
+
+#[test]
+fn partitions_that_are_added_during_the_creation_of_a_subscription_get_it() {
+    let server = server();
+    change(&server, "PUT", &orders("partitions"), "100");
+    std::thread::scope(|scope| {
+        scope.spawn(|| change(&server, "POST", &orders("partitions"), "110"));
+        change(&server, "PUT", &orders("subscription/s"), "");
+    });
+    for index in 0..110 {
+        assert_eq!(get(&server, &format!("{ORDERS}-partition-{index}/subscriptions")), json!(["s"]));
+    }
 }
