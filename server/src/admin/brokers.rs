@@ -10,6 +10,7 @@ use folio_broker::ledger::ask;
 use folio_broker::ledger::storage::StoreError;
 use serde_json::{Value, json};
 
+use super::request::url_host;
 use super::{Access, Admin, Failure, Routes};
 use crate::config::dynamic;
 use crate::connection::Client;
@@ -61,8 +62,7 @@ async fn health(State(admin): State<Admin>) -> Result<impl IntoResponse, Failure
 fn broker_id(admin: &Admin, client: &Client) -> String {
     let address = client.server_address;
     match &admin.service.settings.advertised_host {
-        Some(host) if host.contains(':') => format!("[{host}]:{}", address.port()),
-        Some(host) => format!("{host}:{}", address.port()),
+        Some(host) => format!("{}:{}", url_host(host), address.port()),
         None => address.to_string(),
     }
 }

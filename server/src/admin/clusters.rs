@@ -11,6 +11,7 @@ use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 
 use super::namespaces::existing;
+use super::request::url_host;
 use super::{Access, Admin, Failure, NAMESPACE, NamespacePath, Routes, parse_body};
 use crate::catalog::{Key, Kind};
 use crate::connection::Client;
@@ -96,7 +97,7 @@ async fn get(
     let url = |scheme: &str, listener: Option<SocketAddr>| {
         let port = listener?.port();
         Some(match &settings.advertised_host {
-            Some(host) => format!("{scheme}://{host}:{port}"),
+            Some(host) => format!("{scheme}://{}:{port}", url_host(host)),
             None => format!("{scheme}://{}", SocketAddr::new(client.server_address.ip(), port)),
         })
     };

@@ -64,3 +64,8 @@ pub(super) fn parse_body<T: DeserializeOwned>(body: &[u8], expected: &str) -> Re
         Failure::new(StatusCode::BAD_REQUEST, format!("the body must be {expected}: {error}"))
     })
 }
+
+/// Returns `host` in the form that it has in a URL, where an IPv6 address is in brackets.
+pub(super) fn url_host(host: &str) -> String {
+    if host.contains(':') && !host.starts_with('[') { format!("[{host}]") } else { host.to_owned() }
+}

@@ -39,9 +39,10 @@ impl Mode {
         self == Self::All || name.is_persistent == (self == Self::Persistent)
     }
 
-    /// Returns the topic that `path` names in this domain.
-    fn name(self, path: &TopicPath) -> Result<TopicName, Failure> {
-        let name = TopicName { is_persistent: self == Self::Persistent, ..path.name()? };
+    /// Returns the topic `local` of `namespace` in this domain.
+    fn name(self, namespace: &str, local: &str) -> Result<TopicName, Failure> {
+        let is_persistent = self == Self::Persistent;
+        let name = TopicName { is_persistent, namespace: namespace.to_owned(), local: local.to_owned() };
         Ok(TopicName::parse(&name.to_string())?)
     }
 }
@@ -57,13 +58,27 @@ pub(super) fn add_routes(routes: &mut Routes) {
     for (domain, mode) in [("persistent", Mode::Persistent), ("non-persistent", Mode::NonPersistent)] {
         let namespace = format!("/admin/v2/{domain}/{{tenant}}/{{namespace}}");
         routes.at(&namespace).get(Access::Lookup, move |admin, path| list(admin, path, mode));
+        // This path takes precedence over the next one, so it also serves the topic named `partitioned`.
+        let namesake = move |path: &NamespacePath| mode.name(&path.name()?, "partitioned");
         routes
             .at(&format!("{namespace}/partitioned"))
-            .get(Access::Lookup, move |admin, path| list_partitioned(admin, path, mode));
+            .get(Access::Lookup, move |admin, path| list_partitioned(admin, path, mode))
+            .put(Access::NamespaceAdmin, async move |admin, Path(path), body| {
+                create(admin, namesake(&path)?, body).await
+            })
+            .delete(Access::NamespaceAdmin, async move |admin, Path(path), force| {
+                delete(admin, namesake(&path)?, force).await
+            });
+        let topic =
+            move |path: &TopicPath| path.name().and_then(|name| mode.name(&name.namespace, &name.local));
         routes
             .at(&format!("{namespace}/{{topic}}"))
-            .put(Access::NamespaceAdmin, move |admin, path, body| create(admin, path, body, mode))
-            .delete(Access::NamespaceAdmin, move |admin, path, force| delete(admin, path, force, mode));
+            .put(Access::NamespaceAdmin, async move |admin, Path(path), body| {
+                create(admin, topic(&path)?, body).await
+            })
+            .delete(Access::NamespaceAdmin, async move |admin, Path(path), force| {
+                delete(admin, topic(&path)?, force).await
+            });
     }
     routes.at(&format!("{NAMESPACE}/topics")).get(Access::Lookup, list_for_pattern);
     routes.at(&format!("{TOPIC}/unload")).put(Access::NamespaceAdmin, unload);
@@ -136,13 +151,8 @@ async fn list_partitioned(
     Ok(Json(topics.filter(|(name, _)| mode.includes(name)).map(|(name, _)| name.to_string()).collect()))
 }
 
-async fn create(
-    State(admin): State<Admin>,
-    Path(path): Path<TopicPath>,
-    body: Bytes,
-    mode: Mode,
-) -> Result<StatusCode, Failure> {
-    let (service, name, properties) = (&admin.service, mode.name(&path)?, properties::parse(&body)?);
+async fn create(State(admin): State<Admin>, name: TopicName, body: Bytes) -> Result<StatusCode, Failure> {
+    let (service, properties) = (&admin.service, properties::parse(&body)?);
     let _changing = admin.changing.lock().await;
     if service.existing_partitions(&name).await?.is_some() {
         return Err(Failure::new(StatusCode::CONFLICT, format!("{name} already exists")));
@@ -159,11 +169,9 @@ async fn create(
 
 async fn delete(
     State(admin): State<Admin>,
-    Path(path): Path<TopicPath>,
+    name: TopicName,
     Query(Force { force }): Query<Force>,
-    mode: Mode,
 ) -> Result<StatusCode, Failure> {
-    let name = mode.name(&path)?;
     let _changing = admin.changing.lock().await;
     // The record of a non-persistent topic outlives a restart, and must remain deletable.
     if admin.service.catalog.record(&Key::topic(&name)).is_none() {

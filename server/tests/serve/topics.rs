@@ -242,3 +242,28 @@ fn partitions_that_are_added_during_the_creation_of_a_subscription_get_it() {
         assert_eq!(get(&server, &format!("{ORDERS}-partition-{index}/subscriptions")), json!(["s"]));
     }
 }
+
+#[test]
+fn a_topic_can_be_named_partitioned() {
+    let server = server();
+    for domain in ["persistent", "non-persistent"] {
+        let namespace = format!("{domain}/public/default");
+        let topic = format!("{namespace}/partitioned");
+        change(&server, "PUT", &topic, r#"{"key": "value"}"#);
+        assert_eq!(get(&server, &namespace), json!([format!("{domain}://public/default/partitioned")]));
+        assert_eq!(get(&server, &format!("{topic}/properties")), json!({ "key": "value" }));
+        change(&server, "DELETE", &topic, "");
+        assert_eq!(get(&server, &namespace), json!([]));
+    }
+}
+
+#[test]
+fn an_advertised_ipv6_address_is_in_brackets() {
+    let server = Server::builder().set("advertisedAddress", "::1").unwrap().in_memory().unwrap();
+    let [binary, http] =
+        [server.address(), server.http_address()].map(|bound| format!("[::1]:{}", bound.port()));
+    let cluster = get(&server, "clusters/standalone");
+    assert_eq!(cluster["brokerServiceUrl"], format!("pulsar://{binary}"));
+    assert_eq!(cluster["serviceUrl"], format!("http://{http}"));
+    assert_eq!(get(&server, "brokers/standalone"), json!([http]));
+}

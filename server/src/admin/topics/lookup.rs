@@ -9,6 +9,7 @@ use axum::http::{HeaderMap, header};
 use axum::{Extension, Json};
 use serde_json::{Value, json};
 
+use crate::admin::request::url_host;
 use crate::admin::{Access, Admin, Failure, Routes, TopicPath};
 use crate::connection::Client;
 
@@ -20,8 +21,7 @@ pub(super) fn add_routes(routes: &mut Routes) {
 fn host(advertised: Option<&str>, headers: &HeaderMap, local: IpAddr) -> String {
     let requested = headers.get(header::HOST).and_then(|value| Authority::try_from(value.as_bytes()).ok());
     let host = advertised.or(requested.as_ref().map(Authority::host));
-    let host = host.map_or_else(|| local.to_canonical().to_string(), str::to_owned);
-    if host.contains(':') && !host.starts_with('[') { format!("[{host}]") } else { host }
+    url_host(host.unwrap_or(&local.to_canonical().to_string()))
 }
 
 async fn lookup(
