@@ -4,15 +4,17 @@ mod policies;
 
 use std::collections::BTreeMap;
 
-use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
+use axum::{Extension, Json};
 use serde_json::{Value, json};
 
 use super::{Access, Admin, Failure, NamespacePath, Routes, TopicPath, namespaces, parse_body};
+use crate::refusal::Refusal;
 use crate::replication;
 use crate::schema::{Definition, Error, Policy, Schemas, Version};
+use crate::security::Principal;
 
 const SCHEMAS: &str = "/admin/v2/schemas/{tenant}/{namespace}/{topic}";
 /// The version in a response that has none.
@@ -109,12 +111,20 @@ async fn register(
     State(admin): State<Admin>,
     Path(path): Path<TopicPath>,
     Path(namespace): Path<NamespacePath>,
+    Extension(principal): Extension<Principal>,
     body: Bytes,
 ) -> Reply {
     namespaces::existing(&admin, &namespace).await?;
-    let (name, definition) = (path.name()?, parse_definition(&body)?);
-    let strategy = Policy::of(&admin.service, &name).strategy;
-    let version = Schemas::of(&admin.service, &name).register(definition, strategy).await?;
+    let (service, name) = (&admin.service, path.name()?);
+    let policy = Policy::of(service, &name);
+    if !policy.allows_updates {
+        let allowed =
+            service.security.authorize(&service.catalog, &principal, Access::NamespaceAdmin, &name.namespace);
+        allowed.map_err(|Refusal { code, message }| {
+            Refusal::new(code, format!("`isAllowAutoUpdateSchema` is false, and {message}"))
+        })?;
+    }
+    let version = Schemas::of(service, &name).register(parse_definition(&body)?, policy.strategy).await?;
     Ok(Json(json!({ "version": { "version": version } })))
 }
 

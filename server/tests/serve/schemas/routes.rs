@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::client::server;
+use crate::security::{http_as, secured};
 
 /// `interop/python/test_schemas.py` checks the same table against Pulsar.
 #[test]
@@ -165,4 +166,23 @@ fn invalid_and_oversized_schemas_are_refused_with_the_cause() {
     }
     assert_eq!(post(&server, "t", &payload("AVRO", &arrays(127))), Ok(0));
     assert_eq!(post(&server, "u", &payload("AVRO", &format!("\"int\"{}", " ".repeat(999_995)))), Ok(0));
+}
+
+#[test]
+fn only_an_administrator_registers_a_schema_while_auto_update_is_disabled() {
+    let server = secured(&[]).in_memory().unwrap();
+    let set = |route: &str, body| {
+        assert_eq!(http_as(&server, "root", "POST", &format!("{NAMESPACE}/{route}"), body).0, 204);
+    };
+    let upload = |role, topic: &str| {
+        let path = format!("schemas/public/default/{topic}/schema");
+        http_as(&server, role, "POST", &path, &payload("STRING", "")).0
+    };
+    set("permissions/producer", r#"["produce"]"#);
+    set("permissions/administrator", r#"["admin"]"#);
+    assert_eq!(upload("producer", "earlier"), 200);
+    set("isAllowAutoUpdateSchema", "false");
+    assert_eq!(upload("producer", "orders"), 403);
+    assert_eq!(http_as(&server, "root", "GET", "schemas/public/default/orders/schema", "").0, 404);
+    assert_eq!(upload("administrator", "orders"), 200);
 }
