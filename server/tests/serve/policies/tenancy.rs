@@ -252,15 +252,17 @@ fn a_tenant_keeps_the_clusters_that_its_namespaces_are_replicated_to() {
 
 #[test]
 fn the_record_of_a_topic_that_no_longer_exists_does_not_keep_its_namespace() {
-    for path in ["non-persistent/shop/eu/t", "namespaces/shop/eu", "tenants/shop?force=true"] {
-        let directory = TempDir::new("serve-stale-record");
-        let server = Server::builder().open(directory.path()).unwrap();
-        change(&server, "PUT", "non-persistent/shop/eu/t", r#"{"key": "value"}"#);
-        server.shutdown().unwrap();
-        let server = Server::builder().open(directory.path()).unwrap();
-        change(&server, "DELETE", path, "");
-        assert_eq!(get(&server, "tenants"), json!(["public"]), "{path}");
+    let directory = TempDir::new("serve-stale-record");
+    let server = Server::builder().open(directory.path()).unwrap();
+    for tenant in ["a", "b", "c"] {
+        change(&server, "PUT", &format!("non-persistent/{tenant}/eu/t"), r#"{"key": "value"}"#);
     }
+    server.shutdown().unwrap();
+    let server = Server::builder().open(directory.path()).unwrap();
+    for path in ["non-persistent/a/eu/t", "namespaces/b/eu", "tenants/c?force=true"] {
+        change(&server, "DELETE", path, "");
+    }
+    assert_eq!(get(&server, "tenants"), json!(["public"]));
 }
 
 #[test]
