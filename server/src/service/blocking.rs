@@ -1,4 +1,4 @@
-//! Keeps clients from opening a topic while it is being created or deleted, or its namespace is being deleted.
+//! Keeps clients from opening a topic while it is being created or deleted, alone or with its namespace.
 
 use std::collections::BTreeMap;
 
