@@ -110,7 +110,7 @@ impl ServerBuilder {
             let is_new = !path.as_ref().exists();
             broker.open(&path).inspect(|_| {
                 if is_new {
-                    make_private(path.as_ref())
+                    make_private(path.as_ref());
                 }
             })
         })
