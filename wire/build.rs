@@ -7,7 +7,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut config = prost_build::Config::new();
     config.type_attribute(".", "#[non_exhaustive]").skip_debug([".folio.Connect", ".folio.AuthData"]);
     // prost omits these traits for messages that contain a list of messages.
-    for message in [".folio.Producer", ".folio.Schema"] {
+    for message in [".folio.Producer", ".folio.Schema", ".folio.SchemaResponse"] {
         config.message_attribute(message, "#[derive(Eq, Hash)]");
     }
     config.compile_fds(descriptors)?;
