@@ -194,14 +194,7 @@ impl Subscription {
     pub fn statistics(&self) -> SubscriptionStatistics {
         let DispatchState { counters, cursor, membership, .. } = &*self.0.state;
         let attached = membership.lock().consumers.clone();
-        let consumers = attached.iter().map(|consumer| ConsumerStatistics {
-            name: consumer.options.name.clone(),
-            is_active: consumer.is_active(),
-            delivered: consumer.delivered.get(),
-            permits: consumer.permits.get().cast_signed(),
-            panics: consumer.panics.get(),
-            unacked: consumer.unacked.get(),
-        });
+        let consumers = attached.iter().map(|consumer| ConsumerStatistics::of(consumer));
         SubscriptionStatistics {
             backlog: cursor.backlog(),
             left_out: cursor.unpersisted_acks(),
