@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use folio_broker::BrokerBuilder;
+use folio_cluster::Cluster;
 
 use crate::config::Config;
 use crate::limits::Limits;
@@ -106,7 +107,7 @@ impl ServerBuilder {
     /// # Errors
     /// Fails if a setting is invalid, a port is in use, or the store cannot be [opened](BrokerBuilder::open).
     pub fn open(self, path: impl AsRef<Path>) -> Result<Server, Error> {
-        Server::start(self.config.finish().map_err(Error::Config)?, |broker| {
+        Server::start(self.config.finish().map_err(Error::Config)?, None, |broker| {
             let is_new = !path.as_ref().exists();
             broker.open(&path).inspect(|_| {
                 if is_new {
@@ -116,12 +117,22 @@ impl ServerBuilder {
         })
     }
 
+    /// Starts a server as one of the brokers of `cluster`.
+    ///
+    /// # Errors
+    /// Fails if a setting is invalid, a port is in use, or etcd cannot be reached.
+    pub fn with_cluster(self, cluster: Cluster) -> Result<Server, Error> {
+        let (log, metadata) = (cluster.log(), cluster.metadata());
+        let open = |broker: BrokerBuilder| broker.with_stores(log, metadata);
+        Server::start(self.config.finish().map_err(Error::Config)?, Some(cluster), open)
+    }
+
     /// Starts a server that stores everything in memory.
     ///
     /// # Errors
     /// Fails if a setting is invalid or a port is in use.
     pub fn in_memory(self) -> Result<Server, Error> {
-        Server::start(self.config.finish().map_err(Error::Config)?, BrokerBuilder::in_memory)
+        Server::start(self.config.finish().map_err(Error::Config)?, None, BrokerBuilder::in_memory)
     }
 }
 

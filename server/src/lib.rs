@@ -17,6 +17,7 @@ mod accept;
 mod admin;
 mod builder;
 mod catalog;
+mod cluster;
 mod compression;
 mod config;
 mod connection;

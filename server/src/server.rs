@@ -6,6 +6,7 @@ use std::{fmt, io, thread};
 
 use folio_broker::ledger::LedgerOpenError;
 use folio_broker::{Broker, BrokerBuilder};
+use folio_cluster::Cluster;
 use tokio::runtime::{Handle, Runtime};
 use tokio::sync::oneshot;
 
@@ -113,6 +114,7 @@ impl Server {
 
     pub(crate) fn start(
         mut settings: Settings,
+        cluster: Option<Cluster>,
         open: impl FnOnce(BrokerBuilder) -> Result<Broker, folio_broker::Error>,
     ) -> Result<Self, Error> {
         settings.limits.validate().map_err(Error::Limits)?;
@@ -129,7 +131,7 @@ impl Server {
         else {
             return Err(Error::Config("the binary protocol and the admin API each need a port".to_owned()));
         };
-        let service = Service::start(settings, security, open)?;
+        let service = Service::start(settings, security, cluster, open)?;
         let (broker, (stop, stopped)) = (service.broker.clone(), oneshot::channel::<()>());
         let run = move || {
             if let Some(tls) = service.security.tls.clone() {

@@ -13,6 +13,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use folio_broker::{
     BacklogQuotaPolicy, Broker, BrokerBuilder, BrokerOptions, CacheOptions, ErrorKind, Topic, TopicPolicies,
 };
+use folio_cluster::Cluster;
 use folio_sync::Mutex;
 use folio_wire::protocol::command::ErrorCode;
 
@@ -33,6 +34,8 @@ const NON_PERSISTENT_BACKLOG_BYTES: u64 = 8 << 20;
 
 pub(crate) struct Service {
     pub(crate) broker: Broker,
+    /// The cluster whose stores the broker uses, or `None` if this server is on its own.
+    pub(crate) cluster: Option<Cluster>,
     /// The in-memory broker of the non-persistent topics. Started on first use.
     non_persistent: Mutex<Option<Broker>>,
     pub(crate) catalog: Arc<Catalog>,
@@ -64,6 +67,7 @@ impl Service {
     pub(crate) fn start(
         settings: Settings,
         security: Security,
+        cluster: Option<Cluster>,
         open: impl FnOnce(BrokerBuilder) -> Result<Broker, folio_broker::Error>,
     ) -> Result<Arc<Self>, crate::Error> {
         let (catalog, limits) = (Arc::new(Catalog::default()), settings.limits);
@@ -84,6 +88,7 @@ impl Service {
         let now_us = UNIX_EPOCH.elapsed().map_or(0, |time| time.as_micros());
         let service = Self {
             broker,
+            cluster,
             non_persistent: Mutex::new(None),
             catalog,
             changing: Arc::default(),
@@ -209,6 +214,12 @@ impl Service {
         if let Some(broker) = self.non_persistent_broker() {
             let _nothing_to_persist = broker.close().await;
         }
-        self.broker.close().await
+        let closed = self.broker.close().await;
+        if let Some(cluster) = &self.cluster
+            && let Err(error) = cluster.close().await
+        {
+            tracing::warn!(%error, "cannot leave the cluster cleanly");
+        }
+        closed
     }
 }

@@ -53,7 +53,7 @@ impl Fixture {
         settings.security.token_secret_key = Some(Secret(format!("data:;base64,{}", STANDARD.encode(KEY))));
         settings.security.superusers.insert("root".to_owned());
         let security = Security::new(&settings.security, false).unwrap();
-        let service = Service::start(settings, security, BrokerBuilder::in_memory).unwrap();
+        let service = Service::start(settings, security, None, BrokerBuilder::in_memory).unwrap();
         let admin = Admin { service: Arc::clone(&service), changing: Arc::default() };
         Self { service, router: TowerToHyperService::new(routes().into_router(admin)) }
     }

@@ -154,7 +154,7 @@ mod tests {
     fn service() -> Arc<Service> {
         let settings = Settings::default();
         let security = Security::new(&settings.security, false).unwrap();
-        Service::start(settings, security, BrokerBuilder::in_memory).unwrap()
+        Service::start(settings, security, None, BrokerBuilder::in_memory).unwrap()
     }
 
     /// Writes more than the queue holds, so that the report runs until its body is read or dropped.

@@ -1,0 +1,114 @@
+//! A process's connection to the engines of a cluster.
+
+use std::fmt;
+use std::sync::Arc;
+
+use folio_ledger::storage::{LogStorage, MetadataStore};
+use tokio::runtime::{Handle, Runtime};
+
+use crate::builder::ClusterBuilder;
+use crate::error::Error;
+use crate::kv::Kv;
+use crate::log::{Log, LogOptions, ObjectLog};
+use crate::metadata::EtcdMetadata;
+use crate::objects::Objects;
+
+/// The runtime of a cluster's requests and background tasks. Unlike a plain one, it may be dropped anywhere.
+pub(crate) struct Threads {
+    /// `None` if the runtime belongs to a test.
+    runtime: Option<Runtime>,
+    pub(crate) handle: Handle,
+}
+
+impl Threads {
+    pub(crate) fn start() -> Result<Self, Error> {
+        let threads = std::thread::available_parallelism().map_or(2, |cpus| cpus.get().clamp(2, 8));
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(threads)
+            .thread_name("folio-cluster")
+            .enable_all()
+            .build()
+            .map_err(|error| Error::Stopped(format!("cannot start the cluster's threads: {error}")))?;
+        Ok(Self { handle: runtime.handle().clone(), runtime: Some(runtime) })
+    }
+
+    #[cfg(test)]
+    pub(crate) fn borrowed(handle: Handle) -> Self {
+        Self { runtime: None, handle }
+    }
+
+    /// Runs `task` to its end, even if the returned future is dropped. Any executor can await the result.
+    pub(crate) fn run<T: Send + 'static, F: Future<Output = Result<T, Error>> + Send + 'static>(
+        &self,
+        task: F,
+    ) -> impl Future<Output = Result<T, Error>> + use<T, F> {
+        let task = self.handle.spawn(task);
+        async { task.await.map_err(|error| Error::Stopped(format!("the cluster has stopped: {error}")))? }
+    }
+}
+
+impl Drop for Threads {
+    fn drop(&mut self) {
+        if let Some(runtime) = self.runtime.take() {
+            runtime.shutdown_background();
+        }
+    }
+}
+
+/// A connection to the bucket and the etcd servers that the brokers of a cluster share.
+///
+/// It has its own threads and needs no async runtime. Clones share the connection. The threads stop when all
+/// clones and stores have been dropped.
+#[derive(Clone)]
+pub struct Cluster {
+    /// A task must not keep this, or the threads would never stop.
+    pub(crate) threads: Arc<Threads>,
+    pub(crate) kv: Arc<dyn Kv>,
+    log: Arc<Log>,
+}
+
+impl Cluster {
+    /// Returns a builder for the cluster in `storage`, such as `s3://bucket/prefix`, and the `etcd` servers.
+    pub fn builder(storage: &str, etcd: impl IntoIterator<Item = impl Into<String>>) -> ClusterBuilder {
+        ClusterBuilder::new(storage, etcd.into_iter().map(Into::into).collect())
+    }
+
+    /// Starts the stores on engines that are known to belong together.
+    pub(crate) fn start(
+        threads: Threads,
+        kv: Arc<dyn Kv>,
+        objects: Arc<dyn Objects>,
+        options: LogOptions,
+    ) -> Self {
+        let log = Log::start(&threads.handle, Arc::clone(&kv), objects, options);
+        Self { threads: Arc::new(threads), kv, log }
+    }
+
+    /// Returns the log store, which keeps entries in the bucket and commits them in etcd.
+    pub fn log(&self) -> impl LogStorage + use<> {
+        ObjectLog::new(Arc::clone(&self.log), Arc::clone(&self.threads))
+    }
+
+    /// Returns the metadata store, which keeps its keys in etcd.
+    pub fn metadata(&self) -> impl MetadataStore + use<> {
+        EtcdMetadata::new(Arc::clone(&self.kv), Arc::clone(&self.threads))
+    }
+
+    /// Stops writing, and leaves this process's objects for the other brokers to collect.
+    ///
+    /// Close the broker first. Without this call, nothing that was acknowledged is lost, but the newest
+    /// objects are kept until all ledgers that this process wrote have been deleted.
+    ///
+    /// # Errors
+    /// Fails if the engines do not respond within 5 seconds.
+    pub async fn close(&self) -> Result<(), Error> {
+        let log = Arc::clone(&self.log);
+        self.threads.run(async move { log.close().await }).await
+    }
+}
+
+impl fmt::Debug for Cluster {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Cluster").finish_non_exhaustive()
+    }
+}

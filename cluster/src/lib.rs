@@ -1,0 +1,17 @@
+//! Stores Folio's ledgers in S3-compatible storage and etcd, so that brokers can be replaced.
+#![cfg(not(any(loom, shuttle)))]
+#![allow(dead_code, unused_imports, reason = "SKELETON")]
+
+mod builder;
+mod cluster;
+mod error;
+mod kv;
+mod log;
+mod metadata;
+mod objects;
+#[cfg(feature = "test-util")]
+pub mod test_util;
+
+pub use builder::ClusterBuilder;
+pub use cluster::Cluster;
+pub use error::Error;

@@ -1,0 +1,34 @@
+//! The settings of the log store.
+
+use std::time::Duration;
+
+#[derive(Clone, Debug)]
+pub(crate) struct LogOptions {
+    /// How long appends are gathered before they are uploaded as one object.
+    pub(crate) flush_interval: Duration,
+    /// The size at which an object is uploaded before the interval has passed.
+    pub(crate) object_bytes: usize,
+    /// The size of the unconfirmed appends beyond which the store answers `Busy`.
+    pub(crate) buffer_bytes: usize,
+    /// The size of the cache of entries and tables that were read from the bucket.
+    pub(crate) cache_bytes: usize,
+    /// The time between two garbage collections. A span also ends once it is this old.
+    pub(crate) collect_interval: Duration,
+    pub(crate) max_entry_bytes: usize,
+    /// Whether recovery skips missing objects instead of failing, as it must after etcd has been restored.
+    pub(crate) recover_with_missing_objects: bool,
+}
+
+impl Default for LogOptions {
+    fn default() -> Self {
+        Self {
+            flush_interval: Duration::from_millis(100),
+            object_bytes: 8 << 20,
+            buffer_bytes: 512 << 20,
+            cache_bytes: 128 << 20,
+            collect_interval: Duration::from_secs(60),
+            max_entry_bytes: (5 << 20) + (64 << 10),
+            recover_with_missing_objects: false,
+        }
+    }
+}

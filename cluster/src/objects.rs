@@ -1,0 +1,35 @@
+//! The part of an object store's API that this crate uses. Names are relative to the cluster's prefix.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+
+pub(crate) type ObjectFuture<'a, T> = BoxFuture<'a, Result<T, ObjectError>>;
+
+/// An object store with atomic writes and read-after-write consistency.
+///
+/// Every call completes within a bounded time. A write that fails may still be applied, at any later time.
+pub(crate) trait Objects: Send + Sync + 'static {
+    /// Durably creates or replaces an object.
+    fn put(&self, name: &str, contents: Bytes) -> ObjectFuture<'_, ()>;
+
+    /// Reads a non-empty range of an object. Returns fewer bytes if the object ends within the range.
+    fn get(&self, name: &str, range: Range<u64>) -> ObjectFuture<'_, Bytes>;
+
+    /// Deletes objects, in any order. Those that do not exist are ignored.
+    fn delete(&self, names: Vec<String>) -> ObjectFuture<'_, ()>;
+
+    /// Returns the last part of the name of each object and folder directly in `folder`, in any order.
+    ///
+    /// `folder` has no trailing slash, and is empty for the top level.
+    fn list(&self, folder: &str) -> ObjectFuture<'_, Vec<String>>;
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum ObjectError {
+    #[error("the object does not exist")]
+    NotFound,
+    #[error("{0}")]
+    Failed(String),
+}

@@ -1,0 +1,60 @@
+//! An object store in memory.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use bytes::Bytes;
+use folio_sync::Mutex;
+
+use crate::objects::{ObjectError, ObjectFuture, Objects};
+
+#[derive(Default)]
+pub(crate) struct MemoryObjects(Mutex<BTreeMap<String, Bytes>>);
+
+impl MemoryObjects {
+    pub(crate) fn contents(&self) -> BTreeMap<String, Bytes> {
+        self.0.lock().clone()
+    }
+}
+
+impl Objects for MemoryObjects {
+    fn put(&self, name: &str, contents: Bytes) -> ObjectFuture<'_, ()> {
+        let name = name.to_owned();
+        Box::pin(async move {
+            self.0.lock().insert(name, contents);
+            Ok(())
+        })
+    }
+
+    fn get(&self, name: &str, range: Range<u64>) -> ObjectFuture<'_, Bytes> {
+        let name = name.to_owned();
+        Box::pin(async move {
+            let object = self.0.lock().get(&name).cloned().ok_or(ObjectError::NotFound)?;
+            let [start, end] = [range.start, range.end]
+                .map(|offset| usize::try_from(offset).unwrap_or(usize::MAX).min(object.len()));
+            if start >= end {
+                return Err(ObjectError::Failed("the range is not satisfiable".to_owned()));
+            }
+            Ok(object.slice(start..end))
+        })
+    }
+
+    fn delete(&self, names: Vec<String>) -> ObjectFuture<'_, ()> {
+        Box::pin(async move {
+            let mut objects = self.0.lock();
+            for name in names {
+                objects.remove(&name);
+            }
+            Ok(())
+        })
+    }
+
+    fn list(&self, folder: &str) -> ObjectFuture<'_, Vec<String>> {
+        let prefix = if folder.is_empty() { String::new() } else { format!("{folder}/") };
+        Box::pin(async move {
+            let objects = self.0.lock();
+            let below = objects.keys().filter_map(|name| name.strip_prefix(&prefix)?.split('/').next());
+            Ok(below.map(str::to_owned).collect::<BTreeSet<_>>().into_iter().collect())
+        })
+    }
+}
