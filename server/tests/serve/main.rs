@@ -10,6 +10,7 @@ mod admin;
 #[cfg(unix)]
 mod binary;
 mod client;
+mod cluster;
 mod compatibility;
 mod configuration;
 mod consume;

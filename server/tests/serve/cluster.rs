@@ -1,0 +1,142 @@
+//! Tests clusters of several servers that share in-memory engines.
+#![allow(dead_code, reason = "SKELETON")]
+
+mod admin;
+mod shared;
+
+use folio::{Server, ServerBuilder};
+use folio_cluster::test_util::{Link, MemoryEngines};
+use folio_test_support::wait_until;
+use folio_wire::message;
+use folio_wire::protocol::Command;
+use folio_wire::protocol::command::{self, LookupOutcome};
+
+use crate::client::{Client, ID, producer, subscribe};
+
+/// The brokers of one cluster. Each is identified by the order in which it was started, from 0.
+pub(crate) struct Brokers {
+    pub(crate) engines: MemoryEngines,
+    configure: Box<dyn Fn(ServerBuilder) -> ServerBuilder + Send + Sync>,
+    /// A server is `None` once it has been stopped.
+    brokers: Vec<(Option<Server>, Link)>,
+}
+
+impl Brokers {
+    /// Starts `count` brokers. Their leases are long, so that a slow machine does not make topics move.
+    pub(crate) fn start(count: usize) -> Self {
+        Self::start_with(count, |builder| builder)
+    }
+
+    /// Starts `count` brokers with the settings of `configure`.
+    pub(crate) fn start_with(
+        count: usize,
+        configure: impl Fn(ServerBuilder) -> ServerBuilder + Send + Sync + 'static,
+    ) -> Self {
+        let mut brokers =
+            Self { engines: MemoryEngines::new(), configure: Box::new(configure), brokers: Vec::new() };
+        for _ in 0..count {
+            brokers.add();
+        }
+        brokers
+    }
+
+    /// Starts another broker, and returns its index. Some topics then move to it.
+    pub(crate) fn add(&mut self) -> usize {
+        self.add_with(|builder| builder)
+    }
+
+    /// Like [`add`](Self::add), with additional settings.
+    pub(crate) fn add_with(&mut self, configure: impl FnOnce(ServerBuilder) -> ServerBuilder) -> usize {
+        let link = self.engines.link();
+        let builder = configure((self.configure)(Server::builder()));
+        self.brokers.push((Some(builder.with_cluster(link.connect().unwrap()).unwrap()), link));
+        self.brokers.len() - 1
+    }
+
+    #[track_caller]
+    pub(crate) fn server(&self, index: usize) -> &Server {
+        self.brokers[index].0.as_ref().expect("the broker has been stopped")
+    }
+
+    /// Returns a broker's path to the engines.
+    pub(crate) fn link(&self, index: usize) -> &Link {
+        &self.brokers[index].1
+    }
+
+    /// Returns the running servers with their indexes.
+    pub(crate) fn running(&self) -> impl Iterator<Item = (usize, &Server)> {
+        self.brokers.iter().enumerate().filter_map(|(index, (server, _))| Some((index, server.as_ref()?)))
+    }
+
+    /// Stops a broker gracefully.
+    pub(crate) fn stop(&mut self, index: usize) -> Result<(), folio::Error> {
+        self.brokers[index].0.take().unwrap().shutdown()
+    }
+
+    /// Returns the owner of `topic` according to the broker `asked`, or `None` if the lookup fails.
+    pub(crate) fn lookup(&self, asked: usize, topic: &str) -> Option<usize> {
+        let response = lookup(self.server(asked), topic);
+        let url = response.broker_url.as_ref().filter(|_| response.outcome() == LookupOutcome::Connect)?;
+        self.running().find(|(_, server)| server.url() == *url).map(|(index, _)| index)
+    }
+
+    /// Returns the owner of `topic` according to the last running broker. Repeats the lookup if it fails.
+    pub(crate) fn owner(&self, topic: &str) -> usize {
+        let ((asked, _), mut owner) = (self.running().last().unwrap(), None);
+        wait_until("the topic has an owner", || {
+            owner = self.lookup(asked, topic);
+            owner.is_some()
+        });
+        owner.unwrap()
+    }
+
+    /// Returns a name of the form `{prefix}-{number}` that the broker `index` owns.
+    pub(crate) fn topic_on(&self, index: usize, prefix: &str) -> String {
+        let mut names = (0..1_000).map(|number| format!("{prefix}-{number}"));
+        names.find(|name| self.owner(name) == index).expect("the broker owns no topic")
+    }
+
+    /// Creates a producer on the owner of `topic`. Retries like a Pulsar client.
+    pub(crate) fn producer(&self, topic: &str) -> Client {
+        self.attach(topic, &producer(topic, ID))
+    }
+
+    /// Creates a consumer without permits on the owner of `topic`. Retries like a Pulsar client.
+    pub(crate) fn consumer(&self, topic: &str, subscription: &str) -> Client {
+        self.attach(topic, &subscribe(topic, subscription, ID))
+    }
+
+    /// Sends `request` to the owner of `topic` until it succeeds, and returns the connection.
+    pub(crate) fn attach(&self, topic: &str, request: &Command) -> Client {
+        let mut attached = None;
+        wait_until("the owner accepts the client", || {
+            let mut client = Client::connect(self.server(self.owner(topic)).address());
+            match client.request(request) {
+                Command::ProducerSuccess(_) | Command::Success(_) => attached = Some(client),
+                Command::Error(error) if error.error() == command::ErrorCode::ServiceNotReady => {}
+                other => panic!("{other:?}"),
+            }
+            attached.is_some()
+        });
+        attached.unwrap()
+    }
+}
+
+impl Drop for Brokers {
+    fn drop(&mut self) {
+        // Otherwise each server would wait for its engines before it stops.
+        for (_, link) in &self.brokers {
+            link.set_etcd_reachable(true);
+            link.set_bucket_reachable(true);
+        }
+    }
+}
+
+/// Sends a binary lookup to `server`.
+pub(crate) fn lookup(server: &Server, topic: &str) -> command::LookupResponse {
+    let request = Command::Lookup(message!(command::Lookup { topic: topic.to_owned() }));
+    match Client::connect(server.address()).request(&request) {
+        Command::LookupResponse(response) => response,
+        other => panic!("{other:?}"),
+    }
+}
