@@ -1,20 +1,144 @@
 //! Configures a connection to a cluster.
 
+use std::path::PathBuf;
+use std::time::Duration;
+
 use crate::cluster::Cluster;
 use crate::error::Error;
 use crate::log::LogOptions;
+use crate::options::{EtcdOptions, S3Options, Secret, Url};
 
-/// Configures and connects a [`Cluster`].
+/// The upper limit of an object's target size, and of an entry's size.
+const MAX_OBJECT_BYTES: usize = 256 << 20;
+const MAX_FLUSH_INTERVAL: Duration = Duration::from_secs(10);
+const MIN_COLLECT_INTERVAL: Duration = Duration::from_millis(100);
+const MAX_COLLECT_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// Configures and connects a [`Cluster`]. Settings are validated by [`connect`](Self::connect).
+///
+/// S3 settings that are not given here are taken from the `AWS_*` environment variables.
 #[derive(Clone, Debug)]
 #[must_use = "a builder does nothing until `connect` is called"]
 pub struct ClusterBuilder {
+    pub(crate) s3: S3Options,
+    pub(crate) etcd: EtcdOptions,
     pub(crate) log: LogOptions,
 }
 
 impl ClusterBuilder {
-    // SKELETON
-    pub(crate) fn new(_storage: &str, _etcd: Vec<String>) -> Self {
-        Self { log: LogOptions::default() }
+    pub(crate) fn new(storage: &str, etcd: Vec<String>) -> Self {
+        Self { s3: S3Options::new(storage), etcd: EtcdOptions::new(etcd), log: LogOptions::default() }
+    }
+
+    /// Sets the `http://` or `https://` URL of the S3 server.
+    ///
+    /// The default is `AWS_ENDPOINT_URL`, or Amazon S3 if that is not set.
+    pub fn s3_endpoint(mut self, url: &str) -> Self {
+        self.s3.endpoint = Some(Url(url.to_owned()));
+        self
+    }
+
+    /// Sets the bucket's region. The default is `AWS_REGION`, or `us-east-1` if that is not set.
+    pub fn s3_region(mut self, region: &str) -> Self {
+        self.s3.region = Some(region.to_owned());
+        self
+    }
+
+    /// Sets the access key. The default is `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`.
+    pub fn s3_credentials(mut self, key_id: &str, secret: &str) -> Self {
+        self.s3.credentials = Some((key_id.to_owned(), Secret(secret.to_owned())));
+        self
+    }
+
+    /// Trusts the CA certificates in a PEM file for the S3 server, instead of those of the system.
+    pub fn s3_trusted_certificates(mut self, path: impl Into<PathBuf>) -> Self {
+        self.s3.trusted_certificates = Some(path.into());
+        self
+    }
+
+    /// Sets whether to ask the EC2 instance metadata service for credentials if no others are configured.
+    ///
+    /// The default is `false`. Web identity and container credentials need only their `AWS_*` variables.
+    pub fn s3_instance_credentials(mut self, is_allowed: bool) -> Self {
+        self.s3.instance_credentials = is_allowed;
+        self
+    }
+
+    /// Sets the prefix of the cluster's keys in etcd. The default is `/folio/`.
+    ///
+    /// Clusters with different prefixes can share etcd, even if one prefix starts with the other. A trailing
+    /// slash is optional. The prefix has at most 256 bytes, and no `:` or control characters.
+    pub fn etcd_prefix(mut self, prefix: &str) -> Self {
+        prefix.clone_into(&mut self.etcd.prefix);
+        self
+    }
+
+    /// Authenticates to etcd as `user`, who needs read and write permission for the prefix.
+    pub fn etcd_credentials(mut self, user: &str, password: &str) -> Self {
+        self.etcd.credentials = Some((user.to_owned(), Secret(password.to_owned())));
+        self
+    }
+
+    /// Trusts the CA certificates in a PEM file for etcd, instead of those of the system.
+    ///
+    /// All etcd endpoints must then be `https://` URLs.
+    pub fn etcd_trusted_certificates(mut self, path: impl Into<PathBuf>) -> Self {
+        self.etcd.trusted_certificates = Some(path.into());
+        self
+    }
+
+    /// Presents a client certificate to etcd. The certificate chain and its private key are PEM files.
+    ///
+    /// All etcd endpoints must then be `https://` URLs.
+    pub fn etcd_client_certificate(
+        mut self,
+        certificate: impl Into<PathBuf>,
+        key: impl Into<PathBuf>,
+    ) -> Self {
+        self.etcd.client_certificate = Some((certificate.into(), key.into()));
+        self
+    }
+
+    /// Sets how long appends are gathered into one object, from 1 ms to 10 s. The default is 100 ms.
+    ///
+    /// A shorter interval lowers the latency of acknowledgements, and needs more PUT requests.
+    pub fn flush_interval(mut self, interval: Duration) -> Self {
+        self.log.flush_interval = interval;
+        self
+    }
+
+    /// Sets the size at which an object is uploaded early, up to 256 MiB. The default is 8 MiB.
+    pub fn object_bytes(mut self, bytes: usize) -> Self {
+        self.log.object_bytes = bytes;
+        self
+    }
+
+    /// Sets the size of the unconfirmed appends beyond which the log store answers `Busy`.
+    ///
+    /// It must hold at least one object, and one entry of the maximum size. The default is 512 MiB.
+    pub fn buffer_bytes(mut self, bytes: usize) -> Self {
+        self.log.buffer_bytes = bytes;
+        self
+    }
+
+    /// Sets the maximum size of an entry, up to 256 MiB. The default is 5 MiB plus 64 KiB.
+    pub fn max_entry_bytes(mut self, bytes: usize) -> Self {
+        self.log.max_entry_bytes = bytes;
+        self
+    }
+
+    /// Sets the time between garbage collections, from 100 ms to 24 hours. The default is 60 s.
+    pub fn collect_interval(mut self, interval: Duration) -> Self {
+        self.log.collect_interval = interval;
+        self
+    }
+
+    /// Sets whether ledger recovery skips missing objects instead of failing. The default is `false`.
+    ///
+    /// Enable this only after restoring etcd from a backup, which may refer to objects deleted since.
+    pub fn recover_with_missing_objects(mut self, is_allowed: bool) -> Self {
+        self.log.recover_with_missing_objects = is_allowed;
+        self
     }
 
     /// Connects to etcd and the bucket.
@@ -22,6 +146,28 @@ impl ClusterBuilder {
     /// # Errors
     /// Fails if an endpoint, the bucket or a credential is wrong.
     pub fn connect(self) -> Result<Cluster, Error> {
+        validate(&self.log)?;
         Err(Error::Config("SKELETON".to_owned()))
     }
+}
+
+fn validate(log: &LogOptions) -> Result<(), Error> {
+    let problem = if !(Duration::from_millis(1)..=MAX_FLUSH_INTERVAL).contains(&log.flush_interval) {
+        format!("the flush interval must be from 1 ms to 10 s, but is {:?}", log.flush_interval)
+    } else if !(MIN_COLLECT_INTERVAL..=MAX_COLLECT_INTERVAL).contains(&log.collect_interval) {
+        format!("the collect interval must be from 100 ms to 24 hours, but is {:?}", log.collect_interval)
+    } else if !(1..=MAX_OBJECT_BYTES).contains(&log.object_bytes) {
+        format!("the object size must be from 1 to {MAX_OBJECT_BYTES} bytes, but is {}", log.object_bytes)
+    } else if !(1..=MAX_OBJECT_BYTES).contains(&log.max_entry_bytes) {
+        let bytes = log.max_entry_bytes;
+        format!("the maximum entry size must be from 1 to {MAX_OBJECT_BYTES} bytes, but is {bytes}")
+    } else if log.buffer_bytes < log.object_bytes.max(log.max_entry_bytes) {
+        format!(
+            "the buffer of {} bytes must hold one object of {} bytes, and one entry of {} bytes",
+            log.buffer_bytes, log.object_bytes, log.max_entry_bytes
+        )
+    } else {
+        return Ok(());
+    };
+    Err(Error::Config(problem))
 }

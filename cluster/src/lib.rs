@@ -9,6 +9,7 @@ mod kv;
 mod log;
 mod metadata;
 mod objects;
+mod options;
 #[cfg(feature = "test-util")]
 pub mod test_util;
 

@@ -1,0 +1,93 @@
+//! The connection settings of etcd and the bucket, as the user has given them.
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+
+use crate::error::Error;
+
+#[derive(Clone, Debug)]
+pub(crate) struct EtcdOptions {
+    pub(crate) endpoints: Vec<Url>,
+    pub(crate) prefix: String,
+    /// The user's name and password.
+    pub(crate) credentials: Option<(String, Secret)>,
+    pub(crate) trusted_certificates: Option<PathBuf>,
+    /// The files of the certificate chain and the private key.
+    pub(crate) client_certificate: Option<(PathBuf, PathBuf)>,
+}
+
+impl EtcdOptions {
+    pub(crate) fn new(endpoints: Vec<String>) -> Self {
+        Self {
+            endpoints: endpoints.into_iter().map(Url).collect(),
+            prefix: "/folio/".to_owned(),
+            credentials: None,
+            trusted_certificates: None,
+            client_certificate: None,
+        }
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct S3Options {
+    /// The bucket and prefix, as `s3://bucket/prefix`.
+    pub(crate) storage: Url,
+    pub(crate) endpoint: Option<Url>,
+    pub(crate) region: Option<String>,
+    /// The access key's ID and secret.
+    pub(crate) credentials: Option<(String, Secret)>,
+    pub(crate) trusted_certificates: Option<PathBuf>,
+    pub(crate) instance_credentials: bool,
+}
+
+impl S3Options {
+    pub(crate) fn new(storage: &str) -> Self {
+        Self {
+            storage: Url(storage.to_owned()),
+            endpoint: None,
+            region: None,
+            credentials: None,
+            trusted_certificates: None,
+            instance_credentials: false,
+        }
+    }
+}
+
+/// A string that `Debug` does not print.
+#[derive(Clone)]
+pub(crate) struct Secret(pub(crate) String);
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("***")
+    }
+}
+
+/// A URL that has not been validated. `Debug` masks any user name, password and query in it.
+#[derive(Clone)]
+pub(crate) struct Url(pub(crate) String);
+
+impl fmt::Debug for Url {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (scheme, rest) = self.0.split_at(self.0.find("://").map_or(0, |index| index + 3));
+        // A password may contain any character, so everything before the last `@` is masked.
+        let (user, rest) = rest.rsplit_once('@').map_or(("", rest), |(_, rest)| ("***@", rest));
+        let (rest, query) = rest.split_once('?').map_or((rest, ""), |(rest, _)| (rest, "?***"));
+        format!("{scheme}{user}{rest}{query}").fmt(f)
+    }
+}
+
+/// Reads a PEM file that must have a section whose label ends with `label`, such as `CERTIFICATE`.
+pub(crate) fn read_pem(path: &Path, label: &str) -> Result<String, Error> {
+    let pem = std::fs::read(path)
+        .map_err(|error| Error::Config(format!("cannot read {}: {error}", path.display())))?;
+    let pem = String::from_utf8_lossy(&pem).into_owned();
+    if !pem.contains(&format!("{label}-----")) {
+        return Err(Error::Config(format!(
+            "{} has no {} in PEM format",
+            path.display(),
+            label.to_lowercase()
+        )));
+    }
+    Ok(pem)
+}
