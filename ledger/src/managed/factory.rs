@@ -22,7 +22,7 @@ use crate::append::AppendSink;
 use crate::done::Done;
 use crate::error::{ConfigError, LedgerError, LedgerOpenError, MAX_NAME_BYTES};
 use crate::future::{Answer, Promise, Promises, ask};
-use crate::storage::{LogStorage, MetadataStore};
+use crate::storage::{Capabilities, LogStorage, MetadataStore};
 
 #[cfg(not(any(loom, shuttle)))]
 use super::embedded::OwnedResources;
@@ -165,6 +165,7 @@ impl LedgerRegistry {
 
 struct Shared {
     parts: FactoryParts,
+    capabilities: Capabilities,
     ids: LedgerIdAllocator,
     pairing: PairingCheck,
     defaults: Mutex<Arc<LedgerOptions>>,
@@ -177,6 +178,7 @@ impl Shared {
     fn new(defaults: LedgerOptions, parts: FactoryParts) -> Self {
         Self {
             ids: LedgerIdAllocator::new(Arc::clone(&parts.metadata), Arc::clone(&parts.timers)),
+            capabilities: parts.log.capabilities(),
             parts,
             pairing: PairingCheck::default(),
             defaults: Mutex::new(Arc::new(defaults)),
@@ -335,6 +337,10 @@ impl LedgerFactory {
         }
         registry.slots.insert(name.into(), LedgerSlot::Opening);
         Ok(Registration { factory: self.clone(), name: name.into(), is_released: Mutex::new(false) })
+    }
+
+    pub(super) fn capabilities(&self) -> &Capabilities {
+        &self.0.capabilities
     }
 
     pub(super) fn ids(&self) -> &LedgerIdAllocator {

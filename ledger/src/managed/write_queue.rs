@@ -7,8 +7,9 @@
 //!
 //! A batch has these transitions:
 //!
-//! - Unsent to in flight: the writer sends it when a ledger is open and fewer than [`MAX_IN_FLIGHT_BATCHES`]
-//!   sent batches remain in the queue. Until then, later batches may merge into it.
+//! - Unsent to in flight: the writer sends it when a ledger is open and the sent batches that remain in the
+//!   queue do not fill the store's [append window](Capabilities::with_append_window). Until then, later
+//!   batches may merge into it.
 //! - Unsent to failed: the writer fails it when it is at the front and appends are being rejected.
 //! - In flight to completed: the store reports a result, on any thread and in any order.
 //! - In flight or completed to unsent: after a failed write, the writer requeues it for the next ledger.
@@ -31,8 +32,11 @@ use crate::storage::{Capabilities, ENTRY_OVERHEAD, StoreError};
 /// Signals that work was queued or that a write completed.
 const POLL_QUEUE: Demand = Demand::soft(0);
 
-/// The maximum number of batches in flight, chosen so that the store always has one to work on.
-const MAX_IN_FLIGHT_BATCHES: usize = 4;
+/// The maximum number of empty batches kept for reuse: enough for the default window and one being filled.
+const MAX_SPARE_BATCHES: usize = 5;
+
+/// The capacity that the queue keeps once a burst has drained.
+const MAX_IDLE_ITEMS: usize = 64;
 
 /// The maximum entries and bytes in a batch, including per-entry overhead. A batch of one entry may exceed
 /// the byte limit.
@@ -193,7 +197,7 @@ pub(crate) struct WriteQueue<T: Send + 'static> {
     pending_entries: usize,
     /// Incremented whenever batches are requeued, to identify stale results.
     generation: u64,
-    /// Empty batches whose allocations are reused: enough for those in flight and one being filled.
+    /// Empty batches whose allocations are reused.
     spare_batches: Vec<Batch<T>>,
     pub(crate) events: VecDeque<WriterEvent<T>>,
 }
@@ -248,10 +252,13 @@ impl<T: Send + 'static> WriteQueue<T> {
     pub(crate) fn release_batch(&mut self, entries: usize, mut empty: Batch<T>) {
         self.pending_entries -= entries;
         empty.bytes = 0;
-        if self.spare_batches.len() <= MAX_IN_FLIGHT_BATCHES {
+        if self.spare_batches.len() < MAX_SPARE_BATCHES {
             // Avoid spare capacity, as in `enqueue`.
             self.spare_batches.reserve_exact(1);
             self.spare_batches.push(empty);
+        } else if self.items.is_empty() {
+            // A wide window can make the queue long, and an idle managed ledger must not keep that memory.
+            self.items.shrink_to(MAX_IDLE_ITEMS);
         }
     }
 
@@ -268,14 +275,16 @@ impl<T: Send + 'static> WriteQueue<T> {
 
     /// Marks the first unsent batch as in flight and returns it, splitting it to fit `capacity`.
     ///
-    /// The queue keeps the payloads for caching or resending. Returns `None` if there is no unsent batch or
-    /// too many are in flight.
+    /// The queue keeps the payloads for caching or resending. Returns `None` if there is no unsent batch.
     pub(crate) fn begin_send(&mut self, capacity: LedgerCapacity, now: Instant) -> Option<OutgoingBatch> {
-        if self.in_flight_batches >= MAX_IN_FLIGHT_BATCHES || self.unsent_entries == 0 {
+        if self.unsent_entries == 0 {
             return None;
         }
-        let index =
-            self.items.iter().position(|item| matches!(item, QueueItem::Batch(_, BatchState::Unsent)))?;
+        // All sent batches precede the first unsent one, so the search can skip that many items.
+        let mut index = self.in_flight_batches;
+        while !matches!(self.items.get(index)?, QueueItem::Batch(_, BatchState::Unsent)) {
+            index += 1;
+        }
         let Some(QueueItem::Batch(batch, state)) = self.items.get_mut(index) else { return None };
         *state = BatchState::InFlight(now);
         let rest = batch.split_off(capacity);

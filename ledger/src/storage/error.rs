@@ -52,10 +52,10 @@ pub enum StoreError {
     /// The request queue is full. Nothing was stored, and the request can be retried.
     #[error("the store's request queue is full; retry later")]
     Busy,
-    /// The store is out of space. Nothing was stored.
+    /// The store is out of space, because a disk is full or a quota is reached. Nothing was stored.
     ///
     /// Reads still work, and the request can be retried once space is available.
-    #[error("the store is out of space; free disk space or let consumers catch up")]
+    #[error("the store is out of space; add disk space or quota, or let consumers catch up")]
     Full,
     /// The operating system's limit on open files was reached. Nothing was stored or read.
     ///
@@ -89,9 +89,9 @@ pub enum StoreError {
     Shut,
     /// The request may or may not have been applied.
     ///
-    /// Either the store dropped it without completing it, or the store has not yet rolled back a partial
-    /// write to a full disk.
-    #[error("the store dropped the request; it may or may not have been applied")]
+    /// A remote store did not answer, the store dropped the request without completing it, or the store has
+    /// not yet rolled back a partial write to a full disk.
+    #[error("the store did not answer the request; it may or may not have been applied")]
     Dropped,
 }
 
@@ -155,6 +155,19 @@ pub struct Damage {
     pub what: &'static str,
 }
 
+impl Damage {
+    /// Creates a description of a problem with a whole file or object, for implementations of the stores.
+    pub fn new(file: impl Into<String>, what: &'static str) -> Self {
+        Self { position: None, key: None, file: file.into(), offset: 0, what }
+    }
+
+    /// Sets the position of the affected entry.
+    #[must_use]
+    pub fn with_position(self, position: Position) -> Self {
+        Self { position: Some(position), ..self }
+    }
+}
+
 impl fmt::Display for Damage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if let Some(position) = self.position {
@@ -182,13 +195,9 @@ mod tests {
 
     #[test]
     fn damage_tells_ledger_entry_file_and_offset() {
-        let damage = Damage {
-            position: Some(Position { ledger: 7, entry: 12 }),
-            key: None,
-            file: "a".into(),
-            offset: 512,
-            what: "checksum mismatch",
-        };
+        let whole_file = Damage::new("a", "checksum mismatch");
+        assert_eq!(whole_file.to_string(), "checksum mismatch in a");
+        let damage = Damage { offset: 512, ..whole_file.with_position(Position { ledger: 7, entry: 12 }) };
         let message = StoreError::Damaged(damage.clone()).to_string();
         assert_eq!(message, "entry 7:12 is damaged: checksum mismatch in a at offset 512");
         let lost = Damage { position: None, file: String::new(), ..damage.clone() };

@@ -232,17 +232,43 @@ pub struct Capabilities {
     pub max_entry_bytes: usize,
     /// The maximum size of a batch, in bytes. Each entry counts as its payload plus 64 bytes.
     pub max_batch_bytes: usize,
+    /// The maximum number of batches that a managed ledger keeps in flight.
+    pub max_in_flight_batches: usize,
+    /// The size of the batches in flight, in bytes, at which a managed ledger stops sending. Entries count as
+    /// in `max_batch_bytes`, and the last batch may exceed the limit.
+    pub max_in_flight_bytes: usize,
 }
 
 impl Capabilities {
     /// Creates a set of capabilities, for implementations of [`LogStorage`].
+    ///
+    /// The [append window](Self::with_append_window) is four batches of any size, which suits a local disk.
     pub const fn new(
         durability: Durability,
         fences: FenceScope,
         max_entry_bytes: usize,
         max_batch_bytes: usize,
     ) -> Self {
-        Self { durability, fences, max_entry_bytes, max_batch_bytes }
+        Self {
+            durability,
+            fences,
+            max_entry_bytes,
+            max_batch_bytes,
+            max_in_flight_batches: 4,
+            max_in_flight_bytes: usize::MAX,
+        }
+    }
+
+    /// Sets how many batches and bytes each managed ledger may have in flight. A limit of 0 counts as 1.
+    ///
+    /// A managed ledger's throughput is at most `bytes` per append latency. While the window has space, each
+    /// append may be sent as a batch of its own. A store that has a high latency and groups appends itself
+    /// should therefore set `batches` to `usize::MAX`, so that small appends do not fill the window.
+    #[must_use]
+    pub const fn with_append_window(mut self, batches: usize, bytes: usize) -> Self {
+        self.max_in_flight_batches = if batches == 0 { 1 } else { batches };
+        self.max_in_flight_bytes = if bytes == 0 { 1 } else { bytes };
+        self
     }
 }
 

@@ -46,6 +46,13 @@ pub trait MetadataStore: Send + Sync + 'static {
     /// Returns the new version for each change in order, or `None` for a deletion. Each key may appear only
     /// once. Deleting a key that does not exist has no effect.
     fn commit(&self, changes: Vec<Change>, done: Done<Vec<Option<u64>>>);
+
+    /// Returns the size limits of one commit, which must not change. The default has none.
+    ///
+    /// A store that wraps another must forward this method.
+    fn limits(&self) -> MetadataLimits {
+        MetadataLimits::UNLIMITED
+    }
 }
 
 impl<S: MetadataStore + ?Sized> MetadataStore for Arc<S> {
@@ -59,6 +66,68 @@ impl<S: MetadataStore + ?Sized> MetadataStore for Arc<S> {
 
     fn commit(&self, changes: Vec<Change>, done: Done<Vec<Option<u64>>>) {
         (**self).commit(changes, done);
+    }
+
+    fn limits(&self) -> MetadataLimits {
+        (**self).limits()
+    }
+}
+
+/// The size limits of one [commit](MetadataStore::commit).
+///
+/// Managed ledgers split larger updates into several commits. A cursor is written in one commit, so these
+/// limits also cap [`max_cursor_bytes`](crate::LedgerOptions::max_cursor_bytes).
+///
+/// ```
+/// use folio_ledger::storage::{Change, Expected, MetadataLimits};
+///
+/// let limits = MetadataLimits::new(128, 1 << 20);
+/// let delete = |n: u32| Change { key: n.to_string(), expected: Expected::Any, value: None };
+/// assert!(limits.validate(&(0..128).map(delete).collect::<Vec<_>>()).is_ok());
+/// assert!(limits.validate(&(0..129).map(delete).collect::<Vec<_>>()).is_err());
+/// ```
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MetadataLimits {
+    /// The maximum number of changes.
+    pub max_changes: usize,
+    /// The maximum total size of the keys and values, in bytes.
+    pub max_bytes: usize,
+}
+
+impl MetadataLimits {
+    /// The limits of a store that accepts a commit of any size.
+    pub const UNLIMITED: Self = Self { max_changes: usize::MAX, max_bytes: usize::MAX };
+
+    /// The smallest limits that managed ledgers can work with: 8 changes and 256 KiB.
+    pub const MIN: Self = Self { max_changes: 8, max_bytes: 256 << 10 };
+
+    /// Creates limits, for implementations of [`MetadataStore`].
+    ///
+    /// # Panics
+    /// Panics if a limit is below that of [`MIN`](Self::MIN).
+    pub const fn new(max_changes: usize, max_bytes: usize) -> Self {
+        assert!(
+            max_changes >= Self::MIN.max_changes && max_bytes >= Self::MIN.max_bytes,
+            "a metadata store must accept commits of 8 changes and 256 KiB"
+        );
+        Self { max_changes, max_bytes }
+    }
+
+    /// Checks a commit against these limits and against the rules that apply to every store.
+    ///
+    /// # Errors
+    /// Returns [`StoreError::Invalid`] if a key is empty or repeated, or if there are too many changes.
+    /// Returns [`StoreError::TooLarge`] if a key, a value or the whole commit is too large.
+    pub fn validate(&self, changes: &[Change]) -> Result<(), StoreError> {
+        validate_changes(changes)?;
+        if changes.len() > self.max_changes {
+            return Err(StoreError::Invalid("the commit has more changes than the metadata store allows"));
+        }
+        match changes.iter().map(Change::size).sum() {
+            bytes if bytes > self.max_bytes => Err(StoreError::TooLarge { bytes, most: self.max_bytes }),
+            _ => Ok(()),
+        }
     }
 }
 
@@ -102,6 +171,13 @@ pub struct Change {
     pub expected: Expected,
     /// The new value, of at most [`MAX_VALUE_BYTES`] bytes, or `None` to delete the key.
     pub value: Option<Bytes>,
+}
+
+impl Change {
+    /// Returns the size that counts towards [`MetadataLimits::max_bytes`].
+    pub(crate) fn size(&self) -> usize {
+        self.key.len() + self.value.as_ref().map_or(0, Bytes::len)
+    }
 }
 
 /// Checks that keys are unique and non-empty, and that keys and values are within the size limits.

@@ -50,5 +50,7 @@ pub use log::{
     Append, Appended, Capabilities, Durability, FenceScope, LedgerInfo, LogStorage, LogSummary, ReadLimits,
 };
 pub use memory::{MemoryMetadata, MemoryStorage};
-pub use metadata::{Change, Expected, MAX_KEY_BYTES, MAX_VALUE_BYTES, MetadataStore, Versioned};
+pub use metadata::{
+    Change, Expected, MAX_KEY_BYTES, MAX_VALUE_BYTES, MetadataLimits, MetadataStore, Versioned,
+};
 pub(crate) use table::ENTRY_OVERHEAD;

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use folio_sync::{Arc, Mutex, thread};
 
 use crate::storage::{
-    Append, Appended, Capabilities, Change, Done, LedgerInfo, LogStorage, LogSummary, MetadataStore,
-    ReadLimits, StoreError, Versioned,
+    Append, Appended, Capabilities, Change, Done, LedgerInfo, LogStorage, LogSummary, MetadataLimits,
+    MetadataStore, ReadLimits, StoreError, Versioned,
 };
 
 /// Forwards requests to a store until it is detached. Later requests fail with [`StoreError::Shut`].
@@ -15,23 +15,33 @@ pub(super) struct Detachable<S: ?Sized> {
     store: Arc<Mutex<Option<Arc<S>>>>,
     /// The capabilities of a log store, which stay available after it is detached.
     capabilities: Option<Capabilities>,
+    /// The limits of a metadata store.
+    limits: MetadataLimits,
 }
 
 impl<S: ?Sized> Clone for Detachable<S> {
     fn clone(&self) -> Self {
-        Self { store: Arc::clone(&self.store), capabilities: self.capabilities }
+        Self { store: Arc::clone(&self.store), capabilities: self.capabilities, limits: self.limits }
     }
 }
 
 impl Detachable<dyn LogStorage> {
     pub(super) fn log(store: impl LogStorage) -> Self {
-        Self { capabilities: Some(store.capabilities()), store: Arc::new(Mutex::new(Some(Arc::new(store)))) }
+        Self {
+            capabilities: Some(store.capabilities()),
+            limits: MetadataLimits::UNLIMITED,
+            store: Arc::new(Mutex::new(Some(Arc::new(store)))),
+        }
     }
 }
 
 impl Detachable<dyn MetadataStore> {
     pub(super) fn metadata(store: impl MetadataStore) -> Self {
-        Self { capabilities: None, store: Arc::new(Mutex::new(Some(Arc::new(store)))) }
+        Self {
+            capabilities: None,
+            limits: store.limits(),
+            store: Arc::new(Mutex::new(Some(Arc::new(store)))),
+        }
     }
 }
 
@@ -114,5 +124,9 @@ impl MetadataStore for Detachable<dyn MetadataStore> {
 
     fn commit(&self, changes: Vec<Change>, done: Done<Vec<Option<u64>>>) {
         self.call(done, |metadata, done| metadata.commit(changes, done));
+    }
+
+    fn limits(&self) -> MetadataLimits {
+        self.limits
     }
 }

@@ -48,7 +48,7 @@ use super::write_queue::{
 };
 use crate::append::{AppendSink, StopFlag};
 use crate::cursor::CursorCore;
-use crate::storage::{self, StoreError};
+use crate::storage::{self, ENTRY_OVERHEAD, StoreError};
 
 pub(crate) use self::delete::{DeletionTracker, delete_ledger};
 pub(crate) use self::metadata_op::PropertyChange;
@@ -244,7 +244,9 @@ impl<T: Send + 'static> Work for LedgerWriter<T> {
             // Recompute the capacity, because the ledger may no longer be full.
             return Next::Again;
         }
-        let can_send = !self.is_draining_rejected && !self.is_paused(queue.unsent_entries);
+        let can_send = !self.is_draining_rejected
+            && !self.is_paused(queue.unsent_entries)
+            && self.window_has_space(queue.in_flight_batches);
         let action = match (ready, capacity) {
             (Some(item), _) => Action::Complete(item),
             (None, Some(capacity)) if can_send => match queue.begin_send(capacity, now) {
@@ -306,6 +308,21 @@ impl<T: Send + 'static> LedgerWriter<T> {
         } else {
             LedgerCapacity { entries: u64::MAX, bytes: u64::MAX }
         })
+    }
+
+    /// Returns `true` if the store's append window has space for another batch.
+    fn window_has_space(&self, in_flight_batches: usize) -> bool {
+        let store = self.factory.capabilities();
+        in_flight_batches == 0
+            || in_flight_batches < store.max_in_flight_batches
+                && (store.max_in_flight_bytes == usize::MAX
+                    || self.in_flight_bytes() < store.max_in_flight_bytes as u64)
+    }
+
+    /// Returns the size of the sent entries that are not confirmed yet, including per-entry overhead.
+    fn in_flight_bytes(&self) -> u64 {
+        let overhead = (self.send_offset - self.confirmed).cast_unsigned() * ENTRY_OVERHEAD as u64;
+        self.sent_bytes.saturating_sub(self.rollover.span.bytes()) + overhead
     }
 
     /// Returns the number of entries sent to the current ledger.
