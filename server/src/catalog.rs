@@ -1,24 +1,37 @@
 //! The stored settings of clusters, tenants, namespaces, topics and the server.
 //!
-//! Each has a *record*: an empty managed ledger with one property for each field, whose value is JSON. Its
-//! name starts with `folio://`, which no topic's does. All records are loaded when the server starts.
+//! Each has a *record* of fields whose values are JSON. All records are loaded when the server starts.
+//!
+//! A single server stores a record as an empty managed ledger with one property for each field. Its name starts
+//! with `folio://`, which no topic's does. A cluster stores them as [`shared`] describes.
+#![allow(dead_code, unused_imports, reason = "SKELETON")]
+
+mod follow;
+mod lock;
+mod shared;
 
 use std::collections::BTreeMap;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
 use folio_broker::Broker;
 use folio_broker::ledger::{LedgerOpenError, Properties, ask};
+use folio_cluster::Cluster;
 use folio_sync::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::sync::watch;
 
+pub(crate) use self::follow::follow;
+use self::shared::Shared;
 use crate::names::TopicName;
 use crate::refusal::Refusal;
 
 /// The field of a partitioned topic's record that holds the number of partitions.
 pub(crate) const PARTITIONS: &str = "partitions";
+
+/// The start of the name of each record's ledger.
+const LEDGER_PREFIX: &str = "folio://";
 
 /// The maximum size of a record's fields, which leaves room within the metadata store's limit of 64 KiB.
 const MAX_RECORD_BYTES: usize = 48 << 10;
@@ -38,11 +51,11 @@ impl Kind {
 
     const fn prefix(self) -> &'static str {
         match self {
-            Self::Cluster => "folio://cluster/",
-            Self::Tenant => "folio://tenant/",
-            Self::Namespace => "folio://namespace/",
-            Self::Topic => "folio://topic/",
-            Self::Server => "folio://server/",
+            Self::Cluster => "cluster/",
+            Self::Tenant => "tenant/",
+            Self::Namespace => "namespace/",
+            Self::Topic => "topic/",
+            Self::Server => "server/",
         }
     }
 }
@@ -68,12 +81,21 @@ impl Key {
         Self(Kind::Topic, name.to_string())
     }
 
-    fn ledger_name(&self) -> String {
+    /// Returns the record's kind and name, such as `tenant/shop`.
+    fn path(&self) -> String {
         format!("{}{}", self.0.prefix(), self.1)
     }
 
+    fn from_path(path: &str) -> Option<Self> {
+        Kind::ALL.into_iter().find_map(|kind| Some(Self::new(kind, path.strip_prefix(kind.prefix())?)))
+    }
+
+    fn ledger_name(&self) -> String {
+        format!("{LEDGER_PREFIX}{}", self.path())
+    }
+
     fn from_ledger_name(name: &str) -> Option<Self> {
-        Kind::ALL.into_iter().find_map(|kind| Some(Self::new(kind, name.strip_prefix(kind.prefix())?)))
+        Self::from_path(name.strip_prefix(LEDGER_PREFIX)?)
     }
 }
 
@@ -113,17 +135,39 @@ pub(crate) struct Catalog {
     /// Held while a record is being stored.
     writing: tokio::sync::Mutex<()>,
     changes: watch::Sender<()>,
+    /// `None` on a single server.
+    shared: Option<Arc<Shared>>,
 }
 
 impl Catalog {
-    pub(crate) async fn load(&self, broker: &Broker) -> Result<(), LedgerOpenError> {
-        let ledgers = broker.ledger_factory().list().await?.into_iter();
-        let records = ledgers.filter(|ledger| !ledger.properties.is_empty()).filter_map(|ledger| {
-            Some((Key::from_ledger_name(&ledger.name)?, Record::decode(ledger.properties)))
-        });
-        *self.records.lock() = records.collect();
+    /// Creates an empty copy of the catalogue of `cluster`, or of a single server.
+    pub(crate) fn new(cluster: Option<&Cluster>) -> Self {
+        let shared =
+            cluster.map(|cluster| Arc::new(Shared::new(cluster.metadata(), cluster.lock(lock::NAME))));
+        Self { shared, ..Self::default() }
+    }
+
+    pub(crate) async fn load(self: &Arc<Self>, broker: &Broker) -> Result<(), LedgerOpenError> {
+        if let Some(shared) = &self.shared {
+            shared.refresh(self).await.map_err(LedgerOpenError::Storage)?;
+        } else {
+            let ledgers = broker.ledger_factory().list().await?.into_iter();
+            let records = ledgers.filter(|ledger| !ledger.properties.is_empty()).filter_map(|ledger| {
+                Some((Key::from_ledger_name(&ledger.name)?, Record::decode(ledger.properties)))
+            });
+            *self.records.lock() = records.collect();
+        }
         self.loaded.get_or_init(|| ());
         Ok(())
+    }
+
+    /// Reads the changes that other brokers have stored before this call. Does nothing on a single server.
+    ///
+    /// If nothing has changed, this costs one read, which concurrent callers share. A failure is temporary and
+    /// leaves the copy as it was. Cancel safe.
+    pub(crate) async fn refresh(self: &Arc<Self>) -> Result<(), Refusal> {
+        let Some(shared) = &self.shared else { return Ok(()) };
+        shared.refresh(self).await.map_err(shared::read_refusal)
     }
 
     pub(crate) fn is_loaded(&self) -> bool {
@@ -151,21 +195,13 @@ impl Catalog {
         keys.take_while(|key| key.0 == kind && key.1.starts_with(prefix)).map(|key| key.1.clone()).collect()
     }
 
-    /// Stores the record that `change` makes of the current one, and then applies it.
-    ///
-    /// The future must not be dropped before it completes.
-    pub(crate) async fn update(
-        &self,
-        broker: &Broker,
-        key: &Key,
-        change: impl FnOnce(&mut Record),
-    ) -> Result<(), Refusal> {
-        let _writing = self.writing.lock().await;
+    /// Returns the record that `change` makes of the current one, or `None` if it is the same.
+    fn changed(&self, key: &Key, change: impl FnOnce(&mut Record)) -> Result<Option<Record>, Refusal> {
         let previous = self.record(key).unwrap_or_default();
         let mut record = previous.clone();
         change(&mut record);
         if record == previous {
-            return Ok(());
+            return Ok(None);
         }
         let properties = record.encode();
         if properties.iter().map(|(field, value)| field.len() + value.len()).sum::<usize>() > MAX_RECORD_BYTES
@@ -173,6 +209,25 @@ impl Catalog {
             let message = format!("the settings of {} must be at most {MAX_RECORD_BYTES} bytes long", key.1);
             return Err(Refusal::permanent(message));
         }
+        Ok(Some(record))
+    }
+
+    /// Stores the record that `change` makes of the current one, and then applies it.
+    ///
+    /// In a cluster, `change` runs again if another broker writes first. The future must not be dropped before
+    /// it completes.
+    pub(crate) async fn update(
+        self: &Arc<Self>,
+        broker: &Broker,
+        key: &Key,
+        change: impl FnOnce(&mut Record) + Clone,
+    ) -> Result<(), Refusal> {
+        let _writing = self.writing.lock().await;
+        if let Some(shared) = &self.shared {
+            return shared.update(self, key, change).await;
+        }
+        let Some(record) = self.changed(key, change)? else { return Ok(()) };
+        let properties = record.encode();
         let ledger = broker.ledger_factory().ledger(&key.ledger_name()).await?;
         let is_empty = properties.is_empty();
         let stored = ask(|done| ledger.set_properties(properties, done)).await;
@@ -191,16 +246,17 @@ impl Catalog {
 
     /// Stores one field of a record. See [`Record::set`].
     pub(crate) async fn set(
-        &self,
+        self: &Arc<Self>,
         broker: &Broker,
         key: &Key,
         field: &str,
         value: impl Serialize,
     ) -> Result<(), Refusal> {
+        let value = serde_json::json!(value);
         self.update(broker, key, |record| record.set(field, value)).await
     }
 
-    pub(crate) async fn remove(&self, broker: &Broker, key: &Key) -> Result<(), Refusal> {
+    pub(crate) async fn remove(self: &Arc<Self>, broker: &Broker, key: &Key) -> Result<(), Refusal> {
         self.update(broker, key, |record| record.0.clear()).await
     }
 

@@ -52,9 +52,15 @@ pub(crate) fn runtime(service: &Service) -> BTreeMap<&'static str, String> {
 
 /// Applies the stored settings to the topics that are opened from now on.
 pub(crate) fn restore(service: &Service) -> Result<(), folio_broker::Error> {
-    let mut options = service.broker.options();
-    options.topic.ledger.handover = current(service).broker.topic.ledger.handover;
-    Ok(service.broker.set_options(options)?)
+    loop {
+        let (stored, mut options) = (overrides(service), service.broker.options());
+        options.topic.ledger.handover = current(service).broker.topic.ledger.handover;
+        service.broker.set_options(options)?;
+        // In a cluster, a concurrent call may just have applied newer values.
+        if overrides(service) == stored {
+            return Ok(());
+        }
+    }
 }
 
 /// Stores and applies a setting, or deletes it if `value` is `None`. Calls must not overlap.
