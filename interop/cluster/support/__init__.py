@@ -1,0 +1,1 @@
+"""Helpers of the cluster checks, which `ci/cluster` runs."""

@@ -1,0 +1,201 @@
+"""Starts, stops and queries the brokers of a cluster."""
+
+import http.client
+import json
+import os
+import re
+import signal
+import socket
+import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from urllib.parse import urlsplit
+
+import pulsar
+
+from support.servers import Servers
+from support.waiting import PATIENCE_SECONDS, wait_for
+
+# Below the ephemeral range, so that no outgoing connection takes the port of a broker that is restarting.
+PORTS = range(23100, 24000)
+MAX_REDIRECTS = 5
+
+
+def request(method: str, url: str, body: object = None, timeout: float = 60) -> tuple[int, str]:
+    """Sends a request, follows redirects, and returns the status and the body. The status is 0 if none came."""
+    for _ in range(MAX_REDIRECTS):
+        target = urlsplit(url)
+        connection = http.client.HTTPConnection(target.netloc, timeout=timeout)
+        try:
+            path = target._replace(scheme="", netloc="").geturl()
+            text = None if body is None else json.dumps(body)
+            connection.request(method, path, text, {"Content-Type": "application/json"})
+            response = connection.getresponse()
+            if response.status != 307:
+                return response.status, response.read().decode()
+            url = response.headers["Location"]
+        except (OSError, http.client.HTTPException) as error:
+            return 0, repr(error)
+        finally:
+            connection.close()
+    return 0, "too many redirects"
+
+
+def _free_ports() -> Iterator[int]:
+    for port in PORTS:
+        with suppress(OSError):
+            socket.create_server(("127.0.0.1", port)).close()
+            yield port
+
+
+class Broker:
+    """A `folio serve` process. Every start uses the same ports."""
+
+    def __init__(self, name: str, arguments: list[str], ports: Iterator[int], directory: Path) -> None:
+        self.name = name
+        self.address, http_address = f"127.0.0.1:{next(ports)}", f"127.0.0.1:{next(ports)}"
+        self.url, self.http_url = f"pulsar://{self.address}", f"http://{http_address}"
+        self.log = directory / f"{name}.log"
+        self._command = [os.environ["FOLIO_BIN"], "serve", *arguments, "--listen", self.address, "--http", http_address]
+        self._process: subprocess.Popen[bytes] | None = None
+
+    @property
+    def is_started(self) -> bool:
+        return self._process is not None
+
+    @property
+    def pid(self) -> int:
+        assert self._process is not None
+        return self._process.pid
+
+    def spawn(self, *settings: str) -> None:
+        """Starts the process with additional `KEY=VALUE` settings."""
+        assert self._process is None
+        command = [*self._command, *(f"--set={setting}" for setting in settings)]
+        with self.log.open("ab") as log:
+            self._process = subprocess.Popen(
+                command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd=self.log.parent
+            )
+
+    def start(self, *settings: str) -> None:
+        """Starts the process and waits until it is healthy."""
+        self.spawn(*settings)
+        wait_for(self.is_healthy, f"{self.name} to become healthy")
+
+    def is_healthy(self) -> bool:
+        self.assert_running()
+        return request("GET", f"{self.http_url}/admin/v2/brokers/health", timeout=10)[0] == 200
+
+    def assert_running(self) -> None:
+        assert self._process is not None
+        code = self._process.poll()
+        assert code is None, f"{self.name} exited with code {code}:\n{self.log_text()[-2000:]}"
+
+    def send(self, how: signal.Signals) -> None:
+        self.assert_running()
+        os.kill(self.pid, how)
+
+    def wait(self) -> int:
+        """Waits for the process to end and returns its exit code."""
+        assert self._process is not None
+        code = self._process.wait(PATIENCE_SECONDS)
+        self._process = None
+        return code
+
+    def stop(self) -> None:
+        """Stops the broker gracefully."""
+        self.send(signal.SIGTERM)
+        code = self.wait()
+        assert code == 0, f"{self.name} stopped with code {code}:\n{self.log_text()[-2000:]}"
+
+    def kill(self) -> None:
+        """Sends SIGKILL, if the broker is started."""
+        if self._process is not None:
+            self._process.kill()
+            self.wait()
+
+    def log_text(self) -> str:
+        return self.log.read_text(errors="replace") if self.log.exists() else ""
+
+    def peak_memory(self) -> int:
+        """Returns the peak resident memory since the start, in bytes."""
+        match = re.search(r"VmHWM:\s+(\d+) kB", Path(f"/proc/{self.pid}/status").read_text())
+        assert match
+        return int(match[1]) * 1024
+
+
+class Cluster:
+    """Brokers that share a prefix in the bucket and in etcd. Topics are named within `public/default`."""
+
+    def __init__(self, servers: Servers, prefix: str, count: int, settings: tuple[str, ...]) -> None:
+        self.servers = servers
+        self.prefix = prefix
+        arguments = ["--storage", f"s3://{servers.bucket}/{prefix}", "--etcd", servers.etcd, "--log", "info"]
+        arguments += [f"--set={setting}" for setting in (f"etcdPrefix=/{prefix}/", *settings)]
+        ports = _free_ports()
+        self.brokers = [Broker(f"{prefix}-{index}", arguments, ports, servers.directory) for index in range(count)]
+
+    def started(self) -> list[Broker]:
+        return [broker for broker in self.brokers if broker.is_started]
+
+    @contextmanager
+    def client(self, *brokers: Broker) -> Iterator[pulsar.Client]:
+        """Opens a stock client that knows the given brokers, or all that are started."""
+        addresses = ",".join(broker.address for broker in brokers or self.started())
+        log = pulsar.FileLogger(pulsar.LoggerLevel.Info, str(self.servers.directory / "client.log"))
+        client = pulsar.Client(f"pulsar://{addresses}", logger=log)
+        try:
+            yield client
+        except BaseException:
+            # Closing would wait for brokers that may be down.
+            client.shutdown()
+            raise
+        client.close()
+
+    def lookup(self, topic: str, through: Broker) -> Broker | None:
+        """Returns the owner that a lookup names, or `None` if the lookup fails."""
+        url = f"{through.http_url}/lookup/v2/topic/persistent/public/default/{topic}"
+        # A redirect can lead to a paused broker.
+        status, body = request("GET", url, timeout=1)
+        if status != 200:
+            return None
+        return {broker.url: broker for broker in self.brokers}[json.loads(body)["brokerUrl"]]
+
+    def owner(self, topic: str) -> Broker:
+        """Waits until a lookup names a broker that is started, and returns that."""
+
+        def probe() -> Broker | None:
+            owner = self.lookup(topic, self.started()[0])
+            return owner if owner and owner.is_started else None
+
+        return wait_for(probe, f"an owner of {topic}")
+
+    def admin(self, method: str, topic_route: str, body: object = None) -> None:
+        """Sends an admin request about a topic, which must succeed."""
+        url = f"{self.started()[0].http_url}/admin/v2/persistent/public/default/{topic_route}"
+        status, text = request(method, url, body)
+        assert status in (200, 204), f"{method} {url}: {status} {text}"
+
+    def bucket_bytes(self) -> int:
+        return sum(item.size for item in self.servers.objects(self.prefix).values())
+
+
+@contextmanager
+def run_cluster(servers: Servers, prefix: str, count: int, *settings: str) -> Iterator[Cluster]:
+    """Runs a new cluster for the duration of a `with` block. Fails if a broker panics or exits on its own."""
+    cluster = Cluster(servers, prefix, count, settings)
+    try:
+        for broker in cluster.brokers:
+            broker.spawn()
+        for broker in cluster.brokers:
+            wait_for(broker.is_healthy, f"{broker.name} to become healthy")
+        yield cluster
+        for broker in cluster.started():
+            broker.assert_running()
+    finally:
+        for broker in cluster.brokers:
+            broker.kill()
+        servers.erase_objects(prefix)
+    for broker in cluster.brokers:
+        assert "panicked" not in broker.log_text(), f"{broker.name} panicked"
