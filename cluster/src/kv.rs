@@ -26,6 +26,11 @@ pub(crate) trait Kv: Send + Sync + 'static {
     /// Restarts the time of a lease. Fails with [`KvError::NoLease`] if it has expired.
     fn renew(&self, lease: LeaseId) -> KvFuture<'_, ()>;
 
+    /// Returns the time until a lease expires, rounded down to whole seconds.
+    ///
+    /// Fails with [`KvError::NoLease`] if it has expired.
+    fn remaining(&self, lease: LeaseId) -> KvFuture<'_, Duration>;
+
     /// Ends a lease and deletes its keys. Succeeds if it has already expired.
     fn revoke(&self, lease: LeaseId) -> KvFuture<'_, ()>;
 }

@@ -193,6 +193,10 @@ impl Kv for Link {
         self.call_kv(move |kv| kv.renew(lease))
     }
 
+    fn remaining(&self, lease: LeaseId) -> KvFuture<'_, Duration> {
+        self.call_kv(move |kv| kv.remaining(lease))
+    }
+
     fn revoke(&self, lease: LeaseId) -> KvFuture<'_, ()> {
         self.call_kv(move |kv| kv.revoke(lease))
     }

@@ -167,6 +167,13 @@ impl Kv for MemoryKv {
         })
     }
 
+    fn remaining(&self, lease: LeaseId) -> KvFuture<'_, Duration> {
+        self.call(move |state| {
+            let (_, deadline) = state.leases.get(&lease.0).ok_or(KvError::NoLease)?;
+            Ok(Duration::from_secs(deadline.duration_since(Instant::now()).as_secs()))
+        })
+    }
+
     fn revoke(&self, lease: LeaseId) -> KvFuture<'_, ()> {
         self.call(move |state| {
             state.revoke(lease);
