@@ -1,35 +1,146 @@
-//! SKELETON
+//! The log store: entries in the bucket, and commits, fences and ledger states in etcd.
+//!
+//! Each process has a *writer*, which gathers the appends of all its ledgers into numbered objects. It commits
+//! them by raising its *head* in etcd. Recovery stores the current head as the ledger's *cut*, and the ledger
+//! ends with its last entry below the cut. etcd orders each commit against the cut, so no clock or lease is
+//! involved. `docs/cluster-format.md` has the layout and the full argument.
 
+mod collect;
+mod commit;
+mod ledgers;
+mod lifecycle;
+mod lookup;
+mod names;
 mod options;
+mod outage;
+mod pack;
+mod reader;
+mod retire;
+mod row;
+mod store;
+mod table;
+#[cfg(test)]
+mod tests;
+mod upload;
+mod writer;
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use folio_ledger::storage::MemoryStorage;
+use quick_cache::sync::Cache;
+use tokio::runtime::Handle;
+use tokio::sync::{Semaphore, watch};
+use tokio::time::{Instant, timeout};
 
 pub(crate) use self::options::LogOptions;
+use self::outage::Outage;
+use self::reader::{Reader, View};
+pub(crate) use self::store::ObjectLog;
+use self::writer::Writer;
+use crate::error::Error;
+use crate::kv::Kv;
+use crate::objects::Objects;
 
-pub(crate) struct Log;
-pub(crate) struct ObjectLog;
+/// How long [`Log::close`] waits for the engines.
+const CLOSE_TIME: Duration = Duration::from_secs(5);
 
-#[allow(clippy::all, clippy::pedantic, reason = "SKELETON")]
-impl Log {
-    pub(crate) fn start(
-        _: &tokio::runtime::Handle,
-        _: Arc<dyn crate::kv::Kv>,
-        _: Arc<dyn crate::objects::Objects>,
-        _: LogOptions,
-    ) -> Arc<Self> {
-        Arc::new(Self)
-    }
+/// The number of ledgers whose state is cached for reads.
+const CACHED_VIEWS: usize = 16_384;
 
-    pub(crate) async fn close(&self) -> Result<(), crate::Error> {
-        Ok(())
-    }
+/// The maximum number of requests other than appends and reads that are in progress. Others wait.
+const MAX_REQUESTS: usize = 128;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Phase {
+    Running,
+    Closing,
+    Closed,
 }
 
-#[allow(clippy::all, clippy::pedantic, reason = "SKELETON")]
-impl ObjectLog {
-    pub(crate) fn new(_: Arc<Log>, _: Arc<crate::cluster::Threads>) -> MemoryStorage {
-        MemoryStorage::new()
+pub(crate) struct Log {
+    kv: Arc<dyn Kv>,
+    objects: Arc<dyn Objects>,
+    options: LogOptions,
+    /// `None` while no writer is registered.
+    writer: watch::Sender<Option<Arc<Writer>>>,
+    phase: watch::Sender<Phase>,
+    reader: Arc<Reader>,
+    /// By ledger ID, with the time at which each was read from etcd.
+    views: Cache<i64, (Instant, View)>,
+    requests: Semaphore,
+    uploading: Outage,
+    committing: Outage,
+}
+
+impl Log {
+    /// Starts a writer and a garbage collector on `runtime`.
+    pub(crate) fn start(
+        runtime: &Handle,
+        kv: Arc<dyn Kv>,
+        objects: Arc<dyn Objects>,
+        options: LogOptions,
+    ) -> Arc<Self> {
+        let log = Arc::new(Self {
+            kv,
+            reader: Arc::new(Reader::new(Arc::clone(&objects), options.cache_bytes)),
+            objects,
+            options,
+            writer: watch::Sender::new(None),
+            phase: watch::Sender::new(Phase::Running),
+            views: Cache::new(CACHED_VIEWS),
+            requests: Semaphore::new(MAX_REQUESTS),
+            uploading: Outage::new("uploading to the bucket"),
+            committing: Outage::new("committing to etcd"),
+        });
+        let (writing, collecting) = (Arc::clone(&log), Arc::clone(&log));
+        runtime.spawn(async move {
+            tokio::select! {
+                () = lifecycle::run(&writing) => {}
+                () = writing.reaching(Phase::Closed) => {}
+            }
+            writing.stop_writer();
+            writing.phase.send_replace(Phase::Closed);
+        });
+        runtime.spawn(async move {
+            tokio::select! {
+                () = collect::run(&collecting) => {}
+                () = collecting.closing() => {}
+            }
+        });
+        log
+    }
+
+    /// Commits the accepted appends, ends the span, and stops the writer and the collector.
+    ///
+    /// If that takes too long, the remaining appends complete with `Dropped`.
+    pub(crate) async fn close(&self) -> Result<(), Error> {
+        self.phase.send_modify(|phase| *phase = Phase::Closing.max(*phase));
+        let closed = timeout(CLOSE_TIME, self.reaching(Phase::Closed)).await;
+        self.phase.send_replace(Phase::Closed);
+        closed
+            .map_err(|_| Error::Stopped(format!("the bucket or etcd did not respond within {CLOSE_TIME:?}")))
+    }
+
+    fn current_writer(&self) -> Option<Arc<Writer>> {
+        self.writer.borrow().clone()
+    }
+
+    fn stop_writer(&self) {
+        if let Some(writer) = self.writer.send_replace(None) {
+            writer.stop();
+        }
+    }
+
+    fn is_closing(&self) -> bool {
+        *self.phase.borrow() >= Phase::Closing
+    }
+
+    async fn closing(&self) {
+        self.reaching(Phase::Closing).await;
+    }
+
+    async fn reaching(&self, phase: Phase) {
+        // This cannot fail, because `self` has the sender.
+        drop(self.phase.subscribe().wait_for(|current| *current >= phase).await);
     }
 }

@@ -1,0 +1,118 @@
+//! Commits a writer's stored objects in etcd, and completes their appends.
+
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+
+use super::Log;
+use super::names::{decode_head, encode_head};
+use super::outage::Backoff;
+use super::row::{Fence, decode};
+use super::upload::Upload;
+use super::writer::Writer;
+use crate::kv::{Compare, KeyValue, MAX_OPERATIONS, Op, Txn};
+
+/// etcd no longer has the state that the writer left there, so the writer must stop.
+pub(super) struct Lost(pub(super) &'static str);
+
+/// Commits the uploads in order, until there are no more.
+pub(super) async fn run(
+    log: &Log,
+    writer: &Writer,
+    mut uploads: mpsc::UnboundedReceiver<Upload>,
+) -> Result<(), Lost> {
+    let mut committer = Committer { log, writer, head: 0, known_fences: Vec::new() };
+    let mut next = None;
+    loop {
+        let first = match next.take() {
+            Some(upload) => upload,
+            None => match timeout(log.options.collect_interval, uploads.recv()).await {
+                Ok(Some(upload)) => upload,
+                Ok(None) => return Ok(()),
+                // An idle writer reads its fences too, so that it forgets the ledgers that have ended.
+                Err(_) => {
+                    committer.commit(committer.head).await?;
+                    continue;
+                }
+            },
+        };
+        let mut stored = vec![wait_until_stored(first).await?];
+        while let Ok(upload) = uploads.try_recv() {
+            if !upload.stored.is_finished() {
+                next = Some(upload);
+                break;
+            }
+            stored.push(wait_until_stored(upload).await?);
+        }
+        committer.commit(stored[stored.len() - 1].head).await?;
+        for upload in stored {
+            writer.confirm(upload.appends);
+        }
+    }
+}
+
+async fn wait_until_stored(mut upload: Upload) -> Result<Upload, Lost> {
+    match (&mut upload.stored).await {
+        Ok(true) => Ok(upload),
+        _ => Err(Lost("an upload was abandoned")),
+    }
+}
+
+struct Committer<'a> {
+    log: &'a Log,
+    writer: &'a Writer,
+    /// The number of the first object that is not committed.
+    head: u64,
+    /// The keys of the fences that the writer has read. The next commit deletes them.
+    known_fences: Vec<String>,
+}
+
+impl Committer<'_> {
+    /// Raises the head to `head`, and tells the writer about all fences that were set before that.
+    async fn commit(&mut self, head: u64) -> Result<(), Lost> {
+        let (txn, revision, mut backoff) =
+            (self.transaction(head), self.writer.revision(), Backoff::default());
+        let reads = txn.otherwise.len() - 2;
+        // A repeated or late copy of the transaction changes nothing.
+        let mut reply = loop {
+            match self.log.kv.txn(txn.clone()).await {
+                Ok(reply) => break reply,
+                Err(error) => self.log.committing.failed(&error),
+            }
+            backoff.wait().await;
+        };
+        self.log.committing.succeeded();
+        let found = reply.take_one(reads).and_then(|found| decode_head(&found.value));
+        if found.is_none() {
+            return Err(Lost("etcd no longer knows the writer"));
+        }
+        if !reply.succeeded && found != Some(head) || reply.revision < revision {
+            return Err(Lost("etcd has returned to an earlier state"));
+        }
+        self.head = head;
+        self.learn(reply.take(reads + 1))
+    }
+
+    fn transaction(&mut self, head: u64) -> Txn {
+        let key = self.writer.id.head_key();
+        let mut when = vec![Compare::ValueLess(key.clone(), encode_head(head))];
+        // A restored etcd must not come to commit objects whose ledgers it has never seen, or they would be
+        // collected as garbage.
+        when.extend(
+            self.head.checked_sub(1).map(|below| Compare::ValueGreater(key.clone(), encode_head(below))),
+        );
+        let mut otherwise: Vec<_> =
+            self.known_fences.drain(..).take(MAX_OPERATIONS - 3).map(Op::Delete).collect();
+        otherwise.extend([Op::Get(key.clone()), Op::prefix(self.writer.id.fences_prefix())]);
+        let mut then = otherwise.clone();
+        then.push(Op::Put(key, encode_head(head), None));
+        Txn { when, then, otherwise }
+    }
+
+    fn learn(&mut self, fences: Vec<KeyValue>) -> Result<(), Lost> {
+        for stored in fences {
+            self.writer.fence(decode::<Fence>(&stored).map_err(|_| Lost("a fence in etcd is damaged"))?);
+            self.known_fences.push(stored.key);
+        }
+        Ok(())
+    }
+}

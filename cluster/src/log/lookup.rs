@@ -1,0 +1,175 @@
+//! Finds out which entries a ledger has, and reads them.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use folio_ledger::Position;
+use folio_ledger::storage::{Append, LedgerInfo, ReadLimits, StoreError};
+use tokio::time::Instant;
+
+use super::Log;
+use super::names::{group_prefix, ledger_key};
+use super::reader::{Fault, View};
+use super::row::{Row, StoredRow, damaged_key, head_of};
+use super::table::Extent;
+use crate::kv::{KeyValue, Op, Reply, Txn};
+use crate::metadata::read_error;
+
+/// How often a step is tried when a collector may have moved the objects that it reads.
+pub(super) const ATTEMPTS: u32 = 3;
+
+/// How long a ledger can still be read here after another broker has deleted it.
+const VIEW_TIME: Duration = Duration::from_secs(5);
+
+impl Log {
+    pub(super) async fn row(&self, ledger: i64) -> Result<StoredRow, StoreError> {
+        let stored = self.kv.get(&ledger_key(ledger)).await.map_err(|error| read_error(&error))?;
+        StoredRow::decode(&stored.ok_or(StoreError::NoSuchLedger(ledger))?)
+    }
+
+    pub(super) fn read_row_and_head(row: &Row) -> Vec<Op> {
+        vec![Op::Get(ledger_key(row.ledger)), Op::Get(row.writer().head_key())]
+    }
+
+    /// Takes the results of [`read_row_and_head`](Self::read_row_and_head).
+    ///
+    /// The head is `None` if the ledger has been created again by another writer.
+    pub(super) fn take_row_and_head(
+        previous: &Row,
+        mut reply: Reply,
+    ) -> Result<(StoredRow, Option<KeyValue>), StoreError> {
+        let stored = StoredRow::decode(&reply.take_one(0).ok_or(StoreError::NoSuchLedger(previous.ledger))?)?;
+        if stored.row.writer != previous.writer {
+            return Ok((stored, None));
+        }
+        let head =
+            reply.take_one(1).ok_or_else(|| damaged_key(&previous.writer().head_key(), "missing value"))?;
+        Ok((stored, Some(head)))
+    }
+
+    /// Reads a row again, at the same revision as the head of its writer.
+    pub(super) async fn row_and_head(&self, row: &Row) -> Result<(StoredRow, Option<KeyValue>), StoreError> {
+        let reply = self.kv.txn(Txn::always(Self::read_row_and_head(row))).await;
+        Self::take_row_and_head(row, reply.map_err(|error| read_error(&error))?)
+    }
+
+    /// Returns a ledger's entries in the objects below `cut`, after `failures` earlier attempts.
+    pub(super) async fn extent_below(
+        &self,
+        row: &Row,
+        cut: u64,
+        failures: u32,
+    ) -> Result<Extent, StoreError> {
+        match self.reader.extent_below(row, cut).await {
+            Err(Fault::Missing(object))
+                if failures + 1 == ATTEMPTS && self.options.recover_with_missing_objects =>
+            {
+                let extent = self.reader.remaining_extent(row, cut).await?;
+                tracing::error!(
+                    group = row.group,
+                    ledger = row.ledger,
+                    object,
+                    entries = extent.entries,
+                    "an object is missing; the ledger ends with the entries that could be found"
+                );
+                Ok(extent)
+            }
+            found => Ok(found?),
+        }
+    }
+
+    /// Returns the confirmed entries of a ledger whose row was just read.
+    async fn view_of(&self, mut row: Row) -> Result<View, StoreError> {
+        let (mut head, mut failures) = (None, 0);
+        loop {
+            let own =
+                self.own_view(row.ledger).filter(|own| (own.writer, own.tag) == (row.writer(), row.tag));
+            let extent = match (row.end, row.cut.or(head), own) {
+                (Some(end), ..) => Some(end),
+                (None, None, Some(own)) => Some(own.extent),
+                (None, None, None) => None,
+                (None, Some(cut), _) => match self.extent_below(&row, cut, failures).await {
+                    Err(_) if failures + 1 < ATTEMPTS => {
+                        failures += 1;
+                        None
+                    }
+                    found => Some(found?),
+                },
+            };
+            if let Some(extent) = extent {
+                return Ok(View { writer: row.writer(), tag: row.tag, extent });
+            }
+            let (stored, stored_head) = self.row_and_head(&row).await?;
+            (row, head) = (stored.row, stored_head.as_ref().map(head_of).transpose()?);
+        }
+    }
+
+    fn own_view(&self, ledger: i64) -> Option<View> {
+        let writer = self.current_writer()?;
+        writer.confirmed(ledger).map(|(tag, extent)| View { writer: writer.id, tag, extent })
+    }
+
+    /// Returns the confirmed entries of a ledger, according to etcd.
+    pub(super) async fn view(&self, ledger: i64) -> Result<View, StoreError> {
+        let read_at = Instant::now();
+        let view = self.view_of(self.row(ledger).await?.row).await?;
+        self.views.insert(ledger, (read_at, view));
+        Ok(view)
+    }
+
+    pub(super) async fn read(
+        &self,
+        ledger: i64,
+        first: i64,
+        limits: ReadLimits,
+    ) -> Result<Vec<Bytes>, StoreError> {
+        let position = Position { ledger, entry: first };
+        let has_entry = |view: &View| (0..view.extent.entries).contains(&first);
+        let cached = || self.views.get(&ledger).filter(|(read_at, _)| read_at.elapsed() < VIEW_TIME);
+        let mut known = self.own_view(ledger).or_else(|| cached().map(|(_, view)| view)).filter(has_entry);
+        let mut failures = 0;
+        loop {
+            let view = match known.take() {
+                Some(view) => view,
+                None => Some(self.view(ledger).await?)
+                    .filter(has_entry)
+                    .ok_or(StoreError::NoSuchEntry(position))?,
+            };
+            let fault = match self.reader.read(view, first, limits).await {
+                Ok(entries) => return Ok(entries),
+                Err(fault) => fault,
+            };
+            failures += 1;
+            if failures == ATTEMPTS {
+                return Err(fault.at(position));
+            }
+        }
+    }
+
+    pub(super) async fn list(&self, group: &str) -> Result<Vec<LedgerInfo>, StoreError> {
+        let mut ledgers = Vec::new();
+        for stored in self.kv.scan(&group_prefix(group), false).await.map_err(|error| read_error(&error))? {
+            let row = StoredRow::decode(&stored)?.row;
+            let (ledger, epoch, is_closed) = (row.ledger, row.created_epoch, !row.is_growing());
+            match self.view_of(row).await {
+                Ok(view) => ledgers.push(LedgerInfo::new(ledger, epoch, view.extent.entries - 1, is_closed)),
+                Err(StoreError::NoSuchLedger(_)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(ledgers)
+    }
+
+    /// Returns why an append is refused whose ledger is not open in this process.
+    pub(super) async fn refusal(&self, append: &Append) -> Result<StoreError, StoreError> {
+        let row = self.row(append.ledger).await?.row;
+        row.check_epoch(append.epoch)?;
+        Ok(if !row.is_growing() {
+            StoreError::LedgerClosed { last: self.view_of(row).await?.extent.entries - 1 }
+        } else if append.epoch == row.created_epoch {
+            StoreError::Invalid("a ledger accepts appends only from the writer that created it; recover it")
+        } else {
+            StoreError::Invalid("an append must use the epoch in which the ledger was created")
+        })
+    }
+}

@@ -1,0 +1,312 @@
+//! Reads and caches the tables and slices of objects.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use folio_ledger::Position;
+use folio_ledger::storage::{Damage, ReadLimits, StoreError};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use quick_cache::sync::{Cache, DefaultLifecycle};
+use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter};
+use tokio::sync::Semaphore;
+
+use super::names::{ObjectName, WriterId, first_object_of, span_of};
+use super::row::Row;
+use super::table::{Extent, Section, Slice, Table};
+use crate::objects::{ObjectError, Objects};
+
+/// The maximum number of downloads in flight, in total and for one request.
+const MAX_DOWNLOADS: usize = 64;
+const PARALLEL_DOWNLOADS: usize = 32;
+
+/// The size of the first request for a table. A longer one takes a second request.
+const TABLE_PREFIX_BYTES: u64 = 64 << 10;
+
+/// The size of the slices that a read fetches, including those that it only reads ahead.
+const WINDOW_BYTES: u64 = 6 << 20;
+
+/// The confirmed entries of a ledger, and where they are.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct View {
+    pub(super) writer: WriterId,
+    pub(super) tag: u64,
+    pub(super) extent: Extent,
+}
+
+/// A failure to read the named object. Each can also mean that a collector has just replaced the object.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Fault {
+    #[error("the object {0} is missing")]
+    Missing(String),
+    #[error("the object {0} is damaged")]
+    Corrupt(String),
+    #[error("cannot read the object {0}: {1}")]
+    Failed(String, String),
+}
+
+impl Fault {
+    pub(super) fn at(self, position: Position) -> StoreError {
+        match self.into() {
+            StoreError::Damaged(damage) => StoreError::Damaged(damage.with_position(position)),
+            error => error,
+        }
+    }
+}
+
+impl From<Fault> for StoreError {
+    fn from(fault: Fault) -> Self {
+        let damaged = |object, what| Self::Damaged(Damage::new(format!("the bucket: {object}"), what));
+        match fault {
+            Fault::Missing(object) => damaged(object, "an object is missing"),
+            Fault::Corrupt(object) => damaged(object, "an object fails its checksum"),
+            Fault::Failed(..) => Self::ReadFailed(fault.to_string()),
+        }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+enum TableKey {
+    Data(WriterId, u64),
+    /// The pack or index of a span.
+    Span(WriterId, u64),
+}
+
+/// A writer, a tag, and the first entry and the length of a slice.
+type SliceKey = (WriterId, u64, i64, i64);
+
+/// Weighs a cached value by the memory that it uses.
+#[derive(Clone)]
+struct Memory;
+
+impl Weighter<TableKey, Arc<Table>> for Memory {
+    fn weight(&self, _: &TableKey, table: &Arc<Table>) -> u64 {
+        (128 + table.sections.len() * size_of::<Section>() + table.slices().count() * size_of::<Slice>())
+            as u64
+    }
+}
+
+impl Weighter<SliceKey, Arc<[Bytes]>> for Memory {
+    fn weight(&self, _: &SliceKey, entries: &Arc<[Bytes]>) -> u64 {
+        128 + entries.iter().map(|entry| (size_of::<Bytes>() + entry.len()) as u64).sum::<u64>()
+    }
+}
+
+fn cache<K: Eq + std::hash::Hash, V: Clone>(bytes: usize) -> Cache<K, V, Memory>
+where
+    Memory: Weighter<K, V>,
+{
+    // With several shards, a large value would not fit into its own.
+    let options =
+        OptionsBuilder::new().shards(1).estimated_items_capacity(4_096).weight_capacity(bytes as u64).build();
+    let options = options.expect("the required options are set");
+    Cache::with_options(options, Memory, DefaultHashBuilder::default(), DefaultLifecycle::default())
+}
+
+pub(super) struct Reader {
+    objects: Arc<dyn Objects>,
+    tables: Cache<TableKey, Arc<Table>, Memory>,
+    slices: Cache<SliceKey, Arc<[Bytes]>, Memory>,
+    downloads: Semaphore,
+}
+
+impl Reader {
+    pub(super) fn new(objects: Arc<dyn Objects>, cache_bytes: usize) -> Self {
+        let (tables, slices) = (cache(cache_bytes / 4), cache(cache_bytes / 4 * 3));
+        Self { objects, tables, slices, downloads: Semaphore::new(MAX_DOWNLOADS) }
+    }
+
+    /// Caches the table of an object that this process writes.
+    pub(super) fn remember(&self, writer: WriterId, name: ObjectName, table: Table) {
+        let key = match name {
+            ObjectName::Data(object) => TableKey::Data(writer, object),
+            ObjectName::Index(span) | ObjectName::Pack(span) => TableKey::Span(writer, span),
+        };
+        self.tables.insert(key, Arc::new(table));
+    }
+
+    pub(super) async fn download(&self, object: &str, range: Range<u64>) -> Result<Bytes, Fault> {
+        let _slot = self.downloads.acquire().await;
+        self.objects.get(object, range).await.map_err(|error| match error {
+            ObjectError::NotFound => Fault::Missing(object.to_owned()),
+            ObjectError::Failed(cause) => Fault::Failed(object.to_owned(), cause),
+        })
+    }
+
+    /// Reads a table from the bucket, without the cache.
+    pub(super) async fn load(&self, writer: WriterId, name: ObjectName) -> Result<Table, Fault> {
+        let object = writer.object(name);
+        let mut start = self.download(&object, 0..TABLE_PREFIX_BYTES).await?;
+        if let Some(bytes) = Table::stored_bytes(&start).filter(|bytes| *bytes > TABLE_PREFIX_BYTES) {
+            start = self.download(&object, 0..bytes).await?;
+        }
+        Table::load(name, &start).ok_or(Fault::Corrupt(object))
+    }
+
+    async fn data_table(&self, writer: WriterId, object: u64) -> Result<Arc<Table>, Fault> {
+        let load = async { self.load(writer, ObjectName::Data(object)).await.map(Arc::new) };
+        self.tables.get_or_insert_async(&TableKey::Data(writer, object), load).await
+    }
+
+    async fn span_table(&self, writer: WriterId, span: u64) -> Result<Arc<Table>, Fault> {
+        let load = async {
+            // A pack comes first, because a late upload can bring the index back. It is tried again in case
+            // it has replaced the index in between.
+            for name in [ObjectName::Pack(span), ObjectName::Index(span), ObjectName::Pack(span)] {
+                match self.load(writer, name).await {
+                    Err(Fault::Missing(_)) => {}
+                    loaded => return loaded.map(Arc::new),
+                }
+            }
+            Err(Fault::Missing(writer.object(ObjectName::Index(span))))
+        };
+        self.tables.get_or_insert_async(&TableKey::Span(writer, span), load).await
+    }
+
+    /// Returns a ledger's entries in the objects below `cut`.
+    pub(super) async fn extent_below(&self, row: &Row, cut: u64) -> Result<Extent, Fault> {
+        let (writer, span) = (row.writer(), span_of(cut));
+        let newest_first = (row.start.max(first_object_of(span))..cut).rev();
+        let mut tables = stream::iter(newest_first)
+            .map(|object| self.data_table(writer, object))
+            .buffered(PARALLEL_DOWNLOADS);
+        while let Some(table) = tables.try_next().await? {
+            if let Some(section) = table.section(row.tag) {
+                return Ok(section.extent);
+            }
+        }
+        if row.start >= first_object_of(span) {
+            return Ok(Extent::default());
+        }
+        let index = self.span_table(writer, span - 1).await?;
+        Ok(index.section(row.tag).map(|section| section.extent).unwrap_or_default())
+    }
+
+    /// Returns what is left of a ledger whose newest objects below `cut` were collected.
+    ///
+    /// This happens if etcd is restored to a time before the collection. A ledger that was still needed then
+    /// is in the pack that replaced the objects.
+    pub(super) async fn remaining_extent(&self, row: &Row, cut: u64) -> Result<Extent, Fault> {
+        for span in (span_of(cut).saturating_sub(1)..=span_of(cut)).rev() {
+            match self.span_table(row.writer(), span).await {
+                Ok(table) => {
+                    if let Some(section) = table.section(row.tag) {
+                        return Ok(section.extent);
+                    }
+                }
+                Err(Fault::Missing(_)) => {}
+                Err(fault) => return Err(fault),
+            }
+        }
+        Ok(Extent::default())
+    }
+
+    /// Returns the span that has `entry`, by a binary search of the indexes.
+    async fn find_span(&self, view: View, entry: i64) -> Result<u64, Fault> {
+        let (mut low, mut high) = (span_of(view.extent.first_object), span_of(view.extent.last_object));
+        while low < high {
+            let middle = low.midpoint(high);
+            let table = self.span_table(view.writer, middle).await?;
+            let section = table.section(view.tag).ok_or_else(|| missing_entries(view, middle))?;
+            if entry < section.extent.entries { high = middle } else { low = middle + 1 }
+        }
+        Ok(low)
+    }
+
+    /// Returns all slices of a ledger in `span`.
+    async fn find_slices(&self, view: View, span: u64) -> Result<Vec<Slice>, Fault> {
+        let View { writer, tag, extent } = view;
+        let slices_of =
+            |table: Arc<Table>| table.section(tag).map(|section| section.slices.clone()).unwrap_or_default();
+        // The ledger's last span may have no index yet. If its data objects are in use, do not look for one.
+        let is_last = span == span_of(extent.last_object);
+        let skips_index = is_last
+            && !self.tables.contains_key(&TableKey::Span(writer, span))
+            && self.tables.contains_key(&TableKey::Data(writer, extent.last_object));
+        if !skips_index {
+            match self.span_table(writer, span).await {
+                Err(Fault::Missing(_)) if is_last => {}
+                table => return table.map(slices_of),
+            }
+        }
+        let objects = extent.first_object.max(first_object_of(span))..=extent.last_object;
+        let tables = stream::iter(objects).map(|object| self.data_table(writer, object));
+        tables.buffered(PARALLEL_DOWNLOADS).map_ok(slices_of).try_concat().await
+    }
+
+    async fn entries(&self, view: View, span: u64, slice: Slice) -> Result<Arc<[Bytes]>, Fault> {
+        let load = async {
+            let object = view.writer.object(slice.source(span));
+            let stored = self.download(&object, slice.range()).await?;
+            slice.split(stored).map(Arc::from).ok_or(Fault::Corrupt(object))
+        };
+        self.slices.get_or_insert_async(&slice_key(view, &slice), load).await
+    }
+
+    /// Reads entries from `first`, which `view` must have. After a fault, the next read finds them anew.
+    pub(super) async fn read(
+        self: &Arc<Self>,
+        view: View,
+        first: i64,
+        limits: ReadLimits,
+    ) -> Result<Vec<Bytes>, Fault> {
+        let span = self.find_span(view, first).await?;
+        let read = self.read_span(view, span, first, limits).await;
+        if read.is_err() {
+            self.tables.remove(&TableKey::Span(view.writer, span));
+            self.tables.remove(&TableKey::Data(view.writer, view.extent.last_object));
+        }
+        read
+    }
+
+    async fn read_span(
+        self: &Arc<Self>,
+        view: View,
+        span: u64,
+        first: i64,
+        limits: ReadLimits,
+    ) -> Result<Vec<Bytes>, Fault> {
+        let (mut slices, mut window) = (self.find_slices(view, span).await?, 0);
+        slices.retain(|slice| first < slice.end() && slice.first < view.extent.entries);
+        if slices.first().is_none_or(|slice| slice.first > first) {
+            return Err(missing_entries(view, span));
+        }
+        slices.truncate(if limits.entries == 1 { 1 } else { 2 * PARALLEL_DOWNLOADS });
+        slices.retain(|slice| {
+            window += slice.length;
+            window - slice.length < WINDOW_BYTES
+        });
+        let end =
+            view.extent.entries.min(first.saturating_add(limits.entries.try_into().unwrap_or(i64::MAX)));
+        let (needed, ahead) = slices.split_at(slices.partition_point(|slice| slice.first < end));
+        self.read_ahead(view, span, ahead);
+        let loads = stream::iter(needed.iter().copied()).map(|slice| self.entries(view, span, slice));
+        let loaded: Vec<_> = loads.buffered(PARALLEL_DOWNLOADS).try_collect().await?;
+        let entries = (slices[0].first..end).zip(loaded.iter().flat_map(|entries| entries.iter()));
+        let mut bytes = 0;
+        let within_limit = entries.skip_while(|(id, _)| *id < first).take_while(|(id, entry)| {
+            bytes += entry.len();
+            *id == first || bytes <= limits.bytes
+        });
+        Ok(within_limit.map(|(_, entry)| entry.clone()).collect())
+    }
+
+    /// Starts to fetch `slices` into the cache, unless the downloads are needed for other reads.
+    fn read_ahead(self: &Arc<Self>, view: View, span: u64, slices: &[Slice]) {
+        let spare = self.downloads.available_permits().saturating_sub(MAX_DOWNLOADS / 2);
+        let missing = slices.iter().filter(|slice| !self.slices.contains_key(&slice_key(view, slice)));
+        for &slice in missing.take(spare) {
+            let reader = Arc::clone(self);
+            tokio::spawn(async move { drop(reader.entries(view, span, slice).await) });
+        }
+    }
+}
+
+fn slice_key(view: View, slice: &Slice) -> SliceKey {
+    (view.writer, view.tag, slice.first, slice.entries)
+}
+
+/// Returns the fault of a pack that no longer has a ledger's entries.
+fn missing_entries(view: View, span: u64) -> Fault {
+    Fault::Missing(view.writer.object(ObjectName::Index(span)))
+}

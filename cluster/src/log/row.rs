@@ -1,0 +1,114 @@
+//! What etcd stores about a ledger.
+
+use folio_ledger::storage::{Damage, StoreError};
+use prost::Message;
+
+use super::names::{WriterId, decode_head, group_prefix, ledger_key};
+use super::table::Extent;
+use crate::kv::{Compare, KeyValue, Op};
+
+/// The state of a ledger. It is stored under three keys, to be found by ID, by group and by writer.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(super) struct Row {
+    #[prost(int64, tag = "1")]
+    pub(super) ledger: i64,
+    #[prost(string, tag = "2")]
+    pub(super) group: String,
+    #[prost(fixed64, tag = "3")]
+    pub(super) writer: u64,
+    /// Identifies the ledger in the writer's objects. Unlike a ledger ID, it is never reused.
+    #[prost(uint64, tag = "4")]
+    pub(super) tag: u64,
+    #[prost(uint64, tag = "5")]
+    pub(super) created_epoch: u64,
+    /// The newest epoch in which the ledger was created or recovered.
+    #[prost(uint64, tag = "6")]
+    pub(super) epoch: u64,
+    /// No object with a lower number has entries of the ledger.
+    #[prost(uint64, tag = "7")]
+    pub(super) start: u64,
+    /// The writer's head when the ledger was fenced. Later objects are ignored.
+    #[prost(uint64, optional, tag = "8")]
+    pub(super) cut: Option<u64>,
+    /// The entries of a closed ledger.
+    #[prost(message, optional, tag = "9")]
+    pub(super) end: Option<Extent>,
+}
+
+/// Tells a writer that its objects from `cut` on are ignored for one ledger.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub(super) struct Fence {
+    #[prost(uint64, tag = "1")]
+    pub(super) tag: u64,
+    #[prost(uint64, tag = "2")]
+    pub(super) cut: u64,
+    #[prost(uint64, tag = "3")]
+    pub(super) epoch: u64,
+}
+
+impl Fence {
+    pub(super) fn put(self, writer: WriterId) -> Op {
+        Op::Put(format!("{}{:016x}", writer.fences_prefix(), self.tag), self.encode_to_vec().into(), None)
+    }
+}
+
+impl Row {
+    pub(super) const fn writer(&self) -> WriterId {
+        WriterId(self.writer)
+    }
+
+    /// Returns `true` if the ledger's writer can still add entries.
+    pub(super) const fn is_growing(&self) -> bool {
+        self.cut.is_none() && self.end.is_none()
+    }
+
+    pub(super) const fn check_epoch(&self, epoch: u64) -> Result<(), StoreError> {
+        if self.epoch > epoch { Err(StoreError::Fenced { epoch: self.epoch }) } else { Ok(()) }
+    }
+
+    fn keys(&self) -> [String; 3] {
+        [
+            ledger_key(self.ledger),
+            format!("{}{:016x}", group_prefix(&self.group), self.ledger),
+            format!("{}{:016x}", self.writer().rows_prefix(), self.tag),
+        ]
+    }
+
+    pub(super) fn put(&self) -> Vec<Op> {
+        let value = bytes::Bytes::from(self.encode_to_vec());
+        self.keys().map(|key| Op::Put(key, value.clone(), None)).into()
+    }
+
+    pub(super) fn delete(&self) -> Vec<Op> {
+        self.keys().map(Op::Delete).into()
+    }
+}
+
+/// A row, and the revision at which it was last written.
+#[derive(Clone, Debug)]
+pub(super) struct StoredRow {
+    pub(super) row: Row,
+    pub(super) revision: i64,
+}
+
+impl StoredRow {
+    pub(super) fn decode(stored: &KeyValue) -> Result<Self, StoreError> {
+        Ok(Self { row: decode(stored)?, revision: stored.revision })
+    }
+
+    pub(super) fn is_unchanged(&self) -> Compare {
+        Compare::Revision(ledger_key(self.row.ledger), self.revision)
+    }
+}
+
+pub(super) fn decode<T: Message + Default>(stored: &KeyValue) -> Result<T, StoreError> {
+    T::decode(&*stored.value).map_err(|_| damaged_key(&stored.key, "invalid value"))
+}
+
+pub(super) fn head_of(stored: &KeyValue) -> Result<u64, StoreError> {
+    decode_head(&stored.value).ok_or_else(|| damaged_key(&stored.key, "invalid value"))
+}
+
+pub(super) fn damaged_key(key: &str, what: &'static str) -> StoreError {
+    StoreError::Damaged(Damage::new(format!("the etcd key {key}"), what))
+}

@@ -1,0 +1,230 @@
+//! The format of an object: a header, a table and slices of entries.
+//!
+//! The header is [`MAGIC`], then the table's length and its CRC-32C as little-endian 32-bit integers. The
+//! table is a protobuf message. A slice is a sequence of entries, each preceded by its length as a varint.
+
+use std::ops::Range;
+
+use bytes::{Buf, BufMut, Bytes};
+use prost::Message;
+use prost::encoding::{decode_varint, encode_varint, encoded_len_varint};
+
+use super::names::{ObjectName, span_of};
+
+const MAGIC: [u8; 4] = *b"FOC1";
+const HEADER_BYTES: usize = 12;
+
+/// The size at which a new slice begins. A slice is the unit that is read, checked and cached.
+pub(super) const SLICE_BYTES: usize = 1 << 20;
+
+/// The entries of a ledger up to some object.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub(super) struct Extent {
+    #[prost(int64, tag = "1")]
+    pub(super) entries: i64,
+    #[prost(uint64, tag = "2")]
+    pub(super) payload_bytes: u64,
+    /// The object with the first entry. 0 if there is none.
+    #[prost(uint64, tag = "3")]
+    pub(super) first_object: u64,
+    /// The object with the last entry. 0 if there is none.
+    #[prost(uint64, tag = "4")]
+    pub(super) last_object: u64,
+}
+
+impl Extent {
+    /// Adds entries that are stored in `object`.
+    pub(super) const fn extend(&mut self, object: u64, entries: i64, payload_bytes: u64) {
+        if self.entries == 0 {
+            self.first_object = object;
+        }
+        self.entries += entries;
+        self.payload_bytes += payload_bytes;
+        self.last_object = object;
+    }
+
+    /// Returns the spans from the first entry to the last.
+    pub(super) const fn spans(&self) -> Range<u64> {
+        if self.entries == 0 { 0..0 } else { span_of(self.first_object)..span_of(self.last_object) + 1 }
+    }
+}
+
+/// The location of consecutive entries of one ledger.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub(super) struct Slice {
+    #[prost(int64, tag = "1")]
+    pub(super) first: i64,
+    #[prost(int64, tag = "2")]
+    pub(super) entries: i64,
+    /// The data object that holds the slice, or `None` for the object that holds the table.
+    #[prost(uint64, optional, tag = "3")]
+    pub(super) object: Option<u64>,
+    /// From the start of the object. In a stored table it is from the table's end if `object` is `None`.
+    #[prost(uint64, tag = "4")]
+    pub(super) offset: u64,
+    #[prost(uint64, tag = "5")]
+    pub(super) length: u64,
+    #[prost(fixed32, tag = "6")]
+    pub(super) checksum: u32,
+}
+
+impl Slice {
+    /// Returns the ID of the entry after the slice.
+    pub(super) const fn end(&self) -> i64 {
+        self.first.saturating_add(self.entries)
+    }
+
+    pub(super) const fn range(&self) -> Range<u64> {
+        self.offset..self.offset.saturating_add(self.length)
+    }
+
+    /// Returns the object that holds this slice of a loaded table of `span`.
+    pub(super) fn source(&self, span: u64) -> ObjectName {
+        self.object.map_or(ObjectName::Pack(span), ObjectName::Data)
+    }
+
+    pub(super) fn matches(&self, stored: &[u8]) -> bool {
+        stored.len() as u64 == self.length && crc32c::crc32c(stored) == self.checksum
+    }
+
+    /// Returns the entries, or `None` if `stored` is not this slice.
+    pub(super) fn split(&self, mut stored: Bytes) -> Option<Vec<Bytes>> {
+        if !self.matches(&stored) {
+            return None;
+        }
+        let mut entries = Vec::with_capacity(usize::try_from(self.entries).ok()?.min(stored.len()));
+        while !stored.is_empty() {
+            let length = usize::try_from(decode_varint(&mut stored).ok()?).ok()?;
+            entries.push((length <= stored.len()).then(|| stored.split_to(length))?);
+        }
+        (i64::try_from(entries.len()) == Ok(self.entries)).then_some(entries)
+    }
+}
+
+/// What a table says about one ledger.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(super) struct Section {
+    #[prost(uint64, tag = "1")]
+    pub(super) tag: u64,
+    /// All entries of the ledger up to and including the table's object or span.
+    #[prost(message, required, tag = "2")]
+    pub(super) extent: Extent,
+    #[prost(message, repeated, tag = "3")]
+    pub(super) slices: Vec<Slice>,
+}
+
+/// The table of a data object, an index or a pack.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(super) struct Table {
+    /// Sorted by tag.
+    #[prost(message, repeated, tag = "1")]
+    pub(super) sections: Vec<Section>,
+    /// The number of data objects that the span was written with. 0 in a data object.
+    #[prost(uint64, tag = "2")]
+    pub(super) data_objects: u64,
+}
+
+impl Table {
+    pub(super) fn section(&self, tag: u64) -> Option<&Section> {
+        self.sections
+            .binary_search_by_key(&tag, |section| section.tag)
+            .ok()
+            .map(|index| &self.sections[index])
+    }
+
+    pub(super) fn slices(&self) -> impl Iterator<Item = &Slice> {
+        self.sections.iter().flat_map(|section| &section.slices)
+    }
+
+    /// Returns the size of the header and table of an object that starts with `start`.
+    pub(super) fn stored_bytes(mut start: &[u8]) -> Option<u64> {
+        (start.len() >= HEADER_BYTES && start.starts_with(&MAGIC)).then_some(())?;
+        start.advance(MAGIC.len());
+        Some(HEADER_BYTES as u64 + u64::from(start.get_u32_le()))
+    }
+
+    /// Loads the table of the object `name` from its first bytes. Returns `None` if they are damaged.
+    pub(super) fn load(name: ObjectName, start: &[u8]) -> Option<Self> {
+        let stored_bytes = Self::stored_bytes(start)?;
+        let encoded = start.get(HEADER_BYTES..usize::try_from(stored_bytes).ok()?)?;
+        (start[8..HEADER_BYTES] == crc32c::crc32c(encoded).to_le_bytes()).then_some(())?;
+        Some(Self::decode(encoded).ok()?.locate(name, stored_bytes))
+    }
+
+    /// Makes the locations of the slices in the table's own object independent of the table.
+    fn locate(mut self, name: ObjectName, stored_bytes: u64) -> Self {
+        let slices = self.sections.iter_mut().flat_map(|section| &mut section.slices);
+        for slice in slices.filter(|slice| slice.object.is_none()) {
+            slice.offset = slice.offset.saturating_add(stored_bytes);
+            slice.object = if let ObjectName::Data(object) = name { Some(object) } else { None };
+        }
+        self
+    }
+
+    /// Returns the object `name` that has this table and `slices`, and the table as it would be loaded.
+    pub(super) fn into_object(self, name: ObjectName, slices: &[u8]) -> (Bytes, Self) {
+        let encoded = self.encode_to_vec();
+        let mut object = Vec::with_capacity(HEADER_BYTES + encoded.len() + slices.len());
+        object.put_slice(&MAGIC);
+        object.put_u32_le(u32::try_from(encoded.len()).expect("the limits on a span keep its table small"));
+        object.put_u32_le(crc32c::crc32c(&encoded));
+        object.put_slice(&encoded);
+        let table = self.locate(name, object.len() as u64);
+        object.put_slice(slices);
+        (object.into(), table)
+    }
+}
+
+/// Collects the sections and slices of a data object or a pack.
+pub(super) struct ObjectBuilder<'a> {
+    sections: Vec<Section>,
+    slices: &'a mut Vec<u8>,
+}
+
+impl<'a> ObjectBuilder<'a> {
+    /// Creates a builder that uses `scratch` for the slices.
+    pub(super) fn new(scratch: &'a mut Vec<u8>) -> Self {
+        scratch.clear();
+        Self { sections: Vec::new(), slices: scratch }
+    }
+
+    /// Begins the section of the next greater tag.
+    pub(super) fn section(&mut self, tag: u64, extent: Extent) {
+        self.sections.push(Section { tag, extent, slices: Vec::new() });
+    }
+
+    /// Adds the section's next entry.
+    pub(super) fn entry(&mut self, id: i64, payload: &[u8]) {
+        self.count(id, 1, encoded_len_varint(payload.len() as u64) + payload.len());
+        encode_varint(payload.len() as u64, self.slices);
+        self.slices.put_slice(payload);
+    }
+
+    /// Adds the section's next entries from another object. Small slices are merged.
+    pub(super) fn slice(&mut self, slice: &Slice, stored: &[u8]) {
+        self.count(slice.first, slice.entries, stored.len());
+        self.slices.put_slice(stored);
+    }
+
+    fn count(&mut self, first: i64, entries: i64, bytes: usize) {
+        let slices = &mut self.sections.last_mut().expect("a section has begun").slices;
+        let (offset, length) = (self.slices.len() as u64, bytes as u64);
+        match slices.last_mut() {
+            Some(last) if last.length + length <= SLICE_BYTES as u64 => {
+                last.entries += entries;
+                last.length += length;
+            }
+            _ => slices.push(Slice { first, entries, object: None, offset, length, checksum: 0 }),
+        }
+    }
+
+    pub(super) fn finish(mut self, name: ObjectName, data_objects: u64) -> (Bytes, Table) {
+        let mut rest = self.slices.as_slice();
+        for slice in self.sections.iter_mut().flat_map(|section| &mut section.slices) {
+            let stored;
+            (stored, rest) = rest.split_at(usize::try_from(slice.length).expect("the slice is in memory"));
+            slice.checksum = crc32c::crc32c(stored);
+        }
+        Table { sections: self.sections, data_objects }.into_object(name, self.slices)
+    }
+}

@@ -1,0 +1,162 @@
+//! Turns a writer's appends into objects, and uploads several at a time.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep_until};
+
+use super::Log;
+use super::names::{ObjectName, SPAN_OBJECTS, first_object_of};
+use super::outage::Backoff;
+use super::table::{ObjectBuilder, Section, Table};
+use super::writer::{Pending, Writer};
+
+/// The maximum number of a writer's objects that are not committed.
+pub(super) const MAX_UPLOADS: usize = 16;
+
+/// The size at which a span ends. It bounds the memory that packing needs.
+const SPAN_BYTES: usize = 128 << 20;
+
+/// The number of slices at which a span ends. It bounds the size of its index.
+const SPAN_SLICES: usize = 1 << 16;
+
+/// An object that is being uploaded.
+pub(super) struct Upload {
+    /// The head that commits the object.
+    pub(super) head: u64,
+    pub(super) appends: Vec<Pending>,
+    /// Returns `true` once the object is stored, or `false` if the writer has stopped.
+    pub(super) stored: JoinHandle<bool>,
+    _slot: OwnedSemaphorePermit,
+}
+
+/// The span that is being written.
+#[derive(Default)]
+struct Span {
+    number: u64,
+    data_objects: u64,
+    bytes: usize,
+    slices: usize,
+    sections: BTreeMap<u64, Section>,
+    /// When the span ends although it is not full, so that its objects can be collected.
+    ends_at: Option<Instant>,
+}
+
+impl Span {
+    const fn is_full(&self) -> bool {
+        self.data_objects == SPAN_OBJECTS - 1 || self.bytes >= SPAN_BYTES || self.slices >= SPAN_SLICES
+    }
+
+    /// Copies the writer's oldest appends into the span's next data object.
+    fn flush(&mut self, writer: &Writer, scratch: &mut Vec<u8>) -> (u64, Bytes, Table, Vec<Pending>) {
+        let number = first_object_of(self.number) + self.data_objects;
+        let mut appends = writer.flush(number);
+        // The sort is stable, so each ledger's appends stay in order.
+        appends.sort_by_key(|append| append.tag);
+        let mut builder = ObjectBuilder::new(scratch);
+        for ledger in appends.chunk_by_mut(|a, b| a.tag == b.tag) {
+            builder.section(ledger[0].tag, ledger[ledger.len() - 1].extent);
+            for append in ledger {
+                for (id, payload) in (append.first..).zip(std::mem::take(&mut append.entries)) {
+                    builder.entry(id, &payload);
+                }
+            }
+        }
+        let (contents, table) = builder.finish(ObjectName::Data(number), 0);
+        for Section { tag, extent, slices } in &table.sections {
+            let section = self.sections.entry(*tag).or_default();
+            (section.tag, section.extent) = (*tag, *extent);
+            section.slices.extend(slices);
+            self.slices += slices.len();
+        }
+        self.data_objects += 1;
+        self.bytes += contents.len();
+        (number, contents, table, appends)
+    }
+
+    /// Returns the span's index, and begins the next span.
+    fn end(&mut self, writer: &Writer) -> (ObjectName, Bytes, Table) {
+        let Self { number, data_objects, mut sections, .. } = std::mem::take(self);
+        self.number = number + 1;
+        // Recovery and the search for an entry rely on every index to name every open ledger.
+        for (tag, extent) in writer.flushed() {
+            sections.entry(tag).or_insert(Section { tag, extent, slices: Vec::new() });
+        }
+        let name = ObjectName::Index(number);
+        let (contents, table) =
+            Table { sections: sections.into_values().collect(), data_objects }.into_object(name, &[]);
+        (name, contents, table)
+    }
+}
+
+enum Step {
+    Flush,
+    EndSpan,
+    Stop,
+}
+
+/// Starts the uploads of `writer` in order, until the log is closing and everything has been flushed.
+pub(super) async fn run(log: &Arc<Log>, writer: &Arc<Writer>, uploads: mpsc::UnboundedSender<Upload>) {
+    let (slots, mut span, mut scratch) = (Arc::new(Semaphore::new(MAX_UPLOADS)), Span::default(), Vec::new());
+    while let Ok(slot) = Arc::clone(&slots).acquire_owned().await {
+        let (head, name, contents, table, appends) = match next_step(log, writer, &span).await {
+            Step::Flush => {
+                span.ends_at.get_or_insert_with(|| Instant::now() + log.options.collect_interval);
+                let (number, contents, table, appends) = span.flush(writer, &mut scratch);
+                (number + 1, ObjectName::Data(number), contents, table, appends)
+            }
+            Step::EndSpan => {
+                let (name, contents, table) = span.end(writer);
+                (first_object_of(span.number), name, contents, table, Vec::new())
+            }
+            Step::Stop => return,
+        };
+        log.reader.remember(writer.id, name, table);
+        let stored = tokio::spawn(put(Arc::clone(log), Arc::clone(writer), name, contents));
+        if uploads.send(Upload { head, appends, stored, _slot: slot }).is_err() {
+            return;
+        }
+        // Copying an object takes a while, and the commits share this task.
+        tokio::task::yield_now().await;
+    }
+}
+
+async fn next_step(log: &Log, writer: &Writer, span: &Span) -> Step {
+    loop {
+        let (now, flush_at, is_closing) = (Instant::now(), writer.flush_at(), log.is_closing());
+        if span.is_full() || span.ends_at.is_some_and(|ends_at| ends_at <= now) {
+            return Step::EndSpan;
+        }
+        if flush_at.is_some_and(|flush_at| is_closing || flush_at <= now) {
+            return Step::Flush;
+        }
+        if is_closing {
+            return if span.data_objects > 0 { Step::EndSpan } else { Step::Stop };
+        }
+        let wake_at = flush_at.into_iter().chain(span.ends_at).min();
+        tokio::select! {
+            () = writer.wake.notified() => {}
+            () = log.closing() => {}
+            () = sleep_until(wake_at.unwrap_or(now)), if wake_at.is_some() => {}
+        }
+    }
+}
+
+/// Uploads an object until that succeeds. Skipping one would leave a gap in the ledgers.
+async fn put(log: Arc<Log>, writer: Arc<Writer>, name: ObjectName, contents: Bytes) -> bool {
+    let (name, mut backoff) = (writer.id.object(name), Backoff::default());
+    while !writer.is_stopped() {
+        match log.objects.put(&name, contents.clone()).await {
+            Ok(()) => {
+                log.uploading.succeeded();
+                return true;
+            }
+            Err(error) => log.uploading.failed(&error),
+        }
+        backoff.wait().await;
+    }
+    false
+}
