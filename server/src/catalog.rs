@@ -9,6 +9,8 @@
 mod follow;
 mod lock;
 mod shared;
+#[cfg(test)]
+pub(crate) mod test_store;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};

@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use super::avro::{Budget, Fingerprint};
 use super::definition::{Definition, Parsed};
-use super::store::{Entry, Store};
+use super::shared::Head;
+use super::store::{Append, Entry, Store};
 use super::{Error, Strategy, now_ms};
 
 /// The maximum number of versions of a topic, including deleted ones and the deletions.
@@ -38,17 +39,28 @@ pub(super) struct History {
     next: u64,
     /// The weight of all stored versions, including deleted ones.
     weight: usize,
+    /// In a cluster, the stored state that this is a copy of.
+    pub(super) head: Head,
 }
 
 impl History {
+    pub(super) fn empty(topic: &str) -> Self {
+        let (topic, head) = (topic.to_owned(), Head::default());
+        Self { topic, versions: BTreeMap::new(), first: 0, next: 0, weight: 0, head }
+    }
+
     pub(super) fn load(store: &Store<'_>) -> Result<Self, Error> {
-        let (entries, next) = store.load()?;
-        let topic = store.topic.to_owned();
-        let mut history = Self { topic, versions: BTreeMap::new(), first: 0, next, weight: 0 };
-        for entry in entries {
-            history.apply(entry);
-        }
+        let ((entries, next), mut history) = (store.load()?, Self::empty(store.topic));
+        history.extend(entries, next);
         Ok(history)
+    }
+
+    /// Adds stored entries. The versions before `next` that have none count as lost.
+    pub(super) fn extend(&mut self, entries: impl IntoIterator<Item = Entry>, next: u64) {
+        self.next = next;
+        for entry in entries {
+            self.apply(entry);
+        }
     }
 
     fn apply(&mut self, Entry { version: number, timestamp, definition }: Entry) {
@@ -65,7 +77,7 @@ impl History {
 
     /// Returns an estimate of the memory that this history uses.
     pub(super) fn weight(&self) -> usize {
-        self.weight + 2 * self.topic.len() + 1_024
+        self.weight + 2 * self.topic.len() + self.head.weight() + 1_024
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -141,7 +153,7 @@ impl History {
     /// Returns the version of `definition`, which is added if it is new and `strategy` allows it.
     pub(super) fn register(
         &mut self,
-        store: &Store<'_>,
+        store: &dyn Append,
         definition: Definition,
         strategy: Strategy,
     ) -> Result<u64, Error> {
@@ -156,7 +168,7 @@ impl History {
     }
 
     /// Deletes all versions. Returns the version of the deletion, which later versions follow.
-    pub(super) fn delete(&mut self, store: &Store<'_>) -> Result<u64, Error> {
+    pub(super) fn delete(&mut self, store: &dyn Append) -> Result<u64, Error> {
         if self.next >= MAX_VERSIONS && self.is_empty() { Err(self.full()) } else { self.append(store, None) }
     }
 
@@ -168,7 +180,7 @@ impl History {
         ))
     }
 
-    fn append(&mut self, store: &Store<'_>, definition: Option<Definition>) -> Result<u64, Error> {
+    fn append(&mut self, store: &dyn Append, definition: Option<Definition>) -> Result<u64, Error> {
         let entry = Entry { version: self.next, timestamp: now_ms(), definition };
         store.append(&entry)?;
         self.apply(entry);

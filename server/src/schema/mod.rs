@@ -7,6 +7,7 @@ mod history;
 mod json;
 mod key_value;
 pub(crate) mod policy;
+mod shared;
 mod store;
 mod topic;
 mod upgrade;
@@ -24,7 +25,7 @@ pub(crate) use self::error::Error;
 use self::history::History;
 pub(crate) use self::history::Version;
 pub(crate) use self::policy::{Policy, Strategy, validate_strategy};
-use self::store::Store;
+use self::store::Append;
 pub(crate) use self::topic::Schemas;
 pub(crate) use self::workers::Registry;
 use crate::names::TopicName;
@@ -45,7 +46,7 @@ fn definition(schema: Option<&command::Schema>) -> Option<Definition> {
 /// Returns the version of a client's schema, which is registered if `policy` allows it.
 fn register(
     history: &mut History,
-    store: &Store<'_>,
+    store: &dyn Append,
     definition: Definition,
     policy: Policy,
 ) -> Result<u64, Error> {
@@ -130,6 +131,10 @@ pub(crate) async fn delete_all(service: &Service, name: &TopicName) -> Result<()
 
 /// Returns the topics that have stored schemas, including topics that were never created.
 pub(crate) async fn topics(service: &Service) -> Result<Vec<TopicName>, Refusal> {
+    if let Some(cluster) = &service.cluster {
+        let names = shared::topics(&cluster.metadata()).await?;
+        return Ok(names.iter().filter_map(|name| TopicName::parse(name).ok()).collect());
+    }
     let ledgers = service.broker.ledger_factory().list().await?.into_iter();
     Ok(ledgers.filter_map(|ledger| TopicName::parse(ledger.name.strip_prefix(store::PREFIX)?).ok()).collect())
 }

@@ -1,4 +1,4 @@
-//! Stores a topic's schemas as the entries of a managed ledger. docs/schemas.md describes the format.
+//! Stores a topic's schemas on a single server, as a managed ledger. docs/schemas.md describes the format.
 //!
 //! The ledger is open only during a call. All calls block, so they run on the registry's own threads.
 
@@ -30,7 +30,7 @@ pub(super) struct Entry {
 }
 
 impl Entry {
-    fn encode(&self) -> Bytes {
+    pub(super) fn encode(&self) -> Bytes {
         let mut bytes = vec![FORMAT, if self.definition.is_some() { SCHEMA } else { DELETION }];
         bytes.put_u64(self.version);
         bytes.put_u64(self.timestamp);
@@ -46,7 +46,7 @@ impl Entry {
     }
 
     /// Returns `None` if the entry is malformed, or has a newer format.
-    fn decode(bytes: &[u8]) -> Option<Self> {
+    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         fn part(bytes: &mut &[u8]) -> Option<Vec<u8>> {
             let length = bytes.try_get_u32().ok()?.try_into().ok()?;
             Some(bytes.split_off(..length)?.to_vec())
@@ -69,6 +69,12 @@ impl Entry {
     }
 }
 
+/// Where the new entries of a history are stored.
+pub(super) trait Append {
+    /// Appends `entry`, and returns when it is durable. After an error, it may or may not be stored.
+    fn append(&self, entry: &Entry) -> Result<(), Error>;
+}
+
 /// The stored schemas of one topic.
 pub(super) struct Store<'a> {
     pub(super) factory: &'a LedgerFactory,
@@ -76,7 +82,7 @@ pub(super) struct Store<'a> {
     pub(super) topic: &'a str,
 }
 
-fn unavailable(error: impl std::fmt::Display) -> Error {
+pub(super) fn unavailable(error: impl std::fmt::Display) -> Error {
     Error::Unavailable(error.to_string())
 }
 
@@ -140,18 +146,19 @@ impl Store<'_> {
         Ok(loaded?.unwrap_or_default())
     }
 
-    /// Appends `entry`, and returns when it is durable. After an error, it may or may not be stored.
-    pub(super) fn append(&self, entry: &Entry) -> Result<(), Error> {
+    /// Deletes the ledger without reading its entries.
+    pub(super) fn delete(&self) -> Result<(), Error> {
+        self.with_ledger(false, |ledger| wait(ask(|done| ledger.delete(done))).map_err(unavailable)).map(drop)
+    }
+}
+
+impl Append for Store<'_> {
+    fn append(&self, entry: &Entry) -> Result<(), Error> {
         let appended = self.with_ledger(true, |ledger| {
             wait(ledger.append_future(entry.encode())).map_err(unavailable)?;
             set_next_version(ledger, entry.version + 1)
         });
         appended?.ok_or_else(|| unavailable("the ledger was not created"))
-    }
-
-    /// Deletes the ledger without reading its entries.
-    pub(super) fn delete(&self) -> Result<(), Error> {
-        self.with_ledger(false, |ledger| wait(ask(|done| ledger.delete(done))).map_err(unavailable)).map(drop)
     }
 }
 

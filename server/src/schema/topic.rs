@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use super::history::History;
-use super::store::Store;
+use super::shared::SharedStore;
+use super::store::{Append, Store};
+use super::workers::Cache;
 use super::{Definition, Error, Strategy, Version};
 use crate::names::TopicName;
 use crate::service::Service;
@@ -28,11 +30,25 @@ impl<'a> Schemas<'a> {
         self.topic.split_once("://").map_or("", |(_, path)| path).to_owned()
     }
 
+    /// Returns the store of the cluster, or `None` on a single server.
+    fn shared(&self) -> Option<SharedStore> {
+        let metadata = Arc::new(self.service.cluster.as_ref()?.metadata());
+        Some(SharedStore { metadata, topic: self.topic.clone() })
+    }
+
     async fn run<T: Send + 'static>(
         &self,
         bytes: usize,
-        action: impl FnOnce(&mut History, &Store<'_>) -> Result<T, Error> + Send + 'static,
+        action: impl FnOnce(&mut History, &dyn Append) -> Result<T, Error> + Clone + Send + 'static,
     ) -> Result<T, Error> {
+        if let Some(store) = self.shared() {
+            // The head is read before the job is queued, so that requests do not wait for etcd in turn.
+            let prepare = async {
+                let head = store.head().await?;
+                Ok(move |cache: &mut Cache| store.with_history(cache, head, action))
+            };
+            return self.service.schemas.run_after(&self.topic, bytes, prepare).await;
+        }
         let (factory, topic) = (self.service.broker.ledger_factory().clone(), self.topic.clone());
         let result = self.service.schemas.run(&self.topic, bytes, move |cache| {
             let store = Store { factory: &factory, topic: &topic };
@@ -42,10 +58,12 @@ impl<'a> Schemas<'a> {
     }
 
     /// Calls `action` on the topic's thread with its history and `definition`.
+    ///
+    /// In a cluster, it is called again if it appends and another broker has done so first.
     pub(super) async fn run_with<T: Send + 'static>(
         &self,
         definition: Definition,
-        action: impl FnOnce(&mut History, &Store<'_>, Definition) -> Result<T, Error> + Send + 'static,
+        action: impl FnOnce(&mut History, &dyn Append, Definition) -> Result<T, Error> + Clone + Send + 'static,
     ) -> Result<T, Error> {
         definition.check_size()?;
         self.run(definition.weight(), |history, store| action(history, store, definition)).await
@@ -90,6 +108,9 @@ impl<'a> Schemas<'a> {
 
     /// Removes all versions from the store, even if they are damaged. The next version is 0.
     pub(crate) async fn purge(&self) -> Result<(), Error> {
+        if let Some(store) = self.shared() {
+            return store.purge().await;
+        }
         let (factory, topic) = (self.service.broker.ledger_factory().clone(), self.topic.clone());
         let result = self.service.schemas.run(&self.topic, 0, move |cache| {
             cache.remove(&topic);

@@ -1,6 +1,7 @@
 //! Recognizes messages that were published before the store had a schema registry.
 //!
 //! They may have been written with a schema that was never registered, so their consumers cannot be checked.
+//! A cluster has none, because it has had a registry from the start.
 
 use std::sync::Arc;
 
@@ -21,7 +22,7 @@ fn key() -> Key {
 
 /// Stores the current time, unless a producer has connected before.
 pub(super) async fn record_first_producer(service: &Service) {
-    if service.catalog.get::<u64>(&key(), SINCE).is_some() {
+    if service.cluster.is_some() || service.catalog.get::<u64>(&key(), SINCE).is_some() {
         return;
     }
     let (catalog, broker) = (Arc::clone(&service.catalog), service.broker.clone());
@@ -36,6 +37,9 @@ pub(super) async fn record_first_producer(service: &Service) {
 
 /// Returns `true` if `topic` retains a message from before the registry.
 pub(super) async fn has_older_messages(service: &Service, topic: &Topic) -> Result<bool, Refusal> {
+    if service.cluster.is_some() {
+        return Ok(false);
+    }
     let end = match service.catalog.get(&key(), SINCE) {
         Some(since) => ask(|done| topic.position_at_time(since, done)).await?,
         None => Position::LATEST,

@@ -1,7 +1,7 @@
 //! The registry's threads and their caches.
 //!
-//! Each topic belongs to one thread, which runs its requests in order. That makes versions consistent without
-//! locks, and keeps parsing and waiting for the store away from the threads that move messages.
+//! Each topic belongs to one thread, which runs its requests in order. That makes a server's versions consistent
+//! without locks, and keeps parsing and waiting for the store away from the threads that move messages.
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasher, RandomState};
@@ -49,10 +49,24 @@ impl Registry {
         bytes: usize,
         job: impl FnOnce(&mut Cache) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
+        self.run_after(topic, bytes, async { Ok(job) }).await
+    }
+
+    /// Like [`run`](Self::run), for a job that `prepare` returns. Its memory counts while that is pending.
+    pub(super) async fn run_after<
+        T: Send + 'static,
+        J: FnOnce(&mut Cache) -> Result<T, Error> + Send + 'static,
+    >(
+        &self,
+        topic: &str,
+        bytes: usize,
+        prepare: impl Future<Output = Result<J, Error>>,
+    ) -> Result<T, Error> {
         let unavailable = |cause: &str| Error::Unavailable(cause.to_owned());
         let permit =
             Arc::clone(&self.queued_bytes).try_acquire_many_owned(bytes.try_into().unwrap_or(u32::MAX));
         let permit = permit.map_err(|_| unavailable("too many requests are waiting"))?;
+        let job = prepare.await?;
         let (sender, receiver) = oneshot::channel();
         self.send(
             topic,
@@ -121,7 +135,8 @@ impl Cache {
         Some(history)
     }
 
-    fn insert(&mut self, topic: &str, history: History) {
+    pub(super) fn insert(&mut self, topic: &str, history: History) {
+        self.remove(topic);
         while self.weight + history.weight() > MAX_HISTORY_BYTES
             && let Some((_, oldest)) = self.by_last_use.pop_first()
         {
