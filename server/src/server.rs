@@ -138,6 +138,7 @@ impl Server {
                 runtime.handle.spawn(tls.refresh());
             }
             runtime.handle.spawn(admin::serve(http_ports, Arc::clone(&service)));
+            runtime.handle.spawn(crate::catalog::follow(Arc::clone(&service)));
             runtime.handle.spawn(stats::run(Arc::clone(&service)));
             consuming.handle.spawn(replication::run(Arc::clone(&service)));
             let stop = async { drop(stopped.await) };

@@ -70,7 +70,7 @@ impl Service {
         cluster: Option<Cluster>,
         open: impl FnOnce(BrokerBuilder) -> Result<Broker, folio_broker::Error>,
     ) -> Result<Arc<Self>, crate::Error> {
-        let (catalog, limits) = (Arc::new(Catalog::default()), settings.limits);
+        let (catalog, limits) = (Arc::new(Catalog::new(cluster.as_ref())), settings.limits);
         let records = Arc::clone(&catalog);
         let inherit = move |stored: &str| {
             TopicName::from_stored(stored)
