@@ -1,12 +1,18 @@
 //! Configures a connection to a cluster.
 
 use std::path::PathBuf;
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, Threads};
 use crate::error::Error;
+use crate::etcd::Etcd;
+use crate::identity::{self, Place};
+use crate::kv::Kv;
 use crate::log::LogOptions;
+use crate::objects::Objects;
 use crate::options::{EtcdOptions, S3Options, Secret, Url};
+use crate::s3::{S3, aws_variables};
 
 /// The upper limit of an object's target size, and of an entry's size.
 const MAX_OBJECT_BYTES: usize = 256 << 20;
@@ -50,7 +56,9 @@ impl ClusterBuilder {
         self
     }
 
-    /// Trusts the CA certificates in a PEM file for the S3 server, instead of those of the system.
+    /// Trusts the CA certificates in a PEM file for the S3 server, in addition to those of the system.
+    ///
+    /// The default is `AWS_CA_BUNDLE`. The endpoint must not be an `http://` URL.
     pub fn s3_trusted_certificates(mut self, path: impl Into<PathBuf>) -> Self {
         self.s3.trusted_certificates = Some(path.into());
         self
@@ -141,13 +149,34 @@ impl ClusterBuilder {
         self
     }
 
-    /// Connects to etcd and the bucket.
+    /// Connects to etcd and the bucket, and creates the cluster if both are empty.
+    ///
+    /// Blocks until both have answered, or for about 10 seconds if one does not. It can be called from an async
+    /// task, but blocks that task's thread. Certificate files are read once, here.
     ///
     /// # Errors
-    /// Fails if an endpoint, the bucket or a credential is wrong.
+    /// Fails if a setting is invalid, if etcd or the bucket cannot be read and written, or if they do not
+    /// belong to the same cluster.
     pub fn connect(self) -> Result<Cluster, Error> {
         validate(&self.log)?;
-        Err(Error::Config("SKELETON".to_owned()))
+        let threads = Threads::start()?;
+        let (kv, objects) = self.open(&threads)?;
+        Ok(Cluster::start(threads, kv, objects, self.log))
+    }
+
+    /// Returns the verified engines. The objects are those in the cluster's own folder.
+    pub(crate) fn open(&self, threads: &Threads) -> Result<(Arc<dyn Kv>, Arc<dyn Objects>), Error> {
+        let bucket = S3::new(&self.s3, &aws_variables())?;
+        let (etcd, (sender, receiver)) = (self.etcd.clone(), mpsc::channel());
+        let open = async move {
+            let kv: Arc<dyn Kv> = Arc::new(Etcd::new(&etcd)?);
+            let place = Place { storage: bucket.url(), etcd_prefix: &etcd.prefix };
+            let id = identity::establish(&*kv, &bucket, place).await?;
+            Ok((kv, Arc::new(bucket.within(&id)) as _))
+        };
+        // Unlike `block_on`, waiting on a channel is allowed on a thread of another runtime.
+        threads.handle.spawn(async move { sender.send(open.await).is_ok() });
+        receiver.recv().map_err(|_| Error::Stopped("the task that connects the cluster panicked".to_owned()))?
     }
 }
 

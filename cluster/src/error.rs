@@ -28,3 +28,8 @@ impl From<KvError> for Error {
         Self::Etcd(error.to_string())
     }
 }
+
+/// Returns the message of the innermost source of `error`. The outer ones only say which layer failed.
+pub(crate) fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
+    std::iter::successors(Some(error), |&error| error.source()).last().unwrap_or(error).to_string()
+}

@@ -5,12 +5,15 @@
 mod builder;
 mod cluster;
 mod error;
+mod etcd;
+mod identity;
 mod kv;
 mod lock;
 mod log;
 mod metadata;
 mod objects;
 mod options;
+mod s3;
 #[cfg(feature = "test-util")]
 pub mod test_util;
 

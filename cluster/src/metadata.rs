@@ -1,23 +1,54 @@
 //! The [`MetadataStore`] on etcd. A key's version is the revision at which it was last written.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use folio_ledger::storage::{Change, Done, Expected, MetadataStore, StoreError, Versioned};
+use folio_ledger::storage::{Change, Done, Expected, MetadataLimits, MetadataStore, StoreError, Versioned};
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
 
 use crate::cluster::Threads;
-use crate::kv::{Compare, Kv, KvError, Op, Txn};
+use crate::kv::{Compare, Kv, KvError, MAX_OPERATIONS, Op, Txn};
 
 /// The prefix of the store's keys in etcd.
 const PREFIX: &str = "m/";
 
+/// etcd accepts requests of 1,536 KiB by default. The rest is for the prefixes, and for the copies of each key
+/// in the comparisons and the failure branch: less than 2 KiB for each of 128 changes.
+const LIMITS: MetadataLimits = MetadataLimits::new(MAX_OPERATIONS, 1280 << 10);
+
+/// The maximum number of requests in flight. Over TLS, etcd 3.4 allows 250 on a connection, and lease renewals
+/// and log commits must not wait for one.
+const MAX_IN_FLIGHT: usize = 128;
+
+/// How long a request waits for its turn before it fails with [`StoreError::Busy`].
+const MAX_QUEUE_TIME: Duration = Duration::from_secs(20);
+
 pub(crate) struct EtcdMetadata {
     kv: Arc<dyn Kv>,
     threads: Arc<Threads>,
+    in_flight: Arc<Semaphore>,
 }
 
 impl EtcdMetadata {
     pub(crate) fn new(kv: Arc<dyn Kv>, threads: Arc<Threads>) -> Self {
-        Self { kv, threads }
+        Self { kv, threads, in_flight: Arc::new(Semaphore::new(MAX_IN_FLIGHT)) }
+    }
+
+    /// Runs `request` once fewer than [`MAX_IN_FLIGHT`] others are running.
+    fn spawn<T: Send + 'static>(
+        &self,
+        done: Done<T>,
+        request: impl Future<Output = Result<T, StoreError>> + Send + 'static,
+    ) {
+        let in_flight = Arc::clone(&self.in_flight);
+        self.threads.handle.spawn(async move {
+            let result = match timeout(MAX_QUEUE_TIME, in_flight.acquire()).await {
+                Ok(_permit) => request.await,
+                Err(_) => Err(StoreError::Busy),
+            };
+            done.complete(result);
+        });
     }
 }
 
@@ -30,23 +61,29 @@ pub(crate) fn read_error(error: &KvError) -> StoreError {
 pub(crate) fn write_error(error: &KvError) -> StoreError {
     match error {
         KvError::Full => StoreError::Full,
+        // Requests are sized for the defaults, so repeating this one cannot help.
+        KvError::TooLarge => StoreError::Invalid(
+            "the request exceeds etcd's limits; --max-txn-ops and --max-request-bytes must not be below their \
+             defaults",
+        ),
         _ => StoreError::Dropped,
     }
 }
 
-// SKELETON: validation, limits and `TooLarge` are missing.
 async fn commit(kv: &dyn Kv, changes: Vec<Change>) -> Result<Vec<Option<u64>>, StoreError> {
     let mut txn = Txn::default();
     for change in &changes {
         let key = format!("{PREFIX}{}", change.key);
-        match change.expected {
-            Expected::Any => {}
-            Expected::Absent => txn.when.push(Compare::Revision(key.clone(), 0)),
-            Expected::Version(version) => {
-                txn.when.push(Compare::Revision(key.clone(), version.cast_signed()))
-            }
+        let revision = match change.expected {
+            Expected::Any => None,
+            Expected::Absent => Some(0),
+            // No key has version 0, but etcd would take it to mean an absent key.
+            Expected::Version(version) => Some(i64::try_from(version).ok().filter(|&v| v > 0).unwrap_or(-1)),
+        };
+        if let Some(revision) = revision {
+            txn.when.push(Compare::Revision(key.clone(), revision));
+            txn.otherwise.push(Op::Get(key.clone()));
         }
-        txn.otherwise.push(Op::Get(key.clone()));
         txn.then.push(match &change.value {
             Some(value) => Op::Put(key, value.clone(), None),
             None => Op::Delete(key),
@@ -57,7 +94,7 @@ async fn commit(kv: &dyn Kv, changes: Vec<Change>) -> Result<Vec<Option<u64>>, S
         let version = reply.revision.cast_unsigned();
         return Ok(changes.iter().map(|change| change.value.as_ref().map(|_| version)).collect());
     }
-    for (index, change) in changes.into_iter().enumerate() {
+    for (index, change) in changes.into_iter().filter(|change| change.expected != Expected::Any).enumerate() {
         let found = reply.take_one(index).map(|found| found.revision.cast_unsigned());
         if !change.expected.allows(found) {
             return Err(StoreError::Conflict { key: change.key, found });
@@ -69,28 +106,32 @@ async fn commit(kv: &dyn Kv, changes: Vec<Change>) -> Result<Vec<Option<u64>>, S
 impl MetadataStore for EtcdMetadata {
     fn get(&self, key: &str, done: Done<Option<Versioned>>) {
         let (kv, key) = (Arc::clone(&self.kv), format!("{PREFIX}{key}"));
-        self.threads.handle.spawn(async move {
-            let found = kv.get(&key).await.map_err(|error| read_error(&error));
-            done.complete(found.map(|found| {
-                found.map(|found| Versioned { version: found.revision.cast_unsigned(), value: found.value })
-            }));
+        self.spawn(done, async move {
+            let found = kv.get(&key).await.map_err(|error| read_error(&error))?;
+            Ok(found.map(|found| Versioned { version: found.revision.cast_unsigned(), value: found.value }))
         });
     }
 
     fn list(&self, prefix: &str, done: Done<Vec<(String, u64)>>) {
         let (kv, prefix) = (Arc::clone(&self.kv), format!("{PREFIX}{prefix}"));
-        self.threads.handle.spawn(async move {
-            let found = kv.scan(&prefix, true).await.map_err(|error| read_error(&error));
-            done.complete(found.map(|found| {
-                let keys = found.into_iter();
-                keys.map(|found| (found.key[PREFIX.len()..].to_owned(), found.revision.cast_unsigned()))
-                    .collect()
-            }));
+        self.spawn(done, async move {
+            let found = kv.scan(&prefix, true).await.map_err(|error| read_error(&error))?.into_iter();
+            Ok(found.map(|found| (found.key[PREFIX.len()..].to_owned(), found.revision.cast_unsigned())).collect())
         });
     }
 
     fn commit(&self, changes: Vec<Change>, done: Done<Vec<Option<u64>>>) {
+        if let Err(error) = LIMITS.validate(&changes) {
+            return done.complete(Err(error));
+        }
         let kv = Arc::clone(&self.kv);
-        self.threads.handle.spawn(async move { done.complete(commit(&*kv, changes).await) });
+        self.spawn(done, async move { commit(&*kv, changes).await });
+    }
+
+    fn limits(&self) -> MetadataLimits {
+        LIMITS
     }
 }
+
+#[cfg(test)]
+mod tests;

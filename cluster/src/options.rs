@@ -67,6 +67,24 @@ impl fmt::Debug for Secret {
 #[derive(Clone)]
 pub(crate) struct Url(pub(crate) String);
 
+impl Url {
+    /// Parses an `http://` or `https://` URL. `what` names the setting in an error.
+    pub(crate) fn parse_http(&self, what: &str) -> Result<url::Url, Error> {
+        let invalid = |problem: &str| Error::Config(format!("the {what} {self:?} {problem}"));
+        let scheme = self.0.trim().split_once("://").map(|(scheme, _)| scheme.to_ascii_lowercase());
+        if !matches!(scheme.as_deref(), Some("http" | "https")) {
+            return Err(invalid("must start with http:// or https://"));
+        }
+        if self.0.contains(['@', '?', '#']) {
+            return Err(invalid("must not have a user name, password, query or fragment"));
+        }
+        let url = url::Url::parse(&self.0).map_err(|error| invalid(&format!("is invalid: {error}")))?;
+        // The HTTP clients accept fewer characters than the URL standard does.
+        http::Uri::try_from(url.as_str()).map_err(|error| invalid(&format!("is invalid: {error}")))?;
+        Ok(url)
+    }
+}
+
 impl fmt::Debug for Url {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (scheme, rest) = self.0.split_at(self.0.find("://").map_or(0, |index| index + 3));

@@ -1,0 +1,175 @@
+//! [`Objects`] in an S3 bucket.
+
+mod config;
+
+use std::ops::Range;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{StreamExt, stream};
+use object_store::aws::AmazonS3;
+use object_store::list::{PaginatedListOptions, PaginatedListStore};
+use object_store::path::Path;
+use object_store::{GetOptions, ObjectStore, ObjectStoreExt};
+use tokio::time::{Instant, sleep, timeout};
+
+pub(crate) use self::config::aws_variables;
+use self::config::{Location, Variables};
+use crate::error::{Error, root_cause};
+use crate::objects::{ObjectError, ObjectFuture, Objects};
+use crate::options::S3Options;
+
+/// The time limit of a request without its payload. Each MiB of payload adds a second.
+const DEADLINE: Duration = Duration::from_secs(15);
+/// The pauses before a request is repeated. They cover a closed connection or a sporadic 503, not an outage.
+const RETRY_PAUSES: [Duration; 2] = [Duration::from_millis(50), Duration::from_millis(250)];
+/// A request is repeated only if it failed within this time.
+const RETRY_TIME: Duration = Duration::from_secs(2);
+/// The maximum number of objects that S3 deletes in one request.
+const DELETE_BATCH: usize = 1_000;
+/// An offset beyond any object. Servers reject or ignore a range whose end overflows their integers.
+const MAX_OFFSET: u64 = 1 << 50;
+
+#[derive(Clone)]
+pub(crate) struct S3 {
+    store: AmazonS3,
+    location: Location,
+    /// The server's name in errors.
+    server: String,
+}
+
+impl S3 {
+    /// Validates the settings, without connecting. `variables` supplies the defaults.
+    pub(crate) fn new(options: &S3Options, variables: &Variables) -> Result<Self, Error> {
+        let location = Location::parse(&options.storage)?;
+        let (builder, server) = config::configure(&location, options, variables)?;
+        let store = builder
+            .build()
+            .map_err(|error| Error::Config(format!("the S3 settings are invalid: {}", root_cause(&error))))?;
+        Ok(Self { store, location, server })
+    }
+
+    pub(crate) fn url(&self) -> String {
+        format!("s3://{}/{}", self.location.bucket, self.location.prefix.trim_end_matches('/'))
+    }
+
+    /// Returns the objects in `folder`.
+    pub(crate) fn within(mut self, folder: &str) -> Self {
+        self.location.prefix = format!("{}{folder}/", self.location.prefix);
+        self
+    }
+
+    fn path(&self, name: &str) -> Result<Path, ObjectError> {
+        // `Path::from` would store characters such as `%` and `~` in escaped form.
+        Path::parse(format!("{}{name}", self.location.prefix))
+            .map_err(|error| ObjectError::Failed(error.to_string()))
+    }
+
+    /// Sends a request with a payload of `bytes`, and repeats it after a quick failure.
+    async fn send<T, F>(&self, bytes: u64, request: impl Fn() -> F) -> Result<T, ObjectError>
+    where
+        F: Future<Output = object_store::Result<T>>,
+    {
+        let (start, mut pauses) = (Instant::now(), RETRY_PAUSES.into_iter());
+        loop {
+            let result = self.within_deadline(bytes, request()).await?;
+            match (result, pauses.next()) {
+                (Err(object_store::Error::Generic { .. }), Some(pause)) if start.elapsed() < RETRY_TIME => {
+                    sleep(pause).await;
+                }
+                (result, _) => return result.map_err(|error| self.convert(&error)),
+            }
+        }
+    }
+
+    async fn within_deadline<T>(&self, bytes: u64, future: impl Future<Output = T>) -> Result<T, ObjectError> {
+        let limit = DEADLINE + Duration::from_secs(bytes >> 20);
+        let late = |_| ObjectError::Failed(format!("{}: no response within {limit:?}", self.server));
+        timeout(limit, future).await.map_err(late)
+    }
+
+    fn convert(&self, error: &object_store::Error) -> ObjectError {
+        let cause = root_cause(error);
+        let cause = match (xml_field(&cause, "Code"), xml_field(&cause, "Message")) {
+            // A missing bucket, or a proxy without a route, also has status 404.
+            (Some("NoSuchKey"), _) => return ObjectError::NotFound,
+            (Some("NoSuchBucket"), _) => format!("the bucket {} does not exist", self.location.bucket),
+            // The other fields of a response can repeat the request's session token.
+            (Some(code), message) => format!("{code}: {}", message.unwrap_or("no details")),
+            (None, _) => cause.chars().map(|c| if c.is_control() { ' ' } else { c }).take(300).collect(),
+        };
+        ObjectError::Failed(format!("{}: {cause}", self.server))
+    }
+
+    async fn delete_batch(&self, paths: &[Path]) -> object_store::Result<()> {
+        let mut results = self.store.delete_stream(stream::iter(paths.to_owned()).map(Ok).boxed());
+        while let Some(result) = results.next().await {
+            match result {
+                // Amazon S3 reports success for a missing object, but not every server does.
+                Err(error) if !root_cause(&error).contains("NoSuchKey") => return Err(error),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the text of the first element called `name` in an error response.
+fn xml_field<'a>(text: &'a str, name: &str) -> Option<&'a str> {
+    Some(text.split_once(&format!("<{name}>"))?.1.split_once(&format!("</{name}>"))?.0)
+}
+
+impl Objects for S3 {
+    fn put(&self, name: &str, contents: Bytes) -> ObjectFuture<'_, ()> {
+        let path = self.path(name);
+        Box::pin(async move {
+            let path = path?;
+            self.send(contents.len() as u64, || self.store.put(&path, contents.clone().into())).await.map(drop)
+        })
+    }
+
+    fn get(&self, name: &str, range: Range<u64>) -> ObjectFuture<'_, Bytes> {
+        let path = self.path(name);
+        let options = GetOptions::new().with_range(Some(range.start..range.end.min(MAX_OFFSET)));
+        Box::pin(async move {
+            let path = path?;
+            let response = self.send(0, || self.store.get_opts(&path, options.clone())).await?;
+            let bytes = response.range.end - response.range.start;
+            self.within_deadline(bytes, response.bytes()).await?.map_err(|error| self.convert(&error))
+        })
+    }
+
+    fn delete(&self, names: Vec<String>) -> ObjectFuture<'_, ()> {
+        Box::pin(async move {
+            let paths: Vec<_> = names.iter().map(|name| self.path(name)).collect::<Result<_, _>>()?;
+            for batch in paths.chunks(DELETE_BATCH) {
+                // A full batch gets about a minute more, since a server deletes its objects one by one.
+                self.send(batch.len() as u64 * (64 << 10), || self.delete_batch(batch)).await?;
+            }
+            Ok(())
+        })
+    }
+
+    fn list(&self, folder: &str) -> ObjectFuture<'_, Vec<String>> {
+        let slash = if folder.is_empty() { "" } else { "/" };
+        let prefix = format!("{}{folder}{slash}", self.location.prefix);
+        Box::pin(async move {
+            let mut options = PaginatedListOptions { delimiter: Some("/".into()), ..Default::default() };
+            let (mut names, filter) = (Vec::new(), Some(prefix.as_str()).filter(|prefix| !prefix.is_empty()));
+            loop {
+                let page = self.send(0, || self.store.list_paginated(filter, options.clone())).await?;
+                let objects = page.result.objects.iter().map(|object| &object.location);
+                // This also skips the empty object that some tools create for the folder itself.
+                let paths = objects.chain(&page.result.common_prefixes);
+                names.extend(paths.filter_map(|path| path.as_ref().strip_prefix(&prefix)).map(str::to_owned));
+                options.page_token = page.page_token;
+                if options.page_token.is_none() {
+                    // An object and a folder can have the same name.
+                    names.sort_unstable();
+                    names.dedup();
+                    return Ok(names);
+                }
+            }
+        })
+    }
+}
