@@ -12,7 +12,7 @@ use crate::kv::Kv;
 use crate::log::LogOptions;
 use crate::objects::Objects;
 use crate::options::{EtcdOptions, S3Options, Secret, Url};
-use crate::s3::{S3, aws_variables};
+use crate::s3::{S3, Variables, aws_variables};
 
 /// The upper limit of an object's target size, and of an entry's size.
 const MAX_OBJECT_BYTES: usize = 256 << 20;
@@ -160,13 +160,17 @@ impl ClusterBuilder {
     pub fn connect(self) -> Result<Cluster, Error> {
         validate(&self.log)?;
         let threads = Threads::start()?;
-        let (kv, objects) = self.open(&threads)?;
+        let (kv, objects) = self.open(&threads, &aws_variables())?;
         Ok(Cluster::start(threads, kv, objects, self.log))
     }
 
     /// Returns the verified engines. The objects are those in the cluster's own folder.
-    pub(crate) fn open(&self, threads: &Threads) -> Result<(Arc<dyn Kv>, Arc<dyn Objects>), Error> {
-        let bucket = S3::new(&self.s3, &aws_variables())?;
+    pub(crate) fn open(
+        &self,
+        threads: &Threads,
+        variables: &Variables,
+    ) -> Result<(Arc<dyn Kv>, Arc<dyn Objects>), Error> {
+        let bucket = S3::new(&self.s3, variables)?;
         let (etcd, (sender, receiver)) = (self.etcd.clone(), mpsc::channel());
         let open = async move {
             let kv: Arc<dyn Kv> = Arc::new(Etcd::new(&etcd)?);
@@ -176,7 +180,9 @@ impl ClusterBuilder {
         };
         // Unlike `block_on`, waiting on a channel is allowed on a thread of another runtime.
         threads.handle.spawn(async move { sender.send(open.await).is_ok() });
-        receiver.recv().map_err(|_| Error::Stopped("the task that connects the cluster panicked".to_owned()))?
+        receiver
+            .recv()
+            .map_err(|_| Error::Stopped("the task that connects the cluster panicked".to_owned()))?
     }
 }
 

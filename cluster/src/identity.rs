@@ -93,7 +93,9 @@ impl Engines<'_> {
             }
         });
         let found = self.bucket("read", read).await?;
-        found.map(|found| decode(&found, &format!("the object `{name}` in {}", self.place.storage))).transpose()
+        found
+            .map(|found| decode(&found, &format!("the object `{name}` in {}", self.place.storage)))
+            .transpose()
     }
 
     /// Takes steps 1 and 2, and returns the ID that etcd then has.

@@ -14,6 +14,8 @@ mod metadata;
 mod objects;
 mod options;
 mod s3;
+#[cfg(test)]
+mod server_tests;
 #[cfg(feature = "test-util")]
 pub mod test_util;
 

@@ -116,7 +116,9 @@ impl MetadataStore for EtcdMetadata {
         let (kv, prefix) = (Arc::clone(&self.kv), format!("{PREFIX}{prefix}"));
         self.spawn(done, async move {
             let found = kv.scan(&prefix, true).await.map_err(|error| read_error(&error))?.into_iter();
-            Ok(found.map(|found| (found.key[PREFIX.len()..].to_owned(), found.revision.cast_unsigned())).collect())
+            Ok(found
+                .map(|found| (found.key[PREFIX.len()..].to_owned(), found.revision.cast_unsigned()))
+                .collect())
         });
     }
 

@@ -13,8 +13,8 @@ use object_store::path::Path;
 use object_store::{GetOptions, ObjectStore, ObjectStoreExt};
 use tokio::time::{Instant, sleep, timeout};
 
-pub(crate) use self::config::aws_variables;
-use self::config::{Location, Variables};
+use self::config::Location;
+pub(crate) use self::config::{Variables, aws_variables};
 use crate::error::{Error, root_cause};
 use crate::objects::{ObjectError, ObjectFuture, Objects};
 use crate::options::S3Options;
@@ -82,7 +82,11 @@ impl S3 {
         }
     }
 
-    async fn within_deadline<T>(&self, bytes: u64, future: impl Future<Output = T>) -> Result<T, ObjectError> {
+    async fn within_deadline<T>(
+        &self,
+        bytes: u64,
+        future: impl Future<Output = T>,
+    ) -> Result<T, ObjectError> {
         let limit = DEADLINE + Duration::from_secs(bytes >> 20);
         let late = |_| ObjectError::Failed(format!("{}: no response within {limit:?}", self.server));
         timeout(limit, future).await.map_err(late)
@@ -124,7 +128,9 @@ impl Objects for S3 {
         let path = self.path(name);
         Box::pin(async move {
             let path = path?;
-            self.send(contents.len() as u64, || self.store.put(&path, contents.clone().into())).await.map(drop)
+            self.send(contents.len() as u64, || self.store.put(&path, contents.clone().into()))
+                .await
+                .map(drop)
         })
     }
 

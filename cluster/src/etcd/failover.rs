@@ -210,7 +210,8 @@ impl Failover {
     fn unavailable(&self) -> KvError {
         let state = self.state.lock();
         let causes = self.urls.iter().zip(&state.causes);
-        let causes = causes.map(|(url, cause)| format!("{url}: {}", cause.as_deref().unwrap_or("no response")));
+        let causes =
+            causes.map(|(url, cause)| format!("{url}: {}", cause.as_deref().unwrap_or("no response")));
         KvError::Unavailable(causes.collect::<Vec<_>>().join("; "))
     }
 }

@@ -39,7 +39,9 @@ impl Health {
                     tracing::info!("etcd accepts writes again");
                 }
             }
-            Some(error @ KvError::Unavailable(_)) if self.has_answered && self.unavailable_since.is_none() => {
+            Some(error @ KvError::Unavailable(_))
+                if self.has_answered && self.unavailable_since.is_none() =>
+            {
                 self.unavailable_since = Some(Instant::now());
                 tracing::warn!("{error}");
             }

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use http::uri::PathAndQuery;
 use tokio::time::Instant;
 use tonic::client::Grpc;
-use http::uri::PathAndQuery;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 use tonic::{Request, Status};
@@ -109,7 +109,10 @@ impl Member {
             }
             // Continuing lets an operator give the brokers their password first, and then enable authentication.
             Err(status) if status.message().contains("authentication is not enabled") => {
-                tracing::warn!(member = self.url, "etcd has authentication disabled, and ignores the password");
+                tracing::warn!(
+                    member = self.url,
+                    "etcd has authentication disabled, and ignores the password"
+                );
                 None
             }
             Err(status) => {
@@ -126,7 +129,11 @@ impl Member {
         Ok((login.count, login.token.clone()))
     }
 
-    async fn send<C: Call>(&self, message: C, token: Option<AsciiMetadataValue>) -> Result<C::Response, Status> {
+    async fn send<C: Call>(
+        &self,
+        message: C,
+        token: Option<AsciiMetadataValue>,
+    ) -> Result<C::Response, Status> {
         let mut request = Request::new(message);
         // With this header, a member without a leader refuses the request instead of holding it.
         request.metadata_mut().insert("hasleader", AsciiMetadataValue::from_static("true"));

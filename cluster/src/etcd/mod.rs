@@ -41,7 +41,11 @@ impl Etcd {
         if options.endpoints.is_empty() {
             return Err(Error::Config("at least one etcd endpoint is required".to_owned()));
         }
-        if options.credentials.as_ref().is_some_and(|(user, password)| user.is_empty() || password.0.is_empty()) {
+        if options
+            .credentials
+            .as_ref()
+            .is_some_and(|(user, password)| user.is_empty() || password.0.is_empty())
+        {
             return Err(Error::Config("the etcd user name and password must not be empty".to_owned()));
         }
         let keys = KeySpace::new(&options.prefix)?;

@@ -22,8 +22,12 @@ const NOT_PROPOSED: [&str; 5] = [
 
 /// Returns `true` if the request was not applied, and may succeed with a new token.
 pub(super) fn needs_new_token(status: &Status) -> bool {
-    let causes =
-        ["invalid auth token", "revision of auth store is old", "revision in header is old", "user name is empty"];
+    let causes = [
+        "invalid auth token",
+        "revision of auth store is old",
+        "revision in header is old",
+        "user name is empty",
+    ];
     causes.iter().any(|cause| status.message().contains(cause))
 }
 

@@ -51,7 +51,9 @@ impl Location {
             return Err(invalid("must not have a query"));
         }
         if prefix.len() > MAX_PREFIX_BYTES {
-            return Err(Error::Config(format!("the storage prefix must have at most {MAX_PREFIX_BYTES} bytes")));
+            return Err(Error::Config(format!(
+                "the storage prefix must have at most {MAX_PREFIX_BYTES} bytes"
+            )));
         }
         let prefix = if prefix.is_empty() { String::new() } else { format!("{prefix}/") };
         Ok(Self { bucket: bucket.to_owned(), prefix })
@@ -94,8 +96,11 @@ pub(super) fn configure(
     }
     let mut server = format!("Amazon S3 in {region}");
     let configured = |key| builder.get_config_value(&key).map(Url);
-    let endpoint =
-        options.endpoint.clone().or_else(|| configured(Key::S3Endpoint)).or_else(|| configured(Key::Endpoint));
+    let endpoint = options
+        .endpoint
+        .clone()
+        .or_else(|| configured(Key::S3Endpoint))
+        .or_else(|| configured(Key::Endpoint));
     if let Some(endpoint) = endpoint {
         endpoint.parse_http("S3 endpoint")?.as_str().trim_end_matches('/').clone_into(&mut server);
         builder = builder.with_config(Key::S3Endpoint, &server);
@@ -110,7 +115,8 @@ pub(super) fn configure(
     if let Some(path) = options.trusted_certificates.clone().or_else(bundle) {
         let certificates = Certificate::from_pem_bundle(read_pem(&path, "CERTIFICATE")?.as_bytes());
         let invalid = |error| Error::Config(format!("cannot use {}: {}", path.display(), root_cause(&error)));
-        client = certificates.map_err(invalid)?.into_iter().fold(client, ClientOptions::with_root_certificate);
+        client =
+            certificates.map_err(invalid)?.into_iter().fold(client, ClientOptions::with_root_certificate);
     }
     // Without TLS, the client also starts on a system that has no CA certificates.
     if is_plain && variables.contains_key(KEY_ID) {
