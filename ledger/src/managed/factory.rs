@@ -18,6 +18,7 @@ use super::ledger::ManagedLedger;
 use super::open::{LedgerContext, OpenOp};
 use super::options::LedgerOptions;
 use super::pairing::PairingCheck;
+use super::stores::Stores;
 use crate::append::AppendSink;
 use crate::done::Done;
 use crate::error::{ConfigError, LedgerError, LedgerOpenError, MAX_NAME_BYTES};
@@ -177,7 +178,11 @@ struct Shared {
 impl Shared {
     fn new(defaults: LedgerOptions, parts: FactoryParts) -> Self {
         Self {
-            ids: LedgerIdAllocator::new(Arc::clone(&parts.metadata), Arc::clone(&parts.timers)),
+            ids: LedgerIdAllocator::new(
+                Arc::clone(&parts.metadata),
+                Arc::clone(&parts.timers),
+                Arc::clone(parts.cache.clock()),
+            ),
             capabilities: parts.log.capabilities(),
             parts,
             pairing: PairingCheck::default(),
@@ -337,6 +342,10 @@ impl LedgerFactory {
         }
         registry.slots.insert(name.into(), LedgerSlot::Opening);
         Ok(Registration { factory: self.clone(), name: name.into(), is_released: Mutex::new(false) })
+    }
+
+    pub(super) fn stores(&self) -> Stores {
+        Stores { log: Arc::clone(&self.0.parts.log), metadata: Arc::clone(&self.0.parts.metadata) }
     }
 
     pub(super) fn capabilities(&self) -> &Capabilities {

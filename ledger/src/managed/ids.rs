@@ -1,8 +1,10 @@
 //! Allocates ledger IDs that are unique across all factories that use the same stores.
 
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 
 use bytes::Bytes;
+use folio_sync::time::Clock;
 use folio_sync::timers::{TimerId, Timers};
 use folio_sync::unwind::contained;
 use folio_sync::{Arc, Job, Mutex};
@@ -19,7 +21,11 @@ const MAX_LEDGER_ID: i64 = i64::MAX / 2;
 /// The number of IDs reserved at a time. IDs that are unused when the process exits are never allocated.
 const BLOCK_SIZE: i64 = 1_000;
 /// The maximum number of attempts to reserve a block when other factories compete for it.
-const MAX_ATTEMPTS: u32 = 16;
+const MAX_ATTEMPTS: u32 = 32;
+/// The number of attempts that are made without a delay.
+const IMMEDIATE_ATTEMPTS: u32 = 3;
+/// The range of the upper bound of the random delay between attempts. The bound doubles with each attempt.
+const BACKOFF: [Duration; 2] = [Duration::from_millis(16), Duration::from_secs(1)];
 
 /// Allocates ledger IDs from blocks that it reserves in the metadata store.
 ///
@@ -29,6 +35,7 @@ const MAX_ATTEMPTS: u32 = 16;
 pub(crate) struct LedgerIdAllocator {
     metadata: Arc<dyn MetadataStore>,
     timers: Arc<dyn Timers>,
+    clock: Arc<dyn Clock>,
     block: Arc<Mutex<IdBlock>>,
 }
 
@@ -74,8 +81,12 @@ impl IdBlock {
 }
 
 impl LedgerIdAllocator {
-    pub(crate) fn new(metadata: Arc<dyn MetadataStore>, timers: Arc<dyn Timers>) -> Self {
-        Self { metadata, timers, block: Arc::new(Mutex::new(IdBlock::default())) }
+    pub(crate) fn new(
+        metadata: Arc<dyn MetadataStore>,
+        timers: Arc<dyn Timers>,
+        clock: Arc<dyn Clock>,
+    ) -> Self {
+        Self { metadata, timers, clock, block: Arc::new(Mutex::new(IdBlock::default())) }
     }
 
     /// Skips the IDs below `floor`. Must be called before the first [`reserve`](Self::reserve).
@@ -167,12 +178,31 @@ impl LedgerIdAllocator {
             Ok(_) => ids.finish_refill(request_id, &Ok((first, end))),
             // Another request reserved this block first.
             Err(StoreError::Conflict { .. }) if attempts < MAX_ATTEMPTS => {
-                ids.refill(request_id, attempts + 1);
+                ids.back_off(request_id, attempts);
             }
             Err(error) => ids.finish_refill(request_id, &Err(error)),
         });
         let change = Change { key: NEXT_LEDGER_KEY.to_owned(), expected, value };
         contained(|| self.metadata.commit(vec![change], written));
+    }
+
+    /// Starts the next attempt after a random delay, so that competing factories stop colliding.
+    fn back_off(&self, request_id: u64, attempts: u32) {
+        let Some(doublings) = attempts.checked_sub(IMMEDIATE_ATTEMPTS) else {
+            return self.refill(request_id, attempts + 1);
+        };
+        // The clock is the source of randomness, which keeps simulations reproducible.
+        let mut hasher = DefaultHasher::new();
+        contained(|| (self.clock.wall(), self.clock.now().as_nanos(), attempts).hash(&mut hasher));
+        let fraction = u32::try_from(hasher.finish() >> 48).unwrap_or(0);
+        let delay = BACKOFF[0].saturating_mul(1 << doublings).min(BACKOFF[1]) * fraction / (1 << 16);
+        let ids = self.clone();
+        // If the timer is rejected or cancelled, dropping the callback fails the waiters.
+        let resume = Done::new(move |fired: Result<(), StoreError>| match fired {
+            Ok(()) => ids.refill(request_id, attempts + 1),
+            Err(error) => ids.finish_refill(request_id, &Err(error)),
+        });
+        let _timer = self.timers.once(delay, Job::new(move || resume.complete(Ok(()))));
     }
 
     /// Installs the new block and serves the waiters, or fails them with the error.

@@ -115,10 +115,11 @@ impl LedgerList {
         changes
     }
 
-    /// Returns the deletions of the pages that earlier, successful commits have trimmed.
-    pub(crate) fn delete_trimmed_pages(&mut self, id: u64) -> Vec<Change> {
-        let first = std::mem::replace(&mut self.first_stored_page, self.page_range.start);
-        (first..self.page_range.start).map(|page| page_change(id, page, None)).collect()
+    /// Returns the deletions of up to `max` pages that earlier, successful commits have trimmed.
+    pub(crate) fn delete_trimmed_pages(&mut self, id: u64, max: usize) -> Vec<Change> {
+        let end = self.page_range.start.min(self.first_stored_page.saturating_add(max as u64));
+        let first = std::mem::replace(&mut self.first_stored_page, end);
+        (first..end).map(|page| page_change(id, page, None)).collect()
     }
 
     /// Returns the deletions of all pages, including one that a commit of unknown outcome may have added.

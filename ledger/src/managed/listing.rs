@@ -1,14 +1,11 @@
 //! Lists the stored managed ledgers without opening them.
 
-use folio_sync::Arc;
-
+use super::batching::{Pipeline, spawn};
 use super::factory::LedgerFactory;
 use super::pairing::readable_record;
 use super::stores::Stores;
-use super::{parse_record_key, record_key};
 use crate::encoding::Properties;
-use crate::error::LedgerOpenError;
-use crate::future::ask;
+use crate::error::{LedgerOpenError, MAX_NAME_BYTES};
 
 /// A summary of a stored managed ledger, returned by [`LedgerFactory::list`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -35,28 +32,48 @@ impl LedgerFactory {
     /// # Cancel safety
     /// This method is cancel safe: it changes nothing.
     pub async fn list(&self) -> Result<Vec<StoredLedger>, LedgerOpenError> {
-        let parts = self.parts();
-        let stores = Stores { log: Arc::clone(&parts.log), metadata: Arc::clone(&parts.metadata) };
+        let stores = self.stores();
+        let mut reads = Pipeline::new(stores.list_names().await?, |name: &String| {
+            spawn(read_stored(stores.clone(), name.clone()))
+        });
         let mut listed = Vec::new();
-        for (key, _) in ask(|done| stores.metadata.list(&record_key(""), done)).await? {
-            let Some(name) = parse_record_key(&key) else { continue };
-            let mut summary = StoredLedger { name: name.to_owned(), ..StoredLedger::default() };
-            match readable_record(&stores, name).await {
-                // A record without ledgers was never opened successfully, or has been deleted meanwhile.
-                Ok(Some(record)) if record.is_deleted || record.ledgers.last().is_none() => continue,
-                Ok(Some(record)) => {
-                    let filled = record.ledgers.iter().filter(|ledger| ledger.entries > 0);
-                    summary.closed_at_ms = filled.map(|ledger| ledger.closed_at).collect();
-                    summary.has_open_ledger = record.ledgers.last().is_some_and(|last| last.closed_at == 0);
-                    summary.properties = record.properties;
-                }
-                // The owner changed the record while its pages were read.
-                Err(LedgerOpenError::Contended) => summary.has_open_ledger = true,
-                Ok(None) => {}
-                Err(error) => return Err(error),
-            }
-            listed.push(summary);
+        while let Some((_, stored)) = reads.next().await {
+            listed.extend(stored?);
         }
         Ok(listed)
     }
+
+    /// Returns the element of [`list`](Self::list) for `name`, if there is one. Reads only that record.
+    ///
+    /// # Errors
+    /// Fails if the metadata store fails.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: it changes nothing.
+    pub async fn find(&self, name: &str) -> Result<Option<StoredLedger>, LedgerOpenError> {
+        if name.is_empty() || name.len() > MAX_NAME_BYTES {
+            return Ok(None);
+        }
+        read_stored(self.stores(), name.to_owned()).await
+    }
+}
+
+async fn read_stored(stores: Stores, name: String) -> Result<Option<StoredLedger>, LedgerOpenError> {
+    let record = readable_record(&stores, &name).await;
+    let mut summary = StoredLedger { name, ..StoredLedger::default() };
+    match record {
+        // A record without ledgers was never opened successfully, or does not exist.
+        Ok(Some(record)) if record.is_deleted || record.ledgers.last().is_none() => return Ok(None),
+        Ok(Some(record)) => {
+            let filled = record.ledgers.iter().filter(|ledger| ledger.entries > 0);
+            summary.closed_at_ms = filled.map(|ledger| ledger.closed_at).collect();
+            summary.has_open_ledger = record.ledgers.last().is_some_and(|last| last.closed_at == 0);
+            summary.properties = record.properties;
+        }
+        // The owner changed the record while its pages were read.
+        Err(LedgerOpenError::Contended) => summary.has_open_ledger = true,
+        Ok(None) => {}
+        Err(error) => return Err(error),
+    }
+    Ok(Some(summary))
 }

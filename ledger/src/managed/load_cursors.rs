@@ -7,32 +7,28 @@
 //! positions that were adjusted during loading: a cursor in a removed ledger, or after the last recovered
 //! entry, moves to the next available entry.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use folio_sync::unwind::contained;
-use folio_sync::{Arc, Counter, Mutex};
+use folio_sync::{Arc, Counter};
 
+use super::batching::{CommitBatch, key_deletion};
 use super::open::{BoxedOpenOp, OpenOp};
 use super::span::LedgerSpans;
+use super::stores::FetchedValue;
 use crate::cursor::{
     AckState, Acks, CursorError, CursorHead, PersistPhase, PersistState, VERSION, cursor_fence_key,
-    cursor_key, cursor_key_prefix, parse_cursor_key, restore_acks,
+    cursor_key, parse_cursor_key, restore_acks,
 };
 use crate::error::LedgerOpenError;
 use crate::position::Position;
-use crate::storage::{Change, Done, Expected, MetadataStore, StoreError, Versioned};
+use crate::storage::{Change, Expected, StoreError, Versioned};
 
-/// The number of changes at which a commit is split. One cursor's changes always stay in one commit.
-const MAX_CHANGES_PER_COMMIT: usize = 1_000;
 /// The maximum number of attempts to read the cursors while other owners modify them.
 const MAX_ATTEMPTS: u32 = 5;
 
 /// The durable cursors of a managed ledger, by name.
 pub(super) type DurableCursors = BTreeMap<String, Arc<AckState>>;
-
-/// A key, its version when it was listed, and the result of reading it.
-type FetchedValue = ((String, u64), Result<Option<Versioned>, StoreError>);
 
 /// The stored values of one cursor, by piece index. Piece 0 is the head.
 pub(super) type CursorPieces = BTreeMap<usize, Result<Versioned, StoreError>>;
@@ -53,8 +49,8 @@ struct CursorTakeover {
     previous_epochs: BTreeSet<u64>,
     durable: DurableCursors,
     rewrites: Vec<Rewrite>,
-    /// The keys to delete in the commit that writes the last heads.
-    obsolete_keys: Vec<String>,
+    /// The deletions of fences and of pieces without a head. None is committed before the last head.
+    deletions: VecDeque<Change>,
 }
 
 impl<T: Send + 'static> OpenOp<T> {
@@ -64,40 +60,11 @@ impl<T: Send + 'static> OpenOp<T> {
         self.fetch_cursors(spans, 1);
     }
 
-    /// Removes the cursors of a deleted managed ledger while its record still holds the old ID, then
-    /// recreates the managed ledger.
-    pub(super) fn delete_stale_cursors(self: BoxedOpenOp<T>, expected: Expected) {
-        let keys = cursor_key_prefix(self.record.id);
-        self.then(
-            move |context, done| context.metadata.list(&keys, done),
-            move |op, mut keys: Vec<(String, u64)>| {
-                if keys.is_empty() {
-                    return op.recreate(expected);
-                }
-                keys.truncate(MAX_CHANGES_PER_COMMIT);
-                let deletion = |(key, _)| Change { key, expected: Expected::Any, value: None };
-                let changes = keys.into_iter().map(deletion).collect();
-                op.then(
-                    move |context, done| context.metadata.commit(changes, done),
-                    move |op, _: Vec<_>| op.delete_stale_cursors(expected),
-                );
-            },
-        );
-    }
-
     fn fetch_cursors(self: BoxedOpenOp<T>, spans: LedgerSpans, attempts: u32) {
-        let keys = cursor_key_prefix(self.record.id);
-        self.then(
-            move |context, done| context.metadata.list(&keys, done),
-            move |op, keys: Vec<(String, u64)>| {
-                if keys.is_empty() {
-                    return op.finish(spans, DurableCursors::new());
-                }
-                op.then(
-                    move |context, done| get_all(&context.metadata, keys, done),
-                    move |op, found| op.take_over_cursors(spans, attempts, found),
-                );
-            },
+        let id = self.record.id;
+        self.then_async(
+            |stores| async move { Ok(stores.fetch_cursor_values(id).await?) },
+            move |op, fetched| op.take_over_cursors(spans, attempts, fetched),
         );
     }
 
@@ -116,7 +83,7 @@ impl<T: Send + 'static> OpenOp<T> {
             previous_epochs: BTreeSet::new(),
             durable: DurableCursors::new(),
             rewrites: Vec::new(),
-            obsolete_keys: Vec::new(),
+            deletions: VecDeque::new(),
         };
         // The listing is a snapshot, but the values may have changed before they were read.
         let mut is_consistent = true;
@@ -127,8 +94,7 @@ impl<T: Send + 'static> OpenOp<T> {
                     let Some(value) = value else { continue };
                     Ok(value)
                 }
-                Err(error @ StoreError::Damaged(_)) => Err(error),
-                Err(error) => return self.fail(LedgerOpenError::from(error)),
+                Err(damaged) => Err(damaged),
             };
             match parse_cursor_key(&key) {
                 Some((_, piece, name)) => {
@@ -136,7 +102,7 @@ impl<T: Send + 'static> OpenOp<T> {
                 }
                 // A newer owner has fenced this one and is taking over the cursors.
                 None if key == cursor_fence_key(id, epoch) => return self.fail(LedgerOpenError::Contended),
-                None => takeover.obsolete_keys.push(key),
+                None => takeover.deletions.push_back(key_deletion(key)),
             }
         }
         for head in by_name.values().filter_map(|values| values.get(&0)?.as_ref().ok()) {
@@ -149,9 +115,15 @@ impl<T: Send + 'static> OpenOp<T> {
         if !is_consistent {
             return self.fence_previous_owners(takeover);
         }
+        let max_cursor_bytes = self.context.metadata.limits().cap_cursor_bytes(self.options.max_cursor_bytes);
         for (name, values) in by_name {
             let Some(head) = values.get(&0) else {
-                takeover.obsolete_keys.extend(values.keys().map(|&piece| cursor_key(id, &name, piece)));
+                for (piece, value) in values {
+                    // If this owner is already fenced, a newer one may have created a cursor of this name.
+                    let expected = value.map_or(Expected::Any, |value| Expected::Version(value.version));
+                    let deletion = key_deletion(cursor_key(id, &name, piece));
+                    takeover.deletions.push_front(Change { expected, ..deletion });
+                }
                 continue;
             };
             let version = head.as_ref().map_or(0, |head| head.version);
@@ -165,7 +137,7 @@ impl<T: Send + 'static> OpenOp<T> {
             if let Some(draft) = draft {
                 let first = draft.first_unacked();
                 let position = takeover.spans.span_at(first).position(first);
-                let mut snapshot = draft.encode(position, self.options.max_cursor_bytes);
+                let mut snapshot = draft.encode(position, max_cursor_bytes);
                 let changes = snapshot.build_changes(id, Expected::Version(version));
                 takeover.rewrites.push(Rewrite {
                     ack_state,
@@ -179,21 +151,18 @@ impl<T: Send + 'static> OpenOp<T> {
 
     /// Commits the pending rewrites in batches, then finishes the open.
     fn rewrite_cursors(self: BoxedOpenOp<T>, mut takeover: CursorTakeover) {
-        let (mut heads, mut changes) = (Vec::new(), Vec::new());
-        while let Some(rewrite) = takeover.rewrites.pop() {
-            if !changes.is_empty() && changes.len() + rewrite.changes.len() > MAX_CHANGES_PER_COMMIT {
-                takeover.rewrites.push(rewrite);
-                break;
-            }
-            heads.push((changes.len(), rewrite.unpersisted_acks, rewrite.ack_state));
-            changes.extend(rewrite.changes);
+        let (mut heads, mut batch) =
+            (Vec::new(), CommitBatch::new(self.context.metadata.limits().for_batches()));
+        // One cursor's changes always stay in one commit.
+        while let Some(rewrite) = takeover.rewrites.pop_if(|rewrite| batch.fits(&rewrite.changes)) {
+            heads.push((batch.changes.len(), rewrite.unpersisted_acks, rewrite.ack_state));
+            rewrite.changes.into_iter().for_each(|change| batch.push(change));
         }
         if takeover.rewrites.is_empty() {
-            // The obsolete keys include the fences, which must block previous owners until the last heads are
-            // written.
-            let deletion = |key| Change { key, expected: Expected::Any, value: None };
-            changes.extend(takeover.obsolete_keys.drain(..).map(deletion));
+            // The fences must block previous owners until the last heads are written.
+            batch.fill(&mut takeover.deletions);
         }
+        let changes = batch.changes;
         if changes.is_empty() {
             return self.finish(takeover.spans, takeover.durable);
         }
@@ -232,13 +201,10 @@ impl<T: Send + 'static> OpenOp<T> {
             expected: Expected::Any,
             value: Some(Bytes::from_static(&[VERSION])),
         };
-        let fences: Vec<_> = previous_epochs.into_iter().map(fence).collect();
-        if fences.is_empty() {
-            return self.fetch_cursors(spans, attempts + 1);
-        }
-        self.then(
-            move |context, done| context.metadata.commit(fences, done),
-            move |op, _: Vec<_>| op.fetch_cursors(spans, attempts + 1),
+        let fences = previous_epochs.into_iter().map(fence).collect();
+        self.then_async(
+            |stores| async move { Ok(stores.commit_in_batches(fences).await?) },
+            move |op, ()| op.fetch_cursors(spans, attempts + 1),
         );
     }
 }
@@ -296,34 +262,13 @@ fn join_pieces(values: &CursorPieces, pieces: usize, inline: &[u8]) -> Option<Ve
     Some(encoded)
 }
 
-/// Reads all `keys` concurrently and passes the results to `done`, in no particular order.
-fn get_all(metadata: &Arc<dyn MetadataStore>, keys: Vec<(String, u64)>, done: Done<Vec<FetchedValue>>) {
-    let state = Arc::new(Mutex::new((keys.len(), Vec::with_capacity(keys.len()), Some(done))));
-    for (key, version) in keys {
-        let (state, listed) = (Arc::clone(&state), (key.clone(), version));
-        let found = Done::new(move |value| {
-            let mut state = state.lock();
-            state.0 -= 1;
-            state.1.push((listed, value));
-            let last = if state.0 == 0 {
-                state.2.take().map(|done| (std::mem::take(&mut state.1), done))
-            } else {
-                None
-            };
-            drop(state);
-            if let Some((found, done)) = last {
-                done.complete(Ok(found));
-            }
-        });
-        contained(|| metadata.get(&key, found));
-    }
-}
-
 #[cfg(all(test, not(any(loom, shuttle))))]
 mod tests {
+    use folio_sync::Mutex;
+
     use super::*;
     use crate::managed::span::LedgerSpan;
-    use crate::storage::MemoryMetadata;
+    use crate::storage::{Done, MemoryMetadata, MetadataStore};
 
     /// I59: if the store lost the end of a ledger, a cursor past the new end moves to the next ledger, and
     /// its acknowledgements do not apply to that ledger's entries.

@@ -1,5 +1,6 @@
 //! Managed ledgers: unbounded logs stored as sequences of ledgers.
 
+mod batching;
 mod core;
 mod counters;
 mod cursors;

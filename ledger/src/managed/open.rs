@@ -47,6 +47,12 @@ pub(super) struct LedgerContext {
     pub(super) worker: Arc<dyn SerialExecutor>,
 }
 
+impl LedgerContext {
+    fn stores(&self) -> Stores {
+        Stores { log: Arc::clone(&self.log), metadata: Arc::clone(&self.metadata) }
+    }
+}
+
 /// The state of an open in progress.
 pub(super) struct OpenOp<T: Send + 'static> {
     pub(super) context: LedgerContext,
@@ -196,15 +202,15 @@ impl<T: Send + 'static> OpenOp<T> {
     }
 
     /// Runs several store calls, then runs `next` with their result on the ledger's worker.
-    fn then_async<A: Send + 'static, F: Future<Output = Result<A, LedgerOpenError>> + Send + 'static>(
+    pub(super) fn then_async<
+        A: Send + 'static,
+        F: Future<Output = Result<A, LedgerOpenError>> + Send + 'static,
+    >(
         self: BoxedOpenOp<T>,
         calls: impl FnOnce(Stores) -> F,
         next: impl FnOnce(BoxedOpenOp<T>, A) + Send + 'static,
     ) {
-        let calls = calls(Stores {
-            log: Arc::clone(&self.context.log),
-            metadata: Arc::clone(&self.context.metadata),
-        });
+        let calls = calls(self.context.stores());
         self.then(
             |_, done| detach(async move { done.complete(Ok(calls.await)) }),
             |op, result| match result {
@@ -242,16 +248,21 @@ impl<T: Send + 'static> OpenOp<T> {
             return self.fail(LedgerOpenError::NotFound);
         }
         if self.record.is_deleted {
-            return self.delete_stale_cursors(expected);
+            // The record holds the old ID until no key of the deleted managed ledger depends on it.
+            let deleted = self.record.clone();
+            return self.then_async(
+                |stores| async move { Ok(stores.delete_leftover_keys(&deleted).await?) },
+                move |op, page_deletions| op.recreate(expected, page_deletions),
+            );
         }
         let above = self.record.epoch;
         self.acquire_epoch(above, expected);
     }
 
-    /// Replaces the record of a partly deleted managed ledger with a new one, and deletes its pages.
-    pub(super) fn recreate(mut self: BoxedOpenOp<T>, expected: Expected) {
-        let LedgerRecord { id, epoch, revision, unlisted_below, .. } = self.record;
-        self.page_deletions = self.record.ledgers.delete_all_pages(id).collect();
+    /// Replaces the record of a partly deleted managed ledger with a new one.
+    fn recreate(mut self: BoxedOpenOp<T>, expected: Expected, page_deletions: Vec<Change>) {
+        let LedgerRecord { epoch, revision, unlisted_below, .. } = self.record;
+        self.page_deletions = page_deletions;
         self.record = LedgerRecord { epoch, revision, unlisted_below, ..LedgerRecord::default() };
         self.acquire_epoch(epoch, expected);
     }
@@ -300,9 +311,11 @@ impl<T: Send + 'static> OpenOp<T> {
                             error,
                             StoreError::Conflict { .. } | StoreError::Failed(_) | StoreError::Dropped
                         );
-                        if !may_be_written {
-                            let created_ledger = op.created_ledger.take();
-                            op.ledgers_to_delete.extend(created_ledger);
+                        let created: Vec<_> = op.created_ledger.take().into_iter().collect();
+                        if may_be_written {
+                            op.context.stores().discard_unlisted(&op.name, op.record.epoch, created);
+                        } else {
+                            op.ledgers_to_delete.extend(created);
                         }
                         op.fail(LedgerOpenError::from(error));
                     }

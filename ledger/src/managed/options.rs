@@ -70,7 +70,8 @@ pub struct LedgerOptions {
     pub metadata_timeout: Duration,
     /// The time after which an in-flight write to the store counts as failed.
     ///
-    /// Must be greater than 0. Defaults to `None`, which disables the timeout.
+    /// Must be greater than 0. Defaults to `None`, which disables the timeout. When it is set, appends do not
+    /// [wait out an outage](crate::storage::Capabilities::with_append_window).
     pub append_timeout: Option<Duration>,
     /// The timeout for a read. When it is set, a read does not continue past the end of a ledger.
     ///
@@ -88,7 +89,8 @@ pub struct LedgerOptions {
     ///
     /// If they do not fit, those with the highest positions are not persisted. Their entries are counted in
     /// [`left_out_entries`](crate::LedgerStatistics::left_out_entries) and redelivered after a restart. The
-    /// limit is capped at about 4 GiB. Defaults to 16 MiB.
+    /// limit is capped at about 4 GiB, and at what the metadata store accepts [in one
+    /// commit](crate::storage::MetadataLimits). Defaults to 16 MiB.
     pub max_cursor_bytes: usize,
     /// Whether any failed or rejected append makes later appends fail until
     /// [`resume_appends`](crate::ManagedLedger::resume_appends) is called.

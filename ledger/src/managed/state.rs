@@ -11,7 +11,7 @@ use std::fmt;
 /// | `ClosedLedger` | The next ledger is requested | `CreatingLedger` |
 /// | `CreatingLedger` | The ledger is created and added to the ledger list | `Opened` |
 /// | `CreatingLedger` | Creation fails with appends pending | `WriteFailed` |
-/// | `CreatingLedger` | Creation fails with no appends pending | `ClosedLedger` |
+/// | `CreatingLedger` | Creation fails with no appends pending, or will be retried | `ClosedLedger` |
 /// | `ClosedLedger` | Writes have failed in several consecutive ledgers | `WriteFailed` |
 /// | `WriteFailed` | `resume_appends` is called | `ClosedLedger` |
 /// | Any of the above | The managed ledger is terminated | `Terminated` |
@@ -58,6 +58,7 @@ pub(crate) enum StateEvent {
     Created,
     /// The next ledger could not be created.
     CreateFailed {
+        /// Whether appends are queued that do not wait for a retry.
         has_pending_appends: bool,
     },
     /// Writes failed in several consecutive ledgers.

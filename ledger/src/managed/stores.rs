@@ -1,18 +1,29 @@
 //! Multi-step operations on the two stores that opening and pairing share.
 
+use std::collections::VecDeque;
+
 use folio_sync::Arc;
 
+use super::batching::{CommitBatch, Pipeline, key_deletion};
 use super::record::{DecodeError, LedgerRecord, VERSION};
-use super::record_key;
+use super::{parse_record_key, record_key};
+use crate::cursor::cursor_key_prefix;
 use crate::error::LedgerOpenError;
 use crate::future::ask;
-use crate::storage::{LedgerInfo, LogStorage, MetadataStore, ReadLimits, StoreError};
+use crate::storage::{
+    Change, FenceScope, LedgerInfo, LogStorage, MetadataLimits, MetadataStore, ReadLimits, StoreError,
+    Versioned,
+};
+use crate::task::detach;
 
 /// The maximum number of ledger deletions in flight, well below a store's queue limit.
 pub(super) const DELETE_BATCH: usize = 1_024;
 
 /// How much of a ledger is read to estimate its size.
 const SAMPLE: ReadLimits = ReadLimits { entries: 65_536, bytes: 16 << 20 };
+
+/// A key, its version when it was listed, and the result of reading it.
+pub(super) type FetchedValue = ((String, u64), Result<Option<Versioned>, StoreError>);
 
 #[derive(Clone)]
 pub(super) struct Stores {
@@ -21,6 +32,12 @@ pub(super) struct Stores {
 }
 
 impl Stores {
+    /// Returns the names of all stored managed ledgers, in order.
+    pub(super) async fn list_names(&self) -> Result<Vec<String>, StoreError> {
+        let keys = ask(|done| self.metadata.list(&record_key(""), done)).await?;
+        Ok(keys.into_iter().filter_map(|(key, _)| parse_record_key(&key).map(str::to_owned)).collect())
+    }
+
     /// Reads a managed ledger's record with its pages, and the record's version.
     pub(super) async fn load_record(
         &self,
@@ -34,11 +51,15 @@ impl Stores {
             DecodeError::Version(found) => LedgerOpenError::Version { found, known: VERSION },
         })?;
         let mut pages = Vec::new();
-        for key in record.ledgers.page_keys(record.id) {
-            let Some(page) = ask(|done| self.metadata.get(&key, done)).await? else { break };
+        let keys = record.ledgers.page_keys(record.id).collect();
+        let mut reads = Pipeline::new(keys, |key: &String| ask(|done| self.metadata.get(key, done)));
+        while let Some((_, page)) = reads.next().await {
+            let Some(page) = page? else { break };
             pages.push(page.value);
         }
-        if record.ledgers.load_pages(pages).is_none() {
+        // If commits are limited, a deletion removes the pages before the record, but after all ledgers.
+        let may_lack_pages = record.is_deleted && self.metadata.limits() != MetadataLimits::UNLIMITED;
+        if record.ledgers.load_pages(pages).is_none() && !may_lack_pages {
             // The owner may have trimmed the list since the record was read.
             self.check_version(name, stored.version).await?;
             return Err(LedgerOpenError::Damaged);
@@ -52,6 +73,76 @@ impl Stores {
             Some(stored) if stored.version == version => Ok(()),
             _ => Err(LedgerOpenError::Contended),
         }
+    }
+
+    /// Lists and reads the cursor keys of managed ledger `id`. Only a damaged value has an error of its own.
+    pub(super) async fn fetch_cursor_values(&self, id: u64) -> Result<Vec<FetchedValue>, StoreError> {
+        let keys = ask(|done| self.metadata.list(&cursor_key_prefix(id), done)).await?;
+        let mut fetched = Vec::with_capacity(keys.len());
+        let mut reads =
+            Pipeline::new(keys, |(key, _): &(String, u64)| ask(|done| self.metadata.get(key, done)));
+        while let Some((listed, value)) = reads.next().await {
+            match value {
+                Ok(_) | Err(StoreError::Damaged(_)) => fetched.push((listed, value)),
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(fetched)
+    }
+
+    /// Commits `changes` in order, in as many commits as the store's limits require.
+    pub(super) async fn commit_in_batches(&self, mut changes: VecDeque<Change>) -> Result<(), StoreError> {
+        while !changes.is_empty() {
+            let batch = CommitBatch::take(self.metadata.limits().for_batches(), &mut changes);
+            ask(|done| self.metadata.commit(batch, done)).await?;
+        }
+        Ok(())
+    }
+
+    /// Deletes the cursors of a record that is marked as deleted and whose ledgers are gone.
+    ///
+    /// Returns the page deletions to commit with the record that replaces it. If commits are limited, the
+    /// pages are deleted here instead.
+    pub(super) async fn delete_leftover_keys(
+        &self,
+        record: &LedgerRecord,
+    ) -> Result<Vec<Change>, StoreError> {
+        loop {
+            // List again, because an earlier owner may have written a cursor in the meantime.
+            let keys = ask(|done| self.metadata.list(&cursor_key_prefix(record.id), done)).await?;
+            if keys.is_empty() {
+                break;
+            }
+            self.commit_in_batches(keys.into_iter().map(|(key, _)| key_deletion(key)).collect()).await?;
+        }
+        let pages: Vec<_> = record.ledgers.delete_all_pages(record.id).collect();
+        if self.metadata.limits() == MetadataLimits::UNLIMITED {
+            return Ok(pages);
+        }
+        self.commit_in_batches(pages.into()).await.map(|()| Vec::new())
+    }
+
+    /// Deletes, in the background, the empty `ledgers` that the owner of `epoch` created but failed to list.
+    ///
+    /// Only a log with [`FenceScope::Ledger`] lets a fenced owner create them. A ledger is deleted only if
+    /// the stored record shows that no commit can list it any more. The next open deletes any that remain.
+    pub(super) fn discard_unlisted(self, name: &str, epoch: u64, mut ledgers: Vec<i64>) {
+        if ledgers.is_empty() || self.log.capabilities().fences != FenceScope::Ledger {
+            return;
+        }
+        let key = record_key(name);
+        detach(async move {
+            let Ok(stored) = ask(|done| self.metadata.get(&key, done)).await else { return };
+            match stored.map(|stored| LedgerRecord::decode(&stored.value)) {
+                None => {}
+                // An empty ledger is never in a page, so the pages need not be loaded.
+                Some(Ok(record)) if record.epoch != epoch => ledgers.retain(|&id| !record.references(id)),
+                Some(_) => return,
+            }
+            for ledger in ledgers {
+                let _best_effort = ask(|done| self.log.delete(ledger, epoch, done)).await;
+            }
+        });
     }
 
     pub(super) async fn list_ledgers(&self, name: &str) -> Result<Vec<LedgerInfo>, StoreError> {

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use folio_sync::Arc;
 
+use super::batching::{Pipeline, spawn};
 use super::cursors::CursorInfo;
 use super::factory::LedgerFactory;
 use super::load_cursors::{CursorPieces, restore_ack_state};
 use super::record::LedgerRecord;
 use super::span::{LedgerSpan, LedgerSpans};
 use super::stores::Stores;
-use super::{parse_record_key, record_key};
-use crate::cursor::{cursor_key_prefix, parse_cursor_key};
+use crate::cursor::parse_cursor_key;
 use crate::encoding::Properties;
 use crate::error::LedgerOpenError;
 use crate::future::ask;
@@ -44,15 +44,16 @@ impl LedgerFactory {
         &self,
         mut is_wanted: impl FnMut(&str) -> bool,
     ) -> Result<Vec<(String, Result<LedgerSummary, LedgerOpenError>)>, LedgerOpenError> {
-        let parts = self.parts();
-        let stores = Stores { log: Arc::clone(&parts.log), metadata: Arc::clone(&parts.metadata) };
+        let stores = self.stores();
+        let mut names = stores.list_names().await?;
+        names.retain(|name| is_wanted(name));
+        let mut reads = Pipeline::new(names, |name: &String| {
+            let (stores, name) = (stores.clone(), name.clone());
+            spawn(async move { summarize(&stores, &name).await })
+        });
         let mut summaries = Vec::new();
-        for (key, _) in ask(|done| stores.metadata.list(&record_key(""), done)).await? {
-            if let Some(name) = parse_record_key(&key).filter(|name| is_wanted(name))
-                && let Some(summary) = summarize(&stores, name).await.transpose()
-            {
-                summaries.push((name.to_owned(), summary));
-            }
+        while let Some((name, summary)) = reads.next().await {
+            summaries.extend(summary.transpose().map(|summary| (name, summary)));
         }
         Ok(summaries)
     }
@@ -66,15 +67,10 @@ async fn summarize(stores: &Stores, name: &str) -> Result<Option<LedgerSummary>,
     };
     let spans = stored_spans(stores, name, &record).await?;
     let mut by_name: BTreeMap<String, CursorPieces> = BTreeMap::new();
-    for (key, _) in ask(|done| stores.metadata.list(&cursor_key_prefix(record.id), done)).await? {
-        let Some((_, piece, cursor)) = parse_cursor_key(&key) else { continue };
-        let value = match ask(|done| stores.metadata.get(&key, done)).await {
-            Ok(None) => continue,
-            Ok(Some(value)) => Ok(value),
-            Err(error @ StoreError::Damaged(_)) => Err(error),
-            Err(error) => return Err(error.into()),
-        };
-        by_name.entry(cursor.to_owned()).or_default().insert(piece, value);
+    for ((key, _), value) in stores.fetch_cursor_values(record.id).await? {
+        if let (Some((_, piece, cursor)), Some(value)) = (parse_cursor_key(&key), value.transpose()) {
+            by_name.entry(cursor.to_owned()).or_default().insert(piece, value);
+        }
     }
     by_name.retain(|_, pieces| pieces.contains_key(&0));
     let cursors = by_name.into_iter().map(|(name, pieces)| {

@@ -264,6 +264,10 @@ impl Capabilities {
     /// A managed ledger's throughput is at most `bytes` per append latency. While the window has space, each
     /// append may be sent as a batch of its own. A store that has a high latency and groups appends itself
     /// should therefore set `batches` to `usize::MAX`, so that small appends do not fill the window.
+    ///
+    /// If `bytes` is less than `usize::MAX`, managed ledgers also wait out the store's outages. Appends then
+    /// stay queued, instead of failing, while the store answers [`Busy`](StoreError::Busy), and while a
+    /// rollover fails with `Busy`, [`Dropped`](StoreError::Dropped) or [`ReadFailed`](StoreError::ReadFailed).
     #[must_use]
     pub const fn with_append_window(mut self, batches: usize, bytes: usize) -> Self {
         self.max_in_flight_batches = if batches == 0 { 1 } else { batches };

@@ -11,6 +11,10 @@ mod cursors;
 mod embedded;
 mod end;
 #[cfg(not(tsan))]
+mod ids;
+#[cfg(not(tsan))]
+mod limits;
+#[cfg(not(tsan))]
 mod long_list;
 #[cfg(not(tsan))]
 mod nested;
@@ -20,7 +24,10 @@ mod panics;
 #[path = "../common/process.rs"]
 mod process;
 mod read;
+mod remote;
 mod roll;
+#[path = "../common/scoped_log.rs"]
+mod scoped_log;
 mod space;
 #[cfg(not(tsan))]
 mod stuck;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use folio_ledger::storage::{
-    Append, Appended, Capabilities, Change, Done, LedgerInfo, LogStorage, MemoryMetadata, MemoryStorage,
+    Append, Appended, Capabilities, Change, Done, LedgerInfo, LogStorage, MemoryMetadata, MetadataLimits,
     MetadataStore, ReadLimits, StoreError, Versioned,
 };
 use folio_ledger::{
@@ -17,6 +17,8 @@ use folio_ledger::{
 use folio_sync::test_util::{ManualClock, ManualExecutor, ManualTimers};
 use folio_sync::time::Instant;
 use folio_sync::{Arc, Mutex};
+
+use super::scoped_log::ScopedLog;
 
 /// What a store is asked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -66,14 +68,20 @@ pub(crate) struct Stores(Arc<Inner>);
 
 #[derive(Default)]
 struct Inner {
-    log: MemoryStorage,
+    log: ScopedLog,
     metadata: MemoryMetadata,
+    limits: Option<MetadataLimits>,
     plan: Mutex<Plan>,
     /// At most so many entries are read at a time, whatever is asked for.
     most_read: Mutex<Option<usize>>,
 }
 
 impl Stores {
+    /// Returns stores like a cluster's: the log has a window of `window` bytes, and commits are limited.
+    pub(crate) fn remote(window: usize, limits: MetadataLimits) -> Self {
+        Self(Arc::new(Inner { log: ScopedLog::remote(window), limits: Some(limits), ..Inner::default() }))
+    }
+
     /// What the next call of a kind comes to.
     pub(crate) fn plan(&self, op: Op, fault: Fault) {
         self.0.plan.lock().faults.entry(op).or_default().push_back(fault);
@@ -273,7 +281,14 @@ impl MetadataStore for Stores {
     }
 
     fn commit(&self, changes: Vec<Change>, done: Done<Vec<Option<u64>>>) {
+        if let Some(Err(error)) = self.0.limits.map(|limits| limits.validate(&changes)) {
+            return done.complete(Err(error));
+        }
         self.call(Op::Commit, -1, done, move |at| now(|done| at.metadata.commit(changes, done)));
+    }
+
+    fn limits(&self) -> MetadataLimits {
+        self.0.limits.unwrap_or(MetadataLimits::UNLIMITED)
     }
 }
 

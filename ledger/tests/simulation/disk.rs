@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use folio_ledger::storage::{
-    Append, Appended, Change, Done, LedgerInfo, LogStorage, MemoryMetadata, MemoryStorage, MetadataStore,
-    ReadLimits, StoreError, Versioned,
+    Append, Appended, Change, Done, Expected, LedgerInfo, LogStorage, MemoryMetadata, MetadataLimits,
+    MetadataStore, ReadLimits, StoreError, Versioned,
 };
 use folio_sync::{Arc, Mutex};
 
@@ -11,10 +11,12 @@ use super::event::{Event, Mail};
 use super::kept::{self, Kept};
 use super::list::List;
 use super::payload;
+use super::scoped_log::ScopedLog;
 
 /// The stores that all owners share, and that no crash reaches.
 pub(crate) struct Disk {
-    log: MemoryStorage,
+    log: ScopedLog,
+    pub(crate) limits: MetadataLimits,
     metadata: MemoryMetadata,
     mail: Mail,
 }
@@ -29,12 +31,28 @@ fn now<T: Send + 'static>(call: impl FnOnce(Done<T>)) -> Result<T, StoreError> {
 }
 
 impl Disk {
-    pub(crate) fn new(mail: &Mail) -> Self {
-        Self { log: MemoryStorage::new(), metadata: MemoryMetadata::new(), mail: mail.clone() }
+    /// With an append `window`, the log fences single ledgers and commits are limited, as in a cluster.
+    pub(crate) fn new(mail: &Mail, window: Option<usize>) -> Self {
+        Self {
+            log: window.map(ScopedLog::remote).unwrap_or_default(),
+            limits: if window.is_some() { MetadataLimits::MIN } else { MetadataLimits::UNLIMITED },
+            metadata: MemoryMetadata::new(),
+            mail: mail.clone(),
+        }
     }
 
-    pub(crate) fn log(&self) -> &MemoryStorage {
+    pub(crate) fn log(&self) -> &ScopedLog {
         &self.log
+    }
+
+    /// Adds fences of owners that never existed, so that takeovers and deletions need several commits.
+    fn plant_fences(&self, id: u64) {
+        let fence = |n: u64| Change {
+            key: format!("cursors/{id:016x}/fence/{:016x}", u64::MAX - n),
+            expected: Expected::Any,
+            value: Some(Bytes::from_static(&[1])),
+        };
+        now(|done| self.metadata.commit((0..10).map(fence).collect(), done)).unwrap();
     }
 
     pub(crate) fn create(&self, group: &str, ledger: i64, epoch: u64) -> Result<(), StoreError> {
@@ -101,6 +119,7 @@ impl Disk {
     }
 
     pub(crate) fn commit(&self, by: usize, changes: Vec<Change>) -> Result<Vec<Option<u64>>, StoreError> {
+        self.limits.validate(&changes).expect("the commit is within the store's limits");
         let written: Vec<_> =
             changes.iter().map(|change| (change.key.clone(), change.value.clone())).collect();
         let versions = now(|done| self.metadata.commit(changes, done))?;
@@ -109,6 +128,9 @@ impl Disk {
                 let list = value.map(|value| {
                     List::read(&value, |key| self.get(key).unwrap().expect("a listed page exists").value)
                 });
+                if let Some(list) = list.as_ref().filter(|_| self.limits != MetadataLimits::UNLIMITED) {
+                    self.plant_fences(list.id);
+                }
                 self.mail.post(Event::Committed { by, name: super::number_of(name), list });
             } else if let Some((id, name)) = kept::parse(&key) {
                 let kept = value.map(|value| Kept::read(&value));

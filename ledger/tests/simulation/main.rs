@@ -29,6 +29,8 @@ mod payload;
 mod process;
 mod reading;
 mod run;
+#[path = "../common/scoped_log.rs"]
+mod scoped_log;
 mod seen;
 mod session;
 mod told;
@@ -45,6 +47,8 @@ use self::run::Run;
 const NAMES: usize = 3;
 /// The number of seeds in a long run. The coverage floors apply from this number on.
 const SEEDS: u64 = 2_000;
+/// Seeds from this one on run on stores like a cluster's.
+const FIRST_REMOTE_SEED: u64 = 1_000_000_000;
 
 fn name_of(number: usize) -> &'static str {
     ["a", "b", "c"][number]
@@ -115,6 +119,15 @@ fn acknowledged_appends_are_there_in_order_once_and_everything_is_given_back() {
     let counts = simulate(first..first + seeds);
     if seeds >= SEEDS {
         counts.check(seeds);
+    }
+}
+
+/// The same holds on a log that fences single ledgers and has a wide window, with small commits.
+#[test]
+fn acknowledged_appends_survive_on_stores_like_a_clusters() {
+    if env_number::<u64>("FOLIO_SEED").is_none() {
+        let first = FIRST_REMOTE_SEED + env_number::<u64>("FOLIO_FIRST_SEED").unwrap_or(0);
+        simulate(first..first + count("FOLIO_SEEDS", 75, SEEDS / 2));
     }
 }
 

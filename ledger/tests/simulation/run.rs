@@ -11,13 +11,13 @@ use folio_sync::Arc;
 use folio_sync::test_util::ManualClock;
 use folio_sync::time::Clock;
 
-use super::NAMES;
 use super::counts::Counts;
 use super::disk::Disk;
 use super::event::{Mail, Token};
 use super::model::{Fate, Handle, Model};
 use super::process::{Process, options};
 use super::session::Rates;
+use super::{FIRST_REMOTE_SEED, NAMES};
 
 /// How many steps a run has before it ends.
 pub(crate) const STEPS: u64 = 1_000;
@@ -56,6 +56,8 @@ pub(crate) struct Run {
 
 impl Run {
     pub(crate) fn new(seed: u64) -> Self {
+        let window =
+            (seed >= FIRST_REMOTE_SEED).then_some(if seed.is_multiple_of(2) { 64 << 20 } else { 500 });
         let mut seed = Seed::new(seed);
         let mail = Mail::default();
         let rates = Rates {
@@ -74,7 +76,7 @@ impl Run {
         Self {
             seed,
             clock,
-            disk: Arc::new(Disk::new(&mail)),
+            disk: Arc::new(Disk::new(&mail, window)),
             mail,
             rates,
             upheavals,

@@ -5,8 +5,8 @@
 
 use bytes::Bytes;
 use folio_ledger::storage::{
-    Append, Appended, Capabilities, Change, Done, LedgerInfo, LogStorage, MetadataStore, ReadLimits, Seed,
-    StoreError, Versioned,
+    Append, Appended, Capabilities, Change, Done, LedgerInfo, LogStorage, MetadataLimits, MetadataStore,
+    ReadLimits, Seed, StoreError, Versioned,
 };
 use folio_sync::{Arc, Mutex};
 
@@ -385,5 +385,9 @@ impl MetadataStore for Session {
 
     fn commit(&self, changes: Vec<Change>, done: Done<Vec<Option<u64>>>) {
         self.ask(None, Call::Commit(changes, done));
+    }
+
+    fn limits(&self) -> MetadataLimits {
+        self.disk.limits
     }
 }

@@ -234,7 +234,11 @@ impl<T: Send + 'static> LedgerWriter<T> {
         }
         let found = match found {
             Ok(found) => found,
-            Err(error) => return self.finish_commit(turn, Err(CommitFailure { error, is_definite: false })),
+            Err(error) => {
+                let is_definite =
+                    self.metadata_writer.in_flight.as_ref().is_some_and(|commit| commit.attempts == 0);
+                return self.finish_commit(turn, Err(CommitFailure { error, is_definite }));
+            }
         };
         if found.is_none() && self.state == LedgerState::FencedForDeletion {
             // The managed ledger is already deleted.
@@ -295,7 +299,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
                 } else {
                     self.metadata_writer.in_doubt_ledgers.push(ledger);
                 }
-                self.on_roll_failed(request_id, error);
+                self.on_roll_failed(turn, request_id, error);
             }
             (MetadataOp::Trim, result) => self.finish_trim(turn, result),
             (MetadataOp::Properties(_, done), Ok(())) => {
@@ -330,6 +334,12 @@ impl<T: Send + 'static> LedgerWriter<T> {
             }
         }
         self.start_next_commit(turn);
+    }
+
+    /// Deletes the new ledgers that this fenced owner failed to list.
+    pub(super) fn discard_in_doubt_ledgers(&mut self) {
+        let ledgers = std::mem::take(&mut self.metadata_writer.in_doubt_ledgers);
+        self.factory.stores().discard_unlisted(&self.core.name, self.core.epoch, ledgers);
     }
 
     /// Abandons the in-flight and queued operations, and fails their callbacks with `error`.

@@ -81,7 +81,8 @@ impl<T: Send + 'static> LedgerWriter<T> {
         let unencoded = ack_state.lock().begin_persist(self.metadata_writer.record.epoch)?;
         let first = unencoded.first_unacked();
         let first = self.core.span_at(first).position(first);
-        Some(unencoded.encode(first, self.options.max_cursor_bytes))
+        let max_bytes = self.core.metadata.limits().cap_cursor_bytes(self.options.max_cursor_bytes);
+        Some(unencoded.encode(first, max_bytes))
     }
 
     /// Starts a cursor's queued write, if it has one. During a close, leaves the write to the final flush.

@@ -13,6 +13,7 @@ use crate::cursor::{
 };
 use crate::done::Done;
 use crate::error::LedgerError;
+use crate::managed::batching::key_deletion;
 use crate::managed::cursors::OpenCursorRequest;
 use crate::storage::{self, Expected, StoreError};
 
@@ -244,9 +245,4 @@ impl<T: Send + 'static> LedgerWriter<T> {
         }
         self.request_trim(turn);
     }
-}
-
-/// Returns a change that deletes `key` unconditionally.
-pub(super) fn key_deletion(key: String) -> storage::Change {
-    storage::Change { key, expected: Expected::Any, value: None }
 }

@@ -1,23 +1,25 @@
 //! Deleting a whole managed ledger.
 //!
-//! The writer first marks the record as deleted, then deletes the ledgers, and finally removes the metadata.
+//! The writer first marks the record as deleted, then deletes the ledgers, and finally removes the metadata. If
+//! that takes several commits, the record goes last, so that the next open can finish an interrupted deletion.
 
-use bytes::Bytes;
+use std::collections::VecDeque;
+
 use folio_sync::unwind::contained;
 use folio_sync::{Arc, Mutex};
 use folio_turn::Turn;
 
 use super::LedgerWriter;
-use super::cursors::key_deletion;
 use super::delete::{TOTAL_BACKOFF, delete_ledger_then};
 use super::metadata_op::MetadataOp;
 use crate::cursor::cursor_key_prefix;
 use crate::done::Done;
 use crate::error::LedgerError;
+use crate::managed::batching::{CommitBatch, key_deletion};
 use crate::managed::record_key;
 use crate::managed::state::{LedgerState, StateEvent};
 use crate::managed::stores::DELETE_BATCH;
-use crate::storage::{self, Expected, StoreError};
+use crate::storage::{Change, Expected, StoreError};
 
 impl<T: Send + 'static> LedgerWriter<T> {
     /// Deletes the managed ledger with all its ledgers and cursors, then completes `done`.
@@ -106,14 +108,22 @@ impl<T: Send + 'static> LedgerWriter<T> {
         contained(|| self.core.metadata.list(&prefix, done));
     }
 
-    /// Deletes the record, the pages of the ledger list and the given cursor keys in one commit.
+    /// Deletes the pages of the ledger list, the given cursor keys and the record, in that order.
+    ///
+    /// The cursor keys are sorted, which puts the fences after the heads that they protect.
     fn delete_metadata(&mut self, turn: &Turn<Self>, cursor_keys: Vec<(String, u64)>) {
-        // The version check protects a record that another owner has written in the meantime.
-        let expected = self.metadata_writer.version().map_or(Expected::Absent, Expected::Version);
-        let mut changes =
-            vec![storage::Change { key: record_key(&self.core.name), expected, value: None::<Bytes> }];
+        let record = &self.metadata_writer.record;
+        let mut changes: VecDeque<_> = record.ledgers.delete_all_pages(record.id).collect();
         changes.extend(cursor_keys.into_iter().map(|(key, _)| key_deletion(key)));
-        changes.extend(self.metadata_writer.record.ledgers.delete_all_pages(self.metadata_writer.record.id));
+        // The version check protects a record that another owner has written in the meantime. The other keys
+        // need none, because they contain an ID that is never used again.
+        let expected = self.metadata_writer.version().map_or(Expected::Absent, Expected::Version);
+        changes.push_back(Change { expected, ..key_deletion(record_key(&self.core.name)) });
+        self.commit_deletions(turn, changes);
+    }
+
+    fn commit_deletions(&mut self, turn: &Turn<Self>, mut remaining: VecDeque<Change>) {
+        let changes = CommitBatch::take(self.core.metadata.limits(), &mut remaining);
         let timeout = self.options.metadata_timeout;
         let request_id = self.begin_request(turn, timeout, move |writer, _| {
             writer.finish_delete(Err(StoreError::Failed(format!(
@@ -122,7 +132,8 @@ impl<T: Send + 'static> LedgerWriter<T> {
         });
         let done = self.store_callback(turn, move |writer, turn, result: Result<Vec<_>, _>| match result {
             _ if !writer.is_current_request(request_id) => {}
-            Ok(_) => writer.finish_delete(Ok(())),
+            Ok(_) if remaining.is_empty() => writer.finish_delete(Ok(())),
+            Ok(_) => writer.commit_deletions(turn, remaining),
             // The commit may have been applied despite the error.
             Err(error) => writer.verify_deleted(turn, error),
         });

@@ -177,6 +177,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
             self.abort_metadata_ops(&LedgerError::Fenced);
             self.finish_close(Err(LedgerError::Fenced));
         }
+        self.discard_in_doubt_ledgers();
     }
 
     /// Starts a close: rejects new operations and gives pending ones `metadata_timeout` to finish.

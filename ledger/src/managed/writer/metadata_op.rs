@@ -66,7 +66,8 @@ impl<T: Send + 'static> LedgerWriter<T> {
             revision: self.metadata_writer.attempted_revision,
             ..self.metadata_writer.record.clone()
         };
-        let mut pages = record.ledgers.delete_trimmed_pages(record.id);
+        let max_deletions = self.core.metadata.limits().max_page_deletions();
+        let mut pages = record.ledgers.delete_trimmed_pages(record.id, max_deletions);
         match op {
             MetadataOp::Roll { ledger, .. } => {
                 self.mark_last_closed(&mut record);

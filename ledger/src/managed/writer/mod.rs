@@ -16,6 +16,7 @@ mod metadata_op;
 mod pause;
 mod reclaim;
 mod rescued;
+mod retry;
 mod roll;
 mod send;
 mod trim;
@@ -77,6 +78,10 @@ pub(crate) struct LedgerWriter<T: Send + 'static> {
     ///
     /// Set when the store rejects a batch for lack of capacity, because the batches sent after it fail too.
     is_draining_rejected: bool,
+    /// Whether sending and creating ledgers [wait for the store to recover](retry).
+    is_backing_off: bool,
+    /// The number of consecutive rollovers that failed in an outage, up to a small limit.
+    roll_retries: u8,
     /// Set while a reader has paused writes.
     pauses: Option<Box<Pauses>>,
     /// A reusable buffer of the cursors to wake. Empty between steps.
@@ -89,7 +94,7 @@ pub(crate) struct LedgerWriter<T: Send + 'static> {
     unlisted: Box<[i64]>,
     cursor_writes: CursorWrites,
     lifecycle: Lifecycle,
-    /// Fires when the oldest in-flight batch reaches `append_timeout`.
+    /// Fires when the oldest in-flight batch reaches `append_timeout` or, without that, when a backoff ends.
     append_timer: Option<TimerId>,
     /// Fires when the oldest ledger's retention time expires, or when a failed trim is due for a retry.
     retention_timer: Option<TimerId>,
@@ -125,6 +130,8 @@ impl<T: Send + 'static> LedgerWriter<T> {
             sent_bytes: 0,
             confirmed,
             is_draining_rejected: false,
+            is_backing_off: false,
+            roll_retries: 0,
             pauses: None,
             cursors_to_notify: Vec::new(),
             rollover: Rollover::new(last, core.clock.now()),
@@ -245,6 +252,7 @@ impl<T: Send + 'static> Work for LedgerWriter<T> {
             return Next::Again;
         }
         let can_send = !self.is_draining_rejected
+            && !self.is_backing_off
             && !self.is_paused(queue.unsent_entries)
             && self.window_has_space(queue.in_flight_batches);
         let action = match (ready, capacity) {
@@ -264,7 +272,7 @@ impl<T: Send + 'static> Work for LedgerWriter<T> {
         drop(queue);
         match action {
             Action::Complete(QueueItem::Batch(batch, BatchState::Completed(result))) => {
-                self.complete_batch(batch, result.map_err(|error| *error));
+                self.complete_batch(turn, batch, result.map_err(|error| *error));
             }
             Action::Complete(QueueItem::Batch(batch, _)) => self.fail_unsent_batch(batch),
             Action::Complete(QueueItem::Flush(callback)) => contained(callback),
@@ -362,7 +370,9 @@ impl<T: Send + 'static> LedgerWriter<T> {
             LedgerState::ClosingLedger if in_flight_batches == 0 && !self.rollover.has_pending_request() => {
                 self.close_ledger(turn);
             }
-            LedgerState::ClosedLedger if unsent_entries > 0 => self.create_ledger(turn),
+            LedgerState::ClosedLedger if unsent_entries > 0 && !self.is_backing_off => {
+                self.create_ledger(turn)
+            }
             LedgerState::Terminated if in_flight_batches == 0 && self.lifecycle.is_terminate_pending() => {
                 self.close_ledger_for_terminate(turn);
             }

@@ -131,10 +131,11 @@ impl<T: Send + 'static> LedgerWriter<T> {
             return;
         }
         let timeout = self.options.metadata_timeout.saturating_mul(2);
-        let request_id = self.begin_request(turn, timeout, move |writer, _| {
-            writer.on_create_failed(StoreError::Failed(format!(
-                "creating a ledger timed out after {timeout:?}"
-            )));
+        let request_id = self.begin_request(turn, timeout, move |writer, turn| {
+            writer.on_create_failed(
+                turn,
+                StoreError::Failed(format!("creating a ledger timed out after {timeout:?}")),
+            );
         });
         let done = self.store_callback(turn, move |writer, turn, ledger| {
             writer.on_id_reserved(turn, request_id, ledger);
@@ -148,7 +149,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
         }
         let ledger = match ledger {
             Ok(ledger) => ledger,
-            Err(error) => return self.on_create_failed(error),
+            Err(error) => return self.on_create_failed(turn, error),
         };
         let done = self.store_callback(turn, move |writer, turn, result: Result<(), _>| {
             writer.on_ledger_created(turn, request_id, ledger, result);
@@ -175,7 +176,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
                     delete_ledger(&self.core, self.metadata_writer.record.epoch, ledger);
                 }
                 if !is_stale {
-                    self.on_create_failed(error);
+                    self.on_create_failed(turn, error);
                 }
             }
         }
@@ -193,6 +194,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
             delete_ledger(&self.core, self.metadata_writer.record.epoch, removed.ledger);
         }
         self.rollover.span = span;
+        self.roll_retries = 0;
         self.cancel_reclaim();
         (self.send_offset, self.sent_bytes) = (self.confirmed, 0);
         self.core.counters.created_ledgers.add(1);
@@ -206,18 +208,19 @@ impl<T: Send + 'static> LedgerWriter<T> {
     }
 
     /// Fails the rollover after its commit has failed, unless the request is stale.
-    pub(super) fn on_roll_failed(&mut self, request_id: u64, error: StoreError) {
+    pub(super) fn on_roll_failed(&mut self, turn: &Turn<Self>, request_id: u64, error: StoreError) {
         if self.rollover.pending_request == Some(request_id) {
-            self.on_create_failed(error);
+            self.on_create_failed(turn, error);
         }
     }
 
-    fn on_create_failed(&mut self, error: StoreError) {
+    fn on_create_failed(&mut self, turn: &Turn<Self>, error: StoreError) {
         self.clear_request();
         self.core.counters.failed_creations.add(1);
         if error == StoreError::Full {
             self.on_store_full();
         }
+        let is_retried = self.retry_roll_later(turn, &error);
         self.rollover.last_error = Some(Box::new(match error {
             // Wrap errors that would mislead as append errors. `TooLarge` would blame the entry. The others
             // would imply that later appends may succeed, which is false here, and that the entry was not
@@ -227,7 +230,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
             }
             error => error,
         }));
-        let has_pending_appends = self.queue.lock().unsent_entries > 0;
+        let has_pending_appends = !is_retried && self.queue.lock().unsent_entries > 0;
         self.transition(StateEvent::CreateFailed { has_pending_appends });
     }
 

@@ -22,6 +22,8 @@ enum BatchOutcome {
     Fail(AppendError),
     /// The write failed. This batch and all later ones are resent to a new ledger.
     Resend(StoreError),
+    /// The store is busy. This batch and all later ones are resent to the same ledger after a delay.
+    ResendLater,
 }
 
 impl<T: Send + 'static> LedgerWriter<T> {
@@ -69,15 +71,19 @@ impl<T: Send + 'static> LedgerWriter<T> {
         let is_draining = self.is_draining_rejected;
         match result {
             Ok(()) if !is_draining => BatchOutcome::Confirm,
+            Err(StoreError::Busy) if !is_draining && self.waits_out_outages() => BatchOutcome::ResendLater,
             Err(error @ (StoreError::Full | StoreError::Busy | StoreError::TooManyFiles)) => {
                 if error == StoreError::Full {
                     self.on_store_full();
                 }
                 self.is_draining_rejected = true;
+                self.rollover.last_error = Some(Box::new(error.clone()));
                 BatchOutcome::Fail(AppendError::Storage(error))
             }
             Err(StoreError::OutOfOrder { .. }) if is_draining => {
-                BatchOutcome::Fail(AppendError::Storage(StoreError::Full))
+                // Report the rejection that caused the gap.
+                let cause = self.rollover.last_error.as_deref().cloned();
+                BatchOutcome::Fail(AppendError::Storage(cause.unwrap_or(StoreError::Full)))
             }
             Err(StoreError::Fenced { .. }) => {
                 self.fence();
@@ -100,13 +106,22 @@ impl<T: Send + 'static> LedgerWriter<T> {
     /// Confirms, fails or requeues a batch according to the store's `result`.
     ///
     /// A confirmed batch is cached and made readable, then the sink and the waiting cursors are notified.
-    pub(super) fn complete_batch(&mut self, mut batch: Batch<T>, result: Result<(), StoreError>) {
+    pub(super) fn complete_batch(
+        &mut self,
+        turn: &Turn<Self>,
+        mut batch: Batch<T>,
+        result: Result<(), StoreError>,
+    ) {
         match self.handle_append_result(result) {
             BatchOutcome::Confirm => {}
             BatchOutcome::Fail(error) => return self.fail_batch(batch, &error),
             BatchOutcome::Resend(error) => {
                 self.queue.lock().push_front(batch);
                 return self.on_write_failed(error);
+            }
+            BatchOutcome::ResendLater => {
+                self.queue.lock().push_front(batch);
+                return self.resend_later(turn);
             }
         }
         let now = self.now();
@@ -175,7 +190,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
     }
 
     /// Requeues all in-flight batches and starts a rollover, so that they are resent to a new ledger.
-    fn on_write_failed(&mut self, error: StoreError) {
+    pub(super) fn on_write_failed(&mut self, error: StoreError) {
         self.core.counters.failed_batches.add(1);
         self.rollover.last_error = Some(Box::new(error));
         self.rollover.failed_writes += 1;
