@@ -7,6 +7,7 @@ mod subscription;
 
 use std::time::Duration;
 
+use folio_ledger::storage::Capabilities;
 use folio_ledger::{LedgerOptions, Policy};
 
 use crate::error::OptionsError;
@@ -211,6 +212,28 @@ pub struct BrokerOptions {
     ///
     /// Cannot be changed on a running broker. Defaults to `None` (no limit).
     pub max_unacked: Option<u64>,
+}
+
+/// The value of [`TopicOptions::max_pending_messages`] for a log store with a high latency.
+const WIDE_MAX_PENDING_MESSAGES: u64 = 100_000;
+
+impl BrokerOptions {
+    /// Returns the options with the default publish limits replaced by ones that suit `log`.
+    ///
+    /// If the store has a byte limit in its [append window](Capabilities::with_append_window), its latency is
+    /// high, and 1,000 messages in flight would throttle a producer. `max_pending_messages` then becomes
+    /// 100,000, and `max_publish_bytes` twice the window, which bounds memory during an outage. Settings that
+    /// were changed from the defaults are kept.
+    #[must_use]
+    pub fn tuned_for_log(mut self, log: &Capabilities) -> Self {
+        if log.max_in_flight_bytes != usize::MAX {
+            self.max_publish_bytes.get_or_insert((log.max_in_flight_bytes as u64).saturating_mul(2));
+            if self.topic.max_pending_messages == TopicOptions::default().max_pending_messages {
+                self.topic.max_pending_messages = WIDE_MAX_PENDING_MESSAGES;
+            }
+        }
+        self
+    }
 }
 
 /// A limit on the average publish rate.

@@ -22,6 +22,7 @@ use crate::publish::{
     PublishLimiters, PublishSink, Publisher,
 };
 use crate::util::StdArc;
+use crate::util::retry::{cancel, schedule};
 
 pub use self::context::Dispatchers;
 pub(crate) use self::context::{SharedOptions, TopicContext};
@@ -221,18 +222,35 @@ impl Topic {
     }
 
     /// Closes the topic after its in-flight publishes, and completes `done` when it can be reopened.
+    ///
+    /// Publishes that the store has not completed after twice the ledger's `metadata_timeout` fail.
     pub(crate) fn close(&self, done: Done<(), TopicError>) {
         let reason = self.0.ledger_close_reason().unwrap_or(CloseReason::Unloaded);
         self.0.publisher.close(reason);
         self.0.close_readers(reason);
+        // The first call closes the ledger.
+        let (ledger, done) =
+            (Arc::clone(&self.0.ledger), Mutex::new(Some(self.0.with_logging("closed", done))));
+        let close_ledger = StdArc::new(move || {
+            let done = done.lock().take();
+            if let Some(done) = done {
+                ledger.close(done);
+            }
+        });
+        // A flush waits for as long as the store holds an append, but the ledger's close has a timeout.
+        let (on_timeout, timeout) = (StdArc::clone(&close_ledger), self.options().ledger.metadata_timeout);
+        let timer = schedule(&*self.0.context.timers, timeout, move || on_timeout());
         let topic = StdArc::clone(&self.0);
         self.0.ledger.flush(move || {
             // A publish that raced with the close may be queued after the first flush. Flush again, so that
             // the deduplication state covers every entry confirmed so far before the snapshot is taken.
             let (state, snapshot_end) = (StdArc::clone(&topic), topic.ledger.last_confirmed().next());
             topic.ledger.flush(move || {
+                if let Some(timer) = timer {
+                    cancel(&*state.context.timers, timer);
+                }
                 state.publisher.snapshot(snapshot_end);
-                state.ledger.close(state.with_logging("closed", done));
+                close_ledger();
             });
         });
     }
