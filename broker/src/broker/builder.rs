@@ -7,15 +7,16 @@ use folio_ledger::storage::{FileOptions, LogStorage, MetadataStore};
 use folio_ledger::{CacheOptions, Done, FactoryBuilder, LedgerError, LedgerFactory, StartError, ask, detach};
 use folio_sync::{Arc, Mutex};
 
-use super::{Broker, BrokerParts, Housekeeping, InheritedPolicies};
+use super::{Broker, BrokerParts, Housekeeping, InheritedPolicies, OwnershipCheck};
 use crate::error::Error;
 use crate::options::{BrokerOptions, DispatchRates, TopicPolicies};
 use crate::topic::Dispatchers;
 
 /// Configures and starts a [`Broker`].
 ///
-/// The broker must be the only user of its stores. In the background, it unloads idle topics, and opens the
-/// topics whose messages have passed their TTL or retention time in order to delete those.
+/// The broker must be the only user of its stores, unless it has an [ownership check](Self::ownership_check).
+/// In the background, it unloads idle topics, and opens the topics whose messages have passed their TTL or
+/// retention time in order to delete those.
 ///
 /// ```
 /// use folio_broker::{Broker, TopicPolicies, wait};
@@ -32,6 +33,7 @@ pub struct BrokerBuilder {
     options: BrokerOptions,
     policies: TopicPolicies,
     inherited: Option<InheritedPolicies>,
+    ownership: Option<OwnershipCheck>,
     unload_idle_after: Option<Duration>,
 }
 
@@ -61,6 +63,21 @@ impl BrokerBuilder {
     /// [`Broker::refresh_policies`] to apply a change to open topics. The function must not block.
     pub fn inherited_policies(self, inherit: impl Fn(&str) -> TopicPolicies + Send + Sync + 'static) -> Self {
         Self { inherited: Some(InheritedPolicies(Box::new(inherit))), ..self }
+    }
+
+    /// Sets a function that decides whether this broker may open a topic, so that brokers can share stores.
+    ///
+    /// The broker awaits `may_open` each time before it opens a topic, whether for a request, a reconnecting
+    /// client or the expiry of messages. If the result is `false`, the request fails with
+    /// [`TopicError::NotOwned`](crate::TopicError::NotOwned). A topic that is already open is not checked
+    /// again: see [`Broker::loaded_topics`].
+    ///
+    /// Neither the function nor its future may block, or wait until the topic has been unloaded.
+    pub fn ownership_check<F>(self, may_open: impl Fn(&str) -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = bool> + Send + 'static,
+    {
+        Self { ownership: Some(OwnershipCheck(Box::new(move |topic| Box::pin(may_open(topic))))), ..self }
     }
 
     /// Sets the options of the cache that all topics share.
@@ -121,14 +138,8 @@ impl BrokerBuilder {
     /// # Errors
     /// Fails if an option is invalid.
     pub fn with_parts(self, parts: BrokerParts) -> Result<Broker, Error> {
-        start_on(
-            self.validated_options()?,
-            parts,
-            None,
-            self.unload_idle_after,
-            self.inherited,
-            &self.policies,
-        )
+        let options = self.validated_options()?;
+        self.start_on(options, parts, None)
     }
 
     fn validated_options(&self) -> Result<BrokerOptions, Error> {
@@ -139,11 +150,11 @@ impl BrokerBuilder {
     }
 
     fn start(
-        self,
+        mut self,
         build: impl FnOnce(FactoryBuilder) -> Result<LedgerFactory, StartError>,
     ) -> Result<Broker, Error> {
         let options = self.validated_options()?;
-        let factory = build(self.factory)?;
+        let factory = build(std::mem::replace(&mut self.factory, LedgerFactory::builder()))?;
         // Spread a topic's work over the threads, so that its producers do not slow down its consumers.
         let [dispatchers, producers] =
             [1, 2].map(|offset| Dispatchers::after_ledgers(factory.owned_workers(), offset));
@@ -153,29 +164,27 @@ impl BrokerBuilder {
             clock: Arc::clone(factory.parts().cache.clock()),
             factory,
         };
-        start_on(options, parts, Some(producers), self.unload_idle_after, self.inherited, &self.policies)
+        self.start_on(options, parts, Some(producers))
     }
-}
 
-fn start_on(
-    options: BrokerOptions,
-    parts: BrokerParts,
-    producer_executors: Option<Dispatchers>,
-    unload_idle_after: Option<Duration>,
-    inherited: Option<InheritedPolicies>,
-    defaults: &TopicPolicies,
-) -> Result<Broker, Error> {
-    let dispatch_rates = defaults.apply_to_rates(DispatchRates::default());
-    let housekeeping = Housekeeping {
-        producer_executors,
-        unload_idle_after,
-        inherited,
-        dispatch_rates,
-        sweep: Mutex::default(),
-    };
-    let broker = Broker::with_housekeeping(options, parts, Some(housekeeping))?;
-    broker.schedule_maintenance();
-    Ok(broker)
+    fn start_on(
+        self,
+        options: BrokerOptions,
+        parts: BrokerParts,
+        producer_executors: Option<Dispatchers>,
+    ) -> Result<Broker, Error> {
+        let housekeeping = Housekeeping {
+            producer_executors,
+            unload_idle_after: self.unload_idle_after,
+            inherited: self.inherited,
+            ownership: self.ownership,
+            dispatch_rates: self.policies.apply_to_rates(DispatchRates::default()),
+            sweep: Mutex::default(),
+        };
+        let broker = Broker::with_housekeeping(options, parts, Some(housekeeping))?;
+        broker.schedule_maintenance();
+        Ok(broker)
+    }
 }
 
 impl Broker {
@@ -205,6 +214,7 @@ impl Broker {
             options: BrokerOptions::default(),
             policies: TopicPolicies::new(),
             inherited: None,
+            ownership: None,
             unload_idle_after: Some(Duration::from_secs(10 * 60)),
         }
     }

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use folio_ledger::Done;
+
 use super::Broker;
 use crate::topic::{Topic, TopicState};
 use crate::util::StdArc;
@@ -46,7 +48,12 @@ impl Broker {
         }
         let topics = self.0.registry.lock().open();
         for topic in &topics {
-            TopicState::run_maintenance(&topic.0);
+            if self.ownership_check().is_some() && !topic.is_usable() {
+                // A previous owner has fenced the topic with a late request. Its consumers must reconnect.
+                self.unload(topic.name(), Done::new(drop));
+            } else {
+                TopicState::run_maintenance(&topic.0);
+            }
         }
         self.sweep_if_due();
         if self.0.housekeeping.is_some() || topics.iter().any(|topic| topic.0.needs_maintenance()) {

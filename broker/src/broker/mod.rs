@@ -7,6 +7,7 @@ mod connector;
 mod inherited;
 mod inspect;
 mod maintenance;
+mod ownership;
 mod parts;
 mod registry;
 mod senders;
@@ -22,6 +23,7 @@ use folio_sync::timers::Timers;
 use folio_sync::{Arc, Executor, Mutex};
 
 use self::inherited::InheritedPolicies;
+use self::ownership::OwnershipCheck;
 use self::registry::TopicRegistry;
 use self::sweep::Sweep;
 use crate::dispatch::UnackedLimiter;
@@ -38,12 +40,13 @@ pub use self::inspect::StoredTopic;
 pub use self::parts::BrokerParts;
 pub(crate) use self::senders::{ActiveSenders, SenderGuard};
 
-/// The background work of a broker that is the only user of its stores.
+/// The background work of a broker that is the only user of its stores, or knows which topics are its own.
 struct Housekeeping {
     /// The executors of the client producers. `None` unless the broker owns its threads.
     producer_executors: Option<Dispatchers>,
     unload_idle_after: Option<Duration>,
     inherited: Option<InheritedPolicies>,
+    ownership: Option<OwnershipCheck>,
     /// The dispatch rates of the default policies, which [`BrokerOptions`] has no fields for.
     dispatch_rates: DispatchRates,
     sweep: Mutex<Sweep>,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use folio_ledger::{Done, LedgerError, LedgerOpenError, ask};
+use folio_ledger::{Done, LedgerError, LedgerOpenError, ask, detach};
 use folio_sync::time::Instant;
 
 use super::Broker;
@@ -78,7 +78,8 @@ impl Broker {
     ///
     /// A missing topic is created, unless [`LedgerOptions::create`](folio_ledger::LedgerOptions::create) is
     /// `false`. Opening a topic fences any other broker that has it open, in any process. Fails with
-    /// [`TopicError::Shut`] once shutdown has begun.
+    /// [`TopicError::Shut`] once shutdown has begun, and with [`TopicError::NotOwned`] if the broker's
+    /// ownership check refuses the topic.
     pub fn topic(&self, name: &str, done: Done<Topic, TopicError>) {
         self.get_topic(name, self.creates_topics(), done);
     }
@@ -155,18 +156,30 @@ impl Broker {
         }
     }
 
+    /// Opens a topic whose slot is `Opening`. Every path to a topic's ledger leads through here.
+    ///
+    /// The slot exists before ownership is checked, so a broker that gives up the topic finds and unloads it.
     fn open_topic(&self, name: String, create: bool) {
-        let (broker, options) = (self.clone(), self.topic_defaults(&name));
-        let topic_name = name.clone();
-        let done = Done::new(move |result: Result<Topic, _>| broker.on_opened(&name, create, &result));
-        Topic::open(&self.0.context, &topic_name, (options, create), done);
+        let (broker, opened) = (self.clone(), name.clone());
+        let done = Done::new(move |result: Result<Topic, _>| broker.on_opened(&opened, create, &result));
+        let Some(check) = self.ownership_check() else {
+            return Topic::open(&self.0.context, &name, (self.topic_defaults(&name), create), done);
+        };
+        let (broker, may_open) = (self.clone(), check.0(&name));
+        detach(async move {
+            if may_open.await {
+                Topic::open(&broker.0.context, &name, (broker.topic_defaults(&name), create), done);
+            } else {
+                done.complete(Err(TopicError::NotOwned));
+            }
+        });
     }
 
     fn on_opened(&self, name: &str, could_create: bool, result: &Result<Topic, TopicError>) {
         let is_missing = matches!(result, Err(TopicError::Open(LedgerOpenError::NotFound)));
         match result {
             Ok(topic) => tracing::info!(topic = name, epoch = topic.ledger().epoch(), "topic opened"),
-            Err(_) if is_missing => {}
+            Err(error) if is_missing || *error == TopicError::NotOwned => {}
             Err(error) => tracing::warn!(topic = name, %error, "topic could not be opened"),
         }
         let mut registry = self.0.registry.lock();

@@ -3,6 +3,9 @@
 //! Space is freed one ledger at a time, so a topic is due when the close time of one of its ledgers, plus the
 //! TTL or the retention time, has passed since the previous sweep. The topic then stays open until it is
 //! unloaded as idle.
+//!
+//! Brokers that share their stores each sweep all topics, and the ownership check lets one of them open each.
+//! The others keep a due topic in mind until it has been dealt with, because they may become its owner.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -92,12 +95,23 @@ impl Broker {
         for stored in self.0.context.factory.list().await?.into_iter().filter(|stored| is_topic(&stored.name))
         {
             let defaults = self.topic_defaults(&stored.name).topic;
-            if !postponed.contains(&stored.name) && !is_due(&stored, &defaults, period_ms) {
+            let is_overdue = is_due(&stored, &defaults, (1, period_ms.1));
+            let is_wanted = if self.ownership_check().is_some() {
+                // Another broker can crash at any time, and so leave a ledger open.
+                is_due(
+                    &stored,
+                    &defaults,
+                    (if stored.has_open_ledger { 0 } else { period_ms.0 }, period_ms.1),
+                ) || is_overdue && postponed.contains(&stored.name)
+            } else {
+                is_due(&stored, &defaults, period_ms) || postponed.contains(&stored.name)
+            };
+            if !is_wanted {
                 continue;
             }
             if self.0.registry.lock().contains(&stored.name) {
                 // The topic may be unloaded before its maintenance has caught up.
-                remaining.extend(is_due(&stored, &defaults, (1, period_ms.1)).then_some(stored.name));
+                remaining.extend(is_overdue.then_some(stored.name));
                 continue;
             }
             match ask(|done| self.get_topic(&stored.name, false, done)).await {

@@ -314,6 +314,9 @@ pub enum TopicError {
     /// The request timed out, or was dropped because the topic was closed or its threads have stopped.
     #[error("the topic did not respond: the request timed out, or the broker's threads have stopped")]
     Unanswered,
+    /// The broker's ownership check has refused the topic.
+    #[error("this broker does not own the topic; look up its owner")]
+    NotOwned,
 }
 
 impl TopicError {
@@ -324,7 +327,7 @@ impl TopicError {
             Self::Deduplication(error) => error.is_retryable(),
             Self::Ledger(error) => *error == LedgerError::Closed || error.is_retryable(),
             Self::Cursor(error) => is_retryable_after_reopen(error),
-            Self::InUse | Self::Unanswered => true,
+            Self::InUse | Self::Unanswered | Self::NotOwned => true,
             Self::Shut => false,
         }
     }

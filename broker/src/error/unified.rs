@@ -27,6 +27,8 @@ pub enum ErrorKind {
     Storage,
     /// The request was interrupted, for example by a seek, an unload or a timeout.
     Interrupted,
+    /// The topic belongs to another broker that shares the stores, or is moving to one.
+    NotOwned,
 }
 
 /// An error that names the topic and subscription where it occurred.
@@ -222,6 +224,7 @@ impl Cause for TopicError {
             Self::Ledger(error) => error.classify().0,
             Self::Deduplication(_) | Self::Cursor(_) => ErrorKind::Storage,
             Self::InUse => ErrorKind::InUse,
+            Self::NotOwned => ErrorKind::NotOwned,
             Self::Shut => ErrorKind::Closed,
             Self::Unanswered => ErrorKind::Interrupted,
         };
