@@ -13,6 +13,7 @@ mod log;
 mod metadata;
 mod objects;
 mod options;
+mod ownership;
 mod s3;
 #[cfg(test)]
 mod server_tests;
@@ -23,3 +24,4 @@ pub use builder::ClusterBuilder;
 pub use cluster::Cluster;
 pub use error::Error;
 pub use lock::{Lock, LockGuard};
+pub use ownership::{JoinOptions, Membership, Owner, Ownership, TopicHost};
