@@ -84,20 +84,23 @@ async fn next(listener: &TcpListener) -> TcpStream {
 }
 
 /// Serves the binary protocol on `ports` until `stop` completes. Consumers run on `consuming`.
+///
+/// `stop` returns whether the messages in flight can still be stored, so that their receipts are awaited.
 pub(crate) async fn serve(
     ports: Ports,
     service: Arc<Service>,
     consuming: Handle,
-    stop: impl Future<Output = ()>,
+    stop: impl Future<Output = bool>,
 ) {
     let buffers = Arc::new(Buffers::new(service.limits.max_buffered_bytes));
     let (mut tasks, mut mailboxes) = (JoinSet::new(), HashMap::<_, Arc<Mailbox>>::new());
     let mut changes = service.catalog.changes();
     let (mut stop, mut is_full) = (std::pin::pin!(stop), false);
-    loop {
+    let can_drain = loop {
         tokio::select! {
             biased;
-            () = &mut stop => break,
+            can_drain = &mut stop => break can_drain,
+            () = service.lease_lost() => mailboxes.values().for_each(|mailbox| mailbox.abort()),
             Some(ended) = tasks.join_next_with_id() => {
                 mailboxes.remove(&ended.map_or_else(|error| error.id(), |(id, ())| id));
             }
@@ -125,10 +128,10 @@ pub(crate) async fn serve(
                 }
             }
         }
-    }
+    };
     drop(ports);
     for mailbox in mailboxes.values() {
-        mailbox.drain();
+        if can_drain { mailbox.drain() } else { mailbox.abort() }
     }
     let _drained = timeout(DRAIN_TIMEOUT, async { while tasks.join_next().await.is_some() {} }).await;
     tasks.shutdown().await;

@@ -7,13 +7,14 @@ use std::path::Path;
 use folio_broker::BrokerBuilder;
 use folio_cluster::Cluster;
 
-use crate::config::Config;
+use crate::cluster;
+use crate::config::{Config, Settings, Store};
 use crate::limits::Limits;
 use crate::server::{Error, Server};
 
 /// Configures and starts a [`Server`]. A later call overrides what an earlier one has set.
 #[derive(Clone, Debug)]
-#[must_use = "a builder does nothing until `open` or `in_memory` is called"]
+#[must_use = "a builder does nothing until `open`, `in_memory`, `connect` or `with_cluster` is called"]
 pub struct ServerBuilder {
     config: Config,
 }
@@ -107,7 +108,7 @@ impl ServerBuilder {
     /// # Errors
     /// Fails if a setting is invalid, a port is in use, or the store cannot be [opened](BrokerBuilder::open).
     pub fn open(self, path: impl AsRef<Path>) -> Result<Server, Error> {
-        Server::start(self.config.finish().map_err(Error::Config)?, None, |broker| {
+        Server::start(self.config.finish(Store::Directory).map_err(Error::Config)?, None, |broker| {
             let is_new = !path.as_ref().exists();
             broker.open(&path).inspect(|_| {
                 if is_new {
@@ -117,14 +118,36 @@ impl ServerBuilder {
         })
     }
 
-    /// Starts a server as one of the brokers of `cluster`.
+    /// Starts a server as one of the brokers of the cluster that `storageUrl` and `etcdEndpoints` name.
+    ///
+    /// Blocks until the server has joined. It stores nothing on its own disk.
+    ///
+    /// ```no_run
+    /// let server = folio::Server::builder()
+    ///     .set("storageUrl", "s3://bucket/folio")?
+    ///     .set("etcdEndpoints", "http://127.0.0.1:2379")?
+    ///     .connect()?;
+    /// # Ok::<(), folio::Error>(())
+    /// ```
     ///
     /// # Errors
-    /// Fails if a setting is invalid, a port is in use, or etcd cannot be reached.
+    /// Fails if a setting is invalid or missing, a port is in use, etcd or the bucket cannot be used, or a
+    /// live broker has the same URLs or another `clusterName`.
+    pub fn connect(self) -> Result<Server, Error> {
+        let settings = self.config.finish(Store::ConfiguredCluster).map_err(Error::Config)?;
+        let cluster = cluster::connect(&settings)?;
+        start_in(cluster, settings)
+    }
+
+    /// Like [`connect`](Self::connect), for a `cluster` that is already connected. The server closes it.
+    ///
+    /// Of the cluster settings, only `brokerLeaseSeconds` applies. The cluster's maximum entry size and buffer
+    /// must suit the server's [`Limits`], as their defaults do.
+    ///
+    /// # Errors
+    /// Fails like [`connect`](Self::connect).
     pub fn with_cluster(self, cluster: Cluster) -> Result<Server, Error> {
-        let (log, metadata) = (cluster.log(), cluster.metadata());
-        let open = |broker: BrokerBuilder| broker.with_stores(log, metadata);
-        Server::start(self.config.finish().map_err(Error::Config)?, Some(cluster), open)
+        start_in(cluster, self.config.finish(Store::GivenCluster).map_err(Error::Config)?)
     }
 
     /// Starts a server that stores everything in memory.
@@ -132,8 +155,17 @@ impl ServerBuilder {
     /// # Errors
     /// Fails if a setting is invalid or a port is in use.
     pub fn in_memory(self) -> Result<Server, Error> {
-        Server::start(self.config.finish().map_err(Error::Config)?, None, BrokerBuilder::in_memory)
+        Server::start(
+            self.config.finish(Store::Memory).map_err(Error::Config)?,
+            None,
+            BrokerBuilder::in_memory,
+        )
     }
+}
+
+fn start_in(cluster: Cluster, settings: Settings) -> Result<Server, Error> {
+    let (log, metadata) = (cluster.log(), cluster.metadata());
+    Server::start(settings, Some(cluster), |broker| broker.with_stores(log, metadata))
 }
 
 /// Lets only the owner of `folder` read the messages and the cluster tokens in it.

@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use folio_wire::protocol::{FRAME_PADDING, MAX_MESSAGE_BYTES};
 
+const MAX_UNANSWERED: usize = 50_000;
+
 /// Limits on what clients can make a [`Server`](crate::Server) hold. All must be greater than 0.
 ///
 /// ```
@@ -54,6 +56,14 @@ impl Default for Limits {
 impl Limits {
     pub(crate) const fn max_frame_bytes(&self) -> usize {
         self.max_message_bytes + FRAME_PADDING
+    }
+
+    /// Returns the number of publishes without a response at which a connection stops reading.
+    ///
+    /// A cluster takes hundreds of milliseconds for a receipt. One connection must therefore be able to fill
+    /// the publish buffer, at least with messages of 512 bytes.
+    pub(crate) fn max_unanswered(&self, is_cluster: bool) -> usize {
+        if is_cluster { MAX_UNANSWERED.max(self.max_buffered_bytes / 512) } else { MAX_UNANSWERED }
     }
 
     /// Returns a description of the first invalid limit.

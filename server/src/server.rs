@@ -15,7 +15,7 @@ use crate::builder::ServerBuilder;
 use crate::config::{Listeners, Settings};
 use crate::security::Security;
 use crate::service::Service;
-use crate::{admin, replication, stats};
+use crate::{admin, cluster, replication, stats};
 
 /// An error from starting or stopping a [`Server`].
 #[derive(Debug, thiserror::Error)]
@@ -40,6 +40,9 @@ pub enum Error {
     /// The partitioned topics and namespace policies could not be loaded.
     #[error("cannot list the stored topics: {0}")]
     Catalog(#[source] LedgerOpenError),
+    /// etcd or the bucket could not be used, or the server could not hand over its topics.
+    #[error(transparent)]
+    Cluster(#[from] folio_cluster::Error),
     /// The server's threads could not be started, or have panicked.
     #[error("cannot run the server's threads: {0}")]
     Threads(#[source] io::Error),
@@ -104,7 +107,7 @@ pub struct Server {
     running: Option<(oneshot::Sender<()>, AcceptThread)>,
 }
 
-type AcceptThread = thread::JoinHandle<Result<(), folio_broker::Error>>;
+type AcceptThread = thread::JoinHandle<Result<(), Error>>;
 
 impl Server {
     /// Returns a builder for a server on free loopback ports.
@@ -132,6 +135,7 @@ impl Server {
             return Err(Error::Config("the binary protocol and the admin API each need a port".to_owned()));
         };
         let service = Service::start(settings, security, cluster, open)?;
+        let membership = cluster::join(&service)?;
         let (broker, (stop, stopped)) = (service.broker.clone(), oneshot::channel::<()>());
         let run = move || {
             if let Some(tls) = service.security.tls.clone() {
@@ -140,8 +144,17 @@ impl Server {
             runtime.handle.spawn(admin::serve(http_ports, Arc::clone(&service)));
             runtime.handle.spawn(crate::catalog::follow(Arc::clone(&service)));
             runtime.handle.spawn(stats::run(Arc::clone(&service)));
+            runtime.handle.spawn(crate::catalog::follow(Arc::clone(&service)));
             consuming.handle.spawn(replication::run(Arc::clone(&service)));
-            let stop = async { drop(stopped.await) };
+            let mut left = Ok(());
+            // The connections stay open during the handover, so that their clients can look up the new owners.
+            let stop = async {
+                drop(stopped.await);
+                if let Some(membership) = membership {
+                    left = membership.leave().await;
+                }
+                left.is_ok()
+            };
             runtime.handle.block_on(accept::serve(
                 ports,
                 Arc::clone(&service),
@@ -151,7 +164,7 @@ impl Server {
             // In this order, because the consuming connections use the other runtime's timers.
             consuming.join();
             runtime.join();
-            folio_broker::wait(service.close())
+            cluster::stop(&service, left)
         };
         let thread =
             thread::Builder::new().name("folio-accept".to_owned()).spawn(run).map_err(Error::Threads)?;
@@ -186,7 +199,8 @@ impl Server {
 
     /// Returns the broker of the persistent topics, for use within this process.
     ///
-    /// It names a topic of `public/default` by its last part, and others as `tenant/namespace/topic`.
+    /// It names a topic of `public/default` by its last part, and others as `tenant/namespace/topic`. In a
+    /// cluster, it opens only the topics that this server owns.
     pub fn broker(&self) -> &Broker {
         &self.broker
     }
@@ -194,9 +208,11 @@ impl Server {
     /// Stops accepting messages, sends the receipts of those in flight, and closes the store.
     ///
     /// Blocks until all acknowledgements are persisted. Clients get 5 seconds to read their last responses.
+    /// A broker of a cluster first hands over its topics, which the others can then open at once.
     ///
     /// # Errors
-    /// Fails if the state of a topic could not be stored.
+    /// Fails if the state of a topic could not be stored. In a cluster, it fails instead of waiting for etcd
+    /// or the bucket to come back.
     pub fn shutdown(mut self) -> Result<(), Error> {
         self.stop()
     }
@@ -204,7 +220,7 @@ impl Server {
     fn stop(&mut self) -> Result<(), Error> {
         let Some((stop, thread)) = self.running.take() else { return Ok(()) };
         drop(stop);
-        Ok(thread.join().map_err(|_| Error::Threads(io::Error::other("a thread panicked")))??)
+        thread.join().map_err(|_| Error::Threads(io::Error::other("a thread panicked")))?
     }
 }
 

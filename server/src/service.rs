@@ -19,6 +19,7 @@ use folio_wire::protocol::command::ErrorCode;
 
 use self::blocking::Blocks;
 use crate::catalog::Catalog;
+use crate::cluster::Member;
 use crate::config::{self, Settings};
 use crate::limits::{Limits, Total};
 use crate::names::TopicName;
@@ -31,11 +32,17 @@ use crate::{policies, schema};
 
 /// The backlog at which a subscription of a non-persistent topic loses its oldest messages.
 const NON_PERSISTENT_BACKLOG_BYTES: u64 = 8 << 20;
+/// Less than the size of any entry, which has a checksum and metadata.
+const MIN_ENTRY_BYTES: usize = 8;
+/// The largest `max_queued` that a ledger accepts.
+const MAX_QUEUED_ENTRIES: usize = (1 << 28) - 1;
 
 pub(crate) struct Service {
     pub(crate) broker: Broker,
     /// The cluster whose stores the broker uses, or `None` if this server is on its own.
     pub(crate) cluster: Option<Cluster>,
+    /// Set if `cluster` is.
+    pub(crate) member: Option<Member>,
     /// The in-memory broker of the non-persistent topics. Started on first use.
     non_persistent: Mutex<Option<Broker>>,
     pub(crate) catalog: Arc<Catalog>,
@@ -77,8 +84,18 @@ impl Service {
                 .map(|name| policies::inherited(&records, &name))
                 .unwrap_or_default()
         };
-        let builder = Broker::builder()
-            .options(broker_options(settings.broker.clone(), &limits))
+        let member = cluster.as_ref().map(|cluster| Member::new(cluster, &settings));
+        let member = member.transpose().map_err(crate::Error::Config)?;
+        let mut options = broker_options(settings.broker.clone(), &limits);
+        if member.is_some() {
+            options.topic.max_pending_messages = limits.max_unanswered(true) as u64;
+            // Pausing at the publish buffer's limit must come first, because a full queue closes producers.
+            let smallest_entries = limits.max_buffered_bytes / MIN_ENTRY_BYTES;
+            let ledger = &mut options.topic.ledger;
+            ledger.max_queued = smallest_entries.clamp(ledger.max_queued, MAX_QUEUED_ENTRIES);
+        }
+        let builder = Member::restrict(member.as_ref(), Broker::builder())
+            .options(options)
             .cache(CacheOptions { budget: settings.cache_bytes, ..CacheOptions::default() })
             .default_policies(settings.policies)
             .inherited_policies(inherit);
@@ -89,6 +106,7 @@ impl Service {
         let service = Self {
             broker,
             cluster,
+            member,
             non_persistent: Mutex::new(None),
             catalog,
             changing: Arc::default(),
@@ -134,7 +152,7 @@ impl Service {
         let quota = NON_PERSISTENT_BACKLOG_BYTES.max(2 * self.limits.max_frame_bytes() as u64);
         let policies = TopicPolicies::new().backlog_quota(quota, BacklogQuotaPolicy::DropOldest);
         let inherit = policies::of_non_persistent_topics(Arc::clone(&self.catalog));
-        let broker = Broker::builder()
+        let broker = Member::restrict(self.member.as_ref(), Broker::builder())
             .threads(1)
             .options(options)
             .default_policies(policies)
@@ -162,6 +180,9 @@ impl Service {
 
     /// Opens a topic or partition for a producer or consumer. A missing topic is created if `create` is set.
     pub(crate) async fn open(&self, name: &TopicName, create: bool) -> Result<Topic, Refusal> {
+        // The broker checks too, but would first wait for a topic that is still being unloaded.
+        self.check_owner(name).await?;
+        self.refresh_topic(name).await?;
         let _opening = self.blocks.start_open(name)?;
         if self.catalog.partitions(name) > 0 {
             return Err(Refusal::permanent(format!("{name} is partitioned; connect to its partitions")));
@@ -184,6 +205,7 @@ impl Service {
 
     /// Opens the topic or partition `name` if it is stored.
     pub(crate) async fn stored(&self, name: &TopicName) -> Result<Option<Topic>, Refusal> {
+        self.check_owner(name).await?;
         match self.broker_of(name)?.existing_topic(&name.stored()).await {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             opened => Ok(Some(opened?)),
@@ -214,12 +236,6 @@ impl Service {
         if let Some(broker) = self.non_persistent_broker() {
             let _nothing_to_persist = broker.close().await;
         }
-        let closed = self.broker.close().await;
-        if let Some(cluster) = &self.cluster
-            && let Err(error) = cluster.close().await
-        {
-            tracing::warn!(%error, "cannot leave the cluster cleanly");
-        }
-        closed
+        self.broker.close().await
     }
 }

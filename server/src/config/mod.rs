@@ -4,6 +4,7 @@ pub(crate) mod dynamic;
 mod file;
 mod settings;
 mod sources;
+mod storage;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -12,4 +13,4 @@ mod values;
 
 pub(crate) use self::dynamic::restore;
 pub(crate) use self::settings::{Listeners, Settings};
-pub(crate) use self::sources::Config;
+pub(crate) use self::sources::{Config, Store};

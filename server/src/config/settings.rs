@@ -8,6 +8,7 @@ use folio_broker::{
     BacklogQuota, BacklogQuotaPolicy, BrokerOptions, SubscriptionOptions, SubscriptionType, TopicPolicies,
 };
 
+use super::storage::StorageSettings;
 use crate::limits::Limits;
 use crate::security::SecuritySettings;
 
@@ -58,13 +59,14 @@ pub(crate) struct Settings {
     pub(crate) binary: Listeners,
     /// The addresses of the admin API, likewise.
     pub(crate) http: Listeners,
-    /// `advertisedAddress`: the host name that HTTP lookups return.
+    /// `advertisedAddress`: the host name that HTTP lookups return, and in a cluster all lookups.
     pub(crate) advertised_host: Option<String>,
     pub(crate) allow_unauthenticated: bool,
     /// `clusterName`
     pub(crate) cluster: String,
     pub(crate) limits: Limits,
     pub(crate) security: SecuritySettings,
+    pub(crate) storage: StorageSettings,
     /// The broker's options at the start, except for those that `limits` determines.
     pub(crate) broker: BrokerOptions,
     /// The policies of topics that neither have nor inherit their own.
@@ -99,6 +101,7 @@ impl Default for Settings {
             cluster: "standalone".to_owned(),
             limits: Limits::default(),
             security: SecuritySettings::default(),
+            storage: StorageSettings::default(),
             broker: BrokerOptions::default(),
             policies: TopicPolicies::new().retention(Duration::from_secs(4 * 60 * 60), 1 << 30),
             quota: QuotaSettings {

@@ -23,6 +23,41 @@ pub(crate) struct Config {
     pub(super) ignored: BTreeSet<String>,
 }
 
+/// Where a server stores its messages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Store {
+    Directory,
+    Memory,
+    /// The cluster that the settings name.
+    ConfiguredCluster,
+    /// A cluster that the program has connected itself.
+    GivenCluster,
+}
+
+/// Fails if a cluster setting differs from its default, although it has no effect on `store`.
+fn check_cluster_settings(settings: &Settings, store: Store) -> Result<(), String> {
+    let defaults = Settings::default();
+    let changed =
+        table::CLUSTER.iter().filter(|setting| (setting.show)(settings) != (setting.show)(&defaults));
+    let mut names = changed.map(|setting| setting.name);
+    let Some(name) = names.find(|name| store != Store::GivenCluster || *name != "brokerLeaseSeconds") else {
+        return Ok(());
+    };
+    Err(match (store, name) {
+        (Store::ConfiguredCluster, _) => return Ok(()),
+        (Store::GivenCluster, _) => format!("`{name}` has no effect on a cluster that is already connected"),
+        (Store::Directory, "storageUrl" | "etcdEndpoints") => {
+            format!("`{name}` selects a cluster, which cannot be combined with a data directory")
+        }
+        (Store::Memory, "storageUrl" | "etcdEndpoints") => {
+            format!("`{name}` selects a cluster, which cannot be combined with storage in memory")
+        }
+        _ => {
+            format!("`{name}` applies only to a cluster; set `storageUrl` and `etcdEndpoints`, or remove it")
+        }
+    })
+}
+
 /// Returns the names of the settings that are enforced or checked.
 fn names() -> impl Iterator<Item = &'static str> {
     table::all().map(|setting| setting.name).chain(FIXED.iter().map(|fixed| fixed.name))
@@ -163,8 +198,9 @@ impl Config {
     }
 
     /// Warns about ignored keys, checks the settings against each other, and applies the process-wide one.
-    pub(crate) fn finish(self) -> Result<Settings, String> {
+    pub(crate) fn finish(self, store: Store) -> Result<Settings, String> {
         let Self { mut settings, ignored } = self;
+        check_cluster_settings(&settings, store)?;
         if !ignored.is_empty() {
             let keys = Vec::from_iter(ignored).join(", ");
             tracing::warn!("ignoring settings that Folio does not have: {keys}");

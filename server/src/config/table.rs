@@ -8,7 +8,7 @@ use folio_broker::{BacklogQuotaPolicy, DispatchRate, PublishRate};
 use super::Settings;
 use super::values::{
     COUNT, Choice, Decimal, Flag, Form, Host, MEBIBYTES, MILLISECONDS, MINUTES, Name, Optional, Range, Rate,
-    Roles, SECONDS, Strategy, Text, TlsVersions, ZeroIsNone,
+    Roles, SECONDS, Strategy, Text, TlsVersions, Urls, ZeroIsNone,
 };
 
 pub(super) struct Setting {
@@ -129,7 +129,7 @@ const QUOTA_POLICIES: Choice<'_, BacklogQuotaPolicy> = Choice(&[
     ("consumer_backlog_eviction", BacklogQuotaPolicy::DropOldest),
 ]);
 
-/// The settings other than those of [`SECURITY`].
+/// The settings other than those of [`SECURITY`] and [`CLUSTER`].
 const GENERAL: &[Setting] = &[
     field!("clusterName", Name(64, "-_=:."), cluster).default_if(""),
     field!("advertisedAddress", Optional(Host), advertised_host),
@@ -248,8 +248,29 @@ pub(super) const SECURITY: &[Setting] = &[
     field!("brokerClientTrustCertsFilePath", Optional(Text), security.peer_trust),
 ];
 
+/// The settings that only a cluster has.
+pub(super) const CLUSTER: &[Setting] = &[
+    field!("storageUrl", Optional(Urls), storage.url),
+    field!("etcdEndpoints", Optional(Urls), storage.etcd),
+    field!("etcdPrefix", Text, storage.etcd_prefix).default_if(""),
+    field!("etcdUser", Optional(Text), storage.etcd_user),
+    field!("etcdPassword", Optional(Text), storage.etcd_password),
+    field!("etcdTrustCertsFilePath", Optional(Text), storage.etcd_trust),
+    field!("etcdCertificateFilePath", Optional(Text), storage.etcd_certificate),
+    field!("etcdKeyFilePath", Optional(Text), storage.etcd_key),
+    field!("s3Endpoint", Optional(Urls), storage.s3_endpoint),
+    field!("s3Region", Optional(Text), storage.s3_region),
+    field!("s3TrustCertsFilePath", Optional(Text), storage.s3_trust),
+    field!("s3InstanceCredentials", Flag, storage.uses_instance_credentials),
+    field!("storageFlushIntervalMillis", MILLISECONDS.min(1).max(10_000), storage.flush_interval),
+    field!("storageObjectSizeBytes", COUNT.min(1).max(256 << 20), storage.object_bytes),
+    field!("storageCollectIntervalSeconds", SECONDS.min(1).max(DAY), storage.collect_interval),
+    field!("storageRecoverWithMissingObjects", Flag, storage.recovers_with_missing_objects),
+    field!("brokerLeaseSeconds", SECONDS.min(1).max(600), storage.lease),
+];
+
 pub(super) fn all() -> impl Iterator<Item = &'static Setting> {
-    GENERAL.iter().chain(SECURITY)
+    GENERAL.iter().chain(SECURITY).chain(CLUSTER)
 }
 
 pub(super) fn find(name: &str) -> Option<&'static Setting> {

@@ -8,7 +8,7 @@ use folio_broker::{BacklogQuotaPolicy, TopicPolicies};
 use proptest::prelude::*;
 
 use super::unsupported::FIXED;
-use super::{Config, Settings, table};
+use super::{Config, Settings, Store, table};
 
 const SECRET: &str = "c2VjcmV0LXNlY3JldA";
 
@@ -65,7 +65,8 @@ fn each_setting_changes_its_own_value_and_no_other() {
         let changed: Vec<_> =
             values(&config.settings).into_iter().filter(|pair| !defaults.contains(pair)).collect();
         let is_secret =
-            ["tokenSecretKey", "tokenPublicKey", "brokerClientAuthenticationParameters"].contains(name);
+            ["tokenSecretKey", "tokenPublicKey", "brokerClientAuthenticationParameters", "etcdPassword"]
+                .contains(name);
         assert_eq!(changed, [(*name, if is_secret { "********" } else { value }.to_owned())]);
     }
 }
@@ -236,7 +237,7 @@ fn errors_name_the_variable() {
 #[test]
 fn conflicting_settings_are_named() {
     for text in ["webServicePort=", "brokerServicePort=", "managedLedgerMinLedgerRolloverTimeMinutes=241"] {
-        let error = read(text).unwrap().finish().unwrap_err();
+        let error = read(text).unwrap().finish(Store::Memory).unwrap_err();
         assert!(error.contains(text.split_once('=').unwrap().0), "{error}");
     }
 }

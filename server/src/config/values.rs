@@ -298,6 +298,22 @@ impl Form<Secret> for Text {
     }
 }
 
+/// One or more URLs. They are shown as they are, so they must not contain credentials.
+pub(super) struct Urls;
+
+impl Form<String> for Urls {
+    fn parse(&self, text: &str) -> Result<String, String> {
+        if text.contains(['@', '?']) {
+            return Err("written without a user name, a password or a query".to_owned());
+        }
+        Ok(text.to_owned())
+    }
+
+    fn show(&self, value: &String) -> String {
+        value.clone()
+    }
+}
+
 /// Another form, or the empty text for `None`.
 pub(super) struct Optional<F>(pub(super) F);
 

@@ -2,70 +2,113 @@
 //!
 //! All other commands name a producer or consumer of the same connection, which was checked when it was
 //! created. If a permission that one of them needed is revoked, the connection is closed.
+//!
+//! In a cluster, a permission may just have been granted through another broker. A request is therefore denied
+//! only after the catalogue has been refreshed.
 
+use std::sync::Arc;
+
+use folio_broker::ledger::detach;
 use folio_wire::message;
-use folio_wire::protocol::{Command, SchemaRequest, command};
+use folio_wire::protocol::command::{self, ErrorCode};
+use folio_wire::protocol::{Command, SchemaRequest};
 
+use super::mailbox::Event;
 use super::producers::is_stream;
-use super::{Connection, lookup};
+use super::{Connection, NO_REQUEST, Phase, lookup};
 use crate::names::{TopicName, validate_namespace};
 use crate::refusal::Refusal;
 use crate::security::Access;
 
-impl Connection {
-    /// Returns `true` if the client may send `command`. Otherwise responds with an error.
-    pub(super) fn is_allowed(&mut self, command: &Command) -> bool {
-        let refused = match command {
-            Command::Producer(request) => {
-                // A stream can add partitions, and its positions decide which later entries are discarded.
-                let access = if is_stream(request) { Access::NamespaceAdmin } else { Access::Produce };
-                let mut allowed = self.authorize_topic(access, &request.topic);
-                if !request.initial_subscription().is_empty() {
-                    allowed = allowed.and_then(|()| self.authorize_topic(Access::Consume, &request.topic));
-                }
-                allowed.map_err(|refusal| refusal.into_command(request.request_id))
+/// A command of a client that has completed the handshake, other than `SEND`.
+pub(super) enum Request {
+    Command(Command),
+    Schema(SchemaRequest),
+}
+
+impl Request {
+    /// Returns the response that refuses the request.
+    fn refuse(&self, refusal: Refusal) -> Command {
+        let (error, message) = (Some(refusal.code.into()), Some(refusal.message.clone()));
+        match self {
+            Self::Command(Command::Producer(request)) => refusal.into_command(request.request_id),
+            Self::Command(Command::Subscribe(request)) => refusal.into_command(request.request_id),
+            Self::Command(Command::GetTopics(request)) => refusal.into_command(request.request_id),
+            Self::Command(Command::Lookup(request)) => lookup::failed_lookup(request.request_id, refusal),
+            Self::Command(Command::PartitionedMetadata(request)) => {
+                lookup::failed_metadata(request.request_id, refusal)
             }
-            Command::Subscribe(request) => self
-                .authorize_topic(Access::Consume, &request.topic)
-                .map_err(|refusal| refusal.into_command(request.request_id)),
-            Command::Lookup(request) => self
-                .authorize_topic(Access::Lookup, &request.topic)
-                .map_err(|refusal| lookup::failed_lookup(request.request_id, refusal)),
-            Command::PartitionedMetadata(request) => self
-                .authorize_topic(Access::Lookup, &request.topic)
-                .map_err(|refusal| lookup::failed_metadata(request.request_id, refusal)),
-            Command::GetTopics(request) => validate_namespace(&request.namespace)
-                .and_then(|()| self.authorize(Access::Lookup, &request.namespace))
-                .map_err(|refusal| refusal.into_command(request.request_id)),
-            _ => Ok(()),
-        };
-        refused.map_err(|response| self.output.push(&response)).is_ok()
+            Self::Schema(SchemaRequest::Get(request)) => {
+                let request_id = request.request_id;
+                Command::GetSchemaResponse(message!(command::SchemaResponse { request_id, error, message }))
+            }
+            Self::Schema(SchemaRequest::GetOrCreate(request)) => {
+                let request_id = request.request_id;
+                let response = message!(command::GetOrCreateSchemaResponse { request_id, error, message });
+                Command::GetOrCreateSchemaResponse(response)
+            }
+            _ => refusal.into_command(NO_REQUEST),
+        }
+    }
+}
+
+impl Connection {
+    /// Handles `request` if the client may send it, and otherwise responds with an error.
+    pub(super) fn on_request(&mut self, request: Request) {
+        match self.authorize_request(&request) {
+            Err(refusal) if refusal.code == ErrorCode::Authorization && self.service.cluster.is_some() => {
+                self.requests += 1;
+                let (service, mailbox) = (Arc::clone(&self.service), Arc::clone(&self.mailbox));
+                detach(async move {
+                    let refreshed = service.catalog.refresh().await;
+                    mailbox.post(Event::Refreshed(Box::new((request, refreshed))));
+                });
+            }
+            authorized => self.handle_request(request, authorized),
+        }
     }
 
-    /// Returns `true` if the client may send `request`. Otherwise responds with an error.
-    pub(super) fn is_schema_request_allowed(&mut self, request: &SchemaRequest) -> bool {
-        let refused = match request {
-            SchemaRequest::Get(request) => {
-                self.authorize_topic(Access::Lookup, &request.topic).map_err(|refusal| {
-                    Command::GetSchemaResponse(message!(command::SchemaResponse {
-                        request_id: request.request_id,
-                        error: Some(refusal.code.into()),
-                        message: Some(refusal.message),
-                    }))
-                })
+    pub(super) fn on_refreshed(&mut self, request: Request, refreshed: Result<(), Refusal>) {
+        self.requests -= 1;
+        if self.phase == Phase::Open {
+            let authorized = refreshed.and_then(|()| self.authorize_request(&request));
+            self.handle_request(request, authorized);
+        }
+    }
+
+    fn handle_request(&mut self, request: Request, authorized: Result<(), Refusal>) {
+        match (authorized, request) {
+            (Ok(()), Request::Command(command)) => self.handle_command(command),
+            (Ok(()), Request::Schema(request)) => self.on_schema_request(request),
+            (Err(refusal), request) => self.output.push(&request.refuse(refusal)),
+        }
+    }
+
+    fn authorize_request(&mut self, request: &Request) -> Result<(), Refusal> {
+        let (access, topic) = match request {
+            Request::Command(Command::Producer(request)) => {
+                // A stream can add partitions, and its positions decide which later entries are discarded.
+                let access = if is_stream(request) { Access::NamespaceAdmin } else { Access::Produce };
+                if request.initial_subscription().is_empty() {
+                    (access, &request.topic)
+                } else {
+                    self.authorize_topic(access, &request.topic)?;
+                    (Access::Consume, &request.topic)
+                }
             }
-            SchemaRequest::GetOrCreate(request) => {
-                self.authorize_topic(Access::Produce, &request.topic).map_err(|refusal| {
-                    Command::GetOrCreateSchemaResponse(message!(command::GetOrCreateSchemaResponse {
-                        request_id: request.request_id,
-                        error: Some(refusal.code.into()),
-                        message: Some(refusal.message),
-                    }))
-                })
+            Request::Command(Command::Subscribe(request)) => (Access::Consume, &request.topic),
+            Request::Command(Command::Lookup(request)) => (Access::Lookup, &request.topic),
+            Request::Command(Command::PartitionedMetadata(request)) => (Access::Lookup, &request.topic),
+            Request::Command(Command::GetTopics(request)) => {
+                validate_namespace(&request.namespace)?;
+                return self.authorize(Access::Lookup, &request.namespace);
             }
-            _ => return false,
+            Request::Command(_) => return Ok(()),
+            Request::Schema(SchemaRequest::Get(request)) => (Access::Lookup, &request.topic),
+            Request::Schema(SchemaRequest::GetOrCreate(request)) => (Access::Produce, &request.topic),
+            Request::Schema(_) => return Err(Refusal::permanent("the schema request is not supported")),
         };
-        refused.map_err(|response| self.output.push(&response)).is_ok()
+        self.authorize_topic(access, topic)
     }
 
     fn authorize_topic(&mut self, access: Access, topic: &str) -> Result<(), Refusal> {

@@ -7,6 +7,7 @@ use folio_wire::protocol::Command;
 use folio_wire::protocol::command::{self, ErrorCode, LookupOutcome, TopicFilter};
 
 use super::Connection;
+use crate::cluster::Owner;
 use crate::names::{TopicName, validate_namespace};
 use crate::refusal::Refusal;
 
@@ -14,21 +15,37 @@ use crate::refusal::Refusal;
 const MAX_LISTINGS: usize = 16;
 
 impl Connection {
-    pub(super) fn lookup(&self, request: &command::Lookup) -> Command {
+    pub(super) fn on_lookup(&mut self, request: &command::Lookup) {
         let request_id = request.request_id;
-        if let Err(refusal) = TopicName::parse(&request.topic) {
-            return failed_lookup(request_id, refusal);
-        }
-        let address = self.client.server_address;
-        // The client may have come through a mapped port, so it must keep using its own address.
-        Command::LookupResponse(message!(command::LookupResponse {
-            request_id,
-            outcome: Some(LookupOutcome::Connect.into()),
-            broker_url: Some(format!("pulsar://{address}")),
-            broker_url_tls: Some(format!("pulsar+ssl://{address}")),
-            authoritative: Some(true),
-            proxy_through_service_url: Some(true),
-        }))
+        let name = match TopicName::parse(&request.topic) {
+            Ok(name) => name,
+            Err(refusal) => return self.output.push(&failed_lookup(request_id, refusal)),
+        };
+        let Some(own) = self.service.own_urls() else {
+            let address = self.client.server_address;
+            let urls = (Some(format!("pulsar://{address}")), Some(format!("pulsar+ssl://{address}")));
+            // The client may have come through a mapped port, so it must keep using its own address.
+            return self.output.push(&found(request_id, urls, true));
+        };
+        let (service, has_tls) = (Arc::clone(&self.service), self.client.has_tls);
+        let owner_urls = async move {
+            let urls = if let Owner::Other(urls) = service.owner(&name).await? { urls } else { own };
+            let (url, setting) = if has_tls {
+                (&urls.binary_tls, "brokerServicePortTls")
+            } else {
+                (&urls.binary, "brokerServicePort")
+            };
+            if url.is_none() {
+                return Err(Refusal::temporary(format!("the broker that owns {name} has no `{setting}`")));
+            }
+            Ok((urls.binary, urls.binary_tls))
+        };
+        self.respond_later(request_id, async move {
+            Ok(match owner_urls.await {
+                Ok(urls) => found(request_id, urls, false),
+                Err(refusal) => failed_lookup(request_id, refusal),
+            })
+        });
     }
 
     pub(super) fn on_partitioned_metadata(&mut self, request: &command::PartitionedMetadata) {
@@ -36,6 +53,7 @@ impl Connection {
         let (service, name) = (Arc::clone(&self.service), TopicName::parse(&request.topic));
         let partitions = async move {
             let name = name?;
+            service.catalog.refresh().await?;
             if may_be_missing {
                 return Ok(service.catalog.partitions(&name));
             }
@@ -65,6 +83,7 @@ impl Connection {
         self.listings += 1;
         self.respond_later(request_id, async move {
             validate_namespace(&request.namespace)?;
+            service.catalog.refresh().await?;
             let is_listed = |name: &TopicName| match request.filter() {
                 TopicFilter::Persistent => name.is_persistent,
                 TopicFilter::NonPersistent => !name.is_persistent,
@@ -79,6 +98,18 @@ impl Connection {
             Ok(Command::GetTopicsResponse(message!(command::GetTopicsResponse { request_id, topics })))
         });
     }
+}
+
+/// Returns the response that sends the client to the broker with these URLs, without and with TLS.
+fn found(request_id: u64, (plain, tls): (Option<String>, Option<String>), is_proxied: bool) -> Command {
+    Command::LookupResponse(message!(command::LookupResponse {
+        request_id,
+        outcome: Some(LookupOutcome::Connect.into()),
+        broker_url: plain,
+        broker_url_tls: tls,
+        authoritative: Some(true),
+        proxy_through_service_url: Some(is_proxied),
+    }))
 }
 
 pub(super) fn failed_lookup(request_id: u64, refusal: Refusal) -> Command {

@@ -6,6 +6,7 @@ use folio_broker::{Message, Position};
 use folio_sync::Mutex;
 use folio_wire::protocol::Command;
 
+use super::authorize::Request;
 use super::producers::{Created, StreamEvent};
 use super::subscribe::Joinable;
 use crate::refusal::Refusal;
@@ -33,6 +34,10 @@ pub(super) enum Event {
     PermissionsChanged,
     /// The server is stopping.
     Drain,
+    /// The broker has lost its topics, and may never answer the requests in progress.
+    Abort,
+    /// A request that was denied, and the result of bringing the permissions up to date since.
+    Refreshed(Box<(Request, Result<(), Refusal>)>),
 }
 
 pub(super) enum ProducerEvent {
@@ -86,6 +91,11 @@ impl Mailbox {
     /// Asks the connection to finish its in-flight publishes and close.
     pub(crate) fn drain(&self) {
         self.post(Event::Drain);
+    }
+
+    /// Asks the connection to close without waiting for the broker.
+    pub(crate) fn abort(&self) {
+        self.post(Event::Abort);
     }
 
     /// Asks the connection to check that its client still has the permissions that it has used.

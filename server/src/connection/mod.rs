@@ -30,6 +30,7 @@ use folio_wire::message;
 use folio_wire::protocol::command::{self, ErrorCode};
 use folio_wire::protocol::{Command, Frame, FrameError};
 
+use self::authorize::Request;
 use self::handshake::Credentials;
 use self::keep_alive::{KeepAlive, Verdict};
 use self::mailbox::{Event, HIGH_WATERMARK, Key};
@@ -50,8 +51,6 @@ pub(crate) const SMALL_FRAME_BYTES: usize = 64 << 10;
 const MAX_COMMAND_BYTES: usize = 1 << 20;
 /// The number of requests in progress at which reading pauses.
 const MAX_REQUESTS: usize = 256;
-/// The number of publishes without a response at which reading pauses.
-const MAX_UNANSWERED: usize = 50_000;
 /// The request ID of a command that the server initiates.
 const NO_REQUEST: u64 = u64::MAX;
 
@@ -127,6 +126,9 @@ pub(crate) struct Connection {
     listings: usize,
     /// The number of publishes without a response.
     unanswered: usize,
+    /// The number of those at which reading pauses.
+    max_unanswered: usize,
+    is_aborted: bool,
     _counted: Share,
 }
 
@@ -134,6 +136,8 @@ impl Connection {
     pub(crate) fn new(service: Arc<Service>, client: Client) -> Self {
         Self {
             keep_alive: KeepAlive::new(service.limits.keep_alive),
+            max_unanswered: service.limits.max_unanswered(service.cluster.is_some()),
+            is_aborted: false,
             _counted: service.stats.connections.add(1),
             service,
             mailbox: Arc::default(),
@@ -172,14 +176,15 @@ impl Connection {
         self.phase != Phase::Handshake
     }
 
-    /// Returns `true` if the connection was asked to drain, and has written its last response.
+    /// Returns `true` if the connection was asked to drain, and has written its last response, or was aborted.
     pub(crate) fn is_drained(&self) -> bool {
-        self.phase == Phase::Draining && self.producers.is_empty() && self.requests + self.output.len() == 0
+        let is_idle = self.producers.is_empty() && self.requests + self.output.len() == 0;
+        self.phase == Phase::Draining && (is_idle || self.is_aborted)
     }
 
     /// Returns `true` if reading is paused because the broker has not caught up.
     pub(crate) fn is_waiting_for_broker(&self) -> bool {
-        self.paused_producers > 0 || self.requests >= MAX_REQUESTS || self.unanswered >= MAX_UNANSWERED
+        self.paused_producers > 0 || self.requests >= MAX_REQUESTS || self.unanswered >= self.max_unanswered
     }
 
     /// Returns `false` while the driver should not read from the socket.
@@ -260,16 +265,11 @@ impl Connection {
             (Phase::Handshake, Ok(Command::Connect(connect))) => self.on_connect(&connect),
             (Phase::Handshake, Ok(_)) | (_, Ok(Command::Connect(_))) => return Err(Violation::Handshake),
             (Phase::Open, Ok(Command::GetSchema(_) | Command::GetOrCreateSchema(_))) => {
-                let request = frame.decode_schema_request()?;
-                if self.is_schema_request_allowed(&request) {
-                    self.on_schema_request(request);
-                }
+                self.on_request(Request::Schema(frame.decode_schema_request()?));
             }
             (Phase::Open, Ok(command)) => {
                 self.publish(run);
-                if self.is_allowed(&command) {
-                    self.handle_command(command);
-                }
+                self.on_request(Request::Command(command));
             }
             (Phase::Open, Err(error @ FrameError::Unsupported { request_id, .. })) => {
                 self.refuse(request_id.unwrap_or(NO_REQUEST), Refusal::permanent(error));
@@ -302,7 +302,7 @@ impl Connection {
             Command::GetTopics(request) => return self.on_get_topics(request),
             Command::AuthResponse(response) => return self.on_auth_response(&response),
             Command::ConsumerStats(request) => self.consumer_stats(&request),
-            Command::Lookup(request) => self.lookup(&request),
+            Command::Lookup(request) => return self.on_lookup(&request),
             Command::Ping(empty) => Command::Pong(empty),
             Command::NewTxn(request) => Command::NewTxnResponse(no_transactions(request)),
             Command::AddPartitionToTxn(request) => {
@@ -343,7 +343,12 @@ impl Connection {
                 }
                 Event::Probe => {}
                 Event::PermissionsChanged => self.on_permissions_changed(),
+                Event::Refreshed(refreshed) => self.on_refreshed(refreshed.0, refreshed.1),
                 Event::Drain => self.drain(),
+                Event::Abort => {
+                    self.is_aborted = true;
+                    self.drain();
+                }
             }
         }
         self.events = events;

@@ -252,7 +252,7 @@ async fn create(
     let epoch = if request.user_provided_name() { 0 } else { request.epoch() };
     let topic_epoch = request.topic_epoch.filter(|_| access != AccessMode::Shared);
     // The names that the in-memory broker generates would repeat after a restart.
-    let generate = || (!topic_name.is_persistent).then(|| format!("folio-{}", service.unique_id()));
+    let generate = || (!topic_name.is_persistent).then(|| service.unique_producer_name());
     let name = request.producer_name.clone().filter(|name| !name.is_empty()).or_else(generate);
     let options = ProducerOptions { name, access, epoch, topic_epoch };
     let admitted = ask(|done| topic.producer(options, SharedListener(listener), done)).await;

@@ -61,6 +61,7 @@ async fn get(service: &Service, request: &command::GetSchema) -> Result<command:
 
 async fn get_or_create(service: &Service, request: &command::GetOrCreateSchema) -> Result<Vec<u8>, Refusal> {
     let name = TopicName::parse(&request.topic)?;
+    service.catalog.refresh().await?;
     if service.existing_partitions(&name).await?.is_none() {
         return Err(Refusal::new(ErrorCode::TopicNotFound, format!("{name} does not exist")));
     }

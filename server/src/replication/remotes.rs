@@ -128,10 +128,12 @@ async fn apply(service: &Service, name: &TopicName, topic: &Topic) -> Result<(),
     set_managed(topic, wanted).await
 }
 
-/// Opens the topic that is stored as `stored`, unless it has been deleted, and updates its remotes.
+/// Opens the topic that is stored as `stored` and updates its remotes, unless it is deleted or not served here.
 async fn update_topic(service: &Service, stored: &str) -> Result<(), Refusal> {
     let Some(name) = TopicName::from_stored(stored).filter(|name| name.is_persistent) else { return Ok(()) };
-    if let Some(topic) = service.stored(&name).await? {
+    if service.is_assigned(stored)
+        && let Some(topic) = service.stored(&name).await?
+    {
         return apply(service, &name, &topic).await;
     }
     service.replication.replicated.lock().remove(stored);
@@ -142,7 +144,7 @@ fn namespace_of(stored: &str) -> Option<String> {
     TopicName::from_stored(stored).map(|name| name.namespace)
 }
 
-/// Applies the replication settings of `namespace` to all its topics. Returns the first error.
+/// Applies the replication settings of `namespace` to its topics on this broker. Returns the first error.
 pub(crate) async fn update_namespace(service: &Service, namespace: &str) -> Result<(), Refusal> {
     let (is_replicated, mut result) = (!destinations(service, namespace).is_empty(), Ok(()));
     // A change in progress may have read the previous settings, and must be listed below.
@@ -153,9 +155,11 @@ pub(crate) async fn update_namespace(service: &Service, namespace: &str) -> Resu
             let updated = update_topic(service, &stored.name).await;
             if updated.is_err() {
                 // `supervise` tries again if the topic is closed.
-                service.replication.replicated.lock().insert(stored.name);
+                service.replication.replicated.lock().insert(stored.name.clone());
             }
-            result = result.and(updated);
+            if TopicName::from_stored(&stored.name).is_some_and(|name| service.owns(&name)) {
+                result = result.and(updated);
+            }
         }
     }
     result
@@ -209,6 +213,7 @@ async fn open_last_partitions(service: &Service, namespaces: &BTreeSet<String>) 
     {
         let last = name.partition(count - 1);
         if name.is_persistent
+            && service.is_assigned(&last.stored())
             && !service.replication.replicated.lock().contains(&last.stored())
             && let Err(refusal) = service.open(&last, false).await
             && refusal.code != ErrorCode::TopicNotFound
@@ -219,21 +224,28 @@ async fn open_last_partitions(service: &Service, namespaces: &BTreeSet<String>) 
 }
 
 /// Keeps the replicated topics open, because only an open topic sends its backlog.
+///
+/// In a cluster, each broker does that for its own topics, and looks for more whenever topics may have moved.
 pub(super) async fn supervise(service: Arc<Service>) {
-    let mut retry: BTreeSet<String> = loop {
-        match stored_topics(&service).await {
-            Ok(topics) => break topics.into_iter().collect(),
-            Err(refusal) => tracing::warn!(error = refusal.message, "cannot list the replicated topics"),
-        }
-        tokio::time::sleep(CHECK_INTERVAL).await;
-    };
-    let mut reported = BTreeSet::new();
+    let (mut retry, mut reported, mut listed) = (BTreeSet::new(), BTreeSet::new(), None);
     loop {
+        let generation = Some(service.ownership_generation());
+        if listed != generation && service.is_member() {
+            match stored_topics(&service).await {
+                Ok(topics) => {
+                    retry.extend(topics);
+                    listed = generation;
+                }
+                Err(refusal) => tracing::warn!(error = refusal.message, "cannot list the replicated topics"),
+            }
+        }
         let namespaces = replicated_namespaces(&service);
         retry.extend(unattended_topics(&service, &namespaces));
         for topic in std::mem::take(&mut retry) {
             if let Err(refusal) = update_topic(&service, &topic).await {
-                if !reported.contains(&topic) {
+                // A topic that is not owned yet is still being handed over.
+                let is_owned = TopicName::from_stored(&topic).is_some_and(|name| service.owns(&name));
+                if is_owned && !reported.contains(&topic) {
                     tracing::warn!(topic, error = refusal.message, "cannot replicate a topic");
                 }
                 retry.insert(topic);

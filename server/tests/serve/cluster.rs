@@ -2,6 +2,7 @@
 #![allow(dead_code, reason = "SKELETON")]
 
 mod admin;
+mod ownership;
 mod shared;
 
 use folio::{Server, ServerBuilder};
@@ -48,7 +49,8 @@ impl Brokers {
     /// Like [`add`](Self::add), with additional settings.
     pub(crate) fn add_with(&mut self, configure: impl FnOnce(ServerBuilder) -> ServerBuilder) -> usize {
         let link = self.engines.link();
-        let builder = configure((self.configure)(Server::builder()));
+        let builder =
+            configure((self.configure)(Server::builder().set("brokerLeaseSeconds", "120").unwrap()));
         self.brokers.push((Some(builder.with_cluster(link.connect().unwrap()).unwrap()), link));
         self.brokers.len() - 1
     }

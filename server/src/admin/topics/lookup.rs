@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 
 use crate::admin::request::url_host;
 use crate::admin::{Access, Admin, Failure, Routes, TopicPath};
+use crate::cluster::{Owner, Urls};
 use crate::connection::Client;
 
 pub(super) fn add_routes(routes: &mut Routes) {
@@ -30,21 +31,28 @@ async fn lookup(
     Extension(client): Extension<Arc<Client>>,
     headers: HeaderMap,
 ) -> Result<Json<Value>, Failure> {
-    path.name()?;
-    let settings = &admin.service.settings;
-    let host = host(settings.advertised_host.as_deref(), &headers, client.server_address.ip());
-    let url = |scheme: &str, listener: Option<SocketAddr>| {
-        listener.map(|address| format!("{scheme}://{host}:{}", address.port()))
+    let (name, service) = (path.name()?, &admin.service);
+    let Urls { binary: plain, binary_tls: tls, http, https } = match service.owner(&name).await? {
+        Owner::Other(urls) => urls,
+        Owner::This => service.own_urls().unwrap_or_else(|| {
+            let settings = &service.settings;
+            let host = host(settings.advertised_host.as_deref(), &headers, client.server_address.ip());
+            let url = |scheme: &str, listener: Option<SocketAddr>| {
+                listener.map(|address| format!("{scheme}://{host}:{}", address.port()))
+            };
+            Urls {
+                binary: url("pulsar", settings.binary.plain),
+                binary_tls: url("pulsar+ssl", settings.binary.tls),
+                http: url("http", settings.http.plain),
+                https: url("https", settings.http.tls),
+            }
+        }),
     };
-    let (plain, tls) = (url("pulsar", settings.binary.plain), url("pulsar+ssl", settings.binary.tls));
     // The C++ client needs `brokerUrl`, and `brokerUrlTls` or `brokerUrlSsl`, even if they are empty.
     let mut urls = json!({ "brokerUrl": plain.as_deref().unwrap_or_default(), "brokerUrlSsl": "" });
-    for (field, url) in [
-        ("nativeUrl", plain),
-        ("brokerUrlTls", tls),
-        ("httpUrl", url("http", settings.http.plain)),
-        ("httpUrlTls", url("https", settings.http.tls)),
-    ] {
+    for (field, url) in
+        [("nativeUrl", plain), ("brokerUrlTls", tls), ("httpUrl", http), ("httpUrlTls", https)]
+    {
         if let Some(url) = url {
             urls[field] = url.into();
         }

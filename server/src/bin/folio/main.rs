@@ -101,6 +101,7 @@ fn main() -> ExitCode {
 }
 
 fn look(dir: &Path, json: bool, good: &mut bool) -> Result<(), Failure> {
+    repair::check_local(dir)?;
     let refused = |error| Failure::begin(format_args!("{error}"));
     let inspection = inspect(dir).map_err(refused)?;
     *good = inspection.is_sound();

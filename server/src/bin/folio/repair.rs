@@ -1,6 +1,6 @@
 //! `folio repair` and `folio release`.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::Args;
@@ -17,6 +17,23 @@ Exit codes:
   1  the new store is complete; the output lists what was lost
   2  no usable store was written";
 
+/// Returns `true` if `path` looks like `s3://bucket`, which would otherwise name a folder `s3:`.
+pub(crate) fn is_url(path: &Path) -> bool {
+    let scheme = path.to_str().and_then(|text| text.split_once("://")).map(|(scheme, _)| scheme);
+    scheme.is_some_and(|scheme| scheme.len() > 1 && scheme.bytes().all(|byte| byte.is_ascii_alphanumeric()))
+}
+
+/// Fails if `path` is a URL.
+pub(crate) fn check_local(path: &Path) -> Result<(), Failure> {
+    if is_url(path) {
+        return Err(Failure::begin(
+            "this command works only on a local data directory, not on a URL; for a cluster's bucket, see \
+             docs/cluster.md",
+        ));
+    }
+    Ok(())
+}
+
 #[derive(Debug, Args)]
 #[command(after_help = HELP)]
 pub(crate) struct Repair {
@@ -32,6 +49,8 @@ pub(crate) struct Repair {
 
 impl Repair {
     pub(crate) fn run(&self, good: &mut bool) -> Result<(), Failure> {
+        check_local(&self.dir)?;
+        check_local(&self.into)?;
         let mut last: Option<(Instant, u64)> = None;
         let progress = |percent| {
             let is_due =
@@ -61,6 +80,7 @@ pub(crate) struct Release {
 
 impl Release {
     pub(crate) fn run(&self) -> Result<(), Failure> {
+        check_local(&self.dir)?;
         let select = |name: &str| self.all || self.names.iter().any(|wanted| wanted == name);
         let released = release_rescued(&self.dir, select).map_err(Failure::begin)?;
         for name in &released {

@@ -10,6 +10,7 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 use tracing_subscriber::filter::LevelFilter;
 
 use crate::output::{Failure, print};
+use crate::repair::is_url;
 
 /// The file descriptors that are left for the store and the admin routes.
 const RESERVED_FILES: usize = 512;
@@ -21,13 +22,22 @@ earlier ones:
   2. environment variables PULSAR_PREFIX_<name>, such as PULSAR_PREFIX_clusterName
   3. environment variables FOLIO_SET_<NAME>, such as FOLIO_SET_CLUSTER_NAME
   4. --set KEY=VALUE
-  5. --listen and --http";
+  5. --listen, --http, --storage and --etcd
+
+With --storage, the S3 endpoint, region and keys come from AWS_ENDPOINT_URL, AWS_REGION, AWS_ACCESS_KEY_ID and
+AWS_SECRET_ACCESS_KEY. See docs/cluster.md.";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Serve {
-    /// The directory that stores the messages. It is created if necessary.
-    #[arg(long, value_name = "DIR", default_value = "folio-data")]
-    data: PathBuf,
+    /// The directory that stores the messages. It is created if necessary. Defaults to folio-data.
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["storage", "etcd"])]
+    data: Option<PathBuf>,
+    /// Run as a broker of the cluster that stores its messages at s3://BUCKET/PREFIX. Needs --etcd.
+    #[arg(long, value_name = "URL")]
+    storage: Option<String>,
+    /// The etcd servers of that cluster, such as `http://127.0.0.1:2379`.
+    #[arg(long, value_name = "URL[,URL]")]
+    etcd: Vec<String>,
     /// The address for Pulsar clients, as HOST:PORT or PORT. Defaults to the settings, or 127.0.0.1:6650.
     #[arg(long, value_name = "ADDR", value_parser = parse_address)]
     listen: Option<SocketAddr>,
@@ -152,6 +162,12 @@ impl Serve {
                 other => other,
             })?;
         }
+        if let Some(url) = &self.storage {
+            builder = builder.set("storageUrl", url)?;
+        }
+        if !self.etcd.is_empty() {
+            builder = builder.set("etcdEndpoints", &self.etcd.join(","))?;
+        }
         if let Some(address) = self.listen {
             builder = builder.listen(address);
         }
@@ -165,15 +181,27 @@ impl Serve {
         let wait_for_signal = stop_signal().map_err(Failure::begin)?;
         tracing_subscriber::fmt().with_writer(std::io::stderr).with_max_level(self.log).init();
         let builder = self.configure().map_err(Failure::begin)?;
-        let server =
-            builder.clone().open(&self.data).map_err(|error| Failure::Begin(explain(&error, &builder)))?;
-        let data = std::path::absolute(&self.data).unwrap_or(self.data);
+        let [storage, etcd] = ["storageUrl", "etcdEndpoints"].map(|key| builder.get(key).unwrap_or_default());
+        // An empty flag, as from an unset variable, must not select a local directory.
+        let wants_cluster =
+            self.storage.is_some() || !self.etcd.is_empty() || !(storage.is_empty() && etcd.is_empty());
+        let (started, store) = if wants_cluster && self.data.is_none() {
+            (builder.clone().connect(), format!("storage  {storage}\n  etcd     {etcd}"))
+        } else {
+            let data = self.data.unwrap_or_else(|| "folio-data".into());
+            if is_url(&data) {
+                let remedy = "for a bucket, use --storage and --etcd";
+                return Err(Failure::Begin(format!("--data must be a directory, not a URL; {remedy}")));
+            }
+            let started = builder.clone().open(&data);
+            (started, format!("data     {}", std::path::absolute(&data).unwrap_or(data).display()))
+        };
+        let server = started.map_err(|error| Failure::Begin(explain(&error, &builder)))?;
         // The server is useful even if nobody reads its output.
         let _printed = print(&format_args!(
-            "Folio is ready. Press Ctrl-C to stop it.\n  clients  {}\n  admin    {}\n  data     {}",
+            "Folio is ready. Press Ctrl-C to stop it.\n  clients  {}\n  admin    {}\n  {store}",
             urls(["pulsar", "pulsar+ssl"], server.address(), server.tls_address()),
             urls(["http", "https"], server.http_address(), server.https_address()),
-            data.display()
         ));
         wait_for_signal();
         server.shutdown().map_err(|error| Failure::Wrong(format!("the server did not stop cleanly: {error}")))

@@ -103,6 +103,7 @@ async fn add_partitions(service: &Service, name: &TopicName, count: u32) -> Resu
     let Some((parent, _)) = name.parent().filter(|(_, index)| *index < count) else {
         return Err(Refusal::permanent(format!("{name} is not one of {count} partitions")));
     };
+    service.catalog.refresh().await?;
     if service.catalog.partitions(&parent) >= count {
         return Ok(());
     }

@@ -1,0 +1,97 @@
+//! The URLs under which a broker is known to clients and to the other brokers.
+
+use std::net::{IpAddr, SocketAddr};
+
+use serde::{Deserialize, Serialize};
+
+use crate::config::Settings;
+use crate::refusal::Refusal;
+
+/// The advertised URLs of a broker, such as `pulsar://host:6650` and `https://host:8443`.
+///
+/// As a JSON object, they are the broker's address in etcd.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Urls {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) binary: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) binary_tls: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) http: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) https: Option<String>,
+}
+
+impl Urls {
+    /// Returns the URLs of the listeners, with `advertisedAddress` or else the address that each is bound to.
+    pub(super) fn advertised(settings: &Settings) -> Result<Self, String> {
+        let url = |scheme: &str, listener: Option<SocketAddr>| {
+            let Some(address) = listener else { return Ok(None) };
+            let host = settings.advertised_host.clone().unwrap_or_else(|| address.ip().to_string());
+            match host.parse().map(|ip: IpAddr| ip.to_canonical()) {
+                Ok(ip) if ip.is_unspecified() => Err(format!(
+                    "clients and other brokers cannot connect to {host}; set `advertisedAddress` to this \
+                     machine's host name or IP address"
+                )),
+                Ok(ip) => Ok(Some(format!("{scheme}://{}", SocketAddr::new(ip, address.port())))),
+                Err(_) => Ok(Some(format!("{scheme}://{host}:{}", address.port()))),
+            }
+        };
+        let is_local = |address: Option<SocketAddr>| address.is_some_and(|at| at.ip().is_loopback());
+        let (binary, http) = (settings.binary, settings.http);
+        if is_local(http.plain.or(http.tls)) && !is_local(binary.plain.or(binary.tls)) {
+            tracing::warn!(
+                "the admin API is on a loopback address, which brokers on other machines cannot reach"
+            );
+        }
+        Ok(Self {
+            binary: url("pulsar", binary.plain)?,
+            binary_tls: url("pulsar+ssl", binary.tls)?,
+            http: url("http", http.plain)?,
+            https: url("https", http.tls)?,
+        })
+    }
+
+    pub(super) fn encode(&self) -> String {
+        serde_json::json!(self).to_string()
+    }
+
+    pub(super) fn decode(address: &str) -> Result<Self, Refusal> {
+        serde_json::from_str(address)
+            .map_err(|_| Refusal::temporary(format!("the broker {address:?} is not a Folio server")))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn advertised(listen: &str, host: Option<&str>) -> Result<Urls, String> {
+        let mut settings = Settings { advertised_host: host.map(str::to_owned), ..Settings::default() };
+        let address: SocketAddr = listen.parse().unwrap();
+        settings.binary.set_plain(address);
+        settings.http.set_plain(SocketAddr::new(address.ip(), 80));
+        settings.http.tls = Some(SocketAddr::new(address.ip(), 443));
+        Urls::advertised(&settings)
+    }
+
+    #[test]
+    fn the_stored_form_is_stable() {
+        let urls = advertised("0.0.0.0:1", Some("b.test")).unwrap();
+        let stored =
+            r#"{"binary":"pulsar://b.test:1","http":"http://b.test:80","https":"https://b.test:443"}"#;
+        assert_eq!(urls.encode(), stored);
+        assert_eq!(Urls::decode(&stored.replace('}', r#","later":1}"#)), Ok(urls));
+    }
+
+    #[test]
+    fn the_host_defaults_to_the_bound_address_and_must_be_specific() {
+        let binary = |listen, host| advertised(listen, host).map(|urls| urls.binary.unwrap());
+        assert_eq!(binary("10.0.0.1:1", None).unwrap(), "pulsar://10.0.0.1:1");
+        assert_eq!(binary("[::1]:1", None).unwrap(), "pulsar://[::1]:1");
+        assert_eq!(binary("[::]:1", Some("fd00::2")).unwrap(), "pulsar://[fd00::2]:1");
+        for (listen, host) in [("0.0.0.0:1", None), ("[::]:1", None), ("127.0.0.1:1", Some("0.0.0.0"))] {
+            assert!(binary(listen, host).unwrap_err().contains("set `advertisedAddress`"));
+        }
+    }
+}
