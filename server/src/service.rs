@@ -2,10 +2,13 @@
 
 mod blocking;
 mod deletion;
+pub(crate) mod exclusion;
+mod listing;
 pub(crate) mod partitions;
+pub(crate) mod peers;
+pub(crate) mod steps;
 mod subscriptions;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
@@ -18,6 +21,7 @@ use folio_sync::Mutex;
 use folio_wire::protocol::command::ErrorCode;
 
 use self::blocking::Blocks;
+use self::peers::Peers;
 use crate::catalog::Catalog;
 use crate::cluster::Member;
 use crate::config::{self, Settings};
@@ -49,6 +53,7 @@ pub(crate) struct Service {
     /// Held by an administrative change from its first check of what exists until its last step.
     pub(crate) changing: Arc<tokio::sync::Mutex<()>>,
     blocks: Blocks,
+    peers: Peers,
     pub(crate) transient: TransientSubscriptions,
     pub(crate) settings: Settings,
     pub(crate) limits: Limits,
@@ -111,6 +116,7 @@ impl Service {
             catalog,
             changing: Arc::default(),
             blocks: Blocks::default(),
+            peers: Peers::default(),
             transient: TransientSubscriptions::default(),
             settings,
             limits,
@@ -184,6 +190,7 @@ impl Service {
         self.check_owner(name).await?;
         self.refresh_topic(name).await?;
         let _opening = self.blocks.start_open(name)?;
+        self.check_cluster_block(name).await?;
         if self.catalog.partitions(name) > 0 {
             return Err(Refusal::permanent(format!("{name} is partitioned; connect to its partitions")));
         }
@@ -210,25 +217,6 @@ impl Service {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             opened => Ok(Some(opened?)),
         }
-    }
-
-    /// Returns the number of partitions of `name`, 0 if it is not partitioned, or `None` if it is missing.
-    pub(crate) async fn existing_partitions(&self, name: &TopicName) -> Result<Option<u32>, Refusal> {
-        let partitions = self.catalog.partitions(name);
-        let exists = partitions > 0 || self.is_partition(name) || self.stored(name).await?.is_some();
-        Ok(exists.then_some(partitions))
-    }
-
-    /// Returns the topics and partitions of `namespace`. A non-persistent topic is listed while it is open.
-    pub(crate) async fn topics(&self, namespace: &str) -> Result<BTreeSet<TopicName>, Refusal> {
-        let mut stored = self.broker.topics().await?;
-        stored.extend(self.non_persistent_broker().iter().flat_map(Broker::open_topics));
-        let names = stored.iter().filter_map(|stored| TopicName::from_stored(stored));
-        let mut topics: BTreeSet<_> = names.filter(|name| name.namespace == namespace).collect();
-        for (name, partitions) in self.catalog.partitioned_topics(namespace) {
-            topics.extend((0..partitions).map(|index| name.partition(index)));
-        }
-        Ok(topics)
     }
 
     /// Persists all acknowledgements, and closes the stores.

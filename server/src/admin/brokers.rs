@@ -1,6 +1,8 @@
 //! The routes for the server and its settings.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::extract::{Path, State};
 use axum::http::{StatusCode, header};
@@ -11,16 +13,23 @@ use folio_broker::ledger::storage::StoreError;
 use serde_json::{Value, json};
 
 use super::request::url_host;
-use super::{Access, Admin, Failure, Routes};
+use super::{Access, Admin, Failure, Placement, Routes};
 use crate::config::dynamic;
 use crate::connection::Client;
 
+/// How long the health check of a cluster's broker waits for etcd.
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(5);
+
 pub(super) fn add_routes(routes: &mut Routes) {
-    routes.at("/status.html").get(Access::Public, status);
-    routes.at("/admin/v2/brokers/health").get(Access::Authenticated, health);
-    routes.at("/admin/v2/brokers/ready").get(Access::Authenticated, async || bare("ok"));
+    routes.at("/status.html").on(Placement::ThisProcess).get(Access::Public, status);
+    routes.at("/admin/v2/brokers/health").on(Placement::ThisProcess).get(Access::Authenticated, health);
+    routes
+        .at("/admin/v2/brokers/ready")
+        .on(Placement::ThisProcess)
+        .get(Access::Authenticated, async || bare("ok"));
     routes
         .at("/admin/v2/brokers/version")
+        .on(Placement::ThisProcess)
         .get(Access::Authenticated, async || bare(env!("CARGO_PKG_VERSION")));
     routes.at("/admin/v2/brokers").get(Access::Superuser, list);
     routes.at("/admin/v2/brokers/{cluster}").get(Access::Superuser, list_cluster);
@@ -46,8 +55,21 @@ async fn status(State(admin): State<Admin>) -> Result<&'static str, Failure> {
 }
 
 /// Checks that the metadata can be read and that the log has not failed, without changing either.
+///
+/// A broker of a cluster must instead be a member, and reach etcd.
 async fn health(State(admin): State<Admin>) -> Result<impl IntoResponse, Failure> {
     let parts = admin.service.broker.ledger_factory().parts();
+    if admin.service.cluster.is_some() {
+        let cause = match tokio::time::timeout(HEALTH_TIMEOUT, ask(|done| parts.metadata.get("health", done)))
+            .await
+        {
+            Ok(Ok(_)) if admin.service.is_member() => return Ok(bare("ok")),
+            Ok(Ok(_)) => "is not a member of its cluster".to_owned(),
+            Ok(Err(error)) => format!("cannot reach etcd: {error}"),
+            Err(_) => format!("has had no response from etcd in {} seconds", HEALTH_TIMEOUT.as_secs()),
+        };
+        return Err(Failure::new(StatusCode::SERVICE_UNAVAILABLE, format!("this broker {cause}")));
+    }
     let read = ask(|done| parts.metadata.get("health", done)).await.map(drop);
     // No ledger has a negative ID, so the request only passes through the log's writer.
     let written = match ask(|done| parts.log.close(-1, 0, done)).await {
@@ -58,35 +80,54 @@ async fn health(State(admin): State<Admin>) -> Result<impl IntoResponse, Failure
     Ok(bare("ok"))
 }
 
-/// Returns the server's host and HTTP port, which Pulsar uses as the ID of a broker.
-fn broker_id(admin: &Admin, client: &Client) -> String {
-    let address = client.server_address;
-    match &admin.service.settings.advertised_host {
-        Some(host) => format!("{}:{}", url_host(host), address.port()),
-        None => address.to_string(),
-    }
+/// Returns the admin URL of each live broker by its ID, which in Pulsar is its host and HTTP port.
+async fn brokers(admin: &Admin, client: &Client) -> Result<BTreeMap<String, String>, Failure> {
+    let (service, address) = (&admin.service, client.server_address);
+    let Some(own) = service.own_urls() else {
+        let id = match &service.settings.advertised_host {
+            Some(host) => format!("{}:{}", url_host(host), address.port()),
+            None => address.to_string(),
+        };
+        let url = format!("{}://{id}", if client.has_tls { "https" } else { "http" });
+        return Ok([(id, url)].into());
+    };
+    let live = service.other_brokers().await?.into_iter().chain(service.is_member().then_some(own));
+    let identified = live.filter_map(|urls| {
+        let usual = urls.http.or_else(|| urls.https.clone())?;
+        let id = usual.split_once("://")?.1.to_owned();
+        Some((id, urls.https.filter(|_| client.has_tls).unwrap_or(usual)))
+    });
+    Ok(identified.collect())
 }
 
-async fn list(State(admin): State<Admin>, Extension(client): Extension<Arc<Client>>) -> Json<[String; 1]> {
-    Json([broker_id(&admin, &client)])
+async fn list(
+    State(admin): State<Admin>,
+    Extension(client): Extension<Arc<Client>>,
+) -> Result<Json<Vec<String>>, Failure> {
+    Ok(Json(brokers(&admin, &client).await?.into_keys().collect()))
 }
 
 async fn list_cluster(
     State(admin): State<Admin>,
     client: Extension<Arc<Client>>,
     Path(cluster): Path<String>,
-) -> Result<Json<[String; 1]>, Failure> {
+) -> Result<Json<Vec<String>>, Failure> {
     let local = &admin.service.settings.cluster;
     if cluster != *local {
         let reason = format!("this server lists only the brokers of its own cluster, {local}");
         return Err(Failure::new(StatusCode::NOT_FOUND, reason));
     }
-    Ok(list(State(admin), client).await)
+    list(State(admin), client).await
 }
 
-async fn leader(State(admin): State<Admin>, Extension(client): Extension<Arc<Client>>) -> Json<Value> {
-    let (id, scheme) = (broker_id(&admin, &client), if client.has_tls { "https" } else { "http" });
-    Json(json!({ "serviceUrl": format!("{scheme}://{id}"), "brokerId": id }))
+/// Returns the broker with the lowest ID, because a cluster has no leader and all brokers should name the same.
+async fn leader(
+    State(admin): State<Admin>,
+    Extension(client): Extension<Arc<Client>>,
+) -> Result<Json<Value>, Failure> {
+    let none = || Failure::new(StatusCode::SERVICE_UNAVAILABLE, "the cluster has no live broker");
+    let (id, url) = brokers(&admin, &client).await?.pop_first().ok_or_else(none)?;
+    Ok(Json(json!({ "serviceUrl": url, "brokerId": id })))
 }
 
 async fn overrides(State(admin): State<Admin>) -> impl IntoResponse {
@@ -101,11 +142,11 @@ async fn update(
     State(admin): State<Admin>,
     Path((name, value)): Path<(String, String)>,
 ) -> Result<(), Failure> {
-    let _changing = admin.changing.lock().await;
+    let _changing = admin.service.lock_changes().await?;
     Ok(dynamic::change(&admin.service, &name, Some(&value)).await?)
 }
 
 async fn delete(State(admin): State<Admin>, Path(name): Path<String>) -> Result<(), Failure> {
-    let _changing = admin.changing.lock().await;
+    let _changing = admin.service.lock_changes().await?;
     Ok(dynamic::change(&admin.service, &name, None).await?)
 }

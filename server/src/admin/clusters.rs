@@ -113,7 +113,7 @@ async fn get(
 async fn create(State(admin): State<Admin>, Path(name): Path<String>, body: Bytes) -> Result<(), Failure> {
     replication::validate_cluster_name(&name).map_err(precondition)?;
     let cluster = parse_cluster(&admin.service, &body)?;
-    let _changing = admin.changing.lock().await;
+    let _changing = admin.service.lock_changes().await?;
     if replication::cluster_exists(&admin.service, &name) {
         return Err(Failure::new(StatusCode::CONFLICT, format!("the cluster {name:?} already exists")));
     }
@@ -122,7 +122,7 @@ async fn create(State(admin): State<Admin>, Path(name): Path<String>, body: Byte
 
 async fn update(State(admin): State<Admin>, Path(name): Path<String>, body: Bytes) -> Result<(), Failure> {
     let cluster = parse_cluster(&admin.service, &body)?;
-    let _changing = admin.changing.lock().await;
+    let _changing = admin.service.lock_changes().await?;
     stored(&admin.service, &name)?;
     if let (Err(cause), Some(namespace)) = (cluster.address(), user_of(&admin.service, &name)) {
         return Err(precondition(format!("{namespace} replicates to the cluster {name:?}, and {cause}")));
@@ -131,7 +131,7 @@ async fn update(State(admin): State<Admin>, Path(name): Path<String>, body: Byte
 }
 
 async fn delete(State(admin): State<Admin>, Path(name): Path<String>) -> Result<StatusCode, Failure> {
-    let _changing = admin.changing.lock().await;
+    let _changing = admin.service.lock_changes().await?;
     stored(&admin.service, &name)?;
     if let Some(namespace) = user_of(&admin.service, &name) {
         return Err(precondition(format!("{namespace} replicates to the cluster {name:?}")));
@@ -156,7 +156,7 @@ async fn set_replication(
     if clusters.is_empty() || clusters.iter().any(|name| name == "global") {
         return Err(precondition("the list of clusters must not be empty, or contain `global`"));
     }
-    let _changing = admin.changing.lock().await;
+    let _changing = admin.service.lock_changes().await?;
     let namespace = existing(&admin, &path).await?;
     replication::validate_clusters(&admin.service, &path.tenant, &clusters)
         .map_err(|reason| Failure::new(StatusCode::FORBIDDEN, reason))?;
@@ -217,7 +217,7 @@ async fn store_rate(
     path: &NamespacePath,
     rate: Option<DispatchRate>,
 ) -> Result<StatusCode, Failure> {
-    let _changing = admin.changing.lock().await;
+    let _changing = admin.service.lock_changes().await?;
     let (service, namespace) = (&admin.service, existing(admin, path).await?);
     service.catalog.set(&service.broker, &Key::namespace(&namespace), RATE, rate).await?;
     replication::update_namespace(service, &namespace).await?;

@@ -5,6 +5,7 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use axum::extract::{RawPathParams, Request, State};
+use axum::http::request::Parts;
 use axum::http::uri::Authority;
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
 use axum::middleware::Next;
@@ -14,7 +15,7 @@ use base64::engine::general_purpose::STANDARD;
 use folio_wire::protocol::command::ErrorCode;
 
 use super::slots::Slot;
-use super::{Admin, Failure};
+use super::{Admin, Failure, Placement, placement};
 use crate::refusal::Refusal;
 use crate::security::{Access, Principal};
 use crate::service::Service;
@@ -73,13 +74,13 @@ fn check_origin(service: &Service, headers: &HeaderMap) -> Result<(), Failure> {
     Ok(())
 }
 
-fn is_status_page(request: &Request) -> bool {
-    request.method() == Method::GET && request.uri().path() == STATUS_PAGE
+fn is_status_page(request: &Parts) -> bool {
+    request.method == Method::GET && request.uri.path() == STATUS_PAGE
 }
 
-fn authenticate(service: &Service, request: &Request) -> Result<Principal, Refusal> {
+fn authenticate(service: &Service, request: &Parts) -> Result<Principal, Refusal> {
     let security = &service.security;
-    let value = request.headers().get(header::AUTHORIZATION).filter(|_| security.is_authenticating());
+    let value = request.headers.get(header::AUTHORIZATION).filter(|_| security.is_authenticating());
     let Some(value) = value else { return security.authenticate(None) };
     let (scheme, credentials) = value.to_str().ok().and_then(|text| text.split_once(' ')).unwrap_or_default();
     if scheme.eq_ignore_ascii_case("Bearer") {
@@ -93,16 +94,20 @@ fn authenticate(service: &Service, request: &Request) -> Result<Principal, Refus
     }
 }
 
-fn authorize(
+async fn authorize(
     service: &Service,
-    access: Access,
+    (access, placement): (Access, Placement),
     scope: &str,
-    request: &Request,
+    request: &Parts,
 ) -> Result<Principal, Refusal> {
     if service.security.is_public(access) {
         return Ok(Principal::default());
     }
     let principal = authenticate(service, request)?;
+    if placement != Placement::ThisProcess {
+        // The request must see the permissions and topics that were changed through other brokers.
+        service.catalog.refresh().await?;
+    }
     match service.security.authorize(&service.catalog, &principal, access, scope) {
         Ok(_) => Ok(principal),
         // A token may help, so ask for one.
@@ -113,8 +118,8 @@ fn authorize(
     }
 }
 
-fn deny(refusal: Refusal, request: &Request) -> Response {
-    tracing::info!(method = %request.method(), path = request.uri().path(), error = refusal.message, "request denied");
+fn deny(refusal: Refusal, request: &Parts) -> Response {
+    tracing::info!(method = %request.method, path = request.uri.path(), error = refusal.message, "request denied");
     let mut response = Failure::from(refusal).into_response();
     if response.status() == StatusCode::UNAUTHORIZED {
         let challenge = if is_status_page(request) { "Basic realm=\"Folio\"" } else { "Bearer" };
@@ -123,9 +128,9 @@ fn deny(refusal: Refusal, request: &Request) -> Response {
     response
 }
 
-/// Guards a route that needs `access`.
+/// Guards a route that needs `access`, and redirects the requests that another broker must serve.
 pub(super) async fn guard(
-    State((admin, access)): State<(Admin, Access)>,
+    State((admin, access, placement)): State<(Admin, Access, Placement)>,
     parameters: RawPathParams,
     request: Request,
     next: Next,
@@ -139,7 +144,7 @@ pub(super) async fn guard(
             "a tenant or namespace must not contain `/`",
         ));
     }
-    run(&admin.service, access, &parts.join("/"), request, next).await
+    run(&admin.service, (access, placement), &parts.join("/"), request, next).await
 }
 
 /// Guards the response to an unknown route or method.
@@ -148,25 +153,26 @@ pub(super) async fn guard_unknown(
     request: Request,
     next: Next,
 ) -> Result<Response, Failure> {
-    run(&admin.service, Access::Authenticated, "", request, next).await
+    run(&admin.service, (Access::Authenticated, Placement::ThisProcess), "", request, next).await
 }
 
 async fn run(
     service: &Service,
-    access: Access,
+    (access, placement): (Access, Placement),
     scope: &str,
     request: Request,
     next: Next,
 ) -> Result<Response, Failure> {
-    check_origin(service, request.headers())?;
-    let authorized = authorize(service, access, scope, &request).map_err(|refusal| deny(refusal, &request));
+    let (mut head, body) = request.into_parts();
+    check_origin(service, &head.headers)?;
+    let authorized = authorize(service, (access, placement), scope, &head).await;
+    let authorized = authorized.map_err(|refusal| deny(refusal, &head));
     let has_token = |principal: &Principal| principal.role.is_some() && !principal.is_anonymous;
     if (!service.security.is_authenticating() || authorized.as_ref().is_ok_and(has_token))
-        && let Some(slot) = request.extensions().get().and_then(Weak::<Slot>::upgrade)
+        && let Some(slot) = head.extensions.get().and_then(Weak::<Slot>::upgrade)
     {
         slot.mark_authenticated();
     }
-    let (mut head, body) = request.into_parts();
     let is_schema = authorized.is_ok() && head.uri.path().starts_with("/admin/v2/schemas/");
     let max = if is_schema { MAX_SCHEMA_BODY_BYTES } else { MAX_BODY_BYTES };
     // Read even if the request is denied, because closing with unread input can discard the response.
@@ -179,6 +185,9 @@ async fn run(
         body.map_err(|_| Failure::new(StatusCode::REQUEST_TIMEOUT, "the body did not arrive in time"))?;
     let too_large = format!("the body must be complete and at most {max} bytes long");
     let body = body.map_err(|_| Failure::new(StatusCode::PAYLOAD_TOO_LARGE, too_large))?;
+    if let Some(redirect) = placement::redirect(service, placement, &head).await? {
+        return Ok(redirect);
+    }
     // In its own task, so that a client that disconnects does not interrupt a change.
     let response = tokio::spawn(next.run(Request::from_parts(head, body.into()))).await;
     let mut response = response.map_err(|error| Failure::new(StatusCode::INTERNAL_SERVER_ERROR, error))?;

@@ -8,7 +8,9 @@ mod messages;
 mod monitoring;
 mod namespaces;
 mod partitions;
+mod peers;
 mod permissions;
+mod placement;
 mod policies;
 mod request;
 mod routes;
@@ -24,10 +26,10 @@ use std::sync::Arc;
 
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
-use tokio::sync::Mutex;
 
 use self::failure::Failure;
 use self::guard::{MAX_HEAD_BYTES, READ_TIMEOUT};
+use self::placement::Placement;
 use self::request::{NAMESPACE, NamespacePath, TOPIC, TopicPath, parse_body};
 use self::routes::Routes;
 use self::slots::Slots;
@@ -44,8 +46,6 @@ const WRITE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
 #[derive(Clone)]
 struct Admin {
     service: Arc<Service>,
-    /// Held by a request from its first check of what exists until its last change.
-    changing: Arc<Mutex<()>>,
 }
 
 fn routes() -> Routes {
@@ -67,7 +67,11 @@ fn routes() -> Routes {
 
 /// Serves the admin API on `ports` until the runtime stops.
 pub(crate) async fn serve(ports: Ports, service: Arc<Service>) {
-    let router = routes().into_router(Admin { changing: Arc::clone(&service.changing), service });
+    let mut routes = routes();
+    if service.cluster.is_some() {
+        peers::add_routes(&mut routes);
+    }
+    let router = routes.into_router(Admin { service });
     let (mut slots, mut http) = (Slots::new(), hyper::server::conn::http1::Builder::new());
     http.timer(TokioTimer::new()).header_read_timeout(READ_TIMEOUT).max_buf_size(MAX_HEAD_BYTES);
     loop {

@@ -8,33 +8,42 @@ use axum::extract::rejection::QueryRejection;
 use axum::extract::{Path, Query, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use folio_broker::Topic;
 use serde_json::{Map, Value, json};
 
 use self::report::Reports;
-use super::topics::properties;
-use super::{Admin, Failure, Routes, TOPIC, TopicPath, guard};
+use super::topics::{existing, properties};
+use super::{Admin, Failure, Placement, Routes, TOPIC, TopicPath, guard};
 use crate::names::TopicName;
 use crate::security::Access;
-use crate::service::Service;
-use crate::stats::{self, JsonOptions, PageQuery, TopicSnapshot};
+use crate::service::steps::Step;
+use crate::stats::{self, JsonOptions, PageQuery, Report};
 
 type Parameters<T> = Result<Query<T>, QueryRejection>;
 
 pub(super) fn add_routes(routes: &mut Routes) {
     routes.at(&format!("{TOPIC}/stats")).get(Access::Lookup, topic_stats);
     routes.at(&format!("{TOPIC}/internalStats")).get(Access::Lookup, internal_stats);
-    routes.at(&format!("{TOPIC}/partitioned-stats")).get(Access::Lookup, partitioned_stats);
-    routes.at(&format!("{TOPIC}/partitioned-internalStats")).get(Access::Lookup, partitioned_internal_stats);
+    routes
+        .at(&format!("{TOPIC}/partitioned-stats"))
+        .on(Placement::AnyBroker)
+        .get(Access::Lookup, partitioned_stats);
+    routes
+        .at(&format!("{TOPIC}/partitioned-internalStats"))
+        .on(Placement::AnyBroker)
+        .get(Access::Lookup, partitioned_internal_stats);
     let reports = Reports::default();
     for path in ["/metrics", "/metrics/"] {
         let reports = reports.clone();
-        routes.at(path).get(Access::Metrics, move |State(admin)| metrics(admin, reports));
+        routes
+            .at(path)
+            .on(Placement::ThisProcess)
+            .get(Access::Metrics, move |State(admin)| metrics(admin, reports));
     }
     // The page has its own queue, so that clients of a public `/metrics` cannot lock it out.
     let reports = Reports::default();
     routes
         .at(guard::STATUS_PAGE)
+        .on(Placement::ThisProcess)
         .get(Access::Superuser, move |State(admin), query| status_page(admin, reports, query));
 }
 
@@ -42,64 +51,54 @@ fn parameters<T>(query: Parameters<T>) -> Result<T, Failure> {
     query.map(|Query(parameters)| parameters).map_err(|error| Failure::new(StatusCode::BAD_REQUEST, error))
 }
 
-/// A topic or partition. It has no `Topic` if it exists but has not been used yet.
-struct Found(TopicName, Option<Topic>);
-
-impl Found {
-    async fn topic(service: &Service, name: TopicName) -> Result<Self, Failure> {
-        match service.stored(&name).await? {
-            None if !service.is_partition(&name) => Err(Failure::not_found(&name)),
-            None => Ok(Self(name, None)),
-            Some(topic) => {
-                service.stats.refresh(&topic).await;
-                Ok(Self(name, Some(topic)))
-            }
-        }
-    }
-
-    fn snapshot(&self, service: &Service) -> TopicSnapshot {
-        match &self.1 {
-            Some(topic) => TopicSnapshot::open(&service.stats, self.0.clone(), topic),
-            None => TopicSnapshot::empty(self.0.clone()),
-        }
-    }
-
-    fn internal_stats(&self, service: &Service) -> Value {
-        match &self.1 {
-            Some(topic) => stats::internal_stats(topic, &self.snapshot(service)),
-            None => {
-                json!({ "entriesAddedCounter": 0, "numberOfEntries": 0, "totalSize": 0, "ledgers": [], "cursors": {} })
-            }
-        }
-    }
-}
-
 /// Responds with the result of `render`, which runs off the network threads because it may list many clients.
-async fn respond(
-    admin: Admin,
-    render: impl FnOnce(&Service) -> Value + Send + 'static,
-) -> Result<Response, Failure> {
-    let body = tokio::task::spawn_blocking(move || render(&admin.service).to_string()).await;
+async fn respond(render: impl FnOnce() -> Value + Send + 'static) -> Result<Response, Failure> {
+    let body = tokio::task::spawn_blocking(move || render().to_string()).await;
     let body = body.map_err(|error| Failure::new(StatusCode::INTERNAL_SERVER_ERROR, error))?;
     Ok(([(header::CONTENT_TYPE, "application/json")], body).into_response())
 }
 
-/// Returns the partitions and the metadata of a partitioned topic.
-async fn partitioned(admin: &Admin, name: &TopicName) -> Result<(Vec<Found>, Value), Failure> {
-    let mut partitions = Vec::new();
-    for index in 0..admin.service.catalog.partitions(name) {
-        partitions.push(Found::topic(&admin.service, name.partition(index)).await?);
+/// Responds with the statistics of a topic without partitions, or of a partition.
+async fn single(admin: &Admin, name: TopicName, report: Report) -> Result<Response, Failure> {
+    if existing(admin, &name).await? > 0 {
+        return Err(Failure::not_found(&name));
     }
-    if partitions.is_empty() {
-        let reason = format!("the partitioned topic {name} does not exist");
-        return Err(Failure::new(StatusCode::NOT_FOUND, reason));
+    let mut reports = admin.service.values_from_owners(&[name], Step::Report(report)).await?;
+    respond(move || reports.pop().unwrap_or_default()).await
+}
+
+/// The statistics of each partition of a topic.
+struct Partitioned {
+    names: Vec<TopicName>,
+    reports: Vec<Value>,
+    metadata: Value,
+}
+
+impl Partitioned {
+    async fn read(admin: &Admin, name: &TopicName, report: Report) -> Result<Self, Failure> {
+        let names: Vec<_> =
+            (0..admin.service.catalog.partitions(name)).map(|index| name.partition(index)).collect();
+        if names.is_empty() {
+            let reason = format!("the partitioned topic {name} does not exist");
+            return Err(Failure::new(StatusCode::NOT_FOUND, reason));
+        }
+        let (mut metadata, properties) =
+            (json!({ "partitions": names.len(), "deleted": false }), properties::of(admin, name));
+        if !properties.is_empty() {
+            metadata["properties"] = json!(properties);
+        }
+        let reports = admin.service.values_from_owners(&names, Step::Report(report)).await?;
+        Ok(Self { names, reports, metadata })
     }
-    let (mut metadata, properties) =
-        (json!({ "partitions": partitions.len(), "deleted": false }), properties::of(admin, name));
-    if !properties.is_empty() {
-        metadata["properties"] = json!(properties);
+
+    /// Returns the object `sum` with the fields `metadata` and `partitions`.
+    fn add_to(self, sum: Value) -> Value {
+        let mut fields = if let Value::Object(fields) = sum { fields } else { Map::new() };
+        let each = self.names.iter().map(ToString::to_string).zip(self.reports);
+        fields.insert("metadata".to_owned(), self.metadata);
+        fields.insert("partitions".to_owned(), each.collect::<Map<_, _>>().into());
+        fields.into()
     }
-    Ok((partitions, metadata))
 }
 
 async fn topic_stats(
@@ -107,16 +106,15 @@ async fn topic_stats(
     Path(path): Path<TopicPath>,
     query: Parameters<JsonOptions>,
 ) -> Result<Response, Failure> {
-    let (options, found) = (parameters(query)?, Found::topic(&admin.service, path.name()?).await?);
-    respond(admin, move |service| stats::topic_stats(&[found.snapshot(service)], options)).await
+    let report = Report::Stats(parameters(query)?);
+    single(&admin, path.name()?, report).await
 }
 
 async fn internal_stats(
     State(admin): State<Admin>,
     Path(path): Path<TopicPath>,
 ) -> Result<Response, Failure> {
-    let found = Found::topic(&admin.service, path.name()?).await?;
-    respond(admin, move |service| found.internal_stats(service)).await
+    single(&admin, path.name()?, Report::InternalStats).await
 }
 
 async fn partitioned_stats(
@@ -124,30 +122,24 @@ async fn partitioned_stats(
     Path(path): Path<TopicPath>,
     query: Parameters<JsonOptions>,
 ) -> Result<Response, Failure> {
-    let (options, (partitions, metadata)) = (parameters(query)?, partitioned(&admin, &path.name()?).await?);
-    let render = move |service: &Service| {
-        let snapshots: Vec<_> = partitions.iter().map(|found| found.snapshot(service)).collect();
-        let each =
-            partitions.iter().zip(snapshots.chunks(1)).filter(|_| options.per_partition.unwrap_or(true));
-        let each = each.map(|(found, snapshot)| (found.0.to_string(), stats::topic_stats(snapshot, options)));
-        let mut sum = stats::topic_stats(&snapshots, options);
-        sum["partitions"] = each.collect::<Map<_, _>>().into();
-        sum["metadata"] = metadata;
-        sum
+    let options = parameters(query)?;
+    let mut partitioned = Partitioned::read(&admin, &path.name()?, Report::Stats(options)).await?;
+    let render = move || {
+        let sum = stats::sum_partitions(&partitioned.reports);
+        if options.per_partition == Some(false) {
+            partitioned.reports.clear();
+        }
+        partitioned.add_to(sum)
     };
-    respond(admin, render).await
+    respond(render).await
 }
 
 async fn partitioned_internal_stats(
     State(admin): State<Admin>,
     Path(path): Path<TopicPath>,
 ) -> Result<Response, Failure> {
-    let (partitions, metadata) = partitioned(&admin, &path.name()?).await?;
-    let render = move |service: &Service| {
-        let each = partitions.iter().map(|found| (found.0.to_string(), found.internal_stats(service)));
-        json!({ "metadata": metadata, "partitions": each.collect::<Map<_, _>>() })
-    };
-    respond(admin, render).await
+    let partitioned = Partitioned::read(&admin, &path.name()?, Report::InternalStats).await?;
+    respond(move || partitioned.add_to(json!({}))).await
 }
 
 async fn metrics(admin: Admin, reports: Reports) -> Result<Response, Failure> {

@@ -6,13 +6,14 @@ use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
-use folio_broker::ledger::ask;
-use folio_broker::{ErrorKind, SubscribeError, SubscriptionInfo, Topic};
 use serde_json::Value;
 
 use super::{Access, Admin, Failure, NAMESPACE, NamespacePath, Routes, parse_body, tenants};
 use crate::catalog::Key;
+use crate::names::TopicName;
 use crate::policies::CREATED;
+use crate::service::exclusion::Scope;
+use crate::service::steps::{Destination, Selection, Step};
 
 #[derive(Default, serde::Deserialize)]
 #[serde(default)]
@@ -78,7 +79,7 @@ async fn create(
 ) -> Result<StatusCode, Failure> {
     let (service, name) = (&admin.service, path.name()?);
     let fields: Option<_> = if body.is_empty() { None } else { parse_body(&body, "an object of policies")? };
-    let _changing = admin.changing.lock().await;
+    let _changing = admin.service.lock_changes().await?;
     tenants::check_exists(&admin, &path.tenant).await?;
     if service.namespace_exists(&name).await? {
         return Err(Failure::new(StatusCode::CONFLICT, format!("the namespace {name} already exists")));
@@ -96,56 +97,39 @@ async fn delete(
     Path(path): Path<NamespacePath>,
     Query(flags): Query<DeleteFlags>,
 ) -> Result<StatusCode, Failure> {
-    let _changing = admin.changing.lock().await;
+    let _changing = admin.service.lock_changes().await?;
     let name = existing(&admin, &path).await?;
-    let _blocked = admin.service.block_namespace(&name).await;
-    if !flags.force
-        && let Some(topic) = admin.service.topics(&name).await?.first()
-    {
-        let reason = format!("the namespace still has the topic {topic}; delete it, or pass `force=true`");
-        return Err(Failure::new(StatusCode::CONFLICT, reason));
-    }
-    admin.service.delete_namespace(&name).await?;
-    Ok(StatusCode::NO_CONTENT)
+    let deletion = async {
+        if !flags.force
+            && let Some(topic) = admin.service.topics(&name).await?.first()
+        {
+            let reason =
+                format!("the namespace still has the topic {topic}; delete it, or pass `force=true`");
+            return Err(Failure::new(StatusCode::CONFLICT, reason));
+        }
+        admin.service.delete_namespace(&name).await?;
+        Ok(StatusCode::NO_CONTENT)
+    };
+    admin.service.while_blocked(Scope::Namespace(name.clone()), deletion).await
 }
 
 async fn unload(State(admin): State<Admin>, Path(path): Path<NamespacePath>) -> Result<StatusCode, Failure> {
-    for name in admin.service.topics(&existing(&admin, &path).await?).await? {
-        admin.service.broker_of(&name)?.unload_topic(&name.stored()).await?;
-    }
+    let topics = Vec::from_iter(admin.service.topics(&existing(&admin, &path).await?).await?);
+    admin.service.on_owners::<()>(&topics, Step::Unload).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Returns the durable subscriptions that `path` selects, each with its topic.
-async fn subscriptions(
-    admin: &Admin,
-    path: &SubscriptionPath,
-) -> Result<Vec<(Topic, SubscriptionInfo)>, Failure> {
-    let mut selected = Vec::new();
-    for name in admin.service.topics(&existing(admin, &path.namespace).await?).await? {
-        if name.is_persistent
-            && let Some(topic) = admin.service.stored(&name).await?
-        {
-            let is_selected =
-                |info: &SubscriptionInfo| path.subscription.as_ref().is_none_or(|name| *name == info.name);
-            selected.extend(
-                topic.subscriptions().into_iter().filter(is_selected).map(|info| (topic.clone(), info)),
-            );
-        }
-    }
-    Ok(selected)
+async fn persistent_topics(admin: &Admin, path: &NamespacePath) -> Result<Vec<TopicName>, Failure> {
+    Ok(Vec::from_iter(admin.service.list_topics(&existing(admin, path).await?, false).await?))
 }
 
 async fn clear_backlog(
     State(admin): State<Admin>,
     Path(path): Path<SubscriptionPath>,
 ) -> Result<StatusCode, Failure> {
-    for (topic, info) in subscriptions(&admin, &path).await? {
-        if let Some(subscription) = admin.service.subscription(&topic, &info.name).await? {
-            subscription.skip(u64::MAX).map_err(SubscribeError::Cursor)?;
-            ask(|done| subscription.flush(done)).await.map_err(SubscribeError::Cursor)?;
-        }
-    }
+    let topics = persistent_topics(&admin, &path.namespace).await?;
+    let selection = Selection { name: path.subscription, is_only_durable: true };
+    admin.service.on_owners::<bool>(&topics, Step::Move(selection, Destination::End)).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -153,19 +137,18 @@ async fn unsubscribe(
     State(admin): State<Admin>,
     Path(path): Path<SubscriptionPath>,
 ) -> Result<StatusCode, Failure> {
-    let selected = subscriptions(&admin, &path).await?;
+    let (subscription, mut selected) = (path.subscription.unwrap_or_default(), Vec::new());
     // Check all topics first, so that a refused request deletes nothing.
-    for (topic, info) in &selected {
-        if info.statistics.as_ref().is_some_and(|statistics| !statistics.consumers.is_empty()) {
-            let reason = format!("the subscription {:?} of {} has consumers", info.name, topic.name());
-            return Err(Failure::new(StatusCode::PRECONDITION_FAILED, reason));
+    for (name, state) in admin.service.inspect(&persistent_topics(&admin, &path.namespace).await?).await? {
+        match state.durable.get(&subscription) {
+            Some(true) => {
+                let reason = format!("the subscription {subscription:?} of {} has consumers", name.stored());
+                return Err(Failure::new(StatusCode::PRECONDITION_FAILED, reason));
+            }
+            Some(false) => selected.push(name),
+            None => {}
         }
     }
-    for (topic, info) in selected {
-        match admin.service.broker.unsubscribe(topic.name(), &info.name).await {
-            Err(error) if error.kind() == ErrorKind::NotFound => {}
-            result => result?,
-        }
-    }
+    admin.service.on_owners::<()>(&selected, Step::Unsubscribe { subscription, force: false }).await?;
     Ok(StatusCode::NO_CONTENT)
 }

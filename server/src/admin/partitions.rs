@@ -8,10 +8,12 @@ use serde_json::{Value, json};
 
 use super::topics::existing;
 use super::topics::properties::{self, PROPERTIES, Properties};
-use super::{Access, Admin, Failure, Routes, TOPIC, TopicPath, parse_body};
+use super::{Access, Admin, Failure, Placement, Routes, TOPIC, TopicPath, parse_body};
 use crate::catalog::{Key, PARTITIONS, Record};
 use crate::names::TopicName;
+use crate::service::exclusion::Scope;
 use crate::service::partitions::{self, MAX_PARTITIONS};
+use crate::service::steps::Step;
 
 #[derive(Default, serde::Deserialize)]
 #[serde(default, rename_all = "camelCase")]
@@ -30,11 +32,15 @@ struct Metadata {
 pub(super) fn add_routes(routes: &mut Routes) {
     routes
         .at(&format!("{TOPIC}/partitions"))
+        .on(Placement::AnyBroker)
         .get(Access::Lookup, get)
         .put(Access::NamespaceAdmin, create)
         .post(Access::NamespaceAdmin, grow)
         .delete(Access::NamespaceAdmin, delete);
-    routes.at(&format!("{TOPIC}/createMissedPartitions")).post(Access::NamespaceAdmin, create_missed);
+    routes
+        .at(&format!("{TOPIC}/createMissedPartitions"))
+        .on(Placement::AnyBroker)
+        .post(Access::NamespaceAdmin, create_missed);
 }
 
 /// Checks that `name` can have `count` partitions.
@@ -81,20 +87,22 @@ async fn create(
         (parse_body(&body, "a number")?, None)
     };
     let (service, partitions) = (&admin.service, validate(&name, count)?);
-    let _changing = admin.changing.lock().await;
-    let _blocked = service.block(&name).await;
-    if service.existing_partitions(&name).await?.is_some() {
-        return Err(Failure::new(StatusCode::CONFLICT, format!("{name} already exists")));
-    }
-    if let Some(conflict) = service.partition_conflict(&name, partitions).await? {
-        return Err(Failure::new(StatusCode::CONFLICT, conflict));
-    }
-    let fill = |record: &mut Record| {
-        record.set(PARTITIONS, partitions);
-        record.set(PROPERTIES, properties);
+    let _changing = admin.service.lock_changes().await?;
+    let creation = async {
+        if service.existing_partitions(&name).await?.is_some() {
+            return Err(Failure::new(StatusCode::CONFLICT, format!("{name} already exists")));
+        }
+        if let Some(conflict) = service.partition_conflict(&name, partitions).await? {
+            return Err(Failure::new(StatusCode::CONFLICT, conflict));
+        }
+        let fill = |record: &mut Record| {
+            record.set(PARTITIONS, partitions);
+            record.set(PROPERTIES, properties);
+        };
+        service.catalog.update(&service.broker, &Key::topic(&name), fill).await?;
+        Ok(StatusCode::NO_CONTENT)
     };
-    service.catalog.update(&service.broker, &Key::topic(&name), fill).await?;
-    Ok(StatusCode::NO_CONTENT)
+    service.while_blocked(Scope::topic(&name), creation).await
 }
 
 async fn grow(
@@ -103,7 +111,7 @@ async fn grow(
     body: Bytes,
 ) -> Result<StatusCode, Failure> {
     let (name, count) = (path.name()?, parse_body::<i64>(&body, "a number")?);
-    let _changing = admin.changing.lock().await;
+    let _changing = admin.service.lock_changes().await?;
     let current = admin.service.catalog.partitions(&name);
     if current == 0 {
         return Err(not_partitioned(&name));
@@ -127,11 +135,7 @@ async fn create_missed(
         return Err(Failure::new(StatusCode::NOT_FOUND, format!("no partitioned topic is named {name}")));
     }
     if name.is_persistent {
-        // `open` creates a partition for as long as its partitioned topic exists.
-        let service = &admin.service;
-        service
-            .for_each_part(&name, |part| async move { service.open(&part, false).await.map(drop) })
-            .await?;
+        admin.service.for_each_part::<()>(&name, Step::Open).await?;
     }
     Ok(StatusCode::NO_CONTENT)
 }
@@ -142,10 +146,10 @@ async fn delete(
     Query(flags): Query<Flags>,
 ) -> Result<StatusCode, Failure> {
     let name = path.name()?;
-    let _changing = admin.changing.lock().await;
+    let _changing = admin.service.lock_changes().await?;
     if existing(&admin, &name).await? == 0 {
         return Err(not_partitioned(&name));
     }
-    admin.service.delete_topic(&name, flags.force).await?;
+    admin.service.while_blocked(Scope::topic(&name), admin.service.delete_topic(&name, flags.force)).await?;
     Ok(StatusCode::NO_CONTENT)
 }

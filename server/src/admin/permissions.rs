@@ -7,7 +7,9 @@ use axum::body::Bytes;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 
-use super::{Access, Admin, Failure, NAMESPACE, NamespacePath, Routes, TOPIC, TopicPath, parse_body};
+use super::{
+    Access, Admin, Failure, NAMESPACE, NamespacePath, Placement, Routes, TOPIC, TopicPath, parse_body,
+};
 use crate::catalog::{Key, Record};
 use crate::security::{Action, PERMISSIONS, Permissions, validate_role};
 
@@ -24,7 +26,7 @@ pub(super) fn add_routes(routes: &mut Routes) {
         .at(&format!("{NAMESPACE}/permissions/{{role}}"))
         .post(Access::TenantAdmin, grant)
         .delete(Access::TenantAdmin, revoke);
-    routes.at(&format!("{TOPIC}/permissions")).get(Access::NamespaceAdmin, of_topic);
+    routes.at(&format!("{TOPIC}/permissions")).on(Placement::AnyBroker).get(Access::NamespaceAdmin, of_topic);
 }
 
 fn permissions(admin: &Admin, namespace: &str) -> Json<Permissions> {
@@ -75,7 +77,7 @@ async fn store(admin: &Admin, path: RolePath, actions: BTreeSet<Action>) -> Resu
         permissions.retain(|_, actions| !actions.is_empty());
         record.set(PERMISSIONS, (!permissions.is_empty()).then_some(permissions));
     };
-    let _changing = admin.changing.lock().await;
+    let _changing = admin.service.lock_changes().await?;
     admin.service.catalog.update(&admin.service.broker, &Key::namespace(&namespace), change).await?;
     Ok(StatusCode::NO_CONTENT)
 }

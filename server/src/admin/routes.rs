@@ -1,4 +1,6 @@
 //! The table of routes. A route cannot be added without the access that it needs.
+//!
+//! In a cluster, the route of a topic is served by the topic's owner unless it states another [`Placement`].
 
 use axum::Router;
 use axum::handler::Handler;
@@ -7,7 +9,7 @@ use axum::middleware::from_fn_with_state;
 use axum::routing::{self, MethodRouter};
 
 use super::request::unknown_route;
-use super::{Admin, Failure, guard};
+use super::{Admin, Failure, Placement, guard};
 use crate::security::Access;
 
 /// A route's access applies to the tenant and namespace in the parameters `{tenant}` and `{namespace}`.
@@ -16,6 +18,7 @@ pub(super) struct Route {
     pub(super) method: Method,
     pub(super) path: String,
     pub(super) access: Access,
+    pub(super) placement: Placement,
     handler: MethodRouter<Admin>,
 }
 
@@ -26,16 +29,18 @@ pub(super) struct Routes(pub(super) Vec<Route>);
 pub(super) struct Methods<'a> {
     routes: &'a mut Routes,
     path: &'a str,
+    placement: Placement,
 }
 
 impl Routes {
     pub(super) fn at<'a>(&'a mut self, path: &'a str) -> Methods<'a> {
-        Methods { routes: self, path }
+        Methods { routes: self, path, placement: Placement::default_for(path) }
     }
 
     pub(super) fn into_router(self, admin: Admin) -> Router {
+        admin.service.enable_peers();
         let add = |router: Router<Admin>, route: Route| {
-            let guard = from_fn_with_state((admin.clone(), route.access), guard::guard);
+            let guard = from_fn_with_state((admin.clone(), route.access, route.placement), guard::guard);
             router.route(&route.path, route.handler.route_layer(guard))
         };
         let wrong_method = async || {
@@ -51,6 +56,11 @@ impl Routes {
 }
 
 impl Methods<'_> {
+    /// Sets the placement of the methods that follow.
+    pub(super) fn on(self, placement: Placement) -> Self {
+        Self { placement, ..self }
+    }
+
     /// Adds a handler that must not change anything, because web pages can send GET requests.
     pub(super) fn get<T: 'static>(self, access: Access, handler: impl Handler<T, Admin>) -> Self {
         self.add(Method::GET, access, routing::get(handler))
@@ -69,7 +79,13 @@ impl Methods<'_> {
     }
 
     fn add(self, method: Method, access: Access, handler: MethodRouter<Admin>) -> Self {
-        self.routes.0.push(Route { method, path: self.path.to_owned(), access, handler });
+        self.routes.0.push(Route {
+            method,
+            path: self.path.to_owned(),
+            access,
+            placement: self.placement,
+            handler,
+        });
         self
     }
 }

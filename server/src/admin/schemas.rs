@@ -12,9 +12,10 @@ use serde_json::{Value, json};
 
 use super::{Access, Admin, Failure, NamespacePath, Routes, TopicPath, namespaces, parse_body};
 use crate::refusal::Refusal;
-use crate::replication;
 use crate::schema::{Definition, Error, Policy, Schemas, Version};
 use crate::security::Principal;
+use crate::service::exclusion::Scope;
+use crate::service::peers::Task;
 
 const SCHEMAS: &str = "/admin/v2/schemas/{tenant}/{namespace}/{topic}";
 /// The version in a response that has none.
@@ -144,19 +145,23 @@ async fn delete(
     if !flags.force {
         namespaces::existing(&admin, &namespace).await?;
     }
-    // Unloading first disconnects the producers, which could send a reused version to a stream that has
-    // cached its old meaning.
-    let _blocked = service.block(&name).await;
-    replication::restart_streams(service, &name).await?;
-    let schemas = Schemas::of(service, &name);
-    let version = if flags.force {
-        schemas.purge().await.map(|()| json!(NO_VERSION))
-    } else {
-        schemas.delete().await.map(Value::from)
+    let restart_streams = || service.on_all_brokers::<()>(Task::RestartStreams(name.to_string()));
+    let deletion = async {
+        // Unloading first disconnects the producers, which could send a reused version to a stream that has
+        // cached its old meaning.
+        restart_streams().await?;
+        let schemas = Schemas::of(service, &name);
+        let version = if flags.force {
+            schemas.purge().await.map(|()| json!(NO_VERSION))
+        } else {
+            schemas.delete().await.map(Value::from)
+        };
+        // The topic may have been opened again to send its backlog.
+        restart_streams().await?;
+        Ok(Json(json!({ "version": version? })))
     };
-    // The topic may have been opened again to send its backlog.
-    replication::restart_streams(service, &name).await?;
-    Ok(Json(json!({ "version": version? })))
+    let _changing = service.lock_changes().await?;
+    service.while_blocked(Scope::topic(&name), deletion).await
 }
 
 async fn version_of(State(admin): State<Admin>, Path(path): Path<TopicPath>, body: Bytes) -> Reply {

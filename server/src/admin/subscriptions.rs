@@ -7,17 +7,17 @@ use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
-use folio_broker::ledger::{CursorError, MAX_CURSOR_NAME_BYTES, ask};
+use folio_broker::ledger::{MAX_CURSOR_NAME_BYTES, ask};
 use folio_broker::{Position, SubscribeError, Subscription, Topic};
 use percent_encoding::percent_decode_str;
 
 use super::topics::properties::Properties;
 use super::topics::{Force, existing, require_persistent, require_single};
-use super::{Access, Admin, Failure, Routes, TOPIC, TopicPath, parse_body};
+use super::{Access, Admin, Failure, Placement, Routes, TOPIC, TopicPath, parse_body};
 use crate::connection::position::{MAX_BATCH_MESSAGES, batch_size, read_entry};
 use crate::names::TopicName;
 use crate::refusal::Refusal;
-use crate::service::partitions::concurrently;
+use crate::service::steps::{Destination, Selection, Step, persist};
 
 /// The segment of a path that names a subscription.
 #[derive(serde::Deserialize)]
@@ -81,7 +81,7 @@ struct Creation {
 pub(super) fn add_routes(routes: &mut Routes) {
     let one = format!("{TOPIC}/subscription/{{subscription}}");
     routes.at(&format!("{TOPIC}/subscriptions")).get(Access::Consume, list);
-    routes.at(&one).put(Access::Consume, create).delete(Access::Consume, delete);
+    routes.at(&one).delete(Access::Consume, delete).on(Placement::Creator).put(Access::Consume, create);
     routes.at(&format!("{one}/skip/{{number}}")).post(Access::Consume, skip);
     routes.at(&format!("{one}/skip_all")).post(Access::Consume, skip_all);
     routes.at(&format!("{one}/expireMessages")).post(Access::Consume, expire_by_id);
@@ -103,24 +103,18 @@ fn missing(name: &TopicName, subscription: &str) -> Failure {
     Failure::new(StatusCode::NOT_FOUND, format!("{name} has no subscription {subscription:?}"))
 }
 
-/// Returns the names of the durable and non-durable subscriptions of `topic`, which is a part of `name`.
-fn names(admin: &Admin, name: &TopicName, topic: &Topic) -> Vec<String> {
-    let mut names = admin.service.transient.names(topic);
-    // The cursors of a non-persistent topic have internal names.
-    if name.is_persistent {
-        names.extend(topic.subscriptions().into_iter().map(|info| info.name));
-    }
-    names
-}
-
-/// Returns the subscription on each partition of a persistent topic that has it. Fails if none has.
-async fn find_all(admin: &Admin, name: &TopicName, subscription: &str) -> Result<Vec<Subscription>, Failure> {
+/// Moves a subscription on each partition of a persistent topic that has it. Fails if none has.
+async fn move_all(
+    admin: &Admin,
+    name: &TopicName,
+    subscription: String,
+    destination: Destination,
+) -> Result<StatusCode, Failure> {
     require_persistent(admin, name).await?;
-    let mut found = Vec::new();
-    for topic in admin.service.stored_parts(name).await? {
-        found.extend(admin.service.subscription(&topic, subscription).await?);
-    }
-    if found.is_empty() { Err(missing(name, subscription)) } else { Ok(found) }
+    let step =
+        Step::Move(Selection { name: Some(subscription.clone()), is_only_durable: false }, destination);
+    let found = admin.service.on_owners(&admin.service.parts(name), step).await?;
+    if found.contains(&true) { Ok(StatusCode::NO_CONTENT) } else { Err(missing(name, &subscription)) }
 }
 
 /// Returns a persistent topic without partitions, or a partition, and one of its subscriptions.
@@ -136,24 +130,14 @@ pub(super) async fn find_single(
     Ok((topic, found))
 }
 
-/// Waits until the acknowledgements that a request has made are stored.
-async fn persist(
-    subscription: &Subscription,
-    change: Result<u64, CursorError>,
-) -> Result<StatusCode, Failure> {
-    change.map_err(SubscribeError::Cursor)?;
-    ask(|done| subscription.flush(done)).await.map_err(SubscribeError::Cursor)?;
-    Ok(StatusCode::NO_CONTENT)
-}
-
 async fn list(
     State(admin): State<Admin>,
     Path(path): Path<TopicPath>,
 ) -> Result<Json<BTreeSet<String>>, Failure> {
     let name = path.name()?;
     existing(&admin, &name).await?;
-    let topics = admin.service.stored_parts(&name).await?;
-    Ok(Json(topics.iter().flat_map(|topic| names(&admin, &name, topic)).collect()))
+    let states = admin.service.inspect(&admin.service.parts(&name)).await?.into_iter();
+    Ok(Json(states.flat_map(|(_, state)| state.durable.into_keys().chain(state.transient)).collect()))
 }
 
 async fn create(
@@ -180,13 +164,12 @@ async fn create(
         return Err(Failure::new(StatusCode::NOT_IMPLEMENTED, reason));
     }
     let start = target.map_or(Position::LATEST, |target| target.position());
-    let (service, name, subscription) = (&admin.service, &name, &subscription);
-    let created = service.for_each_part(name, |part| async move {
-        // A partition is created only while its partitioned topic exists.
-        let topic = service.open(&part, part == *name).await?;
-        service.create_subscription(&topic, subscription, start).await
-    });
-    if !created.await?.contains(&true) {
+    let step = Step::Subscribe {
+        subscription: subscription.clone(),
+        start: (start.ledger, start.entry),
+        requested_topic: name.to_string(),
+    };
+    if !admin.service.for_each_part(&name, step).await?.contains(&true) {
         let reason = format!("{name} already has the subscription {subscription:?}");
         return Err(Failure::new(StatusCode::CONFLICT, reason));
     }
@@ -201,16 +184,13 @@ async fn delete(
 ) -> Result<StatusCode, Failure> {
     let (service, name, subscription) = (&admin.service, path.name()?, subscription.name());
     existing(&admin, &name).await?;
-    let durable = |topic: &Topic| {
-        topic.subscriptions().into_iter().find(|info| name.is_persistent && info.name == subscription)
-    };
     let (mut is_found, mut is_in_use) = (false, false);
-    for topic in service.stored_parts(&name).await? {
-        if service.transient.get(&topic, &subscription).is_some() {
+    for (_, state) in service.inspect(&service.parts(&name)).await? {
+        if state.transient.contains(&subscription) {
             (is_found, is_in_use) = (true, true);
-        } else if let Some(info) = durable(&topic) {
+        } else if let Some(has_consumers) = state.durable.get(&subscription) {
             is_found = true;
-            is_in_use |= info.statistics.is_some_and(|statistics| !statistics.consumers.is_empty());
+            is_in_use |= has_consumers;
         }
     }
     if !is_found {
@@ -222,17 +202,7 @@ async fn delete(
             format!("the subscription {subscription:?} has consumers; close them, or pass `force=true`");
         return Err(Failure::new(StatusCode::PRECONDITION_FAILED, reason));
     }
-    let subscription = &subscription;
-    let deleted = service.for_each_part(&name, |part| async move {
-        let Some(topic) = service.stored(&part).await? else { return Ok(()) };
-        if let Some(transient) = service.transient.get(&topic, subscription) {
-            transient.close();
-        } else if durable(&topic).is_some() {
-            ask(|done| topic.force_unsubscribe(subscription, done)).await?;
-        }
-        Ok(())
-    });
-    deleted.await?;
+    service.for_each_part::<()>(&name, Step::Unsubscribe { subscription, force: true }).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -243,7 +213,8 @@ async fn skip(
     Path(count): Path<NumberPath>,
 ) -> Result<StatusCode, Failure> {
     let (_, subscription) = find_single(&admin, &path.name()?, &subscription.name()).await?;
-    persist(&subscription, subscription.skip(count.value()?)).await
+    persist(&subscription, subscription.skip(count.value()?)).await?;
+    Ok(StatusCode::NO_CONTENT)
 }
 
 async fn skip_all(
@@ -251,10 +222,7 @@ async fn skip_all(
     Path(path): Path<TopicPath>,
     Path(subscription): Path<SubscriptionPath>,
 ) -> Result<StatusCode, Failure> {
-    let skip = |found: Subscription| async move { persist(&found, found.skip(u64::MAX)).await };
-    let found = find_all(&admin, &path.name()?, &subscription.name()).await?;
-    concurrently(found.into_iter().map(skip).collect()).await?;
-    Ok(StatusCode::NO_CONTENT)
+    move_all(&admin, &path.name()?, subscription.name(), Destination::End).await
 }
 
 async fn expire_by_id(
@@ -271,22 +239,18 @@ async fn expire_by_id(
             format!("{last} is after the last message of {name}"),
         ));
     }
-    persist(&subscription, subscription.expire_before(topic.ledger().valid_from(last.next()))).await
+    persist(&subscription, subscription.expire_before(topic.ledger().valid_from(last.next()))).await?;
+    Ok(StatusCode::NO_CONTENT)
 }
 
-async fn expire(subscriptions: Vec<Subscription>, seconds: u64) -> Result<StatusCode, Failure> {
+/// Returns the destination that expires the messages older than `seconds`.
+fn expiry(seconds: u64) -> Destination {
     // Like a TTL of 0, this expires nothing.
     if seconds == 0 {
-        return Ok(StatusCode::NO_CONTENT);
+        return Destination::Unchanged;
     }
     let cutoff = UNIX_EPOCH.elapsed().unwrap_or_default().saturating_sub(Duration::from_secs(seconds));
-    let end_ms = u64::try_from(cutoff.as_millis()).unwrap_or(u64::MAX);
-    let expire = |subscription: Subscription| async move {
-        let expired = ask(|done| subscription.expire_before_time(end_ms, done)).await?;
-        persist(&subscription, Ok(expired)).await
-    };
-    concurrently(subscriptions.into_iter().map(expire).collect()).await?;
-    Ok(StatusCode::NO_CONTENT)
+    Destination::ExpireBefore(u64::try_from(cutoff.as_millis()).unwrap_or(u64::MAX))
 }
 
 async fn expire_by_age(
@@ -295,7 +259,7 @@ async fn expire_by_age(
     Path(subscription): Path<SubscriptionPath>,
     Path(seconds): Path<NumberPath>,
 ) -> Result<StatusCode, Failure> {
-    expire(find_all(&admin, &path.name()?, &subscription.name()).await?, seconds.value()?).await
+    move_all(&admin, &path.name()?, subscription.name(), expiry(seconds.value()?)).await
 }
 
 async fn expire_all(
@@ -303,14 +267,11 @@ async fn expire_all(
     Path(path): Path<TopicPath>,
     Path(seconds): Path<NumberPath>,
 ) -> Result<StatusCode, Failure> {
-    let (name, mut subscriptions) = (path.name()?, Vec::new());
+    let name = path.name()?;
     require_persistent(&admin, &name).await?;
-    for topic in admin.service.stored_parts(&name).await? {
-        for subscription in names(&admin, &name, &topic) {
-            subscriptions.extend(admin.service.subscription(&topic, &subscription).await?);
-        }
-    }
-    expire(subscriptions, seconds.value()?).await
+    let step = Step::Move(Selection { name: None, is_only_durable: false }, expiry(seconds.value()?));
+    admin.service.on_owners::<bool>(&admin.service.parts(&name), step).await?;
+    Ok(StatusCode::NO_CONTENT)
 }
 
 async fn reset_to_id(
@@ -341,7 +302,8 @@ async fn reset_to_id(
         }
     })
     .await?;
-    persist(&subscription, Ok(0)).await
+    persist(&subscription, Ok(0)).await?;
+    Ok(StatusCode::NO_CONTENT)
 }
 
 async fn reset_to_time(
@@ -353,8 +315,5 @@ async fn reset_to_time(
     // `pulsar-admin` subtracts an age from the current time, which can give a time before 1970.
     let time_ms =
         if time_ms.number.parse::<i64>().is_ok_and(i64::is_negative) { 0 } else { time_ms.value()? };
-    let seek = |found: Subscription| async move { ask(|done| found.seek_to_time(time_ms, done)).await };
-    let found = find_all(&admin, &path.name()?, &subscription.name()).await?;
-    concurrently(found.into_iter().map(seek).collect()).await?;
-    Ok(StatusCode::NO_CONTENT)
+    move_all(&admin, &path.name()?, subscription.name(), Destination::Time(time_ms)).await
 }

@@ -14,6 +14,7 @@ use crate::names::validate_namespace;
 use crate::policies::ALLOWED_CLUSTERS;
 use crate::replication;
 use crate::security::{ADMIN_ROLES, validate_role};
+use crate::service::exclusion::Scope;
 
 #[derive(Default, serde::Serialize, serde::Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
@@ -75,7 +76,7 @@ async fn create(
     body: Bytes,
 ) -> Result<StatusCode, Failure> {
     validate_name(&tenant)?;
-    let _changing = admin.changing.lock().await;
+    let _changing = admin.service.lock_changes().await?;
     if admin.service.tenant_exists(&tenant).await? {
         return Err(Failure::new(StatusCode::CONFLICT, format!("the tenant {tenant} already exists")));
     }
@@ -87,7 +88,7 @@ async fn update(
     Path(tenant): Path<String>,
     body: Bytes,
 ) -> Result<StatusCode, Failure> {
-    let _changing = admin.changing.lock().await;
+    let _changing = admin.service.lock_changes().await?;
     check_exists(&admin, &tenant).await?;
     store(&admin, &tenant, &body).await
 }
@@ -129,7 +130,7 @@ async fn delete(
     Path(tenant): Path<String>,
     Query(flags): Query<DeleteFlags>,
 ) -> Result<StatusCode, Failure> {
-    let _changing = admin.changing.lock().await;
+    let _changing = admin.service.lock_changes().await?;
     check_exists(&admin, &tenant).await?;
     for namespace in admin.service.namespaces_of(&tenant).await? {
         if !flags.force {
@@ -137,8 +138,8 @@ async fn delete(
                 format!("the tenant still has the namespace {namespace}; delete it, or pass `force=true`");
             return Err(Failure::new(StatusCode::CONFLICT, reason));
         }
-        let _blocked = admin.service.block_namespace(&namespace).await;
-        admin.service.delete_namespace(&namespace).await?;
+        let deletion = admin.service.delete_namespace(&namespace);
+        admin.service.while_blocked(Scope::Namespace(namespace.clone()), deletion).await?;
     }
     admin.service.delete_tenant(&tenant).await?;
     Ok(StatusCode::NO_CONTENT)

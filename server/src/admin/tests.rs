@@ -1,5 +1,7 @@
 //! Sends every route of the table a request with each kind of token.
 
+mod cluster;
+
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
@@ -54,7 +56,7 @@ impl Fixture {
         settings.security.superusers.insert("root".to_owned());
         let security = Security::new(&settings.security, false).unwrap();
         let service = Service::start(settings, security, None, BrokerBuilder::in_memory).unwrap();
-        let admin = Admin { service: Arc::clone(&service), changing: Arc::default() };
+        let admin = Admin { service: Arc::clone(&service) };
         Self { service, router: TowerToHyperService::new(routes().into_router(admin)) }
     }
 

@@ -3,21 +3,22 @@
 mod lookup;
 pub(super) mod properties;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
-use folio_broker::ledger::ask;
-use folio_broker::{Broker, Position};
+use folio_broker::Position;
 use serde_json::Value;
 
 use super::messages::id_json;
-use super::{Access, Admin, Failure, NAMESPACE, NamespacePath, Routes, TOPIC, TopicPath, namespaces};
+use super::{
+    Access, Admin, Failure, NAMESPACE, NamespacePath, Placement, Routes, TOPIC, TopicPath, namespaces,
+};
 use crate::catalog::Key;
 use crate::names::TopicName;
-use crate::service::partitions::concurrently;
+use crate::service::steps::Step;
 
 #[derive(Default, serde::Deserialize)]
 #[serde(default)]
@@ -62,10 +63,13 @@ pub(super) fn add_routes(routes: &mut Routes) {
         let namesake = move |path: &NamespacePath| mode.name(&path.name()?, "partitioned");
         routes
             .at(&format!("{namespace}/partitioned"))
+            .on(Placement::AnyBroker)
             .get(Access::Lookup, move |admin, path| list_partitioned(admin, path, mode))
+            .on(Placement::Creator)
             .put(Access::NamespaceAdmin, async move |admin, Path(path), body| {
                 create(admin, namesake(&path)?, body).await
             })
+            .on(Placement::Owner)
             .delete(Access::NamespaceAdmin, async move |admin, Path(path), force| {
                 delete(admin, namesake(&path)?, force).await
             });
@@ -73,9 +77,11 @@ pub(super) fn add_routes(routes: &mut Routes) {
             move |path: &TopicPath| path.name().and_then(|name| mode.name(&name.namespace, &name.local));
         routes
             .at(&format!("{namespace}/{{topic}}"))
+            .on(Placement::Creator)
             .put(Access::NamespaceAdmin, async move |admin, Path(path), body| {
                 create(admin, topic(&path)?, body).await
             })
+            .on(Placement::Owner)
             .delete(Access::NamespaceAdmin, async move |admin, Path(path), force| {
                 delete(admin, topic(&path)?, force).await
             });
@@ -83,7 +89,10 @@ pub(super) fn add_routes(routes: &mut Routes) {
     routes.at(&format!("{NAMESPACE}/topics")).get(Access::Lookup, list_for_pattern);
     routes.at(&format!("{TOPIC}/unload")).put(Access::NamespaceAdmin, unload);
     routes.at(&format!("{TOPIC}/terminate")).post(Access::NamespaceAdmin, terminate);
-    routes.at(&format!("{TOPIC}/terminate/partitions")).post(Access::NamespaceAdmin, terminate_partitions);
+    routes
+        .at(&format!("{TOPIC}/terminate/partitions"))
+        .on(Placement::AnyBroker)
+        .post(Access::NamespaceAdmin, terminate_partitions);
     lookup::add_routes(routes);
     properties::add_routes(routes);
 }
@@ -114,14 +123,14 @@ pub(super) async fn require_single(admin: &Admin, name: &TopicName) -> Result<()
 
 /// Returns the topics and partitions of `namespace`. Non-persistent ones are listed only while they are open.
 async fn names(admin: &Admin, namespace: &str, mode: Mode) -> Result<Json<Vec<String>>, Failure> {
-    let mut open: Vec<_> =
-        admin.service.non_persistent_broker().iter().flat_map(Broker::open_topics).collect();
-    open.sort_unstable();
-    let is_listed = |name: &TopicName| {
-        mode.includes(name) && (name.is_persistent || open.binary_search(&name.stored()).is_ok())
-    };
-    let names = admin.service.topics(namespace).await?.into_iter().filter(is_listed);
-    Ok(Json(names.map(|name| name.to_string()).collect()))
+    let mut names = BTreeSet::new();
+    if mode != Mode::NonPersistent {
+        names.extend(admin.service.list_topics(namespace, false).await?);
+    }
+    if mode != Mode::Persistent {
+        names.extend(admin.service.non_persistent_topics(Some(namespace)).await?);
+    }
+    Ok(Json(names.iter().map(ToString::to_string).collect()))
 }
 
 async fn list(
@@ -153,7 +162,7 @@ async fn list_partitioned(
 
 async fn create(State(admin): State<Admin>, name: TopicName, body: Bytes) -> Result<StatusCode, Failure> {
     let (service, properties) = (&admin.service, properties::parse(&body)?);
-    let _changing = admin.changing.lock().await;
+    let _changing = admin.service.lock_changes().await?;
     if service.existing_partitions(&name).await?.is_some() {
         return Err(Failure::new(StatusCode::CONFLICT, format!("{name} already exists")));
     }
@@ -172,7 +181,7 @@ async fn delete(
     name: TopicName,
     Query(Force { force }): Query<Force>,
 ) -> Result<StatusCode, Failure> {
-    let _changing = admin.changing.lock().await;
+    let _changing = admin.service.lock_changes().await?;
     // The record of a non-persistent topic outlives a restart, and must remain deletable.
     if admin.service.catalog.record(&Key::topic(&name)).is_none() {
         existing(&admin, &name).await?;
@@ -190,13 +199,11 @@ async fn unload(State(admin): State<Admin>, Path(path): Path<TopicPath>) -> Resu
     let (service, name) = (&admin.service, path.name()?);
     existing(&admin, &name).await?;
     if name.is_persistent {
-        for part in service.parts(&name) {
-            service.broker.unload_topic(&part.stored()).await?;
-        }
+        service.on_owners::<()>(&service.parts(&name), Step::Unload).await?;
     } else {
         // Nothing of a non-persistent topic outlives its unloading.
         let _blocked = service.block(&name).await;
-        service.discard(&name, service.stored_parts(&name).await?).await?;
+        service.on_owners::<()>(&service.parts(&name), Step::Delete).await?;
     }
     Ok(StatusCode::NO_CONTENT)
 }
@@ -208,19 +215,18 @@ fn require_terminable(name: &TopicName) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Terminates a topic or partition, and returns the ID of its last entry.
-async fn terminate_one(admin: &Admin, name: &TopicName) -> Result<Value, Failure> {
-    let topic = admin.service.open(name, false).await?;
-    let last: Position = ask(|done| topic.terminate(done)).await.map_err(folio_broker::Error::from)?;
-    Ok(id_json(last, None, None))
+/// Terminates a topic or all its partitions, and returns the ID of the last entry of each.
+async fn terminate_parts(admin: &Admin, name: &TopicName) -> Result<Vec<Value>, Failure> {
+    let last = admin.service.on_owners(&admin.service.parts(name), Step::Terminate).await?;
+    Ok(last.into_iter().map(|(ledger, entry)| id_json(Position { ledger, entry }, None, None)).collect())
 }
 
 async fn terminate(State(admin): State<Admin>, Path(path): Path<TopicPath>) -> Result<Json<Value>, Failure> {
     let name = path.name()?;
     require_terminable(&name)?;
-    let _changing = admin.changing.lock().await;
+    let _changing = admin.service.lock_changes().await?;
     require_single(&admin, &name).await?;
-    Ok(Json(terminate_one(&admin, &name).await?))
+    Ok(Json(terminate_parts(&admin, &name).await?.pop().unwrap_or_default()))
 }
 
 async fn terminate_partitions(
@@ -228,14 +234,12 @@ async fn terminate_partitions(
     Path(path): Path<TopicPath>,
 ) -> Result<Json<BTreeMap<u32, Value>>, Failure> {
     let name = path.name()?;
-    let _changing = admin.changing.lock().await;
+    let _changing = admin.service.lock_changes().await?;
     let partitions = existing(&admin, &name).await?;
     if partitions == 0 {
         let reason = format!("{name} is not partitioned; use `terminate`");
         return Err(Failure::new(StatusCode::METHOD_NOT_ALLOWED, reason));
     }
     require_terminable(&name)?;
-    let parts = admin.service.parts(&name);
-    let last_ids = concurrently(parts.iter().map(|part| terminate_one(&admin, part)).collect()).await?;
-    Ok(Json((0..).zip(last_ids).collect()))
+    Ok(Json((0..).zip(terminate_parts(&admin, &name).await?).collect()))
 }

@@ -1,9 +1,7 @@
 //! Deletes topics.
 
-use folio_broker::{ErrorKind, Topic};
-
 use super::Service;
-use super::partitions::concurrently;
+use super::steps::Step;
 use crate::catalog::Key;
 use crate::names::TopicName;
 use crate::refusal::Refusal;
@@ -14,19 +12,21 @@ impl Service {
     ///
     /// Deleting one partition removes only its messages and subscriptions. Without `force`, nothing is
     /// deleted if the topic has clients or is replicated.
+    ///
+    /// Unless this broker owns all of the topic, the caller must [block](Self::while_blocked) it on all brokers.
     pub(crate) async fn delete_topic(&self, name: &TopicName, force: bool) -> Result<(), Refusal> {
         let _blocked = self.block(name).await;
-        let topics = self.stored_parts(name).await?;
-        if !force && topics.iter().any(Topic::is_in_use) {
+        let (topics, states): (Vec<_>, Vec<_>) = self.inspect(&self.parts(name)).await?.into_iter().unzip();
+        if !force && states.iter().any(|state| state.is_in_use) {
             let message = format!("{name} has producers or consumers; close them, or pass `force=true`");
             return Err(Refusal::permanent(message));
         }
-        if !force && topics.iter().any(|topic| !topic.remotes().is_empty()) {
+        if !force && states.iter().any(|state| state.is_replicated) {
             let message = format!("{name} is replicated to other clusters; stop that, or pass `force=true`");
             return Err(Refusal::permanent(message));
         }
         if self.is_partition(name) {
-            return self.discard(name, topics).await;
+            return self.on_owners::<()>(&topics, Step::Delete).await.map(drop);
         }
         // Whatever makes the topic exist is removed last, so that an interrupted request can be repeated.
         // That is the record of a partitioned topic, and the stored data of any other.
@@ -35,22 +35,10 @@ impl Service {
             schema::delete_all(self, name).await?;
             self.catalog.remove(&self.broker, &key).await?;
         }
-        self.discard(name, topics).await?;
+        self.on_owners::<()>(&topics, Step::Delete).await?;
         // Producers can register schemas until they are closed.
         schema::delete_all(self, name).await?;
         self.catalog.remove(&self.broker, &key).await?;
         Ok(())
-    }
-
-    /// Closes the clients of `topics`, which are parts of `name`, and deletes their stored data.
-    pub(crate) async fn discard(&self, name: &TopicName, topics: Vec<Topic>) -> Result<(), Refusal> {
-        let broker = &self.broker_of(name)?;
-        let delete = |topic: Topic| async move {
-            match broker.force_delete_topic(topic.name()).await {
-                Err(error) if error.kind() != ErrorKind::NotFound => Err(error.into()),
-                _ => Ok(()),
-            }
-        };
-        concurrently(topics.into_iter().map(delete).collect()).await.map(drop)
     }
 }

@@ -2,19 +2,22 @@
 
 use std::collections::BTreeSet;
 
-use folio_broker::{Position, Topic, TopicPolicies};
 use futures_util::{FutureExt, StreamExt, stream};
+use serde::de::DeserializeOwned;
 
 use super::Service;
+use super::exclusion::Scope;
+use super::steps::{Step, TopicState};
 use crate::catalog::{Key, PARTITIONS};
 use crate::names::{PARTITION_INFIX, TopicName};
 use crate::refusal::Refusal;
-use crate::replication;
 
 pub(crate) const MAX_PARTITIONS: u32 = 10_000;
 
 /// The number of partitions that one request works on at a time, so that their writes share syncs.
-const CONCURRENCY: usize = 32;
+pub(super) const CONCURRENCY: usize = 32;
+/// The number of subscriptions in one step, which keeps a call to another broker within the body limit.
+const SUBSCRIPTIONS_PER_STEP: usize = 8;
 
 /// Runs `tasks`, a bounded number at a time, and returns their results in order.
 ///
@@ -40,32 +43,23 @@ pub(crate) fn validate(name: &TopicName, count: u32) -> Result<(), Refusal> {
 }
 
 impl Service {
-    /// Opens the stored partitions of `name`, or the topic itself if it is stored and not partitioned.
+    /// Performs `step` on each of the [parts](Self::parts) of `name`, including those added in the meantime.
     ///
-    /// A partition is stored when it is first used.
-    pub(crate) async fn stored_parts(&self, name: &TopicName) -> Result<Vec<Topic>, Refusal> {
-        let parts = self.parts(name);
-        let topics = concurrently(parts.iter().map(|part| self.stored(part)).collect()).await?;
-        Ok(topics.into_iter().flatten().collect())
-    }
-
-    /// Calls `action` for each of the [parts](Self::parts) of `name`, including those added in the meantime.
-    ///
-    /// The caller must not hold `changing`. Other administrative changes can run while `action` does.
-    pub(crate) async fn for_each_part<T, F: Future<Output = Result<T, Refusal>>>(
+    /// The caller must not hold the lock on administrative changes. Other changes can run while the steps do.
+    pub(crate) async fn for_each_part<T: DeserializeOwned>(
         &self,
         name: &TopicName,
-        action: impl Fn(TopicName) -> F,
+        step: Step,
     ) -> Result<Vec<T>, Refusal> {
         let mut results = Vec::new();
         loop {
-            // Waits for `add_partitions`, which may have copied the subscriptions before `action` ran.
-            drop(self.changing.lock().await);
-            let tasks: Vec<_> = self.parts(name).into_iter().skip(results.len()).map(&action).collect();
-            if tasks.is_empty() {
+            // Waits for `add_partitions`, which may have copied the subscriptions before the steps ran.
+            drop(self.lock_changes().await?);
+            let parts: Vec<_> = self.parts(name).into_iter().skip(results.len()).collect();
+            if parts.is_empty() {
                 return Ok(results);
             }
-            results.extend(concurrently(tasks).await?);
+            results.extend(self.on_owners::<T>(&parts, step.clone()).await?);
         }
     }
 
@@ -83,67 +77,63 @@ impl Service {
         if self.catalog.partitions(name) >= count {
             return Ok(());
         }
-        let _changing = self.changing.lock().await;
+        let _changing = self.lock_changes().await?;
         if self.catalog.partitions(name) > 0 {
             return self.add_partitions(name, count).await;
         }
-        let _blocked = self.block(name).await;
-        if self.stored(name).await?.is_some() {
-            return Err(Refusal::permanent(format!("{name} exists, and is not partitioned")));
-        }
-        if let Some(conflict) = self.partition_conflict(name, count).await? {
-            return Err(Refusal::permanent(conflict));
-        }
-        self.catalog.set(&self.broker, &Key::topic(name), PARTITIONS, count).await
+        let creation = async {
+            if self.is_stored(name).await? {
+                return Err(Refusal::permanent(format!("{name} exists, and is not partitioned")));
+            }
+            if let Some(conflict) = self.partition_conflict(name, count).await? {
+                return Err(Refusal::permanent(conflict));
+            }
+            self.catalog.set(&self.broker, &Key::topic(name), PARTITIONS, count).await
+        };
+        self.while_blocked(Scope::topic(name), creation).await
     }
 
     /// Returns why the existing topics `name-partition-N` cannot become `count` partitions of `name`, if so.
     ///
     /// A partition's own policies could not be read or changed, and removing them could delete its messages.
-    /// The caller must [block](Self::block) `name`.
+    /// The caller must [block](Self::while_blocked) `name`.
     pub(crate) async fn partition_conflict(
         &self,
         name: &TopicName,
         count: u32,
     ) -> Result<Option<String>, Refusal> {
-        for topic in self.topics(&name.namespace).await? {
+        let mut adopted = Vec::new();
+        for topic in self.list_topics(&name.namespace, !name.is_persistent).await? {
             let Some((_, index)) = topic.parent().filter(|(parent, _)| parent == name) else { continue };
             if index >= count {
                 return Ok(Some(format!(
                     "{topic} exists; delete it, or give {name} more than {index} partitions"
                 )));
             }
-            if self.catalog.record(&Key::topic(&topic)).is_some()
-                || topic.is_persistent && self.broker.policies(&topic.stored()).await? != TopicPolicies::new()
-            {
-                return Ok(Some(format!(
-                    "{topic} exists and has its own policies or properties; remove them first"
-                )));
-            }
+            adopted.push(topic);
         }
-        Ok(None)
+        let has_settings = |(topic, state): &(TopicName, TopicState)| {
+            state.has_policies || self.catalog.record(&Key::topic(topic)).is_some()
+        };
+        let conflict = self.inspect(&adopted).await?.into_iter().find(has_settings);
+        Ok(conflict.map(|(topic, _)| {
+            format!("{topic} exists and has its own policies or properties; remove them first")
+        }))
     }
 
-    /// Grows the partitioned topic `name` to at least `count` partitions. The caller must hold `changing`.
+    /// Grows the partitioned topic `name` to at least `count` partitions.
+    ///
+    /// The caller must hold the lock on administrative changes.
     pub(crate) async fn add_partitions(&self, name: &TopicName, count: u32) -> Result<(), Refusal> {
         let current = self.catalog.partitions(name);
         if name.is_persistent {
             // The subscriptions must exist before a producer can find the new partitions.
-            let existing = self.stored_parts(name).await?;
-            let subscriptions: BTreeSet<_> =
-                existing.iter().flat_map(Topic::subscriptions).map(|info| info.name).collect();
-            let subscriptions = &subscriptions;
-            let create = |index| async move {
-                let partition = name.partition(index);
-                let topic = self.broker.create_topic(&partition.stored()).await?;
-                replication::attach(self, &partition, &topic).await?;
-                for subscription in subscriptions {
-                    self.create_subscription(&topic, subscription, Position::EARLIEST).await?;
-                }
-                Ok::<_, Refusal>(())
-            };
-            concurrently((current..count).filter(|_| !subscriptions.is_empty()).map(create).collect())
-                .await?;
+            let existing = self.inspect(&self.parts(name)).await?.into_iter();
+            let names: BTreeSet<_> = existing.flat_map(|(_, state)| state.durable.into_keys()).collect();
+            let added: Vec<_> = (current..count).map(|index| name.partition(index)).collect();
+            for names in Vec::from_iter(names).chunks(SUBSCRIPTIONS_PER_STEP) {
+                self.on_owners::<()>(&added, Step::AddPartition { subscriptions: names.to_vec() }).await?;
+            }
         }
         self.catalog.set(&self.broker, &Key::topic(name), PARTITIONS, count.max(current)).await
     }

@@ -1,7 +1,5 @@
 //! Renders statistics as the JSON of Pulsar's admin API. Fields that Folio does not measure are omitted.
 
-use std::collections::{BTreeMap, VecDeque};
-
 use folio_broker::ledger::LedgerState;
 use folio_broker::{RemoteState, Topic};
 use serde_json::{Map, Value, json};
@@ -11,7 +9,7 @@ use super::snapshot::{ConsumerSnapshot, ProducerSnapshot, SubscriptionSnapshot, 
 use super::traffic::{Traffic, float};
 
 /// The query parameters of the routes for statistics.
-#[derive(Clone, Copy, Default, serde::Deserialize)]
+#[derive(Clone, Copy, Debug, Default, serde::Serialize, serde::Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct JsonOptions {
     exclude_publishers: bool,
@@ -87,13 +85,8 @@ fn subscription(subscription: &SubscriptionSnapshot, options: JsonOptions) -> Va
     union([own, traffic_out(subscription.traffic)])
 }
 
-/// Returns the statistics of a topic, or the sum of those of its `partitions`. There must be at least one.
-pub(crate) fn topic_stats(partitions: &[TopicSnapshot], options: JsonOptions) -> Value {
-    let Some((first, others)) = partitions.split_first() else { return Value::Null };
-    let mut topic = first.clone();
-    for other in others {
-        add_partition(&mut topic, other);
-    }
+/// Returns the statistics of a topic or partition.
+pub(super) fn topic_stats(topic: &TopicSnapshot, options: JsonOptions) -> Value {
     let replication = topic.remotes.iter().map(|remote| {
         let fields = json!({
             "connected": remote.state == RemoteState::Connected,
@@ -129,73 +122,6 @@ pub(crate) fn topic_stats(partitions: &[TopicSnapshot], options: JsonOptions) ->
     union([own, storage, rates_in(topic.inbound), traffic_out(topic.outbound)])
 }
 
-/// Adds each of `others` to the item of `sum` that has its name, or else appends it.
-///
-/// Items of `others` that share a name stay separate.
-fn add_by_name<T: Clone>(sum: &mut Vec<T>, others: &[T], name: fn(&T) -> &String, add: fn(&mut T, &T)) {
-    let mut indexes: BTreeMap<String, VecDeque<usize>> = BTreeMap::new();
-    for (index, item) in sum.iter().enumerate() {
-        indexes.entry(name(item).clone()).or_default().push_back(index);
-    }
-    for other in others {
-        match indexes.get_mut(name(other)).and_then(VecDeque::pop_front) {
-            Some(index) => add(&mut sum[index], other),
-            None => sum.push(other.clone()),
-        }
-    }
-}
-
-fn add_partition(sum: &mut TopicSnapshot, other: &TopicSnapshot) {
-    sum.is_deduplicated |= other.is_deduplicated;
-    sum.quota = sum.quota.or(other.quota);
-    sum.storage_bytes += other.storage_bytes;
-    sum.backlog_bytes += other.backlog_bytes;
-    sum.inbound += other.inbound;
-    sum.outbound += other.outbound;
-    add_by_name(
-        &mut sum.producers,
-        &other.producers,
-        |producer| &producer.name,
-        |sum, other| sum.traffic += other.traffic,
-    );
-    add_by_name(
-        &mut sum.remotes,
-        &other.remotes,
-        |remote| &remote.name,
-        |sum, other| {
-            sum.backlog += other.backlog;
-            sum.replicated += other.replicated;
-            sum.replicated_bytes += other.replicated_bytes;
-            sum.entries_per_second += other.entries_per_second;
-            sum.bytes_per_second += other.bytes_per_second;
-            if other.state != RemoteState::Connected {
-                (sum.state, sum.last_error) = (other.state, other.last_error.clone());
-            }
-        },
-    );
-    for (name, other) in &other.subscriptions {
-        let sum = sum.subscriptions.entry(name.clone()).or_default();
-        sum.kind = sum.kind.or(other.kind);
-        sum.is_durable |= other.is_durable;
-        sum.backlog += other.backlog;
-        sum.backlog_bytes += other.backlog_bytes;
-        sum.delayed += other.delayed;
-        sum.unacked += other.unacked;
-        sum.expired += other.expired;
-        sum.traffic += other.traffic;
-        add_by_name(
-            &mut sum.consumers,
-            &other.consumers,
-            |consumer| &consumer.name,
-            |sum, other| {
-                sum.traffic += other.traffic;
-                sum.permits += other.permits;
-                sum.unacked += other.unacked;
-            },
-        );
-    }
-}
-
 /// Returns the name of Pulsar's equivalent state.
 fn state_name(state: LedgerState) -> String {
     match state {
@@ -205,7 +131,7 @@ fn state_name(state: LedgerState) -> String {
 }
 
 /// Returns the state of the managed ledger of `topic`, whose statistics are `snapshot`.
-pub(crate) fn internal_stats(topic: &Topic, snapshot: &TopicSnapshot) -> Value {
+pub(super) fn internal_stats(topic: &Topic, snapshot: &TopicSnapshot) -> Value {
     let (ledger, statistics) = (topic.ledger(), topic.ledger().statistics());
     let cursors = snapshot.subscriptions.iter().map(|(name, subscription)| {
         let mark_delete = subscription.first_unacked.map(|first| ledger.before(first).to_string());

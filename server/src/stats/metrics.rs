@@ -10,7 +10,7 @@ use folio_broker::{RemoteState, RemoteStatus};
 use prometheus::proto::{Counter, Gauge, LabelPair, Metric, MetricFamily, MetricType};
 use prometheus::{Encoder, Result, TextEncoder};
 
-use super::snapshot::{ServerSnapshot, SubscriptionSnapshot, TopicSnapshot};
+use super::snapshot::{Membership, ServerSnapshot, SubscriptionSnapshot, TopicSnapshot};
 use super::traffic::float;
 
 /// A metric's name, its help text, and its value for one subject. It is a counter if the name ends in `_total`.
@@ -39,6 +39,12 @@ const SERVER: &[Definition<ServerSnapshot>] = &[
     ("pulsar_broker_storage_size", "Stored bytes.", |s| sum(s, storage_bytes)),
     ("pulsar_broker_msg_backlog", "Backlog of all subscriptions and remotes.", |s| sum(s, backlog)),
     ("folio_stored_topics_read_errors", "Errors from reading unopened topics.", |s| count(s.errors.len())),
+];
+
+#[rustfmt::skip]
+const CLUSTER: &[Definition<Membership>] = &[
+    ("folio_cluster_member", "1 while this broker holds its lease in etcd.", |m| m.is_member.into()),
+    ("folio_cluster_brokers", "Live brokers, when this one last reached etcd.", |m| count(m.live_brokers)),
 ];
 
 const NAMESPACE: &[Definition<usize>] = &[("pulsar_topics_count", "Open topics.", |open| count(*open))];
@@ -179,6 +185,7 @@ pub(crate) fn write_metrics(server: &ServerSnapshot, out: &mut impl Write) -> Re
         [(&(), version)],
     )?;
     write_all(out, SERVER, [(server, labelled(&[cluster]))])?;
+    write_all(out, CLUSTER, server.membership.iter().map(|membership| (membership, labelled(&[cluster]))))?;
 
     let mut namespaces = BTreeMap::new();
     for topic in &server.topics {
@@ -242,7 +249,13 @@ mod tests {
         (ledger.failed_reads, ledger.failed_cursor_writes) = (8, 16);
         (ledger.failed_trims, ledger.failed_deletions) = (32, 64);
         let (cluster, mut text) = ("c".to_owned(), Vec::new());
-        let server = ServerSnapshot { cluster, connections: 0, topics: vec![topic], errors: Vec::new() };
+        let server = ServerSnapshot {
+            cluster,
+            membership: None,
+            connections: 0,
+            topics: vec![topic],
+            errors: Vec::new(),
+        };
         write_metrics(&server, &mut text).unwrap();
         let text = String::from_utf8(text).unwrap();
         let samples = text.lines().filter_map(|line| {

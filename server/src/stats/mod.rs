@@ -8,7 +8,9 @@ mod json;
 mod metrics;
 mod page;
 mod registry;
+mod report;
 mod snapshot;
+mod sum;
 mod traffic;
 
 use std::sync::Arc;
@@ -19,11 +21,13 @@ use tokio::time::{Instant, sleep};
 use crate::service::Service;
 
 pub(crate) use self::clients::{ConsumerDetails, type_name};
-pub(crate) use self::json::{JsonOptions, internal_stats, topic_stats};
+pub(crate) use self::json::JsonOptions;
 pub(crate) use self::metrics::write_metrics;
 pub(crate) use self::page::{PageQuery, content_security_policy, status_page};
 pub(crate) use self::registry::{ConsumerStats, ProducerStats, Stats};
-pub(crate) use self::snapshot::{ServerSnapshot, TopicSnapshot};
+pub(crate) use self::report::{Report, report};
+pub(crate) use self::snapshot::ServerSnapshot;
+pub(crate) use self::sum::sum_partitions;
 
 /// The period over which rates are averaged.
 const RATE_PERIOD: Duration = Duration::from_secs(5);

@@ -15,7 +15,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use super::RATE_PERIOD;
 use super::clients::type_name;
-use super::snapshot::{ServerSnapshot, SubscriptionSnapshot, TopicSnapshot};
+use super::snapshot::{Membership, ServerSnapshot, SubscriptionSnapshot, TopicSnapshot};
 use super::traffic::{Traffic, float};
 
 const STYLE: &str = include_str!("page.css");
@@ -134,6 +134,20 @@ fn summary(server: &ServerSnapshot) -> Markup {
     html! {
         dl { @for (title, value, detail) in tiles { div { dt { (title) } dd.value { (value) } dd.muted { (detail) } } } }
         @for error in server.errors.iter().take(MAX_LISTED) { p.card.bad role="alert" { bdi { (error) } } }
+    }
+}
+
+fn membership(server: &ServerSnapshot) -> Markup {
+    html! {
+        @match server.membership {
+            Some(Membership { is_member: true, live_brokers }) => p.card {
+                "Live brokers: " (number(live_brokers)) ". This page shows only the topics that are open on this one."
+            },
+            Some(_) => p.card.bad role="alert" {
+                "This broker is not a member of its cluster, and serves no topics until it has a lease in etcd."
+            },
+            None => {},
+        }
     }
 }
 
@@ -284,7 +298,9 @@ fn topics(server: &ServerSnapshot, query: &PageQuery) -> Markup {
                 " " button { "Filter" }
             }
         }
-        @if server.topics.is_empty() {
+        @if server.topics.is_empty() && server.membership.is_some() {
+            p.card.muted { "No topic is open on this broker." }
+        } @else if server.topics.is_empty() {
             p.card.muted { "There are no topics yet. A topic is created when a client first uses it." }
         } @else if topics.is_empty() {
             p.card.muted { "No topic name contains “" bdi { (query.filter) } "”." }
@@ -328,7 +344,7 @@ pub(crate) fn status_page(server: &ServerSnapshot, query: &PageQuery) -> String 
                     span.muted { "cluster " bdi { (server.cluster) } " · version " (env!("CARGO_PKG_VERSION")) }
                     span.muted { (humantime::format_rfc3339_seconds(SystemTime::now().max(SystemTime::UNIX_EPOCH))) }
                 }
-                main { (summary(server)) (replication(server)) (topics(server, query)) }
+                main { (membership(server)) (summary(server)) (replication(server)) (topics(server, query)) }
                 footer {
                     "Rates are averages over " (RATE_PERIOD.as_secs()) " seconds. "
                     "A backlog counts entries, so a batch counts once. Reload the page to update it."

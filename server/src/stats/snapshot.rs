@@ -208,9 +208,18 @@ impl TopicSnapshot {
     }
 }
 
-/// All topics that clients can name, whether or not they are open.
+/// What a broker knows about its cluster.
+#[derive(Clone, Copy)]
+pub(super) struct Membership {
+    pub(super) is_member: bool,
+    pub(super) live_brokers: usize,
+}
+
+/// All topics that clients can name, whether or not they are open. In a cluster, only this broker's open ones.
 pub(crate) struct ServerSnapshot {
     pub(super) cluster: String,
+    /// `None` if the server is on its own.
+    pub(super) membership: Option<Membership>,
     pub(super) connections: usize,
     pub(super) topics: Vec<TopicSnapshot>,
     /// Why topics are missing: an error for each unreadable topic, or one if none could be listed.
@@ -219,6 +228,8 @@ pub(crate) struct ServerSnapshot {
 
 impl ServerSnapshot {
     /// Reads the statistics without opening any topic. Blocks while it reads the metadata store.
+    ///
+    /// In a cluster it reads only memory, so that it works during an outage and does not load etcd.
     pub(crate) fn take(service: &Service) -> Self {
         let (mut topics, mut errors, mut open) = (Vec::new(), Vec::new(), HashSet::new());
         let mut visit = |topic: &Topic| {
@@ -229,7 +240,13 @@ impl ServerSnapshot {
         service.broker.visit_open_topics(&mut visit);
         service.non_persistent_broker().iter().for_each(|broker| broker.visit_open_topics(&mut visit));
         let is_wanted = |name: &str| !open.contains(name) && TopicName::from_stored(name).is_some();
-        let stored = folio_broker::wait(service.broker.stored_topics(is_wanted)).unwrap_or_else(|error| {
+        let membership = (service.cluster.is_some())
+            .then(|| Membership { is_member: service.is_member(), live_brokers: service.live_brokers() });
+        let stored = match membership {
+            Some(_) => Ok(Vec::new()),
+            None => folio_broker::wait(service.broker.stored_topics(is_wanted)),
+        };
+        let stored = stored.unwrap_or_else(|error| {
             errors.push(format!("cannot list the stored topics: {error}"));
             Vec::new()
         });
@@ -241,6 +258,6 @@ impl ServerSnapshot {
             }
         }
         let (cluster, connections) = (service.settings.cluster.clone(), service.stats.connections.get());
-        Self { cluster, connections, topics, errors }
+        Self { cluster, membership, connections, topics, errors }
     }
 }

@@ -1,7 +1,7 @@
 //! The routes of Pulsar's other policies, which refuse every request and name the policy.
 
 use super::not_enforced;
-use crate::admin::{Access, NAMESPACE, Routes, TOPIC};
+use crate::admin::{Access, NAMESPACE, Placement, Routes, TOPIC};
 
 const OF_BOTH: [&str; 13] = [
     "autoSubscriptionCreation",
@@ -68,6 +68,7 @@ fn refuse(routes: &mut Routes, path: &str, feature: String) {
     let handler = move || std::future::ready(not_enforced(&feature));
     routes
         .at(path)
+        .on(Placement::AnyBroker)
         .get(Access::NamespaceAdmin, handler.clone())
         .put(Access::NamespaceAdmin, handler.clone())
         .post(Access::NamespaceAdmin, handler.clone())

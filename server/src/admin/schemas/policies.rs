@@ -9,7 +9,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::admin::namespaces::existing;
-use crate::admin::{Access, Admin, Failure, NAMESPACE, NamespacePath, Routes, TOPIC, TopicPath, parse_body};
+use crate::admin::{
+    Access, Admin, Failure, NAMESPACE, NamespacePath, Placement, Routes, TOPIC, TopicPath, parse_body,
+};
 use crate::catalog::Key;
 use crate::names::TopicName;
 use crate::schema::policy::{AUTO_UPDATE, DEPRECATED_STRATEGY, STRATEGY, UNDEFINED, VALIDATION_ENFORCED};
@@ -49,11 +51,13 @@ pub(super) fn add_routes(routes: &mut Routes) {
         .post(access, set_flag(VALIDATION_ENFORCED));
     routes
         .at(&format!("{TOPIC}/{STRATEGY}"))
+        .on(Placement::AnyBroker)
         .get(access, strategy_of_topic)
         .put(access, set_strategy_on_topic)
         .delete(access, unset_strategy_on_topic);
     routes
         .at(&format!("{TOPIC}/{VALIDATION_ENFORCED}"))
+        .on(Placement::AnyBroker)
         .get(access, validation_of_topic)
         .post(access, set_validation_on_topic);
 }
@@ -87,7 +91,7 @@ async fn set_on_namespace(
     field: &str,
     value: impl Serialize,
 ) -> Changed {
-    let _changing = admin.changing.lock().await;
+    let _changing = admin.service.lock_changes().await?;
     let service = &admin.service;
     service
         .catalog
@@ -161,7 +165,7 @@ async fn topic(admin: &Admin, path: &TopicPath) -> Result<TopicName, Failure> {
 }
 
 async fn set_on_topic(admin: &Admin, path: &TopicPath, field: &str, value: impl Serialize) -> Changed {
-    let _changing = admin.changing.lock().await;
+    let _changing = admin.service.lock_changes().await?;
     let (service, name) = (&admin.service, topic(admin, path).await?);
     service.catalog.set(&service.broker, &Key::topic(&name), field, value).await?;
     Ok(StatusCode::NO_CONTENT)

@@ -8,7 +8,7 @@ use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 
 use super::existing;
-use crate::admin::{Access, Admin, Failure, Routes, TOPIC, TopicPath, parse_body};
+use crate::admin::{Access, Admin, Failure, Placement, Routes, TOPIC, TopicPath, parse_body};
 use crate::catalog::Key;
 use crate::names::TopicName;
 
@@ -25,6 +25,7 @@ struct Removal {
 pub(super) fn add_routes(routes: &mut Routes) {
     routes
         .at(&format!("{TOPIC}/properties"))
+        .on(Placement::AnyBroker)
         .get(Access::Lookup, get)
         .put(Access::NamespaceAdmin, update)
         .delete(Access::NamespaceAdmin, remove);
@@ -53,7 +54,7 @@ async fn change(
     change: impl FnOnce(&mut Properties),
 ) -> Result<StatusCode, Failure> {
     let name = path.name()?;
-    let _changing = admin.changing.lock().await;
+    let _changing = admin.service.lock_changes().await?;
     existing(admin, &name).await?;
     if admin.service.is_partition(&name) {
         let reason = format!("{name} is a partition; set the properties of its partitioned topic");

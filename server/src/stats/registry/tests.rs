@@ -5,7 +5,7 @@ use folio_broker::{
 
 use super::*;
 use crate::names::TopicName;
-use crate::stats::TopicSnapshot;
+use crate::stats::snapshot::TopicSnapshot;
 use crate::stats::traffic::Traffic;
 
 struct Idle;

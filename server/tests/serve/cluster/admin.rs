@@ -1,1 +1,91 @@
-//! The admin API of a cluster.
+//! The admin API on the brokers of a cluster.
+
+mod comparison;
+mod monitoring;
+mod security;
+mod spanning;
+
+use std::io::Read;
+use std::net::SocketAddr;
+
+use folio::Server;
+use folio_test_support::wait_until;
+use serde_json::Value;
+
+use super::Brokers;
+use crate::client::Client;
+
+const TOPICS: &str = "persistent/public/default";
+/// Enough for each of three brokers to own one, except with a negligible probability.
+const PARTITIONS: usize = 48;
+
+struct Response {
+    status: u16,
+    location: Option<String>,
+    body: String,
+}
+
+/// Sends one request. Each of `headers` must end with CRLF.
+fn send(address: SocketAddr, method: &str, path: &str, headers: &str, body: &str) -> Response {
+    let (mut client, mut response) = (Client::open(address), Vec::new());
+    // With HTTP/1.0, no response is chunked.
+    let head =
+        format!("{method} {path} HTTP/1.0\r\nHost: {address}\r\n{headers}Content-Length: {}", body.len());
+    client.write(format!("{head}\r\n\r\n{body}").as_bytes());
+    client.0.read_to_end(&mut response).unwrap();
+    let response = String::from_utf8_lossy(&response);
+    let (head, body) = response.split_once("\r\n\r\n").unwrap();
+    let location = head.lines().find_map(|line| line.strip_prefix("location: ")).map(str::to_owned);
+    Response { status: head[9..12].parse().unwrap(), location, body: body.to_owned() }
+}
+
+/// Sends a request to `/admin/v2/{path}`, and follows one redirect.
+fn request_with(server: &Server, method: &str, path: &str, headers: &str, body: &str) -> (u16, String) {
+    let mut response = send(server.http_address(), method, &format!("/admin/v2/{path}"), headers, body);
+    if let Some(location) = response.location.take() {
+        let target = location.strip_prefix("http://").unwrap();
+        let (address, path) = target.split_at(target.find('/').unwrap());
+        response = send(address.parse().unwrap(), method, path, headers, body);
+    }
+    (response.status, response.body)
+}
+
+fn request(server: &Server, method: &str, path: &str, body: &str) -> (u16, String) {
+    request_with(server, method, path, "", body)
+}
+
+#[track_caller]
+fn change(server: &Server, method: &str, path: &str, body: &str) {
+    assert_eq!(request(server, method, path, body), (204, String::new()), "{method} {path}");
+}
+
+#[track_caller]
+fn get(server: &Server, path: &str) -> Value {
+    let (status, body) = request(server, "GET", path, "");
+    assert_eq!(status, 200, "{path}: {body}");
+    serde_json::from_str(&body).unwrap()
+}
+
+/// Returns the value of the first sample that starts with `start`.
+fn metric(server: &Server, start: &str) -> Option<String> {
+    let metrics = send(server.http_address(), "GET", "/metrics", "", "");
+    assert_eq!(metrics.status, 200);
+    Some(metrics.body.lines().find(|line| line.starts_with(start))?.rsplit_once(' ')?.1.to_owned())
+}
+
+/// Waits until all brokers know each other, so that no topic moves after it has been assigned.
+fn settled(brokers: Brokers) -> Brokers {
+    let count = brokers.running().count().to_string();
+    for (_, server) in brokers.running() {
+        wait_until("the broker knows the others", || {
+            metric(server, "folio_cluster_brokers") == Some(count.clone())
+        });
+    }
+    brokers
+}
+
+/// Returns a partition of `topic` that the broker `index` owns.
+fn partition_on(brokers: &Brokers, index: usize, topic: &str) -> String {
+    let mut partitions = (0..PARTITIONS).map(|number| format!("{topic}-partition-{number}"));
+    partitions.find(|partition| brokers.owner(partition) == index).unwrap()
+}

@@ -1,0 +1,69 @@
+//! Finds out which topics exist. In a cluster, this neither opens a topic nor assigns it to a broker.
+
+use std::collections::BTreeSet;
+
+use super::Service;
+use super::peers::Task;
+use crate::names::TopicName;
+use crate::refusal::Refusal;
+
+impl Service {
+    /// Returns `true` if the topic or partition `name` is stored, or is non-persistent and open.
+    pub(crate) async fn is_stored(&self, name: &TopicName) -> Result<bool, Refusal> {
+        if !name.is_persistent {
+            let task = Task::ListNonPersistent(name.stored());
+            let open: Vec<Vec<String>> = match (&self.cluster, self.non_persistent_broker()) {
+                (None, None) => return Ok(false),
+                (None, Some(_)) => return Ok(self.stored(name).await?.is_some()),
+                (Some(_), _) => self.on_all_brokers(task).await?,
+            };
+            return Ok(open.concat().contains(&name.stored()));
+        }
+        if self.cluster.is_none() {
+            return Ok(self.stored(name).await?.is_some());
+        }
+        Ok(self.broker.ledger_factory().find(&name.stored()).await?.is_some())
+    }
+
+    /// Returns the number of partitions of `name`, 0 if it is not partitioned, or `None` if it is missing.
+    pub(crate) async fn existing_partitions(&self, name: &TopicName) -> Result<Option<u32>, Refusal> {
+        let partitions = self.catalog.partitions(name);
+        let exists = partitions > 0 || self.is_partition(name) || self.is_stored(name).await?;
+        Ok(exists.then_some(partitions))
+    }
+
+    /// Returns the non-persistent topics and partitions that are open on any broker, in one namespace or all.
+    pub(crate) async fn non_persistent_topics(
+        &self,
+        namespace: Option<&str>,
+    ) -> Result<BTreeSet<TopicName>, Refusal> {
+        let prefix = namespace.map(|namespace| format!("non-persistent://{namespace}/")).unwrap_or_default();
+        let open: Vec<Vec<String>> = self.on_all_brokers(Task::ListNonPersistent(prefix)).await?;
+        Ok(open.iter().flatten().filter_map(|stored| TopicName::from_stored(stored)).collect())
+    }
+
+    /// Returns the topics and partitions of `namespace`. A non-persistent topic is listed while it is open.
+    pub(crate) async fn topics(&self, namespace: &str) -> Result<BTreeSet<TopicName>, Refusal> {
+        self.list_topics(namespace, true).await
+    }
+
+    /// Like [`topics`](Self::topics). Asks the other brokers only if `with_non_persistent` is set.
+    pub(crate) async fn list_topics(
+        &self,
+        namespace: &str,
+        with_non_persistent: bool,
+    ) -> Result<BTreeSet<TopicName>, Refusal> {
+        let stored = self.broker.topics().await?;
+        let names = stored.iter().filter_map(|stored| TopicName::from_stored(stored));
+        let mut topics: BTreeSet<_> = names.filter(|name| name.namespace == namespace).collect();
+        if with_non_persistent {
+            topics.extend(self.non_persistent_topics(Some(namespace)).await?);
+        }
+        for (name, partitions) in self.catalog.partitioned_topics(namespace) {
+            if name.is_persistent || with_non_persistent {
+                topics.extend((0..partitions).map(|index| name.partition(index)));
+            }
+        }
+        Ok(topics)
+    }
+}

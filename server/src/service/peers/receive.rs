@@ -1,0 +1,89 @@
+//! Performs the calls of other brokers.
+
+use bytes::Bytes;
+use folio_wire::protocol::command::ErrorCode;
+use futures_util::future::join_all;
+use serde_json::{Value, json};
+
+use super::{Call, Outcome, Task, stopping};
+use crate::cluster::Owner;
+use crate::names::TopicName;
+use crate::refusal::Refusal;
+use crate::replication;
+use crate::service::Service;
+use crate::service::steps::Step;
+
+impl Service {
+    /// Returns the numbers that the signature of a call to this broker must include.
+    pub(crate) fn call_challenge(&self) -> (u64, u64) {
+        self.peers.signatures.challenge()
+    }
+
+    /// Checks that a broker of this cluster has signed `body`, and that it has not been received before.
+    pub(crate) async fn verify_call(&self, authorization: &[u8], body: &[u8]) -> Result<(), Refusal> {
+        self.peers.signatures.verify(self.metadata(), authorization, body).await
+    }
+
+    /// Performs a [verified](Self::verify_call) call, and returns the reply.
+    pub(crate) async fn answer_call(&self, body: &[u8]) -> Result<Bytes, Refusal> {
+        let unknown = |error| format!("this broker's version does not know the request: {error}");
+        let call =
+            serde_json::from_slice(body).map_err(|error| Refusal::new(ErrorCode::Unknown, unknown(error)))?;
+        let outcomes = match call {
+            Call::Task(task) => vec![self.perform_task(&task).await.into()],
+            Call::Steps { topics, step } => {
+                let names: Vec<_> =
+                    topics.iter().map(|name| TopicName::parse(name)).collect::<Result<_, _>>()?;
+                self.catalog.refresh().await?;
+                // A request that arrives after its sender has given up must not delete a recreated topic.
+                if matches!(step, Step::Delete) && names.iter().any(|name| name.is_persistent) {
+                    let blocked = self.blocked_scope().await?;
+                    if !blocked.is_some_and(|scope| names.iter().all(|name| scope.covers(name))) {
+                        return Err(Refusal::temporary("the deletion was interrupted; repeat it"));
+                    }
+                }
+                self.perform_owned(&names, &step).await
+            }
+        };
+        // Statistics can list many clients.
+        let reply = tokio::task::spawn_blocking(move || serde_json::to_vec(&outcomes)).await;
+        let reply = reply.map_err(|_| stopping())?;
+        reply.map(Bytes::from).map_err(|error| Refusal::new(ErrorCode::Unknown, error))
+    }
+
+    /// Performs `step` on those of `topics` that this broker owns.
+    pub(super) async fn perform_owned(&self, topics: &[TopicName], step: &Step) -> Vec<Outcome> {
+        let perform = async |name: &TopicName| {
+            let result = match self.owner(name).await {
+                Ok(Owner::This) => self.perform(name, step).await,
+                Ok(Owner::Other(_)) => return Outcome::Retry("the topic has moved".to_owned()),
+                Err(refusal) => return Outcome::Retry(refusal.message),
+            };
+            match result {
+                Err(refusal) if !self.owns(name) => Outcome::Retry(refusal.message),
+                result => result.into(),
+            }
+        };
+        let mut steps = Vec::new();
+        for name in topics {
+            steps.push(perform(name));
+        }
+        join_all(steps).await
+    }
+
+    pub(super) async fn perform_task(&self, task: &Task) -> Result<Value, Refusal> {
+        match task {
+            Task::AwaitOpens(scope) => drop(self.block_locally(scope).await?),
+            Task::ListNonPersistent(prefix) => {
+                let mut open =
+                    self.non_persistent_broker().map(|broker| broker.open_topics()).unwrap_or_default();
+                open.retain(|name| name.starts_with(prefix));
+                return Ok(json!(open));
+            }
+            Task::RestartStreams(topic) => {
+                replication::restart_streams(self, &TopicName::parse(topic)?).await?
+            }
+        }
+        Ok(Value::Null)
+    }
+}

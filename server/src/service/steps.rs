@@ -1,0 +1,220 @@
+//! The steps of an operation that spans topics. The owner of each topic or partition performs its step.
+//!
+//! A step can be repeated, and never takes the lock on administrative changes, which its sender may hold.
+
+use std::collections::BTreeMap;
+
+use folio_broker::ledger::{CursorError, ask};
+use folio_broker::{ErrorKind, Position, SubscribeError, Subscription, Topic, TopicPolicies};
+use folio_wire::protocol::command::ErrorCode;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::Service;
+use super::partitions::concurrently;
+use crate::names::TopicName;
+use crate::refusal::Refusal;
+use crate::replication;
+use crate::stats::{self, Report};
+
+/// What to do with one topic or partition. A step returns `null` unless its description says otherwise.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Step {
+    /// Returns a [`TopicState`], or `null` if the topic is not stored.
+    Inspect,
+    /// Returns the statistics as JSON.
+    Report(Report),
+    /// Opens the topic, and stores it if it is a partition.
+    Open,
+    /// Stores a partition that clients cannot find yet, with subscriptions at its start.
+    AddPartition {
+        subscriptions: Vec<String>,
+    },
+    /// Returns the ledger and the entry ID of the last entry.
+    Terminate,
+    Unload,
+    /// Closes the topic's clients, and deletes its messages and subscriptions.
+    Delete,
+    /// Returns `false` if the subscription exists. Creates the topic if its name is `requested_topic`.
+    Subscribe {
+        subscription: String,
+        start: (i64, i64),
+        requested_topic: String,
+    },
+    /// Deletes a subscription if it exists. Without `force`, it must be durable and have no consumers.
+    Unsubscribe {
+        subscription: String,
+        force: bool,
+    },
+    /// Moves subscriptions, and returns `false` if none was selected.
+    Move(Selection, Destination),
+}
+
+/// The subscriptions of a persistent topic that a [`Step::Move`] applies to.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Selection {
+    /// `None` selects all names.
+    pub(crate) name: Option<String>,
+    pub(crate) is_only_durable: bool,
+}
+
+/// Where a [`Step::Move`] moves a subscription. Times are in milliseconds since the Unix epoch.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Destination {
+    /// Leaves it where it is.
+    Unchanged,
+    /// Acknowledges the whole backlog.
+    End,
+    /// Acknowledges the backlog up to its first entry of this time or later.
+    ExpireBefore(u64),
+    /// Seeks to the first entry of this time or later.
+    Time(u64),
+}
+
+/// The state of a stored topic or partition, as its owner sees it.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct TopicState {
+    pub(crate) is_in_use: bool,
+    pub(crate) is_replicated: bool,
+    pub(crate) has_policies: bool,
+    /// Whether each durable subscription has consumers.
+    pub(crate) durable: BTreeMap<String, bool>,
+    /// The subscriptions that end with their last consumer.
+    pub(crate) transient: Vec<String>,
+}
+
+/// Converts an error so that the admin API reports a lasting storage failure with status 500.
+fn refusal(error: folio_broker::Error) -> Refusal {
+    match error.kind() {
+        ErrorKind::NotFound | ErrorKind::Closed => error.into(),
+        ErrorKind::InUse => Refusal::permanent(error),
+        _ if error.is_retryable() => Refusal::temporary(error),
+        _ => Refusal::new(ErrorCode::Unknown, error),
+    }
+}
+
+fn ignore_missing(result: Result<(), folio_broker::Error>) -> Result<(), folio_broker::Error> {
+    result.or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
+}
+
+/// Waits until the acknowledgements that `change` has made are stored.
+pub(crate) async fn persist(
+    subscription: &Subscription,
+    change: Result<u64, CursorError>,
+) -> Result<(), Refusal> {
+    change.map_err(SubscribeError::Cursor)?;
+    ask(|done| subscription.flush(done)).await.map_err(SubscribeError::Cursor)?;
+    Ok(())
+}
+
+async fn move_subscription(subscription: Subscription, destination: Destination) -> Result<(), Refusal> {
+    match destination {
+        Destination::Unchanged => Ok(()),
+        Destination::End => persist(&subscription, subscription.skip(u64::MAX)).await,
+        Destination::ExpireBefore(time_ms) => {
+            let expired = ask(|done| subscription.expire_before_time(time_ms, done)).await?;
+            persist(&subscription, Ok(expired)).await
+        }
+        Destination::Time(time_ms) => {
+            ask(|done| subscription.seek_to_time(time_ms, done)).await?;
+            Ok(())
+        }
+    }
+}
+
+impl Service {
+    /// Performs `step` on a topic or partition that this broker owns.
+    pub(super) async fn perform(&self, name: &TopicName, step: &Step) -> Result<Value, Refusal> {
+        match step {
+            Step::Inspect => {
+                return Ok(json!(self.stored(name).await?.map(|topic| self.state(name, &topic))));
+            }
+            Step::Report(report) => return stats::report(self.peers.context().await?.1, name, *report).await,
+            Step::Open => drop(self.open(name, false).await?),
+            Step::AddPartition { subscriptions } => {
+                let topic = self.broker.create_topic(&name.stored()).await?;
+                replication::attach(self, name, &topic).await?;
+                for subscription in subscriptions {
+                    self.create_subscription(&topic, subscription, Position::EARLIEST).await?;
+                }
+            }
+            Step::Terminate => {
+                let topic = self.open(name, false).await?;
+                let last = ask(|done| topic.terminate(done)).await.map_err(|error| refusal(error.into()))?;
+                return Ok(json!((last.ledger, last.entry)));
+            }
+            Step::Unload => self.broker_of(name)?.unload_topic(&name.stored()).await.map_err(refusal)?,
+            Step::Delete => {
+                let _blocked = self.block(name).await;
+                ignore_missing(self.broker_of(name)?.force_delete_topic(&name.stored()).await)?;
+            }
+            Step::Subscribe { subscription, start: (ledger, entry), requested_topic } => {
+                // A partition is created only while its partitioned topic exists.
+                let topic = self.open(name, name.to_string() == *requested_topic).await?;
+                let start = Position { ledger: *ledger, entry: *entry };
+                return Ok(self.create_subscription(&topic, subscription, start).await?.into());
+            }
+            Step::Unsubscribe { subscription, force: true } => {
+                self.force_unsubscribe(name, subscription).await?
+            }
+            Step::Unsubscribe { subscription, force: false } => {
+                ignore_missing(self.broker.unsubscribe(&name.stored(), subscription).await)
+                    .map_err(refusal)?;
+            }
+            Step::Move(selection, destination) => {
+                let selected = self.select(name, selection).await?;
+                let moves = selected.into_iter().map(|selected| move_subscription(selected, *destination));
+                return Ok((!concurrently(moves.collect()).await?.is_empty()).into());
+            }
+        }
+        Ok(Value::Null)
+    }
+
+    fn state(&self, name: &TopicName, topic: &Topic) -> TopicState {
+        // The cursors of a non-persistent topic have internal names.
+        let durable = topic.subscriptions().into_iter().filter(|_| name.is_persistent).map(|info| {
+            (info.name, info.statistics.is_some_and(|statistics| !statistics.consumers.is_empty()))
+        });
+        TopicState {
+            is_in_use: topic.is_in_use(),
+            is_replicated: !topic.remotes().is_empty(),
+            has_policies: name.is_persistent && topic.policies() != TopicPolicies::new(),
+            durable: durable.collect(),
+            transient: self.transient.names(topic),
+        }
+    }
+
+    async fn force_unsubscribe(&self, name: &TopicName, subscription: &str) -> Result<(), Refusal> {
+        let Some(topic) = self.stored(name).await? else { return Ok(()) };
+        if let Some(transient) = self.transient.get(&topic, subscription) {
+            transient.close();
+        } else if name.is_persistent && topic.subscriptions().iter().any(|info| info.name == subscription) {
+            ask(|done| topic.force_unsubscribe(subscription, done)).await?;
+        }
+        Ok(())
+    }
+
+    async fn select(&self, name: &TopicName, selection: &Selection) -> Result<Vec<Subscription>, Refusal> {
+        let Some(topic) = self.stored(name).await? else { return Ok(Vec::new()) };
+        let mut names = if selection.is_only_durable { Vec::new() } else { self.transient.names(&topic) };
+        names.extend(topic.subscriptions().into_iter().map(|info| info.name));
+        let mut selected = Vec::new();
+        for name in names {
+            if selection.name.as_ref().is_none_or(|wanted| *wanted == name) {
+                selected.extend(self.subscription(&topic, &name).await?);
+            }
+        }
+        Ok(selected)
+    }
+
+    /// Returns the state of those of `topics` that are stored. Their owners open them.
+    pub(crate) async fn inspect(
+        &self,
+        topics: &[TopicName],
+    ) -> Result<Vec<(TopicName, TopicState)>, Refusal> {
+        let states: Vec<Option<TopicState>> = self.on_owners(topics, Step::Inspect).await?;
+        Ok(topics.iter().zip(states).filter_map(|(name, state)| Some((name.clone(), state?))).collect())
+    }
+}
