@@ -27,6 +27,17 @@ struct State {
 }
 
 impl MemoryKv {
+    pub(crate) fn with_contents(contents: Vec<KeyValue>) -> Self {
+        let writes = contents.iter().map(|stored| stored.revision - 1).max().unwrap_or(0);
+        let history =
+            contents.into_iter().map(|stored| (stored.key.clone(), vec![(stored.revision, Some(stored))]));
+        Self(Mutex::new(State { writes, history: history.collect(), ..State::default() }))
+    }
+
+    pub(crate) fn contents(&self) -> Vec<KeyValue> {
+        self.0.lock().history.values().filter_map(|versions| versions.last()?.1.clone()).collect()
+    }
+
     /// Returns an independent copy, like an etcd snapshot.
     #[cfg(test)]
     pub(crate) fn snapshot(&self) -> Self {

@@ -12,6 +12,10 @@ use crate::objects::{ObjectError, ObjectFuture, Objects};
 pub(crate) struct MemoryObjects(Mutex<BTreeMap<String, Bytes>>);
 
 impl MemoryObjects {
+    pub(crate) fn with_contents(contents: BTreeMap<String, Bytes>) -> Self {
+        Self(Mutex::new(contents))
+    }
+
     pub(crate) fn contents(&self) -> BTreeMap<String, Bytes> {
         self.0.lock().clone()
     }
