@@ -17,6 +17,9 @@ mod ownership;
 mod s3;
 #[cfg(test)]
 mod server_tests;
+#[cfg(test)]
+#[cfg(test)]
+mod simulation;
 #[cfg(feature = "test-util")]
 pub mod test_util;
 
