@@ -1,6 +1,5 @@
 //! Stores Folio's ledgers in S3-compatible storage and etcd, so that brokers can be replaced.
 #![cfg(not(any(loom, shuttle)))]
-#![allow(dead_code, unused_imports, reason = "SKELETON")]
 
 mod builder;
 mod cluster;
@@ -17,7 +16,6 @@ mod ownership;
 mod s3;
 #[cfg(test)]
 mod server_tests;
-#[cfg(test)]
 #[cfg(test)]
 mod simulation;
 #[cfg(feature = "test-util")]
