@@ -1,4 +1,23 @@
 //! Stores Folio's ledgers in S3-compatible storage and etcd, so that brokers can be replaced.
+//!
+//! A [`Cluster`] provides the two stores of a broker or ledger factory. Entries go to a bucket, and etcd holds
+//! the metadata and decides which entries are committed. The process keeps nothing on its own disk.
+//!
+//! ```no_run
+//! use folio_broker::{Broker, wait};
+//! use folio_cluster::Cluster;
+//!
+//! // The S3 endpoint, region and keys come from the `AWS_*` environment variables.
+//! let cluster = Cluster::builder("s3://bucket/prefix", ["http://127.0.0.1:2379"]).connect()?;
+//! let broker = Broker::builder().with_stores(cluster.log(), cluster.metadata())?;
+//! // ...
+//! wait(broker.close())?;
+//! wait(cluster.close())?;
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+//!
+//! Opening a topic fences its previous owner. Brokers that run at the same time must therefore agree on who
+//! opens which topic, through [`Ownership`].
 #![cfg(not(any(loom, shuttle)))]
 
 mod builder;

@@ -155,7 +155,7 @@ impl Collector {
                 match collect_span(log, writer, span, span + 1 == now.spans, &listed, &rows).await {
                     // Either another collector was faster, or the span is damaged. The others are unaffected.
                     Err(error @ Failure::Object(Fault::Missing(_) | Fault::Corrupt(_))) => {
-                        result = Err(error)
+                        result = Err(error);
                     }
                     collected => collected?,
                 }

@@ -121,7 +121,7 @@ impl Log {
     }
 
     pub(super) async fn recover(&self, ledger: i64, epoch: u64) -> Result<i64, StoreError> {
-        let stored = self.fence(ledger, epoch, |row| row.put()).await?;
+        let stored = self.fence(ledger, epoch, Row::put).await?;
         Ok(self.finish_recovery(stored).await?.entries - 1)
     }
 
@@ -131,12 +131,12 @@ impl Log {
         deleted.map(drop)
     }
 
-    /// Raises a ledger's epoch and cuts it if it is growing, in one transaction with the `writes` of that row.
+    /// Raises a ledger's epoch and cuts it if it is growing, in one transaction with the `operations` for that row.
     async fn fence(
         &self,
         ledger: i64,
         epoch: u64,
-        writes: fn(&Row) -> Vec<Op>,
+        operations: fn(&Row) -> Vec<Op>,
     ) -> Result<StoredRow, StoreError> {
         let mut stored = self.row(ledger).await?;
         let mut head: Option<KeyValue> = None;
@@ -155,7 +155,7 @@ impl Log {
                 // Otherwise a commit in between would acknowledge entries beyond the cut.
                 txn.when.push(Compare::Revision(head.key, head.revision));
             }
-            txn.then = writes(&row);
+            txn.then = operations(&row);
             txn.then.extend(fence.map(|fence| fence.put(writer)));
             txn.otherwise = Self::read_row_and_head(&row);
             let reply = self.write(txn).await?;

@@ -12,13 +12,13 @@ use crate::kv::KeyValue;
 #[derive(Message)]
 struct Dump {
     #[prost(message, repeated, tag = "1")]
-    keys: Vec<Key>,
+    keys: Vec<Stored>,
     #[prost(btree_map = "string, bytes", tag = "2")]
     objects: BTreeMap<String, Bytes>,
 }
 
 #[derive(Message)]
-struct Key {
+struct Stored {
     #[prost(string, tag = "1")]
     key: String,
     #[prost(bytes = "bytes", tag = "2")]
@@ -31,14 +31,15 @@ impl MemoryEngines {
     /// Returns all objects and keys, as they would be once all leases have expired.
     pub fn save(&self) -> Vec<u8> {
         let keys = self.kv.contents().into_iter().filter(|stored| stored.lease.is_none());
-        let keys = keys.map(|KeyValue { key, value, revision, .. }| Key { key, value, revision }).collect();
+        let keys =
+            keys.map(|KeyValue { key, value, revision, .. }| Stored { key, value, revision }).collect();
         Dump { keys, objects: self.objects.contents() }.encode_to_vec()
     }
 
     /// Creates engines from the result of [`save`](Self::save), or returns `None` if `saved` is not one.
     pub fn load(saved: &[u8]) -> Option<Self> {
         let Dump { keys, objects } = Dump::decode(saved).ok()?;
-        let keys = keys.into_iter().map(|Key { key, value, revision }| KeyValue {
+        let keys = keys.into_iter().map(|Stored { key, value, revision }| KeyValue {
             key,
             value,
             revision,
