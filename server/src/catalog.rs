@@ -4,7 +4,6 @@
 //!
 //! A single server stores a record as an empty managed ledger with one property for each field. Its name starts
 //! with `folio://`, which no topic's does. A cluster stores them as [`shared`] describes.
-#![allow(dead_code, unused_imports, reason = "SKELETON")]
 
 mod follow;
 mod lock;

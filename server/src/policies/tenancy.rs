@@ -5,8 +5,6 @@
 
 use std::collections::BTreeSet;
 
-use folio_broker::Broker;
-
 use crate::catalog::{Key, Kind};
 use crate::names::TopicName;
 use crate::refusal::Refusal;
@@ -35,8 +33,14 @@ impl Service {
 
     /// Returns all namespaces, as `tenant/namespace`. Reads the metadata of all topics.
     pub(crate) async fn namespaces(&self) -> Result<BTreeSet<String>, Refusal> {
-        let mut stored = self.broker.topics().await?;
-        stored.extend(self.non_persistent_broker().iter().flat_map(Broker::open_topics));
+        let mut namespaces = self.stored_namespaces().await?;
+        namespaces.extend(self.non_persistent_topics(None).await?.into_iter().map(|name| name.namespace));
+        Ok(namespaces)
+    }
+
+    /// Returns the namespaces except those that have only non-persistent topics. Asks no other broker.
+    async fn stored_namespaces(&self) -> Result<BTreeSet<String>, Refusal> {
+        let stored = self.broker.topics().await?;
         let partitioned = self.catalog.names(Kind::Topic, "");
         let topics = (stored.iter().filter_map(|stored| TopicName::from_stored(stored)))
             .chain(partitioned.iter().filter_map(|name| TopicName::parse(name).ok()))
@@ -62,7 +66,9 @@ impl Service {
     pub(crate) async fn namespace_exists(&self, namespace: &str) -> Result<bool, Refusal> {
         let is_known =
             self.is_initial(namespace) || self.catalog.record(&Key::namespace(namespace)).is_some();
-        Ok(is_known || self.namespaces().await?.contains(namespace))
+        Ok(is_known
+            || self.stored_namespaces().await?.contains(namespace)
+            || !self.non_persistent_topics(Some(namespace)).await?.is_empty())
     }
 
     pub(crate) async fn tenant_exists(&self, tenant: &str) -> Result<bool, Refusal> {
@@ -72,7 +78,7 @@ impl Service {
 
     /// Deletes a namespace with its schemas, permissions, policies and topics, even if they are in use.
     ///
-    /// The caller must [block](Self::block_namespace) the namespace, so that clients create no topics in it.
+    /// The caller must [block](Self::while_blocked) the namespace, so that clients create no topics in it.
     pub(crate) async fn delete_namespace(&self, namespace: &str) -> Result<(), Refusal> {
         for (name, _) in self.catalog.partitioned_topics(namespace) {
             self.delete_topic(&name, true).await?;

@@ -121,9 +121,9 @@ pub(crate) async fn delete_all(service: &Service, name: &TopicName) -> Result<()
     let namesake = TopicName { is_persistent: !name.is_persistent, ..name.clone() };
     let is_shared = name.parent().is_some()
         || service.catalog.partitions(&namesake) > 0
-        || (namesake.is_persistent || service.non_persistent_broker().is_some())
-            && service.stored(&namesake).await?.is_some();
+        || service.is_stored(&namesake).await?;
     if !is_shared {
+        service.check_change_lock()?;
         Schemas::of(service, name).purge().await?;
     }
     Ok(())
@@ -142,6 +142,7 @@ pub(crate) async fn topics(service: &Service) -> Result<Vec<TopicName>, Refusal>
 /// Deletes all schemas in `namespace`.
 pub(crate) async fn delete_namespace(service: &Service, namespace: &str) -> Result<(), Refusal> {
     for name in topics(service).await?.into_iter().filter(|name| name.namespace == namespace) {
+        service.check_change_lock()?;
         // `Schemas::of` removes one partition suffix, so this keeps one that `name` has itself.
         Schemas::of(service, &name.partition(0)).purge().await?;
     }
