@@ -16,7 +16,7 @@ const AVRO: i32 = 4;
 const NAMESPACE: &str = "namespaces/public/default";
 
 /// Returns a record of `int` fields. A field whose name ends with `?` has a default.
-fn record(fields: &str) -> String {
+pub(crate) fn record(fields: &str) -> String {
     let field = |name: &str| match name.strip_suffix('?') {
         Some(name) => json!({ "name": name, "type": "int", "default": 0 }),
         None => json!({ "name": name, "type": "int" }),
@@ -25,31 +25,31 @@ fn record(fields: &str) -> String {
     json!({ "type": "record", "name": "R", "fields": fields }).to_string()
 }
 
-fn avro(fields: &str) -> command::Schema {
+pub(crate) fn avro(fields: &str) -> command::Schema {
     message!(command::Schema { schema_type: AVRO, data: record(fields).into_bytes() })
 }
 
 /// Sends a request to a schema route of a topic in the default namespace, such as `orders/schema`.
-fn request(server: &Server, method: &str, route: &str, body: &str) -> (u16, Value) {
+pub(crate) fn request(server: &Server, method: &str, route: &str, body: &str) -> (u16, Value) {
     let (status, body) = http(server, method, &format!("schemas/public/default/{route}"), body);
     (status, serde_json::from_str(&body).unwrap())
 }
 
-fn payload(kind: &str, definition: &str) -> String {
+pub(crate) fn payload(kind: &str, definition: &str) -> String {
     json!({ "type": kind, "schema": definition, "properties": {} }).to_string()
 }
 
 /// Registers a schema over HTTP. Returns its version, or the status of the failure.
-fn post(server: &Server, topic: &str, payload: &str) -> Result<u64, u16> {
+pub(crate) fn post(server: &Server, topic: &str, payload: &str) -> Result<u64, u16> {
     let (status, body) = request(server, "POST", &format!("{topic}/schema"), payload);
     body["version"]["version"].as_u64().ok_or(status)
 }
 
-fn register(server: &Server, topic: &str, fields: &str) -> Result<u64, u16> {
+pub(crate) fn register(server: &Server, topic: &str, fields: &str) -> Result<u64, u16> {
     post(server, topic, &payload("AVRO", &record(fields)))
 }
 
-fn versions(server: &Server, topic: &str) -> Vec<u64> {
+pub(crate) fn versions(server: &Server, topic: &str) -> Vec<u64> {
     let (_, body) = request(server, "GET", &format!("{topic}/schemas"), "");
     body["getSchemaResponses"]
         .as_array()
@@ -59,16 +59,20 @@ fn versions(server: &Server, topic: &str) -> Vec<u64> {
         .collect()
 }
 
-fn set_strategy(server: &Server, strategy: &str) {
+pub(crate) fn set_strategy(server: &Server, strategy: &str) {
     change(server, "PUT", &format!("{NAMESPACE}/schemaCompatibilityStrategy"), &format!("\"{strategy}\""));
 }
 
-fn number(version: Option<Vec<u8>>) -> Option<u64> {
+pub(crate) fn number(version: Option<Vec<u8>>) -> Option<u64> {
     version.filter(|bytes| !bytes.is_empty()).map(|bytes| u64::from_be_bytes(bytes.try_into().unwrap()))
 }
 
 /// Creates a producer on a new connection, and returns the version of its schema.
-fn produce(server: &Server, topic: &str, schema: Option<command::Schema>) -> Result<Option<u64>, ErrorCode> {
+pub(crate) fn produce(
+    server: &Server,
+    topic: &str,
+    schema: Option<command::Schema>,
+) -> Result<Option<u64>, ErrorCode> {
     let Command::Producer(mut request) = producer(topic, ID) else { unreachable!() };
     request.schema = schema;
     match Client::connect(server.address()).request(&Command::Producer(request)) {
@@ -79,7 +83,7 @@ fn produce(server: &Server, topic: &str, schema: Option<command::Schema>) -> Res
 }
 
 /// Creates a shared consumer on a new connection.
-fn consume(server: &Server, topic: &str, schema: command::Schema) -> Result<(), ErrorCode> {
+pub(crate) fn consume(server: &Server, topic: &str, schema: command::Schema) -> Result<(), ErrorCode> {
     let Command::Subscribe(mut request) = subscribe(topic, "subscription", ID) else { unreachable!() };
     request.schema = Some(schema);
     request.set_subscription_type(command::SubscriptionType::Shared);
@@ -97,7 +101,7 @@ fn ask(server: &Server, request: &SchemaRequest) -> Command {
     client.response()
 }
 
-fn get_schema(server: &Server, topic: &str, version: Option<&[u8]>) -> command::SchemaResponse {
+pub(crate) fn get_schema(server: &Server, topic: &str, version: Option<&[u8]>) -> command::SchemaResponse {
     let request =
         message!(command::GetSchema { topic: topic.to_owned(), schema_version: version.map(Vec::from) });
     match ask(server, &SchemaRequest::Get(request)) {
