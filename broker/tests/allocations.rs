@@ -1,4 +1,6 @@
 //! A message that is published, dispatched, delivered and acknowledged allocates nothing beyond its payload.
+//!
+//! Allocations depend on batch sizes, so everything runs on this thread in rounds of a fixed size.
 #![allow(
     clippy::disallowed_types,
     clippy::disallowed_methods,
@@ -17,6 +19,7 @@ fn main() {
     count::the_counter_sees_an_allocation();
     for kind in [folio_broker::SubscriptionType::Exclusive, support::KEY_SHARED] {
         count::a_message_allocates_nothing_beyond_its_payload(kind);
+        count::an_allocation_per_message_exceeds_the_limit(kind);
     }
     count::idle_topics_take_little();
     println!("allocations: ok");
@@ -29,18 +32,22 @@ mod count {
 
     use bytes::Bytes;
     use folio_broker::{Batch, Consumer, SubscriptionOptions, SubscriptionType, WriteStatus};
-    use folio_executor::OrderedExecutor;
     use folio_ledger::Position;
+    use folio_sync::test_util::ManualExecutor;
     use folio_sync::test_util::alloc::{Counting, Counts};
-    use folio_sync::{Arc, Mutex};
+    use folio_sync::{Arc, Executor, Mutex, arc_dyn};
 
     use super::support::house::{House, ask, kept, producer, publish};
-    use super::support::{Place, Stage, Subscribed, running_topic, until};
+    use super::support::{Place, Scene, Subscribed};
 
     #[global_allocator]
     static ALLOCATOR: Counting = Counting::system();
 
     const CONSUMERS: usize = 4;
+    /// The number of messages that are published before the executors run.
+    const ROUND: u64 = 1_000;
+    /// Covers a cache page for 64 messages, a block of the queue for 32, and a few vectors for each batch.
+    const MAX_ALLOCATIONS_PER_100_MESSAGES: u64 = 6;
 
     pub(super) fn the_counter_sees_an_allocation() {
         let before = Counts::now();
@@ -54,12 +61,17 @@ mod count {
         received: AtomicU64,
         positions: Mutex<Vec<Position>>,
         subscription: Place,
+        /// Whether it makes one allocation for each message.
+        is_wasteful: bool,
     }
 
     impl Consumer for Client {
         fn deliver(&self, Batch { messages, .. }: Batch<'_>) -> WriteStatus {
             let mut positions = self.positions.lock();
             positions.extend(messages.drain(..).map(|message| message.position));
+            if self.is_wasteful {
+                positions.iter().for_each(|position| drop(std::hint::black_box(Box::new(*position))));
+            }
             let subscription = self.subscription.get();
             assert_eq!(subscription.acknowledge(&*positions), Ok(positions.len() as u64));
             subscription.flow(self.number, u32::try_from(positions.len()).unwrap());
@@ -69,81 +81,71 @@ mod count {
         }
     }
 
-    struct Scene {
-        topic: Stage,
-        clients: Vec<Arc<Client>>,
-        subscription: Arc<Subscribed>,
-        pool: OrderedExecutor,
-        sent: u64,
+    /// Returns what is allocated while `messages` messages are published, delivered and acknowledged.
+    fn measure(kind: SubscriptionType, messages: u64, is_wasteful: bool) -> Counts {
+        static PAYLOADS: &[u8; 1_024] = &[7; 1_024];
+        let overflow = ManualExecutor::new();
+        let scene = Scene::with(|options| {
+            // Full ledgers are trimmed as they are acknowledged.
+            options.min_roll_age = Duration::ZERO;
+            options.overflow = Some(arc_dyn!(overflow.clone() => dyn Executor));
+        });
+        let subscription = Place::default();
+        let consumers = if matches!(kind, SubscriptionType::Exclusive) { 1 } else { CONSUMERS };
+        let client = |number| Client {
+            number,
+            received: AtomicU64::new(0),
+            positions: Mutex::new(Vec::with_capacity(10_000)),
+            subscription: subscription.clone(),
+            is_wasteful,
+        };
+        let clients: Vec<_> = (0..consumers).map(client).map(Arc::new).collect();
+        let opened = Subscribed::new(&scene.topic, SubscriptionOptions::new(kind), clients.clone());
+        let opened = Arc::new(opened.unwrap());
+        subscription.set(&opened);
+        (0..consumers).for_each(|number| opened.flow(number, 2_000));
+
+        let mut sent = 0;
+        let mut publish = |messages: u64| {
+            for _ in 0..messages / ROUND {
+                for _ in 0..ROUND {
+                    let key = usize::try_from(sent % 1_000).unwrap();
+                    scene.topic.publish(Bytes::from_static(&PAYLOADS[key..key + 24]));
+                    sent += 1;
+                }
+                scene.run();
+                while overflow.run_all() > 0 {
+                    scene.run();
+                }
+                let received: u64 =
+                    clients.iter().map(|client| client.received.load(Ordering::Acquire)).sum();
+                assert_eq!(received, sent);
+            }
+        };
+        publish(50_000);
+        let before = Counts::now();
+        publish(messages);
+        Counts::now() - before
     }
 
-    impl Scene {
-        fn new(kind: SubscriptionType) -> Self {
-            let pool = OrderedExecutor::builder().threads(2).build().unwrap();
-            let [worker, dispatcher] = [0, 1].map(|thread| pool.workers()[thread].clone());
-            // Ledgers that are full go as they are acknowledged.
-            let topic = running_topic(|options| options.min_roll_age = Duration::ZERO, worker, dispatcher);
-            let subscription = Place::default();
-            let consumers = if matches!(kind, SubscriptionType::Exclusive) { 1 } else { CONSUMERS };
-            let clients: Vec<_> = (0..consumers)
-                .map(|number| {
-                    Arc::new(Client {
-                        number,
-                        received: AtomicU64::new(0),
-                        positions: Mutex::new(Vec::with_capacity(10_000)),
-                        subscription: subscription.clone(),
-                    })
-                })
-                .collect();
-            let consumers = clients.iter().map(Arc::clone).collect();
-            let opened = Subscribed::new(&topic, SubscriptionOptions::new(kind), consumers).unwrap();
-            let opened = Arc::new(opened);
-            subscription.set(&opened);
-            (0..clients.len()).for_each(|number| opened.flow(number, 2_000));
-            Self { topic, clients, subscription: opened, pool, sent: 0 }
-        }
-
-        /// Publishes messages without an allocation for their payloads, at most so many on their way at a time.
-        fn publish(&mut self, messages: u64) {
-            const OUTSTANDING: u64 = 2_000;
-            static PAYLOADS: &[u8; 1_024] = &[7; 1_024];
-            for _ in 0..messages {
-                let key = usize::try_from(self.sent % 1_000).unwrap();
-                let sent = self.sent;
-                if sent.is_multiple_of(256) {
-                    until("there is room", || sent - self.received() < OUTSTANDING);
-                }
-                self.topic.publish(Bytes::from_static(&PAYLOADS[key..key + 24]));
-                self.sent += 1;
-            }
-            until("all are received", || self.received() == self.sent);
-        }
-
-        fn received(&self) -> u64 {
-            self.clients.iter().map(|client| client.received.load(Ordering::Acquire)).sum()
-        }
-
-        fn end(self) {
-            drop(self.subscription);
-            drop(self.topic);
-            drop(self.clients);
-            drop(self.pool.join());
-        }
+    fn is_within_limit(during: Counts, messages: u64) -> bool {
+        during.allocations * 100 <= messages * MAX_ALLOCATIONS_PER_100_MESSAGES
     }
 
     pub(super) fn a_message_allocates_nothing_beyond_its_payload(kind: SubscriptionType) {
         const MESSAGES: u64 = 400_000;
-        let mut scene = Scene::new(kind);
-        scene.publish(50_000);
-        let before = Counts::now();
-        scene.publish(MESSAGES);
-        let during = Counts::now() - before;
+        let during = measure(kind, MESSAGES, false);
         let bytes = during.allocated_bytes / MESSAGES;
         println!("{} allocations for {MESSAGES} messages, {bytes} bytes each", during.allocations);
-        // A page of the cache for 64 messages, a block of the queue for 32, a vector of storage for each batch.
-        assert!(during.allocations * 100 <= MESSAGES * 6, "{during:?} for {MESSAGES} messages");
+        assert!(is_within_limit(during, MESSAGES), "{during:?} for {MESSAGES} messages");
         assert!(during.live_bytes() < 8 << 20, "nothing stays: {during:?}");
-        scene.end();
+    }
+
+    pub(super) fn an_allocation_per_message_exceeds_the_limit(kind: SubscriptionType) {
+        const MESSAGES: u64 = 20_000;
+        let [normal, wasteful] = [false, true].map(|is_wasteful| measure(kind, MESSAGES, is_wasteful));
+        assert_eq!(wasteful.allocations, normal.allocations + MESSAGES, "the count is reproducible");
+        assert!(!is_within_limit(wasteful, MESSAGES), "{wasteful:?}");
     }
 
     /// What a topic takes that nobody uses, storage and metadata in memory included.

@@ -196,7 +196,7 @@ mod count {
                 return;
             }
             let mut inserter = cache.inserter();
-            until("a reader is inside", || came.load(Ordering::Acquire) > 0);
+            until("the readers take turns", || came.load(Ordering::Acquire) > 2);
             let mut random = Random::new(1);
             for _ in 0..ROUNDS {
                 let entry = random.entry(63);
@@ -210,7 +210,6 @@ mod count {
             }
             stop.store(true, Ordering::Release);
         });
-        assert!(came.load(Ordering::Relaxed) > 2, "the readers took turns");
         assert_eq!(
             (taken.into_inner(), most.into_inner()),
             (63, 64),
@@ -238,6 +237,7 @@ mod count {
                         tail_and_trim(&queue, &cache, first..first + 1_000, 500);
                         tail.store(first.cast_unsigned(), Ordering::Relaxed);
                     }
+                    until("the readers have met entries", || read.load(Ordering::Relaxed) > 0);
                     busy.store(false, Ordering::Relaxed);
                 }
                 1 => {
@@ -272,7 +272,6 @@ mod count {
             cache.clear();
             assert_cache_empty(&cache);
             assert_drains(&queue);
-            assert!(read.load(Ordering::Relaxed) > 0, "the readers met entries");
         };
         run(0..100_000);
         let kept = || {

@@ -31,7 +31,8 @@ fn every_scenario_delivers_every_message_once_whole_and_in_order() {
         if name == "defaults" {
             continue;
         }
-        let report = small(name);
-        assert!(report.restarts > 0 || !name.ends_with("-restarts"), "{report}");
+        // On a busy machine, a run can end before its restarts are carried out.
+        let is_covered = |_| small(name).restarts > 0 || !name.ends_with("-restarts");
+        assert!((0..20).any(is_covered), "{name}: no consumer was restarted");
     }
 }

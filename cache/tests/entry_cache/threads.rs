@@ -290,30 +290,34 @@ impl Log {
     /// Reads from here to there, at most so many at a time.
     fn follow(&self, first: i64, end: i64, most: i64, place: Option<&AtomicI64>) {
         let mut cursor = self.cursors.add((1, first));
-        let told = Arc::new(Mutex::new(None));
-        let (mut next, mut buffer) = (first, Vec::new());
+        let mut next = first;
         while next < end {
             until("more is appended", || self.confirmed.load(Ordering::Acquire) > next);
-            let confirmed = self.confirmed.load(Ordering::Acquire);
-            let count = u32::try_from((confirmed - next).min(most).min(end - next)).unwrap();
-            let request = ReadRequest { ledger: 1, first: next, count, last_confirmed: (1, confirmed - 1) };
-            let tell = Arc::clone(&told);
-            self.cache.read(request, buffer, move |entries| *tell.lock() = Some(entries.unwrap()));
-            until("the read is told", || told.lock().is_some());
-            let entries: Vec<_> = told.lock().take().expect("it is told");
-            for entry in &entries {
-                assert_eq!(entry.position, (1, next));
-                assert_eq!(entry.value[..8], next.to_le_bytes());
-                next += 1;
-            }
-            self.cache.mark_read(&entries);
+            next = self.read(next, most.min(end - next));
             cursor.advance_to((1, next));
             if let Some(place) = place {
                 place.store(next, Ordering::Relaxed);
             }
-            buffer = entries;
-            buffer.clear();
         }
+    }
+
+    /// Reads and checks up to `most` confirmed entries from `next` on. Returns the entry after them.
+    fn read(&self, mut next: i64, most: i64) -> i64 {
+        let confirmed = self.confirmed.load(Ordering::Acquire);
+        let count = u32::try_from((confirmed - next).min(most)).unwrap();
+        let request = ReadRequest { ledger: 1, first: next, count, last_confirmed: (1, confirmed - 1) };
+        let told = Arc::new(Mutex::new(None));
+        let tell = Arc::clone(&told);
+        self.cache.read(request, Vec::new(), move |entries| *tell.lock() = Some(entries.unwrap()));
+        until("the read is told", || told.lock().is_some());
+        let entries: Vec<_> = told.lock().take().expect("it is told");
+        for entry in &entries {
+            assert_eq!(entry.position, (1, next));
+            assert_eq!(entry.value[..8], next.to_le_bytes());
+            next += 1;
+        }
+        self.cache.mark_read(&entries);
+        next
     }
 
     /// How often entries of a range were read from storage: the sum, and the most of one.
@@ -324,6 +328,36 @@ impl Log {
 }
 
 /// bug 9, bug 10, 1.7, 1.11: twenty readers that follow a writer find nearly all in a small cache, and one that is far behind pushes nothing of it out.
+///
+/// The hit rate depends on the order in which they run, so they take turns on one thread.
+#[test]
+fn a_reader_that_is_far_behind_does_not_evict_the_tail() {
+    const READERS: i64 = 20;
+    const OLD: i64 = 20_000;
+    const END: i64 = OLD + 12_000;
+    const ROUND: i64 = 1_000;
+    let log = Log::new(END, OLD, 400 << 10);
+    let mut slow = (log.cursors.add((1, 0)), 0);
+    let mut readers: Vec<_> = (0..READERS).map(|_| (log.cursors.add((1, OLD)), OLD)).collect();
+    for end in (OLD + ROUND..=END).step_by(usize::try_from(ROUND).unwrap()) {
+        log.append(end - ROUND, end, ROUND, || end - ROUND);
+        while slow.1 < OLD.min(2 * (end - OLD)) {
+            slow.1 = log.read(slow.1, 100);
+            slow.0.advance_to((1, slow.1));
+        }
+        for (reader, (cursor, next)) in (1..).zip(&mut readers) {
+            while *next < end {
+                *next = log.read(*next, 1 + reader * 10);
+                cursor.advance_to((1, *next));
+            }
+        }
+    }
+    let (missed, _) = log.storage_reads(usize::try_from(OLD).unwrap()..usize::try_from(END).unwrap());
+    let read = (READERS * (END - OLD)).unsigned_abs();
+    assert!(missed * 100 <= read, "{missed} of {read} were not cached");
+}
+
+/// The same readers on threads of their own read everything in order, within the memory limit.
 #[test]
 fn twenty_readers_follow_a_writer_and_one_is_far_behind() {
     const READERS: usize = 20;
@@ -337,9 +371,6 @@ fn twenty_readers_follow_a_writer_and_one_is_far_behind() {
         1 => log.follow(0, OLD, 100, None),
         reader => log.follow(OLD, END, 1 + (reader * 10).cast_signed() as i64, Some(&places[reader - 2])),
     });
-    let (missed, _) = log.storage_reads(usize::try_from(OLD).unwrap()..usize::try_from(END).unwrap());
-    let read = READERS as u64 * (END - OLD).unsigned_abs();
-    assert!(missed * 100 <= read, "{missed} of {read} were not cached");
     assert_eq!(
         log.storage_reads(0..usize::try_from(OLD).unwrap()),
         (OLD.unsigned_abs(), 1),
