@@ -13,6 +13,7 @@ mod deduplication;
 mod drop_order;
 mod ends;
 mod errors;
+mod outages;
 mod owners;
 mod producers;
 mod racing;

@@ -4,6 +4,7 @@
 pub(crate) mod clients;
 pub(crate) mod house;
 mod metadata;
+pub(crate) mod remote;
 pub(crate) mod seeds;
 
 use std::ops::Range;

@@ -70,7 +70,7 @@ fn a_hundred_factories_that_start_together_all_get_their_own_ids() {
         }
         let epochs: BTreeSet<_> = opening.iter().map(|opened| opened.once().unwrap().epoch()).collect();
         assert_eq!(epochs.len(), 100);
-        // Without backoff, each round has one winner, which makes about 5,000 attempts.
+        // Backoff also keeps the load on the store low.
         let commits = *metadata.id_commits.lock();
         assert!(commits < 1_200, "{commits} attempts");
         worker.run_all();
