@@ -213,7 +213,7 @@ pub enum LedgerOpenError {
     #[error("the ledger factory is shut down")]
     Shut,
     /// The managed ledger's metadata cannot be decoded.
-    #[error("the managed ledger's metadata is damaged; run `folio inspect` and `folio repair`")]
+    #[error("the managed ledger's metadata is damaged; restore a backup or, for a data directory, run `folio inspect` and `folio repair`")]
     Damaged,
     /// The managed ledger's metadata has a newer format than this release supports.
     #[error("the managed ledger has format {found}, but this release supports up to {known}; upgrade Folio")]
@@ -233,7 +233,7 @@ pub enum LedgerOpenError {
     #[error("the ledger's worker has shut down")]
     Unanswered,
     /// The log and the metadata do not belong together. No entry was deleted.
-    #[error("{0}; restore the matching files, or run `folio repair`")]
+    #[error("{0}; restore a matching backup or, for a data directory, run `folio repair`")]
     Mismatch(#[from] Mismatch),
 }
 
