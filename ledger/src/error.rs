@@ -213,7 +213,10 @@ pub enum LedgerOpenError {
     #[error("the ledger factory is shut down")]
     Shut,
     /// The managed ledger's metadata cannot be decoded.
-    #[error("the managed ledger's metadata is damaged; restore a backup or, for a data directory, run `folio inspect` and `folio repair`")]
+    #[error(
+        "the managed ledger's metadata is damaged; restore a backup or, for a data directory, run `folio \
+         inspect` and `folio repair`"
+    )]
     Damaged,
     /// The managed ledger's metadata has a newer format than this release supports.
     #[error("the managed ledger has format {found}, but this release supports up to {known}; upgrade Folio")]

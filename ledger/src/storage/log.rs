@@ -267,7 +267,8 @@ impl Capabilities {
     ///
     /// If `bytes` is less than `usize::MAX`, managed ledgers also wait out the store's outages. Appends then
     /// stay queued, instead of failing, while the store answers [`Busy`](StoreError::Busy), and while a
-    /// rollover fails with `Busy`, [`Dropped`](StoreError::Dropped) or [`ReadFailed`](StoreError::ReadFailed).
+    /// rollover fails with `Busy`, [`Dropped`](StoreError::Dropped) or
+    /// [`ReadFailed`](StoreError::ReadFailed).
     #[must_use]
     pub const fn with_append_window(mut self, batches: usize, bytes: usize) -> Self {
         self.max_in_flight_batches = if batches == 0 { 1 } else { batches };

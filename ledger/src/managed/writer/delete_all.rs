@@ -1,7 +1,7 @@
 //! Deleting a whole managed ledger.
 //!
-//! The writer first marks the record as deleted, then deletes the ledgers, and finally removes the metadata. If
-//! that takes several commits, the record goes last, so that the next open can finish an interrupted deletion.
+//! The writer first marks the record as deleted, then deletes the ledgers, and finally removes the metadata.
+//! If that takes several commits, the record goes last, so that the next open can finish the deletion.
 
 use std::collections::VecDeque;
 

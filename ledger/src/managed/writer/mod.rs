@@ -371,7 +371,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
                 self.close_ledger(turn);
             }
             LedgerState::ClosedLedger if unsent_entries > 0 && !self.is_backing_off => {
-                self.create_ledger(turn)
+                self.create_ledger(turn);
             }
             LedgerState::Terminated if in_flight_batches == 0 && self.lifecycle.is_terminate_pending() => {
                 self.close_ledger_for_terminate(turn);
