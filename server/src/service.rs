@@ -188,9 +188,9 @@ impl Service {
     pub(crate) async fn open(&self, name: &TopicName, create: bool) -> Result<Topic, Refusal> {
         // The broker checks too, but would first wait for a topic that is still being unloaded.
         self.check_owner(name).await?;
-        self.refresh_topic(name).await?;
         let _opening = self.blocks.start_open(name)?;
         self.check_cluster_block(name).await?;
+        self.refresh_topic(name).await?;
         if self.catalog.partitions(name) > 0 {
             return Err(Refusal::permanent(format!("{name} is partitioned; connect to its partitions")));
         }
