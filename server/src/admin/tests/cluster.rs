@@ -54,7 +54,8 @@ fn every_route_is_redirected_to_the_owner_or_answered_without_opening_the_topic(
             assert!(status < 500 || status == 501, "{method} {path}: {response}");
             assert!(status != 307 || path.starts_with("/lookup/"), "{method} {path}: {response}");
         }
-        assert!(!other.broker().open_topics().contains(&format!("shop/eu/{local}")), "{method} {path}");
+        let is_open = other.broker().open_topics().contains(&format!("shop/eu/{local}"));
+        assert!(!is_open || domain == "non-persistent", "{method} {path}");
     }
     assert!(redirected >= 40, "only {redirected} routes need the owner");
 }

@@ -1,7 +1,5 @@
 //! Operations whose topics are on several brokers.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-
 use folio_broker::ledger::ask;
 use folio_broker::ledger::storage::{Change, Expected, MetadataStore};
 use folio_broker::wait;
@@ -64,7 +62,7 @@ fn unloading_closes_the_topics_on_every_broker() {
 
 #[test]
 fn clients_of_other_brokers_do_not_recreate_the_partitions_of_a_deleted_topic() {
-    let (brokers, is_deleted) = (with_orders(2), AtomicBool::new(false));
+    let brokers = with_orders(2);
     change(brokers.server(0), "POST", &format!("{TOPICS}/orders/createMissedPartitions"), "");
     // This consumer creates a partition while its partitioned topic exists, but no other topic.
     let subscribe = Command::Subscribe(message!(command::Subscribe {
@@ -73,15 +71,12 @@ fn clients_of_other_brokers_do_not_recreate_the_partitions_of_a_deleted_topic() 
         force_topic_creation: Some(false),
     }));
     std::thread::scope(|scope| {
-        scope.spawn(|| {
-            while !is_deleted.load(Ordering::Relaxed) {
-                Client::connect(brokers.server(1).address()).request(&subscribe);
-            }
-        });
-        let response =
-            request(brokers.server(0), "DELETE", &format!("{TOPICS}/orders/partitions?force=true"), "");
-        is_deleted.store(true, Ordering::Relaxed);
-        assert_eq!(response, (204, String::new()));
+        let path = format!("{TOPICS}/orders/partitions?force=true");
+        let server = brokers.server(0);
+        let deletion = scope.spawn(move || change(server, "DELETE", &path, ""));
+        while !deletion.is_finished() {
+            Client::connect(brokers.server(1).address()).request(&subscribe);
+        }
     });
     assert_eq!(stored_topics(&brokers), [""; 0]);
 }
