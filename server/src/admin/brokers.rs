@@ -120,7 +120,7 @@ async fn list_cluster(
     list(State(admin), client).await
 }
 
-/// Returns the broker with the lowest ID, because a cluster has no leader and all brokers should name the same.
+/// Returns the broker with the lowest ID, so that all brokers name the same one. A cluster has no leader.
 async fn leader(
     State(admin): State<Admin>,
     Extension(client): Extension<Arc<Client>>,

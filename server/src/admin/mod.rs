@@ -67,11 +67,11 @@ fn routes() -> Routes {
 
 /// Serves the admin API on `ports` until the runtime stops.
 pub(crate) async fn serve(ports: Ports, service: Arc<Service>) {
-    let mut routes = routes();
+    let mut table = routes();
     if service.cluster.is_some() {
-        peers::add_routes(&mut routes);
+        peers::add_routes(&mut table);
     }
-    let router = routes.into_router(Admin { service });
+    let router = table.into_router(Admin { service });
     let (mut slots, mut http) = (Slots::new(), hyper::server::conn::http1::Builder::new());
     http.timer(TokioTimer::new()).header_read_timeout(READ_TIMEOUT).max_buf_size(MAX_HEAD_BYTES);
     loop {

@@ -1,11 +1,13 @@
 //! Keeps the clients of all brokers from opening the topics that are being created or deleted.
 //!
 //! The holder of the lock on administrative changes stores a *marker*, and then has every broker wait for its
-//! opens in progress. Each later open reads the marker, also on a broker that has joined since. A marker whose
-//! broker has died is removed by the next broker that it stops, once that broker gets the lock.
+//! opens in progress. Each later open reads the marker, also on a broker that has joined since. A marker
+//! whose broker has died is removed by the next broker that it stops, once that broker gets the lock.
+
+use std::fmt::Display;
 
 use folio_broker::ledger::ask;
-use folio_broker::ledger::storage::{Change, Expected, MetadataStore, StoreError, Versioned};
+use folio_broker::ledger::storage::{Change, Expected, MetadataStore, Versioned};
 use serde::{Deserialize, Serialize};
 
 use super::Service;
@@ -39,7 +41,7 @@ impl Scope {
     }
 }
 
-fn unavailable(error: StoreError) -> Refusal {
+fn unavailable(error: impl Display) -> Refusal {
     Refusal::temporary(format!("cannot reach the cluster's metadata: {error}"))
 }
 

@@ -165,7 +165,8 @@ impl Service {
         // Working in rounds ends an operation at its first failure, and gives each round its own deadline.
         let round = CALLS_IN_FLIGHT * CONCURRENCY;
         for (topics, values) in topics.chunks(round).zip(values.chunks_mut(round)) {
-            let (mut pending, deadline) = (Vec::from_iter(0..topics.len()), Instant::now() + RETRY_TIME);
+            let (mut pending, deadline) =
+                ((0..topics.len()).collect::<Vec<_>>(), Instant::now() + RETRY_TIME);
             while !pending.is_empty() {
                 if matches!(step, Step::Delete) {
                     self.check_change_lock()?;

@@ -157,7 +157,7 @@ impl Service {
                 return Ok(self.create_subscription(&topic, subscription, start).await?.into());
             }
             Step::Unsubscribe { subscription, force: true } => {
-                self.force_unsubscribe(name, subscription).await?
+                self.force_unsubscribe(name, subscription).await?;
             }
             Step::Unsubscribe { subscription, force: false } => {
                 ignore_missing(self.broker.unsubscribe(&name.stored(), subscription).await)

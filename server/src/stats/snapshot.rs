@@ -215,7 +215,9 @@ pub(super) struct Membership {
     pub(super) live_brokers: usize,
 }
 
-/// All topics that clients can name, whether or not they are open. In a cluster, only this broker's open ones.
+/// All topics that clients can name, whether or not they are open.
+///
+/// In a cluster, only those that are open on this broker.
 pub(crate) struct ServerSnapshot {
     pub(super) cluster: String,
     /// `None` if the server is on its own.

@@ -11,7 +11,9 @@ const OUTBOUND: [&str; 4] = ["msgRateOut", "msgThroughputOut", "msgOutCounter", 
 pub(crate) fn sum_partitions(partitions: &[Value]) -> Value {
     let Some((first, others)) = partitions.split_first() else { return Value::Null };
     let mut sum = first.clone();
-    others.iter().for_each(|other| add_topic(&mut sum, other));
+    for other in others {
+        add_topic(&mut sum, other);
+    }
     sum
 }
 

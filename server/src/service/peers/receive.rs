@@ -81,7 +81,7 @@ impl Service {
                 return Ok(json!(open));
             }
             Task::RestartStreams(topic) => {
-                replication::restart_streams(self, &TopicName::parse(topic)?).await?
+                replication::restart_streams(self, &TopicName::parse(topic)?).await?;
             }
         }
         Ok(Value::Null)

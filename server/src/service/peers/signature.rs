@@ -1,9 +1,9 @@
 //! Signs and verifies the calls between brokers, with a key that only etcd and the brokers hold.
 //!
-//! The caller first fetches a *challenge*: the random ID of the receiving process and its uptime in seconds. It
-//! then sends `Authorization: Folio-Broker ID UPTIME NONCE TAG`, whose tag is the HMAC-SHA256 of the rest of the
-//! header, a space and the body. Only that process accepts the signature, and only once, so a call cannot be
-//! replayed. The brokers' clocks need not agree.
+//! The caller first fetches a *challenge*: the random ID of the receiving process and its uptime in seconds.
+//! It then sends `Authorization: Folio-Broker ID UPTIME NONCE TAG`, whose tag is the HMAC-SHA256 of the rest
+//! of the header value, a space and the body. Only that process accepts the signature, and only once, so a
+//! call cannot be replayed. The brokers' clocks need not agree.
 
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, RandomState};
@@ -20,7 +20,7 @@ use tokio::time::Instant;
 
 use crate::refusal::Refusal;
 
-/// The metadata key whose value is the signing key: 32 random bytes, stored by the first broker that needs it.
+/// The metadata key of the signing key: 32 random bytes, stored by the first broker that needs it.
 const KEY: &str = "server/peer-key";
 const SCHEME: &str = "Folio-Broker";
 /// How long a challenge can be used.

@@ -22,9 +22,9 @@ fn only_an_authorized_request_is_redirected_or_passed_on() {
     assert_eq!(status("reader", "PUT", &format!("{orders}/subscription/s"), ""), 204);
 
     let remote = brokers.server(1).broker().open_topics().remove(0);
-    let stats = format!("{TOPICS}/{remote}/stats");
-    assert_eq!(request(server, "GET", &stats, "").0, 401);
-    assert_eq!(["stranger", "reader"].map(|role| status(role, "GET", &stats, "")), [403, 307]);
+    let path = format!("{TOPICS}/{remote}/stats");
+    assert_eq!(request(server, "GET", &path, "").0, 401);
+    assert_eq!(["stranger", "reader"].map(|role| status(role, "GET", &path, "")), [403, 307]);
 }
 
 #[test]
@@ -72,12 +72,12 @@ fn brokers_verify_each_others_certificates_and_a_failure_names_the_broker_and_th
     for trusted in ["cert", "other"] {
         brokers.add_with(|builder| with_tls(builder, directory.path(), trusted));
     }
-    let (brokers, stats) = (settled(brokers), format!("{TOPICS}/orders/partitioned-stats"));
+    let (brokers, path) = (settled(brokers), format!("{TOPICS}/orders/partitioned-stats"));
     change(brokers.server(0), "PUT", &format!("{TOPICS}/orders/partitions"), &PARTITIONS.to_string());
     brokers.producer(&partition_on(&brokers, 1, "orders")).publish(0, b"message");
-    assert_eq!(get(brokers.server(0), &stats)["msgInCounter"], 1);
+    assert_eq!(get(brokers.server(0), &path)["msgInCounter"], 1);
 
-    let (status, reason) = request(brokers.server(1), "GET", &stats, "");
+    let (status, reason) = request(brokers.server(1), "GET", &path, "");
     let (partition, owner) = (partition_on(&brokers, 0, "orders"), brokers.server(0).http_address());
     let subject = format!("{partition} on the broker http://{owner}");
     assert!(

@@ -106,7 +106,8 @@ fn operations_follow_topics_that_move() {
     change(brokers.server(0), "PUT", &format!("{TOPICS}/orders/subscription/s"), "");
     brokers.producer(&partition_on(&brokers, 1, "orders")).publish(0, b"message");
     let backlog = |brokers: &Brokers| {
-        get(brokers.server(0), &format!("{TOPICS}/orders/partitioned-stats"))["subscriptions"]["s"]["msgBacklog"].clone()
+        let stats = get(brokers.server(0), &format!("{TOPICS}/orders/partitioned-stats"));
+        stats["subscriptions"]["s"]["msgBacklog"].clone()
     };
     brokers.stop(1).unwrap();
     assert_eq!(backlog(&brokers), 1);
