@@ -13,7 +13,7 @@ import pytest
 
 from support.brokers import Broker, Cluster, run_cluster
 from support.load import PRODUCER, Load, Topic
-from support.servers import Servers
+from support.servers import ETCD_MEMBERS, Servers
 from support.traffic import Stream, create_producer
 from support.waiting import wait_for
 
@@ -25,6 +25,8 @@ TOPICS = [
     Topic("partitioned", partitions=4),
 ]
 MOVE_TARGET_SECONDS = 10
+# Longer than a flush, and shorter than etcd's election timeout.
+AIM_SECONDS = 0.3
 
 
 @dataclass
@@ -49,7 +51,7 @@ class Round:
         times.rounds += 1
 
     def kill_owner(self) -> None:
-        self._began = time.monotonic()
+        self._pause_victim()
         self._victim.kill()
         killed = time.monotonic()
         self._wait_for_new_owners()
@@ -58,8 +60,7 @@ class Round:
 
     def pause_owner(self) -> None:
         """Pauses an owner until another broker has written to its topics, so that it resumes as a stale owner."""
-        self._began = time.monotonic()
-        self._victim.send(signal.SIGSTOP)
+        self._pause_victim()
         self._wait_for_new_owners()
         # The load's client still waits for the paused broker, so only a new client reaches the new owners.
         name = f"during-pause-{self._times.rounds}"
@@ -105,6 +106,20 @@ class Round:
         killed = time.monotonic()
         self._victim.start()
         self._wait_for_receipts(self._owned, killed)
+
+    def _pause_victim(self) -> None:
+        """Sends SIGSTOP. In every other round, it does so between a commit and the receipts of that commit.
+
+        A random fault rarely hits that moment, and only there do producers resend messages that are stored.
+        """
+        is_aimed = self._times.rounds % 2 == 1
+        with self._cluster.servers.paused(*ETCD_MEMBERS if is_aimed else ()):
+            # The next commit waits in etcd's socket.
+            time.sleep(AIM_SECONDS)
+            self._began = time.monotonic()
+            self._victim.send(signal.SIGSTOP)
+        if is_aimed:
+            time.sleep(AIM_SECONDS)
 
     def _settled_owners(self) -> dict[Stream, Broker]:
         """Waits until all producers get receipts and no topic has moved for a second. Returns the owners."""
@@ -183,3 +198,4 @@ def test_acknowledged_messages_survive_faults(servers: Servers, pytestconfig: py
         with cluster.client() as reader:
             print(load.verify(reader))
     print(report(times))
+    assert rounds < 50 or load.deduplicated() > 0, "no fault made a producer resend a stored message"

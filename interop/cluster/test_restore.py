@@ -3,6 +3,8 @@
 import time
 from pathlib import Path
 
+import pytest
+
 from support.brokers import Cluster, run_cluster
 from support.collection import COLLECT_SECONDS, SETTINGS, subscribe, wait_until_smaller
 from support.servers import Servers
@@ -103,10 +105,12 @@ def test_objects_written_after_the_snapshot_are_kept(servers: Servers, tmp_path:
         assert newer.items() <= servers.objects(cluster.prefix).items()
 
 
-def test_topics_open_after_their_objects_were_collected(servers: Servers, tmp_path: Path) -> None:
+@pytest.mark.parametrize("deduplication", ["false", "true"])
+def test_topics_open_after_their_objects_were_collected(servers: Servers, tmp_path: Path, deduplication: str) -> None:
     consumed, deleted, kept = Stream("consumed"), Stream("deleted"), Stream("kept")
     counts = {consumed: 63, deleted: 22, kept: 3}
-    with run_cluster(servers, "collected", 1, *SETTINGS) as cluster:
+    settings = (*SETTINGS, f"brokerDeduplicationEnabled={deduplication}")
+    with run_cluster(servers, f"collected-{deduplication}", 1, *settings) as cluster:
         subscribe(cluster, *counts)
         with cluster.client() as client:
             publish(client, counts, rounds=30)
@@ -119,13 +123,10 @@ def test_topics_open_after_their_objects_were_collected(servers: Servers, tmp_pa
         wait_until_smaller(cluster, 0.3 * full)
 
         restore(cluster, tmp_path / "snapshot.db", RECOVER)
-        with cluster.client() as client:
-            kept.verify(client, required)
-            # The subscriptions of the other topics point at messages that are gone, and must be moved past them.
-            for topic in (consumed.name, deleted.name):
-                cluster.admin("POST", f"{topic}/subscription/all/skip_all")
-
-        # Once every topic has been opened, the setting is no longer needed.
+        for stream in counts:
+            cluster.admin("GET", f"{stream.name}/stats")
+        for stream in (consumed, deleted):
+            cluster.admin("POST", f"{stream.name}/subscription/all/skip_all")
         for broker in cluster.brokers:
             broker.stop()
             broker.start()

@@ -1,9 +1,11 @@
 """The bucket shrinks after topics are consumed or deleted, and the topics that share their objects stay readable."""
 
+import time
+
 import pytest
 
 from support.brokers import Cluster, run_cluster
-from support.collection import SETTINGS, subscribe, wait_until_smaller
+from support.collection import COLLECT_SECONDS, SETTINGS, subscribe, wait_until_smaller
 from support.servers import Servers
 from support.traffic import Stream, consume, publish
 
@@ -31,7 +33,10 @@ def test_bucket_shrinks(servers: Servers, writer: str) -> None:
         second.stop()
         subscribe(cluster, *percent)
         with cluster.client() as client:
-            publish(client, percent, rounds=40)
+            publish(client, percent, rounds=39)
+            # A killed broker's unfinished span is freed only with its last ledger, so keep that span small.
+            time.sleep(3 * COLLECT_SECONDS)
+            publish(client, percent, rounds=1)
         full = cluster.bucket_bytes()
         assert full >= 40 * 100 * MESSAGE_BYTES
         if writer == "killed":
@@ -50,6 +55,6 @@ def test_bucket_shrinks(servers: Servers, writer: str) -> None:
 
         verify_from_bucket(cluster, kept)
         cluster.admin("DELETE", kept.name)
-        empty = wait_until_smaller(cluster, 0.02 * full)
+        empty = wait_until_smaller(cluster, 0.01 * full)
     sizes = ", ".join(f"{size // 1024:,}" for size in (full, after_consuming, after_deleting, empty))
     print(f"\nKiB in the bucket when full, after consuming 70%, after deleting 25%, and after the rest: {sizes}")

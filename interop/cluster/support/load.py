@@ -75,6 +75,10 @@ class Load:
             stop.set()
             thread.join()
 
+    def deduplicated(self) -> int:
+        """Returns the number of messages that were resent although they were stored."""
+        return sum(position is None for stream in self.streams for position in stream.receipts().values())
+
     def verify(self, client: pulsar.Client) -> str:
         """Checks what each topic stores and what its consumer has received. Returns a summary."""
         for stream in self.streams:
@@ -90,9 +94,8 @@ class Load:
 
         wait_for(lambda: not problems(), lambda: f"the consumers: {problems()}", 1)
         messages = sum(map(len, stored.values()))
-        resent = sum(position is None for stream in self.streams for position in stream.receipts().values())
         redelivered = sum(map(len, self._delivered.values())) - messages
         return (
             f"{messages:,} messages were acknowledged, stored once and in order, and delivered.\n"
-            f"{resent:,} resent messages were deduplicated, and {redelivered:,} deliveries were redeliveries."
+            f"{self.deduplicated():,} resent messages were deduplicated, and {redelivered:,} were redelivered."
         )

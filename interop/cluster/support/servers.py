@@ -2,7 +2,10 @@
 
 import os
 import shutil
+import signal
 import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -49,6 +52,18 @@ class Servers:
         while self._stopped:
             self._call("start_server", self._stopped.pop())
         self._call("wait_for_servers")
+
+    @contextmanager
+    def paused(self, *names: str) -> Iterator[None]:
+        """Pauses servers with SIGSTOP for the duration of a `with` block."""
+        pids = [int(self._call("server_pid", name)) for name in names]
+        try:
+            for pid in pids:
+                os.kill(pid, signal.SIGSTOP)
+            yield
+        finally:
+            for pid in pids:
+                os.kill(pid, signal.SIGCONT)
 
     def etcd_leader(self) -> str:
         return self._call("etcd_leader")
