@@ -63,4 +63,5 @@ def test_memory_is_bounded_and_service_resumes(
         growth = max(broker.peak_memory() - before for broker, before in idle.items())
         print(f"Receipts resumed {resumed - restarted:.1f} s after the restart.", end=" ")
         print(f"Until all had arrived, peak memory grew by up to {growth // MIB} MiB.")
+        assert growth < MAX_GROWTH
         stream.verify(clients[0])

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from support.brokers import Cluster, run_cluster
+from support.brokers import Cluster, request, run_cluster
 from support.collection import COLLECT_SECONDS, SETTINGS, subscribe, wait_until_smaller
 from support.servers import Servers
 from support.traffic import Stream, consume, publish
@@ -105,12 +105,19 @@ def test_objects_written_after_the_snapshot_are_kept(servers: Servers, tmp_path:
         assert newer.items() <= servers.objects(cluster.prefix).items()
 
 
-@pytest.mark.parametrize("deduplication", ["false", "true"])
+@pytest.mark.parametrize("deduplication", ["setting", "policy"])
 def test_topics_open_after_their_objects_were_collected(servers: Servers, tmp_path: Path, deduplication: str) -> None:
     consumed, deleted, kept = Stream("consumed"), Stream("deleted"), Stream("kept")
     counts = {consumed: 63, deleted: 22, kept: 3}
-    settings = (*SETTINGS, f"brokerDeduplicationEnabled={deduplication}")
+    settings = (*SETTINGS, f"brokerDeduplicationEnabled={str(deduplication == 'setting').lower()}")
     with run_cluster(servers, f"collected-{deduplication}", 1, *settings) as cluster:
+
+        def set_policy(is_enabled: bool) -> None:
+            if deduplication == "policy":
+                url = f"{cluster.brokers[0].http_url}/admin/v2/namespaces/public/default/deduplication"
+                assert request("POST", url, is_enabled) == (204, "")
+
+        set_policy(True)
         subscribe(cluster, *counts)
         with cluster.client() as client:
             publish(client, counts, rounds=30)
@@ -122,7 +129,8 @@ def test_topics_open_after_their_objects_were_collected(servers: Servers, tmp_pa
         cluster.admin("DELETE", deleted.name)
         wait_until_smaller(cluster, 0.3 * full)
 
-        restore(cluster, tmp_path / "snapshot.db", RECOVER)
+        restore(cluster, tmp_path / "snapshot.db", RECOVER, "brokerDeduplicationEnabled=false")
+        set_policy(False)
         for stream in counts:
             cluster.admin("GET", f"{stream.name}/stats")
         for stream in (consumed, deleted):
@@ -130,6 +138,7 @@ def test_topics_open_after_their_objects_were_collected(servers: Servers, tmp_pa
         for broker in cluster.brokers:
             broker.stop()
             broker.start()
+        set_policy(True)
         with cluster.client() as client:
             kept.verify(client, required)
             for topic in (consumed.name, deleted.name, kept.name):
