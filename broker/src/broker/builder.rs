@@ -69,8 +69,9 @@ impl BrokerBuilder {
     ///
     /// The broker awaits `may_open` each time before it opens a topic, whether for a request, a reconnecting
     /// client or the expiry of messages. If the result is `false`, the request fails with
-    /// [`TopicError::NotOwned`](crate::TopicError::NotOwned). A topic that is already open is not checked
-    /// again: see [`Broker::loaded_topics`].
+    /// [`TopicError::NotOwned`](crate::TopicError::NotOwned), and client producers and consumers retry as they
+    /// do after a storage error. A topic that is already open is not checked again: see
+    /// [`Broker::loaded_topics`].
     ///
     /// Neither the function nor its future may block, or wait until the topic has been unloaded.
     pub fn ownership_check<F>(self, may_open: impl Fn(&str) -> F + Send + Sync + 'static) -> Self
@@ -123,11 +124,16 @@ impl BrokerBuilder {
         self.start(FactoryBuilder::in_memory)
     }
 
-    /// Starts a broker on custom stores.
+    /// Starts a broker on custom stores. Its options are [tuned for the log](BrokerOptions::tuned_for_log).
     ///
     /// # Errors
     /// Fails if an option is invalid or a thread cannot be started.
-    pub fn with_stores(self, log: impl LogStorage, metadata: impl MetadataStore) -> Result<Broker, Error> {
+    pub fn with_stores(
+        mut self,
+        log: impl LogStorage,
+        metadata: impl MetadataStore,
+    ) -> Result<Broker, Error> {
+        self.options = self.options.tuned_for_log(&log.capabilities());
         self.start(|factory| factory.with_stores(log, metadata))
     }
 
@@ -137,7 +143,8 @@ impl BrokerBuilder {
     ///
     /// # Errors
     /// Fails if an option is invalid.
-    pub fn with_parts(self, parts: BrokerParts) -> Result<Broker, Error> {
+    pub fn with_parts(mut self, parts: BrokerParts) -> Result<Broker, Error> {
+        self.options = self.options.tuned_for_log(&parts.factory.parts().log.capabilities());
         let options = self.validated_options()?;
         self.start_on(options, parts, None)
     }

@@ -16,6 +16,7 @@ mod helpers;
 mod inherited;
 mod keys;
 mod lifecycle;
+mod ownership;
 mod producers;
 mod quotas;
 mod readers;
