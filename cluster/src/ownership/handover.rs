@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 use super::bundle::Bundle;
 use super::host::{TopicHost, Unloading};
 use super::membership::Task;
-use super::record::{Claim, Member, OWNERS, OwnerRecord, broker_key, encode, owner_key};
+use super::record::{Claim, Member, OWNERS, OwnerRecord, announce_change, encode, owner_key};
 use crate::error::Error;
 use crate::kv::{Compare, LeaseId, Op, Txn};
 
@@ -99,9 +99,8 @@ impl<H: TopicHost> Task<H> {
             otherwise: Vec::new(),
         };
         if is_last {
-            // A new revision of this broker's key makes the others look for topics that nobody has opened.
-            delete.when.push(Compare::Exists(broker_key(lease)));
-            delete.then.push(Op::Put(broker_key(lease), encode(&self.record), Some(lease)));
+            // The new owners must look for the topics that no client asks for.
+            delete.then.push(announce_change());
         }
         Ok(self.shared.kv.txn(delete).await?.succeeded)
     }

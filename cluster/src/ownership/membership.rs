@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, timeout};
 
 use super::host::{TopicHost, Unloading};
-use super::record::{BROKERS, BrokerRecord, Member, broker_key, encode};
+use super::record::{BrokerRecord, Member, View, announce_change, broker_key, encode};
 use super::{Ownership, Shared};
 use crate::cluster::Threads;
 use crate::error::Error;
@@ -245,9 +245,9 @@ impl<H: TopicHost> Task<H> {
     async fn follow_members(&self, lease: LeaseId) -> String {
         loop {
             sleep(self.interval()).await;
-            match Member::read_all(&*self.shared.kv).await {
-                Ok(members) if members.iter().any(|member| member.lease == lease) => {
-                    self.shared.state.lock().set_members(members);
+            match View::read_after(&*self.shared.kv, Vec::new()).await {
+                Ok(view) if view.members.iter().any(|member| member.lease == lease) => {
+                    self.shared.state.lock().set_view(view);
                 }
                 Ok(_) => return "etcd no longer has this broker's key".to_owned(),
                 Err(error) => tracing::debug!(%error, "cannot read the live brokers"),
@@ -282,13 +282,15 @@ impl<H: TopicHost> Task<H> {
         let lease = kv.grant(lease_time).await?;
         let registered = async {
             let put = Op::Put(broker_key(lease), encode(&self.record), Some(lease));
-            let mut reply = kv.txn(Txn::always(vec![put, Op::prefix(BROKERS.to_owned())])).await?;
-            let members = reply.take(1).iter().map(Member::decode).collect::<Result<Vec<_>, _>>()?;
-            members.iter().filter(|other| other.lease != lease).try_for_each(|other| self.check(other))?;
-            Ok(members)
+            let view = View::read_after(kv, vec![put, announce_change()]).await?;
+            view.members
+                .iter()
+                .filter(|other| other.lease != lease)
+                .try_for_each(|other| self.check(other))?;
+            Ok(view)
         };
         match registered.await {
-            Ok(members) => self.shared.state.lock().start_session(lease, deadline, members),
+            Ok(view) => self.shared.state.lock().start_session(lease, deadline, view),
             Err(error) => {
                 let _expires_otherwise = kv.revoke(lease).await;
                 return Err(error);

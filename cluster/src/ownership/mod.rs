@@ -158,7 +158,7 @@ impl Ownership {
 
     /// Returns the number of live brokers that this one last saw, including itself. Does not ask etcd.
     pub fn broker_count(&self) -> usize {
-        self.shared.state.lock().members.len()
+        self.shared.state.lock().view.members.len()
     }
 
     /// Returns the addresses of the other live brokers.

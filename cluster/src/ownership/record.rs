@@ -1,9 +1,10 @@
-//! The keys of brokers and owners in etcd. Both are attached to the broker's lease, which identifies it.
+//! The keys of brokers and owners in etcd. The first two are attached to the broker's lease, which identifies it.
 //!
 //! | Key | Value |
 //! |---|---|
 //! | `broker/LEASE`, in 16 hexadecimal digits | [`BrokerRecord`] |
 //! | `owner/BUNDLE`, in 3 hexadecimal digits | [`OwnerRecord`] |
+//! | `owners-changed` | Empty. It is written again when a broker joins or finishes handing over bundles. |
 
 use std::time::Duration;
 
@@ -12,10 +13,11 @@ use prost::Message;
 
 use super::bundle::Bundle;
 use crate::error::Error;
-use crate::kv::{KeyValue, Kv, LeaseId};
+use crate::kv::{KeyValue, Kv, LeaseId, Op, Txn};
 
-pub(super) const BROKERS: &str = "broker/";
+const BROKERS: &str = "broker/";
 pub(super) const OWNERS: &str = "owner/";
+const CHANGED: &str = "owners-changed";
 
 pub(super) fn broker_key(lease: LeaseId) -> String {
     format!("{BROKERS}{:016x}", lease.0)
@@ -76,6 +78,30 @@ impl Member {
 
     pub(super) async fn read_all(kv: &dyn Kv) -> Result<Vec<Self>, Error> {
         kv.scan(BROKERS, false).await?.iter().map(Self::decode).collect()
+    }
+}
+
+/// Returns a write that changes the [`View`] of every broker.
+pub(super) fn announce_change() -> Op {
+    Op::Put(CHANGED.to_owned(), Bytes::new(), None)
+}
+
+/// What a broker polls. If two views are equal, no topic has become free for another broker between them.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct View {
+    pub(super) members: Vec<Member>,
+    /// The revision of the last announced change. It reveals a broker that has come and gone between two polls.
+    changed_at: Option<i64>,
+}
+
+impl View {
+    /// Applies `writes`, and reads the view in the same transaction.
+    pub(super) async fn read_after(kv: &dyn Kv, writes: Vec<Op>) -> Result<Self, Error> {
+        let (first_read, mut operations) = (writes.len(), writes);
+        operations.extend([Op::prefix(BROKERS.to_owned()), Op::Get(CHANGED.to_owned())]);
+        let mut reply = kv.txn(Txn::always(operations)).await?;
+        let members = reply.take(first_read).iter().map(Member::decode).collect::<Result<_, _>>()?;
+        Ok(Self { members, changed_at: reply.take_one(first_read + 1).map(|found| found.revision) })
     }
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use tokio::time::Instant;
 
 use super::bundle::Bundle;
-use super::record::{Claim, Member};
+use super::record::{Claim, View};
 use crate::kv::LeaseId;
 
 /// The time during which a broker holds one lease. What it owns ends with the session.
@@ -24,25 +24,24 @@ pub(super) struct State {
     session: Option<Session>,
     /// This broker's address, once it has started to join.
     pub(super) address: Option<String>,
-    /// The live brokers when they were last read.
-    pub(super) members: Vec<Member>,
-    /// The number of times that `members` has changed.
+    pub(super) view: View,
+    /// The number of times that `view` has changed.
     pub(super) generation: u64,
 }
 
 impl State {
-    pub(super) fn start_session(&mut self, lease: LeaseId, deadline: Instant, members: Vec<Member>) {
+    pub(super) fn start_session(&mut self, lease: LeaseId, deadline: Instant, view: View) {
         self.session = Some(Session { lease, deadline, claims: BTreeMap::new() });
-        self.set_members(members);
+        self.set_view(view);
     }
 
     pub(super) fn end_session(&mut self) {
         self.session = None;
     }
 
-    pub(super) fn set_members(&mut self, members: Vec<Member>) {
-        self.generation += u64::from(members != self.members);
-        self.members = members;
+    pub(super) fn set_view(&mut self, view: View) {
+        self.generation += u64::from(view != self.view);
+        self.view = view;
     }
 
     pub(super) fn set_deadline(&mut self, deadline: Instant) {
@@ -62,7 +61,8 @@ impl State {
     }
 
     pub(super) fn is_preferred(&self, bundle: Bundle) -> bool {
-        self.lease().is_some_and(|lease| bundle.preferred(&self.members).is_some_and(|m| m.lease == lease))
+        self.lease()
+            .is_some_and(|lease| bundle.preferred(&self.view.members).is_some_and(|m| m.lease == lease))
     }
 
     /// Records a claim that was read from etcd. Returns `true` if this broker then owns its bundle.
