@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use axum::http::Uri;
+use folio_wire::protocol::command::{LookupOutcome, LookupResponse};
 use serde_json::Value;
 
 use crate::catalog::{Catalog, Key, Kind};
@@ -42,12 +43,31 @@ pub(crate) struct Cluster {
     pub(crate) broker_client_trust_certs_file_path: Option<PathBuf>,
 }
 
-/// Where a cluster serves the binary protocol.
-#[derive(Debug, PartialEq, Eq)]
+/// Where a cluster, or one of its brokers, serves the binary protocol.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Address {
     pub(super) host: String,
     pub(super) port: u16,
     pub(super) has_tls: bool,
+}
+
+impl Address {
+    fn parse(field: &str, url: &str, has_tls: bool) -> Result<Self, String> {
+        let (scheme, default_port) = if has_tls { ("pulsar+ssl", 6651) } else { ("pulsar", 6650) };
+        parse_url(field, url, scheme, default_port).map(|(host, port)| Self { host, port, has_tls })
+    }
+
+    /// Returns the address that `response` names, to a lookup that was sent here. It has TLS if this one has.
+    pub(super) fn follow(&self, response: &LookupResponse) -> Result<Self, String> {
+        match response.outcome() {
+            LookupOutcome::Connect if response.proxy_through_service_url() => Ok(self.clone()),
+            LookupOutcome::Connect if self.has_tls => {
+                Self::parse("brokerServiceUrlTls", response.broker_url_tls(), true)
+            }
+            LookupOutcome::Connect => Self::parse("brokerServiceUrl", response.broker_url(), false),
+            _ => Err(response.message().to_owned()),
+        }
+    }
 }
 
 pub(crate) fn validate_cluster_name(name: &str) -> Result<(), String> {
@@ -125,20 +145,31 @@ impl Cluster {
 
     /// Returns the address to replicate to, which is the one with TLS if there are two.
     pub(crate) fn address(&self) -> Result<Address, String> {
-        let (host, port) = match (&self.broker_service_url_tls, &self.broker_service_url) {
-            (Some(url), _) => parse_url("brokerServiceUrlTls", url, "pulsar+ssl", 6651)?,
-            (None, Some(url)) => parse_url("brokerServiceUrl", url, "pulsar", 6650)?,
-            (None, None) => {
-                return Err("replication needs `brokerServiceUrl` or `brokerServiceUrlTls`".to_owned());
-            }
-        };
-        Ok(Address { host, port, has_tls: self.broker_service_url_tls.is_some() })
+        match (&self.broker_service_url_tls, &self.broker_service_url) {
+            (Some(url), _) => Address::parse("brokerServiceUrlTls", url, true),
+            (None, Some(url)) => Address::parse("brokerServiceUrl", url, false),
+            (None, None) => Err("replication needs `brokerServiceUrl` or `brokerServiceUrlTls`".to_owned()),
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_lookup_cannot_remove_tls() {
+        let mut response = folio_wire::message!(LookupResponse {
+            outcome: Some(LookupOutcome::Connect.into()),
+            broker_url: Some("pulsar://b:1".to_owned()),
+        });
+        let asked = Address::parse("url", "pulsar+ssl://a", true).unwrap();
+        assert!(asked.follow(&response).is_err());
+        response.broker_url_tls = Some("pulsar://b:1".to_owned());
+        assert!(asked.follow(&response).is_err());
+        response.broker_url_tls = Some("pulsar+ssl://b:2".to_owned());
+        assert_eq!(asked.follow(&response), Ok(Address { host: "b".to_owned(), port: 2, has_tls: true }));
+    }
 
     #[test]
     fn a_url_has_one_host_and_no_credentials() {

@@ -1,4 +1,4 @@
-//! The connection to another cluster, which all streams to that cluster share.
+//! The connection to a broker of another cluster, which all streams to that broker share.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -15,16 +15,16 @@ use folio_wire::protocol::{
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 use super::Cluster;
+use super::cluster::Address;
 use crate::limits::Total;
 use crate::security::{read_token, tls};
 use crate::service::Service;
 use crate::transport::Stream;
 
 const CLIENT_VERSION: &str = concat!("Folio replicator ", env!("CARGO_PKG_VERSION"));
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// The maximum size of a frame from the destination, which sends no messages.
 const MAX_RESPONSE_BYTES: usize = 1 << 20;
@@ -64,46 +64,6 @@ pub(super) struct Link {
     pub(super) in_flight: Total,
 }
 
-/// A cluster, and the link to it.
-pub(super) struct Peer {
-    pub(super) name: String,
-    cluster: Cluster,
-    state: tokio::sync::Mutex<PeerState>,
-}
-
-#[derive(Default)]
-struct PeerState {
-    link: Weak<Link>,
-    /// When the last attempt to connect failed, and why.
-    failure: Option<(Instant, String)>,
-}
-
-impl Peer {
-    pub(super) fn new(name: &str, cluster: Cluster) -> Self {
-        Self { name: name.to_owned(), cluster, state: tokio::sync::Mutex::default() }
-    }
-
-    /// Returns the open link, or connects. Concurrent callers share one attempt.
-    pub(super) async fn link(&self, service: &Service) -> Result<Arc<Link>, String> {
-        let asked_at = Instant::now();
-        let mut state = self.state.lock().await;
-        if let Some(link) = state.link.upgrade().filter(|link| link.routes.lock().error.is_none()) {
-            return Ok(link);
-        }
-        if let Some((_, error)) = state.failure.as_ref().filter(|(failed_at, _)| *failed_at > asked_at) {
-            return Err(error.clone());
-        }
-        let connected = timeout(CONNECT_TIMEOUT, Link::connect(service, &self.cluster)).await;
-        let connected = connected.unwrap_or_else(|_| Err(format!("no response within {CONNECT_TIMEOUT:?}")));
-        let connected = connected.map_err(|cause| format!("cannot connect: {cause}"));
-        match &connected {
-            Ok(link) => state.link = Arc::downgrade(link),
-            Err(error) => state.failure = Some((Instant::now(), error.clone())),
-        }
-        connected
-    }
-}
-
 pub(super) fn frame(command: &Command) -> Vec<u8> {
     let mut bytes = Vec::new();
     command.encode_frame(0, &mut bytes);
@@ -133,8 +93,7 @@ async fn write(output: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> Result<(
     output.write_all(bytes).await.and(output.flush().await).map_err(|error| error.to_string())
 }
 
-async fn open_socket(service: &Service, cluster: &Cluster) -> Result<Stream, String> {
-    let address = cluster.address()?;
+async fn open_socket(service: &Service, cluster: &Cluster, address: &Address) -> Result<Stream, String> {
     let failed = |error| format!("{}:{}: {error}", address.host, address.port);
     let socket = TcpStream::connect((&*address.host, address.port)).await.map_err(failed)?;
     socket.set_nodelay(true).map_err(failed)?;
@@ -147,11 +106,15 @@ async fn open_socket(service: &Service, cluster: &Cluster) -> Result<Stream, Str
 }
 
 impl Link {
-    async fn connect(service: &Service, cluster: &Cluster) -> Result<Arc<Self>, String> {
+    pub(super) async fn connect(
+        service: &Service,
+        cluster: &Cluster,
+        address: &Address,
+    ) -> Result<Arc<Self>, String> {
         // Read for each connection: the destination closes one whose token has expired.
         let token = cluster.token().or_else(|| service.settings.security.peer_token.clone());
         let token = token.as_ref().map(read_token).transpose()?;
-        let (mut socket, mut buffer) = (open_socket(service, cluster).await?, BytesMut::new());
+        let (mut socket, mut buffer) = (open_socket(service, cluster, address).await?, BytesMut::new());
         let connect = Command::Connect(message!(command::Connect {
             client_version: CLIENT_VERSION.to_owned(),
             protocol_version: Some(PROTOCOL_VERSION),
@@ -180,6 +143,10 @@ impl Link {
         Ok(link)
     }
 
+    pub(super) fn is_open(&self) -> bool {
+        self.routes.lock().error.is_none()
+    }
+
     fn error(&self) -> String {
         self.routes.lock().error.clone().unwrap_or_else(|| "the connection is closed".to_owned())
     }
@@ -189,7 +156,7 @@ impl Link {
         self.output.send(frames).await.map_err(|_| self.error())
     }
 
-    /// Sends the frame that `encode` returns for a new request ID, and returns the response.
+    /// Sends the frame that `encode` returns for a new request ID, and returns the response or error command.
     pub(super) async fn request(&self, encode: impl FnOnce(u64) -> Vec<u8>) -> Result<Command, String> {
         let (sender, response) = oneshot::channel();
         let id = self.add_route(|routes, id| {
@@ -198,11 +165,9 @@ impl Link {
         })?;
         self.send(encode(id)).await?;
         let response = timeout(REQUEST_TIMEOUT, response).await;
-        match response.map_err(|_| format!("the destination did not respond within {REQUEST_TIMEOUT:?}"))? {
-            Ok(Command::Error(error)) => Err(error.message),
-            Ok(response) => Ok(response),
-            Err(_) => Err(self.error()),
-        }
+        response
+            .map_err(|_| format!("the destination did not respond within {REQUEST_TIMEOUT:?}"))?
+            .map_err(|_| self.error())
     }
 
     /// Returns a new producer ID, and the receiver of what the destination reports for it.
@@ -256,6 +221,7 @@ impl Link {
             Command::Ping(empty) => return self.send_sign_of_life(&Command::Pong(*empty)),
             Command::ProducerSuccess(response) => response.request_id,
             Command::GetOrCreateSchemaResponse(response) => response.request_id,
+            Command::LookupResponse(response) => response.request_id,
             Command::Error(response) => response.request_id,
             _ => return,
         };

@@ -1,11 +1,13 @@
 //! Geo-replication over TCP. See `docs/geo-replication.md`.
 //!
 //! [`remotes`] gives each topic the remotes that its namespace asks for. Each remote sends one [`stream`]
-//! over the [`link`] to its cluster. The receiving side is part of the server's connections.
+//! over the [`link`] to the broker of its [`peer`] that owns the topic.
+//! The receiving side is part of the server's connections.
 
 mod cluster;
 mod header;
 mod link;
+mod peer;
 mod remotes;
 mod stream;
 

@@ -171,7 +171,11 @@ pub(crate) async fn set_clusters(
     namespace: &str,
     clusters: &[String],
 ) -> Result<(), Refusal> {
-    *service.replication.setting.lock() = Some((namespace.to_owned(), clusters_of(service, namespace)));
+    // In a cluster, the other brokers apply the change later, and must not skip what is published meanwhile.
+    // All brokers therefore start a new remote at the earliest entry.
+    if service.cluster.is_none() {
+        *service.replication.setting.lock() = Some((namespace.to_owned(), clusters_of(service, namespace)));
+    }
     let result = async {
         service.catalog.set(&service.broker, &Key::namespace(namespace), CLUSTERS, clusters).await?;
         update_namespace(service, namespace).await

@@ -13,10 +13,12 @@ use folio_wire::protocol::{Command, SchemaRequest, command};
 use folio_wire::{Entry, message, with_schema_version};
 use tokio::sync::{mpsc, watch};
 
-use super::link::{Link, Peer, Progress, frame};
+use super::link::{Link, Progress, frame};
+use super::peer::Peer;
 use super::{Cluster, ENTRY_OVERHEAD_BYTES, StreamHeader};
 use crate::limits::Share;
 use crate::names::TopicName;
+use crate::refusal::Refusal;
 use crate::schema;
 use crate::service::Service;
 
@@ -108,30 +110,19 @@ impl RemoteProducer for Producer {
 /// Connects a stream, and runs it until it fails or the replicator drops its producer.
 pub(super) async fn run(service: Arc<Service>, Request { peer, stream, listener, done }: Request) {
     let failed = |cause| RemoteError::retryable(format!("cluster {}: {cause}", peer.name));
-    let (mut sender, mut progress) = match Sender::new(&service, &peer, &stream).await {
-        Ok(parts) => parts,
+    let (mut sender, mut progress, last_position) = match Sender::connect(&service, &peer, &stream).await {
+        Ok(opened) => opened,
         Err(cause) => return done.complete(Err(failed(cause))),
     };
-    match sender.open(&stream).await {
-        Ok(last_position) => {
-            let ((batches, queued), (closed, is_open)) = (mpsc::unbounded_channel(), watch::channel(()));
-            let (link, in_flight) = (Arc::clone(&sender.link), InFlight::default());
-            let acknowledging = acknowledge(&mut progress, Arc::clone(&in_flight), &*listener);
-            done.complete(Ok(Box::new(Producer {
-                link,
-                batches,
-                in_flight,
-                last_position,
-                _is_open: is_open,
-            })));
-            tokio::select! {
-                biased;
-                () = closed.closed() => {}
-                Err(cause) = acknowledging => listener.failed(failed(cause)),
-                Err(cause) = sender.send_all(queued) => listener.failed(failed(cause)),
-            }
-        }
-        Err(cause) => done.complete(Err(failed(cause))),
+    let ((batches, queued), (closed, is_open)) = (mpsc::unbounded_channel(), watch::channel(()));
+    let (link, in_flight) = (Arc::clone(&sender.link), InFlight::default());
+    let acknowledging = acknowledge(&mut progress, Arc::clone(&in_flight), &*listener);
+    done.complete(Ok(Box::new(Producer { link, batches, in_flight, last_position, _is_open: is_open })));
+    tokio::select! {
+        biased;
+        () = closed.closed() => {}
+        Err(cause) = acknowledging => listener.failed(failed(cause)),
+        Err(cause) = sender.send_all(queued) => listener.failed(failed(cause)),
     }
     sender.link.close_stream(sender.producer_id).await;
 }
@@ -169,22 +160,46 @@ struct Sender<'a> {
     versions: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
 }
 
+/// A sender, what the destination reports to it, and the last position that the destination has.
+type Opened<'a> = (Sender<'a>, watch::Receiver<Progress>, Option<Position>);
+
 impl<'a> Sender<'a> {
-    async fn new(
+    /// Opens the stream at the cluster's address, or else at the broker that owns the topic.
+    async fn connect(
         service: &'a Service,
         peer: &Peer,
         stream: &ReplicationStream,
-    ) -> Result<(Self, watch::Receiver<Progress>), String> {
+    ) -> Result<Opened<'a>, String> {
         let parse = |name: &str| TopicName::parse(name).map_err(|refusal| refusal.message);
         let (source, destination) =
             (parse(stream.shadow_of.as_ref().unwrap_or(&stream.topic))?, parse(&stream.topic)?);
-        let link = peer.link(service).await?;
-        let (producer_id, progress) = link.add_stream()?;
-        Ok((Self { service, link, producer_id, source, destination, versions: BTreeMap::new() }, progress))
+        let open_on = async |link: Arc<Link>| {
+            let (producer_id, progress) = link.add_stream().map_err(Refusal::permanent)?;
+            let (source, destination) = (source.clone(), destination.clone());
+            let sender = Self { service, link, producer_id, source, destination, versions: BTreeMap::new() };
+            match sender.open(stream).await {
+                Ok(last_position) => Ok((sender, progress, last_position)),
+                Err(refusal) => {
+                    sender.link.close_stream(producer_id).await;
+                    Err(refusal)
+                }
+            }
+        };
+        let entry = peer.link(service).await?;
+        let mut opened = open_on(Arc::clone(&entry)).await;
+        if opened.as_ref().is_err_and(|refusal| refusal.code == command::ErrorCode::ServiceNotReady) {
+            let owner = peer.link_to_owner(service, &entry, &destination).await?;
+            if !Arc::ptr_eq(&owner, &entry) {
+                opened = open_on(owner).await;
+            }
+        }
+        opened.map_err(|refusal| refusal.message)
     }
 
     /// Creates the producer, and returns the last position that the destination has.
-    async fn open(&self, stream: &ReplicationStream) -> Result<Option<Position>, String> {
+    ///
+    /// The error has the code `ServiceNotReady` only if the destination has answered with that.
+    async fn open(&self, stream: &ReplicationStream) -> Result<Option<Position>, Refusal> {
         let parent = self.source.parent().filter(|_| stream.shadow_of.is_none());
         let partitions = parent.map(|(parent, index)| (self.service.catalog.partitions(&parent), index));
         let header = StreamHeader {
@@ -201,11 +216,14 @@ impl<'a> Sender<'a> {
                 metadata: header.encode(),
             })))
         };
-        let last = match self.link.request(request).await? {
+        let last = match self.link.request(request).await.map_err(Refusal::permanent)? {
+            Command::Error(error) => return Err(Refusal::new(error.error(), error.message)),
             Command::ProducerSuccess(success) => success.last_source_position,
             _ => None,
         };
-        let last = last.ok_or("the destination's version of Folio does not support replication")?;
+        let last = last.ok_or_else(|| {
+            Refusal::permanent("the destination's version of Folio does not support replication")
+        })?;
         Ok(Some(Position { ledger: last.ledger, entry: last.entry })
             .filter(|last| *last != Position::EARLIEST))
     }
@@ -291,6 +309,7 @@ impl<'a> Sender<'a> {
                 Command::GetOrCreateSchemaResponse(response) => {
                     return Err(format!("the destination refused its schema: {}", response.message()));
                 }
+                Command::Error(error) => return Err(error.message),
                 other => return Err(format!("its schema was answered with command type {}", other.kind())),
             };
         }

@@ -29,7 +29,7 @@ fn builder(cluster: &str) -> ServerBuilder {
     Server::builder().set("clusterName", cluster).unwrap()
 }
 
-fn start(cluster: &str) -> Server {
+pub(crate) fn start(cluster: &str) -> Server {
     builder(cluster).in_memory().unwrap()
 }
 
@@ -44,7 +44,7 @@ fn set_clusters(server: &Server, clusters: &str) {
 
 /// Makes `public/default` of `source`, whose name is `local`, replicate to `destinations`.
 #[track_caller]
-fn replicate(source: &Server, local: &str, destinations: &[(&str, SocketAddr)]) {
+pub(crate) fn replicate(source: &Server, local: &str, destinations: &[(&str, SocketAddr)]) {
     for (name, address) in destinations {
         assert_eq!(http(source, "PUT", &format!("clusters/{name}"), &cluster_data(*address)).0, 200);
     }
@@ -59,7 +59,7 @@ fn pair() -> (Server, Server) {
     (us, eu)
 }
 
-fn remotes(server: &Server, topic: &str) -> Vec<RemoteStatus> {
+pub(crate) fn remotes(server: &Server, topic: &str) -> Vec<RemoteStatus> {
     wait(server.broker().existing_topic(topic)).unwrap().remotes()
 }
 
@@ -78,7 +78,7 @@ fn wait_for_error(server: &Server, topic: &str, text: &str) -> String {
 }
 
 /// Publishes one message for each character of `text`.
-fn publish(server: &Server, topic: &str, text: &str) {
+pub(crate) fn publish(server: &Server, topic: &str, text: &str) {
     let mut producer = Client::producer(server, topic);
     for (sequence_id, byte) in (0..).zip(text.bytes()) {
         producer.publish(sequence_id, &[byte]);
@@ -101,13 +101,13 @@ fn entries(server: &Server, topic: &str) -> Vec<Vec<u8>> {
 }
 
 /// Returns the concatenated payloads of `topic`.
-fn text(server: &Server, topic: &str) -> String {
+pub(crate) fn text(server: &Server, topic: &str) -> String {
     let payload = |entry: &Vec<u8>| Entry::parse(entry).unwrap().payload.to_vec();
     String::from_utf8(entries(server, topic).iter().flat_map(payload).collect()).unwrap()
 }
 
 /// Reads `count` messages of `topic` as they arrive, and returns their concatenated payloads.
-fn receive(server: &Server, topic: &str, count: u32) -> String {
+pub(crate) fn receive(server: &Server, topic: &str, count: u32) -> String {
     let mut consumer = Client::consumer(server, topic, &format!("receiver-{count}"));
     consumer.flow(count);
     String::from_utf8((0..count).flat_map(|_| consumer.message().2).collect()).unwrap()

@@ -1,0 +1,88 @@
+//! The links to the brokers of another cluster.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use folio_sync::Mutex;
+use folio_wire::message;
+use folio_wire::protocol::{Command, command};
+use tokio::time::{Instant, timeout};
+
+use super::Cluster;
+use super::cluster::Address;
+use super::link::{Link, frame};
+use crate::names::TopicName;
+use crate::service::Service;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A cluster, and the links to its brokers.
+pub(super) struct Peer {
+    pub(super) name: String,
+    cluster: Cluster,
+    brokers: Mutex<BTreeMap<Address, Arc<tokio::sync::Mutex<BrokerState>>>>,
+}
+
+#[derive(Default)]
+struct BrokerState {
+    link: Weak<Link>,
+    /// When the last attempt to connect failed, and why.
+    failure: Option<(Instant, String)>,
+}
+
+impl Peer {
+    pub(super) fn new(name: &str, cluster: Cluster) -> Self {
+        Self { name: name.to_owned(), cluster, brokers: Mutex::default() }
+    }
+
+    /// Returns the link to the cluster's configured address.
+    pub(super) async fn link(&self, service: &Service) -> Result<Arc<Link>, String> {
+        self.link_to(service, &self.cluster.address()?).await
+    }
+
+    /// Returns the link to the broker that owns `topic`. `entry` is the link to the configured address.
+    pub(super) async fn link_to_owner(
+        &self,
+        service: &Service,
+        entry: &Link,
+        topic: &TopicName,
+    ) -> Result<Arc<Link>, String> {
+        let lookup = |request_id| {
+            frame(&Command::Lookup(message!(command::Lookup { topic: topic.to_string(), request_id })))
+        };
+        let owner = match entry.request(lookup).await? {
+            Command::LookupResponse(response) => self.cluster.address()?.follow(&response),
+            other => Err(format!("it was answered with command type {}", other.kind())),
+        };
+        self.link_to(service, &owner.map_err(|cause| format!("the lookup failed: {cause}"))?).await
+    }
+
+    /// Returns the open link to `address`, or connects. Concurrent callers share one attempt.
+    async fn link_to(&self, service: &Service, address: &Address) -> Result<Arc<Link>, String> {
+        let (asked_at, state) = (Instant::now(), self.state_of(address));
+        let mut state = state.lock().await;
+        if let Some(link) = state.link.upgrade().filter(|link| link.is_open()) {
+            return Ok(link);
+        }
+        if let Some((_, error)) = state.failure.as_ref().filter(|(failed_at, _)| *failed_at > asked_at) {
+            return Err(error.clone());
+        }
+        let connected = timeout(CONNECT_TIMEOUT, Link::connect(service, &self.cluster, address)).await;
+        let connected = connected.unwrap_or_else(|_| Err(format!("no response within {CONNECT_TIMEOUT:?}")));
+        let connected = connected.map_err(|cause| format!("cannot connect: {cause}"));
+        match &connected {
+            Ok(link) => state.link = Arc::downgrade(link),
+            Err(error) => state.failure = Some((Instant::now(), error.clone())),
+        }
+        connected
+    }
+
+    /// Returns the state of the broker at `address`, and forgets the brokers that are no longer used.
+    fn state_of(&self, address: &Address) -> Arc<tokio::sync::Mutex<BrokerState>> {
+        let mut brokers = self.brokers.lock();
+        brokers
+            .retain(|_, state| Arc::get_mut(state).is_none_or(|idle| idle.get_mut().link.strong_count() > 0));
+        Arc::clone(brokers.entry(address.clone()).or_default())
+    }
+}
