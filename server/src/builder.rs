@@ -41,8 +41,11 @@ impl ServerBuilder {
     }
 
     /// Sets the limits on messages, clients and buffers.
+    ///
+    /// Without this call, a broker of a cluster has twice the default [`Limits::max_buffered_bytes`].
     pub fn limits(mut self, limits: Limits) -> Self {
         self.config.settings.limits = limits;
+        self.config.has_buffer_limit = true;
         self
     }
 

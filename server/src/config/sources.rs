@@ -11,6 +11,9 @@ const PULSAR_PREFIX: &str = "PULSAR_PREFIX_";
 /// Longer than `FOLIO_`, which scripts and container platforms use for variables of their own.
 const FOLIO_PREFIX: &str = "FOLIO_SET_";
 
+/// The default publish buffer of a cluster, whose receipts take longer. Producers resume at half of it.
+const CLUSTER_BUFFER_BYTES: usize = 128 << 20;
+
 const MAX_KEY_BYTES: usize = 128;
 /// The number of edits within which an unknown key counts as a misspelt security setting.
 const MAX_TYPOS: usize = 2;
@@ -21,6 +24,8 @@ pub(crate) struct Config {
     pub(crate) settings: Settings,
     /// The keys from Pulsar's configuration that Folio does not have.
     pub(super) ignored: BTreeSet<String>,
+    /// Whether `max_buffered_bytes` was chosen, so that the default of a cluster does not apply.
+    pub(crate) has_buffer_limit: bool,
 }
 
 /// Where a server stores its messages.
@@ -123,6 +128,9 @@ impl Config {
     pub(crate) fn set(&mut self, key: &str, value: &str) -> Result<(), String> {
         let key = key.trim();
         check_syntax(key)?;
+        if key == "maxMessagePublishBufferSizeInMB" {
+            self.has_buffer_limit = !value.trim().is_empty();
+        }
         match (table::find(key), FIXED.iter().find(|fixed| fixed.name == key)) {
             (Some(setting), _) => setting.set(&mut self.settings, value),
             (None, Some(fixed)) => fixed.check(value),
@@ -199,8 +207,11 @@ impl Config {
 
     /// Warns about ignored keys, checks the settings against each other, and applies the process-wide one.
     pub(crate) fn finish(self, store: Store) -> Result<Settings, String> {
-        let Self { mut settings, ignored } = self;
+        let Self { mut settings, ignored, has_buffer_limit } = self;
         check_cluster_settings(&settings, store)?;
+        if !has_buffer_limit && matches!(store, Store::ConfiguredCluster | Store::GivenCluster) {
+            settings.limits.max_buffered_bytes = CLUSTER_BUFFER_BYTES;
+        }
         if !ignored.is_empty() {
             let keys = Vec::from_iter(ignored).join(", ");
             tracing::warn!("ignoring settings that Folio does not have: {keys}");

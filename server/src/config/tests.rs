@@ -210,7 +210,7 @@ fn folios_variables_override_pulsars() {
         ("FOLIO_WEB_SERVICE_HOST", "unrelated"),
         ("FOLIO_WEB_SERVICE_PORT", "80"),
     ]);
-    let Config { settings, ignored } = config.unwrap();
+    let Config { settings, ignored, .. } = config.unwrap();
     assert_eq!((settings.cluster.as_str(), settings.completion_depth), ("folio", Some(3)));
     assert_eq!((settings.limits.max_message_bytes, settings.limits.keep_alive.as_secs()), (100, 5));
     assert_eq!(Vec::from_iter(ignored), ["numIOThreads"]);

@@ -89,7 +89,11 @@ impl Connection {
                 TopicFilter::NonPersistent => !name.is_persistent,
                 _ => true,
             };
-            let names = service.topics(&request.namespace).await?.into_iter().filter(is_listed);
+            let names = service
+                .list_topics(&request.namespace, request.filter() != TopicFilter::Persistent)
+                .await?
+                .into_iter()
+                .filter(is_listed);
             let topics: Vec<_> = names.map(|name| name.to_string()).collect();
             // Each name has a key and a length of up to 3 bytes.
             if topics.iter().map(|name| name.len() + 3).sum::<usize>() > service.limits.max_message_bytes {

@@ -1,5 +1,6 @@
 //! The options, output and exit codes of `folio serve`, and the commands that go with it.
 
+mod cluster;
 mod secured;
 mod settings;
 

@@ -1,9 +1,13 @@
 //! Tests clusters of several servers that share in-memory engines.
-#![allow(dead_code, reason = "SKELETON")]
 
 mod admin;
+mod flow;
 mod ownership;
+mod replication;
+mod settings;
 mod shared;
+
+use std::io::Write;
 
 use folio::{Server, ServerBuilder};
 use folio_cluster::test_util::{Link, MemoryEngines};
@@ -12,7 +16,7 @@ use folio_wire::message;
 use folio_wire::protocol::Command;
 use folio_wire::protocol::command::{self, LookupOutcome};
 
-use crate::client::{Client, ID, producer, subscribe};
+use crate::client::{Client, ID, connect, frame, producer, subscribe};
 
 /// The brokers of one cluster. Each is identified by the order in which it was started, from 0.
 pub(crate) struct Brokers {
@@ -77,7 +81,7 @@ impl Brokers {
 
     /// Returns the owner of `topic` according to the broker `asked`, or `None` if the lookup fails.
     pub(crate) fn lookup(&self, asked: usize, topic: &str) -> Option<usize> {
-        let response = lookup(self.server(asked), topic);
+        let response = try_lookup(self.server(asked), topic)?;
         let url = response.broker_url.as_ref().filter(|_| response.outcome() == LookupOutcome::Connect)?;
         self.running().find(|(_, server)| server.url() == *url).map(|(index, _)| index)
     }
@@ -112,11 +116,11 @@ impl Brokers {
     pub(crate) fn attach(&self, topic: &str, request: &Command) -> Client {
         let mut attached = None;
         wait_until("the owner accepts the client", || {
-            let mut client = Client::connect(self.server(self.owner(topic)).address());
-            match client.request(request) {
-                Command::ProducerSuccess(_) | Command::Success(_) => attached = Some(client),
-                Command::Error(error) if error.error() == command::ErrorCode::ServiceNotReady => {}
-                other => panic!("{other:?}"),
+            match try_request(self.server(self.owner(topic)), request) {
+                Some((Command::ProducerSuccess(_) | Command::Success(_), client)) => attached = Some(client),
+                Some((Command::Error(error), _)) if error.error() == command::ErrorCode::ServiceNotReady => {}
+                Some((other, _)) => panic!("{other:?}"),
+                None => {}
             }
             attached.is_some()
         });
@@ -134,11 +138,23 @@ impl Drop for Brokers {
     }
 }
 
-/// Sends a binary lookup to `server`.
-pub(crate) fn lookup(server: &Server, topic: &str) -> command::LookupResponse {
-    let request = Command::Lookup(message!(command::Lookup { topic: topic.to_owned() }));
-    match Client::connect(server.address()).request(&request) {
-        Command::LookupResponse(response) => response,
+/// Sends `request` on a new connection. Returns `None` if that is closed first, as after the loss of a lease.
+fn try_request(server: &Server, request: &Command) -> Option<(Command, Client)> {
+    let mut client = Client::open(server.address());
+    client.0.write_all(&[frame(&connect(), &[]), frame(request, &[])].concat()).ok()?;
+    let (connected, _) = client.read()?;
+    assert!(matches!(connected, Command::Connected(_)), "{connected:?}");
+    Some((client.read()?.0, client))
+}
+
+fn try_lookup(server: &Server, topic: &str) -> Option<command::LookupResponse> {
+    match try_request(server, &Command::Lookup(message!(command::Lookup { topic: topic.to_owned() })))?.0 {
+        Command::LookupResponse(response) => Some(response),
         other => panic!("{other:?}"),
     }
+}
+
+/// Sends a binary lookup to `server`.
+pub(crate) fn lookup(server: &Server, topic: &str) -> command::LookupResponse {
+    try_lookup(server, topic).expect("the server closed the connection")
 }

@@ -1,17 +1,18 @@
 //! Lookups, and topics that move between brokers.
 
 use std::collections::BTreeSet;
-use std::io::Read;
+use std::io::{Read, Write};
 
 use folio::{Server, ServerBuilder};
 use folio_broker::{ErrorKind, wait};
 use folio_test_support::wait_until;
+use folio_wire::message;
 use folio_wire::protocol::Command;
-use folio_wire::protocol::command::ErrorCode;
+use folio_wire::protocol::command::{self, ErrorCode};
 use serde_json::Value;
 
-use super::{Brokers, lookup};
-use crate::client::{Client, ID, producer, send, subscribe};
+use super::{Brokers, lookup, try_request};
+use crate::client::{Client, ID, frame, producer, send, subscribe};
 
 const NON_PERSISTENT: &str = "non-persistent://public/default/topic";
 
@@ -24,9 +25,35 @@ pub(super) fn short_lease(builder: ServerBuilder) -> ServerBuilder {
 pub(super) fn publish(brokers: &Brokers, topic: &str, payload: &[u8]) {
     wait_until("the message is stored", || {
         let mut producer = brokers.producer(topic);
-        producer.write(&send(0, payload));
-        matches!(producer.read(), Some((Command::SendReceipt(_), _)))
+        producer.0.write_all(&send(0, payload)).is_ok()
+            && matches!(producer.read(), Some((Command::SendReceipt(_), _)))
     });
+}
+
+/// Cuts a broker off from the bucket, and returns a producer that has a message in flight on it.
+fn hold_message(brokers: &Brokers, index: usize, topic: &str) -> Client {
+    let (server, mut held) = (brokers.server(index), None);
+    let is_held = || {
+        let mut is_held = false;
+        server.broker().visit_open_topics(|open| {
+            is_held |= open.statistics().producers.iter().any(|(_, in_flight)| *in_flight > 0);
+        });
+        is_held
+    };
+    wait_until("a message is in flight", || {
+        brokers.link(index).set_bucket_reachable(true);
+        let Some((Command::ProducerSuccess(_), mut client)) = try_request(server, &producer(topic, ID))
+        else {
+            return false;
+        };
+        brokers.link(index).set_bucket_reachable(false);
+        let ping = frame(&Command::Ping(command::Empty::default()), &[]);
+        let is_read =
+            client.0.write_all(&[send(0, b"held"), ping].concat()).is_ok() && client.read().is_some();
+        held = Some(client);
+        is_read && is_held()
+    });
+    held.unwrap()
 }
 
 fn http_lookup(server: &Server, topic: &str) -> Value {
@@ -87,11 +114,7 @@ fn a_stopping_broker_hands_over_its_topics_with_their_acknowledgements() {
     let (mut consumer, mut producer) = (brokers.consumer(&topic, "subscription"), brokers.producer(&topic));
     let first = producer.publish(0, b"first");
     producer.publish(1, b"second");
-    let ack = folio_wire::message!(folio_wire::protocol::command::Ack {
-        consumer_id: ID,
-        message_ids: vec![first],
-        request_id: Some(1),
-    });
+    let ack = message!(command::Ack { consumer_id: ID, message_ids: vec![first], request_id: Some(1) });
     assert!(matches!(consumer.request(&Command::Ack(ack)), Command::AckResponse(_)));
     drop((consumer, producer));
 
@@ -139,14 +162,7 @@ fn an_isolated_broker_drops_its_clients_and_rejoins() {
     let isolated = brokers.add_with(short_lease);
     let topic = brokers.topic_on(isolated, "topic");
     publish(&brokers, &topic, b"acknowledged");
-    let mut producer = Client::connect(brokers.server(isolated).address());
-    producer.write(&crate::client::frame(&self::producer(&topic, ID), &[]));
-    let is_created = matches!(producer.read(), Some((Command::ProducerSuccess(_), _)));
-
-    brokers.link(isolated).set_bucket_reachable(false);
-    if is_created {
-        producer.write(&send(0, b"held"));
-    }
+    let mut producer = hold_message(&brokers, isolated, &topic);
     brokers.link(isolated).set_etcd_reachable(false);
     // The message in flight can be neither stored nor failed.
     while let Some((command, _)) = producer.read() {
@@ -166,12 +182,7 @@ fn an_isolated_broker_drops_its_clients_and_rejoins() {
 #[test]
 fn stopping_fails_instead_of_waiting_for_the_bucket() {
     let mut brokers = Brokers::start_with(1, short_lease);
-    let mut client = brokers.producer("topic");
-    brokers.link(0).set_bucket_reachable(false);
-    client.write(&send(0, b"held"));
-    // The response shows that the server has read the message.
-    client.write(&crate::client::frame(&Command::Ping(Default::default()), &[]));
-    client.read();
+    let _producer = hold_message(&brokers, 0, "topic");
     assert!(matches!(brokers.stop(0), Err(folio::Error::Cluster(_))));
 }
 
