@@ -120,8 +120,10 @@ impl Disk {
 
     pub(crate) fn commit(&self, by: usize, changes: Vec<Change>) -> Result<Vec<Option<u64>>, StoreError> {
         self.limits.validate(&changes).expect("the commit is within the store's limits");
-        let written: Vec<_> =
+        let mut written: Vec<_> =
             changes.iter().map(|change| (change.key.clone(), change.value.clone())).collect();
+        // A commit is atomic, and the model judges its cursor changes by the record that it leaves.
+        written.sort_by_key(|(key, _)| !key.starts_with("ledgers/"));
         let versions = now(|done| self.metadata.commit(changes, done))?;
         for (key, value) in written {
             if let Some(name) = key.strip_prefix("ledgers/") {
