@@ -206,3 +206,6 @@ fn validate(log: &LogOptions) -> Result<(), Error> {
     };
     Err(Error::Config(problem))
 }
+
+#[cfg(test)]
+mod tests;

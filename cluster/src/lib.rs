@@ -45,3 +45,8 @@ pub use cluster::Cluster;
 pub use error::Error;
 pub use lock::{Lock, LockGuard};
 pub use ownership::{JoinOptions, Membership, Owner, Ownership, TopicHost};
+
+/// Compiles the README example as a doctest.
+#[cfg(doctest)]
+#[doc = include_str!("../README.md")]
+struct ReadmeDoctests;

@@ -100,7 +100,9 @@ impl S3 {
             (Some("NoSuchBucket"), _) => format!("the bucket {} does not exist", self.location.bucket),
             // The other fields of a response can repeat the request's session token.
             (Some(code), message) => format!("{code}: {}", message.unwrap_or("no details")),
-            (None, _) => cause.chars().map(|c| if c.is_control() { ' ' } else { c }).take(300).collect(),
+            (None, _) => {
+                cause.trim().chars().map(|c| if c.is_control() { ' ' } else { c }).take(300).collect()
+            }
         };
         ObjectError::Failed(format!("{}: {cause}", self.server))
     }

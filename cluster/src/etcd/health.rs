@@ -61,3 +61,29 @@ impl Health {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_outage_and_recovery_is_logged_once() {
+        let log = tempfile::NamedTempFile::new().unwrap();
+        let subscriber = tracing_subscriber::fmt().with_writer(log.reopen().unwrap()).without_time().finish();
+        let (down, denied) = (KvError::Unavailable("down".to_owned()), KvError::Denied("denied".to_owned()));
+        let (read, write) = ((None, false), (None, true));
+        let [down, denied, full] = [&down, &denied, &KvError::Full].map(|error| (Some(error), true));
+        tracing::subscriber::with_default(subscriber, || {
+            let mut health = Health::default();
+            for (error, needs_space) in
+                [down, read, down, down, read, read, full, read, full, write, write, denied, read, denied]
+            {
+                health.record(error, needs_space);
+            }
+        });
+        let text = std::fs::read_to_string(log.path()).unwrap();
+        let expected = ["is unavailable", "available again", "quota", "accepts writes again", "denied"];
+        assert_eq!(text.lines().count(), expected.len(), "{text}");
+        assert!(text.lines().zip(expected).all(|(line, expected)| line.contains(expected)), "{text}");
+    }
+}

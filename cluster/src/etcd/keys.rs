@@ -37,6 +37,10 @@ impl KeySpace {
         end
     }
 
+    pub(super) fn get(&self, key: &str) -> RangeRequest {
+        RangeRequest { key: self.key(key), ..RangeRequest::default() }
+    }
+
     pub(super) fn request(&self, txn: Txn) -> TxnRequest {
         TxnRequest {
             compare: txn.when.into_iter().map(|compare| self.compare(compare)).collect(),
@@ -75,7 +79,7 @@ impl KeySpace {
     fn op(&self, op: Op) -> RequestOp {
         let mut request = RequestOp::default();
         match op {
-            Op::Get(key) => request.range = Some(RangeRequest { key: self.key(&key), ..Default::default() }),
+            Op::Get(key) => request.range = Some(self.get(&key)),
             Op::Range(range) => {
                 let after = range.after.map(|after| after + "\0").filter(|after| *after > range.prefix);
                 request.range = Some(RangeRequest {

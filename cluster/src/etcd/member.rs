@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use folio_sync::atomic::{AtomicBool, Ordering};
 use http::uri::PathAndQuery;
 use tokio::time::Instant;
 use tonic::client::Grpc;
@@ -12,7 +13,7 @@ use tonic_prost::ProstCodec;
 
 use super::failover::Failure;
 use super::proto::{AuthenticateRequest, Call};
-use super::status::{classify, needs_new_token};
+use super::status::{classify, is_connection_rejected, needs_new_token};
 use crate::error::{Error, root_cause};
 use crate::kv::KvError;
 use crate::options::{EtcdOptions, Secret, Url, read_pem};
@@ -33,6 +34,7 @@ pub(super) struct Member {
     credentials: Option<(String, Secret)>,
     /// Each member has its own, so that a login at a member that hangs does not delay the others.
     login: tokio::sync::Mutex<Login>,
+    has_answered: AtomicBool,
 }
 
 #[derive(Default)]
@@ -69,7 +71,13 @@ impl Member {
             return Err(invalid("must start with https://, because TLS certificates are set for etcd"));
         }
         let credentials = options.credentials.clone();
-        Ok(Self { url, channel: endpoint.connect_lazy(), credentials, login: tokio::sync::Mutex::default() })
+        Ok(Self {
+            url,
+            channel: endpoint.connect_lazy(),
+            credentials,
+            login: tokio::sync::Mutex::default(),
+            has_answered: AtomicBool::new(false),
+        })
     }
 
     /// Sends a request, and sends it again only if etcd has rejected its token. Has no deadline.
@@ -84,7 +92,7 @@ impl Member {
                         return Err(Failure::NotApplied(status.message().to_owned()));
                     }
                 }
-                result => return result.map_err(|status| classify(&status)),
+                result => return result.map_err(|status| self.failure(&status)),
             }
         }
     }
@@ -116,7 +124,7 @@ impl Member {
                 None
             }
             Err(status) => {
-                return Err(match classify(&status) {
+                return Err(match self.failure(&status) {
                     Failure::Refused(error) => {
                         login.refusal = Some((Instant::now(), error.clone()));
                         Failure::Refused(error)
@@ -143,7 +151,24 @@ impl Member {
         let mut grpc = Grpc::new(self.channel.clone()).max_decoding_message_size(MAX_RESPONSE_BYTES);
         grpc.ready().await.map_err(|error| Status::from_error(error.into()))?;
         let response = grpc.unary(request, PathAndQuery::from_static(C::PATH), ProstCodec::default()).await?;
+        self.has_answered.store(true, Ordering::Relaxed);
         Ok(response.into_inner())
+    }
+
+    /// Classifies an error, and adds the likely reason if the member has rejected every connection.
+    fn failure(&self, status: &Status) -> Failure {
+        let mut failure = classify(status);
+        if let Failure::NotApplied(cause) | Failure::Uncertain(cause) = &mut failure
+            && !self.has_answered.load(Ordering::Relaxed)
+            && is_connection_rejected(status)
+        {
+            cause.push_str(if self.url.starts_with("https") {
+                " (check the client certificate, and that etcd serves TLS on this port)"
+            } else {
+                " (check that this is etcd's client port, and whether it requires https://)"
+            });
+        }
+        failure
     }
 }
 

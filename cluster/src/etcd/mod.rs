@@ -17,7 +17,10 @@ use self::failover::{Attempt, Failover, Failure, Hedge};
 use self::health::Health;
 use self::keys::KeySpace;
 use self::member::Member;
-use self::proto::{Call, GrantRequest, KeepAliveRequest, RevokeRequest, TimeToLiveRequest, TxnRequest};
+use self::proto::{
+    Call, GrantRequest, KeepAliveRequest, RangeRequest, RequestOp, ResponseOp, RevokeRequest,
+    TimeToLiveRequest, TxnResponse,
+};
 use crate::error::Error;
 use crate::kv::{Kv, KvError, KvFuture, LeaseId, Op, Reply, Txn};
 use crate::options::EtcdOptions;
@@ -29,7 +32,7 @@ pub(crate) struct Etcd {
     keys: KeySpace,
     members: Vec<Member>,
     failover: Failover,
-    probe: TxnRequest,
+    probe: RangeRequest,
     /// The ID of the etcd cluster that answered first.
     cluster_id: Mutex<Option<u64>>,
     health: Mutex<Health>,
@@ -53,7 +56,7 @@ impl Etcd {
             options.endpoints.iter().map(|url| Member::new(url, options)).collect::<Result<_, _>>()?;
         Ok(Self {
             failover: Failover::new(members.iter().map(|member| member.url.clone()).collect()),
-            probe: keys.request(Txn::always(vec![Op::Get(PROBE_KEY.to_owned())])),
+            probe: keys.get(PROBE_KEY),
             keys,
             members,
             cluster_id: Mutex::default(),
@@ -88,7 +91,20 @@ impl Etcd {
         if is_empty {
             txn.then.push(Op::Get(PROBE_KEY.to_owned()));
         }
-        let mut reply = self.keys.reply(self.hedged(Hedge::READ, self.keys.request(txn)).await?);
+        let request = self.keys.request(txn);
+        // Unlike a transaction, a plain range also works while etcd 3.4 is over its quota.
+        let response =
+            if let ([], [RequestOp { range: Some(range), .. }]) = (&*request.compare, &*request.success) {
+                let range = self.hedged(Hedge::READ, range.clone()).await?;
+                TxnResponse {
+                    header: range.header,
+                    succeeded: true,
+                    responses: vec![ResponseOp { range: Some(range) }],
+                }
+            } else {
+                self.hedged(Hedge::READ, request).await?
+            };
+        let mut reply = self.keys.reply(response);
         if is_empty {
             reply.results.clear();
         }

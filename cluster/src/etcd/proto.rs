@@ -25,6 +25,7 @@ macro_rules! calls {
 }
 
 calls! {
+    "/etcdserverpb.KV/Range": RangeRequest => RangeResponse;
     "/etcdserverpb.KV/Txn": TxnRequest => TxnResponse;
     "/etcdserverpb.Lease/LeaseGrant": GrantRequest => LeaseResponse;
     "/etcdserverpb.Lease/LeaseRevoke": RevokeRequest => LeaseResponse;
@@ -123,6 +124,8 @@ pub(super) struct RangeRequest {
 
 #[derive(Message)]
 pub(super) struct RangeResponse {
+    #[prost(message, optional, tag = "1")]
+    pub(super) header: Option<Header>,
     #[prost(message, repeated, tag = "2")]
     pub(super) kvs: Vec<KeyValue>,
 }

@@ -31,11 +31,25 @@ pub(super) fn needs_new_token(status: &Status) -> bool {
     causes.iter().any(|cause| status.message().contains(cause))
 }
 
+fn is_connect_error(status: &Status) -> bool {
+    std::iter::successors(status.source(), |&error| error.source()).any(<dyn Error>::is::<ConnectError>)
+}
+
+/// Returns `true` if the server accepted the TCP connection, and then ended it or spoke another protocol.
+pub(super) fn is_connection_rejected(status: &Status) -> bool {
+    if is_connect_error(status) {
+        let cause = root_cause(status);
+        return ["fatal alert", "handshake eof", "corrupt message", "reset"]
+            .iter()
+            .any(|text| cause.contains(text));
+    }
+    status.source().is_some()
+}
+
 pub(super) fn classify(status: &Status) -> Failure {
     let message = status.message();
     let says = |text| message.contains(text);
-    let mut sources = std::iter::successors(status.source(), |&error| error.source());
-    if sources.any(<dyn Error>::is::<ConnectError>) {
+    if is_connect_error(status) {
         return Failure::NotApplied(root_cause(status));
     }
     if NOT_PROPOSED.into_iter().any(says) {
