@@ -20,6 +20,8 @@ const MAX_FLUSH_INTERVAL: Duration = Duration::from_secs(10);
 const MIN_COLLECT_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_COLLECT_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 
+type Engines = (Arc<dyn Kv>, Arc<dyn Objects>);
+
 /// Configures and connects a [`Cluster`]. Settings are validated by [`connect`](Self::connect).
 ///
 /// S3 settings that are not given here are taken from the `AWS_*` environment variables.
@@ -165,11 +167,7 @@ impl ClusterBuilder {
     }
 
     /// Returns the verified engines. The objects are those in the cluster's own folder.
-    pub(crate) fn open(
-        &self,
-        threads: &Threads,
-        variables: &Variables,
-    ) -> Result<(Arc<dyn Kv>, Arc<dyn Objects>), Error> {
+    pub(crate) fn open(&self, threads: &Threads, variables: &Variables) -> Result<Engines, Error> {
         let bucket = S3::new(&self.s3, variables)?;
         let (etcd, (sender, receiver)) = (self.etcd.clone(), mpsc::channel());
         let open = async move {
