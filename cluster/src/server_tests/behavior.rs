@@ -21,8 +21,8 @@ fn check((threads, kv, objects): (Threads, Arc<dyn Kv>, Arc<dyn Objects>), lease
         ranges(&*kv).await;
         limits(&*kv).await;
         leases(&*kv, lease_time).await;
-        object_reads(&*objects).await;
         object_listing(&*objects).await;
+        object_reads(&*objects).await;
     });
 }
 
@@ -210,5 +210,7 @@ async fn object_listing(objects: &dyn Objects) {
     assert_eq!(list("ab").await, ["c"]);
     assert_eq!(list("top").await, [""; 0]);
     objects.delete(names).await.unwrap();
-    assert_eq!(list("").await, ["ab", "top"]);
+    assert_eq!(list("a").await, [""; 0]);
+    // Some servers still list a folder that has been emptied.
+    assert_eq!(list("").await.into_iter().filter(|name| name != "a").collect::<Vec<_>>(), ["ab", "top"]);
 }

@@ -116,7 +116,7 @@ fn s3_server_is_verified_by_its_certificate() {
     assert_refused(builder().s3_endpoint(&minio.url.replace("https", "http")), &["HTTPS"]);
 }
 
-/// Returns the variables of temporary MinIO credentials that allow only the given actions.
+/// Returns the variables of temporary S3 credentials that allow only the given actions.
 fn temporary_credentials(actions: &[&str]) -> Variables {
     let statement = format!(r#"{{"Effect":"Allow","Action":{actions:?},"Resource":["arn:aws:s3:::*"]}}"#);
     let policy = format!(r#"Policy={{"Version":"2012-10-17","Statement":[{statement}]}}"#);

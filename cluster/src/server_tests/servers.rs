@@ -51,12 +51,8 @@ impl Server {
 
     fn wait_for_port(&mut self) {
         wait_until("the server listens", || {
-            if self.child.try_wait().unwrap().is_some() {
-                panic!(
-                    "the server has exited: {}",
-                    fs::read_to_string(self.folder.path().join("log")).unwrap()
-                );
-            }
+            let log = || fs::read_to_string(self.folder.path().join("log")).unwrap();
+            assert!(self.child.try_wait().unwrap().is_none(), "the server has exited: {}", log());
             TcpStream::connect(("127.0.0.1", self.port)).is_ok()
         });
     }
@@ -112,7 +108,7 @@ pub(super) fn start_etcd<const N: usize>(scheme: &str, arguments: &[String]) -> 
     })
 }
 
-/// Starts MinIO with the shared server's bucket name and credentials, and with TLS if `pki` is given.
+/// Starts `minio` with the shared server's bucket name and credentials, and with TLS if `pki` is given.
 pub(super) fn start_minio(pki: Option<&Pki>) -> Server {
     let (port, folder, mut command) = (free_port(), TempDir::new().unwrap(), program("minio"));
     let certificates = folder.path().join("certs");

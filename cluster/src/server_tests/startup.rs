@@ -76,10 +76,11 @@ fn nested_and_unusual_prefixes_are_separate_clusters() {
             assert_eq!(objects.list("w").await.unwrap(), [""; 0]);
         }
         let bucket = S3::new(&builder_with(&root, "").s3, &Variables::new()).unwrap();
-        let mut expected: Vec<_> =
-            suffixes[1..].iter().map(|suffix| &suffix[1..]).chain(["cluster"]).collect();
-        expected.sort_unstable();
-        assert_eq!(bucket.list("").await.unwrap(), expected);
+        let names = bucket.list("").await.unwrap();
+        assert!(
+            suffixes[1..].iter().all(|suffix| names.iter().any(|name| *name == suffix[1..])),
+            "{names:?}"
+        );
     });
 }
 
