@@ -2,8 +2,8 @@
 //!
 //! Each has a *record* of fields whose values are JSON. All records are loaded when the server starts.
 //!
-//! A single server stores a record as an empty managed ledger with one property for each field. Its name starts
-//! with `folio://`, which no topic's does. A cluster stores them as [`shared`] describes.
+//! A single server stores a record as an empty managed ledger with one property for each field. Its name
+//! starts with `folio://`, which no topic's does. A cluster stores them as [`shared`] describes.
 
 mod follow;
 mod lock;
@@ -164,8 +164,8 @@ impl Catalog {
 
     /// Reads the changes that other brokers have stored before this call. Does nothing on a single server.
     ///
-    /// If nothing has changed, this costs one read, which concurrent callers share. A failure is temporary and
-    /// leaves the copy as it was. Cancel safe.
+    /// If nothing has changed, this costs one read, which concurrent callers share. A failure is temporary
+    /// and leaves the copy as it was. Cancel safe.
     pub(crate) async fn refresh(self: &Arc<Self>) -> Result<(), Refusal> {
         let Some(shared) = &self.shared else { return Ok(()) };
         shared.refresh(self).await.map_err(shared::read_refusal)
@@ -215,8 +215,8 @@ impl Catalog {
 
     /// Stores the record that `change` makes of the current one, and then applies it.
     ///
-    /// In a cluster, `change` runs again if another broker writes first. The future must not be dropped before
-    /// it completes.
+    /// In a cluster, `change` runs again if another broker writes first. The future must not be dropped
+    /// before it completes.
     pub(crate) async fn update(
         self: &Arc<Self>,
         broker: &Broker,

@@ -1,7 +1,8 @@
 //! The registry's threads and their caches.
 //!
-//! Each topic belongs to one thread, which runs its requests in order. That makes a server's versions consistent
-//! without locks, and keeps parsing and waiting for the store away from the threads that move messages.
+//! Each topic belongs to one thread, which runs its requests in order. That makes a server's versions
+//! consistent without locks, and keeps parsing and waiting for the store away from the threads that move
+//! messages.
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasher, RandomState};
