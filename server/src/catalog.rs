@@ -168,7 +168,7 @@ impl Catalog {
     /// and leaves the copy as it was. Cancel safe.
     pub(crate) async fn refresh(self: &Arc<Self>) -> Result<(), Refusal> {
         let Some(shared) = &self.shared else { return Ok(()) };
-        shared.refresh(self).await.map_err(shared::read_refusal)
+        shared.refresh(self).await.map_err(|error| shared::read_refusal(&error))
     }
 
     pub(crate) fn is_loaded(&self) -> bool {
