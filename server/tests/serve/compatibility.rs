@@ -1,4 +1,4 @@
-//! Opens data directories that earlier releases of the server have written.
+//! Opens data directories and clusters that earlier releases of the server have written.
 //!
 //! Each archive in `stores/` holds the first rows of [`SETTINGS`], and the message `kept` in the backlog of the
 //! subscription `billing` of `orders`. Never regenerate one. When the server stores something new, append rows
@@ -7,11 +7,15 @@
 //! ```sh
 //! FOLIO_STORE=/tmp/store cargo test -p folio --test serve -- --ignored write_store
 //! tar -C /tmp/store --sparse -czf server/tests/serve/stores/NAME.tar.gz .
+//! FOLIO_STORE=/tmp/cluster cargo test -p folio --test serve -- --ignored write_cluster
+//! gzip -n </tmp/cluster >server/tests/serve/stores/cluster-NAME.gz
 //! ```
 
+use std::io::Read;
 use std::path::Path;
 
 use folio::Server;
+use folio_cluster::test_util::MemoryEngines;
 use folio_wire::protocol::Command;
 use serde_json::Value;
 
@@ -20,6 +24,7 @@ use crate::security::{connect_as, http_as, secured};
 
 /// Each archive, and the number of settings that it has.
 const STORES: [(&str, usize); 2] = [("bd7142b", 4), ("schema-format-1", 17)];
+const CLUSTERS: [(&[u8], usize); 1] = [(include_bytes!("stores/cluster-format-1.gz"), 17)];
 
 /// A request as `METHOD PATH BODY`, then the path of a GET, then JSON that the response must include.
 const SETTINGS: &[[&str; 3]] = &[
@@ -137,9 +142,32 @@ fn the_stores_of_earlier_releases_open_whole() {
 }
 
 #[test]
+fn the_clusters_of_earlier_releases_open_whole() {
+    for (compressed, settings) in CLUSTERS {
+        let mut saved = Vec::new();
+        flate2::read::GzDecoder::new(compressed).read_to_end(&mut saved).unwrap();
+        let engines = MemoryEngines::load(&saved).unwrap();
+        for _restart in 0..2 {
+            verify(&secured(&[]).with_cluster(engines.link().connect().unwrap()).unwrap(), settings);
+        }
+    }
+}
+
+#[test]
 #[ignore = "writes a new store to the folder FOLIO_STORE"]
 fn write_store() {
-    let server = secured(&[]).open(std::env::var("FOLIO_STORE").unwrap()).unwrap();
+    fill(secured(&[]).open(std::env::var("FOLIO_STORE").unwrap()).unwrap());
+}
+
+#[test]
+#[ignore = "writes a new cluster to the file FOLIO_STORE"]
+fn write_cluster() {
+    let engines = MemoryEngines::new();
+    fill(secured(&[]).with_cluster(engines.link().connect().unwrap()).unwrap());
+    std::fs::write(std::env::var("FOLIO_STORE").unwrap(), engines.save()).unwrap();
+}
+
+fn fill(server: Server) {
     let mut client = connect_as(&server, "root");
     client.succeed(&subscribe("orders", "billing", ID));
     assert!(matches!(client.request(&producer("orders", ID)), Command::ProducerSuccess(_)));
