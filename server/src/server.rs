@@ -147,7 +147,7 @@ impl Server {
             runtime.handle.spawn(crate::catalog::follow(Arc::clone(&service)));
             consuming.handle.spawn(replication::run(Arc::clone(&service)));
             let mut left = Ok(());
-            // The connections stay open during the handover, so that their clients can look up the new owners.
+            // The connections stay open during the handover, so that clients can look up the new owners.
             let stop = async {
                 drop(stopped.await);
                 if let Some(membership) = membership {

@@ -69,8 +69,8 @@ impl BrokerBuilder {
     ///
     /// The broker awaits `may_open` each time before it opens a topic, whether for a request, a reconnecting
     /// client or the expiry of messages. If the result is `false`, the request fails with
-    /// [`TopicError::NotOwned`](crate::TopicError::NotOwned), and client producers and consumers retry as they
-    /// do after a storage error. A topic that is already open is not checked again: see
+    /// [`TopicError::NotOwned`](crate::TopicError::NotOwned), and client producers and consumers retry as
+    /// they do after a storage error. A topic that is already open is not checked again: see
     /// [`Broker::loaded_topics`].
     ///
     /// Neither the function nor its future may block, or wait until the topic has been unloaded.

@@ -91,7 +91,7 @@ impl<H: TopicHost> Task<H> {
         }
         let unloading = Unloading::start(&self.host, |topic| bundles.contains(&Bundle::of(topic)));
         if let Err(error) = unloading.finish(self.stall_limit()).await {
-            tracing::warn!(%error, "handing over topics that were not closed; the next owner will recover them");
+            tracing::warn!(%error, "handing over unclosed topics; the next owner will recover them");
         }
         let mut delete = Txn {
             when: keys().map(|key| Compare::Revision(key, marked.revision)).collect(),

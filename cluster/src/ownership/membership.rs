@@ -115,9 +115,9 @@ impl Ownership {
         let task = Task { shared: Arc::clone(&self.shared), host, record };
         let ((leave, asked_to_leave), (report, left)) = (oneshot::channel(), oneshot::channel());
         let joined = self.threads.run(async move {
-            let lease = task.register().await.inspect_err(|_| task.shared.state.lock().address = None)?;
+            let granted = task.register().await.inspect_err(|_| task.shared.state.lock().address = None)?;
             tokio::spawn(async move {
-                let result = task.run(lease, asked_to_leave).await;
+                let result = task.run(granted, asked_to_leave).await;
                 task.shared.state.lock().end_session();
                 drop(task);
                 let _nobody_waits = report.send(result);
@@ -267,7 +267,7 @@ impl<H: TopicHost> Task<H> {
                 Ok(lease) => return lease,
                 Err(error) if reported.as_ref() == Some(&error) => {}
                 Err(error) => {
-                    tracing::warn!(error = %reported.insert(error), "cannot rejoin the cluster yet")
+                    tracing::warn!(error = %reported.insert(error), "cannot rejoin the cluster yet");
                 }
             }
             sleep(self.interval()).await;

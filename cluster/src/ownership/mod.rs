@@ -48,7 +48,7 @@ struct Shared {
     state: Mutex<State>,
 }
 
-/// One broker's view of which broker owns each topic. Clones share it, and any executor can await its futures.
+/// One broker's view of the topics' owners. Clones share it, and any executor can await its futures.
 ///
 /// Pass [`acquire`](Self::acquire) to the broker as its ownership check, and then [`join`](Self::join).
 ///

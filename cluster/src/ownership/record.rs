@@ -1,4 +1,4 @@
-//! The keys of brokers and owners in etcd. The first two are attached to the broker's lease, which identifies it.
+//! The keys of brokers and owners in etcd. The first two have the broker's lease, which identifies it.
 //!
 //! | Key | Value |
 //! |---|---|
@@ -90,7 +90,7 @@ pub(super) fn announce_change() -> Op {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct View {
     pub(super) members: Vec<Member>,
-    /// The revision of the last announced change. It reveals a broker that has come and gone between two polls.
+    /// The revision of the last announced change. It reveals a broker that came and left between two polls.
     changed_at: Option<i64>,
 }
 

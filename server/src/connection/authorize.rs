@@ -3,8 +3,8 @@
 //! All other commands name a producer or consumer of the same connection, which was checked when it was
 //! created. If a permission that one of them needed is revoked, the connection is closed.
 //!
-//! In a cluster, a permission may just have been granted through another broker. A request is therefore denied
-//! only after the catalogue has been refreshed.
+//! In a cluster, a permission may just have been granted through another broker. A request is therefore
+//! denied only after the catalogue has been refreshed.
 
 use std::sync::Arc;
 
@@ -21,6 +21,7 @@ use crate::refusal::Refusal;
 use crate::security::Access;
 
 /// A command of a client that has completed the handshake, other than `SEND`.
+#[expect(clippy::large_enum_variant, reason = "boxing would allocate for each acknowledgement")]
 pub(super) enum Request {
     Command(Command),
     Schema(SchemaRequest),

@@ -176,7 +176,7 @@ impl Connection {
         self.phase != Phase::Handshake
     }
 
-    /// Returns `true` if the connection was asked to drain, and has written its last response, or was aborted.
+    /// Returns `true` if the connection is draining and has written its last response, or was aborted.
     pub(crate) fn is_drained(&self) -> bool {
         let is_idle = self.producers.is_empty() && self.requests + self.output.len() == 0;
         self.phase == Phase::Draining && (is_idle || self.is_aborted)

@@ -128,7 +128,7 @@ async fn apply(service: &Service, name: &TopicName, topic: &Topic) -> Result<(),
     set_managed(topic, wanted).await
 }
 
-/// Opens the topic that is stored as `stored` and updates its remotes, unless it is deleted or not served here.
+/// Opens the topic `stored` and updates its remotes, unless it is deleted or assigned to another broker.
 async fn update_topic(service: &Service, stored: &str) -> Result<(), Refusal> {
     let Some(name) = TopicName::from_stored(stored).filter(|name| name.is_persistent) else { return Ok(()) };
     if service.is_assigned(stored)

@@ -23,7 +23,7 @@ pub(crate) struct Brokers {
     pub(crate) engines: MemoryEngines,
     configure: Box<dyn Fn(ServerBuilder) -> ServerBuilder + Send + Sync>,
     /// A server is `None` once it has been stopped.
-    brokers: Vec<(Option<Server>, Link)>,
+    nodes: Vec<(Option<Server>, Link)>,
 }
 
 impl Brokers {
@@ -38,7 +38,7 @@ impl Brokers {
         configure: impl Fn(ServerBuilder) -> ServerBuilder + Send + Sync + 'static,
     ) -> Self {
         let mut brokers =
-            Self { engines: MemoryEngines::new(), configure: Box::new(configure), brokers: Vec::new() };
+            Self { engines: MemoryEngines::new(), configure: Box::new(configure), nodes: Vec::new() };
         for _ in 0..count {
             brokers.add();
         }
@@ -55,28 +55,28 @@ impl Brokers {
         let link = self.engines.link();
         let builder =
             configure((self.configure)(Server::builder().set("brokerLeaseSeconds", "120").unwrap()));
-        self.brokers.push((Some(builder.with_cluster(link.connect().unwrap()).unwrap()), link));
-        self.brokers.len() - 1
+        self.nodes.push((Some(builder.with_cluster(link.connect().unwrap()).unwrap()), link));
+        self.nodes.len() - 1
     }
 
     #[track_caller]
     pub(crate) fn server(&self, index: usize) -> &Server {
-        self.brokers[index].0.as_ref().expect("the broker has been stopped")
+        self.nodes[index].0.as_ref().expect("the broker has been stopped")
     }
 
     /// Returns a broker's path to the engines.
     pub(crate) fn link(&self, index: usize) -> &Link {
-        &self.brokers[index].1
+        &self.nodes[index].1
     }
 
     /// Returns the running servers with their indexes.
     pub(crate) fn running(&self) -> impl Iterator<Item = (usize, &Server)> {
-        self.brokers.iter().enumerate().filter_map(|(index, (server, _))| Some((index, server.as_ref()?)))
+        self.nodes.iter().enumerate().filter_map(|(index, (server, _))| Some((index, server.as_ref()?)))
     }
 
     /// Stops a broker gracefully.
     pub(crate) fn stop(&mut self, index: usize) -> Result<(), folio::Error> {
-        self.brokers[index].0.take().unwrap().shutdown()
+        self.nodes[index].0.take().unwrap().shutdown()
     }
 
     /// Returns the owner of `topic` according to the broker `asked`, or `None` if the lookup fails.
@@ -131,7 +131,7 @@ impl Brokers {
 impl Drop for Brokers {
     fn drop(&mut self) {
         // Otherwise each server would wait for its engines before it stops.
-        for (_, link) in &self.brokers {
+        for (_, link) in &self.nodes {
             link.set_etcd_reachable(true);
             link.set_bucket_reachable(true);
         }

@@ -119,7 +119,7 @@ async fn a_broker_keeps_its_topics_through_a_short_outage_and_rejoins_after_a_lo
     assert_eq!(
         timeout(6 * SECOND, async {
             while !b.open(&topic).await {
-                sleep(SECOND / 100).await
+                sleep(SECOND / 100).await;
             }
         })
         .await,

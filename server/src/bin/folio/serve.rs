@@ -32,7 +32,7 @@ pub(crate) struct Serve {
     /// The directory that stores the messages. It is created if necessary. Defaults to folio-data.
     #[arg(long, value_name = "DIR", conflicts_with_all = ["storage", "etcd"])]
     data: Option<PathBuf>,
-    /// Run as a broker of the cluster that stores its messages at s3://BUCKET/PREFIX. Needs --etcd.
+    /// Run as a broker of the cluster that stores its messages at `s3://BUCKET/PREFIX`. Needs --etcd.
     #[arg(long, value_name = "URL")]
     storage: Option<String>,
     /// The etcd servers of that cluster, such as `http://127.0.0.1:2379`.

@@ -12,7 +12,8 @@ fn builder(settings: &[(&str, &str)]) -> ServerBuilder {
 
 #[track_caller]
 fn assert_refused(started: Result<Server, Error>, cause: &str) {
-    assert!(matches!(&started, Err(Error::Config(error)) if error.contains(cause)), "{started:?}");
+    let error = started.unwrap_err();
+    assert!(matches!(&error, Error::Config(text) if text.contains(cause)), "{error:?}");
 }
 
 #[test]
