@@ -66,7 +66,7 @@ pub(crate) struct Settings {
     pub(crate) cluster: String,
     pub(crate) limits: Limits,
     pub(crate) security: SecuritySettings,
-    pub(crate) storage: StorageSettings,
+    pub(crate) storage: Box<StorageSettings>,
     /// The broker's options at the start, except for those that `limits` determines.
     pub(crate) broker: BrokerOptions,
     /// The policies of topics that neither have nor inherit their own.
@@ -101,7 +101,7 @@ impl Default for Settings {
             cluster: "standalone".to_owned(),
             limits: Limits::default(),
             security: SecuritySettings::default(),
-            storage: StorageSettings::default(),
+            storage: Box::default(),
             broker: BrokerOptions::default(),
             policies: TopicPolicies::new().retention(Duration::from_secs(4 * 60 * 60), 1 << 30),
             quota: QuotaSettings {
