@@ -26,9 +26,9 @@ MESSAGE_BYTES = 1024
 ROUNDS, SECONDS = 3, 10
 GATE, GOAL = 0.5, 0.8
 DELAYS = (0.0, 0.1)
-THROUGHPUT_TOPICS = (1, 100)
-# 500 producers with 256 messages in flight each offer as many bytes as the baseline's 16 uploads of 8 MiB.
-UNTHROTTLED = ("producers.count=500", "producers.outstanding=256")
+THROUGHPUT_TOPICS = (1, 64)
+# These have about as many bytes in flight as the baseline's 16 uploads of 8 MiB.
+UNTHROTTLED = ("producers.count=128", "producers.outstanding=1000")
 RATE = 5000
 RATE_TOPICS = (1, 10, 100, 1000)
 # PUTs per second count as level up to this multiple of the figure for one topic.
@@ -60,6 +60,7 @@ def run_folio(servers: Servers, s3_url: str, options: argparse.Namespace, *load:
         result = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False)
         assert result.returncode == 0, f"{' '.join(command)} failed:\n{result.stdout}"
         metrics: dict[str, float] = json.loads((report / "run-info.json").read_text())["metrics"]
+        assert metrics.get("published"), f"no receipt arrived in the steady state:\n{result.stdout}"
         return metrics
 
 
@@ -81,7 +82,7 @@ def measure_throughput(servers: Servers, options: argparse.Namespace, delay: flo
             for topics in cases[shift:] + cases[:shift]:
                 if topics:
                     metrics = run_folio(servers, url, options, f"topics={topics}", *UNTHROTTLED)
-                    megabytes[topics].append(metrics.get("published", 0) * MESSAGE_BYTES / 1e6)
+                    megabytes[topics].append(metrics["published"] * MESSAGE_BYTES / 1e6)
                 else:
                     megabytes[0].append(run_baseline(servers, url, options.seconds) / 1e6)
     print(f"  {'PUT loop':<20}{spread(megabytes[0], 1)}")
