@@ -16,6 +16,7 @@ use super::pack::{Rows, collect_span};
 use super::reader::Fault;
 use super::retire::{Retired, retire};
 use super::row::{Row, StoredRow, head_of};
+use super::writer::Writer;
 use crate::kv::{KvError, Op, Txn};
 use crate::objects::ObjectError;
 
@@ -78,7 +79,7 @@ impl Examined {
 
 #[derive(Default)]
 struct Collector {
-    examined: BTreeMap<WriterId, Examined>,
+    progress: BTreeMap<WriterId, Progress>,
     retired: Retired,
     has_looked_for_strangers: bool,
 }
@@ -91,19 +92,19 @@ pub(super) async fn writers(log: &Log, prefix: &str) -> Result<Vec<WriterId>, Kv
 impl Collector {
     /// Collects for this process's writer, and for its share of the departed ones.
     async fn collect(&mut self, log: &Log) -> Result<(), Failure> {
-        let Some(own) = log.current_writer().map(|writer| writer.id) else { return Ok(()) };
+        let Some(own) = log.current_writer() else { return Ok(()) };
         let alive = writers(log, ALIVE).await?;
         let is_assigned = |writer: &WriterId| {
-            let rank = alive.iter().position(|alive| *alive == own);
+            let rank = alive.iter().position(|alive| *alive == own.id);
             !alive.contains(writer) && rank.is_some_and(|rank| writer.0 % alive.len() as u64 == rank as u64)
         };
         let mut assigned = writers(log, HEADS).await?;
-        assigned.retain(|writer| *writer == own || is_assigned(writer));
-        self.examined.retain(|writer, _| assigned.contains(writer));
+        assigned.retain(|writer| *writer == own.id || is_assigned(writer));
+        self.progress.retain(|writer, _| assigned.contains(writer));
         // One writer's damaged objects must not keep the others from being collected.
         let mut result = Ok(());
         for writer in assigned {
-            result = result.and(self.collect_writer(log, writer, writer != own).await);
+            result = result.and(self.collect_writer(log, writer, &own).await);
         }
         let mut retired = writers(log, RETIRED).await?;
         retired.retain(is_assigned);
@@ -115,55 +116,75 @@ impl Collector {
         result
     }
 
-    async fn collect_writer(
-        &mut self,
-        log: &Log,
-        writer: WriterId,
-        has_departed: bool,
-    ) -> Result<(), Failure> {
+    async fn collect_writer(&mut self, log: &Log, writer: WriterId, own: &Writer) -> Result<(), Failure> {
+        let closing = if writer == own.id { own.closing() } else { Vec::new() };
         let mut reply = log.kv.txn(Txn::always(vec![Op::Get(writer.head_key())])).await?;
         let Some(stored_head) = reply.take_one(0) else { return Ok(()) };
-        let mut rows = Rows::new();
+        let (mut rows, mut result) = (Rows::new(), Ok(()));
         for stored in log.kv.scan_at(&writer.rows_prefix(), false, reply.revision).await? {
             let stored = StoredRow::decode(&stored)?;
             let mut row = stored.row.clone();
-            // A pending recovery reads objects that may hold nothing of its ledger.
             if row.cut.is_some() && row.end.is_none() {
-                row.end = match log.finish_recovery(stored).await {
+                match log.finish_recovery(stored).await {
+                    Ok(end) => row.end = Some(end),
                     Err(StoreError::NoSuchLedger(_)) => continue,
-                    end => Some(end?),
-                };
+                    Err(error @ StoreError::Damaged(_)) => result = Err(error.into()),
+                    Err(error) => return Err(error.into()),
+                }
             }
             rows.insert(row.tag, row);
         }
-        if rows.is_empty() && has_departed {
+        // These closes have succeeded, although their replies were lost.
+        for tag in closing.into_iter().filter(|tag| rows.get(tag).is_none_or(|row| row.end.is_some())) {
+            own.forget(tag);
+        }
+        if rows.is_empty() && writer != own.id {
             return Ok(retire(log, writer, stored_head).await?);
         }
-        let now = Examined::new(head_of(&stored_head)?, &rows);
-        let changes = self.examined.entry(writer).or_default().changes(&now);
-        if !changes.is_empty() {
-            let listed = log.objects.list(&writer.spans_folder()).await?;
-            let listed: BTreeSet<_> = listed.iter().filter_map(|name| ObjectName::parse(name)).collect();
-            let spans = listed.iter().filter_map(|name| match *name {
-                ObjectName::Index(span) | ObjectName::Pack(span) => Some(span),
-                ObjectName::Data(_) => None,
-            });
-            let has_changed =
-                |span: &u64| *span < now.spans && changes.iter().any(|spans| spans.contains(span));
-            let mut result = Ok(());
-            for span in spans.filter(has_changed).collect::<BTreeSet<_>>() {
-                match collect_span(log, writer, span, span + 1 == now.spans, &listed, &rows).await {
-                    // Either another collector was faster, or the span is damaged. The others are unaffected.
-                    Err(error @ Failure::Object(Fault::Missing(_) | Fault::Corrupt(_))) => {
-                        result = Err(error);
-                    }
-                    collected => collected?,
-                }
-            }
-            result?;
+        let progress = self.progress.entry(writer).or_default();
+        result.and(progress.advance(log, writer, head_of(&stored_head)?, &rows).await)
+    }
+}
+
+/// How far the spans of one writer have been collected.
+#[derive(Default)]
+struct Progress {
+    examined: Examined,
+    /// The spans that have changed, and have not been collected since.
+    pending: BTreeSet<u64>,
+}
+
+impl Progress {
+    async fn advance(&mut self, log: &Log, writer: WriterId, head: u64, rows: &Rows) -> Result<(), Failure> {
+        let now = Examined::new(head, rows);
+        let changes = self.examined.changes(&now);
+        if changes.is_empty() && self.pending.is_empty() {
+            self.examined = now;
+            return Ok(());
         }
-        self.examined.insert(writer, now);
-        Ok(())
+        let listed = log.objects.list(&writer.spans_folder()).await?;
+        let listed: BTreeSet<_> = listed.iter().filter_map(|name| ObjectName::parse(name)).collect();
+        let spans = listed.iter().filter(|name| name.is_below(head)).filter_map(|name| match *name {
+            ObjectName::Index(span) | ObjectName::Pack(span) => Some(span),
+            ObjectName::Data(_) => None,
+        });
+        let is_due =
+            |span: &u64| self.pending.contains(span) || changes.iter().any(|spans| spans.contains(span));
+        self.pending = spans.filter(is_due).collect();
+        self.examined = now;
+        // A recovery that could not be finished still needs the span of its cut, and the index before that.
+        let cuts = rows.values().filter(|row| row.end.is_none()).filter_map(|row| row.cut.map(span_of));
+        let kept = cuts.flat_map(|span| [span.saturating_sub(1), span]).collect();
+        let mut result = Ok(());
+        for span in &self.pending - &kept {
+            match collect_span(log, writer, span, span + 1 == span_of(head), &listed, rows).await {
+                Ok(()) => _ = self.pending.remove(&span),
+                // Either another collector was faster, or the span is damaged. The others are unaffected.
+                Err(error @ Failure::Object(Fault::Missing(_) | Fault::Corrupt(_))) => result = Err(error),
+                Err(error) => return Err(error),
+            }
+        }
+        result
     }
 }
 

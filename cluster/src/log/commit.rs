@@ -1,7 +1,9 @@
 //! Commits a writer's stored objects in etcd, and completes their appends.
 
+use std::time::Duration;
+
 use tokio::sync::mpsc;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::Log;
 use super::names::{decode_head, encode_head};
@@ -10,6 +12,12 @@ use super::row::{Fence, decode};
 use super::upload::Upload;
 use super::writer::Writer;
 use crate::kv::{Compare, KeyValue, MAX_OPERATIONS, Op, Txn};
+
+/// The longest delay of a commit that a fence can ask for.
+const MAX_PAUSE: Duration = Duration::from_secs(5);
+
+/// The number of reads at the end of a commit's branches.
+const READS: usize = 3;
 
 /// etcd no longer has the state that the writer left there, so the writer must stop.
 pub(super) struct Lost(pub(super) &'static str);
@@ -20,7 +28,7 @@ pub(super) async fn run(
     writer: &Writer,
     mut uploads: mpsc::UnboundedReceiver<Upload>,
 ) -> Result<(), Lost> {
-    let mut committer = Committer { log, writer, head: 0, known_fences: Vec::new() };
+    let mut committer = Committer { log, writer, head: 0, known_fences: Vec::new(), pause: Duration::ZERO };
     let mut next = None;
     loop {
         let first = match next.take() {
@@ -47,6 +55,9 @@ pub(super) async fn run(
         for upload in stored {
             writer.confirm(upload.appends);
         }
+        if !committer.pause.is_zero() {
+            sleep(std::mem::take(&mut committer.pause)).await;
+        }
     }
 }
 
@@ -64,6 +75,8 @@ struct Committer<'a> {
     head: u64,
     /// The keys of the fences that the writer has read. The next commit deletes them.
     known_fences: Vec<String>,
+    /// The delay of the next commit that a fence has asked for.
+    pause: Duration,
 }
 
 impl Committer<'_> {
@@ -71,7 +84,7 @@ impl Committer<'_> {
     async fn commit(&mut self, head: u64) -> Result<(), Lost> {
         let (txn, revision, mut backoff) =
             (self.transaction(head), self.writer.revision(), Backoff::default());
-        let reads = txn.otherwise.len() - 2;
+        let reads = txn.otherwise.len() - READS;
         // A repeated or late copy of the transaction changes nothing.
         let mut reply = loop {
             match self.log.kv.txn(txn.clone()).await {
@@ -85,11 +98,12 @@ impl Committer<'_> {
         if found.is_none() {
             return Err(Lost("etcd no longer knows the writer"));
         }
-        if !reply.succeeded && found != Some(head) || reply.revision < revision {
+        let created_at = reply.take_one(reads + 1).map_or(0, |found| found.revision);
+        if !reply.succeeded && found != Some(head) || created_at < revision {
             return Err(Lost("etcd has returned to an earlier state"));
         }
         self.head = head;
-        self.learn(reply.take(reads + 1))
+        self.learn(reply.take(reads + 2))
     }
 
     fn transaction(&mut self, head: u64) -> Txn {
@@ -101,8 +115,13 @@ impl Committer<'_> {
             self.head.checked_sub(1).map(|below| Compare::ValueGreater(key.clone(), encode_head(below))),
         );
         let mut otherwise: Vec<_> =
-            self.known_fences.drain(..).take(MAX_OPERATIONS - 3).map(Op::Delete).collect();
-        otherwise.extend([Op::Get(key.clone()), Op::prefix(self.writer.id.fences_prefix())]);
+            self.known_fences.drain(..).take(MAX_OPERATIONS - READS - 1).map(Op::Delete).collect();
+        let reads: [Op; READS] = [
+            Op::Get(key.clone()),
+            Op::Get(self.writer.id.created_key()),
+            Op::prefix(self.writer.id.fences_prefix()),
+        ];
+        otherwise.extend(reads);
         let mut then = otherwise.clone();
         then.push(Op::Put(key, encode_head(head), None));
         Txn { when, then, otherwise }
@@ -110,7 +129,9 @@ impl Committer<'_> {
 
     fn learn(&mut self, fences: Vec<KeyValue>) -> Result<(), Lost> {
         for stored in fences {
-            self.writer.fence(decode::<Fence>(&stored).map_err(|_| Lost("a fence in etcd is damaged"))?);
+            let fence: Fence = decode(&stored).map_err(|_| Lost("a fence in etcd is damaged"))?;
+            self.pause = self.pause.max(Duration::from_millis(fence.pause_millis).min(MAX_PAUSE));
+            self.writer.fence(fence);
             self.known_fences.push(stored.key);
         }
         Ok(())

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use folio_ledger::storage::StoreError;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::Log;
 use super::lookup::ATTEMPTS;
@@ -17,6 +18,10 @@ use crate::metadata::write_error;
 
 /// How long a creation waits for a writer to be registered.
 const REGISTRATION_TIME: Duration = Duration::from_secs(10);
+
+/// The number of failed cuts after which the writer is asked to pause. A writer that commits more often than
+/// once per round trip would otherwise never be fenced.
+const CONFLICTS_BEFORE_PAUSE: u32 = 2;
 
 /// The entries of a ledger, as known to the writer that has confirmed all of them.
 pub(super) struct Drained {
@@ -53,9 +58,10 @@ impl Log {
             row.writer = writer.id.0;
             (row.tag, row.start) = writer.begin_create(ledger, epoch);
             let when = vec![Compare::Revision(ledger_key(ledger), 0), Compare::Exists(writer.id.head_key())];
+            let mut then = row.put();
+            then.push(Op::Put(writer.id.created_key(), Bytes::new(), None));
             // This is never repeated, because a late copy could bring a deleted tag back.
-            let reply =
-                self.write(Txn { when, then: row.put(), otherwise: vec![Op::Get(ledger_key(ledger))] });
+            let reply = self.write(Txn { when, then, otherwise: vec![Op::Get(ledger_key(ledger))] });
             match reply.await {
                 Ok(Reply { succeeded: true, revision, .. }) => {
                     self.views.remove(&ledger);
@@ -131,7 +137,7 @@ impl Log {
         deleted.map(drop)
     }
 
-    /// Raises a ledger's epoch and cuts it if it is growing, in one transaction with the `operations` for that row.
+    /// Raises a ledger's epoch, cuts it if it is growing, and applies the `operations` for the resulting row.
     async fn fence(
         &self,
         ledger: i64,
@@ -139,7 +145,7 @@ impl Log {
         operations: fn(&Row) -> Vec<Op>,
     ) -> Result<StoredRow, StoreError> {
         let mut stored = self.row(ledger).await?;
-        let mut head: Option<KeyValue> = None;
+        let (mut head, mut conflicts, mut round_trip): (Option<KeyValue>, _, _) = (None, 0, Duration::ZERO);
         loop {
             stored.row.check_epoch(epoch)?;
             if stored.row.is_growing() && head.is_none() {
@@ -151,14 +157,19 @@ impl Log {
             let mut fence = None;
             if let Some(head) = head.filter(|_| row.is_growing()) {
                 let cut = head_of(&head)?;
-                (row.cut, fence) = (Some(cut), Some(Fence { tag: row.tag, cut, epoch }));
+                (row.cut, fence) = (Some(cut), Some(Fence { tag: row.tag, cut, epoch, pause_millis: 0 }));
                 // Otherwise a commit in between would acknowledge entries beyond the cut.
                 txn.when.push(Compare::Revision(head.key, head.revision));
             }
             txn.then = operations(&row);
             txn.then.extend(fence.map(|fence| fence.put(writer)));
             txn.otherwise = Self::read_row_and_head(&row);
+            if fence.is_some() && conflicts >= CONFLICTS_BEFORE_PAUSE {
+                txn.otherwise.push(Fence::pause(3 * round_trip).put(writer));
+            }
+            let sent_at = Instant::now();
             let reply = self.write(txn).await?;
+            (conflicts, round_trip) = (conflicts + 1, sent_at.elapsed());
             if reply.succeeded {
                 if let Some((fence, own)) = fence.zip(self.current_writer().filter(|own| own.id == writer)) {
                     own.fence(fence);

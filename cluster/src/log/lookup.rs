@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use folio_ledger::Position;
 use folio_ledger::storage::{Append, LedgerInfo, ReadLimits, StoreError};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::Log;
 use super::names::{group_prefix, ledger_key};
@@ -20,6 +20,9 @@ pub(super) const ATTEMPTS: u32 = 3;
 
 /// How long a ledger can still be read here after another broker has deleted it.
 const VIEW_TIME: Duration = Duration::from_secs(5);
+
+/// How long an object must stay missing before a recovery may go on without it.
+const MISSING_TIME: Duration = Duration::from_secs(1);
 
 impl Log {
     pub(super) async fn row(&self, ledger: i64) -> Result<StoredRow, StoreError> {
@@ -60,10 +63,14 @@ impl Log {
         cut: u64,
         failures: u32,
     ) -> Result<Extent, StoreError> {
-        match self.reader.extent_below(row, cut).await {
-            Err(Fault::Missing(object))
-                if failures + 1 == ATTEMPTS && self.options.recover_with_missing_objects =>
-            {
+        let mut found = self.reader.extent_below(row, cut).await;
+        let may_skip = failures + 1 == ATTEMPTS && self.options.recover_with_missing_objects;
+        if may_skip && matches!(found, Err(Fault::Missing(_))) {
+            sleep(MISSING_TIME).await;
+            found = self.reader.extent_below(row, cut).await;
+        }
+        match found {
+            Err(Fault::Missing(object)) if may_skip => {
                 let extent = self.reader.remaining_extent(row, cut).await?;
                 tracing::error!(
                     group = row.group,

@@ -27,6 +27,7 @@ mod writer;
 use std::sync::Arc;
 use std::time::Duration;
 
+use folio_ledger::storage::StoreError;
 use quick_cache::sync::Cache;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
@@ -45,10 +46,13 @@ use crate::objects::Objects;
 const CLOSE_TIME: Duration = Duration::from_secs(5);
 
 /// The number of ledgers whose state is cached for reads.
-const CACHED_VIEWS: usize = 16_384;
+const CACHED_LEDGERS: usize = 16_384;
 
 /// The maximum number of requests other than appends and reads that are in progress. Others wait.
 const MAX_REQUESTS: usize = 128;
+
+/// How long such a request waits before it fails with [`StoreError::Busy`].
+const MAX_QUEUE_TIME: Duration = Duration::from_secs(20);
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Phase {
@@ -87,7 +91,7 @@ impl Log {
             options,
             writer: watch::Sender::new(None),
             phase: watch::Sender::new(Phase::Running),
-            views: Cache::new(CACHED_VIEWS),
+            views: Cache::new(CACHED_LEDGERS),
             requests: Semaphore::new(MAX_REQUESTS),
             uploading: Outage::new("uploading to the bucket"),
             committing: Outage::new("committing to etcd"),
@@ -119,6 +123,15 @@ impl Log {
         self.phase.send_replace(Phase::Closed);
         closed
             .map_err(|_| Error::Stopped(format!("the bucket or etcd did not respond within {CLOSE_TIME:?}")))
+    }
+
+    /// Runs `request` once fewer than [`MAX_REQUESTS`] others are in progress.
+    async fn in_turn<T>(
+        &self,
+        request: impl Future<Output = Result<T, StoreError>>,
+    ) -> Result<T, StoreError> {
+        let _slot = timeout(MAX_QUEUE_TIME, self.requests.acquire()).await.map_err(|_| StoreError::Busy)?;
+        request.await
     }
 
     fn current_writer(&self) -> Option<Arc<Writer>> {

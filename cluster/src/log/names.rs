@@ -60,6 +60,11 @@ impl WriterId {
         format!("{HEADS}{self}")
     }
 
+    /// Returns the key that is written with each new row. Its revision shows whether etcd has lost one.
+    pub(super) fn created_key(self) -> String {
+        format!("created/{self}")
+    }
+
     pub(super) fn alive_key(self) -> String {
         format!("{ALIVE}{self}")
     }

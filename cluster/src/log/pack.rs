@@ -36,9 +36,11 @@ pub(super) async fn collect_span(
     let bytes = |table: &Table| table.slices().map(|slice| slice.length).sum::<u64>();
     let stored_bytes = bytes(&table);
     let is_needed = |row: &Row| row.end.is_none_or(|end| end.spans().contains(&span));
-    table.sections.retain(|section| rows.get(&section.tag).is_some_and(is_needed));
+    // A closed ledger stays in the table, because it is open again if etcd is restored to an earlier time.
+    table.sections.retain(|section| rows.contains_key(&section.tag));
 
-    let is_garbage = table.sections.is_empty() && !is_newest;
+    let is_unused = !table.sections.iter().any(|section| rows.get(&section.tag).is_some_and(is_needed));
+    let is_garbage = is_unused && !is_newest;
     if !is_garbage && 2 * bytes(&table) < stored_bytes {
         let (contents, packed) = build_pack(log, writer, span, &table).await?;
         log.objects.put(&writer.object(pack), contents).await?;

@@ -11,6 +11,7 @@ use quick_cache::sync::{Cache, DefaultLifecycle};
 use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter};
 use tokio::sync::Semaphore;
 
+use super::CACHED_LEDGERS;
 use super::names::{ObjectName, WriterId, first_object_of, span_of};
 use super::row::Row;
 use super::table::{Extent, Section, Slice, Table};
@@ -107,13 +108,16 @@ pub(super) struct Reader {
     objects: Arc<dyn Objects>,
     tables: Cache<TableKey, Arc<Table>, Memory>,
     slices: Cache<SliceKey, Arc<[Bytes]>, Memory>,
+    /// The span of each ledger's latest read, by writer and tag.
+    recent_spans: Cache<(WriterId, u64), u64>,
     downloads: Semaphore,
 }
 
 impl Reader {
     pub(super) fn new(objects: Arc<dyn Objects>, cache_bytes: usize) -> Self {
         let (tables, slices) = (cache(cache_bytes / 4), cache(cache_bytes / 4 * 3));
-        Self { objects, tables, slices, downloads: Semaphore::new(MAX_DOWNLOADS) }
+        let recent_spans = Cache::new(CACHED_LEDGERS);
+        Self { objects, tables, slices, recent_spans, downloads: Semaphore::new(MAX_DOWNLOADS) }
     }
 
     /// Caches the table of an object that this process writes.
@@ -182,20 +186,24 @@ impl Reader {
         Ok(index.section(row.tag).map(|section| section.extent).unwrap_or_default())
     }
 
-    /// Returns what is left of a ledger whose newest objects below `cut` were collected.
+    /// Returns what is left of a ledger whose newest objects below `cut` are missing.
     ///
-    /// This happens if etcd is restored to a time before the collection. A ledger that was still needed then
-    /// is in the pack that replaced the objects.
+    /// This happens if etcd is restored to a time before they were collected. A ledger that was still needed
+    /// then is in the packs that replaced its objects.
     pub(super) async fn remaining_extent(&self, row: &Row, cut: u64) -> Result<Extent, Fault> {
-        for span in (span_of(cut).saturating_sub(1)..=span_of(cut)).rev() {
-            match self.span_table(row.writer(), span).await {
-                Ok(table) => {
-                    if let Some(section) = table.section(row.tag) {
-                        return Ok(section.extent);
-                    }
+        let (writer, last_span) = (row.writer(), span_of(cut));
+        let extent_in = |table: Arc<Table>| table.section(row.tag).map(|section| section.extent);
+        for span in (span_of(row.start)..=last_span).rev() {
+            let mut found = if_present(self.span_table(writer, span).await)?.and_then(extent_in);
+            if found.is_none() && span == last_span {
+                // The span may never have ended. Its entries count up to the first gap.
+                for object in row.start.max(first_object_of(span))..cut {
+                    let Some(table) = if_present(self.data_table(writer, object).await)? else { break };
+                    found = extent_in(table).or(found);
                 }
-                Err(Fault::Missing(_)) => {}
-                Err(fault) => return Err(fault),
+            }
+            if let Some(extent) = found {
+                return Ok(extent);
             }
         }
         Ok(Extent::default())
@@ -204,12 +212,22 @@ impl Reader {
     /// Returns the span that has `entry`, by a binary search of the indexes.
     async fn find_span(&self, view: View, entry: i64) -> Result<u64, Fault> {
         let (mut low, mut high) = (span_of(view.extent.first_object), span_of(view.extent.last_object));
+        // Most reads continue where the previous one has ended.
+        let recent = self.recent_spans.get(&(view.writer, view.tag));
+        let mut guesses = recent.into_iter().flat_map(|span| [span, span + 1, span.saturating_sub(1)]);
         while low < high {
-            let middle = low.midpoint(high);
-            let table = self.span_table(view.writer, middle).await?;
-            let section = table.section(view.tag).ok_or_else(|| missing_entries(view, middle))?;
-            if entry < section.extent.entries { high = middle } else { low = middle + 1 }
+            let span = guesses.find(|span| (low..high).contains(span)).unwrap_or(low.midpoint(high));
+            let table = self.span_table(view.writer, span).await?;
+            let section = table.section(view.tag).ok_or_else(|| missing_entries(view, span))?;
+            if entry >= section.extent.entries {
+                low = span + 1;
+            } else if section.slices.first().is_some_and(|slice| slice.first <= entry) {
+                (low, high) = (span, span);
+            } else {
+                high = span;
+            }
         }
+        self.recent_spans.insert((view.writer, view.tag), low);
         Ok(low)
     }
 
@@ -299,6 +317,13 @@ impl Reader {
             let reader = Arc::clone(self);
             tokio::spawn(async move { drop(reader.entries(view, span, slice).await) });
         }
+    }
+}
+
+fn if_present<T>(loaded: Result<T, Fault>) -> Result<Option<T>, Fault> {
+    match loaded {
+        Err(Fault::Missing(_)) => Ok(None),
+        loaded => loaded.map(Some),
     }
 }
 

@@ -24,6 +24,7 @@ pub(super) async fn retire(log: &Log, writer: WriterId, head: KeyValue) -> Resul
     ];
     let then = vec![
         Op::Delete(writer.head_key()),
+        Op::Delete(writer.created_key()),
         Op::DeletePrefix(writer.fences_prefix()),
         Op::Put(writer.retired_key(), head.value, None),
     ];

@@ -1,5 +1,7 @@
 //! What etcd stores about a ledger.
 
+use std::time::Duration;
+
 use folio_ledger::storage::{Damage, StoreError};
 use prost::Message;
 
@@ -44,9 +46,16 @@ pub(super) struct Fence {
     pub(super) cut: u64,
     #[prost(uint64, tag = "3")]
     pub(super) epoch: u64,
+    #[prost(uint64, tag = "4")]
+    pub(super) pause_millis: u64,
 }
 
 impl Fence {
+    /// Returns a fence for no ledger that asks the writer to delay its next commit, so that a cut can be stored.
+    pub(super) fn pause(time: Duration) -> Self {
+        Self { pause_millis: time.as_millis().try_into().unwrap_or(u64::MAX), ..Self::default() }
+    }
+
     pub(super) fn put(self, writer: WriterId) -> Op {
         Op::Put(format!("{}{:016x}", writer.fences_prefix(), self.tag), self.encode_to_vec().into(), None)
     }

@@ -41,8 +41,7 @@ impl ObjectLog {
     ) {
         let (log, request) = (Arc::clone(&self.log), request(Arc::clone(&self.log)));
         self.threads.handle.spawn(async move {
-            let _slot = log.requests.acquire().await;
-            done.complete(request.await);
+            done.complete(log.in_turn(request).await);
         });
     }
 
@@ -121,8 +120,7 @@ impl LogStorage for ObjectLog {
                 }
                 None => None,
             };
-            let _slot = log.requests.acquire().await;
-            done.complete(log.close_ledger(ledger, epoch, drained).await);
+            done.complete(log.in_turn(log.close_ledger(ledger, epoch, drained)).await);
         });
     }
 

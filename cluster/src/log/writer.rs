@@ -278,6 +278,13 @@ impl Writer {
         Some(drained)
     }
 
+    /// Returns the tags of the ledgers that are drained, but not known to be closed in etcd.
+    pub(super) fn closing(&self) -> Vec<u64> {
+        let state = self.state.lock();
+        let drained = state.ledgers.iter().filter(|(_, ledger)| ledger.is_closing && ledger.pending == 0);
+        drained.map(|(tag, _)| *tag).collect()
+    }
+
     /// Returns the tag and the confirmed entries of a ledger that is open here.
     pub(super) fn confirmed(&self, ledger: i64) -> Option<(u64, Extent)> {
         let state = self.state.lock();

@@ -6,6 +6,7 @@ use tokio::time::Instant;
 
 use super::*;
 use crate::objects::Objects;
+use crate::test_util::Faults;
 
 #[tokio::test(start_paused = true)]
 async fn the_appends_of_a_thousand_ledgers_share_one_object() {
@@ -169,4 +170,48 @@ async fn closing_commits_the_buffer_or_gives_it_up_in_time() {
         assert_eq!(node.append(0, 1..2).await, Err(StoreError::Shut));
         assert_eq!(Node::start(&engines).recover(0).await, Ok(expected.unwrap_or(-1)));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_distant_broker_fences_a_writer_that_commits_continuously() {
+    let engines = MemoryEngines::new();
+    let options = LogOptions { flush_interval: Duration::from_millis(1), ..LogOptions::default() };
+    let (busy, distant) = (Node::with_options(&engines, options), Node::start(&engines));
+    distant.link.set_faults(Faults { latency: Duration::from_millis(200), ..Faults::default() });
+    busy.create(0).await;
+    busy.create(1).await;
+    tokio::select! {
+        () = busy.fill(1..2, 0..3_000) => panic!("the writer was not fenced within 3,000 commits"),
+        last = distant.recover(0) => assert_eq!(last, Ok(-1)),
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn sequential_reads_do_not_search_the_indexes_again() {
+    let engines = MemoryEngines::new();
+    let writer = Node::start(&engines);
+    writer.create(0).await;
+    for entry in 0..16 {
+        writer.fill(0..1, 2 * entry..2 * entry + 2).await;
+        collections(1).await;
+    }
+    writer.close(0).await.unwrap();
+    let reader = Node::with_options(&engines, LogOptions { cache_bytes: 4, ..LogOptions::default() });
+    reader.read(0, 0).await.unwrap();
+    let others = objects(&engines).into_iter().filter(|(_, kind)| matches!(kind, ObjectName::Index(2..)));
+    engines.objects.delete(others.map(|(name, _)| name).collect()).await.unwrap();
+    for entry in 1..4 {
+        assert_eq!(reader.read(0, entry).await.unwrap()[0], payload(0, entry));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn requests_that_queue_up_during_an_outage_are_refused_as_busy() {
+    let node = Node::start(&MemoryEngines::new());
+    node.link.set_etcd_reachable(false);
+    let creations = (0..1_000).map(|ledger| ask(|done| node.log.create("group", ledger, 1, done)));
+    let started = Instant::now();
+    let results = futures_util::future::join_all(creations).await;
+    assert_eq!([&results[0], &results[999]], [&Err(StoreError::Dropped), &Err(StoreError::Busy)]);
+    assert!(started.elapsed() <= Duration::from_secs(31));
 }

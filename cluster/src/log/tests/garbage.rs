@@ -1,6 +1,7 @@
 //! Garbage collection.
 
 use super::*;
+use crate::kv::{Op, Txn};
 use crate::log::retire::GRACE_COLLECTIONS;
 use crate::objects::Objects;
 
@@ -147,4 +148,51 @@ async fn a_writer_that_was_retired_while_it_was_cut_off_starts_again() {
     paused.fill(10..11, 0..3).await;
     collections(GRACE_COLLECTIONS + 2).await;
     other.assert_holds(10, 3).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_recovery_that_cannot_be_finished_keeps_only_the_spans_that_it_needs() {
+    let engines = MemoryEngines::new();
+    let writer = filled(&engines).await;
+    writer.fill(0..10, 300..530).await;
+    let (name, contents) =
+        engines.objects.contents().into_iter().rfind(|(name, _)| name.contains("/data/")).unwrap();
+    writer.set_reachable(false);
+    engines.objects.delete(vec![name.clone()]).await.unwrap();
+    let other = Node::start(&engines);
+    assert!(matches!(other.recover(9).await, Err(StoreError::Damaged(_))));
+    for ledger in 0..9 {
+        other.delete(ledger).await;
+    }
+    collections(2).await;
+    let tables = || {
+        objects(&engines)
+            .into_iter()
+            .map(|(_, kind)| kind)
+            .filter(|kind| !matches!(kind, ObjectName::Data(_)))
+            .collect::<Vec<_>>()
+    };
+    assert_eq!(tables(), [ObjectName::Pack(0), ObjectName::Index(1)]);
+    engines.objects.put(&name, contents).await.unwrap();
+    collections(1).await;
+    assert_eq!(tables(), [ObjectName::Pack(0), ObjectName::Pack(1)]);
+    other.assert_holds(9, 530).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_writer_forgets_a_ledger_whose_close_seemed_to_fail() {
+    let engines = MemoryEngines::new();
+    let (writer, other) = (Node::start(&engines), Node::start(&engines));
+    writer.create(0).await;
+    writer.fill(0..1, 0..1).await;
+    writer.link.set_etcd_reachable(false);
+    writer.close(0).await.unwrap_err();
+    // Stands for the close that was applied, which leaves no fence.
+    other.recover(0).await.unwrap();
+    other.cluster.kv.txn(Txn::always(vec![Op::DeletePrefix("fence/".to_owned())])).await.unwrap();
+    writer.link.set_etcd_reachable(true);
+    let is_known = async || writer.append(0, 1..2).await == Err(StoreError::LedgerClosed { last: 0 });
+    assert!(is_known().await);
+    collections(1).await;
+    assert!(!is_known().await);
 }

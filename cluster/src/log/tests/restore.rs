@@ -2,10 +2,15 @@
 
 use super::*;
 use crate::log::retire::GRACE_COLLECTIONS;
+use crate::objects::Objects;
 use crate::test_util::MemoryKv;
 
 /// Enough collections to retire a writer and to remove the record of that.
 const ENOUGH: u32 = GRACE_COLLECTIONS + 5;
+
+fn lenient(engines: &MemoryEngines) -> Node {
+    Node::with_options(engines, LogOptions { recover_with_missing_objects: true, ..LogOptions::default() })
+}
 
 #[tokio::test(start_paused = true)]
 async fn an_empty_etcd_deletes_nothing() {
@@ -42,11 +47,6 @@ async fn objects_written_after_a_snapshot_survive_its_restoration() {
         unknown.set_reachable(keeps_running);
         engines.kv.restore(&snapshot);
         let restored = Node::start(&engines);
-        // Other writes raise the revision beyond any that the running writers have seen.
-        for _ in 0..1_500 {
-            restored.create(3).await;
-            restored.delete(3).await;
-        }
         if keeps_running {
             assert_eq!(known.append(1, 600..601).await, Err(StoreError::Dropped));
         }
@@ -70,6 +70,10 @@ async fn an_append_to_a_ledger_that_the_restored_etcd_lacks_is_not_acknowledged(
         node.create(ledger).await;
     }
     engines.kv.restore(&snapshot);
+    let other = Node::start(&engines);
+    for ledger in 3..9 {
+        other.create(ledger).await;
+    }
     assert_eq!(node.append(2, 0..1).await, Err(StoreError::Dropped));
 }
 
@@ -91,10 +95,65 @@ async fn recovery_skips_objects_that_were_collected_after_the_snapshot_only_on_r
 
     let strict = Node::start(&engines);
     assert!(matches!(strict.recover(2).await, Err(StoreError::Damaged(_))));
-    let options = LogOptions { recover_with_missing_objects: true, ..LogOptions::default() };
-    let lenient = Node::with_options(&engines, options);
+    let lenient = lenient(&engines);
     assert_eq!([lenient.recover(0).await, lenient.recover(2).await], [Ok(-1), Ok(19)]);
     strict.delete(1).await;
     collections(ENOUGH).await;
     Node::start(&engines).assert_holds(2, 20).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_ledger_that_was_idle_at_the_snapshot_and_closed_later_keeps_its_entries() {
+    // The index that recovery starts from is packed, or deleted once it is not the newest.
+    for is_deleted in [false, true] {
+        let engines = MemoryEngines::new();
+        let writer = Node::start(&engines);
+        writer.create(0).await;
+        writer.create(1).await;
+        writer.fill(0..2, 0..3).await;
+        collections(1).await;
+        for entry in 3..6 {
+            writer.fill(1..2, entry..entry + 1).await;
+            collections(1).await;
+        }
+        let snapshot = engines.kv.snapshot();
+        writer.close(0).await.unwrap();
+        writer.fill(1..2, 6..6 + i64::from(is_deleted)).await;
+        writer.delete(1).await;
+        collections(3).await;
+        writer.set_reachable(false);
+        engines.kv.restore(&snapshot);
+
+        let strict = Node::start(&engines).recover(0).await;
+        assert!(if is_deleted { matches!(strict, Err(StoreError::Damaged(_))) } else { strict == Ok(2) });
+        let node = lenient(&engines);
+        assert_eq!(node.recover(0).await, Ok(2));
+        node.assert_holds(0, 3).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lenient_recovery_keeps_the_entries_before_a_gap() {
+    let engines = MemoryEngines::new();
+    let writer = Node::start(&engines);
+    writer.create(0).await;
+    writer.fill(0..1, 0..10).await;
+    writer.set_reachable(false);
+    engines.objects.delete(vec![objects(&engines).remove(9).0]).await.unwrap();
+    let node = lenient(&engines);
+    assert_eq!(node.recover(0).await, Ok(8));
+    node.assert_holds(0, 9).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_running_writer_does_not_raise_a_restored_head() {
+    let engines = MemoryEngines::new();
+    let node = Node::start(&engines);
+    node.create(0).await;
+    node.fill(0..1, 0..1).await;
+    let snapshot = engines.kv.snapshot();
+    node.fill(0..1, 1..3).await;
+    engines.kv.restore(&snapshot);
+    assert_eq!(node.append(0, 3..4).await, Err(StoreError::Dropped));
+    assert_eq!(Node::start(&engines).recover(0).await, Ok(0));
 }
