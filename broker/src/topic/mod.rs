@@ -223,7 +223,8 @@ impl Topic {
 
     /// Closes the topic after its in-flight publishes, and completes `done` when it can be reopened.
     ///
-    /// Publishes that the store has not completed after twice the ledger's `metadata_timeout` fail.
+    /// If the store has a byte window, and so holds appends during an outage, publishes that it has not
+    /// completed after twice the ledger's `metadata_timeout` fail. Other stores are waited for.
     pub(crate) fn close(&self, done: Done<(), TopicError>) {
         let reason = self.0.ledger_close_reason().unwrap_or(CloseReason::Unloaded);
         self.0.publisher.close(reason);
@@ -239,7 +240,11 @@ impl Topic {
         });
         // A flush waits for as long as the store holds an append, but the ledger's close has a timeout.
         let (on_timeout, timeout) = (StdArc::clone(&close_ledger), self.options().ledger.metadata_timeout);
-        let timer = schedule(&*self.0.context.timers, timeout, move || on_timeout());
+        let has_byte_window =
+            self.0.context.factory.parts().log.capabilities().max_in_flight_bytes != usize::MAX;
+        let timer = has_byte_window
+            .then(|| schedule(&*self.0.context.timers, timeout, move || on_timeout()))
+            .flatten();
         let topic = StdArc::clone(&self.0);
         self.0.ledger.flush(move || {
             // A publish that raced with the close may be queued after the first flush. Flush again, so that

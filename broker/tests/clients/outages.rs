@@ -154,6 +154,21 @@ fn closing_topic_ends_during_an_outage_and_resent_messages_are_stored_once() {
 }
 
 #[test]
+fn closing_topic_waits_for_a_stalled_local_disk() {
+    let node = RemoteBroker::new(&Arc::new(RemoteStores::local()), once());
+    let (listener, mut one) = producer(&node.topic(), "one");
+    node.stores.set_outage(Some(Outage::HeldAppends));
+    publish(&mut one, 0..10);
+    let closed = ask(|done| node.broker.unload("orders", done));
+    node.wait(600);
+    assert!(closed.none_yet());
+    node.stores.set_outage(None);
+    node.wait(1);
+    closed.once().unwrap();
+    assert_eq!(stored_sequences(&listener.take()), (0..10).collect::<Vec<_>>());
+}
+
+#[test]
 fn shutdown_and_deletion_end_during_an_outage() {
     for deletes in [false, true] {
         let node = start();

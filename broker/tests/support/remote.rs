@@ -50,9 +50,15 @@ pub(crate) struct RemoteStores {
     log: MemoryStorage,
     metadata: MemoryMetadata,
     state: Mutex<State>,
+    is_local: bool,
 }
 
 impl RemoteStores {
+    /// Returns stores that have no byte window, like a local disk.
+    pub(crate) fn local() -> Self {
+        Self { is_local: true, ..Self::default() }
+    }
+
     /// Starts an outage or, with `None`, ends it and applies the held appends.
     pub(crate) fn set_outage(&self, outage: Option<Outage>) {
         let mut state = self.state.lock();
@@ -94,7 +100,8 @@ impl RemoteStores {
 
 impl LogStorage for RemoteStores {
     fn capabilities(&self) -> Capabilities {
-        self.log.capabilities().with_append_window(usize::MAX, WINDOW)
+        let local = self.log.capabilities();
+        if self.is_local { local } else { local.with_append_window(usize::MAX, WINDOW) }
     }
 
     fn create(&self, group: &str, ledger: i64, epoch: u64, done: Done<()>) {
