@@ -6,7 +6,7 @@
 //! starts with `folio://`, which no topic's does. A cluster stores them as [`shared`] describes.
 
 mod follow;
-mod lock;
+pub(crate) mod lock;
 mod shared;
 #[cfg(test)]
 pub(crate) mod test_store;

@@ -4,11 +4,13 @@ mod lifecycle;
 mod urls;
 
 use std::hash::{BuildHasher, RandomState};
+use std::sync::Arc;
 
 use folio_broker::BrokerBuilder;
 use folio_cluster::{Cluster, Ownership};
 use tokio::sync::Notify;
 
+use crate::catalog::Catalog;
 use crate::config::Settings;
 use crate::names::TopicName;
 use crate::refusal::Refusal;
@@ -45,9 +47,19 @@ impl Member {
     }
 
     /// Makes `builder` start a broker that opens only the topics that `member` owns, if there is one.
-    pub(crate) fn restrict(member: Option<&Self>, builder: BrokerBuilder) -> BrokerBuilder {
+    ///
+    /// Each open first refreshes `catalog`, because an outdated policy could delete the topic's messages.
+    pub(crate) fn restrict(
+        member: Option<&Self>,
+        catalog: &Arc<Catalog>,
+        builder: BrokerBuilder,
+    ) -> BrokerBuilder {
         let Some(ownership) = member.map(|member| member.ownership.clone()) else { return builder };
-        builder.ownership_check(move |stored| ownership.acquire(stored))
+        let catalog = Arc::clone(catalog);
+        builder.ownership_check(move |stored| {
+            let (is_owned, catalog) = (ownership.acquire(stored), Arc::clone(&catalog));
+            async move { is_owned.await && catalog.refresh().await.is_ok() }
+        })
     }
 }
 

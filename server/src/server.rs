@@ -144,7 +144,6 @@ impl Server {
             runtime.handle.spawn(admin::serve(http_ports, Arc::clone(&service)));
             runtime.handle.spawn(crate::catalog::follow(Arc::clone(&service)));
             runtime.handle.spawn(stats::run(Arc::clone(&service)));
-            runtime.handle.spawn(crate::catalog::follow(Arc::clone(&service)));
             consuming.handle.spawn(replication::run(Arc::clone(&service)));
             let mut left = Ok(());
             // The connections stay open during the handover, so that clients can look up the new owners.

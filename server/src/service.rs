@@ -19,6 +19,7 @@ use folio_broker::{
 use folio_cluster::Cluster;
 use folio_sync::Mutex;
 use folio_wire::protocol::command::ErrorCode;
+use tokio::sync::Semaphore;
 
 use self::blocking::Blocks;
 use self::peers::Peers;
@@ -52,6 +53,8 @@ pub(crate) struct Service {
     pub(crate) catalog: Arc<Catalog>,
     /// Held by an administrative change from its first check of what exists until its last step.
     pub(crate) changing: Arc<tokio::sync::Mutex<()>>,
+    /// One permit for each admin request in progress that can wait for other brokers. Used only in a cluster.
+    pub(crate) admin_requests: Arc<Semaphore>,
     blocks: Blocks,
     peers: Peers,
     pub(crate) transient: TransientSubscriptions,
@@ -99,7 +102,7 @@ impl Service {
             let ledger = &mut options.topic.ledger;
             ledger.max_queued = smallest_entries.clamp(ledger.max_queued, MAX_QUEUED_ENTRIES);
         }
-        let builder = Member::restrict(member.as_ref(), Broker::builder())
+        let builder = Member::restrict(member.as_ref(), &catalog, Broker::builder())
             .options(options)
             .cache(CacheOptions { budget: settings.cache_bytes, ..CacheOptions::default() })
             .default_policies(settings.policies)
@@ -115,6 +118,7 @@ impl Service {
             non_persistent: Mutex::new(None),
             catalog,
             changing: Arc::default(),
+            admin_requests: Arc::new(Semaphore::new(crate::admin::MAX_CLUSTER_REQUESTS)),
             blocks: Blocks::default(),
             peers: Peers::default(),
             transient: TransientSubscriptions::default(),
@@ -158,7 +162,7 @@ impl Service {
         let quota = NON_PERSISTENT_BACKLOG_BYTES.max(2 * self.limits.max_frame_bytes() as u64);
         let policies = TopicPolicies::new().backlog_quota(quota, BacklogQuotaPolicy::DropOldest);
         let inherit = policies::of_non_persistent_topics(Arc::clone(&self.catalog));
-        let broker = Member::restrict(self.member.as_ref(), Broker::builder())
+        let broker = Member::restrict(self.member.as_ref(), &self.catalog, Broker::builder())
             .threads(1)
             .options(options)
             .default_policies(policies)

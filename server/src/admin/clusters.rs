@@ -113,30 +113,30 @@ async fn get(
 async fn create(State(admin): State<Admin>, Path(name): Path<String>, body: Bytes) -> Result<(), Failure> {
     replication::validate_cluster_name(&name).map_err(precondition)?;
     let cluster = parse_cluster(&admin.service, &body)?;
-    let _changing = admin.service.lock_changes().await?;
+    let changing = admin.service.lock_changes().await?;
     if replication::cluster_exists(&admin.service, &name) {
         return Err(Failure::new(StatusCode::CONFLICT, format!("the cluster {name:?} already exists")));
     }
-    store(&admin.service, &name, Some(cluster)).await
+    changing.finish(store(&admin.service, &name, Some(cluster))).await
 }
 
 async fn update(State(admin): State<Admin>, Path(name): Path<String>, body: Bytes) -> Result<(), Failure> {
     let cluster = parse_cluster(&admin.service, &body)?;
-    let _changing = admin.service.lock_changes().await?;
+    let changing = admin.service.lock_changes().await?;
     stored(&admin.service, &name)?;
     if let (Err(cause), Some(namespace)) = (cluster.address(), user_of(&admin.service, &name)) {
         return Err(precondition(format!("{namespace} replicates to the cluster {name:?}, and {cause}")));
     }
-    store(&admin.service, &name, Some(cluster)).await
+    changing.finish(store(&admin.service, &name, Some(cluster))).await
 }
 
 async fn delete(State(admin): State<Admin>, Path(name): Path<String>) -> Result<StatusCode, Failure> {
-    let _changing = admin.service.lock_changes().await?;
+    let changing = admin.service.lock_changes().await?;
     stored(&admin.service, &name)?;
     if let Some(namespace) = user_of(&admin.service, &name) {
         return Err(precondition(format!("{namespace} replicates to the cluster {name:?}")));
     }
-    store(&admin.service, &name, None).await?;
+    changing.finish(store(&admin.service, &name, None)).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -156,11 +156,11 @@ async fn set_replication(
     if clusters.is_empty() || clusters.iter().any(|name| name == "global") {
         return Err(precondition("the list of clusters must not be empty, or contain `global`"));
     }
-    let _changing = admin.service.lock_changes().await?;
+    let changing = admin.service.lock_changes().await?;
     let namespace = existing(&admin, &path).await?;
     replication::validate_clusters(&admin.service, &path.tenant, &clusters)
         .map_err(|reason| Failure::new(StatusCode::FORBIDDEN, reason))?;
-    replication::set_clusters(&admin.service, &namespace, &clusters).await?;
+    changing.finish(replication::set_clusters(&admin.service, &namespace, &clusters)).await?;
     Ok(())
 }
 
@@ -217,9 +217,9 @@ async fn store_rate(
     path: &NamespacePath,
     rate: Option<DispatchRate>,
 ) -> Result<StatusCode, Failure> {
-    let _changing = admin.service.lock_changes().await?;
+    let changing = admin.service.lock_changes().await?;
     let (service, namespace) = (&admin.service, existing(admin, path).await?);
     service.catalog.set(&service.broker, &Key::namespace(&namespace), RATE, rate).await?;
-    replication::update_namespace(service, &namespace).await?;
+    changing.finish(replication::update_namespace(service, &namespace)).await?;
     Ok(StatusCode::NO_CONTENT)
 }

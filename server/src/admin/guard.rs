@@ -1,7 +1,7 @@
 //! Checks the origin, the token, the permissions and the size of a request before its handler runs.
 
 use std::net::IpAddr;
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use axum::extract::{RawPathParams, Request, State};
@@ -14,7 +14,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use folio_wire::protocol::command::ErrorCode;
 
-use super::slots::Slot;
+use super::slots::{MAX_CLUSTER_REQUESTS, Slot};
 use super::{Admin, Failure, Placement, placement};
 use crate::refusal::Refusal;
 use crate::security::{Access, Principal};
@@ -128,6 +128,12 @@ fn deny(refusal: Refusal, request: &Parts) -> Response {
     response
 }
 
+/// Returns the response to a request beyond [`MAX_CLUSTER_REQUESTS`]. It closes the connection.
+fn overloaded() -> Response {
+    let reason = format!("this broker has {MAX_CLUSTER_REQUESTS} admin requests in progress; retry later");
+    ([(header::CONNECTION, "close")], Failure::new(StatusCode::SERVICE_UNAVAILABLE, reason)).into_response()
+}
+
 /// Guards a route that needs `access`, and redirects the requests that another broker must serve.
 pub(super) async fn guard(
     State((admin, access, placement)): State<(Admin, Access, Placement)>,
@@ -185,12 +191,21 @@ async fn run(
         body.map_err(|_| Failure::new(StatusCode::REQUEST_TIMEOUT, "the body did not arrive in time"))?;
     let too_large = format!("the body must be complete and at most {max} bytes long");
     let body = body.map_err(|_| Failure::new(StatusCode::PAYLOAD_TOO_LARGE, too_large))?;
+    let is_limited = service.cluster.is_some() && placement != Placement::ThisProcess;
+    let Ok(permit) = is_limited.then(|| Arc::clone(&service.admin_requests).try_acquire_owned()).transpose()
+    else {
+        return Ok(overloaded());
+    };
     if let Some(redirect) = placement::redirect(service, placement, &head).await? {
         return Ok(redirect);
     }
     // In its own task, so that a client that disconnects does not interrupt a change.
-    let response = tokio::spawn(next.run(Request::from_parts(head, body.into()))).await;
-    let mut response = response.map_err(|error| Failure::new(StatusCode::INTERNAL_SERVER_ERROR, error))?;
+    let response = tokio::spawn(async move {
+        let _permit = permit;
+        next.run(Request::from_parts(head, body.into())).await
+    });
+    let mut response =
+        response.await.map_err(|error| Failure::new(StatusCode::INTERNAL_SERVER_ERROR, error))?;
     // Otherwise a browser could run a peeked message as a script or a page.
     response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     Ok(response)

@@ -38,6 +38,8 @@ use crate::connection::Client;
 use crate::security::{Access, tls};
 use crate::service::Service;
 
+pub(crate) use self::slots::MAX_CLUSTER_REQUESTS;
+
 /// How long a client may leave a response unread, before Linux closes its connection.
 #[cfg(target_os = "linux")]
 const WRITE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);

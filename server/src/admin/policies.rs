@@ -78,13 +78,15 @@ fn add_policy<P: TargetPath>(routes: &mut Routes, path: &str, policy: Policy) {
                            Path(path): Path<P>,
                            Query(flags): Query<Flags>,
                            body: Bytes| {
-        let _changing = admin.service.lock_changes().await?;
+        let changing = admin.service.lock_changes().await?;
         let target = path.resolve(&admin, policy, &flags).await?;
-        set(&admin, &target, policy, &flags, &requested_value(&target, policy, &flags, &body)?).await
+        let value = requested_value(&target, policy, &flags, &body)?;
+        changing.finish(set(&admin, &target, policy, &flags, &value)).await
     };
     let delete = async move |State(admin): State<Admin>, Path(path): Path<P>, Query(flags): Query<Flags>| {
-        let _changing = admin.service.lock_changes().await?;
-        set(&admin, &path.resolve(&admin, policy, &flags).await?, policy, &flags, &Value::Null).await
+        let changing = admin.service.lock_changes().await?;
+        let target = path.resolve(&admin, policy, &flags).await?;
+        changing.finish(set(&admin, &target, policy, &flags, &Value::Null)).await
     };
     routes.at(path).post(Access::NamespaceAdmin, post).delete(Access::NamespaceAdmin, delete);
 }

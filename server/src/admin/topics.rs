@@ -17,7 +17,9 @@ use super::{
     Access, Admin, Failure, NAMESPACE, NamespacePath, Placement, Routes, TOPIC, TopicPath, namespaces,
 };
 use crate::catalog::Key;
+use crate::catalog::lock::ChangeGuard;
 use crate::names::TopicName;
+use crate::service::exclusion::Scope;
 use crate::service::steps::Step;
 
 #[derive(Default, serde::Deserialize)]
@@ -172,7 +174,8 @@ async fn create(State(admin): State<Admin>, name: TopicName, body: Bytes) -> Res
     }
     // First, because properties that are too large must not leave a topic.
     properties::store(&admin, &name, properties).await?;
-    service.open(&name, true).await?;
+    // The topic may have moved while the request waited for the lock.
+    service.on_owners::<()>(&[name], Step::Create).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -191,7 +194,8 @@ async fn delete(
             format!("{name} is partitioned; use `delete-partitioned-topic`, or DELETE its `/partitions`");
         return Err(Failure::new(StatusCode::CONFLICT, reason));
     }
-    admin.service.delete_topic(&name, force).await?;
+    // The topic may have moved while the request waited for the lock.
+    admin.service.while_blocked(Scope::topic(&name), admin.service.delete_topic(&name, force)).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -216,17 +220,24 @@ fn require_terminable(name: &TopicName) -> Result<(), Failure> {
 }
 
 /// Terminates a topic or all its partitions, and returns the ID of the last entry of each.
-async fn terminate_parts(admin: &Admin, name: &TopicName) -> Result<Vec<Value>, Failure> {
-    let last = admin.service.on_owners(&admin.service.parts(name), Step::Terminate).await?;
+async fn terminate_parts(
+    admin: &Admin,
+    name: &TopicName,
+    mut changing: ChangeGuard,
+) -> Result<Vec<Value>, Failure> {
+    let parts = admin.service.parts(name);
+    // Termination waits for the messages in flight, for as long as the bucket is down.
+    changing.release_cluster_lock();
+    let last = admin.service.on_owners(&parts, Step::Terminate).await?;
     Ok(last.into_iter().map(|(ledger, entry)| id_json(Position { ledger, entry }, None, None)).collect())
 }
 
 async fn terminate(State(admin): State<Admin>, Path(path): Path<TopicPath>) -> Result<Json<Value>, Failure> {
     let name = path.name()?;
     require_terminable(&name)?;
-    let _changing = admin.service.lock_changes().await?;
+    let changing = admin.service.lock_changes().await?;
     require_single(&admin, &name).await?;
-    Ok(Json(terminate_parts(&admin, &name).await?.pop().unwrap_or_default()))
+    Ok(Json(terminate_parts(&admin, &name, changing).await?.pop().unwrap_or_default()))
 }
 
 async fn terminate_partitions(
@@ -234,12 +245,12 @@ async fn terminate_partitions(
     Path(path): Path<TopicPath>,
 ) -> Result<Json<BTreeMap<u32, Value>>, Failure> {
     let name = path.name()?;
-    let _changing = admin.service.lock_changes().await?;
+    let changing = admin.service.lock_changes().await?;
     let partitions = existing(&admin, &name).await?;
     if partitions == 0 {
         let reason = format!("{name} is not partitioned; use `terminate`");
         return Err(Failure::new(StatusCode::METHOD_NOT_ALLOWED, reason));
     }
     require_terminable(&name)?;
-    Ok(Json((0..).zip(terminate_parts(&admin, &name).await?).collect()))
+    Ok(Json((0..).zip(terminate_parts(&admin, &name, changing).await?).collect()))
 }

@@ -13,7 +13,7 @@ impl Service {
     /// Deleting one partition removes only its messages and subscriptions. Without `force`, nothing is
     /// deleted if the topic has clients or is replicated.
     ///
-    /// Unless this broker owns the whole topic, the caller must [block](Self::while_blocked) it.
+    /// The caller must [block](Self::while_blocked) the topic. Other brokers refuse to delete it otherwise.
     pub(crate) async fn delete_topic(&self, name: &TopicName, force: bool) -> Result<(), Refusal> {
         let _blocked = self.block(name).await;
         let (topics, states): (Vec<_>, Vec<_>) = self.inspect(&self.parts(name)).await?.into_iter().unzip();

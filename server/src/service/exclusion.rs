@@ -68,10 +68,11 @@ impl Service {
     }
 
     pub(super) async fn block_locally(&self, scope: &Scope) -> Result<Guard<'_>, Refusal> {
-        Ok(match scope {
-            Scope::Topic(name) => self.block(&TopicName::parse(name)?).await,
-            Scope::Namespace(namespace) => self.block_namespace(namespace).await,
-        })
+        // An open in progress can be waiting for the bucket.
+        match scope {
+            Scope::Topic(name) => self.within_step_time(self.block(&TopicName::parse(name)?)).await,
+            Scope::Namespace(namespace) => self.within_step_time(self.block_namespace(namespace)).await,
+        }
     }
 
     /// Runs `action` while no client of any broker opens a topic in `scope`. Clients retry meanwhile.

@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use self::signature::Signatures;
@@ -25,6 +26,7 @@ use super::Service;
 use super::exclusion::Scope;
 use super::partitions::{CONCURRENCY, concurrently};
 use super::steps::Step;
+use crate::catalog::lock::MAX_STEP_TIME;
 use crate::cluster::{Owner, Urls};
 use crate::names::TopicName;
 use crate::refusal::Refusal;
@@ -134,6 +136,24 @@ impl Service {
     /// Makes the current runtime run the calls to other brokers.
     pub(crate) fn enable_peers(self: &Arc<Self>) {
         self.peers.context.send_replace(Some((Handle::current(), Arc::downgrade(self))));
+    }
+
+    /// Awaits `step`. In a cluster, drops it and fails after [`MAX_STEP_TIME`].
+    pub(super) async fn within_step_time<T>(&self, step: impl Future<Output = T>) -> Result<T, Refusal> {
+        if self.cluster.is_none() {
+            return Ok(step.await);
+        }
+        // The timer is a task, because the caller's executor may have no timers. Dropping the set aborts it.
+        let mut timer = JoinSet::new();
+        timer.spawn_on(async { sleep(MAX_STEP_TIME).await }, &self.peers.context().await?.0);
+        tokio::select! {
+            biased;
+            result = step => Ok(result),
+            _ = timer.join_next() => Err(Refusal::temporary(format!(
+                "the storage did not respond within {} seconds; repeat the request",
+                MAX_STEP_TIME.as_secs()
+            ))),
+        }
     }
 
     /// Has the owner of each of `topics` perform `step`, and returns the results in order.

@@ -27,6 +27,8 @@ pub(crate) enum Step {
     Report(Report),
     /// Opens the topic, and stores it if it is a partition.
     Open,
+    /// Opens the topic, and creates it if it is missing.
+    Create,
     /// Stores a partition that clients cannot find yet, with subscriptions at its start.
     AddPartition {
         subscriptions: Vec<String>,
@@ -49,6 +51,13 @@ pub(crate) enum Step {
     },
     /// Moves subscriptions, and returns `false` if none was selected.
     Move(Selection, Destination),
+}
+
+impl Step {
+    /// Returns `true` if the sender may hold the lock on administrative changes until the step completes.
+    pub(super) fn may_hold_lock(&self) -> bool {
+        matches!(self, Self::Inspect | Self::Create | Self::AddPartition { .. } | Self::Delete)
+    }
 }
 
 /// The subscriptions of a persistent topic that a [`Step::Move`] applies to.
@@ -133,6 +142,7 @@ impl Service {
             }
             Step::Report(report) => return stats::report(self.peers.context().await?.1, name, *report).await,
             Step::Open => drop(self.open(name, false).await?),
+            Step::Create => drop(self.open(name, true).await?),
             Step::AddPartition { subscriptions } => {
                 let topic = self.broker.create_topic(&name.stored()).await?;
                 replication::attach(self, name, &topic).await?;

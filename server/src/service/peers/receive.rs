@@ -55,6 +55,7 @@ impl Service {
     pub(super) async fn perform_owned(&self, topics: &[TopicName], step: &Step) -> Vec<Outcome> {
         let perform = async |name: &TopicName| {
             let result = match self.owner(name).await {
+                Ok(Owner::This) if step.may_hold_lock() => self.perform_bounded(name, step).await,
                 Ok(Owner::This) => self.perform(name, step).await,
                 Ok(Owner::Other(_)) => return Outcome::Retry("the topic has moved".to_owned()),
                 Err(refusal) => return Outcome::Retry(refusal.message),
@@ -69,6 +70,13 @@ impl Service {
             steps.push(perform(name));
         }
         join_all(steps).await
+    }
+
+    /// Performs `step`, but stops waiting for it after a time limit. The step then continues in its own task.
+    async fn perform_bounded(&self, name: &TopicName, step: &Step) -> Result<Value, Refusal> {
+        let (name, step) = (name.clone(), step.clone());
+        let performing = self.peers.run(|service| async move { service.perform(&name, &step).await });
+        self.within_step_time(performing).await?
     }
 
     pub(super) async fn perform_task(&self, task: &Task) -> Result<Value, Refusal> {

@@ -1,6 +1,7 @@
 //! The admin API on the brokers of a cluster.
 
 mod comparison;
+mod locking;
 mod monitoring;
 mod security;
 mod spanning;
