@@ -124,7 +124,7 @@ impl Process {
                     Err(StoreError::Fenced { .. }) => {
                         world.counts.fenced += 1;
                         world.observe(ledger, |model| {
-                            model.refused = Some(model.refused.unwrap_or(first).min(first))
+                            model.refused = Some(model.refused.unwrap_or(first).min(first));
                         });
                     }
                     Err(error) => world.failed(ledger, &error),

@@ -125,12 +125,12 @@ fn run(number: u64, kv: &Arc<dyn Kv>, objects: &Arc<dyn Objects>) -> usize {
     });
     let owners = owners.map(|owner| owner.join().unwrap());
     let histories = histories.iter().map(|history| std::mem::take(&mut *history.lock()));
-    let checked =
+    let verified =
         NAMES.iter().zip(histories).map(|(name, history)| wait(check(&checker, name, history))).sum();
     for (cluster, factory) in owners.into_iter().chain([(cluster, checker)]) {
         let _may_be_fenced = (wait(factory.close()), wait(cluster.close()));
     }
-    checked
+    verified
 }
 
 #[test]
