@@ -1,10 +1,12 @@
 //! Topic lookup and partition metadata.
 
+use std::io::ErrorKind;
 use std::time::Duration;
 
 use folio_wire::message;
 use folio_wire::protocol::command::LookupOutcome;
 use folio_wire::protocol::{Command, command};
+use tokio::time::{Instant, sleep};
 
 use crate::address::Address;
 use crate::connection::{Connection, Options, Timeouts, Token};
@@ -14,6 +16,9 @@ use crate::producer::ProducerBuilder;
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_KEEP_ALIVE: Duration = Duration::from_secs(86_400);
+/// How long a lookup is repeated while the broker that it names refuses connections.
+const MAX_FAILOVER_TIME: Duration = Duration::from_secs(10);
+const LOOKUP_PAUSE: Duration = Duration::from_millis(250);
 const MAX_REDIRECTS: usize = 20;
 /// The number of partitions above which a server's answer is taken to be corrupt.
 const MAX_PARTITIONS: u32 = 1_000_000;
@@ -121,11 +126,28 @@ impl Client {
         }
     }
 
-    /// Looks `topic` up, following redirects, and returns a connection to the broker that serves it.
+    /// Returns a connection to the broker that serves `topic`.
+    ///
+    /// A cluster names a dead broker until its lease expires, so the lookup is repeated while that refuses.
     pub(crate) async fn connect(&self, topic: &str) -> Result<Connection, Error> {
+        let deadline = Instant::now() + self.options.timeouts.request.min(MAX_FAILOVER_TIME);
+        loop {
+            let service = Connection::open(&self.address, None, &self.options).await?;
+            match self.look_up(service, topic).await {
+                Err(Error::Connect { cause, .. })
+                    if cause.kind() == ErrorKind::ConnectionRefused && Instant::now() < deadline =>
+                {
+                    sleep(LOOKUP_PAUSE).await;
+                }
+                result => return result,
+            }
+        }
+    }
+
+    /// Looks `topic` up through `connection`, follows redirects, and connects to the resulting broker.
+    async fn look_up(&self, mut connection: Connection, topic: &str) -> Result<Connection, Error> {
         // The address to connect to, and the broker that it should forward to.
         let mut route = (self.address.clone(), None);
-        let mut connection = Connection::open(&self.address, None, &self.options).await?;
         let mut authoritative = Some(false);
         for _ in 0..=MAX_REDIRECTS {
             let build = |request_id| {

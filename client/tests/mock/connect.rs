@@ -30,6 +30,22 @@ async fn lookup_follows_a_redirect_and_passes_on_its_authority() {
 }
 
 #[tokio::test]
+async fn lookup_is_repeated_while_it_names_a_dead_broker() {
+    let (service, owner) = (Mock::bind().await, Mock::bind().await);
+    // Bound but not listening, so that the port refuses connections and no other test can take it.
+    let dead = tokio::net::TcpSocket::new_v4().unwrap();
+    dead.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let dead_url = format!("pulsar://{}", dead.local_addr().unwrap());
+    let (producer, ()) = join!(service.client().producer("orders").create(), async {
+        for url in [&dead_url, &owner.url()] {
+            service.accept().await.0.answer_lookup(LookupOutcome::Connect, url, false).await;
+        }
+        owner.accept().await.0.accept_producer().await;
+    });
+    producer.unwrap();
+}
+
+#[tokio::test]
 async fn proxied_lookup_connects_to_the_service_url_again() {
     let (proxy, broker) = (Mock::bind().await, Mock::bind().await);
     let (producer, ()) = join!(proxy.client().producer("tenant/space/orders").create(), async {
