@@ -83,10 +83,11 @@ fn canonical(key: &str) -> Option<&'static str> {
     names().find(|name| normalize(name) == key)
 }
 
-/// Returns the security setting that `key` probably misspells.
+/// Returns the security or cluster setting that `key` probably misspells. Ignoring either would be unsafe.
 fn misspelt(key: &str) -> Option<&'static str> {
     let key = normalize(key);
-    let candidates = security_names().filter(|name| name.len().abs_diff(key.len()) <= MAX_TYPOS);
+    let critical = security_names().chain(table::CLUSTER.iter().map(|setting| setting.name));
+    let candidates = critical.filter(|name| name.len().abs_diff(key.len()) <= MAX_TYPOS);
     let distances = candidates.map(|name| (strsim::osa_distance(&key, &normalize(name)), name));
     distances.min().filter(|(distance, _)| *distance <= MAX_TYPOS).map(|(_, name)| name)
 }

@@ -164,6 +164,7 @@ fn errors_name_the_line_the_key_and_the_expected_form_but_not_the_value() {
         ("clustername=eu", "did you mean `clusterName`?"),
         ("tokenSecertKey=SECRET", "did you mean `tokenSecretKey`?"),
         ("athenticationEnabled=true", "did you mean `authenticationEnabled`?"),
+        ("etcdPrefx=/team", "did you mean `etcdPrefix`?"),
         ("brokerServicePortt=", "did you mean `brokerServicePort`?"),
         ("authenticationProviders=a.AuthenticationProviderTls", "only with JSON Web Tokens"),
         ("authorizationAllowWildcardsMatching=true", "must be empty or `false`"),

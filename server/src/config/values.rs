@@ -304,7 +304,9 @@ pub(super) struct Urls;
 impl Form<String> for Urls {
     fn parse(&self, text: &str) -> Result<String, String> {
         if text.contains(['@', '?']) {
-            return Err("written without a user name, a password or a query".to_owned());
+            return Err(
+                "URLs that contain neither `@` nor `?` (credentials have their own settings)".to_owned()
+            );
         }
         Ok(text.to_owned())
     }
