@@ -94,6 +94,14 @@ impl Cluster {
         EtcdMetadata::new(Arc::clone(&self.kv), Arc::clone(&self.threads))
     }
 
+    /// Checks that the log is not stuck retrying an upload or a commit. This sends no request.
+    ///
+    /// # Errors
+    /// Returns the latest error once one of them has been failing for 2 seconds.
+    pub fn check_writes(&self) -> Result<(), Error> {
+        self.log.check_writes()
+    }
+
     /// Stops writing, and leaves this process's objects for the other brokers to collect.
     ///
     /// Close the broker first. Without this call, nothing that was acknowledged is lost, but the newest

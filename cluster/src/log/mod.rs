@@ -125,6 +125,11 @@ impl Log {
             .map_err(|_| Error::Stopped(format!("the bucket or etcd did not respond within {CLOSE_TIME:?}")))
     }
 
+    pub(crate) fn check_writes(&self) -> Result<(), Error> {
+        let failure = self.uploading.lasting_failure().map(Error::Storage);
+        failure.or_else(|| self.committing.lasting_failure().map(Error::Etcd)).map_or(Ok(()), Err)
+    }
+
     /// Runs `request` once fewer than [`MAX_REQUESTS`] others are in progress.
     async fn in_turn<T>(
         &self,

@@ -158,5 +158,7 @@ async fn put(log: Arc<Log>, writer: Arc<Writer>, name: ObjectName, contents: Byt
         }
         backoff.wait().await;
     }
+    // The next writer may upload nothing for a long time.
+    log.uploading.forget();
     false
 }

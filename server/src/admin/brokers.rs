@@ -56,14 +56,17 @@ async fn status(State(admin): State<Admin>) -> Result<&'static str, Failure> {
 
 /// Checks that the metadata can be read and that the log has not failed, without changing either.
 ///
-/// A broker of a cluster must instead be a member, and reach etcd.
+/// A broker of a cluster must instead be a member, reach etcd, and not be stuck on a write.
 async fn health(State(admin): State<Admin>) -> Result<impl IntoResponse, Failure> {
     let parts = admin.service.broker.ledger_factory().parts();
-    if admin.service.cluster.is_some() {
+    if let Some(cluster) = &admin.service.cluster {
         let cause = match tokio::time::timeout(HEALTH_TIMEOUT, ask(|done| parts.metadata.get("health", done)))
             .await
         {
-            Ok(Ok(_)) if admin.service.is_member() => return Ok(bare("ok")),
+            Ok(Ok(_)) if admin.service.is_member() => match cluster.check_writes() {
+                Ok(()) => return Ok(bare("ok")),
+                Err(error) => format!("cannot store messages: {error}"),
+            },
             Ok(Ok(_)) => "is not a member of its cluster".to_owned(),
             Ok(Err(error)) => format!("cannot reach etcd: {error}"),
             Err(_) => format!("has had no response from etcd in {} seconds", HEALTH_TIMEOUT.as_secs()),

@@ -47,8 +47,10 @@ async fn appends_wait_out_an_outage_in_a_bounded_buffer() {
         }
         assert_eq!(node.append(0, 51..52).await, Err(StoreError::Busy));
         assert!(held.iter_mut().all(|append| append.now_or_never().is_none()));
+        assert!(node.cluster.check_writes().unwrap_err().to_string().ends_with("the link is cut"));
         set_reachable(&node.link, true);
         futures_util::future::try_join_all(held).await.unwrap();
+        assert_eq!(node.cluster.check_writes(), Ok(()));
         node.append(0, 51..52).await.unwrap();
         Node::start(&engines).assert_holds(0, 52).await;
     }

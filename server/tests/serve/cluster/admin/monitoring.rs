@@ -55,3 +55,20 @@ fn a_broker_reports_that_it_has_lost_and_regained_its_lease() {
     brokers.link(0).set_etcd_reachable(true);
     wait_until("the broker is healthy", || request(server, "GET", "brokers/health", "").0 == 200);
 }
+
+#[test]
+fn a_broker_is_unhealthy_while_its_uploads_fail() {
+    let brokers = Brokers::start(1);
+    let (mut producer, health) =
+        (brokers.producer("orders"), || request(brokers.server(0), "GET", "brokers/health", ""));
+    brokers.link(0).set_bucket_reachable(false);
+    std::thread::scope(|scope| {
+        scope.spawn(|| producer.publish(0, b"held"));
+        wait_until("the failure is reported", || {
+            health().1.contains("uploading to the bucket keeps failing")
+        });
+        assert_eq!(health().0, 503);
+        brokers.link(0).set_bucket_reachable(true);
+    });
+    assert_eq!(health().0, 200);
+}
