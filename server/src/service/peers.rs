@@ -1,7 +1,7 @@
 //! Makes the other brokers of a cluster take part in an operation.
 //!
 //! The broker that receives a client's request authorizes it. Its calls to other brokers carry a
-//! [signature](signature) instead of the client's token, so no client can make them.
+//! [signature] instead of the client's token, so no client can make them.
 
 mod http;
 mod receive;

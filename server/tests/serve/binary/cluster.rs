@@ -16,7 +16,7 @@ fn incomplete_and_conflicting_stores_are_refused_and_create_nothing() {
         ("serve --storage s3://bucket --etcd http://127.0.0.1:1 --data data", "cannot be used with"),
         ("serve --config folio.conf --data data", "cannot be combined with a data directory"),
         ("serve --set s3Region=eu-west-1", "`s3Region` applies only to a cluster"),
-        ("serve --storage s3://key:hunter2@bucket", "without a user name, a password"),
+        ("serve --storage s3://key:hunter2@bucket", "credentials have their own settings"),
         ("serve --data s3://bucket", "use --storage and --etcd"),
         ("inspect s3://bucket", "only on a local data directory"),
         ("release s3://bucket --all", "only on a local data directory"),
