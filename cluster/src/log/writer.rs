@@ -289,7 +289,8 @@ impl Writer {
     pub(super) fn confirmed(&self, ledger: i64) -> Option<(u64, Extent)> {
         let state = self.state.lock();
         let tag = *state.tags.get(&ledger)?;
-        Some((tag, state.ledgers.get(&tag)?.confirmed))
+        // A fenced ledger is known until its last append has completed, but it may already be deleted.
+        Some((tag, state.ledgers.get(&tag).filter(|open| open.fence.is_none())?.confirmed))
     }
 
     pub(super) fn is_stopped(&self) -> bool {

@@ -217,3 +217,14 @@ async fn requests_that_queue_up_during_an_outage_are_refused_as_busy() {
     assert_eq!([&results[0], &results[999]], [&Err(StoreError::Dropped), &Err(StoreError::Busy)]);
     assert!(started.elapsed() <= Duration::from_secs(31));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_deleted_ledger_cannot_be_read_while_its_last_append_is_pending() {
+    let node = Node::start(&MemoryEngines::new());
+    node.create(0).await;
+    node.fill(0..1, 0..1).await;
+    let pending = node.append(0, 1..2);
+    node.delete(0).await;
+    assert_eq!(node.read(0, 0).await, Err(StoreError::NoSuchLedger(0)));
+    assert_eq!(pending.await, Err(StoreError::Fenced { epoch: 2 }));
+}
