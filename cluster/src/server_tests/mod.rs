@@ -1,7 +1,7 @@
 //! Tests against real etcd and S3 servers. They are ignored by default; run them with
 //!
 //! ```sh
-//! ci/cluster-servers run cargo test -p folio-cluster --lib -- --ignored
+//! ci/cluster stores
 //! ```
 //!
 //! Most tests share the script's servers, each under its own prefix. A test that stops a server or needs other
