@@ -10,7 +10,7 @@ use futures_util::future::BoxFuture;
 /// The maximum number of comparisons, and of operations in a branch, that etcd accepts by default.
 pub(crate) const MAX_OPERATIONS: usize = 128;
 
-/// The number of keys that one request of [`scan`](Kv::scan) reads.
+/// The number of keys that one request of a scan reads.
 const PAGE_KEYS: usize = 2_000;
 
 pub(crate) type KvFuture<'a, T> = BoxFuture<'a, Result<T, KvError>>;
@@ -50,7 +50,7 @@ impl dyn Kv {
         }
     }
 
-    /// Like [`scan`](Self::scan), at the given revision, or at the current one if it is 0.
+    /// Like `scan`, at the given revision, or at the current one if it is 0.
     pub(crate) async fn scan_at(
         &self,
         prefix: &str,
