@@ -135,7 +135,13 @@ impl hyper::body::Body for ChunkBody {
         context: &mut Context<'_>,
     ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
         self.0.poll_recv(context).map(|received| match received {
-            Some(chunk) => chunk.map(|chunk| Ok(Frame::data(chunk))),
+            Some(Some(chunk)) => Some(Ok(Frame::data(chunk))),
+            Some(None) => {
+                // An HTTP/1.0 body ends when the connection is closed. If the end arrives between two of its
+                // polls, hyper 1.13 has nothing to flush and does not close it until it is polled again.
+                context.waker().wake_by_ref();
+                None
+            }
             None => Some(Err(io::Error::other("the report is incomplete"))),
         })
     }
@@ -196,5 +202,24 @@ mod tests {
         let body = reports.clone().start(service(), late).await.ok().unwrap();
         let _ended = reports.running.acquire_many(MAX_RUNNING.try_into().unwrap()).await;
         assert!(to_bytes(body, usize::MAX).await.unwrap_err().to_string().contains("incomplete"));
+    }
+
+    #[test]
+    fn the_end_of_a_body_wakes_its_connection() {
+        struct Wakes(mpsc::UnboundedSender<()>);
+
+        impl std::task::Wake for Wakes {
+            fn wake(self: Arc<Self>) {
+                self.0.send(()).unwrap();
+            }
+        }
+
+        let ((sender, receiver), (wakes, mut woken)) = (mpsc::channel(1), mpsc::unbounded_channel());
+        sender.try_send(None).unwrap();
+        let waker = Arc::new(Wakes(wakes)).into();
+        let mut body = ChunkBody(receiver);
+        let end = hyper::body::Body::poll_frame(Pin::new(&mut body), &mut Context::from_waker(&waker));
+        assert!(matches!(end, Poll::Ready(None)));
+        assert_eq!(woken.try_recv(), Ok(()));
     }
 }
