@@ -214,9 +214,9 @@ mod tests {
             }
         }
 
-        let ((sender, receiver), (wakes, mut woken)) = (mpsc::channel(1), mpsc::unbounded_channel());
+        let ((sender, receiver), (signal, mut woken)) = (mpsc::channel(1), mpsc::unbounded_channel());
         sender.try_send(None).unwrap();
-        let waker = Arc::new(Wakes(wakes)).into();
+        let waker = Arc::new(Wakes(signal)).into();
         let mut body = ChunkBody(receiver);
         let end = hyper::body::Body::poll_frame(Pin::new(&mut body), &mut Context::from_waker(&waker));
         assert!(matches!(end, Poll::Ready(None)));
