@@ -4,7 +4,7 @@ mod clusters;
 #[cfg(unix)]
 mod crash;
 mod failures;
-mod forwarder;
+pub(crate) mod forwarder;
 mod messages;
 mod namespaces;
 mod pulsar;

@@ -6,9 +6,9 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 
 #[derive(Default)]
-pub(super) struct State {
+pub(crate) struct State {
     /// Without a target, new connections are closed.
-    pub(super) target: Option<SocketAddr>,
+    pub(crate) target: Option<SocketAddr>,
     pub(super) connections: usize,
     /// The bytes that were forwarded to the target.
     pub(super) bytes: usize,
@@ -19,13 +19,13 @@ pub(super) struct State {
     is_stopped: bool,
 }
 
-pub(super) struct Forwarder {
-    pub(super) address: SocketAddr,
+pub(crate) struct Forwarder {
+    pub(crate) address: SocketAddr,
     state: Arc<Mutex<State>>,
 }
 
 impl Forwarder {
-    pub(super) fn new(target: Option<SocketAddr>) -> Self {
+    pub(crate) fn new(target: Option<SocketAddr>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let state = Arc::new(Mutex::new(State { target, ..State::default() }));
         let forwarder = Self { address: listener.local_addr().unwrap(), state: Arc::clone(&state) };
@@ -55,7 +55,7 @@ impl Forwarder {
         forwarder
     }
 
-    pub(super) fn state(&self) -> std::sync::MutexGuard<'_, State> {
+    pub(crate) fn state(&self) -> std::sync::MutexGuard<'_, State> {
         self.state.lock().unwrap()
     }
 }
