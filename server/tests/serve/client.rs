@@ -195,6 +195,22 @@ impl Client {
 }
 
 /// Sends a request to `/admin/v2/{path}`, and returns the status and body. Each header must end with CRLF.
+pub(crate) fn http_at(
+    address: SocketAddr,
+    method: &str,
+    path: &str,
+    headers: &str,
+    body: &str,
+) -> (u16, String) {
+    let mut client = Client::open(address);
+    let head = format!("{method} /admin/v2/{path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n");
+    client.write(format!("{head}{headers}Content-Length: {}\r\n\r\n{body}", body.len()).as_bytes());
+    let mut response = String::new();
+    client.0.read_to_string(&mut response).unwrap();
+    let (head, body) = response.split_once("\r\n\r\n").unwrap();
+    (head.split(' ').nth(1).unwrap().parse().unwrap(), body.to_owned())
+}
+
 pub(crate) fn http_with(
     server: &Server,
     method: &str,
@@ -202,13 +218,7 @@ pub(crate) fn http_with(
     headers: &str,
     body: &str,
 ) -> (u16, String) {
-    let mut client = Client::open(server.http_address());
-    let head = format!("{method} /admin/v2/{path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n");
-    client.write(format!("{head}{headers}Content-Length: {}\r\n\r\n{body}", body.len()).as_bytes());
-    let mut response = String::new();
-    client.0.read_to_string(&mut response).unwrap();
-    let (head, body) = response.split_once("\r\n\r\n").unwrap();
-    (head.split(' ').nth(1).unwrap().parse().unwrap(), body.to_owned())
+    http_at(server.http_address(), method, path, headers, body)
 }
 
 pub(crate) fn http(server: &Server, method: &str, path: &str, body: &str) -> (u16, String) {

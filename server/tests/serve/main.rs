@@ -16,6 +16,8 @@ mod configuration;
 mod consume;
 mod lifecycle;
 mod limits;
+#[cfg(unix)]
+mod model;
 mod monitoring;
 mod policies;
 mod publish;

@@ -1,0 +1,136 @@
+//! Applies random operations to a `folio serve` process, and compares it with a [model](state::Model).
+//!
+//! The test checks that:
+//!
+//! - a message that has a receipt, and that no policy may have dropped, is delivered to each subscription,
+//!   in order where the subscription's type promises that, and to the remote cluster;
+//! - an acknowledged message is redelivered only after a crash or a seek;
+//! - after any history, a consumer with permits receives a new message;
+//! - the catalogue equals the model;
+//! - after everything is deleted, the store has no topic and no entry.
+//!
+//! To add an operation, write a function and list it in [`OPERATIONS`]. It changes the server and the model
+//! alike, and returns `None` if it does not apply to the current state.
+//!
+//! A seed fixes the server's settings and the random choices. What those select from can depend on timing,
+//! such as the messages that a consumer has received, so a failure prints the operations that ran.
+//! `FOLIO_SEED` runs one seed, `FOLIO_SEEDS` sets their number, and `FOLIO_BIN` names another binary.
+//! To narrow a failure down, list operations to leave out in `FOLIO_OMIT`, separated by commas.
+
+mod catalog;
+mod consumer;
+mod consuming;
+mod lifecycle;
+mod link;
+mod process;
+mod publishing;
+mod replication;
+mod settings;
+mod state;
+mod subscriptions;
+mod topics;
+mod world;
+
+use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use folio_test_support::{count, env_number};
+
+use self::world::World;
+
+type Operation = fn(&mut World) -> Option<()>;
+
+/// The name, the relative frequency and the function of each operation.
+const OPERATIONS: &[(&str, usize, Operation)] = &[
+    ("publish", 24, publishing::publish),
+    ("interrupted publish", 5, publishing::publish_interrupted),
+    ("resend", 4, publishing::resend),
+    ("close producer", 2, publishing::close),
+    ("subscribe", 14, consuming::subscribe),
+    ("open reader", 4, consuming::open_reader),
+    ("receive", 16, consuming::receive),
+    ("acknowledge", 10, consuming::acknowledge),
+    ("negative ack", 5, consuming::redeliver),
+    ("seek", 4, consuming::seek),
+    ("hang", 3, consuming::hang),
+    ("close consumer", 3, consuming::close),
+    ("unsubscribe", 1, consuming::unsubscribe),
+    ("drain", 7, consuming::drain_one),
+    ("create subscription", 3, subscriptions::create),
+    ("delete subscription", 1, subscriptions::delete),
+    ("skip", 6, subscriptions::skip),
+    ("expire", 3, subscriptions::expire),
+    ("reset", 3, subscriptions::reset),
+    ("create topic", 4, topics::create),
+    ("add partitions", 1, topics::grow),
+    ("delete topic", 2, topics::delete),
+    ("unload", 3, topics::unload),
+    ("terminate", 1, topics::terminate),
+    ("check trimming", 3, topics::check_trimming),
+    ("use non-persistent topic", 1, topics::use_non_persistent),
+    ("change setting", 12, settings::change),
+    ("create namespace", 2, catalog::create_namespace),
+    ("delete namespace", 1, catalog::delete_namespace),
+    ("update tenant", 1, catalog::update_tenant),
+    ("check catalogue", 2, catalog::check),
+    ("stop", 2, lifecycle::stop),
+    ("crash", 3, lifecycle::crash),
+    ("repair", 2, lifecycle::repair),
+    ("damage a record", 1, lifecycle::damage_record),
+    ("back up", 1, lifecycle::back_up),
+    ("restore", 2, lifecycle::restore),
+    ("stop remote", 2, replication::stop_remote),
+    ("check remote", 2, replication::check_remote),
+];
+
+const STEPS: u64 = 200;
+const QUICK_SEEDS: u64 = 4;
+
+/// How often each operation was applied.
+type Counts = BTreeMap<&'static str, u64>;
+
+fn run(world: &mut World, counts: &mut Counts) {
+    // Each seed omits some of the rarer operations, so that states which they would reset can build up.
+    let enabled = OPERATIONS.iter().filter(|(_, weight, _)| *weight > 5 || !world.random.one_in(5));
+    let enabled: Vec<_> = enabled.flat_map(|operation| vec![operation; operation.1]).collect();
+    let omitted = std::env::var("FOLIO_OMIT").unwrap_or_default();
+    catalog::set_up(world);
+    for _ in 0..STEPS {
+        world.next_step();
+        let (name, _, operation) = world.random.pick(&enabled).unwrap();
+        if !omitted.split(',').any(|omitted| omitted == *name) && operation(world).is_some() {
+            *counts.entry(name).or_default() += 1;
+        }
+    }
+    world.next_step();
+    catalog::check(world);
+    settings::stop_dropping(world);
+    for (log, subscription) in world.model.subscriptions() {
+        consuming::drain(world, &log, &subscription);
+    }
+    replication::check_remote(world);
+    catalog::delete_all(world);
+    lifecycle::check_store_is_empty(world);
+}
+
+#[test]
+fn the_server_matches_the_model() {
+    let seeds = match env_number::<u64>("FOLIO_SEED") {
+        Some(seed) => seed..seed + 1,
+        None => 0..count("FOLIO_SEEDS", QUICK_SEEDS, 200),
+    };
+    let (mut counts, mut failed) = (Counts::new(), Vec::new());
+    for seed in seeds.clone() {
+        let mut world = World::new(seed);
+        if catch_unwind(AssertUnwindSafe(|| run(&mut world, &mut counts))).is_err() {
+            println!("{}\nreplay it with FOLIO_SEED={seed}\n", world.report());
+            failed.push(seed);
+        }
+    }
+    assert!(failed.is_empty(), "these seeds failed: {failed:?}");
+    println!("{counts:?}");
+    let minimum = (seeds.end - seeds.start) / 20;
+    for (name, ..) in OPERATIONS {
+        assert!(counts.get(name).copied().unwrap_or(0) >= minimum, "`{name}` ran fewer than {minimum} times");
+    }
+}

@@ -1,0 +1,166 @@
+//! A consumer or reader, which checks each delivery against the model.
+
+use std::collections::BTreeSet;
+
+use folio_wire::message;
+use folio_wire::protocol::Command;
+use folio_wire::protocol::command::{self, SubscriptionType};
+
+use super::link::{self, Link, message_id};
+use super::state::{Delivery, Log, is_within};
+use super::world::World;
+use crate::client::ID;
+
+pub(super) struct Consumer {
+    pub(super) link: Link,
+    pub(super) log: String,
+    pub(super) subscription: String,
+    /// The entries that it has received, and neither acknowledged nor asked to be redelivered.
+    pub(super) held: BTreeSet<usize>,
+    /// A hung consumer has permits, but neither reads nor acknowledges.
+    pub(super) is_hung: bool,
+    pub(super) epoch: u64,
+    permits: i64,
+    joined_at: u64,
+}
+
+/// Returns `true` if one consumer at a time receives all messages, in order.
+pub(super) fn is_ordered(kind: SubscriptionType) -> bool {
+    matches!(kind, SubscriptionType::Exclusive | SubscriptionType::Failover)
+}
+
+impl Consumer {
+    pub(super) fn new(link: Link, log: &str, subscription: &str, step: u64) -> Self {
+        let (log, subscription) = (log.to_owned(), subscription.to_owned());
+        let held = BTreeSet::new();
+        Self { link, log, subscription, held, is_hung: false, epoch: 0, permits: 0, joined_at: step }
+    }
+
+    pub(super) fn is_of(&self, scope: &str, subscription: &str) -> bool {
+        is_within(&self.log, scope) && self.subscription == subscription
+    }
+
+    /// Grants permits until the consumer has `permits`.
+    pub(super) fn raise_permits(&mut self, permits: i64) {
+        if let Ok(missing @ 1..) = u32::try_from(permits - self.permits) {
+            self.link.send(&link::flow(missing));
+            self.permits = permits;
+        }
+    }
+
+    /// Checks a delivery, and returns the index of its entry unless a client would discard it.
+    fn check_message(&mut self, log: &Log, message: &command::Message, entry: &[u8]) -> Option<usize> {
+        let subscription = &log.subscriptions[&self.subscription];
+        let id = (message.message_id.ledger, message.message_id.entry);
+        let who = format!("{} of {} ({:?})", self.subscription, self.log, subscription.kind);
+        let index = log.entries.iter().position(|(found, _)| *found == id);
+        let index = index.unwrap_or_else(|| panic!("{who} received {id:?}, which was not published"));
+        let sent = &log.entries[index].1;
+        assert!(sent.matches(entry), "{who} received another message in place of entry {index}");
+        self.permits -= i64::from(sent.batch_size.unwrap_or(1));
+        if message.consumer_epoch.is_some_and(|epoch| epoch < self.epoch) {
+            return None;
+        }
+        if let Delivery::Acknowledged { step, .. } = subscription.deliveries[index] {
+            assert!(step >= self.joined_at, "{who} received entry {index}, which is acknowledged");
+            return None;
+        }
+        if let (Some(size), [pending]) = (sent.batch_size, &message.ack_set[..]) {
+            let acknowledged = u64::from(subscription.partly_acknowledged.contains(&index));
+            let is_complete = pending | acknowledged == (1 << size) - 1;
+            assert!(is_complete, "{who} received entry {index} with the ack set {pending:b}");
+        }
+        let must_precede = |earlier: &usize| {
+            let other = &log.entries[*earlier].1;
+            is_ordered(subscription.kind)
+                || subscription.kind == SubscriptionType::KeyShared
+                    && other.key == sent.key
+                    && !(other.is_delayed || sent.is_delayed || subscription.redelivered.contains(earlier))
+        };
+        let mut earlier = subscription.required().take_while(|earlier| *earlier < index).filter(must_precede);
+        let skipped = earlier.find(|earlier| !self.held.contains(earlier));
+        assert_eq!(skipped, None, "{who} received entry {index} before an earlier one");
+        Some(index)
+    }
+}
+
+impl World {
+    /// Reads and checks what has arrived for the consumer `number`. Returns `true` if that is a message.
+    pub(super) fn read_deliveries(&mut self, number: usize) -> bool {
+        let mut received = Vec::new();
+        while let Some((command, entry)) = self.consumers[number].link.poll() {
+            let consumer = &mut self.consumers[number];
+            let (name, log) = (consumer.subscription.clone(), &self.model.logs[&consumer.log]);
+            let subscription = &log.subscriptions[&name];
+            match command {
+                Command::Message(message) => {
+                    let Some(index) = consumer.check_message(log, &message, &entry) else { continue };
+                    let log = consumer.log.clone();
+                    let is_held = |other: &Consumer| other.is_of(&log, &name) && other.held.contains(&index);
+                    // A Failover consumer that becomes active starts at the first unacknowledged entry.
+                    let is_repeated =
+                        subscription.kind != SubscriptionType::Failover && self.consumers.iter().any(is_held);
+                    assert!(!is_repeated, "{name} of {log} received entry {index}, which a consumer holds");
+                    self.consumers[number].held.insert(index);
+                    received.push(index);
+                }
+                Command::ReachedEndOfTopic(_) => assert!(
+                    log.is_terminated && subscription.required().next().is_none(),
+                    "{name} of {} reached the end of the topic too early",
+                    consumer.log
+                ),
+                Command::ActiveConsumerChange(_) => {}
+                other => panic!("{name} of {} unexpectedly received {other:?}", consumer.log),
+            }
+        }
+        if !received.is_empty() {
+            self.note_consumer(number, &format!("receives {received:?}"));
+        }
+        !received.is_empty()
+    }
+
+    /// Returns the entries that the consumer `number` holds and that nothing has acknowledged.
+    pub(super) fn unacknowledged(&mut self, number: usize) -> Vec<usize> {
+        let consumer = &self.consumers[number];
+        let subscription = self.model.subscription(&consumer.log, &consumer.subscription);
+        consumer.held.iter().copied().filter(|index| !subscription.is_acknowledged(*index)).collect()
+    }
+
+    /// Acknowledges entries and waits for the response. A nonempty `ack_set` has the messages that remain.
+    pub(super) fn send_ack(
+        &mut self,
+        number: usize,
+        indexes: &[usize],
+        is_cumulative: bool,
+        ack_set: &[u64],
+    ) {
+        let how = if is_cumulative { "up to " } else { "" };
+        self.note_consumer(number, &format!("acknowledges {how}{indexes:?} with the ack set {ack_set:?}"));
+        let consumer = &mut self.consumers[number];
+        let log = self.model.log(&consumer.log);
+        let id = |index: &usize| {
+            let mut id = message_id(log.entries[*index].0);
+            id.ack_set = ack_set.to_vec();
+            id
+        };
+        let message_ids = indexes.iter().map(id).collect();
+        let ack = message!(command::Ack { consumer_id: ID, is_cumulative, message_ids, request_id: Some(1) });
+        let response = consumer.link.request(&Command::Ack(ack));
+        assert!(
+            matches!(&response, Command::AckResponse(response) if response.error.is_none()),
+            "{response:?}"
+        );
+        let subscription = log.subscriptions.get_mut(&consumer.subscription).unwrap();
+        for &index in indexes {
+            let start = if is_cumulative { 0 } else { index };
+            subscription.acknowledge(start..index + usize::from(ack_set.is_empty()), self.step, false);
+            subscription.partly_acknowledged.extend((!ack_set.is_empty()).then_some(index));
+        }
+        self.model.apply_policies();
+    }
+
+    pub(super) fn note_consumer(&mut self, number: usize, text: &str) {
+        let Consumer { log, subscription, joined_at, .. } = &self.consumers[number];
+        self.note(format!("consumer {joined_at} ({subscription} of {log}) {text}"));
+    }
+}

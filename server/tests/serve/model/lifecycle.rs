@@ -1,0 +1,131 @@
+//! The operations that end the server: stops, crashes, repairs, damage, backups and restores.
+#![expect(clippy::unnecessary_wraps, reason = "all operations have the same signature")]
+
+use std::fs;
+use std::path::Path;
+
+use serde_json::Value;
+
+use super::catalog;
+use super::process::{Process, folio};
+use super::world::World;
+
+const METADATA: &str = "metadata.redb";
+
+/// Ends the server with SIGTERM or SIGKILL while its clients are connected.
+fn shut_down(world: &mut World, is_clean: bool) {
+    world.note(if is_clean { "stop the server" } else { "kill the server" });
+    let clients = (std::mem::take(&mut world.producers), std::mem::take(&mut world.consumers));
+    if is_clean {
+        world.server.stop(|| drop(clients));
+    } else {
+        world.server.kill();
+    }
+    world.model.close("", is_clean);
+}
+
+fn start(world: &mut World) {
+    let started = Process::start(&world.path("data"), &world.settings, &world.path("log"));
+    world.server = started.expect("the server did not start");
+}
+
+pub(super) fn stop(world: &mut World) -> Option<()> {
+    shut_down(world, true);
+    start(world);
+    Some(())
+}
+
+pub(super) fn crash(world: &mut World) -> Option<()> {
+    shut_down(world, false);
+    start(world);
+    Some(())
+}
+
+/// Replaces the directory `to` with a copy of the store `from`.
+fn copy_store(from: &Path, to: &Path) {
+    let _may_be_missing = fs::remove_dir_all(to);
+    fs::create_dir(to).unwrap();
+    for file in fs::read_dir(from).unwrap().map(Result::unwrap) {
+        fs::copy(file.path(), to.join(file.file_name())).unwrap();
+    }
+}
+
+/// Repairs a store that has lost nothing, and serves the copy.
+pub(super) fn repair(world: &mut World) -> Option<()> {
+    let (is_clean, data, repaired) = (world.random.one_in(2), world.path("data"), world.path("repaired"));
+    shut_down(world, is_clean);
+    let metadata = fs::read(data.join(METADATA)).unwrap();
+    if let Some(shortened) = metadata.strip_suffix(&[0]).filter(|_| world.random.one_in(3)) {
+        world.note("cut the last byte, a zero, from the metadata");
+        fs::write(data.join(METADATA), shortened).unwrap();
+    }
+    let output = folio("repair").arg(&data).arg("--into").arg(&repaired).output().unwrap();
+    world.note(format_args!("repair: {}", String::from_utf8_lossy(&output.stdout)));
+    assert!(output.status.success(), "{output:?}");
+    fs::remove_dir_all(&data).and_then(|()| fs::rename(&repaired, &data)).unwrap();
+    start(world);
+    catalog::check(world)
+}
+
+/// Flips a bit in a record of the catalogue, and checks that the server refuses that copy of the store.
+pub(super) fn damage_record(world: &mut World) -> Option<()> {
+    let is_set = |name| {
+        world
+            .model
+            .settings
+            .keys()
+            .any(|(scope, found)| *found == name && world.model.namespaces.contains(scope))
+    };
+    let field = if is_set("retention") { "retentionTimeInMinutes" } else { "brokerServiceUrl" };
+    shut_down(world, true);
+    world.note(format_args!("flip a bit of `{field}` in a copy of the store"));
+    let (copy, log) = (world.path("damaged"), world.path("damaged.log"));
+    copy_store(&world.path("data"), &copy);
+    let mut metadata = fs::read(copy.join(METADATA)).unwrap();
+    // The file also has outdated copies of the record.
+    for start in 0..metadata.len() {
+        if metadata[start] == field.as_bytes()[0] && metadata[start..].starts_with(field.as_bytes()) {
+            metadata[start] ^= 1;
+        }
+    }
+    fs::write(copy.join(METADATA), metadata).unwrap();
+    assert!(Process::start(&copy, &world.settings, &log).is_none(), "the server ignored a damaged record");
+    assert!(fs::read_to_string(&log).unwrap().contains("folio repair"), "{:?}", fs::read_to_string(&log));
+    fs::remove_file(log).unwrap();
+    start(world);
+    Some(())
+}
+
+pub(super) fn back_up(world: &mut World) -> Option<()> {
+    shut_down(world, true);
+    world.note("back up the store");
+    copy_store(&world.path("data"), &world.path("backup"));
+    world.backup = Some(world.model.clone());
+    start(world);
+    Some(())
+}
+
+/// Returns to the last backup. The remote cluster keeps what it has received since.
+pub(super) fn restore(world: &mut World) -> Option<()> {
+    let backup = world.backup.clone()?;
+    shut_down(world, false);
+    world.note("restore the backup");
+    copy_store(&world.path("backup"), &world.path("data"));
+    world.model = backup;
+    start(world);
+    catalog::check(world)
+}
+
+/// Stops the server, and checks that its store has no entries, and no ledgers except the catalogue's.
+pub(super) fn check_store_is_empty(world: &mut World) {
+    shut_down(world, true);
+    let output = folio("inspect").arg(world.path("data")).arg("--json").output().unwrap();
+    let store: Value = serde_json::from_slice(&output.stdout).unwrap();
+    let list = |name: &str| store[name].as_array().unwrap().iter();
+    assert!(output.status.success(), "{store}");
+    assert!(list("ledgers").all(|ledger| ledger["bytes"] == 0), "{store}");
+    assert!(
+        list("managed").all(|ledger| ledger["name"].as_str().unwrap().starts_with("folio://server/")),
+        "{store}"
+    );
+}

@@ -1,0 +1,170 @@
+//! The operations of producers.
+
+use folio_wire::message;
+use folio_wire::protocol::Command;
+use folio_wire::protocol::command::{self, ErrorCode};
+
+use super::link::{self, CHUNKS, Link};
+use super::state::{Id, Message, Model};
+use super::world::World;
+use super::{lifecycle, topics};
+use crate::client::ID;
+
+/// The ID in the receipt of a duplicate.
+const DUPLICATE: Id = (-1, -1);
+
+/// Returns a few new messages: single, batched, delayed and chunked.
+fn compose(world: &mut World) -> Vec<Message> {
+    let mut messages = Vec::new();
+    for _ in 0..=world.random.below(3) {
+        let (sequence, step, key) = (world.next_sequence, world.step, world.random.below(4));
+        let single = Message { sequence, step, key, batch_size: None, chunk: None, is_delayed: false };
+        world.next_sequence += 10;
+        match world.random.below(6) {
+            0 => messages.push(Message { batch_size: world.random.pick(2..6), ..single }),
+            1 => messages.push(Message { is_delayed: true, ..single }),
+            2 => messages.extend((0..CHUNKS).map(|chunk| Message { chunk: Some(chunk), ..single })),
+            _ => messages.push(single),
+        }
+    }
+    messages
+}
+
+/// Sends `messages` with the producer of `log`, which is created if necessary.
+fn send(world: &mut World, log: &str, messages: &[Message]) {
+    let producer = world.producers.entry(log.to_owned()).or_insert_with(|| {
+        let mut link = Link::connect(world.server.address);
+        link.try_request(&link::producer(log)).unwrap();
+        link
+    });
+    producer.client.write(&messages.iter().flat_map(Message::frame).collect::<Vec<_>>());
+}
+
+fn receipts(world: &mut World, log: &str, messages: &[Message]) -> Vec<Id> {
+    let producer = &mut world.producers.get_mut(log).unwrap().client;
+    messages
+        .iter()
+        .map(|message| producer.receipt(message.sequence))
+        .map(|id| (id.ledger, id.entry))
+        .collect()
+}
+
+pub(super) fn publish_to(world: &mut World, log: &str) {
+    let (messages, first) = (compose(world), world.model.logs[log].entries.len());
+    world.note(format_args!("publish to {log}, from entry {first}: {messages:?}"));
+    send(world, log, &messages);
+    for (id, message) in receipts(world, log, &messages).into_iter().zip(messages) {
+        assert_ne!(id, DUPLICATE, "the new {message:?} was dropped as a duplicate");
+        world.model.append(log, id, message);
+    }
+}
+
+pub(super) fn publish(world: &mut World) -> Option<()> {
+    let log = world.pick_log(|_, _| true)?;
+    if world.model.logs[&log].is_terminated {
+        world.note(format_args!("connect a producer to the terminated {log}"));
+        let refusal = Link::connect(world.server.address).try_request(&link::producer(&log)).unwrap_err();
+        assert_eq!(refusal.error(), ErrorCode::TopicTerminated);
+    } else {
+        publish_to(world, &log);
+    }
+    Some(())
+}
+
+/// Sends the last stored entries again, and checks that they are recognized as duplicates.
+pub(super) fn resend(world: &mut World) -> Option<()> {
+    let log = world.pick_log(|model, log| {
+        let log = &model.logs[log];
+        !log.is_terminated && log.deduplicated_from < log.entries.len()
+    })?;
+    let stored = &world.model.logs[&log];
+    let first = world.random.pick((stored.deduplicated_from..stored.entries.len()).rev().take(4))?;
+    let messages = stored.entries[first..].iter().map(|(_, message)| message.clone()).collect::<Vec<_>>();
+    world.note(format_args!("resend to {log}, from entry {first}"));
+    send(world, &log, &messages);
+    assert_eq!(receipts(world, &log, &messages), vec![DUPLICATE; messages.len()]);
+    Some(())
+}
+
+/// Returns `true` if a reader can find the entries that are published next.
+fn keeps_new_entries(model: &Model, log: &str) -> bool {
+    let has_durable = model.logs[log].subscriptions.values().any(|subscription| subscription.is_durable);
+    model.retains_all(log) || has_durable && !model.drops(log)
+}
+
+/// Interrupts a producer while it has messages in flight, and resends those that had no receipt.
+pub(super) fn publish_interrupted(world: &mut World) -> Option<()> {
+    let log = world.pick_log(|model, log| !model.logs[log].is_terminated && keeps_new_entries(model, log))?;
+    let messages = [compose(world), compose(world)].concat();
+    let sent = 1 + world.random.below(messages.len());
+    let confirmed = world.random.below(sent);
+    world.note(format_args!("send {sent} entries to {log} and read {confirmed} receipts: {messages:?}"));
+    send(world, &log, &messages[..sent]);
+    let first_ids = receipts(world, &log, &messages[..confirmed]);
+    let mut producer = world.producers.remove(&log)?;
+    if world.random.one_in(2) {
+        world.note("the other receipts are sent, but lost");
+        messages[confirmed..sent].iter().for_each(|message| drop(producer.client.receipt(message.sequence)));
+    }
+    match world.random.below(4) {
+        0 => lifecycle::crash(world)?,
+        1 => {
+            world.producers.insert(log.clone(), producer);
+            lifecycle::stop(world)?;
+        }
+        2 => {
+            topics::unload_scope(world, &log);
+            producer.await_close();
+        }
+        _ => {
+            world.note("the producer disconnects in the middle of a frame");
+            producer.client.write(&messages[0].frame()[..20]);
+            drop(producer);
+            world.await_disconnects(&log);
+        }
+    }
+    send(world, &log, &messages[confirmed..]);
+    let later_ids = receipts(world, &log, &messages[confirmed..]);
+
+    let (ids, stored): (Vec<_>, Vec<_>) = read_new_entries(world, &log, &messages).into_iter().unzip();
+    world.note(format_args!("{log} has stored them as {ids:?}"));
+    // Without deduplication, the entries that were stored without a receipt are stored again.
+    let repeated =
+        if world.model.deduplicates(&log) { 0 } else { stored.len().saturating_sub(messages.len()) };
+    assert_eq!(stored, [&messages[..sent.min(confirmed + repeated)], &messages[confirmed..]].concat());
+    let stored_ids = [&ids[..confirmed], &ids[confirmed + repeated..]].concat();
+    for (receipt, id) in first_ids.into_iter().chain(later_ids).zip(stored_ids) {
+        assert!(receipt == id || receipt == DUPLICATE, "the receipt of {id:?} has the ID {receipt:?}");
+    }
+    ids.into_iter().zip(stored).for_each(|(id, message)| world.model.append(&log, id, message));
+    Some(())
+}
+
+/// Reads the entries of `log` that the model does not have yet. Each must be one of `messages`.
+fn read_new_entries(world: &World, log: &str, messages: &[Message]) -> Vec<(Id, Message)> {
+    let last_known = world.model.logs[log].entries.last().map(|(id, _)| *id);
+    let mut reader = Link::connect(world.server.address);
+    reader.try_request(&link::reader(log, "inspector", last_known)).unwrap();
+    let last = reader.client.last_message_id();
+    reader.send(&link::flow(1_000));
+    let mut entries: Vec<(Id, Message)> = Vec::new();
+    while entries.last().is_none_or(|(id, _)| *id < (last.ledger, last.entry)) {
+        let Some((Command::Message(delivery), entry)) = reader.client.read() else {
+            panic!("expected a message")
+        };
+        let id = (delivery.message_id.ledger, delivery.message_id.entry);
+        if Some(id) > last_known {
+            entries.push((id, messages.iter().find(|message| message.matches(&entry)).unwrap().clone()));
+        }
+    }
+    reader.try_request(&link::close_consumer()).unwrap();
+    entries
+}
+
+pub(super) fn close(world: &mut World) -> Option<()> {
+    let log = world.random.pick(world.producers.keys())?.clone();
+    world.note(format_args!("close the producer of {log}"));
+    let request = Command::CloseProducer(message!(command::CloseProducer { producer_id: ID }));
+    world.producers.remove(&log)?.try_request(&request).unwrap();
+    Some(())
+}

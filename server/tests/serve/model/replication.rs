@@ -1,0 +1,92 @@
+//! The remote cluster, to which namespaces can be replicated.
+
+use std::path::{Path, PathBuf};
+
+use folio_test_support::wait_until;
+use folio_wire::protocol::Command;
+use serde_json::json;
+
+use super::link::{self, Link};
+use super::process::Process;
+use super::world::World;
+use crate::replication::forwarder::Forwarder;
+
+const SETTINGS: [&str; 3] =
+    ["clusterName=remote", "defaultRetentionTimeInMinutes=-1", "defaultRetentionSizeInMB=-1"];
+
+/// A second server that retains everything. It is down until the first check.
+pub(super) struct Remote {
+    server: Option<Process>,
+    /// Keeps the address the same across restarts.
+    forwarder: Forwarder,
+    directory: PathBuf,
+}
+
+impl Remote {
+    pub(super) fn new(directory: &Path) -> Self {
+        Self { server: None, forwarder: Forwarder::new(None), directory: directory.to_owned() }
+    }
+
+    pub(super) fn url(&self) -> String {
+        format!("pulsar://{}", self.forwarder.address)
+    }
+
+    fn start(&mut self) -> &Process {
+        self.server.get_or_insert_with(|| {
+            let (data, log) = (self.directory.join("remote"), self.directory.join("log"));
+            let server = Process::start(&data, &SETTINGS.map(str::to_owned), &log).unwrap();
+            self.forwarder.state().target = Some(server.address);
+            server
+        })
+    }
+}
+
+pub(super) fn add_cluster(world: &mut World) {
+    world.expect(
+        200,
+        "PUT",
+        "clusters/remote",
+        &json!({ "brokerServiceUrl": world.remote.url() }).to_string(),
+    );
+}
+
+/// Stops or kills the remote cluster.
+pub(super) fn stop_remote(world: &mut World) -> Option<()> {
+    let mut server = world.remote.server.take()?;
+    world.remote.forwarder.state().target = None;
+    if world.random.one_in(2) {
+        world.note("stop the remote cluster");
+        server.stop(|| ());
+    } else {
+        world.note("kill the remote cluster");
+    }
+    Some(())
+}
+
+/// Starts the remote cluster, and checks that it receives the replicated messages in order.
+///
+/// It may also have other messages: those of deleted topics, and those that a restore has undone or repeated.
+pub(super) fn check_remote(world: &mut World) -> Option<()> {
+    world.model.logs.values().find(|log| !log.replicated.is_empty())?;
+    world.note("check the remote cluster");
+    if world.remote.server.is_none() {
+        world.remote.start();
+        // Updating the cluster ends the backoff of its replicators.
+        let body = json!({ "brokerServiceUrl": world.remote.url(), "serviceUrl": format!("http://127.0.0.1/{}", world.step) });
+        world.expect(200, "POST", "clusters/remote", &body.to_string());
+    }
+    for (name, log) in world.model.logs.iter().filter(|(_, log)| !log.replicated.is_empty()) {
+        let mut reader = Link::connect(world.remote.start().address);
+        let request = link::reader(name, "inspector", None);
+        wait_until(&format!("the remote cluster has {name}"), || reader.try_request(&request).is_ok());
+        reader.send(&link::flow(100_000));
+        for message in &log.replicated {
+            wait_until(&format!("the remote cluster has {message:?} of {name}"), || {
+                std::iter::from_fn(|| reader.poll())
+                    .any(|(command, entry)| matches!(command, Command::Message(_)) && message.matches(&entry))
+            });
+        }
+        reader.try_request(&link::close_consumer()).unwrap();
+    }
+    Some(())
+}

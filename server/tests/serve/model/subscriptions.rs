@@ -1,0 +1,143 @@
+//! The admin operations on durable subscriptions.
+
+use folio_wire::protocol::command::SubscriptionType;
+use serde_json::json;
+
+use super::consuming::SUBSCRIPTIONS;
+use super::link::{STEP_MS, now_ms, publish_time_ms};
+use super::state::{Delivery, Id, Log, namespace_of, topic_of};
+use super::world::World;
+
+fn id_json((ledger, entry): Id) -> String {
+    json!({ "ledgerId": ledger, "entryId": entry }).to_string()
+}
+
+/// Returns `log`, or sometimes the topic of which it is a partition.
+fn log_or_topic<'a>(world: &mut World, log: &'a str) -> &'a str {
+    if world.random.one_in(2) { log } else { topic_of(log) }
+}
+
+/// Acknowledges the entries before the index that `end` returns, in each log of `scope`.
+///
+/// Without a `name`, this applies to all durable subscriptions.
+fn acknowledge(world: &mut World, scope: &str, name: Option<&str>, end: impl Fn(&Log) -> usize) {
+    for log in world.model.logs_in(scope) {
+        let end = end(log);
+        for (found, subscription) in &mut log.subscriptions {
+            if name.map_or(subscription.is_durable, |name| name == found) {
+                subscription.acknowledge(0..end, world.step, true);
+            }
+        }
+    }
+}
+
+pub(super) fn create(world: &mut World) -> Option<()> {
+    let (log, name) = (world.pick_log(|_, _| true)?, world.random.pick(SUBSCRIPTIONS)?);
+    let (scope, is_earliest) = (log_or_topic(world, &log), world.random.one_in(2));
+    let mut status = 409;
+    for log in world.model.logs_in(scope).filter(|log| !log.subscriptions.contains_key(name)) {
+        log.start_at(
+            name,
+            SubscriptionType::Exclusive,
+            true,
+            if is_earliest { 0 } else { log.entries.len() },
+        );
+        status = 204;
+    }
+    let body = if is_earliest { id_json((-1, -1)) } else { String::new() };
+    world.expect(status, "PUT", &format!("persistent/{scope}/subscription/{name}"), &body);
+    Some(())
+}
+
+pub(super) fn delete(world: &mut World) -> Option<()> {
+    let (log, name) = world.pick_durable()?;
+    let force = world.random.one_in(2);
+    let (scope, method, path) = if force || world.random.one_in(2) {
+        let scope = log_or_topic(world, &log);
+        (scope, "DELETE", format!("persistent/{scope}/subscription/{name}?force={force}"))
+    } else {
+        (namespace_of(&log), "POST", format!("namespaces/{}/unsubscribe/{name}", namespace_of(&log)))
+    };
+    if !force && world.has_consumers(scope, &name) {
+        world.expect(412, method, &path, "");
+        return Some(());
+    }
+    world.change(method, &path, "");
+    world.await_closed_consumers(scope, &name);
+    world.model.logs_in(scope).for_each(|log| drop(log.subscriptions.remove(&name)));
+    Some(())
+}
+
+/// Acknowledges the whole backlog of a subscription in each log of `scope`.
+pub(super) fn skip_all(world: &mut World, scope: &str, name: &str) {
+    world.change("POST", &format!("persistent/{scope}/subscription/{name}/skip_all"), "");
+    acknowledge(world, scope, Some(name), |log| log.entries.len());
+}
+
+/// Skips some entries, or the backlog of a subscription, or all backlogs of a namespace.
+pub(super) fn skip(world: &mut World) -> Option<()> {
+    let (log, name) = world.pick_durable()?;
+    match world.random.below(4) {
+        0 => {
+            let count = 1 + world.random.below(4);
+            world.change("POST", &format!("persistent/{log}/subscription/{name}/skip/{count}"), "");
+            let subscription = world.model.subscription(&log, &name);
+            let end =
+                subscription.required().nth(count - 1).map_or(subscription.deliveries.len(), |last| last + 1);
+            // Optional entries may or may not have counted.
+            if subscription.deliveries[..end].contains(&Delivery::Optional) {
+                subscription.make_optional(0..end);
+            } else {
+                subscription.acknowledge(0..end, world.step, true);
+            }
+        }
+        1 => {
+            let (namespace, name) = (namespace_of(&log), world.random.one_in(2).then_some(&*name));
+            let suffix = name.map(|name| format!("/{name}")).unwrap_or_default();
+            world.change("POST", &format!("namespaces/{namespace}/clearBacklog{suffix}"), "");
+            acknowledge(world, namespace, name, |log| log.entries.len());
+        }
+        _ => {
+            let scope = log_or_topic(world, &log);
+            skip_all(world, scope, &name);
+        }
+    }
+    Some(())
+}
+
+/// Expires a subscription's messages by ID or by age.
+pub(super) fn expire(world: &mut World) -> Option<()> {
+    let (log, name) = world.pick_durable()?;
+    let (index, (id, message)) = world.random.pick(world.model.logs[&log].entries.iter().enumerate())?;
+    let (id, step) = (*id, message.step);
+    if world.random.one_in(2) {
+        world.change("POST", &format!("persistent/{log}/subscription/{name}/expireMessages"), &id_json(id));
+        acknowledge(world, &log, Some(&name), |_| index + 1);
+    } else {
+        let (scope, age) =
+            (log_or_topic(world, &log), (now_ms() - publish_time_ms(step) - STEP_MS / 2) / 1_000);
+        world.change("POST", &format!("persistent/{scope}/subscription/{name}/expireMessages/{age}"), "");
+        acknowledge(world, scope, Some(&name), |log| log.first_of_step(step + 1));
+    }
+    Some(())
+}
+
+/// Moves a subscription to an ID or a time.
+pub(super) fn reset(world: &mut World) -> Option<()> {
+    let (log, name) = world.pick_durable()?;
+    let (index, (id, message)) = world.random.pick(world.model.logs[&log].entries.iter().enumerate())?;
+    let (id, step, is_by_id) = (*id, message.step, world.random.one_in(2));
+    let scope = if is_by_id { &log } else { log_or_topic(world, &log) };
+    let path = format!("persistent/{scope}/subscription/{name}/resetcursor");
+    if is_by_id {
+        world.change("POST", &path, &id_json(id));
+    } else {
+        world.change("POST", &format!("{path}/{}", publish_time_ms(step)), "");
+    }
+    world.await_closed_consumers(scope, &name);
+    for log in world.model.logs_in(scope) {
+        let Some(kind) = log.subscriptions.get(&name).map(|subscription| subscription.kind) else { continue };
+        log.start_at(&name, kind, true, if is_by_id { index } else { log.first_of_step(step) });
+    }
+    Some(())
+}

@@ -1,0 +1,206 @@
+//! The state of one run: the server, its clients, the model and the operations so far.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::path::PathBuf;
+
+use folio_test_support::{TempDir, wait_until};
+use serde_json::Value;
+
+use super::consumer::Consumer;
+use super::link::Link;
+use super::process::Process;
+use super::replication::Remote;
+use super::state::{Model, is_within};
+use crate::client::http_at;
+
+/// The `SplitMix64` generator.
+pub(super) struct Random(u64);
+
+impl Random {
+    pub(super) fn below(&mut self, bound: usize) -> usize {
+        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mixed = (self.0 ^ self.0 >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        let mixed = (mixed ^ mixed >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
+        usize::try_from((mixed ^ mixed >> 31) % bound as u64).unwrap()
+    }
+
+    pub(super) fn one_in(&mut self, count: usize) -> bool {
+        self.below(count) == 0
+    }
+
+    pub(super) fn pick<T>(&mut self, items: impl IntoIterator<Item = T>) -> Option<T> {
+        let mut items = Vec::from_iter(items);
+        (!items.is_empty()).then(|| items.swap_remove(self.below(items.len())))
+    }
+}
+
+/// Small ledgers make trimming frequent, and short timers keep the test fast. Permissions need authorization.
+const SETTINGS: &[&str] = &[
+    "clusterName=local",
+    "managedLedgerMaxEntriesPerLedger=5",
+    "managedLedgerMinLedgerRolloverTimeMinutes=0",
+    "activeConsumerFailoverDelayTimeMillis=5",
+    "delayedDeliveryTickTimeMillis=5",
+    "keepAliveIntervalSeconds=3600",
+    "authenticationEnabled=true",
+    "authorizationEnabled=true",
+    "tokenSecretKey=data:;base64,MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY=",
+    "anonymousUserRole=root",
+    "superUserRoles=root",
+];
+
+pub(super) struct World {
+    pub(super) server: Process,
+    pub(super) remote: Remote,
+    pub(super) model: Model,
+    /// The model at the time of the last backup.
+    pub(super) backup: Option<Model>,
+    /// The connected producer of each log.
+    pub(super) producers: BTreeMap<String, Link>,
+    pub(super) consumers: Vec<Consumer>,
+    pub(super) random: Random,
+    pub(super) step: u64,
+    pub(super) next_sequence: u64,
+    pub(super) settings: Vec<String>,
+    seed: u64,
+    history: Vec<String>,
+    /// Declared last, so that it is removed after the servers have been killed.
+    directory: TempDir,
+}
+
+impl World {
+    pub(super) fn new(seed: u64) -> Self {
+        let (mut random, directory) = (Random(seed << 32), TempDir::new("serve-model"));
+        let model = Model { retains_by_default: random.one_in(3), ..Model::default() };
+        let retention = if model.retains_by_default { -1 } else { 0 };
+        let mut settings = vec![
+            format!("defaultRetentionTimeInMinutes={retention}"),
+            format!("defaultRetentionSizeInMB={retention}"),
+            format!("maxUnackedMessagesPerConsumer={}", random.pick([2, 8, 50_000]).unwrap()),
+            format!("maxUnackedMessagesPerSubscription={}", random.pick([12, 200_000]).unwrap()),
+            format!("managedLedgerCacheSizeMB={}", random.pick([0, 64]).unwrap()),
+        ];
+        let history = vec![format!("seed {seed}: {}", settings.join(" "))];
+        settings.extend(SETTINGS.iter().map(ToString::to_string));
+        let (data, log) = (directory.path().join("data"), directory.path().join("log"));
+        let server = Process::start(&data, &settings, &log);
+        Self {
+            server: server.unwrap_or_else(|| panic!("{:?}", std::fs::read_to_string(log))),
+            remote: Remote::new(directory.path()),
+            model,
+            backup: None,
+            producers: BTreeMap::new(),
+            consumers: Vec::new(),
+            random,
+            step: 1,
+            next_sequence: 0,
+            settings,
+            seed,
+            history,
+            directory,
+        }
+    }
+
+    /// Returns the path of a file or directory of this run. The server's store is `data`.
+    pub(super) fn path(&self, name: &str) -> PathBuf {
+        self.directory.path().join(name)
+    }
+
+    pub(super) fn next_step(&mut self) {
+        self.model.apply_policies();
+        self.step += 1;
+        // Reseeding keeps a choice that depends on timing from changing those of later steps.
+        self.random = Random(self.seed << 32 | self.step);
+    }
+
+    /// Adds a line to the history.
+    pub(super) fn note(&mut self, text: impl Display) {
+        self.history.push(format!("{:4} {text}", self.step));
+    }
+
+    /// Returns the history and the server's log.
+    pub(super) fn report(&self) -> String {
+        let log = std::fs::read_to_string(self.path("log")).unwrap();
+        format!("{}\nthe server's log:\n{log}", self.history.join("\n"))
+    }
+
+    /// Sends an admin request that must have the response `status`.
+    #[track_caller]
+    pub(super) fn expect(&mut self, status: u16, method: &str, path: &str, body: &str) {
+        self.note(format_args!("{method} {path} {body}"));
+        let (found, response) = http_at(self.server.http_address, method, path, "", body);
+        assert_eq!(found, status, "{method} {path}: {response}");
+    }
+
+    /// Sends an admin request that must succeed without a body.
+    #[track_caller]
+    pub(super) fn change(&mut self, method: &str, path: &str, body: &str) {
+        self.expect(204, method, path, body);
+    }
+
+    /// Returns the body of a GET request, or `null` if it is empty or the status is 404.
+    #[track_caller]
+    pub(super) fn get(&self, path: &str) -> Value {
+        match http_at(self.server.http_address, "GET", path, "", "") {
+            (200, body) if !body.is_empty() => serde_json::from_str(&body).unwrap(),
+            (200 | 204 | 404, _) => Value::Null,
+            other => panic!("GET {path}: {other:?}"),
+        }
+    }
+
+    pub(super) fn pick_log(&mut self, filter: impl Fn(&Model, &str) -> bool) -> Option<String> {
+        self.random.pick(self.model.logs.keys().filter(|log| filter(&self.model, log))).cloned()
+    }
+
+    /// Returns the log and the name of a durable subscription, preferably one with consumers.
+    pub(super) fn pick_durable(&mut self) -> Option<(String, String)> {
+        let mut names = self.model.subscriptions();
+        names.extend(self.consumers.iter().map(|found| (found.log.clone(), found.subscription.clone())));
+        self.random
+            .pick(names.into_iter().filter(|(log, name)| self.model.logs[log].subscriptions[name].is_durable))
+    }
+
+    pub(super) fn has_consumers(&self, scope: &str, subscription: &str) -> bool {
+        self.consumers.iter().any(|consumer| consumer.is_of(scope, subscription))
+    }
+
+    /// Waits until the server has closed the consumers of a subscription in `scope`, and drops them.
+    pub(super) fn await_closed_consumers(&mut self, scope: &str, subscription: &str) {
+        for mut consumer in self.consumers.extract_if(.., |consumer| consumer.is_of(scope, subscription)) {
+            consumer.link.await_close();
+        }
+    }
+
+    /// Waits until the server has closed the producers and consumers in `scope`, and drops them.
+    pub(super) fn await_closed_clients(&mut self, scope: &str) {
+        for mut consumer in self.consumers.extract_if(.., |consumer| is_within(&consumer.log, scope)) {
+            consumer.link.await_close();
+        }
+        self.await_closed_producers(scope);
+    }
+
+    pub(super) fn await_closed_producers(&mut self, scope: &str) {
+        for log in self.producers.keys().filter(|log| is_within(log, scope)).cloned().collect::<Vec<_>>() {
+            self.producers.remove(&log).unwrap().await_close();
+        }
+    }
+
+    /// Waits until the statistics of `log` list only the clients that are still connected.
+    pub(super) fn await_disconnects(&self, log: &str) {
+        let producers = usize::from(self.producers.contains_key(log));
+        let consumers = self.consumers.iter().filter(|consumer| consumer.log == log).count();
+        let subscriptions = self.model.logs[log].subscriptions.len();
+        wait_until(
+            &format!("the statistics of {log} list the clients and subscriptions of the model"),
+            || {
+                let stats = self.get(&format!("persistent/{log}/stats"));
+                let length = |list: &Value| list.as_array().unwrap().len();
+                let listed = stats["subscriptions"].as_object().unwrap();
+                let listed_consumers: usize = listed.values().map(|found| length(&found["consumers"])).sum();
+                (length(&stats["publishers"]), listed_consumers, listed.len())
+                    == (producers, consumers, subscriptions)
+            },
+        );
+    }
+}
