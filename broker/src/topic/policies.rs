@@ -4,7 +4,7 @@ use folio_ledger::{Done, LedgerError};
 use folio_sync::{Arc, Job};
 
 use super::{SharedOptions, Topic, TopicState};
-use crate::options::{POLICIES_PROPERTY, TopicOptions, TopicPolicies};
+use crate::options::{BacklogQuotaPolicy, POLICIES_PROPERTY, TopicOptions, TopicPolicies};
 use crate::publish::{EvictionGuard, Publisher, QuotaEnforcer};
 use crate::subscription::Subscription;
 use crate::util::StdArc;
@@ -45,13 +45,21 @@ impl Topic {
 impl TopicState {
     /// Makes the TTL, publish rate and backlog quota of `options` take effect.
     pub(super) fn apply_limits(this: &StdArc<Self>, options: &TopicOptions) {
-        this.delivery_limits.set_ttl(options.message_ttl);
+        // A repair lost policies of this topic, so no limit may discard its messages until they are released.
+        let is_held = this.ledger.properties().contains_key("folio.held");
+        if is_held {
+            let topic = this.ledger.name();
+            tracing::warn!(topic, "a repair lost policies; retaining everything until `folio release`");
+        }
+        let quota =
+            options.backlog_quota.filter(|quota| !is_held || quota.then != BacklogQuotaPolicy::DropOldest);
+        this.delivery_limits.set_ttl(options.message_ttl.filter(|_| !is_held));
         this.publisher.limiters.set_topic_rate(
             options.publish_rate,
             &this.context.clock,
             &this.context.timers,
         );
-        if options.backlog_quota.is_none() && this.publisher.quota.get().is_none() {
+        if quota.is_none() && this.publisher.quota.get().is_none() {
             return;
         }
         let enforcer = this.publisher.quota.get_or_init(|| {
@@ -67,6 +75,6 @@ impl TopicState {
             };
             Box::new(QuotaEnforcer::new(Arc::clone(&this.context.timers), Box::new(evict)))
         });
-        enforcer.set(options.backlog_quota);
+        enforcer.set(quota);
     }
 }
