@@ -1,6 +1,6 @@
 //! Passes events from other threads to a replicator.
 
-use folio_ledger::{Done, Position, ReadError};
+use folio_ledger::{Done, LedgerError, Position, ReadError};
 use folio_sync::unwind::{contained, drop_all};
 use folio_sync::{Arc, Executor, Mutex, RejectReason};
 use folio_turn::{Demand, Turn};
@@ -23,6 +23,8 @@ pub(super) struct Events {
     /// Not a `failed` event, because a failing attempt drops its listener before it reports the cause.
     pub(super) is_listener_dropped: bool,
     pub(super) read: Option<Result<Vec<Message>, ReadError>>,
+    /// The result of persisting the [`Check`](super::Check).
+    pub(super) checked: Option<Result<(), LedgerError>>,
     pub(super) is_timer_due: bool,
     pub(super) must_stop: bool,
 }
@@ -158,6 +160,14 @@ impl Mailbox {
 
     pub(super) fn timer_fired(&self, timer: u64) {
         self.post(EVENT, (), |state| state.timer == timer, |state, ()| state.events.is_timer_due = true);
+    }
+
+    /// Returns the callback of the write that persists the [`Check`](super::Check).
+    pub(super) fn check_callback(this: &Arc<Self>) -> Done<(), LedgerError> {
+        let mailbox = Arc::clone(this);
+        Done::new(move |result| {
+            mailbox.post(EVENT, result, |_| true, |state, result| state.events.checked = Some(result));
+        })
     }
 
     /// Returns the callback of a read. If it is dropped without a result, the read fails.

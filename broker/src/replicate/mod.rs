@@ -8,8 +8,10 @@
 //! - On one connection, entries are sent in ascending order, and only the [`filter`] omits any.
 //! - Each connection starts at the first unacknowledged entry.
 //! - The cursor passes an entry only after the remote has acknowledged it or the filter has omitted it.
-//! - A running replicator with a backlog always has a wake-up: a queued turn, a read or a connection attempt
-//!   in flight, an unacknowledged entry, or a timer. If it cannot create one, it terminates.
+//! - Nothing is sent until the [`Check`] of the remote's position has passed and is persisted.
+//! - A running replicator with a backlog always has a wake-up: a queued turn, a read, a write or a
+//!   connection attempt in flight, an unacknowledged entry, or a timer. If it cannot create one, it
+//!   terminates.
 //!
 //! # Protocol
 //!
@@ -51,7 +53,7 @@ mod window;
 pub(crate) use self::clusters::Clusters;
 pub(crate) use self::mailbox::Mailbox;
 pub use self::remote::{RemoteConnector, RemoteListener, RemoteProducer, ReplicationStream};
-pub(crate) use self::replicator::{Replicator, ReplicatorContext, ReplicatorParts};
+pub(crate) use self::replicator::{Check, Replicator, ReplicatorContext, ReplicatorParts};
 pub(crate) use self::status::{Divergence, Progress};
 pub use self::status::{RemoteState, RemoteStatus};
 pub(crate) use self::stored::StoredRemote;

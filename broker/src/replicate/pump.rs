@@ -15,7 +15,7 @@ use super::priority::Priority;
 use super::throttle::Throttle;
 use super::window::Window;
 use super::{
-    Divergence, Mailbox, Progress, RemoteProducer, RemoteState, ReplicationStream, ReplicatorContext,
+    Check, Divergence, Mailbox, Progress, RemoteProducer, RemoteState, ReplicationStream, ReplicatorContext,
     ReplicatorParts,
 };
 use crate::consumer::Message;
@@ -55,6 +55,7 @@ pub(super) struct Pump {
     cursor: ManagedCursor,
     mailbox: Arc<Mailbox>,
     progress: Arc<Mutex<Progress>>,
+    check: Check,
     connection: Connection,
     window: Window,
     throttle: Throttle,
@@ -73,7 +74,7 @@ pub(super) struct Pump {
 
 impl Pump {
     pub(super) fn new(parts: ReplicatorParts) -> Self {
-        let ReplicatorParts { context, options, stream_id, cursor, mailbox, progress } = parts;
+        let ReplicatorParts { context, options, stream_id, cursor, mailbox, progress, check } = parts;
         let topic = options.shadow_topic.as_ref().unwrap_or(&context.topic);
         let mut stream = ReplicationStream::new(stream_id, &options.local_cluster, topic);
         stream.shadow_of = options.shadow_topic.is_some().then(|| context.topic.clone());
@@ -96,6 +97,7 @@ impl Pump {
             cursor,
             mailbox,
             progress,
+            check,
         }
     }
 
@@ -110,6 +112,10 @@ impl Pump {
         if events.is_timer_due {
             self.timer = None;
         }
+        if let Some(persisted) = events.checked.take() {
+            persisted.map_err(ReplicationError::stored)?;
+            self.check = Check::Persisted;
+        }
         self.update_connection(&mut events)?;
         if let Some(result) = events.read.take() {
             self.on_read(result)?;
@@ -119,6 +125,12 @@ impl Pump {
             return Ok(Some(Next::Wait));
         }
         match self.connection {
+            Connection::Open { .. } if !matches!(self.check, Check::Persisted) => {
+                if let Check::Due(persist) = std::mem::replace(&mut self.check, Check::Persisting) {
+                    persist(Mailbox::check_callback(&self.mailbox));
+                }
+                Ok(Some(Next::Idle))
+            }
             Connection::Open { .. } if self.timer.is_none() || self.may_retry_early => {
                 self.read_more().map(Some)
             }

@@ -1,6 +1,6 @@
 //! The replicator's handle, and the turn that starts and terminates it.
 
-use folio_ledger::ManagedCursor;
+use folio_ledger::{Done, LedgerError, ManagedCursor};
 use folio_sync::time::Clock;
 use folio_sync::timers::Timers;
 use folio_sync::unwind::{self, contained, for_each_contained};
@@ -29,6 +29,14 @@ pub(crate) struct ReplicatorContext {
     pub(crate) clock: Arc<dyn Clock>,
 }
 
+/// The check, once each time the topic is opened, that the remote has nothing that was never sent.
+pub(crate) enum Check {
+    /// No connection has passed it yet. The function persists that one has.
+    Due(Box<dyn FnOnce(Done<(), LedgerError>) + Send>),
+    Persisting,
+    Persisted,
+}
+
 /// Everything that one replicator needs.
 pub(crate) struct ReplicatorParts {
     pub(crate) context: Arc<ReplicatorContext>,
@@ -38,6 +46,7 @@ pub(crate) struct ReplicatorParts {
     pub(crate) cursor: ManagedCursor,
     pub(crate) mailbox: Arc<Mailbox>,
     pub(crate) progress: Arc<Mutex<Progress>>,
+    pub(crate) check: Check,
 }
 
 /// A handle to a replicator. Dropping it terminates the replicator.

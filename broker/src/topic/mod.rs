@@ -86,13 +86,12 @@ impl Topic {
             options = Arc::new(policies.apply_to(&options));
         }
         ledger.set_retention(options.ledger.retention_time, options.ledger.retention_bytes);
-        let dedup = match options.deduplication {
-            Some(deduplication) => {
-                Dedup::recover(deduplication, &ledger, context.clock.now()).await.map(Some)
-            }
-            None => Ok(None),
+        let dedup = async {
+            replication::unchecked::mark(&ledger).await.map_err(TopicError::Ledger)?;
+            let Some(deduplication) = options.deduplication else { return Ok(None) };
+            Dedup::recover(deduplication, &ledger, context.clock.now()).await.map(Some)
         };
-        match dedup {
+        match dedup.await {
             Ok(dedup) => {
                 let topic = Self::new(context, ledger, producers, options, dedup);
                 topic.0.delivery_limits.set_rates(rates);

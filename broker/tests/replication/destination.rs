@@ -98,6 +98,31 @@ fn entry_out_of_order_fails_the_connection() {
 }
 
 #[test]
+fn corrupt_entry_fails_the_connection_instead_of_getting_a_valid_checksum() {
+    let house = House::new(kept());
+    let mut stream = Stream::connect(&house, 1);
+    let mut corrupt = entry("one", 1).to_vec();
+    *corrupt.last_mut().unwrap() ^= 1;
+    stream.0.send(vec![Message::new(at(0), entry("one", 0)), Message::new(at(1), corrupt.into())]);
+    house.run();
+    let error = stream.reports().1.unwrap();
+    assert!(error.starts_with("cannot store entry 0:1") && error.contains("checksum"), "{error}");
+    assert_eq!(sequences(&house, &house.topic()), [0]);
+}
+
+#[test]
+fn unreadable_positions_are_rebuilt_from_the_retained_entries() {
+    let house = House::new(kept());
+    let mut stream = Stream::connect(&house, 1);
+    stream.send(0, 0..3);
+    house.run();
+    house.unload();
+    house.damage("folio.sources.positions");
+    assert_eq!(Stream::connect(&house, 1).0.last_position(), Some(at(2)));
+    assert_eq!(house.topic().subscriptions(), []);
+}
+
+#[test]
 fn new_connection_waits_for_the_appends_of_the_previous_one() {
     let house = House::new(kept());
     let mut first = Stream::connect(&house, 1);

@@ -217,6 +217,58 @@ fn unreadable_cursor_is_reported_instead_of_replaced() {
 }
 
 #[test]
+fn repaired_remote_sends_its_backlog_and_nothing_twice() {
+    let (us, eu) = (House::new(TopicOptions::default()), House::new(kept()));
+    let topic = link(&us, &eu, to_eu());
+    let (_, mut producer) = us.topic_of(2);
+    run(&[&us, &eu]);
+    assert_eq!(change(&us, |done| topic.pause_remote("eu", done)), Ok(()));
+    publish(&mut producer, 2..4);
+    us.unload();
+    us.damage(CURSOR);
+    let topic = us.topic();
+    us.wait(600 * SECOND);
+    assert_eq!(change(&us, |done| topic.repair_remote(to_eu(), done)), Ok(()));
+    run(&[&us, &eu]);
+    assert_eq!((sequences(&eu, &eu.topic()), topic.subscriptions()), (vec![0, 1, 2, 3], vec![]));
+}
+
+#[test]
+fn reopened_topic_sends_nothing_until_the_check_of_its_remote_is_persisted() {
+    let (us, eu) = (House::new(kept()), House::new(kept()));
+    link(&us, &eu, to_eu());
+    let restarted = us.next();
+    let (topic, _producer) = restarted.topic_of(2);
+    let unchecked = || topic.ledger().properties()["folio.unchecked.eu"].clone();
+    assert_eq!(unchecked(), topic.ledger().last_confirmed().ledger.to_string());
+    // The destination admits the connection once it has reopened its topic.
+    eu.unload();
+    restarted.broker.register_cluster("eu", eu.broker.connector());
+    restarted.run();
+    *restarted.commits_left.lock() = 0;
+    run(&[&restarted, &eu]);
+    assert_eq!((sequences(&eu, &eu.topic()), status(&topic).state), (vec![], RemoteState::Stopped));
+
+    let next = restarted.next();
+    let topic = link(&next, &eu, to_eu());
+    assert_eq!(sequences(&eu, &eu.topic()), [0, 1]);
+    assert_eq!(topic.ledger().properties()["folio.unchecked.eu"], "");
+}
+
+#[test]
+fn source_topic_that_is_deleted_and_created_again_loses_nothing() {
+    let (us, eu) = (House::new(kept()), House::new(kept()));
+    for _ in 0..2 {
+        drop(us.topic_of(2));
+        link(&us, &eu, to_eu());
+        let deleted = ask(|done| us.broker.delete("orders", done));
+        run(&[&us, &eu]);
+        assert_eq!(deleted.once(), Ok(()));
+    }
+    assert_eq!(sequences(&eu, &eu.topic()), [0, 1, 0, 1]);
+}
+
+#[test]
 fn terminated_topic_still_replicates_its_backlog() {
     let (us, eu) = (House::new(kept()), House::new(kept()));
     let (topic, _producer) = us.topic_of(2);

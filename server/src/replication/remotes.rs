@@ -115,7 +115,9 @@ async fn apply(service: &Service, name: &TopicName, topic: &Topic) -> Result<(),
     set_managed(topic, &managed | &wanted).await?;
     for options in add {
         registered.update(service, &options.cluster);
-        ask(|done| topic.add_remote(options, done)).await.map_err(failed)?;
+        // An unreadable remote would otherwise keep every client from opening the topic.
+        let add = if managed.contains(&options.cluster) { Topic::repair_remote } else { Topic::add_remote };
+        ask(|done| add(topic, options, done)).await.map_err(failed)?;
     }
     for remote in remove {
         ask(|done| topic.remove_remote(&remote, done)).await.map_err(failed)?;

@@ -6,16 +6,17 @@ use folio_ledger::{CursorError, CursorOptions, Done, ManagedCursor, Unanswered};
 use folio_sync::{Arc, Mutex};
 
 use super::remotes::{Remotes, Reply};
+use super::unchecked;
 use crate::backlog::CursorKind;
 use crate::error::ReplicationError;
 use crate::options::{InitialPosition, PayloadFormat, RemoteOptions};
 use crate::replicate::{
-    Divergence, Mailbox, Progress, RemoteState, Replicator, ReplicatorParts, StoredRemote,
+    Check, Divergence, Mailbox, Progress, RemoteState, Replicator, ReplicatorParts, StoredRemote,
 };
 use crate::util::StdArc;
 
 /// The start of the name of the ledger property that holds a remote's [`StoredStream`].
-const STREAM_PROPERTY: &str = "folio.stream.";
+pub(super) const STREAM_PROPERTY: &str = "folio.stream.";
 
 /// The identity of a remote's stream. It outlives the remote, so that adding it again copies nothing twice.
 #[derive(Clone, Copy)]
@@ -202,7 +203,12 @@ impl Change {
                     Remotes::on_failure(&remotes, &name, &failed, error);
                 }
             };
-            let parts = ReplicatorParts { context, options, stream_id, cursor, mailbox, progress };
+            let (ledger, name) = (Arc::clone(&change.remotes.ledger), change.name.clone());
+            let check = match unchecked::first(&ledger, &name) {
+                Some(_) => Check::Due(Box::new(move |done| unchecked::clear(&ledger, &name, done))),
+                None => Check::Persisted,
+            };
+            let parts = ReplicatorParts { context, options, stream_id, cursor, mailbox, progress, check };
             change.remotes.set_replicator(&change.name, Replicator::start(parts, on_failure));
             change.finish(Ok(()));
         });

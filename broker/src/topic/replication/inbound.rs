@@ -2,7 +2,7 @@
 
 use std::sync::Weak;
 
-use folio_ledger::{CursorError, CursorOptions, Done, LedgerError, ManagedCursor, Position};
+use folio_ledger::{CursorError, CursorInfo, CursorOptions, Done, LedgerError, ManagedCursor, Position};
 use folio_sync::{Arc, Mutex};
 
 use super::receiver::{Inbound, InboundListener};
@@ -13,6 +13,9 @@ use crate::publish::{Producer, ProducerOptions, Sources};
 use crate::replicate::{RemoteListener, RemoteProducer, ReplicationStream};
 use crate::topic::{Topic, TopicState};
 use crate::util::StdArc;
+
+/// The name of the cursor that stores the [`Sources`], unless a subscription had taken it.
+const SOURCES_CURSOR: &str = "folio.sources.positions";
 
 /// A callback that waits for the recovery of a topic's [`Sources`].
 type SourcesWaiter = Done<(), RemoteError>;
@@ -133,7 +136,13 @@ impl TopicState {
             return;
         }
         drop(waiters);
-        let name = match CursorKind::Sources.cursors(&this.ledger).pop() {
+        // An unreadable cursor is repaired, and the positions are then recovered from the retained entries.
+        let unreadable = || {
+            let is_ours =
+                |cursor: &CursorInfo| cursor.name == SOURCES_CURSOR && CursorKind::Sources.may_be(cursor);
+            this.ledger.cursors().into_iter().find(is_ours)
+        };
+        let name = match CursorKind::Sources.cursors(&this.ledger).pop().or_else(unreadable) {
             Some(cursor) => Ok(cursor.name),
             None => CursorKind::Sources.unused_name(&this.ledger, "positions"),
         };

@@ -5,6 +5,7 @@ mod inbound;
 mod receiver;
 mod remotes;
 mod stamper;
+pub(super) mod unchecked;
 
 use folio_ledger::Done;
 use folio_sync::Arc;
@@ -33,6 +34,23 @@ impl Topic {
     /// Fails if the options are invalid, the cluster is not [registered](crate::Broker::register_cluster), or
     /// the topic has [raw](PayloadFormat::Raw) payloads.
     pub fn add_remote(&self, options: RemoteOptions, done: Done<(), ReplicationError>) {
+        self.configure_remote(options, Operation::Add, done);
+    }
+
+    /// Adds a remote like [`add_remote`](Self::add_remote), even if its stored state is unreadable.
+    ///
+    /// Such a remote is listed as the damaged subscription `folio.remote.NAME`, and makes `add_remote` fail.
+    /// It restarts, unpaused, at the oldest retained entry. The destination discards what it already has.
+    pub fn repair_remote(&self, options: RemoteOptions, done: Done<(), ReplicationError>) {
+        self.configure_remote(options, Operation::Repair, done);
+    }
+
+    fn configure_remote(
+        &self,
+        options: RemoteOptions,
+        operation: fn(RemoteOptions) -> Operation,
+        done: Done<(), ReplicationError>,
+    ) {
         let checked = options.validate(self.name()).and_then(|()| {
             if self.0.publisher.options.contents == PayloadFormat::Raw {
                 return Err(ReplicationError::RawTopic);
@@ -41,7 +59,7 @@ impl Topic {
             connector.map(drop).ok_or_else(|| ReplicationError::UnknownCluster(options.cluster.clone()))
         });
         match checked {
-            Ok(()) => self.change_remote(&options.name(), Operation::Add(options), done),
+            Ok(()) => self.change_remote(&options.name(), operation(options), done),
             Err(error) => done.complete(Err(error)),
         }
     }

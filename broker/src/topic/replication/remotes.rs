@@ -5,10 +5,11 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use folio_ledger::{CursorError, Done, ManagedLedger, Position};
+use folio_ledger::{CursorError, Done, ManagedLedger};
 use folio_sync::{Arc, Executor, Mutex};
 
 use super::change::{Change, Target};
+use super::unchecked;
 use crate::backlog::CursorKind;
 use crate::error::{CloseReason, ReplicationError};
 use crate::options::{PayloadFormat, RemoteOptions};
@@ -24,6 +25,8 @@ pub(super) type Reply = Done<(), ReplicationError>;
 
 pub(super) enum Operation {
     Add(RemoteOptions),
+    /// Like `Add`, but takes over an unreadable cursor that has the remote's name.
+    Repair(RemoteOptions),
     Pause,
     Resume,
     Remove,
@@ -74,10 +77,16 @@ impl Remotes {
         cursors.map(|cursor| (cursor.name, StoredRemote::decode(&cursor.properties)))
     }
 
+    /// Returns the name of the unreadable cursor of the remote `name`, which must have no readable one.
+    fn unreadable_cursor(&self, name: &str) -> Option<String> {
+        let expected = format!("folio.remote.{name}");
+        let cursor = self.ledger.cursors().into_iter().find(|cursor| cursor.name == expected)?;
+        (cursor.properties.is_empty() && CursorKind::Remote.may_be(&cursor)).then_some(expected)
+    }
+
     /// Returns the progress of the remote `name`, creating its slot if necessary.
     pub(super) fn progress(&self, name: &str) -> Arc<Mutex<Progress>> {
-        // Earlier owners can have sent only entries of earlier ledgers, even if the log has since lost them.
-        let max_sent = Position { ledger: self.ledger.epoch().cast_signed() - 1, entry: -1 };
+        let max_sent = unchecked::max_sent(&self.ledger, name);
         let new_slot = || Slot { progress: Arc::new(Mutex::new(Progress::new(max_sent))), replicator: None };
         Arc::clone(&self.state.lock().slots.entry(name.to_owned()).or_insert_with(new_slot).progress)
     }
@@ -178,8 +187,17 @@ impl Remotes {
     /// Returns the name of the remote's cursor and what `operation` does to it, unless it changes nothing.
     fn plan(&self, name: &str, operation: Operation) -> Result<Option<(String, Target)>, ReplicationError> {
         let Some((cursor, stored)) = self.stored().find(|(_, stored)| stored.options.name() == name) else {
-            let Operation::Add(options) = operation else {
-                return Err(ReplicationError::NotFound(name.to_owned()));
+            let options = match (operation, self.unreadable_cursor(name)) {
+                (Operation::Repair(options), Some(cursor)) => {
+                    tracing::warn!(
+                        topic = self.context.topic,
+                        remote = name,
+                        "repairing an unreadable remote"
+                    );
+                    return Ok(Some((cursor, Target::Update(StoredRemote { options, is_paused: false }))));
+                }
+                (Operation::Add(options) | Operation::Repair(options), _) => options,
+                _ => return Err(ReplicationError::NotFound(name.to_owned())),
             };
             let cursor =
                 CursorKind::Remote.unused_name(&self.ledger, name).map_err(ReplicationError::stored)?;
@@ -187,7 +205,9 @@ impl Remotes {
         };
         let state = self.progress(name).lock().state;
         let target = match operation {
-            Operation::Add(options) => StoredRemote { options, ..stored.clone() },
+            Operation::Add(options) | Operation::Repair(options) => {
+                StoredRemote { options, ..stored.clone() }
+            }
             Operation::Pause => StoredRemote { is_paused: true, ..stored.clone() },
             Operation::Resume => StoredRemote { is_paused: false, ..stored.clone() },
             Operation::Remove => return Ok(Some((cursor, Target::Remove))),

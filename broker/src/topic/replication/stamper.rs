@@ -85,7 +85,8 @@ impl Stamper {
 
     /// Adds a stamped copy of `message`, without its transaction ID, or returns why it cannot be stored.
     fn push(&mut self, message: &Message, buffer: &mut ReplicaBuffer) -> Result<(), String> {
-        let entry = Entry::parse_trusted(&message.payload).map_err(|error| error.to_string())?;
+        // The copy gets a new checksum, which would hide any corruption.
+        let entry = Entry::parse(&message.payload).map_err(|error| error.to_string())?;
         // The topic's limit ignores metadata here, so that stamping cannot push an entry over it.
         check_size(entry.payload.len(), self.max_payload_bytes, "the topic's `max_message_bytes`")?;
         let has_transaction = entry.metadata.txn_least_bits.or(entry.metadata.txn_most_bits).is_some();

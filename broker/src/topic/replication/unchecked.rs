@@ -1,0 +1,50 @@
+//! Records the ledgers that a stream cannot have sent, which detects a source that was restored from a backup.
+//!
+//! A restored store allocates ledger IDs again that the destination may have seen, and would discard as
+//! duplicates. Each open therefore persists its first ledger ID as *unchecked* before anything is published,
+//! unless an earlier one is still recorded. The replicator compares the destination's position with that ID,
+//! and clears it before it sends anything. A position in an unchecked ledger thus comes from another history.
+
+use folio_ledger::{Done, LedgerError, ManagedLedger, Position, ask};
+
+use super::change::STREAM_PROPERTY;
+use crate::publish::PendingPublish;
+
+type Ledger = ManagedLedger<PendingPublish>;
+
+/// Returns the name of the ledger property that holds the ID. Its value is empty once it is cleared.
+fn property(remote: &str) -> String {
+    format!("folio.unchecked.{remote}")
+}
+
+/// Returns the first unchecked ledger of the stream to `remote`, if it has one.
+pub(super) fn first(ledger: &Ledger, remote: &str) -> Option<i64> {
+    ledger.properties().get(&property(remote))?.parse().ok()
+}
+
+/// Returns the lowest ID that the ledgers of the current owner can have.
+fn first_of_owner(ledger: &Ledger) -> i64 {
+    ledger.epoch().cast_signed() - 1
+}
+
+/// Returns a position after which no earlier owner has sent anything to `remote`.
+pub(super) fn max_sent(ledger: &Ledger, remote: &str) -> Position {
+    Position { ledger: first(ledger, remote).unwrap_or_else(|| first_of_owner(ledger)), entry: -1 }
+}
+
+/// Marks the ledgers of a newly opened topic as unchecked, also for the streams of removed remotes.
+pub(in crate::topic) async fn mark(ledger: &Ledger) -> Result<(), LedgerError> {
+    let properties = ledger.properties();
+    for remote in properties.keys().filter_map(|name| name.strip_prefix(STREAM_PROPERTY)) {
+        if first(ledger, remote).is_none() {
+            let id = first_of_owner(ledger).to_string();
+            ask(|done| ledger.set_property(&property(remote), &id, done)).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Persists that the stream to `remote` may send any ledger.
+pub(super) fn clear(ledger: &Ledger, remote: &str, done: Done<(), LedgerError>) {
+    ledger.set_property(&property(remote), "", done);
+}
