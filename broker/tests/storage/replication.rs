@@ -87,6 +87,46 @@ fn source_that_is_restored_from_a_backup_loses_nothing_to_deduplication() {
 }
 
 #[test]
+fn restored_source_loses_nothing_however_often_it_restarts_before_it_connects() {
+    for is_repaired in [false, true] {
+        let (us_store, eu_store) = (Store::new(), Store::new());
+        let eu = destination(&eu_store);
+        let replicate = |store: &Store, numbers| {
+            let us = store.start();
+            us.publish(ORDERS, numbers);
+            wait_for_replication(&connect(&us, &eu));
+        };
+        // Repairs of equal stores give the topic the same ID, and so the same stream.
+        let reopen = |store: &Store| if is_repaired { store.repair().0 } else { store.copy() };
+        replicate(&us_store, 0..5);
+        replicate(&reopen(&us_store), 5..15);
+        let restored = reopen(&us_store);
+        for numbers in [15..20, 20..25] {
+            restored.start().publish(ORDERS, numbers);
+        }
+        replicate(&restored, 25..30);
+        assert_eq!(eu.drain(ORDERS), numbers(0..30));
+    }
+}
+
+#[test]
+fn restored_destination_receives_all_later_entries() {
+    let (us_store, eu_store) = (Store::new(), Store::new());
+    let us = us_store.start();
+    let replicate = |store: &Store, numbers| {
+        let eu = destination(store);
+        let topic = connect(&us, &eu);
+        us.publish(ORDERS, numbers);
+        wait_for_replication(&topic);
+    };
+    replicate(&eu_store, 0..5);
+    let backup = eu_store.copy();
+    replicate(&eu_store, 5..10);
+    replicate(&backup, 10..15);
+    assert_eq!(backup.start().drain(ORDERS), [numbers(0..5), numbers(10..15)].concat());
+}
+
+#[test]
 fn replication_cursors_do_not_count_as_consumers_of_rescued_entries() {
     let (us_store, eu_store) = (Store::new(), Store::new());
     let us = us_store.start();
