@@ -47,13 +47,23 @@ impl Broker {
         result
     }
 
-    /// Makes the current policies of `topic` take effect, and unloads it if deduplication is switched.
+    /// Makes the current policies of `topic` take effect. Unloads it if that fails, so that the next open
+    /// applies them.
     pub(super) fn apply_policies(&self, topic: Topic, done: Done<(), TopicError>) {
         let broker = self.clone();
         self.0.context.policy_changes.run(move || {
-            let must_reopen = topic.apply_policies(&broker.topic_defaults(topic.name()));
-            broker.schedule_maintenance();
-            if must_reopen { broker.unload(topic.name(), done) } else { done.complete(Ok(())) }
+            let (defaults, changed) = (broker.topic_defaults(topic.name()), topic.clone());
+            let on_applied = Done::new(move |applied: Result<(), TopicError>| {
+                broker.schedule_maintenance();
+                match applied {
+                    Err(error) if changed.is_usable() => {
+                        tracing::warn!(topic = changed.name(), %error, "cannot enable deduplication; unloading");
+                        broker.unload(changed.name(), done);
+                    }
+                    _ => done.complete(Ok(())),
+                }
+            });
+            topic.apply_policies(&defaults, on_applied);
         });
     }
 

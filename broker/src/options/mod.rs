@@ -49,8 +49,8 @@ pub struct Deduplication {
     pub inactivity: Duration,
     /// Maximum number of producer names to track. Must be greater than 0. Defaults to 10,000.
     ///
-    /// At the limit, a new name replaces the least recently used names that the topic generated for unnamed
-    /// producers, or names that never published. If there are none, the producer is rejected.
+    /// At the limit, a new name replaces the least recently used ones that have no producer. Messages that are
+    /// republished under those are stored again. A producer is rejected only if all names are connected.
     pub max_names: usize,
     /// Whether to rebuild a damaged snapshot from the retained messages. Defaults to `false`.
     ///
@@ -88,7 +88,7 @@ pub enum BacklogQuotaPolicy {
 ///
 /// The quota is checked as messages are stored, so the backlog can exceed it only by the messages that were
 /// in flight. With [`DropOldest`](BacklogQuotaPolicy::DropOldest), it can also be an eighth over the quota
-/// for up to a minute.
+/// for up to a minute. With the other policies, a producer may first finish a chunked message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BacklogQuota {
     /// Maximum number of payload bytes from the first unacknowledged message to the end of the topic.

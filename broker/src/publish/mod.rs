@@ -1,5 +1,6 @@
 //! Admits producers to a topic and appends their messages to its ledger.
 
+mod chunk;
 mod dedup;
 mod limits;
 mod listener;
@@ -10,8 +11,9 @@ mod registry;
 mod sink;
 mod sources;
 mod table;
+mod unfinished;
 
-pub(crate) use self::dedup::{Dedup, stored_dedup_cursors};
+pub(crate) use self::dedup::Dedup;
 pub(crate) use self::limits::{PublishBufferLimiter, PublishLimiters, RateLimiter};
 pub use self::listener::{Backpressure, ProducerListener, Published};
 pub(crate) use self::producer::ProducerRequest;
@@ -21,5 +23,5 @@ pub(crate) use self::publisher::Publisher;
 pub(crate) use self::quota::{EvictionGuard, QuotaEnforcer};
 pub(crate) use self::sink::PublishSink;
 pub use self::sink::{PendingPublish, Stored};
-pub(crate) use self::sources::{Sources, StreamPosition};
+pub(crate) use self::sources::{Sources, StreamPosition, stream_producer_name};
 pub(crate) use self::table::ProducerTable;

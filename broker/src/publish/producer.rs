@@ -4,11 +4,12 @@ use std::fmt;
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
-use folio_sync::atomic::{AtomicU8, Ordering};
+use folio_sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use folio_sync::unwind::contained;
-use folio_sync::{Arc, arc_dyn};
+use folio_sync::{Arc, OnceLock, arc_dyn};
 
 use super::Publisher;
+use super::chunk::Chunk;
 use super::dedup::{DedupStatus, Sequences};
 use super::limits::RateLimiter;
 use super::listener::{Backpressure, NoopListener, ProducerListener, Published};
@@ -74,7 +75,8 @@ pub struct Publish {
     pub messages: u32,
     /// Whether deduplication applies to the sequence ID.
     ///
-    /// Set this to `false` for markers, and for every chunk of a chunked message except the last.
+    /// Set this to `false` for markers, and for every chunk of a chunked message except the last. Those
+    /// chunks are deduplicated by the sequence ID and the chunk ID in their metadata.
     pub is_numbered: bool,
 }
 
@@ -94,7 +96,10 @@ pub(crate) struct ProducerState {
     pub(super) index: u32,
     pub(super) publisher: Arc<Publisher>,
     pub(super) listener: Arc<dyn ProducerListener>,
-    pub(super) sequences: Option<Arc<Sequences>>,
+    /// Set once the topic has had deduplication while the producer was open.
+    pub(super) sequences: OnceLock<Arc<Sequences>>,
+    /// Whether the last entry was part of, or interleaved with, a chunked message under a backlog quota.
+    pub(super) is_chunking: AtomicBool,
     /// The [`CloseReason`] as a `u8`. It is `ByOwner` while the producer is open.
     pub(super) close_reason: AtomicU8,
     pub(super) access: AccessMode,
@@ -121,6 +126,13 @@ impl ProducerState {
             .get(usize::from(self.close_reason.load(Ordering::Relaxed)))
             .copied()
             .unwrap_or(CloseReason::ByOwner)
+    }
+
+    /// Returns the sequence IDs of the producer's name if deduplication is enabled.
+    #[inline]
+    fn tracked_sequences(&self) -> Option<&Sequences> {
+        self.publisher.dedup()?;
+        self.sequences.get().map(|sequences| &**sequences)
     }
 
     /// Returns the number of publishes in flight.
@@ -171,6 +183,9 @@ impl ProducerState {
 
 impl Drop for ProducerState {
     fn drop(&mut self) {
+        if let Some(dedup) = self.publisher.dedup() {
+            dedup.release(&self.name);
+        }
         // The listener's destructor may panic. That would abort the process during unwinding, for example
         // when several producers are dropped together.
         let listener = std::mem::replace(&mut self.listener, arc_dyn!(NoopListener => dyn ProducerListener));
@@ -199,7 +214,7 @@ impl Producer {
     ///
     /// Returns `None` if there is none or deduplication is disabled.
     pub fn last_sequence(&self) -> Option<u64> {
-        self.0.sequences.as_ref()?.last()
+        self.0.tracked_sequences()?.last()
     }
 
     /// Returns the topic epoch, which is incremented each time a producer gains exclusive access.
@@ -239,7 +254,7 @@ impl Producer {
             return Backpressure::None;
         };
         let mut totals = Admitted::default();
-        match producer.admit::<false>(message, &mut totals) {
+        match ProducerState::admit::<false>(producer, message, &mut totals) {
             Some((payload, message)) => publisher.ledger.append(payload, message),
             None => ProducerState::finish(producer, 1),
         }
@@ -275,7 +290,7 @@ impl Producer {
         };
         let (mut totals, mut completed) = (Admitted::default(), 0);
         publisher.ledger.append_all(messages.drain(..).filter_map(|message| {
-            let admitted = producer.admit::<IS_REPLICATED>(message, &mut totals);
+            let admitted = ProducerState::admit::<IS_REPLICATED>(producer, message, &mut totals);
             completed += u64::from(admitted.is_none());
             admitted
         }));
@@ -299,6 +314,8 @@ struct Admitted {
     bytes: usize,
     /// Whether the broker's limit on in-flight bytes was exceeded.
     is_buffer_full: bool,
+    /// Whether the backlog quota closed the producer during the call.
+    is_closed: bool,
 }
 
 impl ProducerState {
@@ -318,28 +335,39 @@ impl ProducerState {
     /// Returns `None` for a rejected or duplicate message, after reporting its result.
     #[inline]
     fn admit<const IS_REPLICATED: bool>(
-        &self,
+        this: &Arc<Self>,
         message: Publish,
         totals: &mut Admitted,
     ) -> Option<(Bytes, PendingPublish)> {
-        let Publish { payload, sequence, highest_sequence, messages, is_numbered } = message;
-        let bytes = payload.len();
-        let next_sequence = if is_numbered { highest_sequence.max(sequence).saturating_add(1) } else { 0 };
-        if !IS_REPLICATED && let Some(result) = self.precheck(sequence, next_sequence, &payload) {
-            self.complete_without_append(sequence, payload, result);
+        // Relaxed: only the owner of the producer's handle uses the flag.
+        let may_be_chunked = !message.is_numbered || this.is_chunking.load(Ordering::Relaxed);
+        if may_be_chunked && this.publisher.quota.get().is_some() {
+            totals.is_closed = totals.is_closed || !Self::track_chunks(this, &message.payload);
+            if totals.is_closed {
+                this.reject_closed(message);
+                return None;
+            }
+        }
+        let bytes = message.payload.len();
+        let mut pending = PendingPublish {
+            producer_index: this.index,
+            sequence: message.sequence,
+            next_sequence: 0,
+            is_tracked_chunk: false,
+            // This never saturates, because `max_message_bytes` is at most `u32::MAX`.
+            bytes: u32::try_from(bytes).unwrap_or(u32::MAX),
+            messages: message.messages,
+        };
+        if !IS_REPLICATED && let Some(result) = this.precheck(&message, &mut pending) {
+            this.complete_without_append(message.sequence, message.payload, result);
             return None;
         }
         totals.entries += 1;
-        totals.messages = totals.messages.saturating_add(messages);
+        totals.messages = totals.messages.saturating_add(message.messages);
         totals.bytes += bytes;
         totals.is_buffer_full |=
-            self.publisher.limiters.buffer.as_ref().is_some_and(|limiter| limiter.acquire(bytes));
-        // This never saturates, because `max_message_bytes` is at most `u32::MAX`.
-        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
-        Some((
-            payload,
-            PendingPublish { producer_index: self.index, sequence, next_sequence, bytes, messages },
-        ))
+            this.publisher.limiters.buffer.as_ref().is_some_and(|limiter| limiter.acquire(bytes));
+        Some((message.payload, pending))
     }
 
     /// Applies the limits to a publish call, and returns whether the producer should pause.
@@ -389,18 +417,17 @@ impl ProducerState {
         due_ms.is_some_and(|due_ms| Duration::from_millis(due_ms) > now.saturating_add(max_delay))
     }
 
-    /// Checks a message's size, delay and sequence ID.
+    /// Checks a message's size, delay and sequence ID, and notes in `pending` how deduplication tracks it.
     ///
     /// Returns the result of a rejected or duplicate message, or `None` if the message must be appended.
     #[inline]
     fn precheck(
         &self,
-        sequence: u64,
-        next_sequence: u64,
-        payload: &[u8],
+        message: &Publish,
+        pending: &mut PendingPublish,
     ) -> Option<Result<Published, PublishError>> {
-        let (publisher, bytes, max_bytes) =
-            (&self.publisher, payload.len(), self.publisher.max_message_bytes);
+        let (publisher, payload) = (&self.publisher, &message.payload);
+        let (bytes, max_bytes) = (payload.len(), publisher.max_message_bytes);
         if bytes > max_bytes {
             publisher.counters.refused.add(1);
             return Some(Err(PublishError::TooLarge { bytes, most: max_bytes }));
@@ -411,12 +438,20 @@ impl ProducerState {
             publisher.counters.refused.add(1);
             return Some(Err(PublishError::DelayedTooLong { most: max_delay }));
         }
-        let sequences = self.sequences.as_ref().filter(|_| next_sequence > 0)?;
-        if next_sequence == u64::MAX {
-            publisher.counters.refused.add(1);
-            return Some(Err(PublishError::LastNumber));
-        }
-        match sequences.check_and_advance(sequence, next_sequence) {
+        let sequences = self.tracked_sequences()?;
+        let status = if message.is_numbered {
+            pending.next_sequence = message.highest_sequence.max(message.sequence).saturating_add(1);
+            if pending.next_sequence == u64::MAX {
+                publisher.counters.refused.add(1);
+                return Some(Err(PublishError::LastNumber));
+            }
+            sequences.check_and_advance(message.sequence, pending.next_sequence)
+        } else {
+            let chunk = Chunk::parse(payload).filter(|chunk| !chunk.is_last())?;
+            pending.is_tracked_chunk = true;
+            sequences.check_and_advance_chunk(chunk)
+        };
+        match status {
             DedupStatus::New => None,
             DedupStatus::Duplicate => {
                 publisher.counters.duplicates.add(1);

@@ -12,8 +12,8 @@
 
 use std::collections::BTreeMap;
 
-use folio_ledger::{AppendError, Done, LedgerError, LedgerState, ManagedLedger, Position};
-use folio_sync::atomic::AtomicU8;
+use folio_ledger::{AppendError, Done, LedgerError, LedgerState, ManagedLedger, Position, detach};
+use folio_sync::atomic::{AtomicBool, AtomicU8};
 use folio_sync::time::Clock;
 use folio_sync::unwind::contained;
 use folio_sync::{Arc, Counter, Mutex, OnceLock};
@@ -52,8 +52,8 @@ pub(crate) struct Publisher {
     pub(crate) options: Arc<TopicOptions>,
     /// The configured message size limit, capped at what storage accepts.
     pub(super) max_message_bytes: usize,
-    /// Boxed to keep topics without deduplication small.
-    pub(crate) dedup: Option<Box<Dedup>>,
+    /// Set once the topic has had deduplication. See [`dedup`](Self::dedup()).
+    pub(crate) dedup: OnceLock<Box<Dedup>>,
     /// Set once the topic is known to receive replicated entries, and their positions are recovered.
     pub(crate) sources: OnceLock<Box<Sources>>,
     pub(crate) limiters: PublishLimiters,
@@ -74,11 +74,15 @@ impl Publisher {
         producers: ProducerTable,
         dedup: Option<Dedup>,
     ) -> Self {
+        let cell = OnceLock::new();
+        if let Some(dedup) = dedup {
+            cell.get_or_init(|| Box::new(dedup));
+        }
         Self {
             max_message_bytes: options.max_message_bytes.min(ledger.max_entry_bytes()).min(u32::MAX as usize),
             registry: Mutex::new(ProducerRegistry::new(&ledger)),
             counters: PublishCounters::default(),
-            dedup: dedup.map(Box::new),
+            dedup: cell,
             sources: OnceLock::new(),
             quota: OnceLock::new(),
             ledger,
@@ -141,9 +145,11 @@ impl Publisher {
     pub(super) fn admit_waiting(this: &Arc<Self>) {
         let (mut deferred, mut next_epoch) = (DeferredCallbacks::default(), None);
         let quota_policy = over_quota(&this.ledger, this.backlog_quota());
-        let limits = (this.options.max_producers, quota_policy);
         let mut registry = this.registry.lock();
         for request in std::mem::take(&mut registry.waiting) {
+            let is_exempt =
+                || request.options.name.as_ref().is_some_and(|name| this.has_unfinished_message(name));
+            let limits = (this.options.max_producers, quota_policy.filter(|_| !is_exempt()));
             match registry.decide(&request.options, limits, &mut deferred) {
                 Decision::Wait => registry.waiting.push_back(request),
                 Decision::Reject(error) => deferred.replies.push((request, Err(error))),
@@ -195,20 +201,31 @@ impl Publisher {
         Self::admit_waiting(this);
     }
 
+    /// Returns a name that the topic has never generated, and that no known producer has chosen.
+    fn generate_name(&self, registry: &mut ProducerRegistry) -> String {
+        loop {
+            registry.generated_names = registry.generated_names.wrapping_add(1);
+            // The ledger ID that was reserved when the topic was opened tells it apart from other opens.
+            let name = generated_name(self.ledger.epoch() - 1, registry.generated_names);
+            let is_connected = registry.live.contains_key(&name) || registry.is_draining(&name);
+            if !is_connected && !self.dedup().is_some_and(|dedup| dedup.contains(&name)) {
+                return name;
+            }
+        }
+    }
+
     fn admit_one(
         this: &Arc<Self>,
         registry: &mut ProducerRegistry,
         request: &ProducerRequest,
     ) -> Result<Producer, ProducerError> {
-        let name = request.options.name.clone().unwrap_or_else(|| {
-            registry.generated_names += 1;
-            // The ledger ID that was reserved when the topic was opened makes the name unique.
-            generated_name(this.ledger.epoch() - 1, registry.generated_names)
-        });
-        let sequences = match &this.dedup {
-            Some(dedup) => Some(dedup.sequences(&name).ok_or(ProducerError::TooMany)?),
-            None => None,
-        };
+        let name = request.options.name.clone().unwrap_or_else(|| this.generate_name(registry));
+        let sequences = OnceLock::new();
+        if let Some(dedup) = this.dedup()
+            && let Some(tracked) = dedup.sequences(&name)?
+        {
+            sequences.get_or_init(|| tracked);
+        }
         let producer = Arc::new(ProducerState {
             name: name.clone(),
             epoch: request.options.epoch,
@@ -217,6 +234,7 @@ impl Publisher {
             gate: Gate::default(),
             index: this.producers.free_index(),
             close_reason: AtomicU8::new(CloseReason::ByOwner as u8),
+            is_chunking: AtomicBool::new(this.has_unfinished_message(&name)),
             sequences,
             publisher: Arc::clone(this),
         });
@@ -230,7 +248,7 @@ impl Publisher {
         Self::remove(&producer.publisher, producer, CloseReason::ByOwner, done);
     }
 
-    fn remove(
+    pub(super) fn remove(
         this: &Arc<Self>,
         producer: &Arc<ProducerState>,
         reason: CloseReason,
@@ -275,7 +293,7 @@ impl Publisher {
             registry.draining = Vec::new();
         }
         let can_resume = registry.draining.is_empty() && registry.state == State::Recovering;
-        if let (true, Some(dedup)) = (can_resume, &this.dedup) {
+        if let (true, Some(dedup)) = (can_resume, this.dedup()) {
             dedup.reset_to_stored();
         }
         drop(registry);
@@ -295,7 +313,7 @@ impl Publisher {
 
     /// Snapshots the sequence IDs and source positions. All entries before `end` must have been recorded.
     pub(crate) fn snapshot(&self, end: Position) {
-        if let Some(dedup) = &self.dedup {
+        if let Some(dedup) = self.dedup() {
             dedup.snapshot(end);
         }
         if let Some(sources) = self.sources.get() {
@@ -315,12 +333,17 @@ impl Publisher {
             this.close(reason);
             return;
         }
-        let mut registry = this.registry.lock();
-        if registry.state == State::Recovering {
-            registry.state = State::Open;
-        }
-        drop(registry);
-        Self::admit_waiting(this);
+        let this = Arc::clone(this);
+        detach(async move {
+            // The last chunk of a message may be among those that failed.
+            Self::recover_unfinished(Arc::clone(&this)).await;
+            let mut registry = this.registry.lock();
+            if registry.state == State::Recovering {
+                registry.state = State::Open;
+            }
+            drop(registry);
+            Self::admit_waiting(&this);
+        });
     }
 
     /// Closes all producers after a failed append, and returns the error to report for the message.

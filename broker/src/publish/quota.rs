@@ -10,6 +10,7 @@ use folio_sync::{Arc, Mutex};
 
 use super::Publisher;
 use super::registry::DeferredCallbacks;
+use super::unfinished::Unfinished;
 use crate::backlog::{largest_backlog, log_over_quota, over_quota};
 use crate::error::CloseReason;
 use crate::options::{BacklogQuota, BacklogQuotaPolicy};
@@ -27,6 +28,8 @@ pub(crate) type Evict = dyn Fn(EvictionGuard) + Send + Sync;
 /// The backlog quota of a topic that has or has had one.
 pub(crate) struct QuotaEnforcer {
     state: Mutex<State>,
+    /// Held briefly, and never while another lock is taken.
+    pub(super) unfinished: Mutex<Unfinished>,
     timers: Arc<dyn Timers>,
     evict: Box<Evict>,
 }
@@ -43,7 +46,7 @@ struct State {
 
 impl QuotaEnforcer {
     pub(crate) fn new(timers: Arc<dyn Timers>, evict: Box<Evict>) -> Self {
-        Self { state: Mutex::default(), timers, evict }
+        Self { state: Mutex::default(), unfinished: Mutex::default(), timers, evict }
     }
 
     pub(crate) fn set(&self, quota: Option<BacklogQuota>) {
@@ -115,13 +118,17 @@ impl Publisher {
     }
 
     fn close_for_quota(&self, quota: BacklogQuota) {
-        log_over_quota(&self.ledger, quota);
-        let mut deferred = DeferredCallbacks::default();
-        self.registry.lock().close_all(CloseReason::Quota, &mut deferred);
+        let (mut deferred, mut registry) = (DeferredCallbacks::default(), self.registry.lock());
+        registry.close_if(|name| !self.has_unfinished_message(name), CloseReason::Quota, &mut deferred);
+        let is_finishing = deferred.closed.is_empty() && registry.live() > 0;
+        drop(registry);
+        if !is_finishing {
+            log_over_quota(&self.ledger, quota);
+        }
         deferred.run(self.ledger.name());
     }
 
-    /// Closes all producers if the backlog quota requires it, then reconsiders waiting requests.
+    /// Closes the producers if the backlog quota requires it, then reconsiders waiting requests.
     pub(crate) fn enforce_quota(this: &Arc<Self>) {
         let quota = this.backlog_quota().filter(|quota| quota.then != BacklogQuotaPolicy::DropOldest);
         if let Some(quota) = quota.filter(|_| over_quota(&this.ledger, quota).is_some()) {

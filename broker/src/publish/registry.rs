@@ -16,7 +16,7 @@ pub(super) const EPOCH_PROPERTY: &str = "folio.topic-epoch";
 const GENERATED_PREFIX: &str = "folio-";
 
 /// Returns the name of the `count`th unnamed producer since the topic was opened with `open_id`.
-pub(super) fn generated_name(open_id: u64, count: u64) -> String {
+pub(super) fn generated_name(open_id: u64, count: u32) -> String {
     format!("{GENERATED_PREFIX}{open_id}-{count}")
 }
 
@@ -47,7 +47,7 @@ pub(crate) struct ProducerRegistry {
     pub(super) awaiting_epoch: Option<Box<ProducerRequest>>,
     pub(super) epoch: u64,
     /// Number of producer names generated since the topic was opened.
-    pub(super) generated_names: u64,
+    pub(super) generated_names: u32,
 }
 
 /// The admission decision for a producer request.
@@ -132,14 +132,28 @@ impl ProducerRegistry {
         self.producers().next().is_some() || !self.waiting.is_empty() || self.awaiting_epoch.is_some()
     }
 
-    fn is_draining(&self, name: &str) -> bool {
+    pub(super) fn is_draining(&self, name: &str) -> bool {
         self.draining.iter().any(|(producer, _)| producer.name == name)
     }
 
     /// Closes all connected producers.
     pub(super) fn close_all(&mut self, reason: CloseReason, deferred: &mut DeferredCallbacks) {
-        for (_, producer) in std::mem::take(&mut self.live) {
-            self.close(producer, reason, deferred);
+        self.close_if(|_| true, reason, deferred);
+    }
+
+    /// Closes the connected producers whose names `must_close` accepts.
+    pub(super) fn close_if(
+        &mut self,
+        must_close: impl Fn(&str) -> bool,
+        reason: CloseReason,
+        deferred: &mut DeferredCallbacks,
+    ) {
+        for (name, producer) in std::mem::take(&mut self.live) {
+            if must_close(&name) {
+                self.close(producer, reason, deferred);
+            } else {
+                self.live.insert(name, producer);
+            }
         }
     }
 
@@ -190,7 +204,10 @@ impl ProducerRegistry {
         if has_conflict || existing.is_some_and(|existing| existing.epoch >= options.epoch) {
             return Decision::Reject(ProducerError::Busy);
         }
-        if existing.is_none() && self.live.len() + self.draining.len() >= max_producers {
+        let takes_over = options.access == AccessMode::ExclusiveWithFencing
+            || existing.is_some()
+            || name.is_some_and(|name| self.is_draining(name));
+        if !takes_over && self.live.len() + self.draining.len() >= max_producers {
             return Decision::Reject(ProducerError::TooMany);
         }
         if let Some(existing) = name.and_then(|name| self.live.remove(name)) {

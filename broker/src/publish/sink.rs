@@ -14,8 +14,10 @@ pub struct PendingPublish {
     /// The producer's index in the [`ProducerTable`].
     pub(super) producer_index: u32,
     pub(super) sequence: u64,
-    /// The highest sequence ID plus 1, or 0 if the entry is exempt from deduplication.
+    /// The highest sequence ID plus 1, or 0 if deduplication does not track the entry by that ID.
     pub(super) next_sequence: u64,
+    /// Whether deduplication tracks the entry as a chunk that is not the last of its message.
+    pub(super) is_tracked_chunk: bool,
     pub(super) bytes: u32,
     pub(super) messages: u32,
 }
@@ -109,8 +111,15 @@ impl<'a> CompletionGuard<'a> {
     #[inline]
     fn record_stored(&mut self, message: &PendingPublish, position: Position) {
         let publisher = &self.producer.publisher;
-        if let (Some(dedup), Some(sequences)) = (&publisher.dedup, &self.producer.sequences) {
-            dedup.record_stored(sequences, message.next_sequence, position);
+        if let Some(sequences) = self.producer.sequences.get()
+            && let Some(dedup) = publisher.dedup()
+        {
+            if message.next_sequence > 0 {
+                sequences.record_stored(message.next_sequence);
+            } else if message.is_tracked_chunk {
+                sequences.record_stored_chunk();
+            }
+            dedup.on_stored(position);
         }
         if message.messages != 1 {
             publisher.counters.extra_batch_messages.add(u64::from(message.messages).wrapping_sub(1));

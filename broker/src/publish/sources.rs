@@ -17,6 +17,11 @@ const SNAPSHOT_ENTRIES: u64 = 1_000;
 /// The source position of a stream's last stored entry. Each connection of the stream holds a clone.
 pub(crate) type StreamPosition = Arc<Mutex<Option<Position>>>;
 
+/// Returns the name of the producer that publishes the entries of `stream`.
+pub(crate) fn stream_producer_name(stream: u64) -> String {
+    format!("folio.replication.{stream:016x}")
+}
+
 /// Streams by ID, from the least to the most recently connected.
 #[derive(Default)]
 struct StreamTable(Vec<(u64, StreamPosition)>);

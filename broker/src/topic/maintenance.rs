@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use folio_ledger::{CursorError, Done, Position};
+use folio_ledger::{Done, Position};
 use folio_sync::{Arc, arc_dyn};
 
 use super::{SharedOptions, TopicState};
 use crate::backlog;
 use crate::options::{BacklogQuotaPolicy, TopicPolicies};
-use crate::publish::{EvictionGuard, Publisher, stored_dedup_cursors};
+use crate::publish::{EvictionGuard, Publisher};
 use crate::subscription::{BytesFrom, Subscription};
 use crate::util::StdArc;
 
@@ -16,30 +16,28 @@ impl TopicState {
     /// Returns `true` if the topic needs periodic calls to [`run_maintenance`](Self::run_maintenance).
     pub(crate) fn needs_maintenance(&self) -> bool {
         let limits_backlog = self.delivery_limits.has_ttl() || self.publisher.backlog_quota().is_some();
-        self.publisher.dedup.is_some()
+        self.publisher.dedup().is_some()
             || self.has_sources()
             || limits_backlog
-            || self.has_stale_dedup_cursor()
+            || self.publisher.has_stale_dedup_cursors()
     }
 
     /// Expires messages, enforces the backlog quota, and prunes and snapshots the deduplication state.
     pub(crate) fn run_maintenance(this: &StdArc<Self>) {
         let now = this.context.clock.now();
-        Self::delete_stale_dedup_cursor(this);
+        Publisher::delete_stale_dedup_cursors(&this.publisher);
         Self::expire_and_evict(this, None);
         if this.publisher.backlog_quota().is_some() {
             Publisher::enforce_quota(&this.publisher);
         }
         Self::maintain_sources(this);
-        let Some(dedup) = &this.publisher.dedup else { return };
-        dedup.remove_inactive(now);
-        if !dedup.start_periodic_snapshot(now) {
+        if !this.publisher.dedup().is_some_and(|dedup| dedup.maintain(now)) {
             return;
         }
         // Flush first, so that the deduplication state covers every entry confirmed so far.
         let (topic, snapshot_end) = (StdArc::clone(this), this.ledger.last_confirmed().next());
         this.ledger.flush(move || {
-            if let Some(dedup) = &topic.publisher.dedup {
+            if let Some(dedup) = topic.publisher.dedup() {
                 dedup.snapshot(snapshot_end);
             }
         });
@@ -98,24 +96,5 @@ impl TopicState {
         !retains_nothing
             || self.ledger.statistics().entries == 0
             || backlog::subscription_cursors(&self.ledger).next().is_some()
-    }
-
-    /// Returns `true` if deduplication is disabled but its cursors still exist, which prevents trimming.
-    fn has_stale_dedup_cursor(&self) -> bool {
-        self.publisher.dedup.is_none() && !stored_dedup_cursors(&self.ledger).is_empty()
-    }
-
-    /// Deletes the deduplication cursors if deduplication is disabled.
-    pub(super) fn delete_stale_dedup_cursor(this: &StdArc<Self>) {
-        if this.publisher.dedup.is_some() {
-            return;
-        }
-        for name in stored_dedup_cursors(&this.ledger) {
-            let publisher = Arc::clone(&this.publisher);
-            let done = Done::new(move |result: Result<(), CursorError>| {
-                publisher.counters.failed_cleanups.add(result.is_err().into());
-            });
-            this.ledger.delete_cursor(&name, done);
-        }
     }
 }

@@ -95,6 +95,7 @@ impl Topic {
             Ok(dedup) => {
                 let topic = Self::new(context, ledger, producers, options, dedup);
                 topic.0.delivery_limits.set_rates(rates);
+                Publisher::recover_unfinished(Arc::clone(&topic.0.publisher)).await;
                 done.complete(Ok(topic));
             }
             // Close the ledger first, so that the caller can open the topic again.
@@ -133,7 +134,7 @@ impl Topic {
             ledger,
         }));
         TopicState::apply_limits(&topic.0, &topic.0.publisher.options);
-        TopicState::delete_stale_dedup_cursor(&topic.0);
+        Publisher::delete_stale_dedup_cursors(&topic.0.publisher);
         TopicState::recover_stored_sources(&topic.0);
         topic.0.start_stored_remotes();
         topic
@@ -145,9 +146,9 @@ impl Topic {
     }
 
     /// Returns the options that the topic was opened with, including the [policies](Self::policies) it had
-    /// then.
+    /// then. Only [`deduplication`](TopicOptions::deduplication) follows later changes.
     pub fn options(&self) -> &TopicOptions {
-        &self.0.publisher.options
+        self.0.publisher.current_options()
     }
 
     /// Creates a producer that reports to `listener`, and completes `done` with it or with an error.
@@ -183,7 +184,7 @@ impl Topic {
     /// under a briefly held lock. The backlog of [remotes](Self::remotes) does not count.
     #[inline]
     pub fn unread(&self) -> u64 {
-        if self.0.remotes.get().is_some() || self.0.has_sources() || self.0.publisher.dedup.is_some() {
+        if self.0.remotes.get().is_some() || self.0.has_sources() || self.0.publisher.dedup.get().is_some() {
             return self.0.unread_by_subscriptions();
         }
         self.0.ledger.unread()
@@ -286,8 +287,8 @@ impl Topic {
             not_stored: counters.not_stored.get(),
             fences: counters.fences.get(),
             held_producers: counters.held_producers.get(),
-            unreadable_entries: dedup.as_ref().map_or(0, |dedup| dedup.unreadable),
-            failed_snapshots: dedup.as_ref().map_or(0, |dedup| dedup.failures()),
+            unreadable_entries: dedup.get().map_or(0, |dedup| dedup.unreadable),
+            failed_snapshots: dedup.get().map_or(0, |dedup| dedup.failures()),
             failed_cleanups: counters.failed_cleanups.get(),
             producers,
         }

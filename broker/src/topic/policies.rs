@@ -4,6 +4,7 @@ use folio_ledger::{Done, LedgerError};
 use folio_sync::{Arc, Job};
 
 use super::{SharedOptions, Topic, TopicState};
+use crate::error::TopicError;
 use crate::options::{BacklogQuotaPolicy, POLICIES_PROPERTY, TopicOptions, TopicPolicies};
 use crate::publish::{EvictionGuard, Publisher, QuotaEnforcer};
 use crate::subscription::Subscription;
@@ -24,10 +25,10 @@ impl Topic {
         self.0.ledger.set_property(POLICIES_PROPERTY, &policies.encode(), on_stored);
     }
 
-    /// Applies the stored policies on top of `defaults`, except for deduplication. Calls must not overlap.
+    /// Applies the stored policies on top of `defaults`. Calls must not overlap.
     ///
-    /// Returns `true` if the topic must be reopened to enable or disable deduplication.
-    pub(crate) fn apply_policies(&self, defaults: &SharedOptions) -> bool {
+    /// Only deduplication takes effect later, which completes `done`. It fails if that cannot be enabled.
+    pub(crate) fn apply_policies(&self, defaults: &SharedOptions, done: Done<(), TopicError>) {
         let policies = self.policies();
         let options = policies.apply_to(&defaults.topic);
         self.0.ledger.set_retention(options.ledger.retention_time, options.ledger.retention_bytes);
@@ -38,7 +39,7 @@ impl Topic {
         }
         TopicState::expire_and_evict(&self.0, None);
         Publisher::enforce_quota(&self.0.publisher);
-        options.deduplication.is_some() != self.0.publisher.dedup.is_some()
+        Publisher::set_dedup(&self.0.publisher, options.deduplication, done);
     }
 }
 

@@ -105,7 +105,7 @@ fn a_batch_is_judged_by_its_lowest_number() {
     assert_eq!(topic.statistics().messages, 11);
 }
 
-/// U3: markers, and all parts of a message but the last, are stored whatever their number; also who opens the topic next does not count them.
+/// Markers, and all chunks of a message but the last, do not advance the sequence ID, also in recovery.
 #[test]
 fn markers_and_parts_are_not_numbered() {
     let house = House::new(options(1_000));
@@ -221,13 +221,12 @@ fn names_are_forgotten_when_nobody_has_used_them_for_long() {
     for _ in 0..9 {
         house.wait(Duration::from_secs(60));
     }
-    assert_eq!(refused("three"), Some(ProducerError::TooMany));
     assert_eq!(producer(&topic, "one").1.last_sequence(), Some(5), "it is back");
     for _ in 0..12 {
         house.wait(Duration::from_secs(60));
     }
-    assert_eq!(refused("three"), None);
     assert_eq!(producer(&topic, "one").1.last_sequence(), None, "it has been away for too long");
+    assert_eq!(refused("three"), None);
     drop(two);
 }
 

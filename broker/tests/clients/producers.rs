@@ -411,3 +411,30 @@ fn a_producer_that_panics_as_it_is_told_holds_up_nobody() {
     assert_eq!((first.take().len(), second.take()), (3, vec![Heard::Closed(CloseReason::NotStored)]));
     assert!(wants(&topic, ProducerOptions::named("one")).1.once().is_ok());
 }
+
+#[test]
+fn a_producer_that_replaces_others_is_admitted_at_max_producers() {
+    let fencing = ProducerOptions { access: AccessMode::ExclusiveWithFencing, ..ProducerOptions::default() };
+    for options in [fencing, ProducerOptions { epoch: 1, ..ProducerOptions::named("one") }] {
+        let house = House::new(TopicOptions { max_producers: 1, ..kept() });
+        let topic = house.topic();
+        let (results, mut replaced) = producer(&topic, "one");
+        publish(&mut replaced, [0]);
+        let (_, admitted) = wants(&topic, options);
+        house.run();
+        assert!(admitted.once().is_ok());
+        assert_eq!(results.take(), [Heard::Closed(CloseReason::Replaced), stored(0, 0)]);
+    }
+}
+
+#[test]
+fn a_generated_name_skips_those_that_producers_have_chosen() {
+    let house =
+        House::new(TopicOptions { deduplication: Some(folio_broker::Deduplication::default()), ..kept() });
+    let topic = house.topic();
+    let _connected = producer(&topic, "folio-0-1");
+    publish(&mut producer(&topic, "folio-0-2").1, [5]);
+    house.run();
+    let unnamed = wants(&topic, ProducerOptions::default()).1.once().unwrap();
+    assert_eq!((unnamed.name(), unnamed.last_sequence()), ("folio-0-3", None));
+}

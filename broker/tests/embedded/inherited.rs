@@ -82,7 +82,7 @@ fn a_refresh_reaches_a_topic_that_is_being_opened() {
 }
 
 #[test]
-fn a_refresh_reloads_only_the_selected_topics_whose_deduplication_is_switched() {
+fn a_refresh_switches_the_deduplication_of_the_selected_topics_in_place() {
     let Fixture { house, inherited } = Fixture::new(TopicPolicies::new());
     house.ok(house.broker.set_policies("own", TopicPolicies::new().deduplication(false)));
     for name in ["selected", "other"] {
@@ -90,8 +90,9 @@ fn a_refresh_reloads_only_the_selected_topics_whose_deduplication_is_switched() 
     }
     *inherited.lock().unwrap() = TopicPolicies::new().deduplication(true);
     house.ok(house.broker.refresh_policies(|name| name != "other"));
-    assert_eq!(house.broker.open_topics(), ["other", "own"]);
-    assert!(house.ok(house.broker.existing_topic("selected")).options().deduplication.is_some());
+    assert_eq!(house.broker.open_topics(), ["other", "own", "selected"]);
+    let deduplicates = |name| house.ok(house.broker.existing_topic(name)).options().deduplication.is_some();
+    assert_eq!(["other", "own", "selected"].map(deduplicates), [false, false, true]);
 }
 
 #[test]

@@ -8,6 +8,7 @@
 )]
 
 mod catalog;
+mod chunks;
 mod consumers;
 mod deduplication;
 mod delays;

@@ -2,47 +2,62 @@
 //!
 //! Two sequence IDs are tracked for each name: the highest *pushed* to the ledger, and the highest *stored*.
 //! A message above the pushed ID is new, and one at or below the stored ID is a duplicate. Between the two,
-//! its status is unknown until the appends in flight complete.
+//! its status is unknown until the appends in flight complete. The chunks of a message share one ID, which
+//! only the last chunk advances. The earlier ones are [tracked](sequences) by their chunk IDs.
 //!
 //! A *snapshot* persists the stored IDs as the mark-delete properties of durable [cursors](shards). It covers
 //! every entry before their first unacknowledged position. Recovery loads the snapshot and replays the
 //! entries from that position on. The IDs are read after the position is chosen, so a snapshot may cover
 //! later entries too, but never misses an earlier one.
 
+mod sequences;
 mod shards;
+mod switch;
 mod table;
 
 use folio_ledger::{Entry, ManagedLedger, Position, ScanError, ScanOptions, ScanOutcome, ask};
-use folio_sync::atomic::{AtomicU64, Ordering};
+use folio_sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use folio_sync::time::Instant;
-use folio_sync::{Arc, Mutex};
+use folio_sync::{Arc, Mutex, OnceLock};
 
 use self::shards::Shards;
+use self::switch::Switch;
 use self::table::SequenceTable;
 use super::PendingPublish;
-use crate::error::TopicError;
-use crate::options::Deduplication;
+use crate::error::{ProducerError, TopicError};
+use crate::options::{Deduplication, TopicOptions};
 
-pub(crate) use self::shards::stored_dedup_cursors;
-pub(crate) use self::table::{DedupStatus, Sequences};
+pub(crate) use self::sequences::{DedupStatus, Sequences};
 
 /// Minimum number of entries per producer name that triggers a snapshot. This bounds the cost per entry.
 const MIN_ENTRIES_PER_NAME: u64 = 16;
 
-/// The deduplication state of a topic.
+/// The deduplication state of a topic that has or has had deduplication.
+#[derive(Default)]
 pub(crate) struct Dedup {
-    options: Deduplication,
-    shards: Arc<Shards>,
+    /// Lets publishes check for `active` without its lock.
+    is_enabled: AtomicBool,
     /// Locked briefly for lookups, and while a snapshot is built.
-    table: Mutex<SequenceTable>,
+    active: Mutex<Option<Active>>,
     /// Number of entries that triggers a snapshot. It grows with the number of names to amortize the cost.
     snapshot_threshold: AtomicU64,
     /// Incremented only by append completions, which run on one thread at a time.
     entries_since_snapshot: AtomicU64,
-    /// When maintenance last started a snapshot, or else when the topic was opened.
-    last_periodic_at: Mutex<Instant>,
+    /// Held only briefly.
+    switch: Mutex<Switch>,
+    /// The topic's options while deduplication is not as it was when the topic was opened.
+    switched_options: OnceLock<TopicOptions>,
     /// Number of entries that could not be parsed during recovery.
     pub(crate) unreadable: u64,
+}
+
+/// The state that exists only while deduplication is enabled.
+struct Active {
+    options: Deduplication,
+    shards: Arc<Shards>,
+    table: SequenceTable,
+    /// When maintenance last started a snapshot, or else when deduplication began.
+    last_periodic_at: Instant,
 }
 
 impl Dedup {
@@ -53,10 +68,9 @@ impl Dedup {
         now: Instant,
     ) -> Result<Self, TopicError> {
         let shards = Shards::open(ledger, options.repair).await.map_err(TopicError::Cursor)?;
-        let (mut table, cursors) = (SequenceTable::default(), shards.cursors());
-        for (shard, cursor) in cursors.iter().enumerate() {
-            table.load(shard, &cursor.mark_properties());
-        }
+        let cursors = shards.cursors();
+        let table =
+            SequenceTable::load(&Vec::from_iter(cursors.iter().map(|cursor| cursor.mark_properties())));
         let recovered = Arc::new(Mutex::new((table, 0_u64)));
         let scan_state = Arc::clone(&recovered);
         let visit = move |entry: &Entry| {
@@ -79,29 +93,54 @@ impl Dedup {
         let (mut table, unreadable) = std::mem::take(&mut *recovered.lock());
         table.reset_to_stored();
         if table.len() > options.max_names {
-            table.evict(options.max_names);
+            // No space is needed for a new name.
+            table.evict(options.max_names + 1);
         }
-        Ok(Self {
-            snapshot_threshold: AtomicU64::new(options.entries),
-            options,
-            shards: Arc::new(shards),
-            table: Mutex::new(table),
-            entries_since_snapshot: AtomicU64::new(0),
-            last_periodic_at: Mutex::new(now),
-            unreadable,
-        })
+        let dedup = Self { unreadable, ..Self::default() };
+        dedup.switch.lock().wanted = Some(options);
+        dedup.activate(Active { options, shards: Arc::new(shards), table, last_periodic_at: now });
+        Ok(dedup)
     }
 
-    /// Returns the sequence IDs for `name`, adding a record if needed. Returns `None` if the table is full.
-    pub(crate) fn sequences(&self, name: &str) -> Option<Arc<Sequences>> {
-        self.table.lock().get_or_add(name, self.options.max_names)
+    fn activate(&self, active: Active) {
+        self.snapshot_threshold.store(active.options.entries, Ordering::Relaxed);
+        *self.active.lock() = Some(active);
+        // Release: publishes the cleared sequence IDs; pairs with the Acquire in `Publisher::dedup`.
+        self.is_enabled.store(true, Ordering::Release);
     }
 
-    /// Records a stored entry, and takes a snapshot if one is due.
+    /// Returns the sequence IDs for `name`, adding a record if needed, or `None` if deduplication is disabled.
     ///
-    /// `next` is the entry's highest sequence ID plus 1, or 0 if it is exempt from deduplication.
-    pub(crate) fn record_stored(&self, sequences: &Sequences, next: u64, position: Position) {
-        sequences.record_stored(next);
+    /// Fails if the table is full, and all of its names have producers.
+    pub(crate) fn sequences(&self, name: &str) -> Result<Option<Arc<Sequences>>, ProducerError> {
+        let mut active = self.active.lock();
+        let Some(Active { table, options, .. }) = &mut *active else { return Ok(None) };
+        if table.len() >= options.max_names && !table.contains(name) {
+            table.evict(options.max_names);
+            if table.len() >= options.max_names {
+                return Err(ProducerError::TooMany);
+            }
+            // Snapshot with the next entry, so that a crash does not bring the forgotten names back.
+            self.snapshot_threshold.store(0, Ordering::Relaxed);
+        }
+        Ok(Some(table.touch_or_add(name)))
+    }
+
+    /// Returns `true` if `name` is tracked.
+    pub(crate) fn contains(&self, name: &str) -> bool {
+        self.active.lock().as_ref().is_some_and(|active| active.table.contains(name))
+    }
+
+    /// Makes `name`, whose producer is gone, the last one to be forgotten.
+    pub(crate) fn release(&self, name: &str) {
+        if let Some(active) = &mut *self.active.lock() {
+            active.table.touch(name);
+        }
+    }
+
+    /// Counts a stored entry that its [`Sequences`] have recorded, and takes a snapshot if one is due.
+    #[inline]
+    pub(crate) fn on_stored(&self, position: Position) {
         let entries = self.entries_since_snapshot.load(Ordering::Relaxed) + 1;
         self.entries_since_snapshot.store(entries, Ordering::Relaxed);
         if entries >= self.snapshot_threshold.load(Ordering::Relaxed) {
@@ -112,35 +151,38 @@ impl Dedup {
     /// Writes the stored sequence IDs to the cursors. All entries before `end` must have been recorded.
     pub(crate) fn snapshot(&self, end: Position) {
         self.entries_since_snapshot.store(0, Ordering::Relaxed);
-        let table = self.table.lock();
-        let threshold = self.options.entries.max(MIN_ENTRIES_PER_NAME * table.len() as u64);
+        let mut active = self.active.lock();
+        let Some(Active { options, shards, table, .. }) = &mut *active else { return };
+        let threshold = options.entries.max(MIN_ENTRIES_PER_NAME * table.len() as u64);
         self.snapshot_threshold.store(threshold, Ordering::Relaxed);
-        let snapshot = table.snapshot();
-        drop(table);
-        Shards::write(&self.shards, end, snapshot);
+        let (shards, snapshot) = (Arc::clone(shards), table.snapshot());
+        drop(active);
+        Shards::write(&shards, end, snapshot);
     }
 
     /// Returns the number of snapshots that could not be written.
     pub(crate) fn failures(&self) -> u64 {
-        self.shards.failures.get()
+        self.active.lock().as_ref().map_or(0, |active| active.shards.failures.get())
     }
 
     /// Resets the pushed sequence IDs to the stored ones, so that failed messages can be published again.
     ///
     /// No message may be in flight.
     pub(crate) fn reset_to_stored(&self) {
-        self.table.lock().reset_to_stored();
+        if let Some(active) = &*self.active.lock() {
+            active.table.reset_to_stored();
+        }
     }
 
     /// Removes the names that have had no producer for [`Deduplication::inactivity`].
-    pub(crate) fn remove_inactive(&self, now: Instant) {
-        self.table.lock().remove_inactive(now, self.options.inactivity);
-    }
-
-    /// Returns `true`, and restarts the interval, if a periodic snapshot is due.
-    pub(crate) fn start_periodic_snapshot(&self, now: Instant) -> bool {
-        let mut last_periodic_at = self.last_periodic_at.lock();
-        let is_due = now.since(*last_periodic_at) >= self.options.interval;
+    ///
+    /// Returns `true`, and restarts the interval, if a snapshot is due or must record the removal.
+    pub(crate) fn maintain(&self, now: Instant) -> bool {
+        let mut active = self.active.lock();
+        let Some(Active { options, table, last_periodic_at, .. }) = &mut *active else { return false };
+        let names = table.len();
+        table.remove_inactive(now, options.inactivity);
+        let is_due = table.len() < names || now.since(*last_periodic_at) >= options.interval;
         if is_due {
             *last_periodic_at = now;
         }

@@ -5,7 +5,8 @@
 //! name's shard covers the entries before the main cursor.
 
 use folio_ledger::{
-    CursorError, CursorInfo, CursorOptions, ManagedCursor, ManagedLedger, Position, Properties, ask, detach,
+    CursorError, CursorInfo, CursorOptions, Done, ManagedCursor, ManagedLedger, Position, Properties, ask,
+    detach,
 };
 use folio_sync::{Arc, Counter, Mutex};
 
@@ -29,10 +30,13 @@ struct State {
     is_writing: bool,
     /// The snapshot to write next.
     queued: Option<Snapshot>,
+    is_stopped: bool,
+    /// Completed when the write in progress has ended.
+    on_stopped: Option<Done<(), CursorError>>,
 }
 
 /// Returns the names of the stored snapshot cursors, starting with the main one if it exists.
-pub(crate) fn stored_dedup_cursors(ledger: &ManagedLedger<PendingPublish>) -> Vec<String> {
+pub(super) fn stored_dedup_cursors(ledger: &ManagedLedger<PendingPublish>) -> Vec<String> {
     let is_shard = |cursor: &CursorInfo| cursor.name == DEDUP_CURSOR || CursorKind::Sequences.may_be(cursor);
     let mut names: Vec<_> = ledger.cursors().into_iter().filter(is_shard).map(|cursor| cursor.name).collect();
     names.sort_by_key(|name| name != DEDUP_CURSOR);
@@ -58,7 +62,13 @@ impl Shards {
             }
             cursors.push(Arc::new(cursor));
         }
-        let state = Mutex::new(State { cursors, is_writing: false, queued: None });
+        let state = Mutex::new(State {
+            cursors,
+            is_writing: false,
+            queued: None,
+            is_stopped: false,
+            on_stopped: None,
+        });
         Ok(Self { ledger: Arc::clone(ledger), state, failures: Counter::default() })
     }
 
@@ -69,6 +79,9 @@ impl Shards {
     /// Starts writing a snapshot. One that is still waiting for an earlier write is replaced.
     pub(super) fn write(this: &Arc<Self>, end: Position, shards: Vec<Properties>) {
         let mut state = this.state.lock();
+        if state.is_stopped {
+            return;
+        }
         let shards = match <[Properties; 1]>::try_from(shards) {
             Ok([only]) => {
                 let main = Arc::clone(&state.cursors[0]);
@@ -94,7 +107,27 @@ impl Shards {
     fn take_queued(&self) -> Option<Snapshot> {
         let mut state = self.state.lock();
         state.is_writing = state.queued.is_some();
-        state.queued.take()
+        let (queued, on_stopped) = (state.queued.take(), state.on_stopped.take());
+        drop(state);
+        if let Some(done) = on_stopped {
+            done.complete(Ok(()));
+        }
+        queued
+    }
+
+    /// Ignores further snapshots, and waits for the one that is being written, which may create a cursor.
+    pub(super) async fn stop(&self) {
+        let stopped = ask(|done| {
+            let mut state = self.state.lock();
+            (state.is_stopped, state.queued) = (true, None);
+            if state.is_writing {
+                state.on_stopped = Some(done);
+            } else {
+                drop(state);
+                done.complete(Ok(()));
+            }
+        });
+        let _never_fails = stopped.await;
     }
 
     async fn write_all(&self, (end, mut shards): Snapshot) -> Result<(), CursorError> {

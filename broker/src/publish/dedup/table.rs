@@ -5,61 +5,20 @@ use std::time::Duration;
 
 use folio_ledger::{Entry, MAX_PROPERTIES_BYTES, Properties};
 use folio_sync::Arc;
-use folio_sync::atomic::{AtomicU64, Ordering};
 use folio_sync::time::Instant;
 
+use super::sequences::{ChunkPrefix, Sequences};
+use crate::publish::chunk::Chunk;
 use crate::publish::registry::is_generated_name;
 use crate::util::stamp::Stamp;
 
 /// Snapshot bytes reserved for each producer, in addition to the length of its name.
 const NAME_OVERHEAD_BYTES: usize = 26;
-
-/// The highest pushed and stored sequence IDs of one producer name, each plus 1, or 0 if there is none.
-#[derive(Debug)]
-pub(crate) struct Sequences {
-    pushed: AtomicU64,
-    stored: AtomicU64,
-}
-
-/// The result of checking a sequence ID for duplication.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum DedupStatus {
-    New,
-    Duplicate,
-    Unknown,
-}
-
-// Relaxed throughout: only one producer at a time uses a name, nothing is in flight during a reset, and the
-// next producer is admitted under a lock.
-impl Sequences {
-    fn new(next: u64) -> Self {
-        Self { pushed: AtomicU64::new(next), stored: AtomicU64::new(next) }
-    }
-
-    /// Returns the status of an entry, and records the entry as pushed if it is new.
-    ///
-    /// `sequence` is its lowest sequence ID, and `next` is its highest plus 1.
-    #[inline]
-    pub(crate) fn check_and_advance(&self, sequence: u64, next: u64) -> DedupStatus {
-        if sequence >= self.pushed.load(Ordering::Relaxed) {
-            self.pushed.store(next, Ordering::Relaxed);
-            DedupStatus::New
-        } else if sequence < self.stored.load(Ordering::Relaxed) {
-            DedupStatus::Duplicate
-        } else {
-            DedupStatus::Unknown
-        }
-    }
-
-    /// Returns the highest sequence ID that was pushed to the ledger, if any.
-    pub(crate) fn last(&self) -> Option<u64> {
-        self.pushed.load(Ordering::Relaxed).checked_sub(1)
-    }
-
-    pub(super) fn record_stored(&self, next: u64) {
-        self.stored.store(next.max(self.stored.load(Ordering::Relaxed)), Ordering::Relaxed);
-    }
-}
+/// Follows a name in the snapshot key of its [`ChunkPrefix`]. A broker that does not know these keys reads one
+/// as a name without a sequence ID.
+const CHUNKS_SUFFIX: &str = "#chunks";
+/// Snapshot bytes reserved for a [`ChunkPrefix`], in addition to the length of the name.
+const CHUNKS_OVERHEAD_BYTES: usize = CHUNKS_SUFFIX.len() + 48;
 
 struct ProducerRecord {
     sequences: Arc<Sequences>,
@@ -69,6 +28,8 @@ struct ProducerRecord {
     last_use: u64,
     /// The shard that stores the name. It never changes, so a partly written snapshot cannot lose the name.
     shard: usize,
+    /// Likewise for the chunks of its unfinished message, while it has one.
+    chunks_shard: Option<usize>,
 }
 
 impl ProducerRecord {
@@ -76,6 +37,17 @@ impl ProducerRecord {
     fn is_in_use(&self) -> bool {
         Arc::strong_count(&self.sequences) > 1
     }
+}
+
+/// Reserves `bytes` in the first shard that has space for them, and returns that shard.
+fn reserve(shard_bytes: &mut Vec<usize>, bytes: usize) -> usize {
+    let shard =
+        shard_bytes.iter().position(|used| used + bytes <= MAX_PROPERTIES_BYTES).unwrap_or_else(|| {
+            shard_bytes.push(0);
+            shard_bytes.len() - 1
+        });
+    shard_bytes[shard] += bytes;
+    shard
 }
 
 #[derive(Default)]
@@ -92,82 +64,102 @@ impl SequenceTable {
         self.by_name.len()
     }
 
-    /// Adds the names that `shard` has stored. Shards must be loaded in order.
-    pub(super) fn load(&mut self, shard: usize, snapshot: &Properties) {
-        self.shard_bytes.resize(shard + 1, 0);
-        for (name, next) in snapshot {
-            let next = next.parse().unwrap_or(0);
-            // A name that was removed and added again can be in two shards. The higher ID is the newer one.
-            if let Some(record) = self.by_name.get(name) {
-                if record.sequences.stored.load(Ordering::Relaxed) >= next {
-                    continue;
+    /// Returns the table that `shards` have stored.
+    pub(super) fn load(shards: &[Arc<Properties>]) -> Self {
+        let (mut table, mut unfinished) =
+            (Self { shard_bytes: vec![0; shards.len()], ..Self::default() }, vec![]);
+        for (shard, snapshot) in shards.iter().enumerate() {
+            for (key, value) in snapshot.iter() {
+                if let Some((name, prefix)) = key.strip_suffix(CHUNKS_SUFFIX).zip(ChunkPrefix::parse(value)) {
+                    table.shard_bytes[shard] += name.len() + CHUNKS_OVERHEAD_BYTES;
+                    unfinished.push((name, prefix, shard));
+                } else {
+                    table.load_name(key, value.parse().unwrap_or(0), shard);
                 }
-                self.shard_bytes[record.shard] -= name.len() + NAME_OVERHEAD_BYTES;
             }
-            self.insert(name, next, shard);
         }
+        for (name, prefix, shard) in unfinished {
+            table.touch_or_add(name).restore_chunks(prefix);
+            let previous = table.by_name.get_mut(name).and_then(|record| record.chunks_shard.replace(shard));
+            if let Some(previous) = previous {
+                table.shard_bytes[previous] -= name.len() + CHUNKS_OVERHEAD_BYTES;
+            }
+        }
+        table
     }
 
-    fn insert(&mut self, name: &str, next: u64, shard: usize) -> Arc<Sequences> {
+    fn load_name(&mut self, name: &str, next: u64, shard: usize) {
+        // A name that was removed and added again can be in two shards. If the lower ID is the newer one, its
+        // entry is replayed.
+        if let Some(record) = self.by_name.get(name) {
+            if record.sequences.next_stored() >= next {
+                return;
+            }
+            self.shard_bytes[record.shard] -= name.len() + NAME_OVERHEAD_BYTES;
+        }
         self.shard_bytes[shard] += name.len() + NAME_OVERHEAD_BYTES;
-        let sequences = Arc::new(Sequences::new(next));
-        let record = ProducerRecord {
-            sequences: Arc::clone(&sequences),
-            idle_since: None,
-            last_use: self.uses,
-            shard,
-        };
+        self.insert(name, Arc::new(Sequences::new(next)), shard);
+    }
+
+    fn insert(&mut self, name: &str, sequences: Arc<Sequences>, shard: usize) {
+        let record =
+            ProducerRecord { sequences, idle_since: None, last_use: self.uses, shard, chunks_shard: None };
         self.by_name.insert(name.to_owned(), record);
-        sequences
     }
 
     /// Returns the sequence IDs of a known name, and marks it as used.
-    fn touch(&mut self, name: &str) -> Option<Arc<Sequences>> {
+    pub(super) fn touch(&mut self, name: &str) -> Option<Arc<Sequences>> {
         self.uses += 1;
         let record = self.by_name.get_mut(name)?;
         (record.idle_since, record.last_use) = (None, self.uses);
         Some(Arc::clone(&record.sequences))
     }
 
-    /// Adds a new name to the first shard that has space for it.
-    fn add(&mut self, name: &str) -> Arc<Sequences> {
-        let has_space = |bytes: &usize| bytes + name.len() + NAME_OVERHEAD_BYTES <= MAX_PROPERTIES_BYTES;
-        let shard = self.shard_bytes.iter().position(has_space).unwrap_or_else(|| {
-            self.shard_bytes.push(0);
-            self.shard_bytes.len() - 1
-        });
-        self.insert(name, 0, shard)
+    /// Adds a new name with the given sequence IDs.
+    pub(super) fn adopt(&mut self, name: &str, sequences: Arc<Sequences>) {
+        let shard = reserve(&mut self.shard_bytes, name.len() + NAME_OVERHEAD_BYTES);
+        self.insert(name, sequences, shard);
     }
 
-    /// Returns the sequence IDs for `name`, adding it if needed. Returns `None` if the table is full.
-    pub(super) fn get_or_add(&mut self, name: &str, max_names: usize) -> Option<Arc<Sequences>> {
-        self.touch(name).or_else(|| {
-            if self.len() >= max_names {
-                self.evict(max_names);
-            }
-            (self.len() < max_names).then(|| self.add(name))
+    /// Returns the sequence IDs of `name`, which is added if it is new.
+    pub(super) fn touch_or_add(&mut self, name: &str) -> Arc<Sequences> {
+        self.touch(name).unwrap_or_else(|| {
+            let sequences = Arc::new(Sequences::new(0));
+            self.adopt(name, Arc::clone(&sequences));
+            sequences
         })
     }
 
-    /// Removes unused names that never published, and then, if the table is still full, generated ones.
+    pub(super) fn contains(&self, name: &str) -> bool {
+        self.by_name.contains_key(name)
+    }
+
+    /// Removes unused names that never published, and then, if the table is still full, the least recently
+    /// used ones. Several go at a time, to amortize the scan.
     ///
-    /// A generated name is needed only while its producer reconnects, so the least recently used go first.
-    /// A quarter of them goes at a time, to amortize the scan.
+    /// A generated name is needed only while its producer reconnects. If those fill a quarter of the table,
+    /// they are therefore the only ones to go.
     pub(super) fn evict(&mut self, max_names: usize) {
         let uses = self.uses;
         self.retain(|_, record| {
             if record.is_in_use() {
                 record.last_use = uses;
             }
-            record.is_in_use() || record.sequences.last().is_some()
+            record.is_in_use()
+                || record.sequences.last().is_some()
+                || record.sequences.unfinished(0).is_some()
         });
         let Some(excess) = self.len().checked_sub(max_names) else { return };
-        let is_candidate =
-            |name: &str, record: &ProducerRecord| !record.is_in_use() && is_generated_name(name);
+        let unused = self.by_name.iter().filter(|(_, record)| !record.is_in_use());
+        let generated = unused.filter(|(name, _)| is_generated_name(name)).count();
+        let is_generated_only = generated > excess.max(max_names / 4);
+        let is_candidate = |name: &str, record: &ProducerRecord| {
+            !record.is_in_use() && (!is_generated_only || is_generated_name(name))
+        };
         let candidates = self.by_name.iter().filter(|(name, record)| is_candidate(name, record));
         let mut last_uses: Vec<_> = candidates.map(|(_, record)| record.last_use).collect();
         last_uses.sort_unstable();
-        last_uses.truncate((last_uses.len() / 4).max(excess + 1));
+        last_uses.truncate((last_uses.len() / if is_generated_only { 4 } else { 64 }).max(excess + 1));
         let Some(&newest) = last_uses.last() else { return };
         let mut ties = last_uses.iter().filter(|last_use| **last_use == newest).count();
         self.retain(|name, record| {
@@ -197,6 +189,9 @@ impl SequenceTable {
             let is_retained = keep(name, record);
             if !is_retained {
                 self.shard_bytes[record.shard] -= name.len() + NAME_OVERHEAD_BYTES;
+                if let Some(shard) = record.chunks_shard {
+                    self.shard_bytes[shard] -= name.len() + CHUNKS_OVERHEAD_BYTES;
+                }
             }
             is_retained
         });
@@ -204,38 +199,44 @@ impl SequenceTable {
 
     /// Records the sequence ID of a stored entry during recovery. Returns `false` if the entry is malformed.
     pub(super) fn replay(&mut self, entry: &Entry) -> bool {
-        let Ok(entry) = folio_wire::Entry::parse_trusted(&entry.payload) else { return false };
-        let metadata = entry.metadata;
-        let is_last_chunk = metadata
-            .chunks
-            .is_none_or(|chunks| metadata.chunk_id.is_none_or(|chunk_id| chunk_id + 1 >= chunks));
+        let Ok(parsed) = folio_wire::Entry::parse_trusted(&entry.payload) else { return false };
+        let metadata = parsed.metadata;
         // No producer can connect with a longer name.
         let can_connect = metadata.producer_name.len() <= crate::error::MAX_PRODUCER_NAME_BYTES;
         // A replicated entry has the name and sequence ID of a producer of another topic.
-        if metadata.marker_type.is_none() && is_last_chunk && can_connect && Stamp::of(&metadata).is_none() {
-            let name = metadata.producer_name;
-            let sequences = self.touch(name).unwrap_or_else(|| self.add(name));
-            sequences.record_stored(metadata.last_sequence_id().saturating_add(1));
+        if metadata.marker_type.is_none() && can_connect && Stamp::of(&metadata).is_none() {
+            let sequences = self.touch_or_add(metadata.producer_name);
+            match Chunk::of(&metadata, &entry.payload).filter(|chunk| !chunk.is_last()) {
+                Some(chunk) => sequences.replay_chunk(chunk),
+                None => sequences.record_stored(metadata.last_sequence_id().saturating_add(1)),
+            }
         }
         true
     }
 
-    /// Returns the stored sequence IDs by shard. There is always at least one shard.
-    pub(super) fn snapshot(&self) -> Vec<Properties> {
+    /// Returns what is stored under each name, by shard. There is always at least one shard.
+    pub(super) fn snapshot(&mut self) -> Vec<Properties> {
         let mut shards = vec![Properties::new(); self.shard_bytes.len().max(1)];
-        for (name, record) in &self.by_name {
-            if let next @ 1.. = record.sequences.stored.load(Ordering::Relaxed) {
+        for (name, record) in &mut self.by_name {
+            let (next, chunks_bytes) = (record.sequences.next_stored(), name.len() + CHUNKS_OVERHEAD_BYTES);
+            if next > 0 {
+                // A name sorts after the name whose key it may equal, and so replaces that key.
                 shards[record.shard].insert(name.clone(), next.to_string());
+            }
+            if let Some(prefix) = record.sequences.unfinished(next) {
+                let shard =
+                    *record.chunks_shard.get_or_insert_with(|| reserve(&mut self.shard_bytes, chunks_bytes));
+                shards.resize(self.shard_bytes.len(), Properties::new());
+                shards[shard].insert(format!("{name}{CHUNKS_SUFFIX}"), prefix.to_string());
+            } else if let Some(shard) = record.chunks_shard.take() {
+                self.shard_bytes[shard] -= chunks_bytes;
             }
         }
         shards
     }
 
-    /// Resets the pushed sequence IDs to the stored ones. No message may be in flight.
+    /// Forgets the entries that were pushed and not stored. No message may be in flight.
     pub(super) fn reset_to_stored(&self) {
-        for record in self.by_name.values() {
-            let stored = record.sequences.stored.load(Ordering::Relaxed);
-            record.sequences.pushed.store(stored, Ordering::Relaxed);
-        }
+        self.by_name.values().for_each(|record| record.sequences.reset_to_stored());
     }
 }

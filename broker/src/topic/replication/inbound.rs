@@ -9,7 +9,7 @@ use super::receiver::{Inbound, InboundListener};
 use crate::backlog::{CursorKind, over_quota};
 use crate::error::{CloseReason, ProducerError, RemoteError, ReplicationError};
 use crate::options::{BacklogQuotaPolicy, PayloadFormat};
-use crate::publish::{Producer, ProducerOptions, Sources};
+use crate::publish::{Producer, ProducerOptions, Sources, stream_producer_name};
 use crate::replicate::{RemoteListener, RemoteProducer, ReplicationStream};
 use crate::topic::{Topic, TopicState};
 use crate::util::StdArc;
@@ -57,6 +57,7 @@ impl Topic {
         }
         if over_quota(&self.0.ledger, self.0.publisher.backlog_quota())
             == Some(BacklogQuotaPolicy::HoldProducers)
+            && !self.0.publisher.has_unfinished_message(&stream_producer_name(request.stream.id))
         {
             // Waiting for admission would hide the cause from the source.
             return done.complete(Err(RemoteError::retryable(CloseReason::Quota)));
@@ -76,7 +77,7 @@ impl Topic {
             return done
                 .complete(Err(RemoteError::retryable("the topic receives too many replication streams")));
         };
-        let name = format!("folio.replication.{:016x}", stream.id);
+        let name = stream_producer_name(stream.id);
         let inbound = Inbound::new(listener, stored, Arc::clone(&self.0.executor));
         let mut connections = self.0.inbound_streams().connections.lock();
         connections.retain(|connection| connection.strong_count() > 0);
