@@ -2,6 +2,8 @@
 
 mod inbound;
 mod pulsar;
+#[cfg(test)]
+mod tests;
 
 use std::sync::Arc;
 
@@ -51,6 +53,8 @@ pub(super) struct ProducerSlot {
     /// Whether the producer is under backpressure.
     pub(super) is_paused: bool,
     is_exclusive: bool,
+    /// Whether the broker has closed the producer before its creation was reported.
+    is_closed_early: bool,
     _counted: Arc<Share>,
 }
 
@@ -87,6 +91,7 @@ impl Connection {
             receipts: Receipts::default(),
             is_paused: false,
             is_exclusive: request.access_mode() != command::AccessMode::Shared,
+            is_closed_early: false,
             _counted: Arc::clone(&counted),
         };
         self.producers.insert(key.id, Box::new(slot));
@@ -168,13 +173,16 @@ impl Connection {
                 Ok(created) => {
                     self.output.push(&ready(request_id, &created, slot));
                     slot.state = ProducerState::Open(created);
+                    if slot.is_closed_early {
+                        self.close_producer(key.id, None);
+                    }
                 }
                 Err(refusal) => {
                     self.producers.remove(&key.id);
                     self.refuse(request_id, refusal);
                 }
             },
-            // If this overtakes `Created`, the first publish reports it again.
+            (ProducerEvent::Closed, ProducerState::Creating { .. }) => slot.is_closed_early = true,
             (ProducerEvent::Closed, _) => self.close_producer(key.id, None),
             (ProducerEvent::Drained, &ProducerState::Closing(request_id)) => {
                 // The client resends the remaining messages when it has reconnected.

@@ -155,7 +155,8 @@ pub(super) async fn open(
     let connected = ask(|done| service.broker.connector().connect(&stream, listener, done)).await;
     let producer = connected.map_err(Refusal::temporary)?;
     let last = producer.last_position().unwrap_or(Position::EARLIEST);
-    let pulsar = matches!(source, Source::Pulsar { .. }).then(|| pulsar::Numbering::new(last, deduplicates));
+    let pulsar = matches!(source, Source::Pulsar { .. })
+        .then(|| pulsar::Numbering::new(last, deduplicates, topic.clone()));
     let stats = service.stats.add_producer(topic.name(), &producer_name, client, request);
     let success = message!(command::ProducerSuccess {
         producer_name,
@@ -262,6 +263,9 @@ impl Connection {
                     message_id: Some(message_id(sent.position.max(Position { ledger: 0, entry: 0 }))),
                 })));
             }
+        }
+        if stream.pulsar.as_ref().is_some_and(pulsar::Numbering::is_outdated) {
+            stream.closing.get_or_insert(Closing(None));
         }
         let is_paused = stream.is_congested(&self.service);
         self.paused_producers += usize::from(is_paused);

@@ -1,7 +1,7 @@
 //! The conventions of Pulsar's replicator.
 
 use aws_lc_rs::digest::{SHA256, digest};
-use folio_broker::Position;
+use folio_broker::{Position, Topic};
 use folio_wire::Metadata;
 use folio_wire::protocol::{MAX_MESSAGE_BYTES, command};
 
@@ -67,11 +67,17 @@ pub(super) fn receipt(metadata: &Metadata<'_>) -> Option<(u64, u64)> {
 pub(super) struct Numbering {
     last: Position,
     deduplicates: bool,
+    topic: Topic,
 }
 
 impl Numbering {
-    pub(super) fn new(last: Position, deduplicates: bool) -> Self {
-        Self { last, deduplicates }
+    pub(super) fn new(last: Position, deduplicates: bool, topic: Topic) -> Self {
+        Self { last, deduplicates, topic }
+    }
+
+    /// Returns `true` if deduplication was switched, so that the stream must reconnect with the other kind.
+    pub(super) fn is_outdated(&self) -> bool {
+        self.deduplicates != self.topic.options().deduplication.is_some()
     }
 
     /// Returns the position of the last entry to store.

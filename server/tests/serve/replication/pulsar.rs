@@ -88,3 +88,14 @@ fn it_is_told_to_reconnect_after_an_unload() {
     client.write(&send(0, b"in flight"));
     client.assert_open();
 }
+
+#[test]
+fn it_reconnects_after_its_receipts_when_deduplication_is_enabled() {
+    let server = start("us");
+    let mut client = replicator(&server);
+    change(&server, "POST", &format!("{NAMESPACE}/deduplication"), "true");
+    replicate_letters(&mut client, "a");
+    assert!(matches!(client.response(), Command::CloseProducer(close) if close.producer_id == ID));
+    replicate_letters(&mut replicator(&server), "bbc");
+    assert_eq!(text(&server, "orders"), "abc");
+}
