@@ -9,7 +9,7 @@ use crate::cursor::{CursorHead, VERSION, count_acks, cursor_key, parse_cursor_ke
 use crate::managed::{
     DecodeError, LedgerList, LedgerRecord, PAGE_PREFIX, PAIRING_KEY, Pairing, parse_record_key,
 };
-use crate::storage::{METADATA_FILE, MetadataReport, OpenError, RedbMetadata, value_damage};
+use crate::storage::{METADATA_FILE, MetadataReport, OpenError, salvage_metadata, value_damage};
 
 /// The values of a cursor by piece number; `None` for one with a wrong checksum.
 type Pieces = BTreeMap<usize, Option<Bytes>>;
@@ -45,22 +45,19 @@ impl Catalog {
         }
         let mut cursors = BTreeMap::<_, Pieces>::new();
         let (mut records, mut pages, mut other_values) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-        let checked = RedbMetadata::check_and_visit(path, |key, value| {
-            if let Some((id, piece, name)) = parse_cursor_key(key) {
+        let (report, values) = salvage_metadata(&path)?;
+        for (key, value) in values {
+            if let Some((id, piece, name)) = parse_cursor_key(&key) {
                 cursors.entry((id, name.to_owned())).or_default().insert(piece, value);
             } else if let Some(value) = value {
-                let values = match parse_record_key(key) {
+                let values = match parse_record_key(&key) {
                     Some(_) => &mut records,
                     None if key.starts_with(PAGE_PREFIX) => &mut pages,
                     None => &mut other_values,
                 };
-                values.insert(key.to_owned(), value);
+                values.insert(key, value);
             }
-        });
-        let report = match checked {
-            Err(OpenError::Damaged(damages)) => MetadataReport { damages, ..MetadataReport::default() },
-            report => report?,
-        };
+        }
         let pairing = other_values.remove(PAIRING_KEY).and_then(|value| Pairing::decode(&value));
         let mut catalog = Self { report, pairing, other_values, ..Self::default() };
         for ((id, name), pieces) in cursors {

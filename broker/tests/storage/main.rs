@@ -8,6 +8,7 @@
 )]
 
 mod flips;
+mod length;
 mod node;
 mod pairing;
 mod repair;

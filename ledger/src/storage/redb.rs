@@ -25,6 +25,7 @@ mod error;
 mod format;
 mod headroom;
 mod overlay;
+mod salvage;
 #[cfg(all(test, not(any(tsan, asan))))]
 mod tests;
 mod uninitialized;
@@ -58,6 +59,7 @@ use super::layer::{Directory, RealDirectory, reject_non_regular_file, retry_whil
 use super::metadata::{Change, Expected, MetadataStore, Versioned, validate_changes};
 
 pub(crate) use format::value_damage;
+pub(crate) use salvage::{WRONG_LENGTH, salvage};
 
 /// The damage description for an empty or uninitialized file.
 const EMPTY_FILE_MESSAGE: &str =
@@ -233,7 +235,7 @@ impl RedbMetadata {
     }
 
     /// Like [`check`](Self::check), but also passes each value to `visit` in key order (`None` if damaged).
-    pub(crate) fn check_and_visit(
+    fn check_and_visit(
         path: impl Into<PathBuf>,
         visit: impl FnMut(&str, Option<Bytes>),
     ) -> Result<MetadataReport, OpenError> {

@@ -15,7 +15,7 @@ pub(super) const STORE_TABLE: TableDefinition<'_, &str, u64> = TableDefinition::
 pub(super) const LAST_VERSION_KEY: &str = "version";
 /// The key of the wrapping sum of every [`key_digest`]. Format 1 does not have it.
 pub(super) const DIGEST_SUM_KEY: &str = "keys";
-const FORMAT_KEY: &str = "format";
+pub(super) const FORMAT_KEY: &str = "format";
 /// The version of Folio's metadata format, which is independent of redb's file format.
 pub(super) const FORMAT_VERSION: u32 = 2;
 /// The size of the header before each value: an 8-byte version and a 4-byte checksum.
@@ -132,15 +132,7 @@ pub(super) fn inspect(
     let mut report =
         MetadataReport { are_keys_intact: are_keys_intact(database), ..MetadataReport::default() };
     // Values come first: the integrity check repairs or invalidates what it finds damaged.
-    let read = scan_values(database, |key, stored| {
-        report.values += 1;
-        report.bytes += stored.len() as u64;
-        let decoded = decode_value(key, stored).map(|value| value.value);
-        if decoded.is_none() {
-            report.damages.push(value_damage(file, key.to_owned(), "checksum mismatch"));
-        }
-        visit(key, decoded);
-    });
+    let read = scan_values(database, |key, stored| visit(key, check_value(&mut report, file, key, stored)));
     let integrity = catch_redb_panic(|| Ok(database.check_integrity()?));
     match integrity {
         Ok(true) => {}
@@ -151,6 +143,22 @@ pub(super) fn inspect(
         report.damages.push(file_damage(file, error.summary()));
     }
     report
+}
+
+/// Adds a stored value to `report`, and returns its contents unless it is damaged.
+pub(super) fn check_value(
+    report: &mut MetadataReport,
+    file: &str,
+    key: &str,
+    stored: &[u8],
+) -> Option<Bytes> {
+    report.values += 1;
+    report.bytes += stored.len() as u64;
+    let decoded = decode_value(key, stored).map(|value| value.value);
+    if decoded.is_none() {
+        report.damages.push(value_damage(file, key.to_owned(), "checksum mismatch"));
+    }
+    decoded
 }
 
 pub(super) fn file_damage(file: &str, what: &'static str) -> Damage {
