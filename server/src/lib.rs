@@ -25,6 +25,7 @@ mod limits;
 mod names;
 mod policies;
 mod refusal;
+mod repair;
 mod replication;
 mod schema;
 mod security;
@@ -37,4 +38,5 @@ mod transport;
 
 pub use self::builder::ServerBuilder;
 pub use self::limits::Limits;
+pub use self::repair::repair;
 pub use self::server::{Error, Server};

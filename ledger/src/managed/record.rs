@@ -35,6 +35,9 @@ use crate::storage::{Change, Expected, MAX_VALUE_BYTES, StoreError};
 /// The format version that this release writes.
 pub(crate) const VERSION: u8 = 2;
 
+/// The property that tells applications that a managed ledger is [held](LedgerRecord::is_held).
+const HELD_PROPERTY: &str = "folio.held";
+
 /// The maximum encoded size of the properties. The rest of a value is reserved for the other fields.
 const MAX_PROPERTY_BYTES: usize = MAX_VALUE_BYTES - 1_024;
 
@@ -60,6 +63,7 @@ pub(crate) struct LedgerRecord {
 /// Protects the entries that `repair` rescued from trimming.
 #[derive(Clone, Debug)]
 pub(crate) struct Rescued {
+    /// `i64::MAX` if the managed ledger is [held](LedgerRecord::is_held).
     pub(crate) last_ledger: i64,
     /// The durable cursors that end the protection by acknowledging all of `last_ledger`.
     pub(crate) consumers: Vec<String>,
@@ -83,10 +87,27 @@ impl LedgerRecord {
         self.garbage.extend(self.ledgers.tail.pop_if(|last| last.entries == 0).map(|empty| empty.ledger));
     }
 
-    /// Adds a consumer of the rescued entries, unless the record has no space for its name.
+    /// Returns `true` if all entries count as rescued, and consuming them does not release them.
+    pub(crate) fn is_held(&self) -> bool {
+        self.rescued.as_ref().is_some_and(|rescued| rescued.last_ledger == i64::MAX)
+    }
+
+    #[cfg(not(any(loom, shuttle)))]
+    pub(crate) fn hold(&mut self) {
+        self.rescued = Some(Box::new(Rescued { last_ledger: i64::MAX, consumers: Vec::new() }));
+        self.properties.insert(HELD_PROPERTY.to_owned(), String::new());
+    }
+
+    /// Ends the protection of rescued entries. Returns `false` if there was none.
+    pub(crate) fn release_rescued(&mut self) -> bool {
+        self.properties.remove(HELD_PROPERTY);
+        self.rescued.take().is_some()
+    }
+
+    /// Adds a consumer of the rescued entries, unless they are held or the record has no space for its name.
     pub(crate) fn add_rescued_consumer(&mut self, name: String) {
-        let fits = self.encode().len() + name.len() < MAX_PROPERTY_BYTES;
-        if let Some(rescued) = self.rescued.as_mut().filter(|_| fits) {
+        let can_add = !self.is_held() && self.encode().len() + name.len() < MAX_PROPERTY_BYTES;
+        if let Some(rescued) = self.rescued.as_mut().filter(|_| can_add) {
             rescued.consumers.push(name);
         }
     }

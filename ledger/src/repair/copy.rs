@@ -55,7 +55,7 @@ impl<'a> Destination<'a> {
     /// Writes everything. The log is paired first and the metadata last, so an incomplete copy is refused.
     pub(super) fn write(mut self, plan: Plan) -> Result<(), StoreError> {
         let store_id = wait(ask(|done| self.log.pair(Pairing::random_id(), done)))?;
-        let Plan { managed, mut other_values, mut next_ledger_id } = plan;
+        let Plan { managed, mut other_values, mut next_ledger_id, .. } = plan;
         let mut changes = Vec::new();
         for (name, managed) in managed {
             changes.extend(self.copy_managed(&name, managed, next_ledger_id)?);
@@ -81,18 +81,20 @@ impl<'a> Destination<'a> {
         for (&ledger, ledger_plan) in plan.ledgers.iter().filter(|(_, ledger)| ledger.intact() > 0) {
             copied.push(self.copy_ledger(name, ledger, epoch, ledger_plan)?);
         }
+        let is_held = plan.record.is_held();
         let LedgerRecord { properties, terminated, rescued, .. } = std::mem::take(&mut plan.record);
         let last = copied.last().copied();
         // Entries after the recorded end belong to a later managed ledger of this name.
         let is_terminated = terminated.is_some_and(|end| last.is_none_or(|last| last.ledger <= end.ledger));
-        if is_terminated && copied.is_empty() {
-            // A terminated managed ledger never creates a ledger, so it needs one now.
+        if copied.is_empty() {
+            // A record without ledgers means that the creation failed. The ledger also keeps the name in the
+            // log, so that a later repair can report the loss of the record.
             let empty = LedgerPlan { entries: 0, lost: Vec::new(), closed_at: 0 };
             copied.push(self.copy_ledger(name, unused_id, epoch, &empty)?);
         }
         let end = copied.last().filter(|_| is_terminated);
         let terminated = end.map(|last| Position { ledger: last.ledger, entry: last.entries - 1 });
-        let (ledgers, rescued) = (LedgerList::new(copied), rescued.filter(|_| last.is_some()));
+        let (ledgers, rescued) = (LedgerList::new(copied), rescued.filter(|_| is_held || last.is_some()));
         let mut record = LedgerRecord {
             epoch,
             id: epoch,
@@ -108,10 +110,11 @@ impl<'a> Destination<'a> {
         for cursor in &mut cursors {
             changes.extend(renumber_cursor(cursor, record.id, &plan));
         }
-        if let Some((from, last)) = plan.rescued_from.zip(last) {
+        if let Some((from, last)) = plan.rescued_from.zip(last).filter(|_| !is_held) {
             hold_rescued(&mut record, from, last, cursors);
         }
         self.report.rescued.extend(record.rescued.as_ref().map(|_| name.to_owned()));
+        self.report.held.extend(is_held.then(|| name.to_owned()));
         changes.push(record.to_change(name, Expected::Absent));
         Ok(changes)
     }

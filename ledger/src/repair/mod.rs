@@ -4,7 +4,9 @@ mod copy;
 mod plan;
 mod release;
 mod report;
+mod salvaged;
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::{Component, Path, PathBuf};
 
@@ -12,6 +14,7 @@ use self::copy::Destination;
 use self::plan::Plan;
 pub use self::release::release_rescued;
 pub use self::report::{RepairError, RepairReport};
+pub use self::salvaged::SalvagedLedger;
 use crate::catalog::Catalog;
 use crate::storage::layer::{Directory, RealDirectory};
 use crate::storage::{OpenError, SalvageReader, is_ignored_file};
@@ -24,6 +27,9 @@ type Source = SalvageReader<RealDirectory>;
 /// lost, the entries are held until a durable cursor has consumed them or they are
 /// [released](crate::ManagedLedger::release_rescued).
 ///
+/// Lost properties are reported, but hold nothing. If they decide what is retained, use [`repair_with`]. For a
+/// broker's policies, `folio::repair` does that.
+///
 /// The source must not be open, and is not changed. `into` is created if needed. This function blocks, and
 /// calls `progress` with the percentage done.
 ///
@@ -33,7 +39,31 @@ type Source = SalvageReader<RealDirectory>;
 pub fn repair(
     source: impl AsRef<Path>,
     into: impl AsRef<Path>,
+    progress: impl FnMut(u64),
+) -> Result<RepairReport, RepairError> {
+    repair_with(source, into, progress, |_| ())
+}
+
+/// Like [`repair`], but first lets `adjust` replace lost properties and hold managed ledgers.
+///
+/// `adjust` gets the managed ledgers by name. Adding or removing one has no effect.
+///
+/// ```no_run
+/// let report = folio_ledger::repair_with("data", "data-new", drop, |ledgers| {
+///     for ledger in ledgers.values_mut() {
+///         ledger.must_hold = ledger.has_lost_properties || ledger.may_have_lost_properties;
+///     }
+/// })?;
+/// # Ok::<(), folio_ledger::RepairError>(())
+/// ```
+///
+/// # Errors
+/// Fails like [`repair`].
+pub fn repair_with(
+    source: impl AsRef<Path>,
+    into: impl AsRef<Path>,
     mut progress: impl FnMut(u64),
+    adjust: impl FnOnce(&mut BTreeMap<String, SalvagedLedger>),
 ) -> Result<RepairReport, RepairError> {
     let (source, into) = (source.as_ref(), into.as_ref());
     let failed_at = |path: &Path, error: io::Error| OpenError::from(error).with_path(path.display());
@@ -52,7 +82,8 @@ pub fn repair(
     let log = SalvageReader::open(RealDirectory::new(source), |done, total| progress(50 * done / total));
     let log = log.map_err(|error| error.with_path(source.display()))?;
     let mut report = RepairReport::default();
-    let plan = Plan::new(&log, Catalog::read(source)?, &mut report);
+    let mut plan = Plan::new(&log, Catalog::read(source)?, &mut report);
+    plan.adjust(adjust);
 
     create_durably(&resolved).map_err(|error| failed_at(into, error))?;
     let ledgers = plan.managed.values().flat_map(|managed| managed.ledgers.values());

@@ -10,9 +10,9 @@ use super::report::RepairReport;
 use crate::catalog::{Catalog, StoredCursor};
 use crate::cursor::{is_replication_cursor, parse_cursor_key};
 use crate::error::{MAX_NAME_BYTES, Mismatch};
-use crate::managed::{LedgerRecord, NEXT_LEDGER_KEY, Pairing};
+use crate::managed::{LedgerRecord, NEXT_LEDGER_KEY, Pairing, parse_record_key};
 use crate::position::Position;
-use crate::storage::{METADATA_FILE, MetadataReport};
+use crate::storage::{METADATA_FILE, MetadataReport, WRONG_LENGTH};
 
 pub(super) struct Plan {
     pub(super) managed: BTreeMap<String, ManagedPlan>,
@@ -20,6 +20,8 @@ pub(super) struct Plan {
     pub(super) other_values: BTreeMap<String, Bytes>,
     /// Greater than every ledger ID and epoch in the source.
     pub(super) next_ledger_id: i64,
+    /// Whether the metadata may lack values or changes that cannot be named.
+    pub(super) is_incomplete: bool,
 }
 
 /// One managed ledger, with positions as they are in the source.
@@ -69,9 +71,11 @@ impl Plan {
         let Catalog { report: checked, pairing, records, mut cursors, mut other_values, .. } = catalog;
         // The remaining keys under `cursors/` fence former owners.
         other_values.retain(|key, _| key != NEXT_LEDGER_KEY && !key.starts_with("cursors/"));
-        let mut plan = Self { managed: BTreeMap::new(), other_values, next_ledger_id: next_id };
+        let mut plan =
+            Self { managed: BTreeMap::new(), other_values, next_ledger_id: next_id, is_incomplete: false };
 
         let mut unknown: BTreeMap<_, _> = log.table.ledgers.iter().collect();
+        let mut deleted = HashSet::new();
         for (name, record) in records {
             let mut managed = ManagedPlan {
                 cursors: cursors.remove(&record.id).unwrap_or_default(),
@@ -107,12 +111,22 @@ impl Plan {
                 }
                 managed.ledgers.insert(ledger, LedgerPlan { entries, lost, closed_at });
             }
-            if !record.is_deleted {
+            if record.is_deleted {
+                deleted.insert(name);
+            } else {
                 plan.managed.insert(name, ManagedPlan { record, ..managed });
             }
         }
         for (&ledger, row) in unknown {
-            plan.adopt(log, &row.group, ledger, row.next_entry);
+            // An empty ledger matters only as evidence that a managed ledger exists.
+            if row.next_entry > 0 || !(row.group.is_empty() || deleted.contains(&*row.group)) {
+                plan.adopt(log, &row.group, ledger, row.next_entry);
+            }
+        }
+        // The log need not know a managed ledger that has no entries.
+        let damaged = checked.damages.iter().filter_map(|damage| parse_record_key(damage.key.as_ref()?));
+        for name in damaged.filter(|&name| checked.are_keys_intact && !deleted.contains(name)) {
+            plan.managed.entry(name.to_owned()).or_default();
         }
         plan.reattach(cursors, report);
         plan.choose_rescued(&checked, pairing, report);
@@ -140,6 +154,7 @@ impl Plan {
             })
         };
         let is_outdated = checked.damages.is_empty() && self.managed.values().any(is_newer);
+        self.is_incomplete = is_key_lost || is_outdated;
         if is_outdated {
             report.other_losses.push(
                 "recent changes to cursors and properties: the metadata is older than the log".to_owned(),
@@ -198,10 +213,14 @@ impl Plan {
 fn usable_metadata(log: &Source, catalog: Option<Catalog>, report: &mut RepairReport) -> Catalog {
     let losses = &mut report.other_losses;
     losses.extend(log.unattributed_damage.iter().map(|damage| format!("unidentified log data: {damage}")));
-    let Some(catalog) = catalog else {
+    let Some(mut catalog) = catalog else {
         losses.push(format!("all cursors and properties: {METADATA_FILE} is missing"));
         return Catalog::default();
     };
+    if catalog.report.are_keys_intact {
+        // Each value that was cut off has a damage of its own.
+        catalog.report.damages.retain(|damage| damage.what != WRONG_LENGTH);
+    }
     let damages = &catalog.report.damages;
     losses.extend(damages.iter().map(|damage| format!("metadata: {damage}")));
     match Pairing::compare(log.table.store_id, catalog.pairing) {

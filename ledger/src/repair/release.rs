@@ -32,7 +32,7 @@ pub fn release_rescued(
             if let Some(name) = parse_record_key(&key).filter(|name| select(name))
                 && let Some(stored) = ask(|done| metadata.get(&key, done)).await?
                 && let Ok(mut record) = LedgerRecord::decode(&stored.value)
-                && record.rescued.take().is_some()
+                && record.release_rescued()
             {
                 changes.push(record.to_change(name, Expected::Version(version)));
                 names.push(name.to_owned());

@@ -25,6 +25,8 @@ pub struct RepairReport {
     /// The managed ledgers whose entries are held until they are consumed or
     /// [released](crate::ManagedLedger::release_rescued).
     pub rescued: Vec<String>,
+    /// Those of them, in order, that are [held](crate::SalvagedLedger::must_hold) even if they are consumed.
+    pub held: Vec<String>,
 }
 
 impl RepairReport {
@@ -48,11 +50,11 @@ impl fmt::Display for RepairReport {
             writeln!(f, "LOST: {loss}")?;
         }
         for name in &self.rescued {
-            writeln!(
-                f,
-                "rescued: {name:?} keeps all its entries until they are consumed, or released with \
-                 `folio release`"
-            )?;
+            let until = match self.held.binary_search(name) {
+                Ok(_) => ", even consumed ones, until they are",
+                Err(_) => " until they are consumed, or",
+            };
+            writeln!(f, "rescued: {name:?} keeps all its entries{until} released with `folio release`")?;
         }
         write!(f, "copied {} entries ({} bytes); ", self.entries, self.bytes)?;
         match total {

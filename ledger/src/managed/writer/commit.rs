@@ -310,6 +310,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
                 done.complete(Err(LedgerError::Storage(failure.error)));
             }
             (MetadataOp::ReleaseRescued(done), Ok(())) => {
+                *self.core.properties.lock() = Arc::new(self.metadata_writer.record.properties.clone());
                 self.update_gauges_and_trim_at();
                 done.complete(Ok(()));
                 self.request_trim(turn);

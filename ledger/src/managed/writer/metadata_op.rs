@@ -90,7 +90,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
             MetadataOp::Properties(PropertyChange::Set { name, value }, _) => {
                 record.properties.insert(name.clone(), value.clone());
             }
-            MetadataOp::ReleaseRescued(_) => record.rescued = None,
+            MetadataOp::ReleaseRescued(_) => _ = record.release_rescued(),
             // The record is written even if it is unchanged, so that a fenced owner cannot change cursors.
             MetadataOp::Cursor(op) => self.update_rescued_consumers(&mut record, op),
             MetadataOp::Terminate => {

@@ -24,6 +24,10 @@ impl<T: Send + 'static> LedgerWriter<T> {
     /// Returns the offset after the last rescued entry, or `None` if no entries are held.
     pub(super) fn rescued_end(&self, spans: &LedgerSpans) -> Option<i64> {
         let rescued = self.metadata_writer.record.rescued.as_ref()?;
+        if self.metadata_writer.record.is_held() && spans.last().closed_at() == 0 {
+            // An open ledger has no end yet.
+            return Some(spans.last().base);
+        }
         Some(spans.offset_at_or_after(Position { ledger: rescued.last_ledger, entry: i64::MAX }))
     }
 

@@ -220,7 +220,11 @@ pub enum OpenError {
         supported: u32,
     },
     /// The store is damaged. A damaged log can still be opened read-only.
-    #[error("the store is damaged; {}", .0.iter().map(Damage::to_string).collect::<Vec<_>>().join("; "))]
+    #[error(
+        "the store is damaged; {}; run `folio inspect` to list all damage, and `folio repair` to copy what is \
+         intact",
+        .0.iter().map(Damage::to_string).collect::<Vec<_>>().join("; ")
+    )]
     Damaged(Vec<Damage>),
     /// An option is invalid. The message names the option and its valid range.
     #[error("{0}")]
@@ -237,7 +241,7 @@ pub enum OpenError {
     /// The directory holds a paired log, but its metadata file is missing or empty.
     #[error(
         "{path} is missing or empty, but the log beside it needs its metadata; restore the file, or run \
-         `folio repair`"
+         `folio inspect` and `folio repair`"
     )]
     MetadataMissing {
         /// The path of the metadata file.

@@ -4,18 +4,26 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use folio_ledger::{release_rescued, repair};
+use folio::repair;
+use folio_ledger::release_rescued;
 
 use crate::output::{Failure, print, tell};
 
 const HELP: &str = "\
 Missing or outdated metadata is rebuilt from the log. Entries whose subscriptions may be lost are kept until they
-are consumed, or released with `folio release`.
+are consumed, or released with `folio release`. Topics whose policies may be lost keep all their entries until
+they are released.
 
 Exit codes:
   0  the new store is complete, and nothing was lost
   1  the new store is complete; the output lists what was lost
   2  no usable store was written";
+
+/// What to do if topics are held.
+const HELD_ADVICE: &str = "\
+The topics that keep even consumed entries may have lost their retention, TTL or other policies. Serve the
+repaired store and set the policies again before clients connect. Then stop the server, and run
+`folio release` on the store. Until then, these topics delete and expire nothing.";
 
 /// Returns `true` if `path` looks like `s3://bucket`, which would otherwise name a folder `s3:`.
 pub(crate) fn is_url(path: &Path) -> bool {
@@ -62,7 +70,8 @@ impl Repair {
         };
         let report = repair(&self.dir, &self.into, progress).map_err(Failure::begin)?;
         *good = report.is_lossless();
-        print(&format_args!("{report}\nthe repaired store is in {}", self.into.display()))
+        print(&format_args!("{report}\nthe repaired store is in {}", self.into.display()))?;
+        if report.held.is_empty() { Ok(()) } else { print(&HELD_ADVICE) }
     }
 }
 

@@ -1,0 +1,134 @@
+//! Repairs a data directory, and limits what the loss of a setting can lead to.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use folio_ledger::{RepairError, RepairReport, SalvagedLedger, repair_with};
+use serde_json::json;
+
+use crate::catalog::PARTITIONS;
+use crate::names::TopicName;
+use crate::replication::CLUSTERS;
+
+/// The start of the names of the ledgers that hold records and schemas.
+const RECORD_PREFIX: &str = "folio://";
+/// The field of a namespace's record that says whether clients may register schemas.
+const AUTO_UPDATE: &str = "isAllowAutoUpdateSchema";
+/// The property of a topic that lists the clusters that the server replicates it to.
+const REMOTES: &str = "folio.geo";
+
+/// Copies everything intact from the data directory `source` to a new one, as `folio repair` does.
+///
+/// In addition to [`folio_ledger::repair()`], it describes lost settings in the report, and holds each topic
+/// that may have lost a policy: its messages are not deleted, expired or evicted until they are
+/// [released](folio_ledger::release_rescued). This also suits the store of an embedded broker.
+///
+/// # Errors
+/// Fails like [`folio_ledger::repair()`].
+pub fn repair(
+    source: impl AsRef<Path>,
+    into: impl AsRef<Path>,
+    progress: impl FnMut(u64),
+) -> Result<RepairReport, RepairError> {
+    let mut losses = Vec::new();
+    let mut report = repair_with(source, into, progress, |ledgers| losses = protect(ledgers))?;
+    report.other_losses.append(&mut losses);
+    Ok(report)
+}
+
+/// What the stored topics show about the records that they depend on.
+#[derive(Default)]
+struct Evidence {
+    /// The highest index of a stored partition, by the full name of its topic.
+    last_partitions: BTreeMap<String, u32>,
+    /// The clusters that topics are replicated to, by namespace.
+    clusters: BTreeMap<String, BTreeSet<String>>,
+}
+
+/// Holds the topics that depend on lost records, and replaces those records. Returns a description of each.
+fn protect(ledgers: &mut BTreeMap<String, SalvagedLedger>) -> Vec<String> {
+    let lost = ledgers.iter().filter(|(_, ledger)| ledger.has_lost_properties);
+    let lost: BTreeSet<_> = lost.filter_map(|(name, _)| name.strip_prefix(RECORD_PREFIX)).collect();
+    let (mut evidence, mut held) = (Evidence::default(), BTreeSet::new());
+    for (stored, ledger) in ledgers.iter().filter(|(name, _)| !name.starts_with(RECORD_PREFIX)) {
+        let mut is_affected = ledger.has_lost_properties || ledger.may_have_lost_properties;
+        if let Some(name) = TopicName::from_stored(stored) {
+            is_affected |= lost.contains(&*format!("namespace/{}", name.namespace));
+            if let Some((parent, index)) = name.parent() {
+                is_affected |= lost.contains(&*format!("topic/{parent}"));
+                // A topic that is stored under its own name is not partitioned.
+                if !ledgers.contains_key(&parent.stored()) {
+                    let last = evidence.last_partitions.entry(parent.to_string()).or_default();
+                    *last = index.max(*last);
+                }
+            }
+            let remotes = ledger.properties.get(REMOTES).map_or("", String::as_str).split_terminator(',');
+            // Without its cluster, a remote is removed, and its backlog could be trimmed.
+            is_affected |= remotes.clone().any(|cluster| lost.contains(&*format!("cluster/{cluster}")));
+            evidence.clusters.entry(name.namespace).or_default().extend(remotes.map(str::to_owned));
+        }
+        held.extend(is_affected.then(|| stored.clone()));
+    }
+
+    let mut losses = Vec::new();
+    for (name, ledger) in ledgers.iter_mut() {
+        ledger.must_hold = held.contains(name);
+        let record = name.strip_prefix(RECORD_PREFIX).and_then(|path| path.split_once('/'));
+        if let Some(record) = record.filter(|_| ledger.has_lost_properties) {
+            losses.extend(replace_record(record, &evidence, ledger));
+        }
+    }
+    if ledgers.values().any(|ledger| ledger.may_have_lost_properties) {
+        losses.push("possibly other settings, or recent changes to them; check all settings".to_owned());
+    }
+    losses
+}
+
+/// Gives a lost record the fields whose absence would do harm, and describes the loss.
+fn replace_record(
+    (kind, name): (&str, &str),
+    evidence: &Evidence,
+    ledger: &mut SalvagedLedger,
+) -> Option<String> {
+    let mut set = |field: &str, value: serde_json::Value| {
+        ledger.properties.insert(field.to_owned(), value.to_string());
+    };
+    Some(match (kind, name) {
+        ("namespace", _) => {
+            set(AUTO_UPDATE, json!(false));
+            // Otherwise the server would remove the remotes, with their backlogs.
+            if let Some(clusters) = evidence.clusters.get(name).filter(|clusters| !clusters.is_empty()) {
+                set(CLUSTERS, json!(clusters));
+            }
+            format!(
+                "the policies, permissions and replication clusters of the namespace {name:?}; set them \
+                 again. Clients cannot register schemas in it until you set `{AUTO_UPDATE}`"
+            )
+        }
+        ("topic", _) => {
+            let loss = format!("the partition count, policies and properties of the topic {name:?}");
+            match evidence.last_partitions.get(name).map(|last| last.saturating_add(1)) {
+                // Otherwise a client would create a plain topic of that name.
+                Some(count) => {
+                    set(PARTITIONS, json!(count));
+                    format!(
+                        "{loss}; set them again. It now has the {count} partitions that the store shows; \
+                         raise that number if it had more"
+                    )
+                }
+                None => format!("{loss}; if it was partitioned, create it again before clients connect"),
+            }
+        }
+        ("tenant", _) => {
+            format!("the administrators and allowed clusters of the tenant {name:?}; set them again")
+        }
+        ("cluster", _) => format!("the address and token of the cluster {name:?}; create it again"),
+        ("server", "configuration") => "the dynamic settings; set them again".to_owned(),
+        ("server", "deleted") => {
+            "the deletion of the tenant \"public\" or the namespace \"public/default\"; delete it again"
+                .to_owned()
+        }
+        // The server rebuilds the others.
+        _ => return None,
+    })
+}
