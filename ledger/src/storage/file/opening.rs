@@ -76,7 +76,7 @@ fn try_open<D: Directory>(directory: D, options: FileOptions) -> Result<OpenedSt
             let segment = files.allocate(slot, options.segment_bytes)?;
             active = Some(activate_segment(
                 segment,
-                next_generation(last_generation),
+                next_generation(last_generation)?,
                 options.segment_bytes,
                 &table,
             )?);

@@ -70,7 +70,8 @@ impl<D: Directory> LogWriter<D> {
         if let Err(error) = self.active.file.sync() {
             return Err(self.fail("could not sync a segment before sealing it", &error));
         }
-        self.last_generation = next_generation(self.last_generation);
+        self.last_generation = next_generation(self.last_generation)
+            .map_err(|error| self.fail("could not activate a segment", &error))?;
         match activate_segment((Arc::clone(&segment), file), self.last_generation, size, &self.table) {
             Ok(active) => {
                 // Written only now, so that an index proves that a newer segment exists.

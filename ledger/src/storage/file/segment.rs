@@ -4,8 +4,8 @@
 //! other, so that no crash or single fault destroys both.
 //!
 //! A file is identified by its slot, the number in its name. Each use of the file has a new generation, and
-//! records of other generations are ignored. The upper bits of a generation are a counter. The lower bits are
-//! random, so that a client cannot craft a payload that is mistaken for a record.
+//! records of other generations are ignored. Generations start at a random value and increase by random steps,
+//! so that a client cannot craft a payload that is mistaken for a record.
 
 use std::hash::{BuildHasher, RandomState};
 use std::io;
@@ -85,14 +85,20 @@ pub(crate) fn parse_slot(name: &str) -> Option<u32> {
     (slot < u32::MAX && file_name(slot) == name).then_some(slot)
 }
 
-/// The number of random low bits in a generation. The remaining bits are a counter.
-const RANDOM_BITS: u32 = 40;
+/// The number of random bits in a store's first generation.
+const INITIAL_BITS: u32 = 40;
+/// The number of random bits in the step to a later generation. This allows about 2^41 segments.
+const STEP_BITS: u32 = 24;
 
-/// Returns a generation that follows `last`, with new random bits.
-pub(crate) fn next_generation(last: u64) -> u64 {
+/// Returns a generation that is greater than `last`, which is 0 in a new store.
+pub(crate) fn next_generation(last: u64) -> io::Result<u64> {
+    let bits = if last == 0 { INITIAL_BITS } else { STEP_BITS };
     // `RandomState` is seeded by the operating system.
-    let random = RandomState::new().hash_one(last) >> (64 - RANDOM_BITS);
-    ((last >> RANDOM_BITS) + 1) << RANDOM_BITS | random
+    let random = RandomState::new().hash_one(last) >> (64 - bits);
+    // Recovery orders segments by generation, so it must not wrap.
+    last.checked_add(random + 1).ok_or_else(|| {
+        io::Error::other("the store has run out of segment generations; copy it with `folio repair`")
+    })
 }
 
 fn encode_header(generation: u64, size: u32) -> [u8; HEADER_BYTES] {
@@ -116,6 +122,9 @@ fn decode_header(header: &[u8; HEADER_BYTES]) -> SegmentHeader {
     }
     if !(MIN_FORMAT_VERSION..=FORMAT_VERSION).contains(&u32_at(8)) {
         return SegmentHeader::UnsupportedVersion(u32_at(8));
+    }
+    if u32_at(20) < DATA_OFFSET {
+        return SegmentHeader::Damaged;
     }
     let generation = u64::from(u32_at(12)) | u64::from(u32_at(16)) << 32;
     SegmentHeader::Used { generation, size: u32_at(20) }
@@ -266,8 +275,11 @@ pub(crate) fn candidate_offsets(bytes: &[u8], generation: u64, from: usize) -> i
 mod tests {
     #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
+    use std::collections::HashSet;
+
     use super::*;
     use crate::storage::faulty::Seed;
+    use crate::storage::file::{FileOptions, FileStorage, OpenError};
     use crate::storage::layer::{Directory, Mode, Op, SimDirectory};
 
     const NAME: &str = "segment-00000001";
@@ -312,13 +324,10 @@ mod tests {
 
     #[test]
     fn generations_grow_and_cannot_be_known() {
-        let mut last = 0;
-        for count in 1..1000 {
-            let next = next_generation(last);
-            assert!(next > last && next >> RANDOM_BITS == count);
-            assert_ne!(next_generation(last), next);
-            last = next;
-        }
+        let first: HashSet<_> = (0..100).map(|_| next_generation(0).unwrap()).collect();
+        assert!(first.len() > 90 && first.iter().any(|&first| first > 1 << 39));
+        let second: HashSet<_> = (0..100).map(|_| next_generation(1 << 40).unwrap()).collect();
+        assert!(second.len() > 90 && second.iter().all(|&second| second > 1 << 40));
     }
 
     #[test]
@@ -359,6 +368,26 @@ mod tests {
             let header = read_header(&directory.open(NAME, Mode::Read).unwrap()).unwrap();
             assert_eq!(header, SegmentHeader::Used { generation: 5, size: 16384 }, "seed {seed}");
         }
+    }
+
+    #[test]
+    fn header_with_an_impossible_size_is_damage() {
+        let (directory, options) =
+            (SimDirectory::new(), FileOptions { segment_bytes: 32 << 10, ..FileOptions::default() });
+        drop(FileStorage::open(directory.clone(), options.clone()).unwrap());
+        write_header(&made(&directory), 1, 4096).unwrap();
+        assert!(matches!(FileStorage::open(directory, options), Err(OpenError::Damaged(_))));
+    }
+
+    #[test]
+    fn generations_stay_ordered_in_a_store_that_used_many_segments() {
+        let mut last = 0xff_ffff << 40;
+        for _ in 0..1_000 {
+            let next = next_generation(last).unwrap();
+            assert!(next > last);
+            last = next;
+        }
+        assert!(next_generation(u64::MAX).unwrap_err().to_string().contains("folio repair"));
     }
 
     #[test]
