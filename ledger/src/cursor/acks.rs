@@ -30,6 +30,8 @@ pub(crate) struct Acks {
     chunks: VecDeque<AckChunk>,
     /// The partially acknowledged batch entries, by offset.
     partial_batches: BTreeMap<i64, BatchAck>,
+    /// The total length of the ack sets in `partial_batches`.
+    ack_set_words: usize,
 }
 
 /// A partially acknowledged batch entry.
@@ -95,6 +97,7 @@ impl Acks {
             acked_end: first,
             chunks: VecDeque::new(),
             partial_batches: BTreeMap::new(),
+            ack_set_words: 0,
         }
     }
 
@@ -119,7 +122,7 @@ impl Acks {
             return false;
         }
         if !self.partial_batches.is_empty() {
-            self.partial_batches.remove(&offset);
+            self.remove_ack_set(offset);
         }
         if offset == self.first_unacked {
             self.first_unacked += 1;
@@ -145,7 +148,7 @@ impl Acks {
         }
         if !self.partial_batches.is_empty() {
             for position in group.positions {
-                self.partial_batches.remove(&(span.base + position.entry));
+                self.remove_ack_set(span.base + position.entry);
             }
         }
         let chunk = self.get_or_insert_chunk(span.ledger, split_entry_id(group.min.entry).0, span.base);
@@ -176,7 +179,9 @@ impl Acks {
             }
             self.chunks.pop_front();
         }
-        self.partial_batches = self.partial_batches.split_off(&end);
+        while let Some(first) = self.partial_batches.first_entry().filter(|first| *first.key() < end) {
+            self.ack_set_words -= first.remove().ack_set.len();
+        }
         self.individual_count -= already_acked;
         self.first_unacked = end;
         self.advance_first_unacked();
@@ -199,9 +204,20 @@ impl Acks {
             return self.ack(offset, span);
         }
         merged.truncate(words);
-        self.partial_batches
-            .insert(offset, BatchAck { position: span.position(offset), ack_set: merged.into() });
+        let batch_ack = BatchAck { position: span.position(offset), ack_set: merged.into() };
+        self.ack_set_words += words;
+        self.ack_set_words -=
+            self.partial_batches.insert(offset, batch_ack).map_or(0, |old| old.ack_set.len());
         false
+    }
+
+    fn remove_ack_set(&mut self, offset: i64) {
+        self.ack_set_words -= self.partial_batches.remove(&offset).map_or(0, |old| old.ack_set.len());
+    }
+
+    /// Returns the total size of the ack sets.
+    pub(crate) fn ack_set_bytes(&self) -> usize {
+        self.ack_set_words * size_of::<u64>()
     }
 
     /// Returns the ack set of an entry, or `None` if the entry is not partially acknowledged.

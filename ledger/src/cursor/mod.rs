@@ -21,9 +21,9 @@ use std::fmt;
 use bytes::Bytes;
 use folio_cache::{ActiveCursor, ReadEntry};
 use folio_sync::atomic::{AtomicI64, Ordering};
-use folio_sync::{Arc, Job, Mutex};
+use folio_sync::{Arc, Job, Mutex, OnceLock, arc_dyn};
 
-use crate::managed::{CursorRegistry, LedgerCore, LedgerSpan, LedgerState};
+use crate::managed::{CursorRegistry, LedgerCore, LedgerSpan, LedgerState, WriterRequest};
 use crate::position::{Entry, Position};
 use crate::tail::{Tail, Wait};
 
@@ -53,6 +53,8 @@ pub(crate) type Listener = dyn Fn() + Send + Sync;
 pub(crate) struct CursorCore {
     pub(crate) tail: Tail,
     listener: Arc<Listener>,
+    /// Set if the cursor does not retain its entries. Called when some have been trimmed.
+    on_trimmed: OnceLock<Arc<Listener>>,
     /// The offset of the next entry to read. Reads and seeks write it under the `reader` lock.
     read_offset: AtomicI64,
     pub(crate) ack_state: Arc<AckState>,
@@ -129,6 +131,20 @@ impl CursorCore {
             };
             // If the worker rejects the job, no notification can be delivered.
             let _submitted = ledger.worker.submit(Job::new(notify));
+        }
+    }
+
+    /// Returns `true` if the cursor's unacknowledged entries must not be trimmed.
+    pub(crate) fn retains_entries(&self) -> bool {
+        self.on_trimmed.get().is_none()
+    }
+
+    /// Acknowledges the entries before `end` if the cursor does not retain them, and reports that.
+    pub(crate) fn skip_trimmed(&self, end: i64) {
+        if let Some(on_trimmed) = self.on_trimmed.get()
+            && let Ok((1.., _)) = self.ack_state.update(|inner| Ok(inner.acks.ack_before(end)))
+        {
+            on_trimmed();
         }
     }
 
@@ -235,6 +251,7 @@ impl ManagedCursor {
         let core = Arc::new(CursorCore {
             tail: Tail::new(confirmed),
             listener,
+            on_trimmed: OnceLock::new(),
             read_offset: AtomicI64::new(first),
             ack_state,
             reader: Mutex::new(ReaderState {
@@ -248,6 +265,21 @@ impl ManagedCursor {
         });
         cursors.add(&core);
         Self { ledger: Arc::clone(ledger), core }
+    }
+
+    /// Stops this non-durable cursor from retaining its unacknowledged entries.
+    ///
+    /// They are then trimmed as if the cursor did not exist, except that a ledger is retained for the first 2
+    /// seconds after it is closed, so that a reader at the tail loses nothing. Trimmed entries count as
+    /// acknowledged, and reading continues at the oldest retained one.
+    ///
+    /// `on_trimmed` is called on the managed ledger's worker each time the cursor loses entries, and must not
+    /// block. This method does nothing if the cursor is durable, or if it was called before.
+    pub fn allow_trimming(&self, on_trimmed: impl Fn() + Send + Sync + 'static) {
+        if self.core.ack_state.lock().persist.is_none() {
+            self.core.on_trimmed.get_or_init(|| arc_dyn!(on_trimmed => Listener));
+            self.ledger.send_request(WriterRequest::Trim);
+        }
     }
 
     /// Passes each unacknowledged entry to `visitor`, in order, until it returns `false`.
@@ -315,6 +347,11 @@ impl ManagedCursor {
     /// Those entries are redelivered after a restart. See [`PersistStatus::Partly`].
     pub fn unpersisted_acks(&self) -> u64 {
         self.core.ack_state.unpersisted_acks()
+    }
+
+    /// Returns the total size in bytes of the [ack sets](Self::ack_set) of all partially acknowledged entries.
+    pub fn ack_set_bytes(&self) -> usize {
+        self.core.ack_state.lock().acks.ack_set_bytes()
     }
 
     /// Returns the exact number of confirmed entries that are unacknowledged. Briefly takes a lock.

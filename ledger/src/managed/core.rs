@@ -117,10 +117,16 @@ impl CursorRegistry {
         open.chain(self.durable.values().map(|ack_state| ack_state.first_unacked())).min()
     }
 
-    /// Returns the lowest offset that any cursor needs, either now or after a crash, or `None` if there are
-    /// no cursors.
+    /// Returns the open cursors that do not retain their entries.
+    pub(crate) fn non_retaining(&self) -> impl Iterator<Item = &Arc<CursorCore>> {
+        self.open.iter().filter(|cursor| !cursor.retains_entries())
+    }
+
+    /// Returns the lowest offset that any cursor retains, for now or for after a crash, or `None` if there are
+    /// no such cursors.
     pub(crate) fn min_first_needed(&self) -> Option<i64> {
-        let open = self.open.iter().map(|cursor| cursor.ack_state.first_needed());
+        let retaining = self.open.iter().filter(|cursor| cursor.retains_entries());
+        let open = retaining.map(|cursor| cursor.ack_state.first_needed());
         open.chain(self.durable.values().map(|ack_state| ack_state.first_needed())).min()
     }
 }

@@ -94,6 +94,7 @@ proptest! {
             let end = model.deleted.last().map_or(0, |last| last + 1);
             prop_assert!(acks.acked_end() >= end, "{} exceeds `acked_end` {}", end, acks.acked_end());
             prop_assert!(acks.chunks().all(|chunk| !chunk.acked.is_empty()), "empty chunks must be removed");
+            prop_assert_eq!(acks.ack_set_bytes(), acks.batch_acks().len() * 8);
             prop_assert!(acks.batch_acks().all(|batch_ack| *batch_ack.ack_set != [0]));
         }
         let unacked: Vec<_> = (0..1_500).filter(|offset| !model.deleted.contains(offset)).collect();

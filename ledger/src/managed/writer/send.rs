@@ -140,6 +140,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
         notify_appended(&*self.sink, batch.tokens.drain(..), first, now);
         self.queue.lock().release_batch(len, batch);
         for_each_contained(self.cursors_to_notify.drain(..), |cursor| CursorCore::notify_reader(&cursor));
+        self.trim_if_outgrown(turn, bytes);
     }
 
     /// Adds checkpoints for the batch that was just confirmed, if it crosses a multiple of their spacing.

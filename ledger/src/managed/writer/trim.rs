@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use folio_sync::atomic::Ordering;
+use folio_sync::unwind::for_each_contained;
 use folio_turn::Turn;
 
 use super::LedgerWriter;
@@ -16,6 +17,8 @@ use crate::managed::span::LedgerSpans;
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 /// The longest wait for a retention deadline. Timers do not follow changes of the wall clock.
 const MAX_RETENTION_WAIT: Duration = Duration::from_secs(10 * 60);
+/// How long after its close a ledger waits for the cursors that do not retain their entries.
+const READER_GRACE: Duration = Duration::from_secs(2);
 
 /// The limits on entries that no cursor needs. `u64::MAX` means no limit, which keeps the writer small.
 #[derive(Clone, Copy)]
@@ -55,6 +58,20 @@ impl<T: Send + 'static> LedgerWriter<T> {
         }
     }
 
+    /// Requests a trim if the `added` bytes have taken the oldest ledger out of the retained size.
+    pub(super) fn trim_if_outgrown(&mut self, turn: &Turn<Self>, added: u64) {
+        let Some(limit @ 1..) = self.retention.bytes().filter(|_| self.core.counters.ledgers.get() > 1)
+        else {
+            return;
+        };
+        let spans = self.core.spans.lock();
+        let later_bytes = spans.bytes() - spans.first().bytes();
+        drop(spans);
+        if later_bytes >= limit && later_bytes.saturating_sub(added) < limit {
+            self.request_trim(turn);
+        }
+    }
+
     /// Returns the number of ledgers to trim, or `None` if there are none.
     ///
     /// Advances `trim_offset`, so that no cursor can start in those ledgers.
@@ -74,10 +91,11 @@ impl<T: Send + 'static> LedgerWriter<T> {
         }
         let mut cursors = self.core.cursors.lock();
         let slowest = cursors.min_first_needed();
+        let slowest_reader = cursors.non_retaining().map(|cursor| cursor.ack_state.first_unacked()).min();
         let spans = self.core.spans.lock();
         // Without cursors, all confirmed entries can be trimmed. A cursor may start after `confirmed`.
         let first_needed = slowest.unwrap_or(i64::MAX).min(self.confirmed);
-        let plan = self.find_trimmable(&spans, first_needed, now);
+        let plan = self.find_trimmable(&spans, first_needed, slowest_reader, now);
         if plan.count > 0 {
             self.previous_trim_offset = cursors.trim_offset;
             let end = spans.iter().nth(plan.count - 1).map_or(0, |span| span.end());
@@ -85,7 +103,8 @@ impl<T: Send + 'static> LedgerWriter<T> {
             cursors.trim_offset = cursors.trim_offset.max(end);
         }
         drop((spans, cursors));
-        self.roll_if_consumed(slowest);
+        // A cursor that does not retain its entries counts as having consumed them.
+        self.roll_if_consumed(slowest.or(slowest_reader.map(|_| i64::MAX)));
         self.persist_cursors_blocking_trim(turn);
         if let Some(delay) = plan.retained_for {
             self.set_retention_timer(turn, delay.min(MAX_RETENTION_WAIT));
@@ -94,7 +113,15 @@ impl<T: Send + 'static> LedgerWriter<T> {
     }
 
     /// Returns a plan to trim all ledgers before the first one that is needed by a cursor or retained.
-    fn find_trimmable(&self, spans: &LedgerSpans, first_needed: i64, now: u64) -> TrimPlan {
+    ///
+    /// `slowest_reader` is the first unacknowledged offset of the cursors that do not retain their entries.
+    fn find_trimmable(
+        &self,
+        spans: &LedgerSpans,
+        first_needed: i64,
+        slowest_reader: Option<i64>,
+        now: u64,
+    ) -> TrimPlan {
         let mut remaining_bytes = spans.bytes();
         let limit = MAX_GARBAGE.saturating_sub(self.metadata_writer.record.garbage.len());
         let mut fallback_time = None;
@@ -121,6 +148,12 @@ impl<T: Send + 'static> LedgerWriter<T> {
                 plan.retained_for = retained_for;
                 break;
             }
+            // Close times can be in the future, and must not extend the wait.
+            let is_recent = span.closed_at() <= now && age < READER_GRACE;
+            if is_recent && slowest_reader.is_some_and(|reader| reader < span.end()) {
+                plan.retained_for = READER_GRACE.checked_sub(age);
+                break;
+            }
             plan.count += 1;
         }
         plan
@@ -141,8 +174,9 @@ impl<T: Send + 'static> LedgerWriter<T> {
             self.metadata_writer.record.ledgers.iter().next().map_or(i64::MIN, |listed| listed.ledger);
         let mut spans = self.core.spans.lock();
         let count = spans.iter().take_while(|span| span.ledger < first).count();
-        let removed = spans.remove_oldest(count);
+        let (removed, retained_from) = (spans.remove_oldest(count), spans.first().base);
         drop(spans);
+        self.skip_trimmed(retained_from);
         self.core.counters.trimmed_ledgers.add(removed.len() as u64);
         for span in removed {
             if let Some(cache) = self.core.entry_cache.get() {
@@ -154,6 +188,14 @@ impl<T: Send + 'static> LedgerWriter<T> {
         self.update_gauges_and_trim_at();
         // More ledgers may have become trimmable during the commit.
         self.request_trim(turn);
+    }
+
+    /// Moves the cursors that do not retain their entries to the offset `end`, if they are before it.
+    ///
+    /// This precedes the deletion of the earlier ledgers, so a read that fails for it continues after them.
+    fn skip_trimmed(&self, end: i64) {
+        let readers: Vec<_> = self.core.cursors.lock().non_retaining().cloned().collect();
+        for_each_contained(readers, |cursor| cursor.skip_trimmed(end));
     }
 
     pub(super) fn schedule_trim_retry(&mut self, turn: &Turn<Self>) {
