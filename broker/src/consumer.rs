@@ -86,6 +86,11 @@ pub trait Consumer: Send + Sync + 'static {
     /// after a [redelivery](crate::ConsumerHandle::redeliver) with a higher epoch.
     fn ended(&self) {}
 
+    /// Called once when the topic is terminated and the subscription has acknowledged all of its messages.
+    ///
+    /// Unlike [`ended`](Self::ended), this also reaches the standby consumers of a Failover subscription.
+    fn finished(&self) {}
+
     /// Called when the broker closes the consumer. Its unacknowledged messages go to other consumers.
     ///
     /// The consumer may subscribe again if the reason [is retryable](CloseReason::is_retryable).
@@ -121,6 +126,10 @@ impl<C: Consumer + ?Sized> Consumer for Arc<C> {
 
     fn ended(&self) {
         (**self).ended();
+    }
+
+    fn finished(&self) {
+        (**self).finished();
     }
 
     fn closed(&self, reason: CloseReason) {

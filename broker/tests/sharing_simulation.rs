@@ -85,7 +85,7 @@ struct Run {
     /// Who has which message.
     with: BTreeMap<u64, u64>,
     done: BTreeSet<u64>,
-    /// These may come again, or come though they were let go of: that was not written, or came too late.
+    /// These may be redelivered, because their acknowledgement may not have been persisted before a crash.
     unsure: BTreeSet<u64>,
     redeliveries: BTreeMap<u64, u32>,
     /// Keys of which the order was given up.
@@ -317,16 +317,16 @@ impl Run {
         }
     }
 
-    /// Lets go of messages, as when they are too old: who has them may be at them.
+    /// Skips the oldest messages, which releases them from their consumers.
     fn skip(&mut self) {
         let count = self.random.below(4);
         let skipped = self.subscription.skip(count).unwrap();
         let mark = self.subscription.first_unacked();
         // Messages have their numbers in the order in which they are stored.
         for number in 0..self.topic.ledger().entries_between(Position::EARLIEST, mark) {
-            if self.done.insert(number) {
-                self.unsure.insert(number);
-            }
+            self.done.insert(number);
+            self.unsure.remove(&number);
+            self.with.remove(&number);
         }
         *self.counts.entry("messages skipped").or_default() += skipped;
     }

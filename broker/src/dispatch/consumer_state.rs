@@ -25,6 +25,7 @@ pub(crate) struct ConsumerState {
     notified_active: AtomicU8,
     /// The epoch in which the end of the topic was last reported, plus 1, or 0 if it has not been.
     notified_end: AtomicU64,
+    notified_finished: AtomicBool,
     pub(crate) delivered: Counter,
     /// Number of callbacks that panicked.
     pub(crate) panics: Counter,
@@ -56,6 +57,7 @@ impl ConsumerState {
             is_closed: AtomicBool::new(false),
             notified_active: AtomicU8::new(0),
             notified_end: AtomicU64::new(0),
+            notified_finished: AtomicBool::new(false),
             delivered: Counter::default(),
             panics: Counter::default(),
             permits: Counter::default(),
@@ -142,6 +144,13 @@ impl ConsumerState {
         if !self.has_ended_in(epoch) {
             self.notified_end.store(epoch.saturating_add(1), Ordering::Relaxed);
             self.call(Consumer::ended);
+        }
+    }
+
+    /// Reports, once, that the whole terminated topic is acknowledged.
+    pub(crate) fn notify_finished(&self) {
+        if !self.notified_finished.swap(true, Ordering::Relaxed) {
+            self.call(Consumer::finished);
         }
     }
 }

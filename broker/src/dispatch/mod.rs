@@ -91,7 +91,7 @@ pub(crate) const REDELIVER: Demand = Demand::soft(4);
 const FAILOVER: Demand = Demand::soft(5);
 /// An awaited acknowledgement has arrived, or many acknowledgements are buffered.
 pub(crate) const ACKED: Demand = Demand::soft(6);
-/// Entries were skipped, expired, or dropped by the backlog quota.
+/// Entries were skipped, expired, trimmed, or dropped by the backlog quota.
 pub(crate) const SKIPPED: Demand = Demand::soft(7);
 /// A delayed entry is due.
 const DELAY_DUE: Demand = Demand::soft(8);

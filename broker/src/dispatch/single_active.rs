@@ -144,6 +144,13 @@ impl SingleActiveDispatcher {
                     && !reader.close_consumers_if_ledger_closed()
                 {
                     flow.consumer.notify_end(flow.epoch);
+                    // Listed first, so that none has joined after a seek that the check has missed.
+                    let consumers = reader.state.membership.lock().consumers.clone();
+                    if reader.state.reach_end() {
+                        for consumer in &consumers {
+                            consumer.notify_finished();
+                        }
+                    }
                 }
                 Next::Idle
             }

@@ -78,7 +78,7 @@ pub(crate) struct DispatchState {
     pub(crate) topic: String,
     pub(crate) subscription: String,
     pub(crate) cursor: ManagedCursor,
-    pub(super) format: PayloadFormat,
+    pub(crate) format: PayloadFormat,
     pub(crate) delivery_limits: Arc<DeliveryLimits>,
     /// The subscription's consumers and options. The lock is held only briefly.
     pub(crate) membership: Mutex<Membership>,
@@ -89,6 +89,8 @@ pub(crate) struct DispatchState {
     pub(super) notifier: Arc<Notifier>,
     /// Set when the subscription is closed.
     closed: AtomicBool,
+    /// Set once an Exclusive or Failover dispatcher has reached the end of a terminated topic.
+    has_reached_end: AtomicBool,
     /// The result of a completed read, until the dispatcher takes it.
     pub(super) read_result: Mutex<Option<ReadResult>>,
     /// Locked only to add events or to take them all.
@@ -139,6 +141,7 @@ impl DispatchState {
             unacked_limiter,
             notifier,
             closed: AtomicBool::new(false),
+            has_reached_end: AtomicBool::new(false),
             read_result: Mutex::default(),
             events: Mutex::default(),
             expiry_log: Mutex::default(),
@@ -166,6 +169,21 @@ impl DispatchState {
     pub(super) fn is_closed(&self) -> bool {
         // Relaxed: see `close`.
         self.closed.load(Ordering::Relaxed)
+    }
+
+    /// Records that a terminated topic has been read to its end, and returns [`is_finished`](Self::is_finished).
+    pub(super) fn reach_end(&self) -> bool {
+        // Relaxed: the backlog is read and changed under the cursor's lock. An acknowledgement that takes it
+        // later sees this flag, and one that took it earlier is counted here.
+        self.has_reached_end.store(true, Ordering::Relaxed);
+        self.is_finished()
+    }
+
+    /// Returns `true` if [the end was reached](Self::reach_end) and all entries are acknowledged.
+    #[inline]
+    pub(crate) fn is_finished(&self) -> bool {
+        // Relaxed: see `reach_end`.
+        self.has_reached_end.load(Ordering::Relaxed) && self.cursor.backlog() == 0
     }
 
     /// Removes the markers from `messages`, and returns the number of permits that the other entries use.

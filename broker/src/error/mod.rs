@@ -236,6 +236,9 @@ pub enum SubscribeError {
     /// The request was dropped because the topic was closed or its threads have stopped.
     #[error("the request was dropped: the topic was closed, or its threads have stopped")]
     Unanswered,
+    /// The request needs publish times, but the topic has [raw](crate::PayloadFormat::Raw) payloads.
+    #[error("cannot search by time: the topic has raw payloads, which have no publish time")]
+    RawTopic,
 }
 
 impl SubscribeError {
@@ -245,7 +248,7 @@ impl SubscribeError {
             Self::Closed(reason) => reason.is_retryable(),
             Self::Cursor(error) => is_retryable_after_reopen(error),
             Self::Busy | Self::Moving | Self::Unanswered => true,
-            Self::Hashes | Self::RetryDelays | Self::OtherKind => false,
+            Self::Hashes | Self::RetryDelays | Self::OtherKind | Self::RawTopic => false,
         }
     }
 }

@@ -80,7 +80,9 @@ impl ConsumerHandle {
         if self.consumer.is_shared {
             return Err(AckError::Shared);
         }
-        self.cursor().mark_delete(position).map_err(AckError::Cursor)
+        let count = self.cursor().mark_delete(position).map_err(AckError::Cursor)?;
+        self.report_acks(&[], None);
+        Ok(count)
     }
 
     /// Acknowledges individual messages of the batch entry at `position`.
@@ -105,12 +107,17 @@ impl ConsumerHandle {
         Ok(is_fully_acked)
     }
 
-    /// Reports acknowledgements to a shared dispatcher.
+    /// Reports acknowledgements to a shared dispatcher. Wakes any other only if they finish the topic.
     ///
     /// `partial` is a batch entry and its number of unacknowledged messages. Call this only after updating
     /// the cursor, because the report may unblock other consumers.
     fn report_acks(&self, acked: &[Position], partial: Option<(Position, u32)>) {
-        if self.consumer.is_shared && self.state().push_acks(&self.consumer, acked, partial) {
+        let must_wake = if self.consumer.is_shared {
+            self.state().push_acks(&self.consumer, acked, partial)
+        } else {
+            self.state().is_finished()
+        };
+        if must_wake {
             self.subscription.0.demand(ACKED);
         }
     }

@@ -6,10 +6,11 @@ mod handle;
 mod statistics;
 
 use std::fmt;
+use std::hash::{BuildHasher, RandomState};
 
-use folio_ledger::{CursorError, Done, ManagedCursor, PersistStatus, Position};
+use folio_ledger::{CursorError, Done, ManagedCursor, PersistStatus, Position, Properties};
 use folio_sync::unwind::contained;
-use folio_sync::{Arc, Counter, arc_dyn};
+use folio_sync::{Arc, Counter, OnceLock, arc_dyn};
 use folio_turn::Turn;
 
 use crate::consumer::Consumer;
@@ -18,12 +19,15 @@ use crate::dispatch::{
     Notifier, SKIPPED, SubscriptionPhase, demand, subscription_event,
 };
 use crate::error::{CloseReason, SubscribeError};
-use crate::options::{ConsumerOptions, SubscriptionOptions};
+use crate::options::{ConsumerOptions, PayloadFormat, SubscriptionOptions};
 use crate::util::StdArc;
 
 pub(crate) use self::expiry::BytesFrom;
 pub use self::handle::ConsumerHandle;
 pub use self::statistics::{ConsumerStatistics, SubscriptionStatistics};
+
+/// The cursor property that holds the [`stored_id`](Subscription::stored_id).
+const ID_PROPERTY: &str = "folio.id";
 
 pub(crate) struct Inner {
     pub(crate) state: Arc<DispatchState>,
@@ -31,6 +35,7 @@ pub(crate) struct Inner {
     notifier: Arc<Notifier>,
     /// Number of seeks since the subscription was opened.
     pub(crate) seeks: Counter,
+    id: OnceLock<String>,
 }
 
 /// A subscription, which delivers a topic's messages to its consumers and tracks their acknowledgements.
@@ -57,7 +62,10 @@ impl Subscription {
             Turn::builder(Dispatcher::new(Arc::clone(&state), options)).yield_to(Arc::clone(&executor));
         notifier.attach(turn.clone(), executor);
         subscription_event!(info, state, durable = options.is_durable, "subscription opened");
-        Self(StdArc::new(Inner { state, turn, notifier, seeks: Counter::default() }), None)
+        Self(
+            StdArc::new(Inner { state, turn, notifier, seeks: Counter::default(), id: OnceLock::new() }),
+            None,
+        )
     }
 
     /// Creates a handle to an existing subscription, without requesting any options.
@@ -156,8 +164,11 @@ impl Subscription {
     ///
     /// The time is in milliseconds since the Unix epoch, as recorded by the producers. The search assumes
     /// that publish times never decrease along the topic. [Raw](crate::PayloadFormat::Raw) payloads have no
-    /// publish time, so a raw topic seeks to its end.
+    /// publish time, so the seek fails with [`SubscribeError::RawTopic`] and changes nothing.
     pub fn seek_to_time(&self, publish_time_ms: u64, done: Done<(), SubscribeError>) {
+        if self.0.state.format == PayloadFormat::Raw {
+            return done.complete(Err(SubscribeError::RawTopic));
+        }
         let predicate = published_since(publish_time_ms);
         self.0.seek_with(done, move |cursor, done| cursor.reset_to_first(predicate, done));
     }
@@ -170,6 +181,21 @@ impl Subscription {
     /// Returns a [`CursorError`] if the cursor cannot accept acknowledgements, for example during a seek.
     pub fn skip(&self, count: u64) -> Result<u64, CursorError> {
         self.0.state.cursor.skip(count).inspect(|_| self.0.demand(ENTRIES | SKIPPED))
+    }
+
+    /// Stops this non-durable subscription from retaining its backlog. Does nothing to a durable one.
+    ///
+    /// Entries that no other subscription needs are then trimmed by the retention policy, and delivery
+    /// continues at the oldest retained one. See [`ManagedCursor::allow_trimming`].
+    pub fn allow_trimming(&self) {
+        let notifier = Arc::clone(&self.0.notifier);
+        self.0.state.cursor.allow_trimming(move || notifier.notify(ENTRIES | SKIPPED));
+    }
+
+    /// Returns the total size in bytes of the [ack sets](ConsumerHandle::ack_set) of partially acknowledged
+    /// entries.
+    pub fn ack_set_bytes(&self) -> usize {
+        self.0.state.cursor.ack_set_bytes()
     }
 
     /// Persists the acknowledgements made so far, then completes `done`.
@@ -220,6 +246,21 @@ impl Subscription {
         }
     }
 
+    /// Returns a random ID that is stored with the cursor, and assigns one on first use.
+    ///
+    /// It tells apart subscriptions with equal names on stores that have no ID of their own.
+    pub(crate) fn stored_id(&self) -> &str {
+        let cursor = &self.0.state.cursor;
+        let mut properties = Properties::clone(&cursor.properties());
+        let random = || format!("{:016x}", RandomState::new().hash_one(()));
+        let id = self.0.id.get_or_init(|| properties.get(ID_PROPERTY).cloned().unwrap_or_else(random));
+        if properties.insert(ID_PROPERTY.to_owned(), id.clone()).is_none() {
+            // If this fails, the next call tries again.
+            let _stored = cursor.set_properties(properties);
+        }
+        id
+    }
+
     /// Returns `true` if the subscription has consumers.
     pub(crate) fn is_in_use(&self) -> bool {
         !self.0.state.membership.lock().consumers.is_empty()
@@ -238,10 +279,12 @@ impl Subscription {
 }
 
 /// Returns a predicate that matches the entries published at or after `publish_time_ms`.
+///
+/// A malformed entry matches, because a search would otherwise skip all entries before it.
 pub(crate) fn published_since(publish_time_ms: u64) -> impl Fn(&folio_ledger::Entry) -> bool {
     move |entry| {
         let entry = folio_wire::Entry::parse_trusted(&entry.payload);
-        entry.is_ok_and(|entry| entry.metadata.publish_time_ms >= publish_time_ms)
+        !entry.is_ok_and(|entry| entry.metadata.publish_time_ms < publish_time_ms)
     }
 }
 

@@ -8,7 +8,7 @@ use folio_sync::Arc;
 use crate::backlog;
 use crate::dispatch::{DispatchContext, ENTRIES, Notifier};
 use crate::error::{CloseReason, SubscribeError};
-use crate::options::{SubscriptionOptions, SubscriptionType};
+use crate::options::{PayloadFormat, SubscriptionOptions, SubscriptionType};
 use crate::subscription::{Subscription, SubscriptionStatistics, published_since};
 use crate::topic::{Topic, TopicState};
 use crate::util::StdArc;
@@ -142,8 +142,11 @@ impl Topic {
     /// Completes `done` with the position of the first message published at or after `publish_time_ms`.
     ///
     /// If there is none, that is the position after the last message. The search is that of
-    /// [`Subscription::seek_to_time`].
+    /// [`Subscription::seek_to_time`], and also fails on a raw topic.
     pub fn position_at_time(&self, publish_time_ms: u64, done: Done<Position, SubscribeError>) {
+        if self.0.publisher.options.contents == PayloadFormat::Raw {
+            return done.complete(Err(SubscribeError::RawTopic));
+        }
         let cursor = Arc::new(self.0.ledger.cursor(Position::EARLIEST, || ()));
         let retained = Arc::clone(&cursor);
         cursor.find(published_since(publish_time_ms), move |found| {

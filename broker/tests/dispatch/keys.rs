@@ -121,18 +121,16 @@ fn what_a_leaver_has_goes_to_the_next_owners_in_order() {
     }
 }
 
-/// K13, G15: what is let go of, since it is too old or skipped, is not done with: who has it may be at it.
 #[test]
-fn what_is_let_go_of_keeps_its_key_where_it_is() {
+fn skipping_the_messages_of_a_draining_key_releases_it() {
     let mut scene = Scene::new(Policy::Inline, |_| ());
     let one = scene.join("one", 1_000);
     scene.send(50);
     one.0.entries();
     let two = scene.join("two", 1_000);
-    assert_eq!(scene.subscription.skip(50), Ok(50));
     scene.send(50);
     assert_eq!(two.0.entries(), []);
-    assert_eq!(one.1.acknowledge(at_each(0..50)), Ok(0));
+    assert_eq!(scene.subscription.skip(50), Ok(50));
     scene.house.run();
     assert_eq!(sorted([one.0.entries(), two.0.entries()]), (50..100).collect::<Vec<_>>());
 }

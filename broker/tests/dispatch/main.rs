@@ -17,6 +17,7 @@ mod order;
 mod permits;
 mod priority;
 mod rates;
+mod release;
 mod retries;
 mod sharing;
 // Channels of the standard library report themselves under ThreadSanitizer.

@@ -328,3 +328,20 @@ fn a_read_that_fails_for_another_consumer_holds_up_nobody() {
     house.run();
     assert_eq!(mail.entries(), [0, 1, 2]);
 }
+
+#[test]
+fn of_failover_consumers_with_equal_names_one_is_active_and_the_next_takes_over() {
+    let house = House::new(kept());
+    let (topic, _one) = house.topic_of(3);
+    let subscription = house.subscribe(&topic, SubscriptionType::Failover);
+    let (first, handle) = join(&subscription, "same", 10);
+    house.run();
+    let (second, _handle) = join(&subscription, "same", 10);
+    house.wait(Duration::from_secs(2));
+    assert_eq!((first.entries(), second.take()), (vec![0, 1, 2], vec![Got::Active(false)]));
+    handle.acknowledge([at(0)]).unwrap();
+    drop(handle);
+    house.run();
+    house.wait(Duration::from_secs(2));
+    assert_eq!(second.entries(), [1, 2]);
+}

@@ -196,3 +196,32 @@ fn a_topic_that_another_owner_has_is_opened_again() {
     house.run();
     assert_eq!((mail.entries(), theirs.closed()), (vec![0, 1], None), "who has lost it has not noticed yet");
 }
+
+#[test]
+fn a_search_by_time_fails_on_a_raw_topic_and_keeps_the_backlog() {
+    let house = House::new(crate::support::raw());
+    let topic = house.topic();
+    let subscription = house.subscribe(&topic, SubscriptionType::Exclusive);
+    let _continues =
+        crate::support::house::producer(&topic, "one").1.publish(folio_broker::Publish::new(0, "raw".into()));
+    let (seek, search) =
+        (ask(|done| subscription.seek_to_time(0, done)), ask(|done| topic.position_at_time(0, done)));
+    house.run();
+    assert_eq!((seek.once(), search.once()), (Err(SubscribeError::RawTopic), Err(SubscribeError::RawTopic)));
+    assert_eq!(subscription.statistics().backlog, 1);
+}
+
+#[test]
+fn a_seek_by_time_skips_no_later_message_because_of_a_malformed_entry() {
+    let house = House::new(kept());
+    let (topic, mut one) = house.topic_of(0);
+    for n in 0..9 {
+        let entry = if n == 4 { "malformed".into() } else { entry_at("one", n, 1_000 + n) };
+        let _continues = one.publish(folio_broker::Publish::new(n, entry));
+    }
+    house.run();
+    let subscription = house.subscribe(&topic, SubscriptionType::Exclusive);
+    let seek = ask(|done| subscription.seek_to_time(1_001, done));
+    house.run();
+    assert_eq!((seek.once(), subscription.first_unacked()), (Ok(()), at(1)));
+}

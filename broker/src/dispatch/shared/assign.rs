@@ -191,7 +191,8 @@ impl SharedDispatcher {
     fn assign_dequeued(&mut self, reader: &Reader, consumer: ConsumerIndex, entry: QueuedEntry) {
         let QueuedEntry { position, info, payload, was_delivered } = entry;
         let Some(payload) = payload else { return };
-        if (was_delivered || self.has_unmatched_acks) && reader.state.cursor.is_deleted(position) {
+        let cursor = &reader.state.cursor;
+        if was_delivered && cursor.is_deleted(position) || self.unmatched_acks.is_acked(cursor, position) {
             return contained(|| drop(payload));
         }
         if self.router.try_claim_hash(consumer, info.hash) {

@@ -44,11 +44,12 @@ impl SharedDispatcher {
         self.spare_events = events;
     }
 
-    fn apply_acks(&mut self, positions: &[Position], max_unacked: u64) {
+    /// Releases the pending entries at `positions`, with their hashes and unacknowledged counts.
+    pub(super) fn apply_acks(&mut self, positions: &[Position], max_unacked: u64) {
         if self.router.tracks_hashes() {
             for &position in positions {
                 let Some((consumer, info)) = self.pending.remove(position) else {
-                    self.has_unmatched_acks = true;
+                    self.unmatched_acks.include(&[position]);
                     continue;
                 };
                 self.release_hash(consumer, info.hash);
@@ -66,7 +67,9 @@ impl SharedDispatcher {
             messages += u64::from(info.messages);
         });
         self.consumers.subtract_unacked(current, messages, max_unacked);
-        self.has_unmatched_acks |= !all_pending;
+        if !all_pending {
+            self.unmatched_acks.include(positions);
+        }
     }
 
     /// Queues the consumer's pending entries at `positions` for redelivery, or all of them for `None`.

@@ -10,6 +10,7 @@
 //! a hash, the new owner receives nothing with it until the previous owner has acknowledged its entries,
 //! requested their redelivery, or closed.
 
+mod acked;
 mod assign;
 mod consumers;
 mod delay;
@@ -24,6 +25,7 @@ use folio_ledger::Position;
 use folio_sync::unwind::contained;
 use folio_turn::{Demand, Next, Turn};
 
+use self::acked::AckedRange;
 use self::consumers::Consumers;
 use self::delay::DelayTimer;
 use self::redelivery_queue::RedeliveryQueue;
@@ -53,9 +55,10 @@ pub(super) struct SharedDispatcher {
     replaying: Vec<(Position, u16)>,
     /// Whether a terminated topic has been read to its end but still has a backlog.
     awaits_final_acks: bool,
-    /// Set once an entry that was not pending is acknowledged. Queued entries must then be checked against
-    /// the cursor before delivery.
-    has_unmatched_acks: bool,
+    /// Covers the entries that were acknowledged while they were not pending.
+    unmatched_acks: AckedRange,
+    /// Whether reading is paused by the limits on queued and delayed entries.
+    is_full: bool,
     /// Reused buffer for the routing metadata of one read.
     parsed: Vec<RoutingMetadata>,
     /// Empty buffers to swap with [`DispatchState::events`].
@@ -81,7 +84,8 @@ impl SharedDispatcher {
             generation: None,
             replaying: Vec::new(),
             awaits_final_acks: false,
-            has_unmatched_acks: false,
+            unmatched_acks: AckedRange::default(),
+            is_full: false,
             parsed: Vec::new(),
             spare_events: ConsumerEvents::default(),
         }
@@ -102,9 +106,7 @@ impl SharedDispatcher {
     pub(super) fn step(&mut self, reader: &mut Reader, turn: &Turn<Dispatcher>, demand: Demand) -> Next {
         self.process_events(reader);
         if demand.contains(SKIPPED) {
-            let first_unacked = reader.state.cursor.first_unacked();
-            self.delayed.remove_before(first_unacked);
-            self.queue.remove_before(first_unacked, &self.router, &mut self.consumers);
+            self.release_skipped(reader);
         }
         if demand.contains(DELAY_DUE) {
             self.delay_timer.on_fired();
@@ -113,6 +115,7 @@ impl SharedDispatcher {
         if demand.contains(READ_DONE) {
             match reader.take_result() {
                 ReadOutcome::Messages(mut messages) => {
+                    self.unmatched_acks.remove_acked(&reader.state.cursor, &mut messages);
                     self.assign_new(reader, &mut messages);
                     reader.recycle(messages);
                 }
@@ -168,7 +171,10 @@ impl SharedDispatcher {
         if !self.awaits_final_acks {
             // A notified consumer may read the statistics.
             self.update_counters(reader);
-            self.consumers.iter().for_each(|(_, flow)| flow.consumer.notify_end(flow.epoch));
+            for (_, flow) in self.consumers.iter() {
+                flow.consumer.notify_end(flow.epoch);
+                flow.consumer.notify_finished();
+            }
         }
     }
 
@@ -189,6 +195,7 @@ impl SharedDispatcher {
         let awaits_acks = self.queue.has_blocked()
             || self.consumers.totals().blocked > 0
             || self.limits.awaits_acks()
+            || self.is_full
             || self.awaits_final_acks;
         if awaits_acks {
             let mut events = reader.state.events.lock();

@@ -10,6 +10,7 @@ use crate::dispatch::{Dispatcher, subscription_event};
 impl SharedDispatcher {
     /// Starts a replay or a read of new entries if a consumer can use it, and otherwise goes idle.
     pub(super) fn read_more(&mut self, reader: &mut Reader, turn: &Turn<Dispatcher>) -> Next {
+        self.is_full = false;
         // Replays go first, because the wait for new entries may never end.
         if self.queue.size().to_replay > 0 && !reader.is_ledger_closed {
             let Some(bounds) = reader.bounds(reader.batch_size()) else { return self.idle(reader) };
@@ -23,6 +24,9 @@ impl SharedDispatcher {
             Wait::More => {
                 self.limits.update(reader, self.consumers.totals().unacked);
                 let max_entries = self.entries_to_read(reader);
+                if self.is_full && self.release_unmatched(reader) {
+                    return Next::Again;
+                }
                 if max_entries > 0 && reader.read(turn, max_entries) {
                     return Next::Again;
                 }
@@ -78,15 +82,15 @@ impl SharedDispatcher {
                 "reading pauses at `max_delayed` delayed entries"
             );
         }
-        if self.limits.is_blocked()
-            || has_fixed_delay
-            || is_at_max_delayed
-            || queued.payload_bytes >= options.max_held_bytes.max(1)
-        {
-            return 0;
-        }
         let max_queued =
             options.max_held_per_consumer.max(1).saturating_mul(totals.attached).min(options.max_held.max(1));
+        self.is_full = has_fixed_delay
+            || is_at_max_delayed
+            || queued.payload_bytes >= options.max_held_bytes.max(1)
+            || queued.entries >= max_queued;
+        if self.limits.is_blocked() || self.is_full {
+            return 0;
+        }
         let batch = reader.batch_size().min(max_queued.saturating_sub(queued.entries));
         // Permits do not bound a `Key_Shared` read, because some entries belong to other consumers.
         if self.router.is_key_shared() {

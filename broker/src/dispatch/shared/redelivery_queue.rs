@@ -214,17 +214,17 @@ impl RedeliveryQueue {
         }
     }
 
-    /// Drops all entries before `position`.
-    pub(super) fn remove_before(
+    /// Drops the entries whose position satisfies `matches`.
+    pub(super) fn remove_if(
         &mut self,
-        position: Position,
+        matches: impl Fn(Position) -> bool,
         router: &KeyRouter,
         consumers: &mut Consumers,
     ) {
         let queues =
             self.by_consumer.iter_mut().chain(self.blocked.values_mut()).chain([&mut self.unassigned]);
         let removed: Vec<_> =
-            queues.flat_map(|queue| queue.extract(|entry| entry.position < position)).collect();
+            queues.flat_map(|queue| queue.extract(|entry| matches(entry.position))).collect();
         self.blocked.retain(|_, queue| !queue.is_empty());
         for entry in removed {
             self.discard(entry, router, consumers);

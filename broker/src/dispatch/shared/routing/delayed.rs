@@ -57,8 +57,8 @@ impl DelayedEntries {
         self.heap.pop().map(|Reverse((_, position, info))| (position, info))
     }
 
-    /// Removes the entries before `position`, which have been acknowledged or skipped.
-    pub(crate) fn remove_before(&mut self, position: Position) {
-        self.heap.retain(|Reverse((_, entry, _))| *entry >= position);
+    /// Removes the entries whose position satisfies `matches`.
+    pub(crate) fn remove_if(&mut self, matches: impl Fn(Position) -> bool) {
+        self.heap.retain(|Reverse((_, position, _))| !matches(*position));
     }
 }

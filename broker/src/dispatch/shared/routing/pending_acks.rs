@@ -236,6 +236,11 @@ impl PendingAcks {
         self.entries().map(|(_, slot)| (slot.consumer - 1, slot.hash)).filter(|(_, hash)| *hash != NO_HASH)
     }
 
+    /// Returns the pending positions before `end`, in no particular order.
+    pub(crate) fn positions_before(&self, end: Position) -> Vec<Position> {
+        self.entries().map(|(position, _)| position).filter(|position| *position < end).collect()
+    }
+
     /// Returns the positions that are pending at `consumers`, in ascending order.
     ///
     /// `consumers` must be sorted. Unless it is empty, this scans the pending entries of all consumers.

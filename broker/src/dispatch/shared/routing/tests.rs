@@ -262,7 +262,7 @@ fn delayed_messages_come_by_their_times() {
                 assert!(model.first().is_none_or(|(due, _)| *due > now));
             }
             if random.below(50) == 0 {
-                delayed.remove_before(at(entry / 2));
+                delayed.remove_if(|position| position < at(entry / 2));
                 model.retain(|(_, position)| *position >= at(entry / 2));
             }
             assert_eq!(delayed.len(), model.len());

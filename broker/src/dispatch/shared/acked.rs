@@ -1,0 +1,64 @@
+//! Releases the entries that were acknowledged without the consumer that has them, or before delivery.
+
+use folio_ledger::{ManagedCursor, Position};
+use folio_sync::unwind::drop_all;
+
+use super::SharedDispatcher;
+use crate::consumer::Message;
+use crate::dispatch::reader::Reader;
+
+/// The range of positions in which entries that are queued, delayed or being read may be acknowledged.
+///
+/// Only entries in it are looked up in the cursor, which takes its locks.
+#[derive(Default)]
+pub(super) struct AckedRange(Option<(Position, Position)>);
+
+impl AckedRange {
+    /// Widens the range to include `positions`.
+    #[cold]
+    pub(super) fn include(&mut self, positions: &[Position]) {
+        for &position in positions {
+            let (first, last) = self.0.unwrap_or((position, position));
+            self.0 = Some((first.min(position), last.max(position)));
+        }
+    }
+
+    /// Returns `true` if `position` is in the range and its entry is acknowledged.
+    #[inline]
+    pub(super) fn is_acked(&self, cursor: &ManagedCursor, position: Position) -> bool {
+        self.0.is_some_and(|(first, last)| (first..=last).contains(&position) && cursor.is_deleted(position))
+    }
+
+    /// Removes the entries of a read that were acknowledged after the cursor returned them.
+    pub(super) fn remove_acked(&self, cursor: &ManagedCursor, messages: &mut Vec<Message>) {
+        if self.0.zip(messages.first()).is_some_and(|((_, last), first)| first.position <= last) {
+            drop_all(messages.extract_if(.., |message| self.is_acked(cursor, message.position)));
+        }
+    }
+}
+
+impl SharedDispatcher {
+    /// Releases everything that is held for the entries before the first unacknowledged one.
+    pub(super) fn release_skipped(&mut self, reader: &Reader) {
+        let first_unacked = reader.state.cursor.first_unacked();
+        self.delayed.remove_if(|position| position < first_unacked);
+        self.queue.remove_if(|position| position < first_unacked, &self.router, &mut self.consumers);
+        let delivered = self.pending.positions_before(first_unacked);
+        self.apply_acks(&delivered, reader.options.max_unacked_per_consumer);
+        // A read that is in flight may have fetched some of them.
+        self.unmatched_acks.include(&[Position::EARLIEST, first_unacked]);
+    }
+
+    /// Drops the queued and delayed entries that have been acknowledged. No read may be in flight.
+    ///
+    /// Returns `false` if nothing was acknowledged that could be among them.
+    pub(super) fn release_unmatched(&mut self, reader: &Reader) -> bool {
+        let acked = std::mem::take(&mut self.unmatched_acks);
+        if acked.0.is_some() {
+            let is_acked = |position| acked.is_acked(&reader.state.cursor, position);
+            self.delayed.remove_if(is_acked);
+            self.queue.remove_if(is_acked, &self.router, &mut self.consumers);
+        }
+        acked.0.is_some()
+    }
+}
