@@ -8,6 +8,7 @@ use bytes::Bytes;
 use folio_broker::client::{Consumer, ConsumerSettings, ReceiveError};
 use folio_broker::{AckError, ErrorKind, SubscriptionType, TopicOptions};
 use folio_ledger::storage::StoreError;
+use futures_core::FusedStream;
 
 use crate::helpers::{MINUTE, SECOND, broker};
 use crate::support::clients::Alarm;
@@ -209,4 +210,62 @@ fn a_consumer_that_joins_after_a_seek_refuses_only_earlier_messages() {
     assert_eq!(first.acknowledge(&before), Err(AckError::Moved));
     house.ok(second.joined());
     assert_eq!((second.acknowledge(&after), house.ok(second.backlog())), (Ok(()), 0));
+}
+
+#[test]
+fn a_raw_payload_that_is_a_valid_entry_is_received_unchanged() {
+    let house = House::built(crate::support::raw());
+    let consumer = house.consumer();
+    let mut metadata = folio_wire::Metadata::new("inner", 7, 1_000);
+    metadata.properties = (&[("name", "value")]).into();
+    let payload = folio_wire::Entry::new(metadata, b"inner").encode().unwrap();
+    house.send(&house.producer(), payload.clone());
+    let message = house.ok(consumer.receive());
+    assert_eq!((&message.payload[..], message.number, message.property("name")), (&payload[..], 0, None));
+    assert_eq!(house.error_kind(consumer.seek_to_time(std::time::UNIX_EPOCH)), ErrorKind::InvalidInput);
+}
+
+#[test]
+fn a_seek_resumes_a_consumer_that_has_reached_the_end_of_a_terminated_topic() {
+    let house = broker();
+    let mut consumer = house.consumer();
+    let position = house.send(&house.producer(), "last");
+    house.ok(house.broker.terminate_topic("orders"));
+    for _ in 0..2 {
+        assert_eq!(house.done(consumer.next()).unwrap().unwrap().payload, "last");
+        assert!(house.done(consumer.next()).is_none() && consumer.is_terminated());
+        house.ok(consumer.seek(position));
+        house.wait(SECOND);
+        assert!(!consumer.is_terminated());
+    }
+    assert_eq!(house.ok(consumer.receive()).payload, "last");
+}
+
+#[test]
+fn a_seek_invalidates_the_earlier_messages_of_a_consumer_that_is_reconnecting() {
+    let house = broker();
+    let consumer = house.consumer();
+    let position = house.send(&house.producer(), "hello");
+    let (before, subscription) = (house.ok(consumer.receive()), house.ok(consumer.joined()));
+    for _ in 0..2 {
+        house.ok(folio_ledger::ask(|done| subscription.seek(position, done)));
+        assert!(consumer.subscription().is_none());
+    }
+    house.wait(SECOND);
+    assert_eq!(consumer.acknowledge(&before), Err(AckError::Moved));
+    assert_eq!(house.drain(&consumer), ["hello"]);
+}
+
+#[test]
+fn a_message_of_another_store_without_an_id_is_not_acknowledged() {
+    let [house, other] = [broker(), broker()];
+    let [(consumer, own), (_, foreign)] = [&house, &other].map(|house| {
+        let consumer = house.consumer();
+        house.send(&house.producer(), "hello");
+        let message = house.ok(consumer.receive());
+        (consumer, message)
+    });
+    assert_eq!(consumer.acknowledge(&foreign), Err(AckError::OtherSubscription));
+    let house = house.restart();
+    assert_eq!(house.consumer().acknowledge(&own), Ok(()));
 }

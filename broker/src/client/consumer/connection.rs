@@ -14,6 +14,7 @@ use super::settings::{ReceiveError, StartAt};
 use crate::client::reconnect;
 use crate::consumer::{Batch, Consumer, WriteStatus};
 use crate::error::{CloseReason, SubscribeError, TopicError};
+use crate::options::PayloadFormat;
 use crate::subscription::{ConsumerHandle, Subscription};
 use crate::topic::Topic;
 use crate::util::StdArc;
@@ -103,6 +104,7 @@ struct DeliveryListener {
     inner: StdArc<ConsumerInner>,
     connection_id: u64,
     origin: Origin,
+    format: PayloadFormat,
 }
 
 impl ConsumerInner {
@@ -136,10 +138,12 @@ impl ConsumerInner {
         let (ledger_id, epoch, mut hasher) =
             (topic.ledger().id(), topic.ledger().epoch(), DefaultHasher::new());
         (this.broker.store_id(), &this.topic, ledger_id, &this.subscription).hash(&mut hasher);
-        let (inner, target) =
-            (StdArc::clone(this), Target { subscription_id: hasher.finish(), ledger_id, epoch });
-        let done = Done::new(move |opened| Self::attach(&inner, opened, target));
         let (name, options) = (this.subscription.clone(), this.config.settings.subscription);
+        let (inner, needs_id) = (StdArc::clone(this), options.is_durable && this.broker.store_id().is_none());
+        let done = Done::new(move |opened: Result<Subscription, _>| {
+            opened.as_ref().ok().filter(|_| needs_id).map(Subscription::stored_id).hash(&mut hasher);
+            Self::attach(&inner, opened, Target { subscription_id: hasher.finish(), ledger_id, epoch });
+        });
         if has_existed && options.is_durable {
             return topic.resubscribe(&name, options, done);
         }
@@ -179,8 +183,11 @@ impl ConsumerInner {
         let generation = generation.max(queue.link.seek_generation);
         drop((queue, replaced));
         let origin = Origin { subscription_id: target.subscription_id, generation };
-        let listener = DeliveryListener { inner: StdArc::clone(this), connection_id, origin };
-        match subscription.and_then(|subscription| subscription.consumer(options, listener)) {
+        let join = |subscription: Subscription| {
+            let (inner, format) = (StdArc::clone(this), subscription.0.state.format);
+            subscription.consumer(options, DeliveryListener { inner, connection_id, origin, format })
+        };
+        match subscription.and_then(join) {
             Ok(handle) => this.on_attached(&Arc::new(handle), connection_id),
             Err(error) if reconnect::after_subscribe_error(&error) => {
                 if error != SubscribeError::Moving {
@@ -283,7 +290,7 @@ impl ConsumerInner {
 
 impl Consumer for DeliveryListener {
     fn deliver(&self, mut batch: Batch<'_>) -> WriteStatus {
-        ConsumerInner::on_delivery(&self.inner, (self.connection_id, self.origin), &mut batch)
+        ConsumerInner::on_delivery(&self.inner, (self.connection_id, self.origin, self.format), &mut batch)
     }
 
     fn ended(&self) {

@@ -7,6 +7,7 @@ use folio_ledger::Position;
 use folio_wire::{Batch, Entry, Properties};
 
 use crate::consumer::Message;
+use crate::options::PayloadFormat;
 use crate::util::key::decode_base64;
 
 /// A message received by a [`Consumer`](super::Consumer).
@@ -38,7 +39,7 @@ pub struct Received {
 #[derive(Clone)]
 pub(super) struct Source {
     pub(super) origin: Origin,
-    /// The whole entry, or for a batched message its own part of the entry's payload.
+    /// The whole entry, or for a batched message its own part of the entry's payload. Empty if the topic is raw.
     pub(super) encoded: Bytes,
 }
 
@@ -94,7 +95,7 @@ impl Received {
 
     /// Returns the message's share of the receiver queue's byte limit.
     pub(super) fn bytes(&self) -> usize {
-        self.source.encoded.len()
+        self.source.encoded.len().max(self.payload.len())
     }
 }
 
@@ -115,6 +116,7 @@ impl Origin {
     pub(super) fn unpack(
         self,
         entry: Message,
+        format: PayloadFormat,
         redeliveries: u32,
         ack_set: impl FnOnce(Position) -> Option<Vec<u64>>,
         output: &mut VecDeque<Received>,
@@ -130,6 +132,9 @@ impl Origin {
             redeliveries,
             source: Source { origin: self, encoded },
         };
+        if format == PayloadFormat::Raw {
+            return output.push_back(received(encoded, (0, 0), None, Bytes::new()));
+        }
         let Ok(Entry { metadata, payload, .. }) = Entry::parse_trusted(&encoded) else {
             return output.push_back(received(encoded.clone(), (0, 0), None, encoded));
         };

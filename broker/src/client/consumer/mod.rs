@@ -42,8 +42,8 @@ pub use self::stream::{Joined, Receive};
 pub struct Consumer {
     inner: StdArc<ConsumerInner>,
     stream_waiter: Waiter,
-    /// Whether the stream has yielded its last item.
-    has_ended: bool,
+    /// The seek generation in which the stream yielded its last item, if it has.
+    ended_in: Option<u64>,
 }
 
 impl Consumer {
@@ -64,7 +64,7 @@ impl Consumer {
             queue: Mutex::default(),
         });
         ConsumerInner::subscribe(&inner);
-        Self { inner, stream_waiter: Waiter::default(), has_ended: false }
+        Self { inner, stream_waiter: Waiter::default(), ended_in: None }
     }
 
     /// Returns the name of the topic.
@@ -216,7 +216,7 @@ impl Consumer {
     /// [Seeks](Self::seek) to the oldest retained message that was published at or after `time`.
     ///
     /// # Errors
-    /// Fails like [`seek`](Self::seek).
+    /// Fails like [`seek`](Self::seek), and if the topic has [raw](crate::PayloadFormat::Raw) payloads.
     ///
     /// # Cancel safety
     /// If the future is dropped, the subscription may still be moved.

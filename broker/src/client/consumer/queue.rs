@@ -16,6 +16,7 @@ use crate::broker::Broker;
 use crate::client::wait_list::{WaitList, Waiter};
 use crate::consumer::{Batch, WriteStatus};
 use crate::error::CloseReason;
+use crate::options::PayloadFormat;
 use crate::subscription::{ConsumerHandle, Subscription};
 use crate::util::StdArc;
 
@@ -275,7 +276,7 @@ impl ConsumerInner {
     /// Queues the messages of a delivery on the connection `connection_id`.
     pub(super) fn on_delivery(
         this: &StdArc<Self>,
-        (connection_id, origin): (u64, Origin),
+        (connection_id, origin, format): (u64, Origin, PayloadFormat),
         batch: &mut Batch<'_>,
     ) -> WriteStatus {
         let mut messages = VecDeque::with_capacity(batch.messages.len());
@@ -285,7 +286,7 @@ impl ConsumerInner {
         };
         for (index, entry) in batch.messages.drain(..).enumerate() {
             let redeliveries = batch.redeliveries.get(index).copied().unwrap_or(0);
-            origin.unpack(entry, redeliveries, ack_set, &mut messages);
+            origin.unpack(entry, format, redeliveries, ack_set, &mut messages);
         }
         let bytes: usize = messages.iter().map(Received::bytes).sum();
         let mut queue = this.queue.lock();

@@ -51,7 +51,8 @@ impl Consumer {
     /// Waits for the next message, and returns `None` if there will be no more.
     ///
     /// This is the consumer's [`Stream`], which needs no extension trait. It ends without an error when the
-    /// consumer is [stopped](Self::stop), the broker is closed, or a terminated topic has been consumed.
+    /// consumer is [stopped](Self::stop), the broker is closed, or a terminated topic has been consumed. A
+    /// seek resumes the stream of a terminated topic.
     ///
     /// # Errors
     /// Yields an error each time a read fails permanently, or subscribing keeps failing, and then tries
@@ -61,7 +62,7 @@ impl Consumer {
     /// This method is cancel safe: dropping the future loses no message.
     pub async fn next(&mut self) -> Option<Result<Received, Error>> {
         let mut waiter = Waiter::default();
-        poll_fn(|context| poll_item(&self.inner, &mut self.has_ended, &mut waiter, context)).await
+        poll_fn(|context| poll_item(&self.inner, &mut self.ended_in, &mut waiter, context)).await
     }
 
     /// Waits for the next message, and returns `None` if none arrives within `timeout`.
@@ -101,16 +102,23 @@ impl Drop for CancelOnDrop<'_> {
     }
 }
 
+/// Returns `true` if the stream has ended, and there has been no seek since.
+#[inline]
+fn has_ended(inner: &ConsumerInner, ended_in: Option<u64>) -> bool {
+    ended_in.is_some_and(|generation| generation == inner.queue.lock().link.seek_generation)
+}
+
 #[inline]
 fn poll_item(
     inner: &StdArc<ConsumerInner>,
-    has_ended: &mut bool,
+    ended_in: &mut Option<u64>,
     waiter: &mut Waiter,
     context: &Context<'_>,
 ) -> Poll<Option<Result<Received, Error>>> {
-    if *has_ended {
+    if has_ended(inner, *ended_in) {
         return Poll::Ready(None);
     }
+    *ended_in = None;
     Poll::Ready(match ready!(ConsumerInner::poll_receive(inner, waiter, context)) {
         Ok(message) => Some(Ok(message)),
         Err(
@@ -118,11 +126,15 @@ fn poll_item(
             | ReceiveError::Closed(CloseReason::ByOwner)
             | ReceiveError::Topic(TopicError::Shut),
         ) => {
-            *has_ended = true;
+            let queue = inner.queue.lock();
+            // A seek since the receive has already resumed the stream.
+            let is_final = queue.link.has_reached_end || queue.is_stopped || queue.terminal_error.is_some();
+            *ended_in = is_final.then_some(queue.link.seek_generation);
             None
         }
         Err(error) => {
-            *has_ended = inner.queue.lock().terminal_error.as_ref() == Some(&error);
+            let queue = inner.queue.lock();
+            *ended_in = (queue.terminal_error.as_ref() == Some(&error)).then_some(queue.link.seek_generation);
             Some(Err(Error::of_subscription(&inner.topic, &inner.subscription)(error)))
         }
     })
@@ -133,13 +145,13 @@ impl Stream for Consumer {
     type Item = Result<Received, Error>;
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let Self { inner, stream_waiter, has_ended } = self.get_mut();
-        poll_item(inner, has_ended, stream_waiter, context)
+        let Self { inner, stream_waiter, ended_in } = self.get_mut();
+        poll_item(inner, ended_in, stream_waiter, context)
     }
 }
 
 impl FusedStream for Consumer {
     fn is_terminated(&self) -> bool {
-        self.has_ended
+        has_ended(&self.inner, self.ended_in)
     }
 }
