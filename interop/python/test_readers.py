@@ -3,7 +3,7 @@
 import pulsar
 import pytest
 
-from support.admin import Admin
+from support.admin import Admin, topic_path
 from support.messages import batching_producer, numbered, payloads, position, read, read_available, send, wait_until
 
 VALUES = numbered(10)
@@ -53,6 +53,15 @@ def test_reader_after_the_last_id(client: pulsar.Client, topic: str) -> None:
     assert not reader.has_message_available()
     producer.send(b"new")
     assert read_available(reader) == [b"new"]
+
+
+@pytest.mark.parametrize("batched", [False, True], ids=["single", "batched"])
+def test_reader_reads_all_of_a_terminated_topic(client: pulsar.Client, admin: Admin, topic: str, batched: bool) -> None:
+    producer = batching_producer(client, topic, 4) if batched else client.create_producer(topic)
+    send(producer, VALUES)
+    producer.close()
+    assert admin.request("POST", topic_path(topic, "terminate")).status == 200
+    assert read_available(client.create_reader(topic, pulsar.MessageId.earliest)) == VALUES
 
 
 def test_reader_on_a_partitioned_topic(client: pulsar.Client, admin: Admin, topic: str) -> None:

@@ -3,6 +3,7 @@
 //! Readers and non-durable consumers use them, and so do all consumers of non-persistent topics.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::{Arc, Weak};
 
 use folio_broker::ledger::{Done, ask};
@@ -15,6 +16,39 @@ use crate::refusal::Refusal;
 type Key = (String, String);
 type Registry = Mutex<BTreeMap<Key, Weak<Transient>>>;
 
+/// What a reader's request says about it, by which it is recognized on another connection.
+#[derive(Clone)]
+pub(crate) struct Reader {
+    pub(crate) address: IpAddr,
+    pub(crate) consumer_id: u64,
+    pub(crate) name: String,
+    pub(crate) start: Option<Position>,
+}
+
+impl Reader {
+    /// Returns `true` if this can be `earlier` after a seek by time.
+    ///
+    /// The Java client then asks for the earliest message, and the others repeat their previous start.
+    fn continues(&self, earlier: &Self) -> bool {
+        (self.address, self.consumer_id, &self.name) == (earlier.address, earlier.consumer_id, &earlier.name)
+            && !self.name.is_empty()
+            && (self.start == earlier.start || self.start == Some(Position::EARLIEST))
+    }
+}
+
+/// A consumer that asks for a transient subscription.
+pub(crate) struct Visitor<'a> {
+    /// The subscription that a seek has removed the same consumer of the same connection from.
+    pub(crate) left: Option<Arc<Transient>>,
+    pub(crate) reader: Option<&'a Reader>,
+}
+
+enum Occupancy {
+    Occupied,
+    /// A seek has closed the consumers, and none has joined since. The reader may use another connection.
+    Vacant(Option<Reader>),
+}
+
 /// A subscription that ends when its last `Arc` is dropped.
 pub(crate) struct Transient {
     pub(crate) subscription: Subscription,
@@ -22,6 +56,7 @@ pub(crate) struct Transient {
     topic: Topic,
     /// The name of the durable cursor to delete at the end, if it has one.
     cursor: Option<String>,
+    occupancy: Mutex<Occupancy>,
     key: Key,
     registry: Arc<Registry>,
 }
@@ -53,6 +88,27 @@ impl Transient {
         }
     }
 
+    /// Records that a seek has closed the consumers. `reader` is recognized if it returns on any connection.
+    pub(crate) fn vacate(&self, reader: Option<Reader>) {
+        *self.occupancy.lock() = Occupancy::Vacant(reader);
+    }
+
+    /// Records that a consumer has joined.
+    pub(crate) fn occupy(&self) {
+        *self.occupancy.lock() = Occupancy::Occupied;
+    }
+
+    /// Returns `true` if the subscription is waiting for its only consumer, and `visitor` is another one.
+    fn awaits_other_than(&self, visitor: &Visitor<'_>) -> bool {
+        let Occupancy::Vacant(awaited) = &*self.occupancy.lock() else { return false };
+        let is_awaited = visitor.left.as_deref().is_some_and(|left| std::ptr::eq(left, self))
+            || visitor
+                .reader
+                .zip(awaited.as_ref())
+                .is_some_and(|(reader, awaited)| reader.continues(awaited));
+        matches!(self.kind, SubscriptionType::Exclusive) && !is_awaited
+    }
+
     /// Returns `true` if the subscription belongs to this instance of its topic, and not to an unloaded one.
     fn belongs_to(&self, topic: &Topic) -> bool {
         std::ptr::eq(self.topic.ledger(), topic.ledger())
@@ -81,24 +137,39 @@ impl TransientSubscriptions {
 
     /// Returns the subscription `name`, and creates it at `start` if it does not exist.
     ///
+    /// A new reader replaces a subscription whose reader has not returned from a seek.
+    ///
     /// With a `cursor` name, a new subscription is backed by a durable cursor, so the backlog quota applies.
+    /// Without one, it retains no messages.
     pub(crate) async fn subscribe(
         &self,
         topic: &Topic,
         name: &str,
         (options, start): (SubscriptionOptions, Position),
         cursor: Option<String>,
+        visitor: Visitor<'_>,
     ) -> Result<Arc<Transient>, Refusal> {
         let options = SubscriptionOptions { is_durable: cursor.is_some(), ..options };
         let subscription =
             ask(|done| topic.subscribe_at(cursor.as_deref().unwrap_or(name), options, start, done)).await?;
-        let key = (topic.name().to_owned(), name.to_owned());
+        subscription.allow_trimming();
+        let (key, occupancy) = ((topic.name().to_owned(), name.to_owned()), Mutex::new(Occupancy::Occupied));
         let (kind, registry) = (options.kind, Arc::clone(&self.0));
-        let created = Arc::new(Transient { subscription, kind, topic: topic.clone(), cursor, key, registry });
+        let created = Arc::new(Transient {
+            subscription,
+            kind,
+            topic: topic.clone(),
+            cursor,
+            occupancy,
+            key,
+            registry,
+        });
         // Both references must outlive the lock, because dropping the last one takes it.
         let mut registry = self.0.lock();
         let existing = registry.get(&created.key).and_then(Weak::upgrade);
-        let chosen = existing.as_ref().filter(|existing| existing.belongs_to(topic)).unwrap_or(&created);
+        let is_usable =
+            |existing: &&Arc<Transient>| existing.belongs_to(topic) && !existing.awaits_other_than(&visitor);
+        let chosen = existing.as_ref().filter(is_usable).unwrap_or(&created);
         registry.insert(chosen.key.clone(), Arc::downgrade(chosen));
         drop(registry);
         if chosen.kind.is_compatible_with(&kind) {

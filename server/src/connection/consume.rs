@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use folio_broker::ledger::CursorError;
-use folio_broker::{AckError, Batch, CloseReason, Consumer, ConsumerHandle, Message, WriteStatus};
+use folio_broker::{AckError, Batch, CloseReason, Consumer, ConsumerHandle, Message, Position, WriteStatus};
 use folio_wire::protocol::Command;
 use folio_wire::protocol::command::{self, SubscriptionType};
 use folio_wire::{Entry, message};
@@ -18,6 +18,10 @@ use crate::stats::type_name;
 
 /// An estimate of the bytes that a `MESSAGE` frame adds to its entry.
 const FRAME_OVERHEAD: usize = 32;
+/// The length of the ack sets that are always stored. It covers the batches of clients with default settings.
+const SMALL_ACK_SET_WORDS: usize = 16;
+/// The total size of a subscription's ack sets at which further large ones are refused.
+const MAX_ACK_SET_BYTES: usize = 1 << 20;
 
 /// Passes the broker's callbacks for one consumer to its connection.
 pub(super) struct Callbacks {
@@ -54,8 +58,8 @@ impl Consumer for Callbacks {
         self.post(ConsumerEvent::Active(is_active));
     }
 
-    fn ended(&self) {
-        self.post(ConsumerEvent::Ended);
+    fn finished(&self) {
+        self.post(ConsumerEvent::Finished);
     }
 
     fn closed(&self, reason: CloseReason) {
@@ -113,11 +117,30 @@ fn ignore_missing<T>(result: Result<T, AckError>) -> Result<(), Refusal> {
     }
 }
 
+/// Stores an ack set, unless it is large and would add to a total that has reached its limit.
+///
+/// Clients acknowledge the whole entry with its last message, so a refusal delays no acknowledgement beyond that.
+fn acknowledge_indexes(handle: &ConsumerHandle, position: Position, ack_set: &[u64]) -> Result<(), Refusal> {
+    check_ack_set(ack_set)?;
+    // A later ack set of an entry can only shorten the stored one.
+    if ack_set.iter().skip(SMALL_ACK_SET_WORDS).any(|word| *word != 0)
+        && handle.subscription().ack_set_bytes() >= MAX_ACK_SET_BYTES
+        && handle.ack_set(position).is_none()
+    {
+        return Err(Refusal::temporary(format!(
+            "the subscription has reached its limit of {MAX_ACK_SET_BYTES} bytes of ack sets; \
+             acknowledge whole batches"
+        )));
+    }
+    ignore_missing(handle.acknowledge_batch_indexes(position, ack_set))
+}
+
+/// Applies as much of `ack` as possible, and returns the first error.
 fn acknowledge(handle: &ConsumerHandle, ack: &command::Ack) -> Result<(), Refusal> {
     if ack.txn_least_bits.is_some() {
         return Err(Refusal::permanent(NO_TRANSACTIONS));
     }
-    let mut whole = Vec::with_capacity(ack.message_ids.len());
+    let (mut whole, mut result) = (Vec::with_capacity(ack.message_ids.len()), Ok(()));
     for id in &ack.message_ids {
         let position = position(id);
         if id.ack_set.is_empty() && ack.is_cumulative {
@@ -125,18 +148,17 @@ fn acknowledge(handle: &ConsumerHandle, ack: &command::Ack) -> Result<(), Refusa
         } else if id.ack_set.is_empty() {
             whole.push(position);
         } else {
-            check_ack_set(&id.ack_set)?;
             if ack.is_cumulative {
                 ignore_missing(handle.acknowledge_before(position))?;
             }
-            ignore_missing(handle.acknowledge_batch_indexes(position, &id.ack_set))?;
+            result = result.and(acknowledge_indexes(handle, position, &id.ack_set));
         }
     }
     if whole.is_empty() || handle.acknowledge(&whole).is_ok() {
-        return Ok(());
+        return result;
     }
     // One unknown ID fails the whole list.
-    whole.iter().try_for_each(|position| ignore_missing(handle.acknowledge([*position])))
+    result.and(whole.iter().try_for_each(|position| ignore_missing(handle.acknowledge([*position]))))
 }
 
 impl Connection {

@@ -60,8 +60,11 @@ pub(super) enum ConsumerEvent {
     Opened(Box<Result<Joinable, Refusal>>),
     Delivered(Delivery),
     Active(bool),
-    Ended,
-    Closed { by_seek: bool },
+    /// The topic is terminated, and all of its messages are acknowledged.
+    Finished,
+    Closed {
+        by_seek: bool,
+    },
 }
 
 pub(super) struct Delivery {

@@ -35,7 +35,10 @@ impl Connection {
     pub(super) fn on_seek(&mut self, request: command::Seek) {
         let request_id = request.request_id;
         let subscription = match self.consumer(request.consumer_id) {
-            Ok(consumer) if consumer.source.is_persistent => consumer.handle.subscription().clone(),
+            Ok(consumer) if consumer.source.is_persistent => {
+                consumer.source.has_sought_time = request.message_id.is_none();
+                consumer.handle.subscription().clone()
+            }
             Ok(_) => {
                 return self.refuse(request_id, Refusal::permanent("a non-persistent topic cannot seek"));
             }

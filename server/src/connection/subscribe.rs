@@ -23,11 +23,15 @@ use crate::refusal::Refusal;
 use crate::schema;
 use crate::service::Service;
 use crate::stats::{ConsumerDetails, ConsumerStats, Stats};
-use crate::transient::Transient;
+use crate::transient::{Reader, Transient, Visitor};
 
 const MAX_CONSUMER_NAME_BYTES: usize = 1_024;
 /// The maximum size of one read for a subscription, which bounds what a slow consumer's connection holds.
 const MAX_READ_BYTES: u64 = 128 << 10;
+/// The version prefixes of the clients that close their connection on `REACHED_END_OF_TOPIC`.
+///
+/// The Python and Node.js clients are built on the one for C++.
+const CLIENTS_WITHOUT_END: [&str; 3] = ["Pulsar-CPP", "Pulsar-Go", "Pulsar Go"];
 
 /// The subscription that a consumer reads.
 pub(super) struct Source {
@@ -37,6 +41,20 @@ pub(super) struct Source {
     pub(super) kind: command::SubscriptionType,
     name: String,
     transient: Option<Arc<Transient>>,
+    /// Set if the consumer is of a non-durable subscription.
+    reader: Option<Reader>,
+    /// Whether the consumer has requested a seek by time.
+    pub(super) has_sought_time: bool,
+}
+
+impl Source {
+    /// Returns the transient subscription that a seek has removed the consumer from, and marks it as vacant.
+    fn vacate(&self) -> Option<Arc<Transient>> {
+        let transient = self.transient.clone()?;
+        // After a seek by ID, a client subscribes at that ID. After one by time, it does not know where to.
+        transient.vacate(self.reader.clone().filter(|_| self.has_sought_time));
+        Some(transient)
+    }
 }
 
 /// An open subscription, and the options of the consumer that asked for it.
@@ -113,12 +131,13 @@ impl Connection {
         };
         let key = self.next_key(id);
         let state = ConsumerState::Creating { request_id, epoch: request.consumer_epoch };
+        let left = seeked.clone();
         self.consumers
             .insert(id, Box::new(ConsumerSlot { key, state, seeked, _counted: Arc::clone(&counted) }));
         let (service, mailbox) = (Arc::clone(&self.service), Arc::clone(&self.mailbox));
         let client = Arc::clone(&self.client);
         detach(async move {
-            let opened = open(&service, &client, request).await;
+            let opened = open(&service, &client, request, left).await;
             // The consumer counts until here even if its client has given up.
             drop(counted);
             mailbox.post(Event::Consumer(key, ConsumerEvent::Opened(Box::new(opened))));
@@ -159,11 +178,13 @@ impl Connection {
                     is_active
                 }))
             }
-            (ConsumerEvent::Ended, ConsumerState::Open(_)) => {
+            (ConsumerEvent::Finished, ConsumerState::Open(_))
+                if !CLIENTS_WITHOUT_END.iter().any(|name| self.client.version.starts_with(name)) =>
+            {
                 Command::ReachedEndOfTopic(message!(command::ReachedEndOfTopic { consumer_id }))
             }
             (ConsumerEvent::Closed { by_seek }, ConsumerState::Open(consumer)) => {
-                slot.seeked = consumer.source.transient.clone().filter(|_| by_seek);
+                slot.seeked = if by_seek { consumer.source.vacate() } else { None };
                 slot.state = ConsumerState::Seeked { ticks: 0 };
                 if slot.seeked.is_none() {
                     self.consumers.remove(&consumer_id);
@@ -230,6 +251,9 @@ fn closed_notice(consumer_id: u64) -> Command {
 impl Joinable {
     fn join(self, stats: &Stats, epoch: Option<u64>, callbacks: Callbacks) -> Result<OpenConsumer, Refusal> {
         let handle = Arc::new(self.subscription.consumer(self.options, callbacks)?);
+        if let Some(transient) = &self.source.transient {
+            transient.occupy();
+        }
         let stats = stats.add_consumer(&self.source.topic, &self.source.name, &handle, self.details);
         Ok(OpenConsumer { stats, handle, source: self.source, epoch })
     }
@@ -289,10 +313,12 @@ async fn start_position(topic: &Topic, request: &command::Subscribe) -> Result<P
     })
 }
 
+/// Opens the requested subscription. `left` is the one that a seek has removed the same consumer from.
 async fn open(
     service: &Service,
     client: &Arc<Client>,
     request: command::Subscribe,
+    left: Option<Arc<Transient>>,
 ) -> Result<Joinable, Refusal> {
     let (topic_name, name) = (TopicName::parse(&request.topic)?, &request.subscription);
     let (options, consumer) = (subscription_options(service, &request), consumer_options(&request)?);
@@ -302,16 +328,23 @@ async fn open(
     }
     let topic = service.open(&topic_name, request.force_topic_creation()).await?;
     schema::admit_consumer(service, &topic_name, &topic, request.schema.as_ref()).await?;
+    let reader = (!request.durable()).then(|| Reader {
+        address: client.address.ip(),
+        consumer_id: request.consumer_id,
+        name: consumer.name.clone(),
+        start: request.start_message_id.as_ref().map(position),
+    });
+    let visitor = Visitor { left, reader: reader.as_ref() };
     let transient = if !topic_name.is_persistent {
         let cursor = Some(service.unique_id().to_string());
-        Some(service.transient.subscribe(&topic, name, (options, Position::LATEST), cursor).await?)
+        Some(service.transient.subscribe(&topic, name, (options, Position::LATEST), cursor, visitor).await?)
     } else if request.durable() {
         None
     } else if topic.ledger().cursors().iter().any(|cursor| cursor.name == *name) {
         return Err(Refusal::permanent(format!("a durable subscription is already named {name:?}")));
     } else {
         let start = start_position(&topic, &request).await?;
-        Some(service.transient.subscribe(&topic, name, (options, start), None).await?)
+        Some(service.transient.subscribe(&topic, name, (options, start), None, visitor).await?)
     };
     let subscription = match &transient {
         Some(transient) => transient.subscription.clone(),
@@ -331,6 +364,8 @@ async fn open(
         kind: request.subscription_type(),
         name: request.subscription,
         transient,
+        reader,
+        has_sought_time: false,
     };
     Ok(Joinable { source, subscription, options: consumer, details })
 }
