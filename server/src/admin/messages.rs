@@ -1,6 +1,9 @@
 //! The routes that read single entries and find their IDs.
 
+mod budget;
 mod response;
+
+use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::{Path, Query, State};
@@ -10,6 +13,7 @@ use folio_broker::ledger::ask;
 use folio_broker::{Position, SubscribeError, Topic};
 use serde_json::{Value, json};
 
+use self::budget::Budget;
 use self::response::respond;
 use super::subscriptions::{NumberPath, SubscriptionPath, find_single};
 use super::topics::require_single;
@@ -31,11 +35,19 @@ struct Examination {
 }
 
 pub(super) fn add_routes(routes: &mut Routes) {
+    let budget = Arc::new(Budget::default());
+    let [for_peeks, for_ids] = [Arc::clone(&budget), Arc::clone(&budget)];
     routes
         .at(&format!("{TOPIC}/subscription/{{subscription}}/position/{{number}}"))
-        .get(Access::Consume, peek);
-    routes.at(&format!("{TOPIC}/ledger/{{ledger}}/entry/{{entry}}")).get(Access::Consume, get_by_id);
-    routes.at(&format!("{TOPIC}/examinemessage")).get(Access::Consume, examine);
+        .get(Access::Consume, move |admin, path, subscription, number| {
+            peek(for_peeks, admin, path, subscription, number)
+        });
+    routes
+        .at(&format!("{TOPIC}/ledger/{{ledger}}/entry/{{entry}}"))
+        .get(Access::Consume, move |admin, path, id| get_by_id(for_ids, admin, path, id));
+    routes
+        .at(&format!("{TOPIC}/examinemessage"))
+        .get(Access::Consume, move |admin, path, query| examine(budget, admin, path, query));
     routes.at(&format!("{TOPIC}/messageid/{{number}}")).get(Access::Consume, id_at_time);
     routes.at(&format!("{TOPIC}/lastMessageId")).get(Access::Consume, last_id);
 }
@@ -65,6 +77,7 @@ async fn open(admin: &Admin, name: &TopicName) -> Result<Option<Topic>, Failure>
 }
 
 async fn peek(
+    budget: Arc<Budget>,
     State(admin): State<Admin>,
     Path(path): Path<TopicPath>,
     Path(subscription): Path<SubscriptionPath>,
@@ -75,21 +88,27 @@ async fn peek(
         return Err(Failure::new(StatusCode::BAD_REQUEST, "the position must be greater than 0"));
     };
     let (_, subscription) = find_single(&admin, &name, &subscription.name()).await?;
-    respond(ask(|done| subscription.peek(index, done)).await?.ok_or_else(|| no_message(&name))?).await
+    let read =
+        || async { ask(|done| subscription.peek(index, done)).await?.ok_or_else(|| no_message(&name)) };
+    respond(budget.admit(&admin, read).await?).await
 }
 
 async fn get_by_id(
+    budget: Arc<Budget>,
     State(admin): State<Admin>,
     Path(path): Path<TopicPath>,
     Path(EntryPath { ledger, entry }): Path<EntryPath>,
 ) -> Result<Response, Failure> {
     let name = path.name()?;
     let topic = open(&admin, &name).await?.ok_or_else(|| no_message(&name))?;
-    respond(read_entry(&topic, Position { ledger, entry }).await?.ok_or_else(|| no_message(&name))?).await
+    let read =
+        || async { read_entry(&topic, Position { ledger, entry }).await?.ok_or_else(|| no_message(&name)) };
+    respond(budget.admit(&admin, read).await?).await
 }
 
 /// Returns the nth retained entry from either end, or the entry at the other end if there are fewer.
 async fn examine(
+    budget: Arc<Budget>,
     State(admin): State<Admin>,
     Path(path): Path<TopicPath>,
     Query(query): Query<Examination>,
@@ -113,7 +132,8 @@ async fn examine(
     let distance = (query.message_position.max(1).unsigned_abs() - 1).min(last);
     cursor.skip(if from_earliest { distance } else { last - distance }).map_err(SubscribeError::Cursor)?;
     let position = topic.ledger().valid_from(cursor.first_unacked());
-    respond(read_entry(&topic, position).await?.ok_or_else(|| no_message(&name))?).await
+    let read = || async { read_entry(&topic, position).await?.ok_or_else(|| no_message(&name)) };
+    respond(budget.admit(&admin, read).await?).await
 }
 
 async fn id_at_time(

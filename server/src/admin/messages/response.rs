@@ -9,12 +9,14 @@ use axum::http::{Extensions, HeaderMap, HeaderName, HeaderValue, StatusCode, hea
 use axum::response::{IntoResponse, Response};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
 use folio_broker::ledger;
 use folio_wire::{BatchMessage, Entry, Metadata};
 use hyper_util::rt::TokioIo;
 use tokio::io::AsyncWriteExt as _;
-use tokio::sync::{OnceCell, mpsc};
+use tokio::sync::{OnceCell, OwnedSemaphorePermit, mpsc};
 
+use super::budget::Admitted;
 use crate::admin::Failure;
 use crate::compression::{corrupt, decompress};
 
@@ -28,10 +30,30 @@ const MAX_TIME_MS: u64 = 253_402_300_799_999;
 /// The Java client recognizes this header only in this case.
 const PROPERTY: &str = "X-Pulsar-PROPERTY";
 
-pub(super) async fn respond(entry: ledger::Entry) -> Result<Response, Failure> {
+/// A body that holds its permits until it has been written, or its connection is closed.
+struct CountedBody {
+    bytes: Vec<u8>,
+    _permits: Option<OwnedSemaphorePermit>,
+}
+
+impl AsRef<[u8]> for CountedBody {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+/// Returns an upper bound on the size of the response to `entry`.
+pub(super) fn memory_for(entry: &ledger::Entry) -> usize {
+    let metadata = Entry::parse_trusted(&entry.payload).ok().map(|entry| entry.metadata);
+    let uncompressed =
+        metadata.filter(|metadata| metadata.compression != 0).map(|metadata| metadata.uncompressed_bytes);
+    entry.payload.len() + uncompressed.filter(|bytes| *bytes <= MAX_UNCOMPRESSED_BYTES).unwrap_or(0) as usize
+}
+
+pub(super) async fn respond(Admitted { entry, permits }: Admitted) -> Result<Response, Failure> {
     // Decompression can take long enough to delay the connections that share this thread.
     let built = tokio::task::spawn_blocking(move || {
-        build(&entry).map_err(|why| {
+        build(&entry, permits).map_err(|why| {
             Failure::new(StatusCode::UNPROCESSABLE_ENTITY, format!("message {} {why}", entry.position))
         })
     });
@@ -63,7 +85,7 @@ async fn header_case() -> Extensions {
     CASE.get_or_init(parse).await.clone()
 }
 
-fn build(stored: &ledger::Entry) -> Result<Response, String> {
+fn build(stored: &ledger::Entry, permits: Option<OwnedSemaphorePermit>) -> Result<Response, String> {
     let Entry { metadata, payload, .. } = Entry::parse_trusted(&stored.payload).map_err(corrupt)?;
     // Compression comes before encryption and chunking, so only a consumer can undo it for those.
     let mut body = if metadata.is_encrypted() || metadata.chunks.is_some_and(|chunks| chunks > 1) {
@@ -87,7 +109,7 @@ fn build(stored: &ledger::Entry) -> Result<Response, String> {
             headers.add("num-batch-message", Some(1));
         }
     }
-    Ok((headers.0, body).into_response())
+    Ok((headers.0, Bytes::from_owner(CountedBody { bytes: body, _permits: permits })).into_response())
 }
 
 fn batch_of_one(metadata: &Metadata<'_>, payload: &[u8]) -> Result<Vec<u8>, String> {

@@ -129,3 +129,40 @@ fn a_peek_passes_over_acknowledged_messages() {
     assert_eq!(http(&server, "GET", &orders("subscription/s/position/2"), ""), (200, "2".to_owned()));
     assert_eq!(http(&server, "GET", &orders("subscription/s/position/3"), "").0, 404);
 }
+
+#[test]
+fn responses_that_are_not_read_hold_back_further_large_ones() {
+    // More than the sockets of a connection hold.
+    const BYTES: u32 = 40 << 20;
+    let server = server();
+    let _consumer = Client::consumer(&server, "orders", "s");
+    let (mut producer, mut metadata) = (Client::producer(&server, "orders"), Metadata::new("p", 0, 1));
+    (metadata.compression, metadata.uncompressed_bytes) = (1, BYTES);
+    let compressed = lz4_flex::block::compress(&vec![0; BYTES as usize]);
+    producer.write(&send_entry(0, &Entry::new(metadata, &compressed).encode().unwrap()));
+    let ledger = producer.receipt(0).ledger;
+    producer.publish(1, b"small");
+    let start = |route: &str| {
+        let mut client = Client::open(server.http_address());
+        client
+            .write(format!("GET /admin/v2/{} HTTP/1.1\r\nHost: localhost\r\n\r\n", orders(route)).as_bytes());
+        client
+    };
+    let status = |client: &mut Client| {
+        let mut line = [0; 12];
+        client.0.read_exact(&mut line).unwrap();
+        String::from_utf8_lossy(&line[9..]).into_owned()
+    };
+    let mut stalled = start("subscription/s/position/1");
+    assert_eq!(status(&mut stalled), "200");
+    assert_eq!(http(&server, "GET", &orders("subscription/s/position/2"), ""), (200, "small".to_owned()));
+    let by_id = format!("ledger/{ledger}/entry/0");
+    for mut waiting in
+        ["subscription/s/position/1", &by_id, "examinemessage?initialPosition=earliest"].map(start)
+    {
+        assert_eq!(status(&mut waiting), "503");
+    }
+    let mut waiting = start(&by_id);
+    drop(stalled);
+    assert_eq!(status(&mut waiting), "200");
+}
