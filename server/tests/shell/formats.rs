@@ -143,3 +143,20 @@ fn undecodable_message_is_reported_and_not_acknowledged() {
         }
     }
 }
+
+#[cfg(target_os = "linux")]
+#[test]
+fn json_is_written_without_being_held_in_memory() {
+    use std::io::Read;
+
+    const BYTES: usize = 32 << 20;
+    let shell = Shell::new();
+    shell.publish(&[batch(1, &[BatchMessage::new(&vec![0; BYTES])])]);
+    let mut child = shell.command("consume t --from earliest --json -n 1").spawn().unwrap();
+    child.stdout.as_mut().unwrap().read_exact(&mut [0; 1_000]).unwrap();
+    let status = std::fs::read_to_string(format!("/proc/{}/status", child.id())).unwrap();
+    child.kill().and_then(|()| child.wait()).unwrap();
+    let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.trim().strip_suffix(" kB"));
+    // Each byte takes six in JSON.
+    assert!(peak.unwrap().parse::<usize>().unwrap() << 10 < 5 * BYTES, "{status}");
+}

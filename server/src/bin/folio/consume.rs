@@ -5,7 +5,7 @@ mod decode;
 mod format;
 
 use std::future::poll_fn;
-use std::io::{self, Write};
+use std::io::{self, BufWriter, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 use std::time::Duration;
@@ -31,7 +31,7 @@ const FIRST_PERMITS: u32 = 4;
 /// The limits on prefetching: messages for each partition, and bytes for all together.
 const MAX_PERMITS: u32 = 1_000;
 const PREFETCH_BYTES: usize = 32 << 20;
-/// The amount of output after which no more entries are added to a write.
+/// The size of the output buffer, and of the payloads after which no more entries are added to a write.
 const WRITE_BYTES: usize = 64 << 10;
 /// How often the stop flag is checked, and how long a write may still take once it is set.
 const STOP_POLL: Duration = Duration::from_millis(50);
@@ -114,7 +114,7 @@ impl Consume {
                 .durable(self.subscription.is_some());
             let refused = |error| Failure::Begin(format!("cannot subscribe to {topic}: {error}"));
             let consumer = builder.subscribe().await.map_err(refused)?;
-            let decoder = Decoder::new(topic, self.json);
+            let decoder = Decoder::new(topic);
             partitions.push(Partition { consumer, decoder, queue: Vec::new(), permits: 0, message_bytes: 0 });
         }
         Ok(partitions)
@@ -155,7 +155,7 @@ impl Partition {
     /// Decodes queued entries into `output` until it is full. Stops at an entry that cannot be decoded.
     fn decode_queued(&mut self, output: &mut Output) -> Result<(), String> {
         let mut taken = 0;
-        while taken < self.queue.len() && output.room > 0 && output.bytes.len() < WRITE_BYTES {
+        while taken < self.queue.len() && output.room > 0 && output.bytes < WRITE_BYTES {
             let delivery = &self.queue[taken];
             self.decoder.decode(delivery, output)?;
             let permits = delivery.permits();
@@ -225,11 +225,13 @@ impl Reader<'_> {
     async fn print(&mut self, index: usize, room: u64) -> Result<(), Failure> {
         let mut output = Output { room, ..Output::default() };
         let decoded = self.partitions[index].decode_queued(&mut output);
-        let Output { bytes, room: left, acknowledgement } = output;
+        let Output { entries, room: left, acknowledgement, .. } = output;
+        let (topic, is_json) = (self.partitions[index].decoder.topic.clone(), self.options.json);
         // Write on another thread, so that the connections stay alive while the output is blocked.
         let mut write = tokio::task::spawn_blocking(move || {
-            let mut out = io::stdout().lock();
-            out.write_all(&bytes).and_then(|()| out.flush())
+            let mut out = BufWriter::with_capacity(WRITE_BYTES, io::stdout().lock());
+            entries.iter().try_for_each(|entry| entry.write(&topic, is_json, &mut out))?;
+            out.flush()
         });
         let mut is_connected = true;
         let written = loop {

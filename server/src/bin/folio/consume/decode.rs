@@ -1,4 +1,4 @@
-//! Turns delivered entries into output: joins chunks, decompresses, and splits batches.
+//! Prepares delivered entries for printing: joins chunks, decompresses, and validates batches.
 
 // Shared with the library, without becoming part of its API.
 #[path = "../../../compression.rs"]
@@ -7,11 +7,11 @@ mod compression;
 use std::borrow::Cow;
 
 use folio_client::{Delivery, MessageId};
-use folio_wire::{Batch, BatchMessage, Entry, Metadata};
+use folio_wire::{Batch, Entry};
 
 use self::compression::{corrupt, decompress};
 use super::chunks::Chunks;
-use super::format::{self, Message};
+use super::format::{Decoded, messages};
 
 /// The maximum size of a payload after joining its chunks, and after decompression.
 pub(super) const MAX_PAYLOAD_BYTES: u32 = 1 << 30;
@@ -24,10 +24,12 @@ pub(super) struct Acknowledgement {
     pub(super) partial: Option<(MessageId, u32, Vec<u64>)>,
 }
 
-/// Formatted messages that have yet to be written.
+/// Entries that have yet to be written.
 #[derive(Debug, Default)]
 pub(super) struct Output {
-    pub(super) bytes: Vec<u8>,
+    pub(super) entries: Vec<Decoded>,
+    /// The total size of their payloads.
+    pub(super) bytes: usize,
     /// The number of messages that may still be added.
     pub(super) room: u64,
     pub(super) acknowledgement: Acknowledgement,
@@ -36,13 +38,12 @@ pub(super) struct Output {
 /// Decodes the entries of one partition.
 pub(super) struct Decoder {
     pub(super) topic: String,
-    is_json: bool,
     chunks: Chunks,
 }
 
 impl Decoder {
-    pub(super) fn new(topic: String, is_json: bool) -> Self {
-        Self { topic, is_json, chunks: Chunks::default() }
+    pub(super) fn new(topic: String) -> Self {
+        Self { topic, chunks: Chunks::default() }
     }
 
     /// Adds the messages of `delivery` to `output`, which must have room for one. Adds nothing on an error.
@@ -69,30 +70,21 @@ impl Decoder {
         } else {
             (Cow::Borrowed(payload), Vec::new())
         };
-        let payload = decompress(&metadata, &payload, MAX_PAYLOAD_BYTES)?;
-        let message = |batch_index, body| Message {
-            topic: &self.topic,
-            delivery,
-            metadata: &metadata,
-            batch_index,
-            body,
+        let plain = match decompress(&metadata, &payload, MAX_PAYLOAD_BYTES)? {
+            Cow::Owned(plain) => Some(plain),
+            Cow::Borrowed(_) => None,
         };
-        let Some(size) = metadata.messages_in_batch else {
-            self.append(&message(None, unbatched(&metadata, &payload)), output);
-            output.acknowledgement.entries.extend(earlier_chunks.into_iter().chain([delivery.id]));
-            return Ok(());
-        };
-        let batch = Batch::new(size, &payload);
-        batch.clone().try_for_each(|body| body.map(drop)).map_err(corrupt)?;
-        let mut unprinted = vec![0_u64; size.div_ceil(64) as usize];
-        let bodies = (0..).zip(batch.flatten());
-        for (index, body) in
-            bodies.filter(|(index, body)| !body.compacted_out && !delivery.is_acknowledged(*index))
-        {
-            if output.room > 0 {
-                self.append(&message(Some(index), body), output);
-            } else {
+        let payload = plain.map_or(payload, Cow::Owned);
+        if let Some(size) = metadata.messages_in_batch {
+            Batch::new(size, &payload).try_for_each(|body| body.map(drop)).map_err(corrupt)?;
+        }
+        let size = metadata.messages_in_batch.unwrap_or(0);
+        let (mut count, mut unprinted) = (0, vec![0_u64; size.div_ceil(64) as usize]);
+        for (index, _) in messages(delivery, &metadata, &payload) {
+            if let (Some(index), 0) = (index, output.room) {
                 unprinted[index as usize / 64] |= 1 << (index % 64);
+            } else {
+                (count, output.room) = (count + 1, output.room - 1);
             }
         }
         if unprinted.iter().all(|word| *word == 0) {
@@ -100,26 +92,9 @@ impl Decoder {
         } else {
             output.acknowledgement.partial = Some((delivery.id, size, unprinted));
         }
+        output.bytes += payload.len();
+        let payload = if let Cow::Owned(payload) = payload { Some(payload) } else { None };
+        output.entries.push(Decoded { delivery: delivery.clone(), payload, count });
         Ok(())
     }
-
-    fn append(&self, message: &Message<'_>, output: &mut Output) {
-        if self.is_json {
-            format::write_json(message, &mut output.bytes);
-        } else {
-            output.bytes.extend_from_slice(message.body.payload);
-        }
-        output.bytes.push(b'\n');
-        output.room -= 1;
-    }
-}
-
-/// Returns the only message of an entry without batch framing.
-fn unbatched<'a>(metadata: &Metadata<'a>, payload: &'a [u8]) -> BatchMessage<'a> {
-    let mut body = BatchMessage::new(payload);
-    body.properties = metadata.properties;
-    (body.partition_key, body.partition_key_is_base64) =
-        (metadata.partition_key, metadata.partition_key_is_base64);
-    (body.event_time_ms, body.null_value) = (metadata.event_time_ms, metadata.null_value);
-    body
 }

@@ -1,21 +1,75 @@
-//! The JSON form of a message.
+//! Writes messages as lines of raw bytes or of JSON, without buffering them.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::io::{self, Write};
 
 use base64::Engine;
+use base64::display::Base64Display;
 use base64::engine::general_purpose::STANDARD;
 use folio_client::Delivery;
-use folio_wire::{BatchMessage, Metadata};
-use serde::Serialize;
+use folio_wire::{Batch, BatchMessage, Entry, Metadata};
+use serde::{Serialize, Serializer};
+
+/// An entry that has been validated, and is ready to be printed.
+#[derive(Debug)]
+pub(super) struct Decoded {
+    pub(super) delivery: Delivery,
+    /// The payload if it differs from that of the entry, because it was compressed or chunked.
+    pub(super) payload: Option<Vec<u8>>,
+    /// How many of its [`messages`] to print.
+    pub(super) count: usize,
+}
+
+impl Decoded {
+    /// Writes a line for each message.
+    pub(super) fn write(&self, topic: &str, is_json: bool, out: &mut impl Write) -> io::Result<()> {
+        let delivery = &self.delivery;
+        let Entry { metadata, payload, .. } =
+            Entry::parse_trusted(&delivery.entry).map_err(io::Error::other)?;
+        let payload = self.payload.as_deref().unwrap_or(payload);
+        for (batch_index, body) in messages(delivery, &metadata, payload).take(self.count) {
+            if is_json {
+                write_json(&Message { topic, delivery, metadata: &metadata, batch_index, body }, out)?;
+            } else {
+                out.write_all(body.payload)?;
+            }
+            out.write_all(b"\n")?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns the unacknowledged messages of an entry, each with its batch index. `payload` must be valid.
+pub(super) fn messages<'a>(
+    delivery: &'a Delivery,
+    metadata: &Metadata<'a>,
+    payload: &'a [u8],
+) -> impl Iterator<Item = (Option<u32>, BatchMessage<'a>)> + use<'a> {
+    let single = metadata.messages_in_batch.is_none().then(|| (None, unbatched(metadata, payload)));
+    let batch = metadata.messages_in_batch.map(|size| Batch::new(size, payload));
+    let batched = (0..).zip(batch.into_iter().flatten().flatten());
+    let unacked = batched.filter(|(index, body)| !body.compacted_out && !delivery.is_acknowledged(*index));
+    single.into_iter().chain(unacked.map(|(index, body)| (Some(index), body)))
+}
+
+/// Returns the only message of an entry without batch framing.
+fn unbatched<'a>(metadata: &Metadata<'a>, payload: &'a [u8]) -> BatchMessage<'a> {
+    let mut body = BatchMessage::new(payload);
+    body.properties = metadata.properties;
+    (body.partition_key, body.partition_key_is_base64) =
+        (metadata.partition_key, metadata.partition_key_is_base64);
+    (body.event_time_ms, body.null_value) = (metadata.event_time_ms, metadata.null_value);
+    body
+}
 
 /// One message, with the entry that it came in.
-pub(super) struct Message<'a> {
-    pub(super) topic: &'a str,
-    pub(super) delivery: &'a Delivery,
-    pub(super) metadata: &'a Metadata<'a>,
-    pub(super) batch_index: Option<u32>,
-    pub(super) body: BatchMessage<'a>,
+struct Message<'a> {
+    topic: &'a str,
+    delivery: &'a Delivery,
+    metadata: &'a Metadata<'a>,
+    batch_index: Option<u32>,
+    body: BatchMessage<'a>,
 }
 
 #[derive(Serialize)]
@@ -48,12 +102,16 @@ enum Key<'a> {
 enum Payload<'a> {
     #[serde(rename = "payload")]
     Text(Option<&'a str>),
-    #[serde(rename = "payload_base64")]
-    Base64(String),
+    #[serde(rename = "payload_base64", serialize_with = "serialize_base64")]
+    Base64(&'a [u8]),
 }
 
-/// Appends `message` to `out` as a JSON object on one line.
-pub(super) fn write_json(message: &Message<'_>, out: &mut Vec<u8>) {
+fn serialize_base64<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_str(&Base64Display::new(bytes, &STANDARD))
+}
+
+/// Writes `message` as a JSON object without line breaks.
+fn write_json(message: &Message<'_>, out: &mut impl Write) -> io::Result<()> {
     let Message { topic, delivery, metadata, batch_index, body } = *message;
     let key = body.partition_key.map(|key| match str::from_utf8(key) {
         Ok(text) if body.partition_key_is_base64 => Key::Base64(text.into()),
@@ -62,7 +120,7 @@ pub(super) fn write_json(message: &Message<'_>, out: &mut Vec<u8>) {
     });
     let payload = match str::from_utf8(body.payload) {
         Ok(text) => Payload::Text(Some(text).filter(|_| !body.null_value)),
-        Err(_) => Payload::Base64(STANDARD.encode(body.payload)),
+        Err(_) => Payload::Base64(body.payload),
     };
     let text = String::from_utf8_lossy;
     let record = Record {
@@ -77,5 +135,5 @@ pub(super) fn write_json(message: &Message<'_>, out: &mut Vec<u8>) {
         properties: body.properties.iter().map(|(name, value)| (text(name), text(value))).collect(),
         payload,
     };
-    serde_json::to_writer(out, &record).expect("all keys are strings, and writing to a vector cannot fail");
+    Ok(serde_json::to_writer(out, &record)?)
 }
