@@ -45,6 +45,7 @@ const OPERATIONS: &[(&str, usize, Operation)] = &[
     ("publish", 24, publishing::publish),
     ("interrupted publish", 5, publishing::publish_interrupted),
     ("resend", 4, publishing::resend),
+    ("publish over quota", 2, publishing::publish_over_quota),
     ("close producer", 2, publishing::close),
     ("subscribe", 14, consuming::subscribe),
     ("open reader", 4, consuming::open_reader),

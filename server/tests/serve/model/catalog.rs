@@ -105,7 +105,7 @@ fn assert_list(world: &World, path: &str, expected: impl IntoIterator<Item = imp
 pub(super) fn check(world: &mut World) -> Option<()> {
     world.note("check the catalogue");
     let model = &world.model;
-    assert_eq!(world.get("clusters/remote")["brokerServiceUrl"], world.remote.url());
+    assert_eq!(world.get("clusters/remote")["brokerServiceUrl"], world.remote.url(), "the remote cluster");
     assert_list(world, "tenants", model.tenants.keys());
     for (tenant, roles) in &model.tenants {
         assert_eq!(world.get(&format!("tenants/{tenant}"))["adminRoles"], json!(roles), "{tenant}");

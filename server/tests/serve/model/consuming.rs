@@ -14,7 +14,7 @@ use super::world::World;
 use crate::client::ID;
 
 pub(super) const SUBSCRIPTIONS: [&str; 2] = ["audit", "billing"];
-const READER: &str = "reader";
+pub(super) const READER: &str = "reader";
 const KINDS: [SubscriptionType; 4] = [
     SubscriptionType::Exclusive,
     SubscriptionType::Failover,

@@ -7,19 +7,24 @@ use folio_wire::protocol::command::{self, ErrorCode};
 use super::link::{self, CHUNKS, Link};
 use super::state::{Id, Message, Model};
 use super::world::World;
-use super::{lifecycle, topics};
+use super::{lifecycle, subscriptions, topics};
 use crate::client::ID;
 
 /// The ID in the receipt of a duplicate.
 const DUPLICATE: Id = (-1, -1);
 
+fn new_message(world: &mut World) -> Message {
+    let (sequence, step, key) = (world.next_sequence, world.step, world.random.below(4));
+    // Leaves room for the sequence IDs of a batch.
+    world.next_sequence += 10;
+    Message { sequence, step, key, batch_size: None, chunk: None, is_delayed: false }
+}
+
 /// Returns a few new messages: single, batched, delayed and chunked.
 fn compose(world: &mut World) -> Vec<Message> {
     let mut messages = Vec::new();
     for _ in 0..=world.random.below(3) {
-        let (sequence, step, key) = (world.next_sequence, world.step, world.random.below(4));
-        let single = Message { sequence, step, key, batch_size: None, chunk: None, is_delayed: false };
-        world.next_sequence += 10;
+        let single = new_message(world);
         match world.random.below(6) {
             0 => messages.push(Message { batch_size: world.random.pick(2..6), ..single }),
             1 => messages.push(Message { is_delayed: true, ..single }),
@@ -49,8 +54,14 @@ fn receipts(world: &mut World, log: &str, messages: &[Message]) -> Vec<Id> {
         .collect()
 }
 
+/// Publishes a few new messages.
 pub(super) fn publish_to(world: &mut World, log: &str) {
-    let (messages, first) = (compose(world), world.model.logs[log].entries.len());
+    let messages = compose(world);
+    publish_all(world, log, messages);
+}
+
+fn publish_all(world: &mut World, log: &str, messages: Vec<Message>) {
+    let first = world.model.logs[log].entries.len();
     world.note(format_args!("publish to {log}, from entry {first}: {messages:?}"));
     send(world, log, &messages);
     for (id, message) in receipts(world, log, &messages).into_iter().zip(messages) {
@@ -161,10 +172,41 @@ fn read_new_entries(world: &World, log: &str, messages: &[Message]) -> Vec<(Id, 
     entries
 }
 
+/// Checks that an empty backlog releases a held producer, and that a chunked message can exceed the quota.
+pub(super) fn publish_over_quota(world: &mut World) -> Option<()> {
+    let log = world.pick_log(|model, log| {
+        let has_quota = model.settings.contains_key(&(log.to_owned(), "backlogQuota"));
+        model.topics.contains_key(log)
+            && !(has_quota || model.logs[log].is_terminated || model.replicates(log))
+    })?;
+    close_producer(world, &log);
+    let path = format!("persistent/{log}/backlogQuota");
+    world.change("POST", &path, r#"{"limitSize":100,"policy":"producer_request_hold"}"#);
+    let mut producer = Link::connect(world.server.address);
+    producer.send(&link::producer(&log));
+    subscriptions::skip_backlogs(world, &log);
+    assert!(matches!(producer.client.response(), Command::ProducerSuccess(_)));
+    world.producers.insert(log.clone(), producer);
+    let whole = new_message(world);
+    for chunk in 0..CHUNKS {
+        publish_all(world, &log, vec![Message { chunk: Some(chunk), ..whole }]);
+    }
+    world.change("DELETE", &path, "");
+    // The quota may have closed the producer after the last chunk.
+    close_producer(world, &log);
+    Some(())
+}
+
+fn close_producer(world: &mut World, log: &str) -> Option<()> {
+    let mut producer = world.producers.remove(log)?;
+    world.note(format_args!("close the producer of {log}"));
+    producer
+        .try_request(&Command::CloseProducer(message!(command::CloseProducer { producer_id: ID })))
+        .unwrap();
+    Some(())
+}
+
 pub(super) fn close(world: &mut World) -> Option<()> {
     let log = world.random.pick(world.producers.keys())?.clone();
-    world.note(format_args!("close the producer of {log}"));
-    let request = Command::CloseProducer(message!(command::CloseProducer { producer_id: ID }));
-    world.producers.remove(&log)?.try_request(&request).unwrap();
-    Some(())
+    close_producer(world, &log)
 }

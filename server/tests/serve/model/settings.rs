@@ -124,6 +124,15 @@ const SETTINGS: &[Setting] = &[
         ..POLICY
     },
     Setting {
+        name: "schemaCompatibilityStrategy",
+        levels: &[Level::Namespace],
+        values: &[r#""BACKWARD""#, r#""UNDEFINED""#],
+        set: ("PUT", "{path}/{name}", 204),
+        remove: None,
+        unset: r#""UNDEFINED""#,
+        ..POLICY
+    },
+    Setting {
         name: "isAllowAutoUpdateSchema",
         levels: &[Level::Namespace],
         values: &["false", "true"],

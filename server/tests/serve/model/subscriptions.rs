@@ -3,7 +3,7 @@
 use folio_wire::protocol::command::SubscriptionType;
 use serde_json::json;
 
-use super::consuming::SUBSCRIPTIONS;
+use super::consuming::{READER, SUBSCRIPTIONS};
 use super::link::{STEP_MS, now_ms, publish_time_ms};
 use super::state::{Delivery, Id, Log, namespace_of, topic_of};
 use super::world::World;
@@ -69,9 +69,18 @@ pub(super) fn delete(world: &mut World) -> Option<()> {
 }
 
 /// Acknowledges the whole backlog of a subscription in each log of `scope`.
-pub(super) fn skip_all(world: &mut World, scope: &str, name: &str) {
+fn skip_all(world: &mut World, scope: &str, name: &str) {
     world.change("POST", &format!("persistent/{scope}/subscription/{name}/skip_all"), "");
     acknowledge(world, scope, Some(name), |log| log.entries.len());
+}
+
+/// Acknowledges the backlogs of all durable subscriptions of `log`.
+pub(super) fn skip_backlogs(world: &mut World, log: &str) {
+    for (name, subscription) in world.model.logs[log].subscriptions.clone() {
+        if subscription.is_durable {
+            skip_all(world, log, &name);
+        }
+    }
 }
 
 /// Skips some entries, or the backlog of a subscription, or all backlogs of a namespace.
@@ -105,7 +114,7 @@ pub(super) fn skip(world: &mut World) -> Option<()> {
     Some(())
 }
 
-/// Expires a subscription's messages by ID or by age.
+/// Expires messages by ID or by age.
 pub(super) fn expire(world: &mut World) -> Option<()> {
     let (log, name) = world.pick_durable()?;
     let (index, (id, message)) = world.random.pick(world.model.logs[&log].entries.iter().enumerate())?;
@@ -116,8 +125,16 @@ pub(super) fn expire(world: &mut World) -> Option<()> {
     } else {
         let (scope, age) =
             (log_or_topic(world, &log), (now_ms() - publish_time_ms(step) - STEP_MS / 2) / 1_000);
-        world.change("POST", &format!("persistent/{scope}/subscription/{name}/expireMessages/{age}"), "");
-        acknowledge(world, scope, Some(&name), |log| log.first_of_step(step + 1));
+        let is_for_all = world.random.one_in(2);
+        let selection =
+            if is_for_all { "all_subscription".to_owned() } else { format!("subscription/{name}") };
+        world.change("POST", &format!("persistent/{scope}/{selection}/expireMessages/{age}"), "");
+        for name in [SUBSCRIPTIONS[0], SUBSCRIPTIONS[1], READER]
+            .into_iter()
+            .filter(|found| is_for_all || *found == name)
+        {
+            acknowledge(world, scope, Some(name), |log| log.first_of_step(step + 1));
+        }
     }
     Some(())
 }

@@ -130,11 +130,7 @@ pub(super) fn check_trimming(world: &mut World) -> Option<()> {
     while world.model.logs[&log].entries.len() < target {
         publishing::publish_to(world, &log);
     }
-    for (name, subscription) in world.model.logs[&log].subscriptions.clone() {
-        if subscription.is_durable {
-            subscriptions::skip_all(world, &log, &name);
-        }
-    }
+    subscriptions::skip_backlogs(world, &log);
     wait_until(&format!("{log} is trimmed to two ledgers"), || {
         world.get(&format!("persistent/{log}/internalStats"))["numberOfEntries"].as_u64().unwrap() <= 10
     });
