@@ -106,6 +106,7 @@ impl Service {
             .options(options)
             .cache(CacheOptions { budget: settings.cache_bytes, ..CacheOptions::default() })
             .default_policies(settings.policies)
+            .deduplication_settings(settings.deduplication)
             .inherited_policies(inherit);
         let broker = open(builder)?;
         folio_broker::wait(catalog.load(&broker)).map_err(crate::Error::Catalog)?;

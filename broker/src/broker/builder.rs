@@ -9,7 +9,7 @@ use folio_sync::{Arc, Mutex};
 
 use super::{Broker, BrokerParts, Housekeeping, InheritedPolicies, OwnershipCheck};
 use crate::error::Error;
-use crate::options::{BrokerOptions, DispatchRates, TopicPolicies};
+use crate::options::{BrokerOptions, Deduplication, DispatchRates, TopicOptions, TopicPolicies};
 use crate::topic::Dispatchers;
 
 /// Configures and starts a [`Broker`].
@@ -32,6 +32,7 @@ pub struct BrokerBuilder {
     factory: FactoryBuilder,
     options: BrokerOptions,
     policies: TopicPolicies,
+    deduplication: Option<Deduplication>,
     inherited: Option<InheritedPolicies>,
     ownership: Option<OwnershipCheck>,
     unload_idle_after: Option<Duration>,
@@ -54,6 +55,13 @@ impl BrokerBuilder {
     /// Unlike [a topic's policies](Broker::set_policies), they are not stored, so set them at each start.
     pub fn default_policies(self, policies: TopicPolicies) -> Self {
         Self { policies, ..self }
+    }
+
+    /// Sets the settings of the topics that have deduplication, without enabling it for any.
+    ///
+    /// Defaults to those in the [options](Self::options), or else to [`Deduplication::default`].
+    pub fn deduplication_settings(self, settings: Deduplication) -> Self {
+        Self { deduplication: Some(settings), ..self }
     }
 
     /// Sets a function that returns the policies that a topic inherits, for example from its namespace.
@@ -151,7 +159,9 @@ impl BrokerBuilder {
 
     fn validated_options(&self) -> Result<BrokerOptions, Error> {
         self.policies.validate(self.options.topic.contents)?;
-        let topic = self.policies.apply_to(&self.options.topic);
+        TopicOptions { deduplication: self.deduplication, ..TopicOptions::default() }.validate()?;
+        let mut topic = self.policies.apply_to(&self.options.topic);
+        topic.deduplication = topic.deduplication.map(|settings| self.deduplication.unwrap_or(settings));
         topic.validate()?;
         Ok(BrokerOptions { topic, ..self.options.clone() })
     }
@@ -186,6 +196,7 @@ impl BrokerBuilder {
             inherited: self.inherited,
             ownership: self.ownership,
             dispatch_rates: self.policies.apply_to_rates(DispatchRates::default()),
+            deduplication: self.deduplication,
             sweep: Mutex::default(),
         };
         let broker = Broker::with_housekeeping(options, parts, Some(housekeeping))?;
@@ -220,6 +231,7 @@ impl Broker {
             factory: LedgerFactory::builder(),
             options: BrokerOptions::default(),
             policies: TopicPolicies::new(),
+            deduplication: None,
             inherited: None,
             ownership: None,
             unload_idle_after: Some(Duration::from_secs(10 * 60)),

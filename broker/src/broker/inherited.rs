@@ -72,8 +72,11 @@ impl Broker {
         let mut options = self.0.options.lock().topics.clone();
         let Some(housekeeping) = &self.0.housekeeping else { return options };
         let policies = housekeeping.inherited.as_ref().map(|inherit| inherit.0(topic)).unwrap_or_default();
+        options.deduplication = housekeeping.deduplication.unwrap_or(options.deduplication);
         if policies != TopicPolicies::new() {
-            options = SharedOptions::new(&policies.apply_to(&options.topic));
+            let deduplication = options.deduplication;
+            options = SharedOptions::new(&options.with_policies(&policies));
+            options.deduplication = deduplication;
         }
         options.dispatch_rates = policies.apply_to_rates(housekeeping.dispatch_rates);
         options

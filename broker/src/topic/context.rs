@@ -9,7 +9,7 @@ use folio_sync::timers::Timers;
 use folio_sync::{Arc, Executor, arc_dyn};
 
 use crate::dispatch::UnackedLimiter;
-use crate::options::{DispatchRates, TopicOptions};
+use crate::options::{Deduplication, DispatchRates, TopicOptions, TopicPolicies};
 use crate::publish::{PublishBufferLimiter, RateLimiter};
 use crate::replicate::Clusters;
 use crate::util::serial::SerialQueue;
@@ -81,6 +81,8 @@ pub(crate) struct TopicContext {
 pub(crate) struct SharedOptions {
     pub(crate) topic: Arc<TopicOptions>,
     pub(crate) dispatch_rates: DispatchRates,
+    /// The settings that apply if a policy enables deduplication.
+    pub(crate) deduplication: Deduplication,
     /// The options for opening an existing ledger, and those for creating one if necessary.
     ledger: [Arc<LedgerOptions>; 2],
 }
@@ -95,8 +97,15 @@ impl SharedOptions {
         Self {
             topic: Arc::new(topic.clone()),
             dispatch_rates: DispatchRates::default(),
+            deduplication: topic.deduplication.unwrap_or_default(),
             ledger: [false, true].map(ledger),
         }
+    }
+
+    /// Returns the topic options with `policies` applied.
+    pub(crate) fn with_policies(&self, policies: &TopicPolicies) -> TopicOptions {
+        let options = policies.apply_to(&self.topic);
+        TopicOptions { deduplication: options.deduplication.map(|_| self.deduplication), ..options }
     }
 
     pub(super) fn ledger(&self, create: bool) -> Arc<LedgerOptions> {

@@ -81,9 +81,10 @@ impl Topic {
         done: Done<Self, TopicError>,
     ) {
         let policies = TopicPolicies::stored(ledger.name(), &ledger.properties());
-        let (mut options, rates) = (defaults.topic, policies.apply_to_rates(defaults.dispatch_rates));
+        let (mut options, rates) =
+            (Arc::clone(&defaults.topic), policies.apply_to_rates(defaults.dispatch_rates));
         if policies != TopicPolicies::new() {
-            options = Arc::new(policies.apply_to(&options));
+            options = Arc::new(defaults.with_policies(&policies));
         }
         ledger.set_retention(options.ledger.retention_time, options.ledger.retention_bytes);
         let dedup = async {

@@ -30,7 +30,7 @@ impl Topic {
     /// Only deduplication takes effect later, which completes `done`. It fails if that cannot be enabled.
     pub(crate) fn apply_policies(&self, defaults: &SharedOptions, done: Done<(), TopicError>) {
         let policies = self.policies();
-        let options = policies.apply_to(&defaults.topic);
+        let options = defaults.with_policies(&policies);
         self.0.ledger.set_retention(options.ledger.retention_time, options.ledger.retention_bytes);
         TopicState::apply_limits(&self.0, &options);
         if self.0.delivery_limits.set_rates(policies.apply_to_rates(defaults.dispatch_rates)) {

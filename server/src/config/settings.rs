@@ -5,7 +5,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use folio_broker::{
-    BacklogQuota, BacklogQuotaPolicy, BrokerOptions, SubscriptionOptions, SubscriptionType, TopicPolicies,
+    BacklogQuota, BacklogQuotaPolicy, BrokerOptions, Deduplication, SubscriptionOptions, SubscriptionType,
+    TopicPolicies,
 };
 
 use super::storage::StorageSettings;
@@ -72,6 +73,8 @@ pub(crate) struct Settings {
     /// The policies of topics that neither have nor inherit their own.
     pub(crate) policies: TopicPolicies,
     pub(crate) quota: QuotaSettings,
+    /// The settings of the topics that have deduplication.
+    pub(crate) deduplication: Deduplication,
     /// The options of subscriptions, except for those that a consumer's request determines.
     pub(crate) subscription: SubscriptionOptions,
     pub(crate) cache_bytes: u64,
@@ -109,6 +112,7 @@ impl Default for Settings {
                 bytes: u64::MAX,
                 policy: BacklogQuotaPolicy::HoldProducers,
             },
+            deduplication: Deduplication::default(),
             subscription: SubscriptionOptions::new(SubscriptionType::Exclusive),
             cache_bytes: 64 << 20,
             completion_depth: None,

@@ -165,6 +165,8 @@ const GENERAL: &[Setting] = &[
         |settings| settings.policies.deduplication.unwrap_or(false),
         |is_enabled| settings.policies.deduplication = is_enabled.then_some(true)
     ),
+    field!("brokerDeduplicationMaxNumberOfProducers", COUNT.max(MAX_INT).min(1), deduplication.max_names),
+    field!("brokerDeduplicationProducerInactivityTimeoutMinutes", MINUTES.min(1), deduplication.inactivity),
     policy!("maxPublishRatePerTopicInMessages", Rate, publish_rate or NO_PUBLISH_RATE, messages),
     policy!("maxPublishRatePerTopicInBytes", Rate, publish_rate or NO_PUBLISH_RATE, bytes),
     policy!("dispatchThrottlingRatePerTopicInMsg", Rate, dispatch_rate or NO_RATE, messages),

@@ -1,6 +1,7 @@
 //! The effect of settings, and the admin routes for the server and its settings.
 
 use std::io::Read;
+use std::time::Duration;
 
 use folio::{Server, ServerBuilder};
 use folio_broker::ledger::{Handover, Policy};
@@ -10,7 +11,7 @@ use folio_wire::protocol::Command;
 use folio_wire::protocol::command::SubscriptionType;
 use serde_json::{Value, json};
 
-use crate::client::{Client, assert_not_allowed, http, producer, server, subscribe};
+use crate::client::{Client, assert_not_allowed, change, http, producer, server, subscribe};
 
 const ITEMS: &str = "managedLedgerAddEntryHandoverMaxBatchItems";
 const BYTES: &str = "managedLedgerAddEntryHandoverMaxBatchBytesSize";
@@ -173,4 +174,28 @@ fn the_status_follows_the_status_file() {
     assert_eq!(status(&server), "404");
     std::fs::write(file, "").unwrap();
     assert_eq!(status(&server), "200");
+}
+
+#[test]
+fn deduplication_settings_apply_however_it_is_enabled() {
+    let on_namespace = Some("namespaces/public/default/deduplication");
+    let on_topic = Some("persistent/public/default/orders/deduplicationEnabled");
+    for route in [None, on_namespace, on_topic] {
+        let settings = [
+            ("brokerDeduplicationEnabled", if route.is_none() { "true" } else { "false" }),
+            ("brokerDeduplicationMaxNumberOfProducers", "7"),
+            ("brokerDeduplicationProducerInactivityTimeoutMinutes", "2"),
+        ];
+        let server = builder(&settings).in_memory().unwrap();
+        change(&server, "PUT", "persistent/public/default/orders", "");
+        if let Some(route) = route {
+            change(&server, "POST", route, "true");
+        }
+        for _ in 0..2 {
+            let applied =
+                wait(server.broker().existing_topic("orders")).unwrap().options().deduplication.unwrap();
+            assert_eq!((applied.max_names, applied.inactivity), (7, Duration::from_secs(120)), "{route:?}");
+            wait(server.broker().unload_topic("orders")).unwrap();
+        }
+    }
 }

@@ -52,3 +52,19 @@ fn duplicates_are_answered_behind_the_messages_in_flight() {
         assert_eq!(client.receipt(sequence_id).entry, entry, "sequence ID {sequence_id}");
     }
 }
+
+#[test]
+fn a_duplicate_chunk_gets_a_receipt_in_send_order() {
+    let server = server();
+    change(&server, "POST", "namespaces/public/default/deduplication", "true");
+    let chunk = |(chunk_id, _)| {
+        let mut metadata = Metadata::new("producer", 4, 1);
+        (metadata.chunks, metadata.chunk_id) = (Some(3), Some(chunk_id));
+        send_entry(4, &Entry::new(metadata, b"chunk").encode().unwrap())
+    };
+    let mut client = Client::producer(&server, "topic");
+    // Each pair is a chunk ID and its entry ID, which is -1 for a duplicate.
+    let expected = [(0, 0), (1, 1), (0, -1), (1, -1), (2, 2), (1, -1), (2, -1)];
+    client.write(&expected.map(chunk).concat());
+    assert_eq!(expected.map(|(chunk_id, _)| (chunk_id, client.receipt(4).entry)), expected);
+}
