@@ -119,10 +119,8 @@ pub enum ProducerError {
         /// The length of the name, in bytes.
         bytes: usize,
     },
-    /// The topic has reached [`max_producers`](crate::TopicOptions::max_producers), or its deduplication
-    /// table is full.
-    ///
-    /// Names are removed from that table after a period of [inactivity](crate::Deduplication::inactivity).
+    /// The topic has reached [`max_producers`](crate::TopicOptions::max_producers), or has as many connected
+    /// producers as deduplication can [track](crate::Deduplication::max_names).
     #[error("too many producers: the topic has reached `max_producers`, or its deduplication table is full")]
     TooMany,
     /// The topic does not accept the producer, for the given reason.
