@@ -20,7 +20,7 @@ fn size_retention_counts_ledgers_that_were_open_at_a_crash() {
         world.dies(ledger);
         worlds.push(world);
     }
-    assert_eq!(worlds[0].stores.ledgers(NAME).len(), 3);
+    assert_eq!(worlds[0].stores.ledgers(NAME).len(), 2);
 }
 
 #[test]

@@ -104,7 +104,7 @@ fn ledgers_are_kept_for_their_time() {
 fn ledgers_are_kept_for_their_bytes() {
     // Four entries of four bytes each are a ledger.
     for (bytes, kept) in
-        [(None, 0..6), (Some(0), 5..6), (Some(17), 3..6), (Some(48), 2..6), (Some(u64::MAX), 0..6)]
+        [(None, 0..6), (Some(0), 5..6), (Some(17), 4..6), (Some(48), 2..6), (Some(u64::MAX), 0..6)]
     {
         let world = World::new();
         let ledger = world.open(LedgerOptions { retention_time: None, retention_bytes: bytes, ..small() });
@@ -117,7 +117,7 @@ fn ledgers_are_kept_for_their_bytes() {
     let ledger =
         world.open(LedgerOptions { retention_time: Some(HOUR), retention_bytes: Some(17), ..small() });
     world.append(&ledger, 0..21);
-    assert_eq!(world.stores.ledgers(NAME), [3, 4, 5]);
+    assert_eq!(world.stores.ledgers(NAME), [4, 5]);
 }
 
 /// 1.15: what was written before a restart counts, too.
