@@ -69,7 +69,7 @@ fn every_way_to_discard_a_backlog_lifts_every_unacked_limit() {
                 assert_eq!((subscription.statistics().unacked, handle.statistics().unacked), (0, 0), "{way}");
                 publish(&mut one, 10..20);
                 house.run();
-                assert_eq!(mail.entries(), Vec::from_iter(10..20), "{kind:?}, way {way}, {limit}");
+                assert_eq!(mail.entries(), (10..20).collect::<Vec<_>>(), "{kind:?}, way {way}, {limit}");
                 // A late acknowledgement is not counted again.
                 assert_eq!(handle.acknowledge(at_each(0..10)), Ok(0));
                 handle.refresh_statistics(|| ());

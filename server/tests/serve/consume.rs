@@ -111,7 +111,7 @@ fn the_end_of_a_terminated_topic_is_announced_once_its_backlog_is_acknowledged()
             assert_eq!(http(&server, "POST", &format!("{TOPIC_PATH}/terminate"), "").0, 200);
             let join = || {
                 consumer_with(&server, |request| {
-                    (request.subscription_type, request.durable) = (kind.into(), Some(is_durable))
+                    (request.subscription_type, request.durable) = (kind.into(), Some(is_durable));
                 })
             };
             let mut consumer = join();
