@@ -2,10 +2,10 @@
 
 use super::batching::{Pipeline, spawn};
 use super::factory::LedgerFactory;
-use super::pairing::readable_record;
 use super::stores::Stores;
 use crate::encoding::Properties;
 use crate::error::{LedgerOpenError, MAX_NAME_BYTES};
+use crate::storage::StoreError;
 
 /// A summary of a stored managed ledger, returned by [`LedgerFactory::list`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -19,12 +19,14 @@ pub struct StoredLedger {
     pub closed_at_ms: Vec<u64>,
     /// Whether it has an open ledger: it is in use, or its last owner did not close it.
     pub has_open_ledger: bool,
+    /// Set if its metadata is damaged or has a newer format. The other fields, except `name`, are then empty.
+    pub error: Option<LedgerOpenError>,
 }
 
 impl LedgerFactory {
     /// Returns a summary of every stored managed ledger, sorted by name, without opening any.
     ///
-    /// One whose metadata is damaged or has a newer format is listed with only its name.
+    /// One whose metadata is damaged or has a newer format is listed with its [error](StoredLedger::error).
     ///
     /// # Errors
     /// Fails if the metadata store fails.
@@ -33,7 +35,7 @@ impl LedgerFactory {
     /// This method is cancel safe: it changes nothing.
     pub async fn list(&self) -> Result<Vec<StoredLedger>, LedgerOpenError> {
         let stores = self.stores();
-        let mut reads = Pipeline::new(stores.list_names().await?, |name: &String| {
+        let mut reads = Pipeline::new(stores.list_names("").await?, |name: &String| {
             spawn(read_stored(stores.clone(), name.clone()))
         });
         let mut listed = Vec::new();
@@ -41,6 +43,22 @@ impl LedgerFactory {
             listed.extend(stored?);
         }
         Ok(listed)
+    }
+
+    /// Returns the sorted names of the managed ledgers that start with `prefix`. Reads only their keys.
+    ///
+    /// The result includes those whose creation or deletion is unfinished, which [`find`](Self::find) omits.
+    ///
+    /// # Errors
+    /// Fails if the metadata store fails.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: it changes nothing.
+    pub async fn names(&self, prefix: &str) -> Result<Vec<String>, LedgerOpenError> {
+        if prefix.len() > MAX_NAME_BYTES {
+            return Ok(Vec::new());
+        }
+        Ok(self.stores().list_names(prefix).await?)
     }
 
     /// Returns the element of [`list`](Self::list) for `name`, if there is one. Reads only that record.
@@ -59,12 +77,16 @@ impl LedgerFactory {
 }
 
 async fn read_stored(stores: Stores, name: String) -> Result<Option<StoredLedger>, LedgerOpenError> {
-    let record = readable_record(&stores, &name).await;
+    let record = stores.load_record(&name).await;
     let mut summary = StoredLedger { name, ..StoredLedger::default() };
     match record {
-        // A record without ledgers was never opened successfully, or does not exist.
-        Ok(Some(record)) if record.is_deleted || record.ledgers.last().is_none() => return Ok(None),
-        Ok(Some(record)) => {
+        Ok(None) => return Ok(None),
+        Ok(Some((record, _))) if record.is_deleted => return Ok(None),
+        // It was never opened successfully. A repair can leave a record that has only properties.
+        Ok(Some((record, _))) if record.ledgers.last().is_none() && record.properties.is_empty() => {
+            return Ok(None);
+        }
+        Ok(Some((record, _))) => {
             let filled = record.ledgers.iter().filter(|ledger| ledger.entries > 0);
             summary.closed_at_ms = filled.map(|ledger| ledger.closed_at).collect();
             summary.has_open_ledger = record.ledgers.last().is_some_and(|last| last.closed_at == 0);
@@ -72,7 +94,11 @@ async fn read_stored(stores: Stores, name: String) -> Result<Option<StoredLedger
         }
         // The owner changed the record while its pages were read.
         Err(LedgerOpenError::Contended) => summary.has_open_ledger = true,
-        Ok(None) => {}
+        Err(
+            error @ (LedgerOpenError::Damaged
+            | LedgerOpenError::Version { .. }
+            | LedgerOpenError::Storage(StoreError::Damaged(_))),
+        ) => summary.error = Some(error),
         Err(error) => return Err(error),
     }
     Ok(Some(summary))

@@ -32,9 +32,9 @@ pub(super) struct Stores {
 }
 
 impl Stores {
-    /// Returns the names of all stored managed ledgers, in order.
-    pub(super) async fn list_names(&self) -> Result<Vec<String>, StoreError> {
-        let keys = ask(|done| self.metadata.list(&record_key(""), done)).await?;
+    /// Returns the names of the stored managed ledgers that start with `prefix`, in order.
+    pub(super) async fn list_names(&self, prefix: &str) -> Result<Vec<String>, StoreError> {
+        let keys = ask(|done| self.metadata.list(&record_key(prefix), done)).await?;
         Ok(keys.into_iter().filter_map(|(key, _)| parse_record_key(&key).map(str::to_owned)).collect())
     }
 

@@ -45,7 +45,7 @@ impl LedgerFactory {
         mut is_wanted: impl FnMut(&str) -> bool,
     ) -> Result<Vec<(String, Result<LedgerSummary, LedgerOpenError>)>, LedgerOpenError> {
         let stores = self.stores();
-        let mut names = stores.list_names().await?;
+        let mut names = stores.list_names("").await?;
         names.retain(|name| is_wanted(name));
         let mut reads = Pipeline::new(names, |name: &String| {
             let (stores, name) = (stores.clone(), name.clone());
