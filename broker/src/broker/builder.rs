@@ -36,6 +36,7 @@ pub struct BrokerBuilder {
     inherited: Option<InheritedPolicies>,
     ownership: Option<OwnershipCheck>,
     unload_idle_after: Option<Duration>,
+    delete_on_unload: bool,
 }
 
 impl BrokerBuilder {
@@ -108,6 +109,15 @@ impl BrokerBuilder {
     /// handle. An unloaded topic takes no memory, and is opened again on demand.
     pub fn unload_idle_after(self, time: impl Into<Option<Duration>>) -> Self {
         Self { unload_idle_after: time.into(), ..self }
+    }
+
+    /// Sets whether [unloading](Broker::unload) a topic, on request or because it is idle, deletes it.
+    ///
+    /// Its messages, subscriptions and policies are then lost, and its clients are closed as they are by
+    /// [`Broker::force_delete_topic`]. This keeps an in-memory broker from accumulating the topics that were
+    /// once used. Defaults to `false`.
+    pub fn delete_on_unload(self, delete_on_unload: bool) -> Self {
+        Self { delete_on_unload, ..self }
     }
 
     /// Starts a broker that stores its data in the directory `path`, which is created if necessary.
@@ -193,6 +203,7 @@ impl BrokerBuilder {
         let housekeeping = Housekeeping {
             producer_executors,
             unload_idle_after: self.unload_idle_after,
+            delete_on_unload: self.delete_on_unload,
             inherited: self.inherited,
             ownership: self.ownership,
             dispatch_rates: self.policies.apply_to_rates(DispatchRates::default()),
@@ -235,6 +246,7 @@ impl Broker {
             inherited: None,
             ownership: None,
             unload_idle_after: Some(Duration::from_secs(10 * 60)),
+            delete_on_unload: false,
         }
     }
 

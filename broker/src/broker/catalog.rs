@@ -164,8 +164,7 @@ impl Broker {
 
     /// Replaces all policies of `topic`, which is created if necessary. They are stored with the topic.
     ///
-    /// The policies apply at once to connected producers and consumers. Only enabling or disabling
-    /// deduplication reloads the topic: clients then reconnect, and unacknowledged messages are redelivered.
+    /// The policies apply at once, and producers and consumers stay connected.
     ///
     /// # Errors
     /// Fails if a policy needs message metadata and the topic has [raw](crate::PayloadFormat::Raw) payloads,

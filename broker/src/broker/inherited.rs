@@ -32,11 +32,23 @@ impl Broker {
     /// # Cancel safety
     /// If the future is dropped, some topics may keep their previous policies until they are reloaded.
     pub async fn refresh_policies(&self, is_affected: impl Fn(&str) -> bool) -> Result<(), Error> {
+        self.refresh_policies_with_prefix("", is_affected).await
+    }
+
+    /// Like [`refresh_policies`](Self::refresh_policies), but visits only the names that start with `prefix`.
+    ///
+    /// # Errors
+    /// Fails like that method, and has its cancel safety.
+    pub async fn refresh_policies_with_prefix(
+        &self,
+        prefix: &str,
+        is_affected: impl Fn(&str) -> bool,
+    ) -> Result<(), Error> {
         if let Some(housekeeping) = &self.0.housekeeping {
             housekeeping.sweep.lock().restart();
         }
         // A topic is registered before its policies are read, so one that is missing here gets the new ones.
-        let names = self.0.registry.lock().names();
+        let names = self.0.registry.lock().names(prefix);
         let mut result = Ok(());
         for name in names.iter().filter(|name| is_affected(name)) {
             if let Some(topic) = self.loaded_topic(name).await {

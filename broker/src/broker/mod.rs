@@ -45,6 +45,7 @@ struct Housekeeping {
     /// The executors of the client producers. `None` unless the broker owns its threads.
     producer_executors: Option<Dispatchers>,
     unload_idle_after: Option<Duration>,
+    delete_on_unload: bool,
     inherited: Option<InheritedPolicies>,
     ownership: Option<OwnershipCheck>,
     /// The dispatch rates of the default policies, which [`BrokerOptions`] has no fields for.

@@ -27,6 +27,6 @@ impl Broker {
     /// To give up a topic, make the [ownership check](crate::BrokerBuilder::ownership_check) refuse it, and
     /// then [unload](Self::unload) it if it is listed here.
     pub fn loaded_topics(&self) -> Vec<String> {
-        self.0.registry.lock().names()
+        self.0.registry.lock().names("")
     }
 }

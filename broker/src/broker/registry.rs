@@ -62,9 +62,10 @@ impl TopicRegistry {
         self.by_name.values().filter_map(open).collect()
     }
 
-    /// Returns the names of the topics that are open, or are being opened or closed.
-    pub(super) fn names(&self) -> Vec<String> {
-        self.by_name.keys().cloned().collect()
+    /// Returns the names, starting with `prefix`, of the topics that are open or are being opened or closed.
+    pub(super) fn names(&self, prefix: &str) -> Vec<String> {
+        let names = self.by_name.range(prefix.to_owned()..).map(|(name, _)| name);
+        names.take_while(|name| name.starts_with(prefix)).cloned().collect()
     }
 
     /// Returns `true` if the topic is open, or is being opened or closed.
@@ -250,6 +251,9 @@ impl Broker {
     }
 
     fn close_topic(&self, topic: &Topic) {
+        if self.0.housekeeping.as_ref().is_some_and(|housekeeping| housekeeping.delete_on_unload) {
+            return self.delete_closing(topic);
+        }
         let (broker, name) = (self.clone(), topic.name().to_owned());
         topic.close(Done::new(move |result| broker.on_closed(&name, &result)));
     }
@@ -315,6 +319,11 @@ impl Broker {
         );
         drop(registry);
         drop(previous);
+        self.delete_closing(topic);
+    }
+
+    /// Deletes a topic whose slot is `Closing`.
+    fn delete_closing(&self, topic: &Topic) {
         let (broker, closing_topic) = (self.clone(), topic.clone());
         topic.delete(Done::new(move |result: Result<(), TopicError>| {
             let name = closing_topic.name().to_owned();

@@ -3,7 +3,10 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use folio_broker::{ErrorKind, PayloadFormat, Position, Published, TopicOptions, TopicPolicies};
+use folio_broker::{
+    Broker, ErrorKind, PayloadFormat, Position, Published, TopicOptions, TopicPolicies, wait,
+};
+use folio_test_support::wait_until;
 
 use crate::helpers::{HOUR, MINUTE, SECOND, broker, payloads};
 use crate::support::house::{House, ask};
@@ -19,6 +22,18 @@ fn stored_topics_are_listed_without_being_opened() {
     let house = house.restart();
     assert_eq!(house.ok(house.broker.topics()), names);
     assert_eq!(house.broker.open_topics(), [""; 0]);
+}
+
+#[test]
+fn an_idle_topic_is_deleted_if_unloading_deletes() {
+    let builder = Broker::builder().threads(1).unload_idle_after(Duration::ZERO).delete_on_unload(true);
+    let broker = builder.in_memory().unwrap();
+    let _in_use = wait(broker.create_topic("used")).unwrap();
+    wait(broker.create_topic("idle")).unwrap();
+    wait_until("nothing is left of the idle topic", || {
+        wait(broker.ledger_factory().names("")).unwrap() == ["used"] && broker.loaded_topics() == ["used"]
+    });
+    wait(broker.close()).unwrap();
 }
 
 #[test]
