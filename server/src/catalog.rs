@@ -1,6 +1,7 @@
 //! The stored settings of clusters, tenants, namespaces, topics and the server.
 //!
-//! Each has a *record* of fields whose values are JSON. All records are loaded when the server starts.
+//! Each has a *record* of fields whose values are JSON. All records are loaded when the server starts. It
+//! refuses to start if one is damaged, because the defaults could delete messages or grant access.
 //!
 //! A single server stores a record as an empty managed ledger with one property for each field. Its name
 //! starts with `folio://`, which no topic's does. A cluster stores them as [`shared`] describes.
@@ -10,12 +11,13 @@ pub(crate) mod lock;
 mod shared;
 #[cfg(test)]
 pub(crate) mod test_store;
+mod validate;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use folio_broker::Broker;
-use folio_broker::ledger::{LedgerOpenError, Properties, ask};
+use folio_broker::ledger::{LedgerOpenError, Properties, StoredLedger, ask};
 use folio_cluster::Cluster;
 use folio_sync::Mutex;
 use serde::Serialize;
@@ -25,6 +27,7 @@ use tokio::sync::watch;
 
 pub(crate) use self::follow::follow;
 use self::shared::Shared;
+use crate::Error;
 use crate::names::TopicName;
 use crate::refusal::Refusal;
 
@@ -105,7 +108,7 @@ impl Key {
 pub(crate) struct Record(BTreeMap<String, Value>);
 
 impl Record {
-    /// Returns the value of `field`, or `None` if it is missing or has another type.
+    /// Returns the value of `field`, or `None` if it is missing. Its type was [checked](Self::validate).
     pub(crate) fn get<T: DeserializeOwned>(&self, field: &str) -> Option<T> {
         T::deserialize(self.0.get(field)?).ok()
     }
@@ -128,6 +131,28 @@ impl Record {
     }
 }
 
+/// Returns the record that `ledger` holds, if any. Only logs a damaged topic or schema, which fails alone.
+fn read_record(ledger: StoredLedger) -> Result<Option<(Key, Record)>, Error> {
+    let StoredLedger { name, properties, error, .. } = ledger;
+    let Some(key) = Key::from_ledger_name(&name) else {
+        if let Some(error) = error {
+            tracing::error!(name, %error, "unreadable ledger; run `folio inspect` and `folio repair`");
+        }
+        return Ok(None);
+    };
+    let record = Record::decode(properties);
+    let cause = match error {
+        Some(error @ LedgerOpenError::Version { .. }) => return Err(Error::Catalog(error)),
+        Some(LedgerOpenError::Storage(error)) => error.to_string(),
+        Some(_) => "it cannot be decoded".to_owned(),
+        None => match record.validate(&key) {
+            Ok(()) => return Ok((!record.0.is_empty()).then_some((key, record))),
+            Err(cause) => cause,
+        },
+    };
+    Err(Error::DamagedRecord { name, cause })
+}
+
 /// A copy of all records.
 #[derive(Default)]
 pub(crate) struct Catalog {
@@ -148,15 +173,13 @@ impl Catalog {
         Self { shared, ..Self::default() }
     }
 
-    pub(crate) async fn load(self: &Arc<Self>, broker: &Broker) -> Result<(), LedgerOpenError> {
+    pub(crate) async fn load(self: &Arc<Self>, broker: &Broker) -> Result<(), Error> {
         if let Some(shared) = &self.shared {
-            shared.refresh(self).await.map_err(LedgerOpenError::Storage)?;
+            shared.load(self).await.map_err(|error| Error::Catalog(LedgerOpenError::Storage(error)))?;
         } else {
-            let ledgers = broker.ledger_factory().list().await?.into_iter();
-            let records = ledgers.filter(|ledger| !ledger.properties.is_empty()).filter_map(|ledger| {
-                Some((Key::from_ledger_name(&ledger.name)?, Record::decode(ledger.properties)))
-            });
-            *self.records.lock() = records.collect();
+            let ledgers = broker.ledger_factory().list().await.map_err(Error::Catalog)?.into_iter();
+            let records = ledgers.filter_map(|ledger| read_record(ledger).transpose());
+            *self.records.lock() = records.collect::<Result<_, _>>()?;
         }
         self.loaded.get_or_init(|| ());
         Ok(())

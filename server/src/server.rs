@@ -38,8 +38,19 @@ pub enum Error {
     #[error(transparent)]
     Broker(#[from] folio_broker::Error),
     /// The partitioned topics and namespace policies could not be loaded.
-    #[error("cannot list the stored topics: {0}")]
+    #[error("cannot load the catalogue: {0}")]
     Catalog(#[source] LedgerOpenError),
+    /// The stored settings of a tenant, a namespace, a topic, a remote cluster or the server are damaged.
+    #[error(
+        "the record {name} is damaged: {cause}; restore a backup, or run `folio inspect` and `folio repair`"
+    )]
+    #[non_exhaustive]
+    DamagedRecord {
+        /// The name of the record's ledger, such as `folio://namespace/shop/eu`.
+        name: String,
+        /// What is wrong with it.
+        cause: String,
+    },
     /// etcd or the bucket could not be used, or the server could not hand over its topics.
     #[error(transparent)]
     Cluster(#[from] folio_cluster::Error),

@@ -109,7 +109,13 @@ impl Service {
             .deduplication_settings(settings.deduplication)
             .inherited_policies(inherit);
         let broker = open(builder)?;
-        folio_broker::wait(catalog.load(&broker)).map_err(crate::Error::Catalog)?;
+        if let Err(error) = folio_broker::wait(catalog.load(&broker)) {
+            // The caller may repair the directory next. Closing a cluster's stores can wait indefinitely.
+            if cluster.is_none() {
+                let _nothing_to_persist = folio_broker::wait(broker.close());
+            }
+            return Err(error);
+        }
         replication::check_local_name(&catalog, &settings.cluster).map_err(crate::Error::Config)?;
         let now_us = UNIX_EPOCH.elapsed().map_or(0, |time| time.as_micros());
         let service = Self {

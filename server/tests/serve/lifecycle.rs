@@ -1,5 +1,7 @@
 //! Starting, stopping and restarting a server.
 
+mod damage;
+
 use std::io::Write;
 use std::net::SocketAddr;
 
