@@ -8,6 +8,8 @@ pub(crate) mod partitions;
 pub(crate) mod peers;
 pub(crate) mod steps;
 mod subscriptions;
+#[cfg(test)]
+mod tests;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -37,6 +39,9 @@ use crate::{policies, schema};
 
 /// The backlog at which a subscription of a non-persistent topic loses its oldest messages.
 const NON_PERSISTENT_BACKLOG_BYTES: u64 = 8 << 20;
+/// The age at which a non-persistent topic's ledger is closed, and so is freed once no subscription needs it.
+/// Each open topic wakes up at this interval.
+const NON_PERSISTENT_LEDGER_AGE: Duration = Duration::from_secs(2);
 /// Less than the size of any entry, which has a checksum and metadata.
 const MIN_ENTRY_BYTES: usize = 8;
 /// The largest `max_queued` that a ledger accepts.
@@ -68,6 +73,15 @@ pub(crate) struct Service {
     pub(crate) consumers: Total,
     /// Starts at the wall-clock time in microseconds, so that a restart does not repeat an ID.
     next_id: AtomicU64,
+}
+
+/// What opening does with a missing topic. A partition of a partitioned topic is always created.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum IfMissing {
+    Fail,
+    /// Creates it, unless it is named like a partition.
+    Create,
+    CreateAnyName,
 }
 
 fn broker_options(mut options: BrokerOptions, limits: &Limits) -> BrokerOptions {
@@ -166,11 +180,13 @@ impl Service {
         let mut options = broker_options(BrokerOptions::default(), &self.limits);
         options.topic.ledger.max_bytes_per_ledger = 1 << 20;
         options.topic.ledger.min_roll_age = Duration::ZERO;
+        options.topic.ledger.max_roll_age = NON_PERSISTENT_LEDGER_AGE;
         let quota = NON_PERSISTENT_BACKLOG_BYTES.max(2 * self.limits.max_frame_bytes() as u64);
         let policies = TopicPolicies::new().backlog_quota(quota, BacklogQuotaPolicy::DropOldest);
         let inherit = policies::of_non_persistent_topics(Arc::clone(&self.catalog));
         let broker = Member::restrict(self.member.as_ref(), &self.catalog, Broker::builder())
             .threads(1)
+            .delete_on_unload(true)
             .options(options)
             .default_policies(policies)
             .inherited_policies(inherit)
@@ -196,7 +212,19 @@ impl Service {
     }
 
     /// Opens a topic or partition for a producer or consumer. A missing topic is created if `create` is set.
+    ///
+    /// `NAME-partition-N` is created only as a partition of `NAME`. Otherwise the clients of a deleted
+    /// partitioned topic would bring its partitions back as topics that no new consumer of `NAME` reads.
     pub(crate) async fn open(&self, name: &TopicName, create: bool) -> Result<Topic, Refusal> {
+        self.open_with(name, if create { IfMissing::Create } else { IfMissing::Fail }).await
+    }
+
+    /// Like [`open`](Self::open), but also creates a topic without partitions that is named like a partition.
+    pub(crate) async fn create_any_name(&self, name: &TopicName) -> Result<Topic, Refusal> {
+        self.open_with(name, IfMissing::CreateAnyName).await
+    }
+
+    async fn open_with(&self, name: &TopicName, if_missing: IfMissing) -> Result<Topic, Refusal> {
         // The broker checks too, but would first wait for a topic that is still being unloaded.
         self.check_owner(name).await?;
         let _opening = self.blocks.start_open(name)?;
@@ -212,11 +240,18 @@ impl Service {
                 return Err(Refusal::new(ErrorCode::TopicNotFound, message));
             }
             Some((1.., _)) => true,
-            _ => create,
+            Some((0, _)) => if_missing == IfMissing::CreateAnyName,
+            None => if_missing != IfMissing::Fail,
         };
         let (broker, stored) = (self.broker_of(name)?, name.stored());
-        let topic =
-            if create { broker.create_topic(&stored).await } else { broker.existing_topic(&stored).await }?;
+        let opened =
+            if create { broker.create_topic(&stored).await } else { broker.existing_topic(&stored).await };
+        let topic = opened.map_err(|error| match (error.kind(), if_missing) {
+            (ErrorKind::NotFound, IfMissing::Create) => Refusal::permanent(format!(
+                "{name} is the name of a partition, but its partitioned topic does not exist"
+            )),
+            _ => error.into(),
+        })?;
         replication::attach(self, name, &topic).await?;
         Ok(topic)
     }

@@ -76,6 +76,8 @@ pub(crate) async fn serve(ports: Ports, service: Arc<Service>) {
     let router = table.into_router(Admin { service });
     let (mut slots, mut http) = (Slots::new(), hyper::server::conn::http1::Builder::new());
     http.timer(TokioTimer::new()).header_read_timeout(READ_TIMEOUT).max_buf_size(MAX_HEAD_BYTES);
+    // The buffer can grow past its limit in one read.
+    http.max_header_size(MAX_HEAD_BYTES);
     loop {
         let (socket, tls) = ports.next().await;
         let (Ok(address), Ok(server_address)) = (socket.peer_addr(), socket.local_addr()) else { continue };

@@ -1,5 +1,9 @@
 //! The admin routes, and their effect on clients.
 
+mod orphans;
+
+use std::io::Read;
+
 use folio::Server;
 use folio_test_support::TempDir;
 use folio_wire::message;
@@ -95,6 +99,22 @@ fn a_refused_delete_removes_no_partition() {
     change(&server, "DELETE", &format!("{PARTITIONS}?force=true"), "");
     assert!(matches!(busy.response(), Command::CloseProducer(_)));
     assert_eq!(partitions(&server, "orders"), 0);
+}
+
+#[test]
+fn a_request_head_over_64_kib_is_refused() {
+    let server = server();
+    for (padding, status) in [(65_000, 200), (65_536, 431), (70_000, 431)] {
+        let mut client = Client::open(server.http_address());
+        let head = format!(
+            "GET /admin/v2/clusters HTTP/1.1\r\nHost: localhost\r\nX: {}\r\n\r\n",
+            "x".repeat(padding)
+        );
+        client.write(head.as_bytes());
+        let mut start = [0; 12];
+        client.0.read_exact(&mut start).unwrap();
+        assert_eq!(start, format!("HTTP/1.1 {status}").as_bytes(), "{padding}");
+    }
 }
 
 #[test]

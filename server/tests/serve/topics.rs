@@ -160,6 +160,21 @@ fn unloading_closes_the_clients_of_all_partitions_and_keeps_the_messages() {
 }
 
 #[test]
+fn an_unloaded_non_persistent_topic_is_gone_and_can_be_created_again() {
+    const NAMESPACE: &str = "non-persistent/public/default";
+    let (server, topic) = (server(), format!("{NAMESPACE}/t"));
+    for unload in ["namespaces/public/default/unload", &format!("{topic}/unload")] {
+        change(&server, "PUT", &topic, "");
+        assert_eq!(http(&server, "GET", NAMESPACE, "").1, r#"["non-persistent://public/default/t"]"#);
+        assert_eq!(http(&server, "PUT", &topic, "").0, 409);
+        change(&server, "PUT", unload, "");
+        assert_eq!(http(&server, "GET", NAMESPACE, "").1, "[]");
+        assert_eq!(http(&server, "GET", &format!("{topic}/partitions"), "").0, 404);
+    }
+    change(&server, "PUT", &topic, "");
+}
+
+#[test]
 fn terminating_covers_partitions_that_were_never_used() {
     let server = server();
     change(&server, "PUT", &orders("partitions"), "2");
@@ -204,6 +219,7 @@ fn a_partitioned_topic_is_created_only_if_it_can_adopt_its_existing_partitions()
         assert!(status == 409 && body.contains(cause), "{status} {body}");
     };
     for topic in ["orders-partition-0", "orders-partition-5"] {
+        wait(server.broker().create_topic(topic)).unwrap();
         Client::producer(&server, topic).publish(0, b"kept");
     }
     assert_conflict("5", "orders-partition-5");

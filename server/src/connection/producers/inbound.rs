@@ -124,7 +124,11 @@ pub(super) async fn open(
     if let Source::Folio(StreamHeader { partitions: Some(count), .. }) = source {
         add_partitions(service, &name, count).await?;
     }
-    let topic = service.open(&name, true).await?;
+    let topic = match source {
+        // The source's topic is not a partition, whatever its name.
+        Source::Folio(StreamHeader { partitions: None, .. }) => service.create_any_name(&name).await?,
+        _ => service.open(&name, true).await?,
+    };
     let deduplicates = topic.options().deduplication.is_some();
     let mut without_schema = None;
     let (stream, producer_name, schema_version) = match &source {

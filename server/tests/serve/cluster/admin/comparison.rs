@@ -1,11 +1,13 @@
 //! Runs one script against a single server and a cluster, and compares the responses.
 
+use folio_test_support::wait_until;
 use serde_json::Value;
 
 use super::{Brokers, request, settled};
 use crate::client::{Client, server};
 
-/// Each line has the expected status, the method, the path and the body, or publishes to some topics.
+/// Each line has the expected status, the method, the path and the body, or publishes to some topics, or
+/// stores a topic directly.
 const SCRIPT: &str = r#"
     204 PUT tenants/shop {"allowedClusters":["standalone"]}
     204 PUT namespaces/shop/eu
@@ -23,6 +25,7 @@ const SCRIPT: &str = r#"
     200 GET @/one/stats
     204 POST @/one/deduplicationEnabled true
     200 GET @/one/deduplicationEnabled
+    store many-partition-0
     204 PUT @/many-partition-0/subscription/adopted
     204 POST @/many-partition-0/deduplicationEnabled true
     409 PUT @/many/partitions 6
@@ -99,6 +102,15 @@ fn a_cluster_answers_like_a_single_server() {
     for (number, line) in SCRIPT.trim().lines().enumerate() {
         let line = line.replace('@', "persistent/shop/eu");
         let words: Vec<_> = line.split_whitespace().collect();
+        if let ["store", topic] = &words[..] {
+            let topic = format!("shop/eu/{topic}");
+            for server in [&single, brokers.server(brokers.owner(&topic))] {
+                wait_until("the owner stores the topic", || {
+                    folio_broker::wait(server.broker().create_topic(&topic)).is_ok()
+                });
+            }
+            continue;
+        }
         if let ["publish", topics @ ..] = &words[..] {
             for (sequence_id, topic) in (0..).zip(topics) {
                 let topic = format!("shop/eu/{topic}");
