@@ -29,10 +29,12 @@ pub struct Limits {
     pub max_producers: usize,
     /// The maximum number of consumers and readers, across all connections. Defaults to 50,000.
     pub max_consumers: usize,
-    /// The limit on each of three totals: large frames being received, messages being stored, and output
-    /// that clients have not read. Must exceed `max_message_bytes` by at least 10 KiB. Defaults to 64 MiB.
+    /// The limit on each of four totals: large frames being received, messages being stored, output that
+    /// clients have not read, and messages that the admin API is returning. Must exceed `max_message_bytes`
+    /// by at least 10 KiB. Defaults to 64 MiB.
     ///
-    /// At the first two limits, reading pauses. At the first and last, stalled connections are closed.
+    /// At the first two limits, reading pauses. At the first and third, stalled connections are closed. At
+    /// the last, requests wait.
     pub max_buffered_bytes: usize,
     /// The interval at which a silent client is pinged. Defaults to 30 seconds.
     ///

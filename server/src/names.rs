@@ -92,6 +92,48 @@ impl fmt::Display for TopicName {
     }
 }
 
+/// Selects the topics of both domains by the start of `tenant/namespace/topic`. The default selects all.
+#[derive(Default)]
+pub(crate) struct Prefix(String);
+
+impl Prefix {
+    /// Selects the topics of a tenant or a namespace.
+    pub(crate) fn of(tenant_or_namespace: &str) -> Self {
+        Self(format!("{tenant_or_namespace}/"))
+    }
+
+    /// Selects at least the partitions of `name`.
+    pub(crate) fn partitions(name: &TopicName) -> Self {
+        Self(format!("{}/{}{PARTITION_INFIX}", name.namespace, name.local))
+    }
+
+    pub(crate) fn as_str(&self) -> &str {
+        &self.0
+    }
+
+    /// Returns the start of the selected topics' full names in one domain.
+    pub(crate) fn full(&self, is_persistent: bool) -> String {
+        format!("{}://{}", if is_persistent { PERSISTENT } else { NON_PERSISTENT }, self.0)
+    }
+
+    /// Returns the start of the selected names that are stored without their namespace, if there can be any.
+    fn short(&self) -> Option<&str> {
+        let default = format!("{DEFAULT_NAMESPACE}/");
+        self.0.strip_prefix(&default).or(default.starts_with(&self.0).then_some(""))
+    }
+
+    /// Returns where to look for the [stored](TopicName::stored) names of the selected persistent topics.
+    ///
+    /// Each element is the start of a range of names, and a filter for them. No name passes two filters.
+    pub(crate) fn stored(&self) -> impl Iterator<Item = (&str, NameFilter)> {
+        let (is_long, is_short): (NameFilter, NameFilter) =
+            (|name| name.contains('/'), |name| !name.contains('/'));
+        [(&*self.0, is_long)].into_iter().chain(self.short().map(|short| (short, is_short)))
+    }
+}
+
+pub(crate) type NameFilter = fn(&str) -> bool;
+
 /// Checks that `namespace` has the form `tenant/namespace`.
 pub(crate) fn validate_namespace(namespace: &str) -> Result<(), Refusal> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_=:.".contains(&byte);

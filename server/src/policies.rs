@@ -12,7 +12,7 @@ use std::time::Duration;
 use folio_broker::{BacklogQuota, BacklogQuotaPolicy, TopicPolicies};
 
 use crate::catalog::{Catalog, Key};
-use crate::names::TopicName;
+use crate::names::{Prefix, TopicName};
 use crate::refusal::Refusal;
 use crate::service::Service;
 
@@ -79,17 +79,16 @@ impl Service {
             .subscription_dispatch_rate(configured.subscription_dispatch_rate.unwrap_or_default())
     }
 
-    /// Applies the inherited policies to the open topics that `is_affected` accepts.
-    pub(crate) async fn refresh_policies(
-        &self,
-        is_affected: impl Fn(&TopicName) -> bool,
-    ) -> Result<(), Refusal> {
-        let is_affected =
-            |stored: &str| TopicName::from_stored(stored).is_some_and(|name| is_affected(&name));
+    /// Applies the inherited policies to the open topics that `prefix` selects.
+    pub(crate) async fn refresh_policies(&self, prefix: &Prefix) -> Result<(), Refusal> {
         if let Some(broker) = self.non_persistent_broker() {
-            broker.refresh_policies(&is_affected).await?;
+            broker.refresh_policies_with_prefix(&prefix.full(false), |_| true).await?;
         }
-        Ok(self.broker.refresh_policies(&is_affected).await?)
+        let mut result = Ok(());
+        for (start, filter) in prefix.stored() {
+            result = result.and(self.broker.refresh_policies_with_prefix(start, filter).await);
+        }
+        Ok(result?)
     }
 }
 

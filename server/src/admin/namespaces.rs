@@ -10,9 +10,8 @@ use serde_json::Value;
 
 use super::{Access, Admin, Failure, NAMESPACE, NamespacePath, Routes, parse_body, tenants};
 use crate::catalog::Key;
-use crate::names::TopicName;
+use crate::names::{Prefix, TopicName};
 use crate::policies::CREATED;
-use crate::service::exclusion::Scope;
 use crate::service::steps::{Destination, Selection, Step};
 
 #[derive(Default, serde::Deserialize)]
@@ -88,7 +87,7 @@ async fn create(
     record.set(CREATED, true);
     service.catalog.update(&service.broker, &Key::namespace(&name), |stored| *stored = record).await?;
     // A client may have created a topic in the meantime.
-    service.refresh_policies(|topic| topic.namespace == name).await?;
+    service.refresh_policies(&Prefix::of(&name)).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -97,20 +96,13 @@ async fn delete(
     Path(path): Path<NamespacePath>,
     Query(flags): Query<DeleteFlags>,
 ) -> Result<StatusCode, Failure> {
-    let _changing = admin.service.lock_changes().await?;
+    let mut changing = admin.service.lock_changes().await?;
     let name = existing(&admin, &path).await?;
-    let deletion = async {
-        if !flags.force
-            && let Some(topic) = admin.service.topics(&name).await?.first()
-        {
-            let reason =
-                format!("the namespace still has the topic {topic}; delete it, or pass `force=true`");
-            return Err(Failure::new(StatusCode::CONFLICT, reason));
-        }
-        admin.service.delete_namespace(&name).await?;
-        Ok(StatusCode::NO_CONTENT)
-    };
-    admin.service.while_blocked(Scope::Namespace(name.clone()), deletion).await
+    if let Some(topic) = admin.service.delete_namespace(&name, flags.force, &mut changing).await? {
+        let reason = format!("the namespace still has the topic {topic}; delete it, or pass `force=true`");
+        return Err(Failure::new(StatusCode::CONFLICT, reason));
+    }
+    Ok(StatusCode::NO_CONTENT)
 }
 
 async fn unload(State(admin): State<Admin>, Path(path): Path<NamespacePath>) -> Result<StatusCode, Failure> {

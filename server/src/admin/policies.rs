@@ -14,7 +14,7 @@ use super::{
     Access, Admin, Failure, NAMESPACE, NamespacePath, Routes, TOPIC, TopicPath, namespaces, parse_body,
 };
 use crate::catalog::Key;
-use crate::names::TopicName;
+use crate::names::{Prefix, TopicName};
 use crate::policies::{self, Policy, Rejection, check_quota_fits_retention};
 
 /// The only type of backlog quota that is enforced.
@@ -214,13 +214,11 @@ async fn set(
     match target {
         Target::Namespace(namespace) => {
             store(Key::namespace(namespace)).await?;
-            service.refresh_policies(|name| name.namespace == *namespace).await?;
+            service.refresh_policies(&Prefix::of(namespace)).await?;
         }
         Target::Partitioned(topic) => {
             store(Key::topic(topic)).await?;
-            service
-                .refresh_policies(|name| name.parent().is_some_and(|(parent, _)| parent == *topic))
-                .await?;
+            service.refresh_policies(&Prefix::partitions(topic)).await?;
         }
         Target::Topic(name) => service.broker.set_policies(&name.stored(), policies).await?,
     }

@@ -14,7 +14,6 @@ use crate::names::validate_namespace;
 use crate::policies::ALLOWED_CLUSTERS;
 use crate::replication;
 use crate::security::{ADMIN_ROLES, validate_role};
-use crate::service::exclusion::Scope;
 
 #[derive(Default, serde::Serialize, serde::Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
@@ -108,7 +107,7 @@ async fn store(admin: &Admin, tenant: &str, body: &[u8]) -> Result<StatusCode, F
     if let Some(cluster) = clusters.iter().find(|cluster| !replication::cluster_exists(service, cluster)) {
         return Err(invalid(format!("the cluster {cluster:?} does not exist")));
     }
-    for namespace in service.namespaces_of(tenant).await? {
+    for namespace in service.catalog.names(Kind::Namespace, &format!("{tenant}/")) {
         let used: Option<BTreeSet<String>> =
             service.catalog.get(&Key::namespace(&namespace), replication::CLUSTERS);
         if let Some(cluster) = used.unwrap_or_default().difference(&clusters).next() {
@@ -130,16 +129,22 @@ async fn delete(
     Path(tenant): Path<String>,
     Query(flags): Query<DeleteFlags>,
 ) -> Result<StatusCode, Failure> {
-    let _changing = admin.service.lock_changes().await?;
+    let mut changing = admin.service.lock_changes().await?;
     check_exists(&admin, &tenant).await?;
-    for namespace in admin.service.namespaces_of(&tenant).await? {
+    let mut deleted = BTreeSet::new();
+    loop {
+        // Namespaces can be created meanwhile. One that running clients bring back is not deleted again.
+        let mut namespaces = admin.service.namespaces_of(&tenant).await?;
+        namespaces.retain(|namespace| deleted.insert(namespace.clone()));
+        let Some(first) = namespaces.first() else { break };
         if !flags.force {
             let reason =
-                format!("the tenant still has the namespace {namespace}; delete it, or pass `force=true`");
+                format!("the tenant still has the namespace {first}; delete it, or pass `force=true`");
             return Err(Failure::new(StatusCode::CONFLICT, reason));
         }
-        let deletion = admin.service.delete_namespace(&namespace);
-        admin.service.while_blocked(Scope::Namespace(namespace.clone()), deletion).await?;
+        for namespace in namespaces {
+            admin.service.delete_namespace(&namespace, true, &mut changing).await?;
+        }
     }
     admin.service.delete_tenant(&tenant).await?;
     Ok(StatusCode::NO_CONTENT)

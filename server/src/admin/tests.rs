@@ -1,6 +1,7 @@
 //! Sends every route of the table a request with each kind of token.
 
 mod cluster;
+mod costs;
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;

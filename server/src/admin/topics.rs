@@ -18,7 +18,7 @@ use super::{
 };
 use crate::catalog::Key;
 use crate::catalog::lock::ChangeGuard;
-use crate::names::TopicName;
+use crate::names::{Prefix, TopicName};
 use crate::service::exclusion::Scope;
 use crate::service::steps::Step;
 
@@ -130,7 +130,7 @@ async fn names(admin: &Admin, namespace: &str, mode: Mode) -> Result<Json<Vec<St
         names.extend(admin.service.list_topics(namespace, false).await?);
     }
     if mode != Mode::Persistent {
-        names.extend(admin.service.non_persistent_topics(Some(namespace)).await?);
+        names.extend(admin.service.non_persistent_topics(&Prefix::of(namespace)).await?);
     }
     Ok(Json(names.iter().map(ToString::to_string).collect()))
 }

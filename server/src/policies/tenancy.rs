@@ -5,10 +5,13 @@
 
 use std::collections::BTreeSet;
 
+use crate::catalog::lock::ChangeGuard;
 use crate::catalog::{Key, Kind};
-use crate::names::TopicName;
+use crate::names::{Prefix, TopicName};
 use crate::refusal::Refusal;
 use crate::service::Service;
+use crate::service::exclusion::Scope;
+use crate::service::steps::Step;
 use crate::{replication, schema};
 
 /// The field of a tenant's record that lists the clusters that its namespaces may be replicated to.
@@ -31,33 +34,45 @@ impl Service {
             && self.catalog.get::<bool>(&deleted_key(), name).is_none()
     }
 
-    /// Returns all namespaces, as `tenant/namespace`. Reads the metadata of all topics.
-    pub(crate) async fn namespaces(&self) -> Result<BTreeSet<String>, Refusal> {
-        let mut namespaces = self.stored_namespaces().await?;
-        namespaces.extend(self.non_persistent_topics(None).await?.into_iter().map(|name| name.namespace));
+    /// Returns the namespaces of the selected topics that are persistent, or have a record or a schema.
+    async fn implied_namespaces(&self, prefix: &Prefix) -> Result<BTreeSet<String>, Refusal> {
+        let recorded = self.topic_records(prefix).into_iter().filter_map(|name| TopicName::parse(&name).ok());
+        let mut namespaces = self.namespaces_with_topics(prefix).await?;
+        namespaces.extend(recorded.chain(schema::topics(self, prefix).await?).map(|name| name.namespace));
         Ok(namespaces)
     }
 
-    /// Returns the namespaces except those that have only non-persistent topics. Asks no other broker.
-    async fn stored_namespaces(&self) -> Result<BTreeSet<String>, Refusal> {
-        let stored = self.broker.topics().await?;
-        let partitioned = self.catalog.names(Kind::Topic, "");
-        let topics = (stored.iter().filter_map(|stored| TopicName::from_stored(stored)))
-            .chain(partitioned.iter().filter_map(|name| TopicName::parse(name).ok()))
-            .chain(schema::topics(self).await?);
-        let initial = self.is_initial(INITIAL_NAMESPACE).then(|| INITIAL_NAMESPACE.to_owned());
-        let recorded = self.catalog.names(Kind::Namespace, "");
-        Ok(topics.map(|name| name.namespace).chain(recorded).chain(initial).collect())
+    fn topic_records(&self, prefix: &Prefix) -> Vec<String> {
+        [true, false]
+            .map(|is_persistent| self.catalog.names(Kind::Topic, &prefix.full(is_persistent)))
+            .concat()
+    }
+
+    /// Returns `true` if `prefix` selects a topic or a schema. Asks other brokers only as a last resort.
+    async fn has_topics(&self, prefix: &Prefix) -> Result<bool, Refusal> {
+        Ok(!self.implied_namespaces(prefix).await?.is_empty()
+            || !self.non_persistent_topics(prefix).await?.is_empty())
+    }
+
+    /// Returns the namespaces of one tenant or of all, as `tenant/namespace`.
+    async fn namespaces(&self, tenant: Option<&str>) -> Result<BTreeSet<String>, Refusal> {
+        let prefix = tenant.map(Prefix::of).unwrap_or_default();
+        let mut namespaces = self.implied_namespaces(&prefix).await?;
+        namespaces.extend(self.non_persistent_topics(&prefix).await?.into_iter().map(|name| name.namespace));
+        namespaces.extend(self.catalog.names(Kind::Namespace, prefix.as_str()));
+        if self.is_initial(INITIAL_NAMESPACE) && INITIAL_NAMESPACE.starts_with(prefix.as_str()) {
+            namespaces.insert(INITIAL_NAMESPACE.to_owned());
+        }
+        Ok(namespaces)
     }
 
     /// Returns the namespaces of `tenant`, as `tenant/namespace`.
     pub(crate) async fn namespaces_of(&self, tenant: &str) -> Result<Vec<String>, Refusal> {
-        let prefix = format!("{tenant}/");
-        Ok(self.namespaces().await?.into_iter().filter(|name| name.starts_with(&prefix)).collect())
+        Ok(Vec::from_iter(self.namespaces(Some(tenant)).await?))
     }
 
     pub(crate) async fn tenants(&self) -> Result<BTreeSet<String>, Refusal> {
-        let namespaces = self.namespaces().await?;
+        let namespaces = self.namespaces(None).await?;
         let implied = namespaces.iter().filter_map(|name| Some(name.split_once('/')?.0.to_owned()));
         let initial = self.is_initial(INITIAL_TENANT).then(|| INITIAL_TENANT.to_owned());
         Ok(implied.chain(self.catalog.names(Kind::Tenant, "")).chain(initial).collect())
@@ -66,37 +81,52 @@ impl Service {
     pub(crate) async fn namespace_exists(&self, namespace: &str) -> Result<bool, Refusal> {
         let is_known =
             self.is_initial(namespace) || self.catalog.record(&Key::namespace(namespace)).is_some();
-        Ok(is_known
-            || self.stored_namespaces().await?.contains(namespace)
-            || !self.non_persistent_topics(Some(namespace)).await?.is_empty())
+        Ok(is_known || self.has_topics(&Prefix::of(namespace)).await?)
     }
 
     pub(crate) async fn tenant_exists(&self, tenant: &str) -> Result<bool, Refusal> {
-        let is_known = self.is_initial(tenant) || self.catalog.record(&Key::tenant(tenant)).is_some();
-        Ok(is_known || self.tenants().await?.contains(tenant))
+        let prefix = Prefix::of(tenant);
+        let is_known = self.is_initial(tenant)
+            || self.catalog.record(&Key::tenant(tenant)).is_some()
+            || !self.catalog.names(Kind::Namespace, prefix.as_str()).is_empty();
+        Ok(is_known || self.has_topics(&prefix).await?)
     }
 
     /// Deletes a namespace with its schemas, permissions, policies and topics, even if they are in use.
     ///
-    /// The caller must [block](Self::while_blocked) the namespace, so that clients create no topics in it.
-    pub(crate) async fn delete_namespace(&self, namespace: &str) -> Result<(), Refusal> {
-        for (name, _) in self.catalog.partitioned_topics(namespace) {
-            self.delete_topic(&name, true).await?;
-        }
-        for name in self.topics(namespace).await? {
-            self.delete_topic(&name, true).await?;
-        }
-        // A record can outlive its topic, as that of a non-persistent topic does after a restart.
-        for domain in ["persistent", "non-persistent"] {
-            for name in self.catalog.names(Kind::Topic, &format!("{domain}://{namespace}/")) {
-                self.catalog.remove(&self.broker, &Key::new(Kind::Topic, &name)).await?;
+    /// Without `force`, returns one of its topics instead, if it has any. With it, a single server lets other
+    /// changes run meanwhile, so the caller's earlier checks may be outdated afterwards.
+    pub(crate) async fn delete_namespace(
+        &self,
+        namespace: &str,
+        force: bool,
+        changing: &mut ChangeGuard,
+    ) -> Result<Option<TopicName>, Refusal> {
+        let deletion = async {
+            if !force && let Some(topic) = self.topics(namespace).await?.pop_first() {
+                return Ok(Some(topic));
             }
-        }
+            if force && self.cluster.is_none() {
+                // The second pass finds only what other changes have added during this one.
+                changing.unlocked(self.delete_contents(namespace)).await?;
+            }
+            self.delete_contents(namespace).await?;
+            self.delete_record(Kind::Namespace, namespace).await?;
+            // A program that embeds the server may have created a topic in the meantime.
+            let updated = replication::update_namespace(self, namespace).await;
+            self.refresh_policies(&Prefix::of(namespace)).await.and(updated).map(|()| None)
+        };
+        self.while_blocked(Scope::Namespace(namespace.to_owned()), deletion).await
+    }
+
+    /// Deletes the topics of a blocked namespace. Records go last, so that no partition is orphaned.
+    async fn delete_contents(&self, namespace: &str) -> Result<(), Refusal> {
+        self.on_owners::<()>(&Vec::from_iter(self.topics(namespace).await?), Step::Delete).await?;
         schema::delete_namespace(self, namespace).await?;
-        self.delete_record(Kind::Namespace, namespace).await?;
-        // A program that embeds the server may have created a topic in the meantime.
-        let updated = replication::update_namespace(self, namespace).await;
-        self.refresh_policies(|name| name.namespace == namespace).await.and(updated)
+        for name in self.topic_records(&Prefix::of(namespace)) {
+            self.catalog.remove(&self.broker, &Key::new(Kind::Topic, &name)).await?;
+        }
+        Ok(())
     }
 
     /// Deletes the roles and clusters of a tenant that has no namespaces.

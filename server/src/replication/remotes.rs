@@ -151,7 +151,7 @@ pub(crate) async fn update_namespace(service: &Service, namespace: &str) -> Resu
     let (is_replicated, mut result) = (!destinations(service, namespace).is_empty(), Ok(()));
     // A change in progress may have read the previous settings, and must be listed below.
     drop(service.replication.changing.lock().await);
-    for stored in service.broker.ledger_factory().list().await? {
+    for stored in service.stored_ledgers(&crate::names::Prefix::of(namespace)).await? {
         let is_affected = is_replicated || !managed(&stored.properties).is_empty();
         if is_affected && namespace_of(&stored.name).is_some_and(|name| name == namespace) {
             let updated = update_topic(service, &stored.name).await;

@@ -28,10 +28,11 @@ pub(crate) use self::policy::{Policy, Strategy, validate_strategy};
 use self::store::Append;
 pub(crate) use self::topic::Schemas;
 pub(crate) use self::workers::Registry;
-use crate::names::TopicName;
+use crate::names::{Prefix, TopicName};
 use crate::refusal::Refusal;
 use crate::replication;
 use crate::service::Service;
+use crate::service::partitions::concurrently;
 
 fn now_ms() -> u64 {
     UNIX_EPOCH.elapsed().map_or(0, |time| time.as_millis().try_into().unwrap_or(0))
@@ -129,24 +130,28 @@ pub(crate) async fn delete_all(service: &Service, name: &TopicName) -> Result<()
     Ok(())
 }
 
-/// Returns the topics that have stored schemas, including topics that were never created.
-pub(crate) async fn topics(service: &Service) -> Result<Vec<TopicName>, Refusal> {
+/// Returns the selected topics that have stored schemas, including topics that were never created.
+pub(crate) async fn topics(service: &Service, prefix: &Prefix) -> Result<Vec<TopicName>, Refusal> {
     if let Some(cluster) = &service.cluster {
-        let names = shared::topics(&cluster.metadata()).await?;
+        let names = shared::topics(&cluster.metadata(), &prefix.full(true)).await?;
         return Ok(names.iter().filter_map(|name| TopicName::parse(name).ok()).collect());
     }
-    let ledgers = service.broker.ledger_factory().list().await?.into_iter();
+    let factory = service.broker.ledger_factory();
+    let names = factory.names(&format!("{}{}", store::PREFIX, prefix.full(true))).await?;
+    let ledgers =
+        concurrently(names.iter().map(|name| factory.find(name)).collect()).await?.into_iter().flatten();
     Ok(ledgers.filter_map(|ledger| TopicName::parse(ledger.name.strip_prefix(store::PREFIX)?).ok()).collect())
 }
 
 /// Deletes all schemas in `namespace`.
 pub(crate) async fn delete_namespace(service: &Service, namespace: &str) -> Result<(), Refusal> {
-    for name in topics(service).await?.into_iter().filter(|name| name.namespace == namespace) {
+    let names = topics(service, &Prefix::of(namespace)).await?;
+    let deletions = names.iter().map(|name| async move {
         service.check_change_lock()?;
         // `Schemas::of` removes one partition suffix, so this keeps one that `name` has itself.
-        Schemas::of(service, &name.partition(0)).purge().await?;
-    }
-    Ok(())
+        Ok(Schemas::of(service, &name.partition(0)).purge().await?)
+    });
+    concurrently(deletions.collect()).await.map(drop)
 }
 
 /// Parses the version in a message or a request. Returns `None` if no schema can have it.

@@ -2,9 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use folio_broker::ledger::StoredLedger;
+
 use super::Service;
+use super::partitions::concurrently;
 use super::peers::Task;
-use crate::names::TopicName;
+use crate::names::{Prefix, TopicName};
 use crate::refusal::Refusal;
 
 impl Service {
@@ -32,14 +35,51 @@ impl Service {
         Ok(exists.then_some(partitions))
     }
 
-    /// Returns the non-persistent topics and partitions that are open on any broker, in one namespace or all.
+    /// Returns the selected non-persistent topics and partitions that are open on any broker.
     pub(crate) async fn non_persistent_topics(
         &self,
-        namespace: Option<&str>,
+        prefix: &Prefix,
     ) -> Result<BTreeSet<TopicName>, Refusal> {
-        let prefix = namespace.map(|namespace| format!("non-persistent://{namespace}/")).unwrap_or_default();
-        let open: Vec<Vec<String>> = self.on_all_brokers(Task::ListNonPersistent(prefix)).await?;
+        let open: Vec<Vec<String>> = self.on_all_brokers(Task::ListNonPersistent(prefix.full(false))).await?;
         Ok(open.iter().flatten().filter_map(|stored| TopicName::from_stored(stored)).collect())
+    }
+
+    /// Returns the selected persistent topics that have a key, even if they are half created or half deleted.
+    async fn candidates(&self, prefix: &Prefix) -> Result<BTreeSet<TopicName>, Refusal> {
+        let mut topics = BTreeSet::new();
+        for (start, filter) in prefix.stored() {
+            let names = self.broker.ledger_factory().names(start).await?;
+            let names =
+                names.iter().filter(|name| filter(name)).filter_map(|name| TopicName::from_stored(name));
+            topics.extend(names.filter(|name| name.is_persistent));
+        }
+        Ok(topics)
+    }
+
+    /// Returns the ledgers of the selected persistent topics and partitions. Reads no other topic's metadata.
+    pub(crate) async fn stored_ledgers(&self, prefix: &Prefix) -> Result<Vec<StoredLedger>, Refusal> {
+        let names: Vec<_> = self.candidates(prefix).await?.iter().map(TopicName::stored).collect();
+        let found = concurrently(names.iter().map(|name| self.broker.ledger_factory().find(name)).collect());
+        Ok(found.await?.into_iter().flatten().collect())
+    }
+
+    /// Returns the selected persistent topics and partitions that are stored.
+    pub(crate) async fn persistent_topics(&self, prefix: &Prefix) -> Result<BTreeSet<TopicName>, Refusal> {
+        let ledgers = self.stored_ledgers(prefix).await?;
+        Ok(ledgers.iter().filter_map(|ledger| TopicName::from_stored(&ledger.name)).collect())
+    }
+
+    /// Returns the namespaces of the selected persistent topics. Reads about one topic's metadata for each.
+    pub(crate) async fn namespaces_with_topics(&self, prefix: &Prefix) -> Result<BTreeSet<String>, Refusal> {
+        let mut namespaces = BTreeSet::new();
+        for name in self.candidates(prefix).await? {
+            if !namespaces.contains(&name.namespace)
+                && self.broker.ledger_factory().find(&name.stored()).await?.is_some()
+            {
+                namespaces.insert(name.namespace);
+            }
+        }
+        Ok(namespaces)
     }
 
     /// Returns the topics and partitions of `namespace`. A non-persistent topic is listed while it is open.
@@ -53,11 +93,10 @@ impl Service {
         namespace: &str,
         with_non_persistent: bool,
     ) -> Result<BTreeSet<TopicName>, Refusal> {
-        let stored = self.broker.topics().await?;
-        let names = stored.iter().filter_map(|stored| TopicName::from_stored(stored));
-        let mut topics: BTreeSet<_> = names.filter(|name| name.namespace == namespace).collect();
+        let prefix = Prefix::of(namespace);
+        let mut topics = self.persistent_topics(&prefix).await?;
         if with_non_persistent {
-            topics.extend(self.non_persistent_topics(Some(namespace)).await?);
+            topics.extend(self.non_persistent_topics(&prefix).await?);
         }
         for (name, partitions) in self.catalog.partitioned_topics(namespace) {
             if name.is_persistent || with_non_persistent {

@@ -9,7 +9,7 @@ use super::Service;
 use super::exclusion::Scope;
 use super::steps::{Step, TopicState};
 use crate::catalog::{Key, PARTITIONS};
-use crate::names::{PARTITION_INFIX, TopicName};
+use crate::names::{PARTITION_INFIX, Prefix, TopicName};
 use crate::refusal::Refusal;
 
 pub(crate) const MAX_PARTITIONS: u32 = 10_000;
@@ -102,8 +102,13 @@ impl Service {
         name: &TopicName,
         count: u32,
     ) -> Result<Option<String>, Refusal> {
-        let mut adopted = Vec::new();
-        for topic in self.list_topics(&name.namespace, !name.is_persistent).await? {
+        let (prefix, mut adopted) = (Prefix::partitions(name), Vec::new());
+        let existing = if name.is_persistent {
+            self.persistent_topics(&prefix).await?
+        } else {
+            self.non_persistent_topics(&prefix).await?
+        };
+        for topic in existing {
             let Some((_, index)) = topic.parent().filter(|(parent, _)| parent == name) else { continue };
             if index >= count {
                 return Ok(Some(format!(

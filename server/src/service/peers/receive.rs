@@ -83,10 +83,9 @@ impl Service {
         match task {
             Task::AwaitOpens(scope) => drop(self.block_locally(scope).await?),
             Task::ListNonPersistent(prefix) => {
-                let mut open =
-                    self.non_persistent_broker().map(|broker| broker.open_topics()).unwrap_or_default();
-                open.retain(|name| name.starts_with(prefix));
-                return Ok(json!(open));
+                // A non-persistent topic has a ledger only while it is open.
+                let Some(broker) = self.non_persistent_broker() else { return Ok(json!([])) };
+                return Ok(json!(broker.ledger_factory().names(prefix).await?));
             }
             Task::RestartStreams(topic) => {
                 replication::restart_streams(self, &TopicName::parse(topic)?).await?;
