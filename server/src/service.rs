@@ -40,7 +40,6 @@ use crate::{policies, schema};
 /// The backlog at which a subscription of a non-persistent topic loses its oldest messages.
 const NON_PERSISTENT_BACKLOG_BYTES: u64 = 8 << 20;
 /// The age at which a non-persistent topic's ledger is closed, and so is freed once no subscription needs it.
-/// Each open topic wakes up at this interval.
 const NON_PERSISTENT_LEDGER_AGE: Duration = Duration::from_secs(2);
 /// Less than the size of any entry, which has a checksum and metadata.
 const MIN_ENTRY_BYTES: usize = 8;

@@ -64,6 +64,7 @@ fn an_old_ledger_is_closed_though_it_is_not_full() {
     let ledger = world.open(LedgerOptions { max_roll_age: hour, min_roll_age: Duration::ZERO, ..kept() });
     world.wait(hour * 2);
     assert_eq!(world.stores.ledgers(NAME), [0], "an empty one is as good as a new one");
+    assert_eq!(world.timers.pending(), 0, "an idle ledger does not wake up");
     world.append(&ledger, 0..1);
     world.wait(hour * 21 / 20 + Duration::from_secs(1));
     world.append(&ledger, 1..2);

@@ -247,17 +247,24 @@ impl<T: Send + 'static> LedgerWriter<T> {
     pub(super) fn set_age_timer(&mut self, turn: &Turn<Self>) {
         let ledger = self.rollover.span.ledger;
         let max_age = jittered(self.options.max_roll_age, ledger);
-        self.rollover.age_timer = self.set_timer(turn, max_age, move |writer, turn| {
+        self.rollover.age_timer = self.set_timer(turn, max_age, move |writer, _| {
             if writer.rollover.span.ledger != ledger || writer.state != LedgerState::Opened {
                 return;
             }
             writer.rollover.age_timer = None;
-            if writer.send_offset == writer.rollover.span.base {
-                // An empty ledger needs no rollover.
-                return writer.set_age_timer(turn);
+            // An empty ledger needs no rollover, and no timer until its first entry.
+            if writer.send_offset != writer.rollover.span.base {
+                writer.transition(StateEvent::Roll);
             }
-            writer.transition(StateEvent::Roll);
         });
+    }
+
+    /// Sets the age timer again if it has expired while the current ledger was empty.
+    #[inline]
+    pub(super) fn resume_age_timer(&mut self, turn: &Turn<Self>) {
+        if self.rollover.age_timer.is_none() && self.state == LedgerState::Opened {
+            self.set_age_timer(turn);
+        }
     }
 
     /// Abandons any rollover in progress and cancels the timers that would start one.

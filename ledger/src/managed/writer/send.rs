@@ -131,6 +131,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
         self.confirmed += len_to_i64(len);
         self.rollover.span.add_bytes(bytes);
         self.rollover.failed_writes = 0;
+        self.resume_age_timer(turn);
         // Confirm before notifying, so that a callback can read the entries through any cursor.
         self.core.confirm(self.confirmed, &mut self.cursors_to_notify);
         self.core.counters.record_append(len as u64, bytes);
