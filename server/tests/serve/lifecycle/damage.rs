@@ -147,7 +147,8 @@ fn a_field_of_the_wrong_type_stops_the_start() {
 fn records_that_a_repair_wrote_without_ledgers_are_loaded() {
     let directory = TempDir::new("serve-repaired");
     let broker = Broker::open(directory.path()).unwrap();
-    let changes = [("live", 0), ("half-deleted", 1)].map(|(topic, is_deleted)| {
+    wait(broker.create_topic("shop/eu/replaced")).unwrap();
+    let changes = [("live", 0), ("half-deleted", 1), ("replaced", 0)].map(|(topic, is_deleted)| {
         // Format 2 of a record, with one property and no ledgers.
         let value = [&[2, 1, 1, 1, is_deleted, 0, 1][..], b"\x0apartitions\x013", &[0; 8]].concat();
         let key = format!("ledgers/folio://topic/persistent://shop/eu/{topic}");
@@ -163,4 +164,5 @@ fn records_that_a_repair_wrote_without_ledgers_are_loaded() {
     );
     change(&server, "POST", "persistent/shop/eu/live/partitions", "4");
     Client::producer(&server, "shop/eu/live-partition-3").publish(0, b"message");
+    Client::producer(&server, "shop/eu/replaced").publish(0, b"message");
 }
