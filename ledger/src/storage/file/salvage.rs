@@ -193,9 +193,7 @@ impl<D: Directory> SalvageReader<D> {
 
 /// Returns the generation of the first intact record, for a segment without a readable header.
 fn first_generation(bytes: &[u8]) -> Option<u64> {
-    (DATA_OFFSET as usize..bytes.len()).step_by(ALIGN).find_map(|offset| {
-        // A record's second word is its generation.
-        let generation = u64::from_le_bytes(*bytes.get(offset + ALIGN..)?.first_chunk()?);
+    segment::generation_fields(bytes, DATA_OFFSET as usize).find_map(|(offset, generation)| {
         (generation != 0 && Record::decode(&bytes[offset..], generation).is_ok()).then_some(generation)
     })
 }

@@ -264,11 +264,19 @@ pub(crate) fn find_record(
 
 /// Returns the offsets at or after `from` at which a record of `generation` may start, intact or not.
 pub(crate) fn candidate_offsets(bytes: &[u8], generation: u64, from: usize) -> impl Iterator<Item = usize> {
+    generation_fields(bytes, from).filter(move |&(_, found)| found == generation).map(|(at, _)| at)
+}
+
+/// Returns the offsets at or after `from` at which a record may start, each with the generation it would have.
+pub(crate) fn generation_fields(bytes: &[u8], from: usize) -> impl Iterator<Item = (usize, u64)> {
+    static ZEROS: [u8; 4096] = [0; 4096];
     let from = from.next_multiple_of(ALIGN);
-    // A record's second word is its generation.
-    let word = generation.to_le_bytes();
-    let words = bytes.get(from + ALIGN..).unwrap_or_default().chunks_exact(ALIGN);
-    words.zip((from..).step_by(ALIGN)).filter(move |&(second, _)| *second == word).map(|(_, at)| at)
+    // A record's second word is its generation. That is never 0, so unused blocks can be skipped.
+    let blocks = bytes.get(from + ALIGN..).unwrap_or_default().chunks(ZEROS.len());
+    let used = blocks.zip((from..).step_by(ZEROS.len())).filter(|(block, _)| **block != ZEROS[..block.len()]);
+    used.flat_map(|(block, start)| {
+        (start..).step_by(ALIGN).zip(block.as_chunks().0.iter().map(|&word| u64::from_le_bytes(word)))
+    })
 }
 
 #[cfg(test)]
