@@ -4,8 +4,8 @@
 //! other, so that no crash or single fault destroys both.
 //!
 //! A file is identified by its slot, the number in its name. Each use of the file has a new generation, and
-//! records of other generations are ignored. Generations start at a random value and increase by random steps,
-//! so that a client cannot craft a payload that is mistaken for a record.
+//! records of other generations are ignored. The upper bits of a generation are a counter. The lower bits are
+//! random, so that a client cannot craft a payload that is mistaken for a record.
 
 use std::hash::{BuildHasher, RandomState};
 use std::io;
@@ -85,18 +85,22 @@ pub(crate) fn parse_slot(name: &str) -> Option<u32> {
     (slot < u32::MAX && file_name(slot) == name).then_some(slot)
 }
 
-/// The number of random bits in a store's first generation.
-const INITIAL_BITS: u32 = 40;
-/// The number of random bits in the step to a later generation. This allows about 2^41 segments.
+/// The number of random low bits in a generation. The remaining bits are a counter.
+const RANDOM_BITS: u32 = 40;
+/// The number of random bits in the step from one generation to the next, once the counter is half used.
 const STEP_BITS: u32 = 24;
 
-/// Returns a generation that is greater than `last`, which is 0 in a new store.
+/// Returns a generation that is greater than `last`, with new random bits.
+///
+/// Recovery orders segments by generation, so it must not wrap. The counter lasts for 2^23 segments, and the
+/// smaller steps after that for about 2^40 more. They inherit the secrecy of the last random bits.
 pub(crate) fn next_generation(last: u64) -> io::Result<u64> {
-    let bits = if last == 0 { INITIAL_BITS } else { STEP_BITS };
     // `RandomState` is seeded by the operating system.
-    let random = RandomState::new().hash_one(last) >> (64 - bits);
-    // Recovery orders segments by generation, so it must not wrap.
-    last.checked_add(random + 1).ok_or_else(|| {
+    let random = RandomState::new().hash_one(last) >> (64 - RANDOM_BITS);
+    if last < 1 << 63 {
+        return Ok(((last >> RANDOM_BITS) + 1) << RANDOM_BITS | random);
+    }
+    last.checked_add(1 + (random >> (RANDOM_BITS - STEP_BITS))).ok_or_else(|| {
         io::Error::other("the store has run out of segment generations; copy it with `folio repair`")
     })
 }
@@ -283,8 +287,6 @@ pub(crate) fn generation_fields(bytes: &[u8], from: usize) -> impl Iterator<Item
 mod tests {
     #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
-    use std::collections::HashSet;
-
     use super::*;
     use crate::storage::faulty::Seed;
     use crate::storage::file::{FileOptions, FileStorage, OpenError};
@@ -332,10 +334,13 @@ mod tests {
 
     #[test]
     fn generations_grow_and_cannot_be_known() {
-        let first: HashSet<_> = (0..100).map(|_| next_generation(0).unwrap()).collect();
-        assert!(first.len() > 90 && first.iter().any(|&first| first > 1 << 39));
-        let second: HashSet<_> = (0..100).map(|_| next_generation(1 << 40).unwrap()).collect();
-        assert!(second.len() > 90 && second.iter().all(|&second| second > 1 << 40));
+        let mut last = 0;
+        for count in 1..1000 {
+            let next = next_generation(last).unwrap();
+            assert!(next > last && next >> RANDOM_BITS == count);
+            assert_ne!(next_generation(last).unwrap(), next);
+            last = next;
+        }
     }
 
     #[test]
@@ -389,11 +394,13 @@ mod tests {
 
     #[test]
     fn generations_stay_ordered_in_a_store_that_used_many_segments() {
-        let mut last = 0xff_ffff << 40;
-        for _ in 0..1_000 {
-            let next = next_generation(last).unwrap();
-            assert!(next > last);
-            last = next;
+        for counter in [0x7f_fffe, 0xff_ffff] {
+            let mut last = counter << RANDOM_BITS;
+            for _ in 0..1_000 {
+                let next = next_generation(last).unwrap();
+                assert!(next > last);
+                last = next;
+            }
         }
         assert!(next_generation(u64::MAX).unwrap_err().to_string().contains("folio repair"));
     }
