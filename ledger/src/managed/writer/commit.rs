@@ -142,7 +142,9 @@ impl<T: Send + 'static> LedgerWriter<T> {
             .chain(commit.pages.iter().cloned())
             .collect();
         let done = self.store_callback(turn, move |writer, turn, versions: Result<Vec<_>, _>| {
-            if let (Ok(versions), Some(commit)) = (&versions, &mut writer.metadata_writer.in_flight) {
+            if let (Ok(versions), Some(commit)) = (&versions, &mut writer.metadata_writer.in_flight)
+                && commit.request_id == request_id
+            {
                 commit.cursor_version = versions.get(1).copied().flatten();
             }
             writer.on_record_written(

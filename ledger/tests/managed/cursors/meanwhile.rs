@@ -403,3 +403,25 @@ fn a_read_that_could_not_be_called_off_is_told() {
     world.append(&ledger, 1..2);
     assert_eq!(numbers(next.once()), [1]);
 }
+
+#[test]
+fn late_commit_response_does_not_set_the_version_of_another_cursor() {
+    let world = World::new();
+    let ledger = world.open(options());
+    world.stores.plan(Op::Commit, Fault::Held);
+    let first = ask(|done| ledger.open_cursor("first", CursorOptions::default(), || (), done));
+    world.worker.run_all();
+    world.wait(options().metadata_timeout);
+    drop(first.once().unwrap());
+
+    world.stores.plan(Op::Commit, Fault::HeldLoses(StoreError::Dropped));
+    let second = ask_for_cursor(&ledger);
+    world.worker.run_all();
+    let_go(&world);
+    let second = second.once().unwrap();
+    world.append(&ledger, 0..2);
+    drop(world.stores.asked());
+    second.delete([at(0, 0)]).unwrap();
+    world.worker.run_all();
+    assert_eq!(world.stores.asked(), [(Op::Get, -1), (Op::Commit, -1)], "the unknown version is read first");
+}
