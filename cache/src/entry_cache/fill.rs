@@ -187,7 +187,12 @@ impl<V: Payload> Fill<V> {
             }
             Some((position, value.clone(), reads))
         });
-        let taken = self.insert(&mut self.cache.inserter(), entries, stored.sliced, self.clock.now());
+        let insert = || self.insert(&mut self.cache.inserter(), entries, stored.sliced, self.clock.now());
+        // The entries before a panic stay cached, so the generation must still be checked.
+        let taken = unwind::catch(insert).unwrap_or_else(|payload| {
+            unwind::discard(payload);
+            values.len()
+        });
         self.note(uncached.0, uncached.1);
         if taken > 0 && !self.is_current(generation) {
             let last = first.saturating_add(i64::from(count) - 1);

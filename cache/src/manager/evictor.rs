@@ -168,19 +168,30 @@ pub(super) fn demand<V: Send + Sync + 'static>(evictor: &Arc<Evictor>, queue: &A
 /// Sets the timer for the next tick, unless one is pending or the manager is closed.
 pub(super) fn arm<V: Send + Sync + 'static>(evictor: &Arc<Evictor>, queue: &Arc<Shared<V>>) {
     let Some((tick, interval)) = evictor.ticks.begin() else { return };
-    let (own, queue) = (Arc::clone(evictor), Arc::clone(queue));
-    let fire = move || {
-        if own.ticks.fired(tick) {
-            demand(&own, &queue, TICK);
-            arm(&own, &queue);
+    let (own, queue) = (PendingTick { evictor: Arc::clone(evictor), id: tick }, Arc::clone(queue));
+    if let Ok(timer) = evictor.timers.once(interval, Job::new(move || own.fire(&queue))) {
+        evictor.cancel(evictor.ticks.set(tick, timer));
+    }
+}
+
+/// The tick of a timer's job. If the job is rejected or dropped, the next call of [`arm`] sets another timer.
+struct PendingTick {
+    evictor: Arc<Evictor>,
+    id: u64,
+}
+
+impl PendingTick {
+    fn fire<V: Send + Sync + 'static>(&self, queue: &Arc<Shared<V>>) {
+        if self.evictor.ticks.fired(self.id) {
+            demand(&self.evictor, queue, TICK);
+            arm(&self.evictor, queue);
         }
-    };
-    match evictor.timers.once(interval, Job::new(fire)) {
-        Ok(timer) => evictor.cancel(evictor.ticks.set(tick, timer)),
-        Err(rejected) => {
-            evictor.ticks.refused(tick);
-            drop(rejected);
-        }
+    }
+}
+
+impl Drop for PendingTick {
+    fn drop(&mut self) {
+        self.evictor.ticks.abandon(self.id);
     }
 }
 

@@ -59,11 +59,11 @@ impl Ticks {
         Some(timer)
     }
 
-    /// Records that the timer of `tick` was rejected, so that a new tick can be started.
-    pub(super) fn refused(&self, tick: u64) {
+    /// Records that `tick` will not fire, so that a new one can be started. Does nothing if it is stale.
+    pub(super) fn abandon(&self, tick: u64) {
         let mut state = self.0.lock();
         if state.is_pending(tick) {
-            state.pending = false;
+            state.stop();
         }
     }
 

@@ -10,6 +10,7 @@ use folio_cache::{
 };
 use folio_sync::test_util::{ManualClock, ManualExecutor, ManualTimers};
 use folio_sync::time::{Clock, Instant};
+use folio_sync::timers::{TimerId, Timers};
 use folio_sync::{Arc, Executor, Mutex};
 
 const TICK: Duration = Duration::from_millis(10);
@@ -406,6 +407,16 @@ fn a_tick_that_is_refused_is_set_later() {
     assert_eq!(scene.timers.advance(TICK), 1);
     drop(cache);
     scene.executor.run_all();
+    scene.end();
+}
+
+#[test]
+fn dropped_tick_is_set_again() {
+    let scene = Scene::with(100);
+    drop(scene.timers.cancel(TimerId::from_raw(1)).unwrap());
+    assert_eq!(scene.timers.pending(), 0);
+    drop(scene.manager.cache());
+    scene.tick();
     scene.end();
 }
 

@@ -8,6 +8,7 @@ use crate::storage::{WEIGHT, Wish, failure};
 use folio_cache::pending::{ReadDone, ReadStorage, StorageFailure};
 use folio_cache::{EntryCache, EntryCacheOptions, ReadEntry, ReadError, ReadRequest};
 use folio_sync::test_util::pause::{Stop, When};
+use folio_sync::{Arc, Mutex};
 
 /// 4.4: what is cached is read within the call, without storage, into the caller's room.
 #[test]
@@ -319,6 +320,30 @@ fn panics_of_expectations_end_there() {
     cache.read(request(0, 3), Vec::new(), |_| panic!("as it is meant to"));
     scene.shelf.next().answer();
     cache.read(request(0, 3), Vec::new(), |_| panic!("as it is meant to"));
+    drop(cache);
+    scene.end();
+}
+
+#[test]
+fn panic_while_filling_leaves_nothing_that_was_read_before_an_invalidation() {
+    let scene = Scene::new();
+    let shared = Arc::new(Mutex::new(None::<Arc<EntryCache<Value>>>));
+    let taken = Arc::clone(&shared);
+    // The entries before 64 are published as a page when the next one is buffered.
+    let expected = move |(_, entry): (i64, i64)| {
+        if entry == 62 {
+            taken.lock().take().unwrap().invalidate_all(1);
+        }
+        assert!(entry < 65, "planted panic");
+        1
+    };
+    let options = EntryCacheOptions::default();
+    let cache = Arc::new(EntryCache::new(&scene.manager, scene.shelf.clone(), expected, options));
+    *shared.lock() = Some(Arc::clone(&cache));
+    cache.read(request(62, 65), Vec::new(), scene.told.listener("a"));
+    scene.shelf.next().answer();
+    assert_eq!(scene.told.entries("a"), [62, 63, 64, 65]);
+    assert_eq!(cache.range_cache().len(), 0);
     drop(cache);
     scene.end();
 }
