@@ -7,8 +7,6 @@ use std::path::Path;
 use folio::Server;
 use folio_broker::ledger::ask;
 use folio_broker::{Topic, wait};
-use folio_ledger::storage::layer::RealDirectory;
-use folio_ledger::storage::{FileOptions, FileStorage};
 use folio_test_support::{TempDir, wait_until};
 use folio_wire::protocol::Command;
 
@@ -20,15 +18,8 @@ const METADATA: &str = "data/metadata.redb";
 
 /// Starts a server whose defaults delete and expire the messages of the tests at once.
 fn open(folder: &TempDir, name: &str) -> Server {
-    let path = folder.path().join(name);
-    if !path.exists() {
-        // A repair scans whole segments, so start with a small one.
-        fs::create_dir(&path).unwrap();
-        let options = FileOptions { segment_bytes: 1 << 20, ..FileOptions::default() };
-        drop(FileStorage::open(RealDirectory::new(&path), options).unwrap());
-    }
     let builder = Server::builder().set("defaultRetentionTimeInMinutes", "0").unwrap();
-    builder.set("ttlDurationDefaultInSeconds", "1").unwrap().open(path).unwrap()
+    builder.set("ttlDurationDefaultInSeconds", "1").unwrap().open(folder.path().join(name)).unwrap()
 }
 
 /// Runs `folio` in `folder`, checks its exit code, and returns its output.
@@ -235,7 +226,7 @@ fn lost_namespace_keeps_replicating_and_accepts_no_new_schemas() {
 #[test]
 fn damaged_store_is_refused_with_the_commands_that_help() {
     let faults: [fn(&Path); 3] = [
-        |data| damage(&data.join("segment-00000000"), "FOLIOSEG"),
+        |data| fs::write(data.join("segment-00000000"), [7; 9_000]).unwrap(),
         |data| fs::write(data.join("metadata.redb"), [7; 5_000]).unwrap(),
         |data| fs::remove_file(data.join("metadata.redb")).unwrap(),
     ];
