@@ -37,6 +37,8 @@ mod transient;
 mod transport;
 
 pub use self::builder::ServerBuilder;
+#[cfg(any(test, fuzzing))]
+pub use self::connection::fuzzing;
 pub use self::limits::Limits;
 pub use self::repair::repair;
 pub use self::server::{Error, Server};

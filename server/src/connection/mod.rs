@@ -6,6 +6,10 @@
 
 mod authorize;
 mod consume;
+#[cfg(any(test, fuzzing))]
+pub mod fuzzing;
+#[cfg(any(test, fuzzing))]
+mod generate;
 mod handshake;
 mod keep_alive;
 mod lookup;

@@ -2,7 +2,6 @@
 //!
 //! `FOLIO_SEED` runs one seed. It repeats the random numbers, but not the timing of the broker's threads.
 
-mod generate;
 mod peer;
 
 use std::collections::BTreeMap;
@@ -14,8 +13,8 @@ use folio_test_support::{env_number, quick_or_long, wait_until};
 use folio_wire::message;
 use folio_wire::protocol::{Command, command};
 
-use self::generate::Random;
 use self::peer::Peer;
+use super::generate::Random;
 use crate::catalog::{Key, PARTITIONS};
 use crate::config::Settings;
 use crate::limits::Limits;

@@ -11,7 +11,7 @@ use folio_wire::protocol::{Command, Frame, MAX_FRAME_BYTES, command};
 use folio_wire::{Entry, message};
 
 use super::Counts;
-use super::generate::Random;
+use crate::connection::generate::Random;
 use crate::connection::{Client, Connection, Violation};
 use crate::service::Service;
 

@@ -1,4 +1,5 @@
 //! Generates valid commands and entries with colliding names and extreme values.
+#![allow(clippy::unwrap_used, reason = "only tests and the fuzz target use this module")]
 
 use folio_wire::protocol::{Command, command};
 use folio_wire::{Entry, Metadata, message};
