@@ -87,8 +87,13 @@ impl Link {
     /// Sends a request and returns its response.
     pub(super) fn request(&mut self, command: &Command) -> Command {
         self.send(command);
+        self.response()
+    }
+
+    pub(super) fn response(&mut self) -> Command {
         loop {
             match self.client.read().expect("the server closed the connection") {
+                (Command::Ping(empty), _) => self.send(&Command::Pong(empty)),
                 event @ (
                     Command::Message(_)
                     | Command::ActiveConsumerChange(_)

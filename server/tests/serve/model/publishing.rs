@@ -185,7 +185,8 @@ pub(super) fn publish_over_quota(world: &mut World) -> Option<()> {
     let mut producer = Link::connect(world.server.address);
     producer.send(&link::producer(&log));
     subscriptions::skip_backlogs(world, &log);
-    assert!(matches!(producer.client.response(), Command::ProducerSuccess(_)));
+    let response = producer.response();
+    assert!(matches!(response, Command::ProducerSuccess(_)), "{response:?}");
     world.producers.insert(log.clone(), producer);
     let whole = new_message(world);
     for chunk in 0..CHUNKS {
