@@ -88,7 +88,8 @@ pub enum BacklogQuotaPolicy {
 ///
 /// The quota is checked as messages are stored, so the backlog can exceed it only by the messages that were
 /// in flight. With [`DropOldest`](BacklogQuotaPolicy::DropOldest), it can also be an eighth over the quota
-/// for up to a minute. With the other policies, a producer may first finish a chunked message.
+/// for up to a minute. A chunked message may exceed the quota by up to twice its size, so that a consumer
+/// can receive all of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BacklogQuota {
     /// Maximum number of payload bytes from the first unacknowledged message to the end of the topic.

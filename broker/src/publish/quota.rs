@@ -40,8 +40,18 @@ struct State {
     headroom: u64,
     /// The number of bytes stored since the last measurement began.
     stored: u64,
+    /// The backlog that eviction leaves for chunked messages: of this maintenance period, and of the last one.
+    reserved: [u64; 2],
     is_evicting: bool,
     is_recheck_scheduled: bool,
+}
+
+impl State {
+    /// Returns the backlog above which `quota` takes effect.
+    fn limit(&self, quota: BacklogQuota) -> u64 {
+        let reserved = self.reserved.into_iter().filter(|_| quota.then == BacklogQuotaPolicy::DropOldest);
+        reserved.fold(quota.bytes, u64::max)
+    }
 }
 
 impl QuotaEnforcer {
@@ -52,6 +62,18 @@ impl QuotaEnforcer {
     pub(crate) fn set(&self, quota: Option<BacklogQuota>) {
         let mut state = self.state.lock();
         (state.quota, state.headroom) = (quota, 0);
+    }
+
+    /// Makes eviction leave a backlog of `bytes` until the second maintenance run from now.
+    pub(super) fn reserve(&self, bytes: u64) {
+        let mut state = self.state.lock();
+        state.reserved[0] = state.reserved[0].max(bytes);
+    }
+
+    /// Starts a maintenance period, which ends the oldest [reservations](Self::reserve).
+    pub(crate) fn start_period(&self) {
+        let mut state = self.state.lock();
+        (state.reserved, state.headroom) = ([0, state.reserved[0]], 0);
     }
 
     /// Makes the next write measure the backlog, which may have grown without a write.
@@ -79,6 +101,13 @@ impl Publisher {
         self.quota.get()?.state.lock().quota
     }
 
+    /// Returns the quota that eviction must enforce now, if the policy is to drop the oldest entries.
+    pub(crate) fn eviction_quota(&self) -> Option<BacklogQuota> {
+        let state = self.quota.get()?.state.lock();
+        let quota = state.quota.filter(|quota| quota.then == BacklogQuotaPolicy::DropOldest)?;
+        Some(BacklogQuota { bytes: state.limit(quota), ..quota })
+    }
+
     /// Returns `true` if new producers must wait because a subscription exceeds the quota.
     pub(crate) fn is_holding_producers(&self) -> bool {
         over_quota(&self.ledger, self.backlog_quota()) == Some(BacklogQuotaPolicy::HoldProducers)
@@ -98,21 +127,22 @@ impl Publisher {
             return;
         };
         state.stored = 0;
+        let limit = state.limit(quota);
         drop(state);
         let backlog = largest_backlog(&this.ledger);
         let drops_oldest = quota.then == BacklogQuotaPolicy::DropOldest;
         let slack = if drops_oldest { quota.bytes / EVICTION_SLACK_DIVISOR } else { 0 };
-        let must_evict = drops_oldest && backlog > quota.bytes;
+        let must_evict = drops_oldest && backlog > limit;
         let mut state = enforcer.state.lock();
         if state.quota != Some(quota) || state.is_evicting {
             return;
         }
-        state.headroom = quota.bytes.saturating_sub(backlog).saturating_add(slack);
+        state.headroom = limit.saturating_sub(backlog).saturating_add(slack);
         state.is_evicting = must_evict;
         drop(state);
         if must_evict {
             (enforcer.evict)(EvictionGuard(Arc::clone(this)));
-        } else if backlog > quota.bytes && this.registry.lock().live() > 0 {
+        } else if backlog > limit && this.registry.lock().live() > 0 {
             this.close_for_quota(quota);
         }
     }

@@ -2,7 +2,8 @@
 //!
 //! A consumer acknowledges no chunk before it has the last one. Stopping the producer in between would leave
 //! a backlog that nothing can reduce. A producer name with an unfinished message is therefore neither closed
-//! nor held, until the message is finished or the name has published twice its size.
+//! nor held, until the message is finished or the name has published twice its size. Eviction leaves the same
+//! amount for a while, because dropping any chunk loses the whole message.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -99,6 +100,9 @@ impl ProducerState {
             };
             // Otherwise overlapping messages could exceed the quota without limit.
             chunk = chunk.map(|(message, is_last)| (Message { allowance, ..message }, is_last));
+        }
+        if let Some((message, _)) = chunk {
+            enforcer.reserve(message.allowance);
         }
         enforcer.unfinished.lock().record(&this.name, entry.len(), chunk);
         this.is_chunking.store(allowance.is_some() || chunk.is_some(), Ordering::Relaxed);

@@ -7,7 +7,7 @@ use folio_sync::{Arc, arc_dyn};
 
 use super::{SharedOptions, TopicState};
 use crate::backlog;
-use crate::options::{BacklogQuotaPolicy, TopicPolicies};
+use crate::options::TopicPolicies;
 use crate::publish::{EvictionGuard, Publisher};
 use crate::subscription::{BytesFrom, Subscription};
 use crate::util::StdArc;
@@ -26,6 +26,9 @@ impl TopicState {
     pub(crate) fn run_maintenance(this: &StdArc<Self>) {
         let now = this.context.clock.now();
         Publisher::delete_stale_dedup_cursors(&this.publisher);
+        if let Some(enforcer) = this.publisher.quota.get() {
+            enforcer.start_period();
+        }
         Self::expire_and_evict(this, None);
         if this.publisher.backlog_quota().is_some() {
             Publisher::enforce_quota(&this.publisher);
@@ -47,8 +50,7 @@ impl TopicState {
     ///
     /// If `eviction` is given, only the quota is applied, and the guard is dropped when that is done.
     pub(crate) fn expire_and_evict(this: &StdArc<Self>, eviction: Option<EvictionGuard>) {
-        let eviction_quota =
-            this.publisher.backlog_quota().filter(|quota| quota.then == BacklogQuotaPolicy::DropOldest);
+        let eviction_quota = this.publisher.eviction_quota();
         let expiry = this.delivery_limits.expiry(&*this.context.clock).filter(|_| eviction.is_none());
         let eviction = Arc::new(eviction);
         for cursor in backlog::subscription_cursors(&this.ledger) {

@@ -212,6 +212,22 @@ fn messages_that_are_never_finished_do_not_lift_the_quota() {
 }
 
 #[test]
+fn eviction_leaves_a_message_larger_than_the_quota_for_a_minute() {
+    let house = with_quota(BacklogQuotaPolicy::DropOldest);
+    let (_, mut large) = producer(&house.topic(), "large");
+    let backlog = || house.topic().subscriptions()[0].backlog;
+    send(&house, &mut large, 0, 0..CHUNKS);
+    house.wait(MINUTE);
+    assert_eq!(backlog(), u64::from(CHUNKS));
+    for sequence in 1..10 {
+        send(&house, &mut large, sequence, 0..CHUNKS);
+        assert_eq!(backlog(), 2 * u64::from(CHUNKS));
+    }
+    house.pass(2 * MINUTE, MINUTE);
+    assert_eq!(backlog(), 1);
+}
+
+#[test]
 fn a_replicated_message_larger_than_the_quota_is_finished() {
     let (us, first) = (House::new(kept()), with_quota(BacklogQuotaPolicy::HoldProducers));
     let (_, mut large) = producer(&us.topic(), "large");

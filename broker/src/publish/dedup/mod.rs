@@ -69,8 +69,8 @@ impl Dedup {
     ) -> Result<Self, TopicError> {
         let shards = Shards::open(ledger, options.repair).await.map_err(TopicError::Cursor)?;
         let cursors = shards.cursors();
-        let table =
-            SequenceTable::load(&Vec::from_iter(cursors.iter().map(|cursor| cursor.mark_properties())));
+        let snapshot: Vec<_> = cursors.iter().map(|cursor| cursor.mark_properties()).collect();
+        let table = SequenceTable::load(&snapshot);
         let recovered = Arc::new(Mutex::new((table, 0_u64)));
         let scan_state = Arc::clone(&recovered);
         let visit = move |entry: &Entry| {

@@ -147,8 +147,8 @@ fn policies_that_are_set_through_another_broker_apply_on_the_owner() {
         let mut earlier = brokers.producer(topic);
         assert_eq!([0, 0].map(|id| earlier.publish(id, b"message").entry), [0, 1]);
         change(brokers.server(0), "POST", &path, "true");
-        assert!(matches!(earlier.response(), Command::CloseProducer(_)));
-        let mut producer = brokers.producer(topic);
-        assert_eq!([1, 1].map(|id| producer.publish(id, b"message").entry >= 0), [true, false]);
+        for mut producer in [brokers.producer(topic), earlier] {
+            assert_eq!([1, 1].map(|id| producer.publish(id, b"message").entry >= 0), [true, false]);
+        }
     }
 }
