@@ -9,7 +9,7 @@ use folio_wire::{BatchMessage, Entry, Metadata};
 /// Returns an entry, its metadata and its batch.
 fn seeds() -> [Vec<u8>; 3] {
     let (mut metadata, mut batch) = (Metadata::new("producer", 1, 2), Vec::new());
-    (metadata.messages_in_batch, metadata.partition_key) = (Some(2), Some(b"key"));
+    (metadata.messages_in_batch, metadata.partition_key) = (Some(2), Some("key".as_bytes()));
     for payload in [b"one", b"two"] {
         BatchMessage::new(payload).encode_into(&mut batch).expect("the message is valid");
     }
