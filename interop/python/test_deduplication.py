@@ -83,6 +83,18 @@ def test_topic_policy_applies_to_every_partition(client: pulsar.Client, admin: A
     wait_until(lambda: all(deduplicates(client, partition) for partition in partitions), "deduplication is on")
 
 
+def test_switching_redelivers_nothing(client: pulsar.Client, admin: Admin, topic: str) -> None:
+    consumer = client.subscribe(topic, "s")
+    producer = client.create_producer(topic, producer_name="p")
+    send(producer, numbered(10))
+    assert payloads(receive(consumer, 10)) == numbered(10)
+    path = topic_path(topic, "deduplicationEnabled")
+    admin.change("POST", path, "true")
+    wait_until(lambda: admin.get(path) is True, "the policy is set")
+    producer.send(b"next")
+    assert payloads(receive(consumer, 1)) == [b"next"]
+
+
 def test_duplicates_are_acknowledged_but_not_stored(client: pulsar.Client, admin: Admin, topic: str) -> None:
     enable_deduplication(client, admin, topic)
     consumer = client.subscribe(topic, "s")

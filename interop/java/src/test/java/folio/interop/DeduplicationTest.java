@@ -87,8 +87,7 @@ class DeduplicationTest extends InteropCase {
         if (id.getEntryId() < 0) {
             return false;
         }
-        // Folio reloads the topic when the policy changes, which redelivers unacknowledged messages.
-        consumer.acknowledge(expect(consumer, List.of("probe")).get(0));
+        expect(consumer, List.of("probe"));
         return true;
     }
 }
