@@ -13,6 +13,8 @@ use crate::support::house::{Ear, Heard, House, ask, kept, producer, publish, wan
 const CHUNK_BYTES: usize = 1_000;
 /// The number of chunks of every message.
 const CHUNKS: u32 = 8;
+/// The chunk IDs of a whole message.
+const WHOLE: [u32; CHUNKS as usize] = [0, 1, 2, 3, 4, 5, 6, 7];
 const CLOSED: Heard = Heard::Closed(CloseReason::Quota);
 
 /// Returns a chunk of the message that `name` published at `time_ms`.
@@ -79,8 +81,8 @@ fn resent_chunks_are_stored_once_after_any_interruption() {
             send(house, &mut resending, 5, resent_from..CHUNKS);
             let is_duplicate = |result: &Heard| *result == Heard::Told(5, Ok(Published::Duplicate));
             let expected: Vec<_> = (resent_from..CHUNKS).map(|id| id < stored).collect();
-            assert_eq!(Vec::from_iter(results.take().iter().map(is_duplicate)), expected);
-            assert_eq!(stored_ids(house), Vec::from_iter(0..CHUNKS));
+            assert_eq!(results.take().iter().map(is_duplicate).collect::<Vec<_>>(), expected);
+            assert_eq!(stored_ids(house), WHOLE);
         }
     }
 }
@@ -95,7 +97,7 @@ fn another_message_with_the_same_sequence_id_is_stored_whole() {
         let _ = restarted.publish(chunk("one", 5, 1, id));
     }
     next.run();
-    assert_eq!(stored_ids(&next), Vec::from_iter((0..3).chain(0..CHUNKS)));
+    assert_eq!(stored_ids(&next), [&WHOLE[..3], &WHOLE].concat());
 }
 
 #[test]
@@ -108,7 +110,7 @@ fn a_chunk_that_was_in_flight_and_failed_is_new_when_it_is_resent() {
     assert_eq!(results.take().last(), Some(&Heard::Told(5, Err(PublishError::Unknown))));
     house.run();
     send(&house, &mut producer(&house.topic(), "one").1, 5, 0..CHUNKS);
-    assert_eq!(stored_ids(&house), Vec::from_iter(0..CHUNKS));
+    assert_eq!(stored_ids(&house), WHOLE);
 }
 
 #[test]
@@ -156,7 +158,7 @@ fn a_message_larger_than_the_quota_is_finished_before_its_producer_is_closed() {
         assert_eq!((others.take(), is_admitted(&house, "other")), (vec![CLOSED], false));
         send(&house, &mut large, 0, 4..CHUNKS);
         assert_eq!(results.take().last(), Some(&CLOSED));
-        assert_eq!(stored_ids(&house), Vec::from_iter(0..CHUNKS));
+        assert_eq!(stored_ids(&house), WHOLE);
         assert!(!is_admitted(&house, "large"));
     }
 }
@@ -172,7 +174,7 @@ fn the_next_message_is_refused_even_if_it_is_published_with_the_last_chunk() {
     house.run();
     let refused = Heard::Told(1, Err(PublishError::Closed(CloseReason::Quota)));
     assert_eq!(results.take().iter().filter(|result| **result == refused).count(), 2);
-    assert_eq!(stored_ids(&house), Vec::from_iter(0..CHUNKS));
+    assert_eq!(stored_ids(&house), WHOLE);
 }
 
 #[test]
@@ -195,7 +197,7 @@ fn an_interrupted_producer_is_admitted_to_finish_its_message() {
         let house = next.as_ref().unwrap_or(&first);
         assert!(!is_admitted(house, "other"));
         send(house, &mut producer(&house.topic(), "large").1, 0, CHUNKS - 1..CHUNKS);
-        assert_eq!(stored_ids(house), Vec::from_iter(0..CHUNKS));
+        assert_eq!(stored_ids(house), WHOLE);
         assert!(!is_admitted(house, "large"));
     }
 }
@@ -246,5 +248,5 @@ fn a_replicated_message_larger_than_the_quota_is_finished() {
     let eu = first.next();
     replicate(&eu, 0, 4..CHUNKS);
     replicate(&eu, 1, 0..2);
-    assert_eq!(stored_ids(&eu), Vec::from_iter(0..CHUNKS));
+    assert_eq!(stored_ids(&eu), WHOLE);
 }

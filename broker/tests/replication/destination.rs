@@ -219,6 +219,18 @@ fn full_table_forgets_the_oldest_unconnected_stream() {
 }
 
 #[test]
+fn streams_that_have_closed_never_keep_a_new_one_out() {
+    let house = House::new(kept());
+    for id in 0..300 {
+        let mut stream = Stream::connect(&house, id);
+        stream.send(0, 0..1);
+        house.run();
+    }
+    let next = house.next();
+    assert_eq!([299, 300].map(|id| Stream::connect(&next, id).0.last_position()), [Some(at(0)), None]);
+}
+
+#[test]
 fn replicated_entries_do_not_advance_a_local_producer_of_the_same_name() {
     let options = TopicOptions { deduplication: Some(Deduplication::default()), ..kept() };
     let (us, eu) = (House::new(options.clone()), House::new(options));

@@ -58,7 +58,7 @@ fn unusable_settings_stop_the_start_without_showing_a_secret() {
     let private =
         format!("data:;base64,{}", STANDARD.encode(rcgen::KeyPair::generate().unwrap().serialize_pem()));
     let on = ("authenticationEnabled", "true");
-    for (builder, cause) in [
+    let cases = vec![
         (builder(&[on]), "`tokenSecretKey` or `tokenPublicKey`"),
         (builder(&[("authorizationEnabled", "true")]), "needs `authenticationEnabled`"),
         (builder(&[on, ("tokenPublicKey", &private), ("tokenPublicAlg", "ES256")]), "not a public key"),
@@ -70,7 +70,8 @@ fn unusable_settings_stop_the_start_without_showing_a_secret() {
         (secured(&[("tokenSecretKey", &"missing/".repeat(8))]), "must be an existing file"),
         (secured(&[("tokenSecretKey", "file:///missing")]), "cannot be read from /missing"),
         (secured(&[("tokenAudienceClaim", "aud")]), "needs `tokenAudience`"),
-    ] {
+    ];
+    for (builder, cause) in cases {
         let shown = format!("{builder:?}");
         let error = builder.in_memory().unwrap_err().to_string();
         assert!(error.contains(cause), "{error}");
