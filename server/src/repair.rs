@@ -58,8 +58,8 @@ fn protect(ledgers: &mut BTreeMap<String, SalvagedLedger>) -> Vec<String> {
                 is_affected |= lost.contains(&*format!("topic/{parent}"));
                 // A topic that is stored under its own name is not partitioned.
                 if !ledgers.contains_key(&parent.stored()) {
-                    let last = evidence.last_partitions.entry(parent.to_string()).or_default();
-                    *last = index.max(*last);
+                    let highest = evidence.last_partitions.entry(parent.to_string()).or_default();
+                    *highest = index.max(*highest);
                 }
             }
             let remotes = ledger.properties.get(REMOTES).map_or("", String::as_str).split_terminator(',');

@@ -106,7 +106,8 @@ fn repair_of_a_sound_store_changes_nothing() {
         persistent/shop/eu/parts/partitions persistent/shop/eu/parts/retention \
         persistent/shop/eu/empty/retention persistent/shop/eu/empty/properties \
         persistent/shop/eu/empty/subscriptions schemas/shop/eu/empty/schemas brokers/configuration/values";
-    let state = |server: &Server| Vec::from_iter(routes.split(' ').map(|path| http(server, "GET", path, "")));
+    let state =
+        |server: &Server| routes.split(' ').map(|path| http(server, "GET", path, "")).collect::<Vec<_>>();
     let before = state(&server);
     assert!(before.iter().all(|(status, _)| *status == 200), "{before:?}");
     server.shutdown().unwrap();
@@ -217,7 +218,7 @@ fn lost_namespace_keeps_replicating_and_accepts_no_new_schemas() {
     let server = open(&folder, "new");
     let _producer = Client::producer(&server, "orders");
     let topic = topic(&server, "orders");
-    assert_eq!(Vec::from_iter(topic.remotes().into_iter().map(|remote| remote.name)), ["eu"]);
+    assert_eq!(topic.remotes().into_iter().map(|remote| remote.name).collect::<Vec<_>>(), ["eu"]);
     assert_eq!(http(&server, "GET", "namespaces/public/default/isAllowAutoUpdateSchema", "").1, "false");
     wait(ask(|done| topic.ledger().release_rescued(done))).unwrap();
     assert!(!topic.ledger().properties().contains_key("folio.held"));
