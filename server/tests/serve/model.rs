@@ -78,14 +78,13 @@ const OPERATIONS: &[(&str, usize, Operation)] = &[
     ("crash", 3, lifecycle::crash),
     ("repair", 2, lifecycle::repair),
     ("damage a record", 1, lifecycle::damage_record),
-    ("back up", 1, lifecycle::back_up),
+    ("back up", 2, lifecycle::back_up),
     ("restore", 2, lifecycle::restore),
     ("stop remote", 2, replication::stop_remote),
     ("check remote", 2, replication::check_remote),
 ];
 
 const STEPS: u64 = 200;
-const QUICK_SEEDS: u64 = 4;
 
 /// How often each operation was applied.
 type Counts = BTreeMap<&'static str, u64>;
@@ -118,7 +117,7 @@ fn run(world: &mut World, counts: &mut Counts) {
 fn the_server_matches_the_model() {
     let seeds = match env_number::<u64>("FOLIO_SEED") {
         Some(seed) => seed..seed + 1,
-        None => 0..count("FOLIO_SEEDS", QUICK_SEEDS, 200),
+        None => 0..count("FOLIO_SEEDS", 4, 20),
     };
     let (mut counts, mut failed) = (Counts::new(), Vec::new());
     for seed in seeds.clone() {

@@ -56,8 +56,10 @@ fn join(world: &mut World, log: &str, name: &str) -> Option<()> {
 }
 
 pub(super) fn subscribe(world: &mut World) -> Option<()> {
-    let (log, name) = (world.pick_log(|_, _| true)?, world.random.pick(SUBSCRIPTIONS)?);
-    join(world, &log, name)
+    let any = (world.pick_log(|_, _| true)?, world.random.pick(SUBSCRIPTIONS)?.to_owned());
+    // Half of the consumers join an existing subscription, so that many have to share one.
+    let (log, name) = world.pick_durable().filter(|_| world.random.one_in(2)).unwrap_or(any);
+    join(world, &log, &name)
 }
 
 /// Opens the reader of `log` on `link`, at the entry `start` or at the earliest.
@@ -80,10 +82,13 @@ pub(super) fn open_reader(world: &mut World) -> Option<()> {
     Some(())
 }
 
-/// Grants a few permits, and waits briefly for a message. Only [`drain`] requires that one arrives.
 pub(super) fn receive(world: &mut World) -> Option<()> {
-    let number = pick_consumer(world)?;
-    let permits = world.random.pick([1, 4, 20])?;
+    pick_consumer(world).map(|number| receive_on(world, number))
+}
+
+/// Grants a few permits, and waits briefly for a message. Only [`drain`] requires that one arrives.
+fn receive_on(world: &mut World, number: usize) {
+    let permits = world.random.pick([1, 4, 20]).unwrap();
     world.note_consumer(number, &format!("raises its permits to {permits}"));
     world.consumers[number].raise_permits(permits);
     for _ in 0..5 {
@@ -92,11 +97,16 @@ pub(super) fn receive(world: &mut World) -> Option<()> {
             break;
         }
     }
-    Some(())
 }
 
-/// Returns a consumer, its type, and an entry that it holds.
+/// Delivers new messages to a consumer. Then returns any consumer, its type, and an entry that it holds.
 fn pick_held(world: &mut World) -> Option<(usize, SubscriptionType, usize)> {
+    let number = pick_consumer(world)?;
+    let log = world.consumers[number].log.clone();
+    if !world.model.logs[&log].is_terminated {
+        publishing::publish_to(world, &log);
+    }
+    receive_on(world, number);
     let mut held = Vec::new();
     for number in 0..world.consumers.len() {
         if !world.consumers[number].is_hung {

@@ -6,9 +6,9 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use super::catalog;
 use super::process::{Process, folio};
 use super::world::World;
+use super::{catalog, replication};
 
 const METADATA: &str = "metadata.redb";
 
@@ -105,9 +105,13 @@ pub(super) fn back_up(world: &mut World) -> Option<()> {
     Some(())
 }
 
-/// Returns to the last backup. The remote cluster keeps what it has received since.
+/// Returns to the last backup, after the remote cluster has received the later messages.
 pub(super) fn restore(world: &mut World) -> Option<()> {
     let backup = world.backup.clone()?;
+    replication::check_remote(world);
+    if world.random.one_in(2) {
+        replication::stop_remote(world);
+    }
     shut_down(world, false);
     world.note("restore the backup");
     copy_store(&world.path("backup"), &world.path("data"));
