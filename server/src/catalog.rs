@@ -35,7 +35,7 @@ use crate::refusal::Refusal;
 pub(crate) const PARTITIONS: &str = "partitions";
 
 /// The start of the name of each record's ledger.
-const LEDGER_PREFIX: &str = "folio://";
+pub(crate) const LEDGER_PREFIX: &str = "folio://";
 
 /// The maximum size of a record's fields, which leaves room within the metadata store's limit of 64 KiB.
 const MAX_RECORD_BYTES: usize = 48 << 10;

@@ -6,16 +6,10 @@ use std::path::Path;
 use folio_ledger::{RepairError, RepairReport, SalvagedLedger, repair_with};
 use serde_json::json;
 
-use crate::catalog::PARTITIONS;
+use crate::catalog::{LEDGER_PREFIX, PARTITIONS};
 use crate::names::TopicName;
-use crate::replication::CLUSTERS;
-
-/// The start of the names of the ledgers that hold records and schemas.
-const RECORD_PREFIX: &str = "folio://";
-/// The field of a namespace's record that says whether clients may register schemas.
-const AUTO_UPDATE: &str = "isAllowAutoUpdateSchema";
-/// The property of a topic that lists the clusters that the server replicates it to.
-const REMOTES: &str = "folio.geo";
+use crate::replication::{CLUSTERS, MANAGED};
+use crate::schema::policy::AUTO_UPDATE;
 
 /// Copies everything intact from the data directory `source` to a new one, as `folio repair` does.
 ///
@@ -48,9 +42,9 @@ struct Evidence {
 /// Holds the topics that depend on lost records, and replaces those records. Returns a description of each.
 fn protect(ledgers: &mut BTreeMap<String, SalvagedLedger>) -> Vec<String> {
     let lost = ledgers.iter().filter(|(_, ledger)| ledger.has_lost_properties);
-    let lost: BTreeSet<_> = lost.filter_map(|(name, _)| name.strip_prefix(RECORD_PREFIX)).collect();
+    let lost: BTreeSet<_> = lost.filter_map(|(name, _)| name.strip_prefix(LEDGER_PREFIX)).collect();
     let (mut evidence, mut held) = (Evidence::default(), BTreeSet::new());
-    for (stored, ledger) in ledgers.iter().filter(|(name, _)| !name.starts_with(RECORD_PREFIX)) {
+    for (stored, ledger) in ledgers.iter().filter(|(name, _)| !name.starts_with(LEDGER_PREFIX)) {
         let mut is_affected = ledger.has_lost_properties || ledger.may_have_lost_properties;
         if let Some(name) = TopicName::from_stored(stored) {
             is_affected |= lost.contains(&*format!("namespace/{}", name.namespace));
@@ -62,7 +56,7 @@ fn protect(ledgers: &mut BTreeMap<String, SalvagedLedger>) -> Vec<String> {
                     *highest = index.max(*highest);
                 }
             }
-            let remotes = ledger.properties.get(REMOTES).map_or("", String::as_str).split_terminator(',');
+            let remotes = ledger.properties.get(MANAGED).map_or("", String::as_str).split_terminator(',');
             // Without its cluster, a remote is removed, and its backlog could be trimmed.
             is_affected |= remotes.clone().any(|cluster| lost.contains(&*format!("cluster/{cluster}")));
             evidence.clusters.entry(name.namespace).or_default().extend(remotes.map(str::to_owned));
@@ -73,7 +67,7 @@ fn protect(ledgers: &mut BTreeMap<String, SalvagedLedger>) -> Vec<String> {
     let mut losses = Vec::new();
     for (name, ledger) in ledgers.iter_mut() {
         ledger.must_hold = held.contains(name);
-        let record = name.strip_prefix(RECORD_PREFIX).and_then(|path| path.split_once('/'));
+        let record = name.strip_prefix(LEDGER_PREFIX).and_then(|path| path.split_once('/'));
         if let Some(record) = record.filter(|_| ledger.has_lost_properties) {
             losses.extend(replace_record(record, &evidence, ledger));
         }

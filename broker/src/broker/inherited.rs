@@ -27,7 +27,8 @@ impl Broker {
     /// their messages have expired.
     ///
     /// # Errors
-    /// Fails if a topic had to be reloaded and its state could not be stored. The others are updated anyway.
+    /// Fails if a topic could not enable deduplication, and then could not be unloaded cleanly. The others are
+    /// updated anyway.
     ///
     /// # Cancel safety
     /// If the future is dropped, some topics may keep their previous policies until they are reloaded.

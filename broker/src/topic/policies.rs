@@ -10,6 +10,9 @@ use crate::publish::{EvictionGuard, Publisher, QuotaEnforcer};
 use crate::subscription::Subscription;
 use crate::util::StdArc;
 
+/// The property of a ledger that a repair [holds](folio_ledger::SalvagedLedger::must_hold).
+const HELD_PROPERTY: &str = "folio.held";
+
 impl Topic {
     /// Returns the stored [policies](crate::Broker::set_policies) that override the broker's options.
     pub fn policies(&self) -> TopicPolicies {
@@ -47,7 +50,7 @@ impl TopicState {
     /// Makes the TTL, publish rate and backlog quota of `options` take effect.
     pub(super) fn apply_limits(this: &StdArc<Self>, options: &TopicOptions) {
         // A repair lost policies of this topic, so no limit may discard its messages until they are released.
-        let is_held = this.ledger.properties().contains_key("folio.held");
+        let is_held = this.ledger.properties().contains_key(HELD_PROPERTY);
         if is_held {
             let topic = this.ledger.name();
             tracing::warn!(topic, "a repair lost policies; retaining everything until `folio release`");

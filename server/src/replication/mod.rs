@@ -28,7 +28,7 @@ use crate::service::Service;
 
 pub(crate) use self::cluster::{CLUSTER_DATA, Cluster, validate_cluster_name};
 pub(crate) use self::header::{ENTRY_OVERHEAD_BYTES, StreamHeader};
-pub(crate) use self::remotes::{DispatchRate, attach, set_clusters, update_namespace};
+pub(crate) use self::remotes::{DispatchRate, MANAGED, attach, set_clusters, update_namespace};
 
 /// The field of a namespace's record that lists the names of its replication clusters.
 pub(crate) const CLUSTERS: &str = "replicationClusters";

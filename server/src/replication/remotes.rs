@@ -15,7 +15,7 @@ use crate::service::Service;
 
 /// The ledger property that lists the remotes that the server has added, separated by commas. Other remotes
 /// belong to a program that embeds the server.
-const MANAGED: &str = "folio.geo";
+pub(crate) const MANAGED: &str = "folio.geo";
 
 /// The entries and bytes that one topic may have in flight to one cluster.
 const MAX_PENDING: (usize, u64) = (10_000, 4 << 20);
