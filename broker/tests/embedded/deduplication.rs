@@ -94,6 +94,26 @@ fn a_crash_does_not_bring_back_the_sequence_id_of_a_forgotten_name() {
 }
 
 #[test]
+fn an_evicted_name_keeps_its_sequence_id_for_as_long_as_a_crash_would_restore_it() {
+    let house = deduplicating(Deduplication { max_names: 1, ..Deduplication::default() });
+    publish_under(&house, 100..101);
+    drop(producer(&house.topic(), "evicts-the-first"));
+    assert_remembered(&house, 100..101);
+    assert_remembered(&house.next_at_same_time(), 100..101);
+}
+
+#[test]
+fn recently_used_names_are_not_the_first_to_go_after_an_unload() {
+    let house = deduplicating(Deduplication { max_names: 10, ..Deduplication::default() });
+    publish_under(&house, 1..10);
+    publish_under(&house, 0..1);
+    house.unload();
+    publish_under(&house, 10..13);
+    assert_remembered(&house, 0..1);
+    assert_eq!(producer(&house.topic(), &name(1)).1.last_sequence(), None);
+}
+
+#[test]
 fn a_crash_at_any_step_of_a_sharded_snapshot_loses_no_name() {
     for commits in 0.. {
         let house = deduplicating(Deduplication::default());

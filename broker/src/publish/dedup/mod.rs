@@ -20,7 +20,7 @@ use folio_sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use folio_sync::time::Instant;
 use folio_sync::{Arc, Mutex, OnceLock};
 
-use self::shards::Shards;
+use self::shards::{Shards, Snapshot};
 use self::switch::Switch;
 use self::table::SequenceTable;
 use super::PendingPublish;
@@ -114,13 +114,14 @@ impl Dedup {
     /// Fails if the table is full, and all of its names have producers.
     pub(crate) fn sequences(&self, name: &str) -> Result<Option<Arc<Sequences>>, ProducerError> {
         let mut active = self.active.lock();
-        let Some(Active { table, options, .. }) = &mut *active else { return Ok(None) };
+        let Some(Active { table, options, shards, .. }) = &mut *active else { return Ok(None) };
+        table.forget_removed(shards.persisted());
         if table.len() >= options.max_names && !table.contains(name) {
             table.evict(options.max_names);
             if table.len() >= options.max_names {
                 return Err(ProducerError::TooMany);
             }
-            // Snapshot with the next entry, so that a crash does not bring the forgotten names back.
+            // Snapshot with the next entry, so that the evicted names can be forgotten.
             self.snapshot_threshold.store(0, Ordering::Relaxed);
         }
         Ok(Some(table.touch_or_add(name)))
@@ -155,9 +156,12 @@ impl Dedup {
         let Some(Active { options, shards, table, .. }) = &mut *active else { return };
         let threshold = options.entries.max(MIN_ENTRIES_PER_NAME * table.len() as u64);
         self.snapshot_threshold.store(threshold, Ordering::Relaxed);
-        let (shards, snapshot) = (Arc::clone(shards), table.snapshot());
+        table.forget_removed(shards.persisted());
+        let awaited = table.awaited_snapshot();
+        let snapshot = Snapshot { end, awaited, shards: table.snapshot(options.max_names) };
+        let shards = Arc::clone(shards);
         drop(active);
-        Shards::write(&shards, end, snapshot);
+        Shards::write(&shards, snapshot);
     }
 
     /// Returns the number of snapshots that could not be written.

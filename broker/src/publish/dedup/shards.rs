@@ -13,8 +13,14 @@ use folio_sync::{Arc, Counter, Mutex};
 use crate::backlog::{CursorKind, DEDUP_CURSOR};
 use crate::publish::PendingPublish;
 
-/// The position that a snapshot covers the entries before, and the contents of each shard.
-type Snapshot = (Position, Vec<Properties>);
+pub(super) struct Snapshot {
+    /// It covers the entries before this position.
+    pub(super) end: Position,
+    /// The contents of each shard.
+    pub(super) shards: Vec<Properties>,
+    /// Its number, if it must be persisted at once and then counted by [`Shards::persisted`].
+    pub(super) awaited: Option<u64>,
+}
 
 pub(super) struct Shards {
     ledger: Arc<ManagedLedger<PendingPublish>>,
@@ -30,6 +36,8 @@ struct State {
     is_writing: bool,
     /// The snapshot to write next.
     queued: Option<Snapshot>,
+    /// The number of the last awaited snapshot that was persisted, plus 1.
+    persisted: u64,
     is_stopped: bool,
     /// Completed when the write in progress has ended.
     on_stopped: Option<Done<(), CursorError>>,
@@ -66,6 +74,7 @@ impl Shards {
             cursors,
             is_writing: false,
             queued: None,
+            persisted: 0,
             is_stopped: false,
             on_stopped: None,
         });
@@ -76,21 +85,23 @@ impl Shards {
         self.state.lock().cursors.clone()
     }
 
+    /// Returns a number such that each snapshot with a lower one is persisted, or replaced by one that is.
+    pub(super) fn persisted(&self) -> u64 {
+        self.state.lock().persisted
+    }
+
     /// Starts writing a snapshot. One that is still waiting for an earlier write is replaced.
-    pub(super) fn write(this: &Arc<Self>, end: Position, shards: Vec<Properties>) {
+    pub(super) fn write(this: &Arc<Self>, snapshot: Snapshot) {
         let mut state = this.state.lock();
         if state.is_stopped {
             return;
         }
-        let shards = match <[Properties; 1]>::try_from(shards) {
-            Ok([only]) => {
-                let main = Arc::clone(&state.cursors[0]);
-                drop(state);
-                return this.failures.add(main.mark_delete_with(end, only).is_err().into());
-            }
-            Err(shards) => shards,
-        };
-        state.queued = Some((end, shards));
+        if snapshot.shards.len() == 1 {
+            let main = Arc::clone(&state.cursors[0]);
+            drop(state);
+            return this.failures.add(Self::write_main(this, &main, snapshot).is_err().into());
+        }
+        state.queued = Some(snapshot);
         if std::mem::replace(&mut state.is_writing, true) {
             return;
         }
@@ -98,7 +109,7 @@ impl Shards {
         let this = Arc::clone(this);
         detach(async move {
             while let Some(snapshot) = this.take_queued() {
-                let result = this.write_all(snapshot).await;
+                let result = Self::write_all(&this, snapshot).await;
                 this.failures.add(result.is_err().into());
             }
         });
@@ -130,22 +141,37 @@ impl Shards {
         let _never_fails = stopped.await;
     }
 
-    async fn write_all(&self, (end, mut shards): Snapshot) -> Result<(), CursorError> {
-        let mut cursors = self.cursors();
-        while cursors.len() < shards.len() {
-            let cursor = Arc::new(self.create_cursor(cursors[0].first_unacked(), cursors.len()).await?);
-            self.state.lock().cursors.push(Arc::clone(&cursor));
+    async fn write_all(this: &Arc<Self>, mut snapshot: Snapshot) -> Result<(), CursorError> {
+        let mut cursors = this.cursors();
+        while cursors.len() < snapshot.shards.len() {
+            let cursor = Arc::new(this.create_cursor(cursors[0].first_unacked(), cursors.len()).await?);
+            this.state.lock().cursors.push(Arc::clone(&cursor));
             cursors.push(cursor);
         }
         let mut flushes = Vec::new();
-        for (cursor, names) in cursors[1..].iter().zip(shards.drain(1..)) {
-            cursor.mark_delete_with(end, names)?;
+        for (cursor, names) in cursors[1..].iter().zip(snapshot.shards.drain(1..)) {
+            cursor.mark_delete_with(snapshot.end, names)?;
             flushes.push(ask(|done| cursor.flush(done)));
         }
         for flush in flushes {
             flush.await?;
         }
-        cursors[0].mark_delete_with(end, shards.remove(0)).map(drop)
+        Self::write_main(this, &cursors[0], snapshot)
+    }
+
+    /// Writes the first shard, which completes `snapshot`.
+    fn write_main(this: &Arc<Self>, main: &ManagedCursor, mut snapshot: Snapshot) -> Result<(), CursorError> {
+        main.mark_delete_with(snapshot.end, snapshot.shards.remove(0))?;
+        if let Some(number) = snapshot.awaited {
+            let this = Arc::clone(this);
+            main.flush(Done::new(move |flushed: Result<_, CursorError>| {
+                if flushed.is_ok() {
+                    let mut state = this.state.lock();
+                    state.persisted = state.persisted.max(number + 1);
+                }
+            }));
+        }
+        Ok(())
     }
 
     async fn create_cursor(&self, first: Position, shard: usize) -> Result<ManagedCursor, CursorError> {

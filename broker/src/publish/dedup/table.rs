@@ -19,6 +19,8 @@ const NAME_OVERHEAD_BYTES: usize = 26;
 const CHUNKS_SUFFIX: &str = "#chunks";
 /// Snapshot bytes reserved for a [`ChunkPrefix`], in addition to the length of the name.
 const CHUNKS_OVERHEAD_BYTES: usize = CHUNKS_SUFFIX.len() + 48;
+/// Precedes the sequence ID of a recently used name in a snapshot. The value still parses as a number.
+const RECENT_MARK: &str = "+";
 
 struct ProducerRecord {
     sequences: Arc<Sequences>,
@@ -57,6 +59,15 @@ pub(super) struct SequenceTable {
     shard_bytes: Vec<usize>,
     /// Counts the uses of names, to order them by recency.
     uses: u64,
+    /// The removed names that a crash would bring back, each with the number of the first snapshot without it.
+    ///
+    /// A producer with such a name must continue its sequence IDs. If it started again from 0, its new
+    /// messages would be duplicates after that crash.
+    removed: BTreeMap<String, (Arc<Sequences>, u64)>,
+    /// The number of the next snapshot.
+    next_snapshot: u64,
+    /// No removed name waits for a snapshot with a lower number.
+    forgotten_below: u64,
 }
 
 impl SequenceTable {
@@ -68,6 +79,7 @@ impl SequenceTable {
     pub(super) fn load(shards: &[Arc<Properties>]) -> Self {
         let (mut table, mut unfinished) =
             (Self { shard_bytes: vec![0; shards.len()], ..Self::default() }, vec![]);
+        let mut recent = Vec::new();
         for (shard, snapshot) in shards.iter().enumerate() {
             for (key, value) in snapshot.iter() {
                 if let Some((name, prefix)) = key.strip_suffix(CHUNKS_SUFFIX).zip(ChunkPrefix::parse(value)) {
@@ -75,8 +87,12 @@ impl SequenceTable {
                     unfinished.push((name, prefix, shard));
                 } else {
                     table.load_name(key, value.parse().unwrap_or(0), shard);
+                    recent.extend(value.starts_with(RECENT_MARK).then_some(key));
                 }
             }
+        }
+        for name in recent {
+            table.touch(name);
         }
         for (name, prefix, shard) in unfinished {
             table.touch_or_add(name).restore_chunks(prefix);
@@ -124,7 +140,8 @@ impl SequenceTable {
     /// Returns the sequence IDs of `name`, which is added if it is new.
     pub(super) fn touch_or_add(&mut self, name: &str) -> Arc<Sequences> {
         self.touch(name).unwrap_or_else(|| {
-            let sequences = Arc::new(Sequences::new(0));
+            let removed = self.removed.remove(name).map(|(sequences, _)| sequences);
+            let sequences = removed.unwrap_or_else(|| Arc::new(Sequences::new(0)));
             self.adopt(name, Arc::clone(&sequences));
             sequences
         })
@@ -192,9 +209,25 @@ impl SequenceTable {
                 if let Some(shard) = record.chunks_shard {
                     self.shard_bytes[shard] -= name.len() + CHUNKS_OVERHEAD_BYTES;
                 }
+                if record.sequences.last().is_some() {
+                    self.removed.insert(name.clone(), (Arc::clone(&record.sequences), self.next_snapshot));
+                }
             }
             is_retained
         });
+    }
+
+    /// Drops the removed names that a snapshot with a number below `persisted` has omitted.
+    pub(super) fn forget_removed(&mut self, persisted: u64) {
+        if self.forgotten_below < persisted {
+            self.forgotten_below = persisted;
+            self.removed.retain(|_, (_, snapshot)| *snapshot >= persisted);
+        }
+    }
+
+    /// Returns the number of the next snapshot, if removed names are waiting for it to be persisted.
+    pub(super) fn awaited_snapshot(&self) -> Option<u64> {
+        (!self.removed.is_empty()).then_some(self.next_snapshot)
     }
 
     /// Records the sequence ID of a stored entry during recovery. Returns `false` if the entry is malformed.
@@ -215,13 +248,20 @@ impl SequenceTable {
     }
 
     /// Returns what is stored under each name, by shard. There is always at least one shard.
-    pub(super) fn snapshot(&mut self) -> Vec<Properties> {
+    pub(super) fn snapshot(&mut self, max_names: usize) -> Vec<Properties> {
+        self.next_snapshot += 1;
+        // A small table is far from evicting anything. Each producer uses its name twice: to open and to close.
+        let marks_recent = self.len() > max_names / 2;
+        let recent_after = self.uses.saturating_sub(self.len() as u64 / 2);
         let mut shards = vec![Properties::new(); self.shard_bytes.len().max(1)];
         for (name, record) in &mut self.by_name {
             let (next, chunks_bytes) = (record.sequences.next_stored(), name.len() + CHUNKS_OVERHEAD_BYTES);
             if next > 0 {
                 // A name sorts after the name whose key it may equal, and so replaces that key.
-                shards[record.shard].insert(name.clone(), next.to_string());
+                let is_recent = marks_recent && (record.is_in_use() || record.last_use > recent_after);
+                // With 20 digits, the mark would exceed the bytes that are reserved.
+                let mark = if is_recent && next.ilog10() < 19 { RECENT_MARK } else { "" };
+                shards[record.shard].insert(name.clone(), format!("{mark}{next}"));
             }
             if let Some(prefix) = record.sequences.unfinished(next) {
                 let shard =
