@@ -2,8 +2,8 @@
 //!
 //! A consumer acknowledges no chunk before it has the last one. Stopping the producer in between would leave
 //! a backlog that nothing can reduce. A producer name with an unfinished message is therefore neither closed
-//! nor held, until the message is finished or the name has published twice its size. Eviction leaves the same
-//! amount for a while, because dropping any chunk loses the whole message.
+//! nor held, until the message is finished or the name has published twice its size. Eviction leaves twice
+//! its published part for a while, because dropping any chunk loses the whole message.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -33,6 +33,8 @@ struct Message {
     key: u64,
     /// The bytes that the producer name may still publish before the message counts as abandoned.
     allowance: u64,
+    /// The size of its chunks so far. Unlike its declared size, a producer cannot overstate this.
+    published: u64,
 }
 
 impl Message {
@@ -42,7 +44,7 @@ impl Message {
         let (chunk, mut hasher) = (Chunk::of(&metadata, entry)?, DefaultHasher::new());
         (metadata.producer_name, chunk.sequence).hash(&mut hasher);
         let allowance = (2 * u64::from(chunk.count)).saturating_mul(entry.len() as u64).min(MAX_ALLOWANCE);
-        Some((Self { key: hasher.finish(), allowance }, chunk.is_last()))
+        Some((Self { key: hasher.finish(), allowance, published: 0 }, chunk.is_last()))
     }
 }
 
@@ -57,15 +59,19 @@ impl Unfinished {
     }
 
     /// Records an entry of `bytes` that `name` has published. `chunk` is the result of [`Message::of`].
-    fn record(&mut self, name: &str, bytes: usize, chunk: Option<(Message, bool)>) {
+    ///
+    /// Returns the published size of the chunk's message, or 0 for another entry.
+    fn record(&mut self, name: &str, bytes: usize, chunk: Option<(Message, bool)>) -> u64 {
         let (name, mut messages) = self.0.remove_entry(name).unwrap_or_else(|| (name.to_owned(), Vec::new()));
-        match chunk {
-            Some((finished, true)) => messages.retain(|message| message.key != finished.key),
-            Some((started, false)) if messages.iter().all(|message| message.key != started.key) => {
+        let mut published = 0;
+        if let Some((new, is_last)) = chunk {
+            let index = messages.iter().position(|message| message.key == new.key);
+            let message = index.map_or(new, |index| messages.remove(index));
+            published = message.published + bytes as u64;
+            if !is_last {
                 messages.drain(..messages.len().saturating_sub(MAX_MESSAGES - 1));
-                messages.push(started);
+                messages.push(Message { published, ..message });
             }
-            _ => {}
         }
         messages.retain_mut(|message| {
             message.allowance = message.allowance.saturating_sub(bytes as u64);
@@ -77,6 +83,7 @@ impl Unfinished {
             }
             self.0.insert(name, messages);
         }
+        published
     }
 }
 
@@ -101,10 +108,8 @@ impl ProducerState {
             // Otherwise overlapping messages could exceed the quota without limit.
             chunk = chunk.map(|(message, is_last)| (Message { allowance, ..message }, is_last));
         }
-        if let Some((message, _)) = chunk {
-            enforcer.reserve(message.allowance);
-        }
-        enforcer.unfinished.lock().record(&this.name, entry.len(), chunk);
+        let published = enforcer.unfinished.lock().record(&this.name, entry.len(), chunk);
+        enforcer.reserve(2 * published);
         this.is_chunking.store(allowance.is_some() || chunk.is_some(), Ordering::Relaxed);
         true
     }

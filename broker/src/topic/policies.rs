@@ -1,6 +1,6 @@
 //! Applies and stores the policies of an open topic.
 
-use folio_ledger::{Done, LedgerError};
+use folio_ledger::{Done, LedgerError, detach};
 use folio_sync::{Arc, Job};
 
 use super::{SharedOptions, Topic, TopicState};
@@ -35,6 +35,7 @@ impl Topic {
         let policies = self.policies();
         let options = defaults.with_policies(&policies);
         self.0.ledger.set_retention(options.ledger.retention_time, options.ledger.retention_bytes);
+        let tracked_chunks = self.0.publisher.quota.get().is_some();
         TopicState::apply_limits(&self.0, &options);
         if self.0.delivery_limits.set_rates(policies.apply_to_rates(defaults.dispatch_rates)) {
             let open = self.0.subscriptions.lock().all_open();
@@ -42,6 +43,14 @@ impl Topic {
         }
         TopicState::expire_and_evict(&self.0, None);
         Publisher::enforce_quota(&self.0.publisher);
+        if !tracked_chunks && self.0.publisher.quota.get().is_some() {
+            // The topic's first quota may have closed a producer in the middle of a chunked message.
+            let publisher = Arc::clone(&self.0.publisher);
+            detach(async move {
+                Publisher::recover_unfinished(Arc::clone(&publisher)).await;
+                Publisher::enforce_quota(&publisher);
+            });
+        }
         Publisher::set_dedup(&self.0.publisher, options.deduplication, done);
     }
 }

@@ -203,6 +203,27 @@ fn an_interrupted_producer_is_admitted_to_finish_its_message() {
 }
 
 #[test]
+fn a_quota_that_is_set_during_a_message_admits_its_producer_again() {
+    let house = House::new(kept());
+    house.subscribe(&house.topic(), SubscriptionType::Exclusive);
+    send(&house, &mut producer(&house.topic(), "large").1, 0, 0..4);
+    let policies = TopicPolicies::new().backlog_quota(CHUNK_BYTES as u64, BacklogQuotaPolicy::HoldProducers);
+    house.ok(house.broker.set_policies("orders", policies));
+    send(&house, &mut producer(&house.topic(), "large").1, 0, 4..CHUNKS);
+    assert_eq!(stored_ids(&house), WHOLE);
+    assert!(!is_admitted(&house, "large"));
+}
+
+#[test]
+fn chunks_that_are_only_declared_do_not_delay_eviction() {
+    let house = with_quota(BacklogQuotaPolicy::DropOldest);
+    for name in ["a", "b", "c", "d", "e", "f"] {
+        send(&house, &mut producer(&house.topic(), name).1, 0, 0..1);
+    }
+    assert_eq!(house.topic().subscriptions()[0].backlog, 2);
+}
+
+#[test]
 fn messages_that_are_never_finished_do_not_lift_the_quota() {
     let house = with_quota(BacklogQuotaPolicy::HoldProducers);
     let (results, mut large) = producer(&house.topic(), "large");

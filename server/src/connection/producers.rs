@@ -32,6 +32,7 @@ pub(super) use self::inbound::StreamEvent;
 pub(super) struct Created {
     pub(super) producer: Producer,
     pub(super) stats: ProducerStats,
+    pub(super) is_persistent: bool,
     schema_version: Vec<u8>,
 }
 
@@ -271,5 +272,5 @@ async fn create(
         error => error.into(),
     })?;
     let stats = service.stats.add_producer(topic.name(), producer.name(), client, &request);
-    Ok(Created { producer, stats, schema_version })
+    Ok(Created { producer, stats, is_persistent: topic_name.is_persistent, schema_version })
 }

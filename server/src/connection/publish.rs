@@ -198,7 +198,9 @@ impl Connection {
             return;
         }
         let Some(slot) = self.producers.get_mut(&run.producer_id) else { return };
-        let ProducerState::Open(Created { producer, stats, .. }) = &mut slot.state else { return };
+        let ProducerState::Open(Created { producer, stats, is_persistent, .. }) = &mut slot.state else {
+            return;
+        };
         // One allocation of the exact size, so that a cached entry does not keep a read buffer alive.
         let mut buffer = Vec::with_capacity(run.frames.iter().map(|(entry, ..)| entry.len()).sum());
         run.frames.iter().for_each(|(entry, ..)| buffer.extend_from_slice(entry));
@@ -209,6 +211,8 @@ impl Connection {
         let mut buffer = Bytes::from(buffer);
         for (message, (entry, ..)) in run.messages.iter_mut().zip(&run.frames) {
             message.payload = buffer.split_to(entry.len());
+            // The quota of a non-persistent topic bounds its memory, so chunks get no exemption from it.
+            message.is_numbered |= !*is_persistent;
         }
         if producer.publish_all(&mut run.messages) == Backpressure::Wait && !slot.is_paused {
             slot.is_paused = true;
