@@ -100,8 +100,8 @@ impl LedgerRecord {
 
     /// Ends the protection of rescued entries. Returns `false` if there was none.
     pub(crate) fn release_rescued(&mut self) -> bool {
-        self.properties.remove(HELD_PROPERTY);
-        self.rescued.take().is_some()
+        let was_held = self.properties.remove(HELD_PROPERTY).is_some();
+        self.rescued.take().is_some() || was_held
     }
 
     /// Adds a consumer of the rescued entries, unless they are held or the record has no space for its name.

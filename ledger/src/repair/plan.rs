@@ -27,6 +27,8 @@ pub(super) struct Plan {
 /// One managed ledger, with positions as they are in the source.
 #[derive(Default)]
 pub(super) struct ManagedPlan {
+    /// Whether the record lists a ledger that the log does not have.
+    has_missing_ledger: bool,
     /// The source's record. Its `id` is 0 if the record is lost.
     pub(super) record: LedgerRecord,
     pub(super) ledgers: BTreeMap<i64, LedgerPlan>,
@@ -98,6 +100,7 @@ impl Plan {
                     Some(_) => log.lost_ranges(ledger, entries),
                     None => (entries > 0).then_some(0..entries).into_iter().collect(),
                 };
+                managed.has_missing_ledger |= stored.is_none();
                 if stored.is_none() && closed_at == 0 && !record.is_deleted {
                     report
                         .other_losses
@@ -148,7 +151,9 @@ impl Plan {
             keys.filter(|&(_, piece, _)| piece == 0).map(|(id, ..)| id).collect();
         let is_key_lost = !checked.damages.is_empty() && !checked.are_keys_intact;
         let is_newer = |managed: &ManagedPlan| {
-            let newest = managed.ledgers.iter().rfind(|(_, plan)| plan.entries > 0);
+            // A crash can leave an empty ledger unlisted, but only a later record deletes a listed one.
+            let newest =
+                managed.ledgers.iter().rfind(|(_, plan)| plan.entries > 0 || managed.has_missing_ledger);
             newest.zip(pairing).is_some_and(|((&ledger, _), pairing)| {
                 ledger >= pairing.unlisted_below && !managed.record.references(ledger)
             })

@@ -16,6 +16,8 @@ use crate::service::Service;
 /// The ledger property that lists the remotes that the server has added, separated by commas. Other remotes
 /// belong to a program that embeds the server.
 pub(crate) const MANAGED: &str = "folio.geo";
+/// The property of a ledger that a repair [holds](folio_ledger::SalvagedLedger::must_hold).
+const HELD: &str = "folio.held";
 
 /// The entries and bytes that one topic may have in flight to one cluster.
 const MAX_PENDING: (usize, u64) = (10_000, 4 << 20);
@@ -81,7 +83,10 @@ fn plan(service: &Service, namespace: &str, topic: &Topic, managed: &BTreeSet<St
         // Once the clusters are set, a topic without the remote is newer than the change, or was not reached
         // by it. Starting at the earliest entry then misses nothing.
         let is_new_cluster = setting.as_ref().is_some_and(|(_, before)| !before.contains(&cluster));
-        let start = if is_new_cluster { InitialPosition::Latest } else { InitialPosition::Earliest };
+        // A repair may have lost the remote of a topic that it holds, along with its backlog.
+        let is_held = topic.ledger().properties().contains_key(HELD);
+        let start =
+            if is_new_cluster && !is_held { InitialPosition::Latest } else { InitialPosition::Earliest };
         options.start = existing.as_ref().map_or(start, |existing| existing.start);
         if existing.as_ref() != Some(&options) {
             plan.add.push(options);

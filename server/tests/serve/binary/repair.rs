@@ -225,6 +225,37 @@ fn lost_namespace_keeps_replicating_and_accepts_no_new_schemas() {
 }
 
 #[test]
+fn metadata_from_before_a_policy_change_holds_the_topics() {
+    let folder = TempDir::new("serve-repair-outdated");
+    let (metadata, backup) = (folder.path().join(METADATA), folder.path().join("backup"));
+    let server = open(&folder, "data");
+    fill(&server, "namespaces/public/default", "orders");
+    server.shutdown().unwrap();
+    fs::copy(&metadata, &backup).unwrap();
+    let server = open(&folder, "data");
+    apply(&server, "POST", "namespaces/public/default/deduplication", "true");
+    server.shutdown().unwrap();
+    fs::copy(&backup, &metadata).unwrap();
+    let report = run(&folder, "repair data --into new", 1);
+    assert!(report.contains("check all settings") && report.contains("even consumed ones"), "{report}");
+}
+
+#[test]
+fn a_remote_that_is_added_after_the_metadata_was_lost_gets_the_stored_messages() {
+    let folder = TempDir::new("serve-repair-remote");
+    let server = open(&folder, "data");
+    fill(&server, "namespaces/public/default", "orders");
+    server.shutdown().unwrap();
+    fs::remove_file(folder.path().join(METADATA)).unwrap();
+    run(&folder, "repair data --into new", 1);
+
+    let destination = Server::builder().set("clusterName", "eu").unwrap().in_memory().unwrap();
+    let server = open(&folder, "new");
+    crate::replication::replicate(&server, "standalone", &[("eu", destination.address())]);
+    consume(&destination, "orders", "s");
+}
+
+#[test]
 fn damaged_store_is_refused_with_the_commands_that_help() {
     let faults: [fn(&Path); 3] = [
         |data| fs::write(data.join("segment-00000000"), [7; 9_000]).unwrap(),
