@@ -13,7 +13,7 @@ mod shared;
 pub(crate) mod test_store;
 mod validate;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use folio_broker::Broker;
@@ -153,23 +153,6 @@ fn read_record(ledger: StoredLedger) -> Result<Option<(Key, Record)>, Error> {
     Err(Error::DamagedRecord { name, cause })
 }
 
-/// Returns `true` if `record` describes a partitioned topic, although one without partitions has its name.
-///
-/// Clients can have created that one while an earlier release overlooked the record of a repaired store.
-/// Applying the record would make its messages unreachable.
-fn hides_topic(key: &Key, record: &Record, ledgers: &BTreeSet<String>) -> bool {
-    let is_hiding = key.0 == Kind::Topic
-        && record.0.contains_key(PARTITIONS)
-        && TopicName::parse(&key.1).is_ok_and(|name| ledgers.contains(&name.stored()));
-    if is_hiding {
-        tracing::warn!(
-            topic = key.1,
-            "ignoring the partitions of a topic that also exists without partitions"
-        );
-    }
-    is_hiding
-}
-
 /// A copy of all records.
 #[derive(Default)]
 pub(crate) struct Catalog {
@@ -195,11 +178,19 @@ impl Catalog {
             shared.load(self).await.map_err(|error| Error::Catalog(LedgerOpenError::Storage(error)))?;
         } else {
             let ledgers = broker.ledger_factory().list().await.map_err(Error::Catalog)?;
-            let names: BTreeSet<_> = ledgers.iter().map(|ledger| ledger.name.clone()).collect();
+            for name in broker.ledger_factory().names(LEDGER_PREFIX).await.map_err(Error::Catalog)? {
+                let is_listed = ledgers.binary_search_by(|ledger| ledger.name.cmp(&name)).is_ok();
+                // Applying it could bring back a TTL or a permission that the operator has since done without.
+                if !is_listed && Key::from_ledger_name(&name).is_some() {
+                    tracing::warn!(
+                        name,
+                        "ignoring an incomplete record; if the `folio repair` of an earlier release wrote it, \
+                         another repair restores it"
+                    );
+                }
+            }
             let records = ledgers.into_iter().filter_map(|ledger| read_record(ledger).transpose());
-            let mut records: BTreeMap<_, _> = records.collect::<Result<_, _>>()?;
-            records.retain(|key, record| !hides_topic(key, record, &names));
-            *self.records.lock() = records;
+            *self.records.lock() = records.collect::<Result<_, _>>()?;
         }
         self.loaded.get_or_init(|| ());
         Ok(())

@@ -41,6 +41,7 @@ struct Evidence {
 
 /// Holds the topics that depend on lost records, and replaces those records. Returns a description of each.
 fn protect(ledgers: &mut BTreeMap<String, SalvagedLedger>) -> Vec<String> {
+    drop_conflicting_records(ledgers);
     let lost = ledgers.iter().filter(|(_, ledger)| ledger.has_lost_properties);
     let lost: BTreeSet<_> = lost.filter_map(|(name, _)| name.strip_prefix(LEDGER_PREFIX)).collect();
     let (mut evidence, mut held) = (Evidence::default(), BTreeSet::new());
@@ -76,6 +77,21 @@ fn protect(ledgers: &mut BTreeMap<String, SalvagedLedger>) -> Vec<String> {
         losses.push("possibly other settings, or recent changes to them; check all settings".to_owned());
     }
     losses
+}
+
+/// Treats the record of a partitioned topic as lost if a topic without partitions is stored under its name.
+///
+/// Clients can have created that topic while the record was incomplete. The record would hide its messages.
+fn drop_conflicting_records(ledgers: &mut BTreeMap<String, SalvagedLedger>) {
+    let topics = ledgers.keys().filter_map(|stored| TopicName::from_stored(stored));
+    for record in topics.map(|name| format!("{LEDGER_PREFIX}topic/{name}")).collect::<Vec<_>>() {
+        if let Some(ledger) =
+            ledgers.get_mut(&record).filter(|ledger| ledger.properties.contains_key(PARTITIONS))
+        {
+            ledger.properties.clear();
+            ledger.has_lost_properties = true;
+        }
+    }
 }
 
 /// Gives a lost record the fields whose absence would do harm, and describes the loss.

@@ -81,11 +81,8 @@ async fn read_stored(stores: Stores, name: String) -> Result<Option<StoredLedger
     let mut summary = StoredLedger { name, ..StoredLedger::default() };
     match record {
         Ok(None) => return Ok(None),
-        Ok(Some((record, _))) if record.is_deleted => return Ok(None),
-        // It was never opened successfully. A repair can leave a record that has only properties.
-        Ok(Some((record, _))) if record.ledgers.last().is_none() && record.properties.is_empty() => {
-            return Ok(None);
-        }
+        // A record without ledgers was never opened successfully.
+        Ok(Some((record, _))) if record.is_deleted || record.ledgers.last().is_none() => return Ok(None),
         Ok(Some((record, _))) => {
             let filled = record.ledgers.iter().filter(|ledger| ledger.entries > 0);
             summary.closed_at_ms = filled.map(|ledger| ledger.closed_at).collect();

@@ -144,7 +144,7 @@ fn a_field_of_the_wrong_type_stops_the_start() {
 }
 
 #[test]
-fn records_that_a_repair_wrote_without_ledgers_are_loaded() {
+fn records_without_ledgers_apply_only_after_a_repair() {
     let directory = TempDir::new("serve-repaired");
     let broker = Broker::open(directory.path()).unwrap();
     wait(broker.create_topic("shop/eu/replaced")).unwrap();
@@ -158,6 +158,13 @@ fn records_that_a_repair_wrote_without_ledgers_are_loaded() {
     wait(broker.close()).unwrap();
 
     let server = open(directory.path()).unwrap();
+    assert_eq!(http(&server, "GET", "persistent/shop/eu/partitioned", "").1, "[]");
+    server.shutdown().unwrap();
+
+    let repaired = TempDir::new("serve-repaired-again");
+    let report = folio::repair(directory.path(), repaired.path(), drop).unwrap().to_string();
+    assert!(report.contains("shop/eu/replaced") && !report.contains("shop/eu/live"), "{report}");
+    let server = open(repaired.path()).unwrap();
     assert_eq!(
         http(&server, "GET", "persistent/shop/eu/partitioned", "").1,
         r#"["persistent://shop/eu/live"]"#
