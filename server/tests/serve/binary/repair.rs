@@ -8,10 +8,11 @@ use folio::Server;
 use folio_broker::ledger::ask;
 use folio_broker::{Topic, wait};
 use folio_test_support::{TempDir, wait_until};
-use folio_wire::protocol::Command;
+use folio_wire::message;
+use folio_wire::protocol::{Command, command};
 
 use super::{folio, refusal};
-use crate::client::{Client, change, http, send, subscribe};
+use crate::client::{Client, ID, change, http, send, subscribe};
 
 const FOREVER: &str = r#"{"retentionTimeInMinutes":-1,"retentionSizeInMB":-1}"#;
 const METADATA: &str = "data/metadata.redb";
@@ -53,7 +54,8 @@ fn topic(server: &Server, name: &str) -> Topic {
 
 /// Gives `name` the subscription `s` and three messages, which only the policies of `owner` keep.
 fn fill(server: &Server, owner: &str, name: &str) {
-    let _consumer = Client::consumer(server, name, "s");
+    let close = Command::CloseConsumer(message!(command::ConsumerRequest { consumer_id: ID }));
+    Client::consumer(server, name, "s").succeed(&close);
     apply(server, "POST", &format!("{owner}/retention"), FOREVER);
     apply(server, "POST", &format!("{owner}/messageTTL"), "0");
     let mut producer = Client::producer(server, name);
@@ -134,7 +136,7 @@ fn repair_of_a_sound_store_changes_nothing() {
 fn deduplication_survives_a_repair() {
     let folder = TempDir::new("serve-repair-deduplication");
     let publish = |server: &Server, sequence_id| {
-        let mut request = crate::client::producer("orders", crate::client::ID);
+        let mut request = crate::client::producer("orders", ID);
         if let Command::Producer(producer) = &mut request {
             producer.producer_name = Some("producer".to_owned());
         }
