@@ -1,8 +1,8 @@
 //! Flow control and delivery for one consumer.
 
-use folio_sync::Arc;
 use folio_sync::atomic::Ordering;
 use folio_sync::unwind::contained;
+use folio_sync::{Arc, Counter};
 
 use super::ConsumerState;
 use crate::consumer::{Batch, Message, WriteStatus};
@@ -49,13 +49,20 @@ impl ConsumerFlow {
             .unwrap_or(usize::MAX)
     }
 
-    /// Delivers `messages` to the consumer and clears the vector. Returns the number of entries.
+    /// Delivers `messages` to the consumer and clears the vector. First adds their number to `delivered`.
     ///
     /// `used` is the number of permits that the caller has charged for them. A consumer replenishes only what
     /// [`Batch::permits`] reports, so any excess over `u32::MAX` is refunded. `redeliveries` has the
     /// redelivery count of each entry, or is empty if all are 0.
-    pub(super) fn deliver(&mut self, messages: &mut Vec<Message>, used: i64, redeliveries: &[u32]) -> u64 {
+    pub(super) fn deliver(
+        &mut self,
+        messages: &mut Vec<Message>,
+        used: i64,
+        redeliveries: &[u32],
+        delivered: &Counter,
+    ) {
         let entries = messages.len() as u64;
+        delivered.add(entries);
         let sample = used.unsigned_abs().saturating_mul(SCALE) / entries.max(1);
         self.messages_per_entry =
             if self.messages_per_entry == 0 { sample } else { (9 * self.messages_per_entry + sample) / 10 };
@@ -72,6 +79,5 @@ impl ConsumerFlow {
             self.consumer.defer_write();
         }
         contained(|| messages.clear());
-        entries
     }
 }

@@ -84,9 +84,8 @@ impl SingleActiveDispatcher {
         if let (Some(flow), false) = (&mut self.active, messages.is_empty()) {
             flow.take_permits();
             flow.permits -= used;
-            let delivered =
-                reader.priority.time_delivery(&reader.state, || flow.deliver(messages, used, &[]));
-            reader.state.counters.delivered.add(delivered);
+            let delivered = &reader.state.counters.delivered;
+            reader.priority.time_delivery(&reader.state, || flow.deliver(messages, used, &[], delivered));
         }
     }
 

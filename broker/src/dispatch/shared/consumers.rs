@@ -1,6 +1,6 @@
 //! The consumers of a shared dispatcher: permits, unacknowledged counts and outgoing batches.
 
-use folio_sync::Arc;
+use folio_sync::{Arc, Counter};
 
 use super::routing::{ConsumerIndex, EntryInfo, PriorityRoundRobin};
 use crate::consumer::Message;
@@ -251,20 +251,18 @@ impl Consumers {
         !self.outgoing.is_empty()
     }
 
-    /// Calls each consumer with its batch. Returns the number of entries delivered.
-    pub(super) fn deliver_batches(&mut self) -> u64 {
+    /// Calls each consumer with its batch. Adds the number of entries to `delivered`.
+    pub(super) fn deliver_batches(&mut self, delivered: &Counter) {
         self.end_round();
-        let mut delivered = 0;
         for index in self.outgoing.drain(..) {
             let Some(Some(slot)) = self.slots.get_mut(usize::from(index)) else { continue };
             slot.flow.consumer.unacked.set(slot.unacked);
             let (used, permits_before) = (std::mem::take(&mut slot.batch_permits), slot.flow.permits);
-            delivered += slot.flow.deliver(&mut slot.batch, used, &slot.redeliveries);
+            slot.flow.deliver(&mut slot.batch, used, &slot.redeliveries, delivered);
             // Delivery refunds the permits that exceed what a batch can report.
             self.totals.permits += slot.flow.permits - permits_before - used;
             self.totals.unacked += used.unsigned_abs();
             slot.redeliveries.clear();
         }
-        delivered
     }
 }

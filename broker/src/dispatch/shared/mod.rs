@@ -127,8 +127,8 @@ impl SharedDispatcher {
         self.enqueue_due(reader);
         self.assign_queued(reader);
         if self.consumers.has_batches() {
-            let delivered = reader.priority.time_delivery(&reader.state, || self.consumers.deliver_batches());
-            reader.state.counters.delivered.add(delivered);
+            let delivered = &reader.state.counters.delivered;
+            reader.priority.time_delivery(&reader.state, || self.consumers.deliver_batches(delivered));
         } else {
             self.consumers.end_round();
         }
