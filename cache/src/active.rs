@@ -36,7 +36,7 @@ use folio_sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use folio_sync::time::{Clock, Instant};
 use folio_sync::{Arc, Mutex};
 
-use crate::range::Position;
+use crate::Position;
 
 #[cfg(all(test, not(any(loom, shuttle))))]
 mod tests;

@@ -1,10 +1,4 @@
-//! A lock-free cache for append-only logs.
-//!
-//! A [`RangeCache`] holds the entries of one log, keyed by `(ledger, entry)`. Each writer inserts through its
-//! own [`Inserter`]. An [`EvictionQueue`], usually shared by all caches in the process, decides which entries
-//! are evicted first. Entries are stored in 64-slot pages, which can also be used on their own: see [`page`].
-//!
-//! These types build a broker's read path on top of that:
+//! A read-through cache for append-only logs.
 //!
 //! - [`EntryCache`] is a read-through cache for one log. It [coalesces](pending::PendingReads) concurrent
 //!   storage reads of the same entries.
@@ -12,108 +6,33 @@
 //! - [`ReadPermits`] limits the bytes that reads have in flight.
 //! - [`ActiveCursors`] counts the cursors that have yet to read an entry.
 //!
-//! ```
-//! use bytes::Bytes;
-//! use folio_cache::{EvictionQueue, RangeCache};
-//! use folio_sync::time::Instant;
-//!
-//! let cache = RangeCache::new(&EvictionQueue::default());
-//! let mut tail = cache.inserter();
-//! for entry in 0..100 {
-//!     tail.insert((1, entry), Bytes::from_static(b"payload"), 0, Instant::ORIGIN)?;
-//! }
-//! assert_eq!(cache.range((1, 90)..).len(), 10);
-//! assert_eq!(cache.remove_range(..(1, 50)).entries, 50);
-//! assert!(cache.get((1, 49)).is_none());
-//! # Ok::<(), Box<dyn std::error::Error>>(())
-//! ```
-//!
-//! # Guarantees
-//! This section and the following ones describe [`RangeCache`].
-//!
-//! *Progress.* Inserts, lookups, range reads and range removals are lock-free. A stalled thread blocks no
-//! other thread, even if it stalls in user code. A stalled reader only delays dropping the values removed
-//! from the page it is reading.
-//!
-//! *Consistency.* Inserts, lookups and removals of a single position are linearizable. A range read visits
-//! pages in order, sees an atomic snapshot of each page, and returns each entry at most once. A range removal
-//! misses no entry that is present for the whole call.
-//!
-//! *Exactly once.* If removals race (by range, by ledger, by `clear`, or by either kind of eviction), exactly
-//! one of them removes a given value. The value is dropped once: by the removing thread or, if its page has
-//! readers, by the last reader to leave the page.
-//!
-//! *Memory.* A page is allocated for 64 consecutive entry IDs, and freed once it is empty and no inserter
-//! holds it. There is no allocation per entry. The index uses a node of about 550 bytes per 4,096 IDs, and
-//! retains its peak number of nodes plus about 25%.
-//!
-//! *Accounting.* The reported weight is never less than the weight of the cached entries. It exceeds that by
-//! at most the credit (budget reserved in advance) of live inserters, and is exact once they have released
-//! it.
-//!
-//! # User code
-//! - [`Weigh::weight`] runs before the cache is modified.
-//! - `clone` and visitors run while the entry's page is held. They may call any cache operation and may
-//!   panic.
-//! - A value's destructor runs after the value is removed and the cache is consistent again, and may call any
-//!   cache operation. If it panics, the panic is caught and the remaining destructors still run. If it never
-//!   returns, it blocks only the calling thread.
-//! - Destructors that remove further entries recurse, with up to 64 values on the stack per level.
-//!
-//! # Limits
-//! - `size_of::<V>()` must be at most 256 bytes.
-//! - An insert fails with [`Reason::Busy`], returning the value, if its slot is temporarily in use.
-//! - [`RangeCache::len`] visits every page.
-//! - The index groups entry IDs into regions of 131,072. A range that spans ledgers scans all regions of the
-//!   cache once for every 32 regions that it finds in the range.
-//!
-//! # Prior art
-//! - Pages of slots under one ordered map, sealed when empty: Apache Pulsar's range cache.
-//! - FIFO eviction with second chances: CLOCK and S3-FIFO.
-//! - Index nodes that are reused with a generation number instead of being freed: type-stable memory
-//!   (Greenwald and Cheriton).
-//! - Counts packed beside a pointer and later transferred to its target: split reference counting.
+//! The entries are stored in a [`RangeCache`]. That type and the rest of [`folio_range_cache`] are
+//! re-exported here.
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
 pub mod active;
-mod bits;
-mod budget;
-mod cache;
-mod core;
-mod entry;
 pub mod entry_cache;
-mod error;
-pub mod eviction;
-mod index;
-mod inserter;
 pub mod manager;
-mod near;
-pub mod page;
 pub mod pending;
 pub mod permits;
-mod range;
-mod size;
-mod weigh;
 
 /// Prevents address reuse in loom models, because pages are identified by address.
 #[cfg(all(test, loom))]
 #[global_allocator]
 static ALLOCATOR: folio_sync::test_util::FreshAddresses = folio_sync::test_util::FreshAddresses;
 
-pub use crate::core::Removed;
 pub use active::{ActiveCursor, ActiveCursors};
-pub use cache::RangeCache;
 pub use entry_cache::{
     EntryCache, EntryCacheOptions, EntryCacheSnapshot, EntryInserter, ExpectedReads, InFlight, Metadata,
     Parsed, Payload, PermitsFor, ReadEntry, ReadError, ReadRequest,
 };
-pub use error::{NotInserted, Reason};
-pub use eviction::{EvictError, Evicted, EvictionOptions, EvictionQueue};
-pub use inserter::Inserter;
+#[doc(inline)]
+pub use folio_range_cache::{
+    EvictError, Evicted, EvictionOptions, EvictionQueue, Inserter, NotInserted, Position, RangeCache, Reason,
+    Removed, Weigh, eviction, page,
+};
 pub use manager::{CacheManager, CacheOptions, CacheOptionsError, CacheSnapshot};
 pub use permits::{Acquired, Permit, PermitError, PermitOptions, PermitSnapshot, ReadPermits};
-pub use range::Position;
-pub use weigh::Weigh;
 
 /// Runs the README example as a doctest.
 #[cfg(all(doctest, feature = "bytes"))]

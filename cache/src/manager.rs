@@ -55,9 +55,9 @@ use folio_sync::time::{Clock, Instant};
 use folio_sync::timers::Timers;
 use folio_sync::{Arc, Executor, Mutex, arc_dyn};
 
-use crate::cache::RangeCache;
-use crate::eviction::{EvictionOptions, EvictionQueue};
+use crate::RangeCache;
 use crate::permits::ReadPermits;
+use crate::{EvictionOptions, EvictionQueue};
 
 mod evictor;
 #[cfg(all(test, loom))]
@@ -150,11 +150,11 @@ impl<V: Send + Sync + 'static> CacheManager<V> {
         let evictor = Arc::new(Evictor::new(&options, executor, Arc::clone(&timers), clock));
         let pressed = Arc::clone(&evictor);
         let queue = EvictionQueue::with_pressure(options.eviction(), move |queue| {
-            if queue.budget.charged() > pressed.above() {
+            if queue.charged_weight() > pressed.above() {
                 evictor::demand(&pressed, queue, PRESSURE);
             }
         });
-        evictor::arm(&evictor, queue.shared());
+        evictor::arm(&evictor, &queue);
         let permits = ReadPermits::new(options.reads, timers);
         Ok(Self(Arc::new(Inner { queue, evictor, permits, options: Mutex::new(options) })))
     }
@@ -165,7 +165,7 @@ impl<V: Send + Sync + 'static> CacheManager<V> {
     /// or when the manager is closed. After the manager is closed, the cache rejects inserts.
     pub fn cache(&self) -> RangeCache<V> {
         let Inner { queue, evictor, .. } = &*self.0;
-        evictor::arm(evictor, queue.shared());
+        evictor::arm(evictor, queue);
         RangeCache::new(queue)
     }
 
@@ -212,8 +212,8 @@ impl<V: Send + Sync + 'static> CacheManager<V> {
         };
         call_granted();
         inner.evictor.cancel(timer);
-        evictor::arm(&inner.evictor, inner.queue.shared());
-        evictor::demand(&inner.evictor, inner.queue.shared(), PRESSURE);
+        evictor::arm(&inner.evictor, &inner.queue);
+        evictor::demand(&inner.evictor, &inner.queue, PRESSURE);
         Ok(())
     }
 

@@ -5,7 +5,7 @@
 
 use std::cmp::Ordering;
 
-use crate::range::Position;
+use crate::Position;
 
 /// The index of the sentinel node, which represents an empty subtree.
 const NIL: u32 = 0;

@@ -3,8 +3,8 @@
 use folio_sync::Arc;
 use folio_sync::unwind::contained;
 
+use crate::Position;
 use crate::pending::{ReadDone, ReadStorage, StorageFailure, Stored};
-use crate::range::Position;
 
 /// The maximum number of attempts at a storage read that fails with [`StorageFailure::Closed`].
 pub(super) const TRIES: u32 = 2;

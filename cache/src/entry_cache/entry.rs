@@ -4,8 +4,8 @@ use std::fmt;
 
 use folio_sync::Arc;
 
+use crate::Position;
 use crate::permits::Permit;
-use crate::range::Position;
 
 /// An entry returned by a read.
 ///

@@ -2,9 +2,9 @@
 
 use std::fmt;
 
+use crate::Position;
 use crate::pending::StorageFailure;
 use crate::permits::PermitError;
-use crate::range::Position;
 
 /// The error returned by a failed read.
 ///

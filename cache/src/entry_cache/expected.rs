@@ -1,7 +1,7 @@
 //! Expected read counts for entries read from storage.
 
+use crate::Position;
 use crate::active::ActiveCursors;
-use crate::range::Position;
 
 /// Reports how many readers have yet to read an entry.
 ///

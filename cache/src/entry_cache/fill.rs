@@ -7,10 +7,10 @@ use folio_sync::{Arc, step, unwind};
 use super::counts::{Counts, add, get};
 use super::expected::ExpectedReads;
 use super::payload::Payload;
-use crate::cache::RangeCache;
-use crate::inserter::Inserter;
+use crate::Inserter;
+use crate::Position;
+use crate::RangeCache;
 use crate::pending::Stored;
-use crate::range::Position;
 
 /// The assumed weight of an entry in bytes, until an average is available.
 const UNKNOWN_WEIGHT: u64 = 10 << 10;

@@ -7,8 +7,8 @@ use folio_sync::time::Instant;
 
 use super::fill::Fill;
 use super::payload::Payload;
-use crate::inserter::Inserter;
-use crate::range::Position;
+use crate::Inserter;
+use crate::Position;
 
 /// Inserts appended entries into an [`EntryCache`](super::EntryCache).
 ///

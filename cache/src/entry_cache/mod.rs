@@ -82,11 +82,11 @@ use folio_sync::unwind::{contained, drop_all};
 use folio_sync::{Arc, Executor, arc_dyn};
 use read::{Core, Extent};
 
-use crate::cache::RangeCache;
-use crate::core::Removed;
+use crate::Position;
+use crate::RangeCache;
+use crate::Removed;
 use crate::manager::CacheManager;
 use crate::pending::{PendingReads, ReadStorage};
-use crate::range::Position;
 
 pub use counts::EntryCacheSnapshot;
 pub use entry::{InFlight, ReadEntry};

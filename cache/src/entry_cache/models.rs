@@ -10,10 +10,10 @@ use super::expected::ExpectedReads;
 use super::fill::Fill;
 use super::payload::Payload;
 use super::{EntryCache, PermitsFor, ReadRequest};
-use crate::cache::RangeCache;
-use crate::eviction::EvictionQueue;
+use crate::EvictionQueue;
+use crate::RangeCache;
+use crate::Weigh;
 use crate::pending::{ReadDone, ReadStorage};
-use crate::weigh::Weigh;
 
 /// A payload whose clones share one allocation, like a reference-counted buffer.
 #[derive(Clone)]

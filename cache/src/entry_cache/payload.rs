@@ -4,7 +4,7 @@ use std::fmt;
 
 use folio_sync::{Arc, OnceLock};
 
-use crate::weigh::Weigh;
+use crate::Weigh;
 
 /// A value that can be stored in an [`EntryCache`](super::EntryCache).
 ///

@@ -11,9 +11,9 @@ use super::error::ReadError;
 use super::fill::Fill;
 use super::gaps::{Gap, gaps, merge};
 use super::payload::Payload;
+use crate::Position;
 use crate::pending::{Parts, PendingReads, ReadStorage, StorageFailure, gather, panicked};
 use crate::permits::{Acquired, Permit, PermitError, ReadPermits};
-use crate::range::Position;
 
 /// State shared by the handles of a cache and its reads in flight.
 pub(super) struct Core<V> {

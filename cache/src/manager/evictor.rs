@@ -8,7 +8,7 @@ use folio_sync::{Arc, Executor, Job, step, unwind};
 use super::options::CacheOptions;
 use super::ticks::Ticks;
 use super::word::{TICK, Word};
-use crate::eviction::{EvictError, Evicted, EvictionQueue, Shared};
+use crate::{EvictError, Evicted, EvictionQueue};
 
 /// The maximum number of passes that a job runs before it yields to other jobs on its executor.
 const PASSES_A_JOB: u32 = 16;
@@ -159,16 +159,16 @@ impl Evictor {
 }
 
 /// Requests a pass, and submits a job unless one is already queued or running, or the manager is closed.
-pub(super) fn demand<V: Send + Sync + 'static>(evictor: &Arc<Evictor>, queue: &Arc<Shared<V>>, what: u32) {
+pub(super) fn demand<V: Send + Sync + 'static>(evictor: &Arc<Evictor>, queue: &EvictionQueue<V>, what: u32) {
     if step!("manager.demand", evictor.word.demand(what)) {
-        Passes { evictor: Arc::clone(evictor), queue: EvictionQueue::of(queue), queued: true }.submit();
+        Passes { evictor: Arc::clone(evictor), queue: queue.clone(), queued: true }.submit();
     }
 }
 
 /// Sets the timer for the next tick, unless one is pending or the manager is closed.
-pub(super) fn arm<V: Send + Sync + 'static>(evictor: &Arc<Evictor>, queue: &Arc<Shared<V>>) {
+pub(super) fn arm<V: Send + Sync + 'static>(evictor: &Arc<Evictor>, queue: &EvictionQueue<V>) {
     let Some((tick, interval)) = evictor.ticks.begin() else { return };
-    let (own, queue) = (PendingTick { evictor: Arc::clone(evictor), id: tick }, Arc::clone(queue));
+    let (own, queue) = (PendingTick { evictor: Arc::clone(evictor), id: tick }, queue.clone());
     if let Ok(timer) = evictor.timers.once(interval, Job::new(move || own.fire(&queue))) {
         evictor.cancel(evictor.ticks.set(tick, timer));
     }
@@ -181,7 +181,7 @@ struct PendingTick {
 }
 
 impl PendingTick {
-    fn fire<V: Send + Sync + 'static>(&self, queue: &Arc<Shared<V>>) {
+    fn fire<V: Send + Sync + 'static>(&self, queue: &EvictionQueue<V>) {
         if self.evictor.ticks.fired(self.id) {
             demand(&self.evictor, queue, TICK);
             arm(&self.evictor, queue);
@@ -224,7 +224,7 @@ impl<V: Send + Sync + 'static> Passes<V> {
         for _ in 0..PASSES_A_JOB {
             let Some(demanded) = step!("manager.begin", self.evictor.word.begin()) else { return };
             self.evictor.pass(&self.queue, demanded);
-            arm(&self.evictor, self.queue.shared());
+            arm(&self.evictor, &self.queue);
             if step!("manager.end", self.evictor.word.end()) {
                 self.queued = false;
                 return;

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use crate::eviction::EvictionOptions;
+use crate::EvictionOptions;
 use crate::permits::PermitOptions;
 
 /// Settings of a [`CacheManager`](crate::CacheManager). All can be changed at run time.

@@ -1,8 +1,8 @@
 //! Statistics of a cache manager.
 
 use super::evictor::Evictor;
-use crate::eviction::{Evicted, EvictionQueue};
 use crate::permits::{PermitSnapshot, ReadPermits};
+use crate::{Evicted, EvictionQueue};
 
 /// Memory usage and eviction statistics for all caches of a [`CacheManager`](crate::CacheManager).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

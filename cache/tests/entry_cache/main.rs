@@ -9,7 +9,6 @@
 
 mod active_cursors;
 mod bytes_in_flight;
-#[path = "../common/mod.rs"]
 mod common;
 mod entries;
 mod manager;

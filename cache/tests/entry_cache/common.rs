@@ -1,0 +1,1 @@
+../../../primitives/range-cache/tests/common/mod.rs
