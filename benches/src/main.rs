@@ -176,16 +176,8 @@ fn run_group(mut group: Group, settings: &Settings, watchdog: &Watchdog, complet
     });
     match settings.effort {
         Effort::Full => {
-            println!(
-                "\n== {name}: results of {} rounds, {}, scale {:.2} ==",
-                settings.rounds,
-                runner::machine(),
-                report.scale()
-            );
+            println!("\n== {name}: results of {} rounds, {} ==", settings.rounds, runner::machine());
             print!("{}", runner::figures(&report));
-            if let Some(why) = runner::why_marked(&report) {
-                println!("{why}");
-            }
         }
         Effort::Smoke => {
             println!("\n== {name}: smoke run, allocations per operation ==");

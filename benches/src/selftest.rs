@@ -48,7 +48,6 @@ pub fn group(planted: Planted) -> Group {
         name: "planted",
         blocks: vec![Block::new("planted", vec![reference, case])],
         targets: target.into_iter().collect(),
-        floor: None,
     }
 }
 

@@ -71,7 +71,7 @@ fn an_allocation_where_none_is_allowed_is_counted_and_fails_the_run() {
 
 #[test]
 fn a_filter_that_fits_no_case_is_an_error() {
-    let output = folio_benches(&["ratios", "--smoke", "--only", "no-such-case", "floors"]);
+    let output = folio_benches(&["ratios", "--smoke", "--only", "no-such-case", "turn"]);
     assert_eq!(output.status.code(), Some(2));
 }
 
@@ -93,7 +93,7 @@ fn an_unknown_group_is_an_error_that_names_the_groups() {
     let output = folio_benches(&["ratios", "--smoke", "no-such-group"]);
     assert_eq!(output.status.code(), Some(2));
     let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(said.contains("floors"), "{said}");
+    assert!(said.contains("turn"), "{said}");
 }
 
 #[test]
@@ -102,7 +102,7 @@ fn the_storage_rows_compare_the_store_with_what_it_is_judged_by() {
         folio_benches(&["ratios", "--smoke", "--only", "1,000 entries of 128 B a commit/", "storage"]);
     assert_eq!(output.status.code(), Some(0), "{}", stdout(&output));
     let text = stdout(&output);
-    for case in ["raw loop", "FileStorage", "LMDB (heed)", "fjall", "redb"] {
+    for case in ["raw loop", "FileStorage", "LMDB (heed)", "fjall"] {
         assert!(text.contains(&format!("\n1,000 entries of 128 B a commit/{case} ")), "{case}: {text}");
     }
     let judged = "1,000 entries of 128 B a commit: entries/s vs LMDB (heed)";

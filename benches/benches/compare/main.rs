@@ -81,15 +81,15 @@ fn cache(adapter: &mut Adapter) {
     let mut group = groups::cache::group();
     let mut bench = |block, cases: &[&str]| adapter.bench(&mut group, block, Clock::Cpu, cases);
     for block in ["tail, 1k cached", "catch-up: tail", "catch-up: run of 100", "insert and evict 1000"] {
-        bench(block, &[IN_SLOT, IN_ARC, SKIP_MAP, TREE, DASH_MAP]);
+        bench(block, &[IN_SLOT, SKIP_MAP, TREE, DASH_MAP]);
     }
     for block in ["range of 100, all hits", "range of 100, 10 % hits"] {
-        bench(block, &[IN_ARC, SKIP_MAP, TREE]);
+        bench(block, &[IN_ARC, TREE]);
     }
     bench("get", &[IN_ARC, TREE, DASH_MAP, "quick_cache"]);
 }
 
 fn ledger(adapter: &mut Adapter) {
-    let cases = ["1 thread", "1 thread, channel and Vec", "64 threads", "64 threads, channel and Vec"];
+    let cases = ["1 thread", "64 threads"];
     adapter.bench(&mut groups::ledger::group(), "appends in memory", Clock::Wall, &cases);
 }

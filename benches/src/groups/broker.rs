@@ -4,17 +4,15 @@
 //! it. Consumers acknowledge inside the delivery callback. Each case runs with raw payloads and with
 //! Pulsar entries, whose metadata the dispatcher parses.
 //!
-//! - `cursor`: the baseline, which reads and acknowledges directly on a cursor, on one thread.
 //! - `consumer`: an Exclusive subscription.
 //! - `20 in turns`: a Shared subscription with 20 consumers.
 //! - `N by key`: a `Key_Shared` subscription with N consumers and 1,000 keys (100,000 for 1,000 consumers).
 //! - `N keys`: a `Key_Shared` subscription with 20 consumers and N keys.
 //!
-//! In the `among N` cases, one operation adds a consumer to a `Key_Shared` subscription that has N others,
-//! waits until it is active, and removes it.
+//! In the `among 1000` case, one operation adds a consumer to a `Key_Shared` subscription that has 1,000
+//! others, waits until it is active, and removes it.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::mpsc::channel;
 use std::sync::{Arc, OnceLock, Weak};
 use std::thread;
 
@@ -27,8 +25,7 @@ use folio_broker::{
 use folio_executor::OrderedExecutor;
 use folio_ledger::storage::{MemoryMetadata, MemoryStorage};
 use folio_ledger::{
-    CacheManager, CacheOptions, Entry, FactoryParts, LedgerFactory, LedgerOptions, ManagedCursor, Position,
-    ReadError, Workers,
+    CacheManager, CacheOptions, FactoryParts, LedgerFactory, LedgerOptions, ManagedCursor, Position, Workers,
 };
 use folio_sync::time::{Instant, SystemClock};
 use folio_sync::timers::ThreadTimers;
@@ -54,22 +51,14 @@ pub fn group() -> Group {
         let cases = [
             ("consumer", SubscriptionType::Exclusive, 1, 1_000),
             ("20 in turns", SubscriptionType::Shared, 20, 1_000),
-            ("1 by key", by_key, 1, 1_000),
             ("20 by key", by_key, 20, 1_000),
             ("1000 by key", by_key, 1_000, 100_000),
         ];
-        let mut cases = Vec::from(cases.map(|(name, kind, consumers, keys)| {
+        let cases = Vec::from(cases.map(|(name, kind, consumers, keys)| {
             Case::new(name, move |effort| by_consumers(effort, format, kind, consumers, keys))
         }));
-        cases.push(Case::new("cursor", move |effort| by_cursor(effort, format)));
         blocks.push(Block::new(block, cases));
         let row = |case| Row::case(block, case);
-        targets.push(Target::shown(
-            format!("{block}: Exclusive vs cursor"),
-            row("consumer"),
-            row("cursor"),
-            Metric::Cpu,
-        ));
         for (kind, case) in [("Shared", "20 in turns"), ("Key_Shared", "20 by key")] {
             let name = format!("{block}: 20 {kind} consumers vs Exclusive");
             targets.push(Target::lower(
@@ -87,10 +76,9 @@ pub fn group() -> Group {
             by_consumers(effort, PayloadFormat::Raw, by_key, 20, keys)
         })
     });
-    let members = [10, 1_000]
-        .map(|others| Case::new(format!("among {others}"), move |effort| comes_and_goes(effort, others)));
-    blocks.extend([Block::new(KEYS, keys.into()), Block::new(MEMBERS, members.into())]);
-    Group { name: "broker", blocks, targets, floor: None }
+    let members = Case::new("among 1000", |effort| comes_and_goes(effort, 1_000));
+    blocks.extend([Block::new(KEYS, keys.into()), Block::new(MEMBERS, vec![members])]);
+    Group { name: "broker", blocks, targets }
 }
 
 /// Returns a 128-byte message for each of `keys` keys. All are slices of one buffer.
@@ -290,28 +278,4 @@ fn comes_and_goes(effort: Effort, others: usize) -> Sample {
     drop((others, subscription));
     world.shut();
     sample
-}
-
-fn by_cursor(effort: Effort, format: PayloadFormat) -> Sample {
-    let messages = effort.scale(MESSAGES);
-    let world = World::open(format, messages, 1);
-    let cursor = world.topic.ledger().cursor(Position::EARLIEST, || ());
-    let (tell, told) = channel();
-    let (mut buffer, mut left) = (Vec::new(), messages);
-    let start = Mark::now();
-    while left > 0 {
-        let tell = tell.clone();
-        cursor.read(BATCH, buffer, move |read: Result<Vec<Entry>, ReadError>| {
-            let _ = tell.send(read);
-        });
-        buffer = told.recv().expect("the callback should run").expect("the read should succeed");
-        let positions: Vec<_> = buffer.iter().map(|entry| entry.position).collect();
-        cursor.delete(&positions).expect("the acknowledgement should succeed");
-        left -= positions.len() as u64;
-        buffer.clear();
-    }
-    let sample = sample_between(start, Mark::now(), messages);
-    drop(cursor);
-    world.shut();
-    with_rate(sample)
 }

@@ -8,7 +8,6 @@ pub mod cache;
 pub mod completion;
 pub mod cursors;
 pub mod embedded;
-pub mod floors;
 pub mod handover;
 pub mod ledger;
 pub mod storage;
@@ -17,23 +16,12 @@ pub mod turn;
 use crate::runner::Group;
 
 /// The names of all groups, in the order in which they run.
-pub const NAMES: [&str; 10] = [
-    "floors",
-    "handover",
-    "completion",
-    "turn",
-    "cache",
-    "storage",
-    "ledger",
-    "cursors",
-    "broker",
-    "embedded",
-];
+pub const NAMES: [&str; 9] =
+    ["handover", "completion", "turn", "cache", "storage", "ledger", "cursors", "broker", "embedded"];
 
 /// Returns the group called `name`, or `None` if there is no such group.
 pub fn by_name(name: &str) -> Option<Group> {
     match name {
-        "floors" => Some(floors::group()),
         "handover" => Some(handover::group()),
         "completion" => Some(completion::group()),
         "turn" => Some(turn::group()),

@@ -47,7 +47,7 @@ pub fn group() -> Group {
             Target::shown(name, Row::case(block, OURS), Row::case(block, peer), Metric::Cpu)
         }));
     }
-    Group { name: "turn", blocks, targets, floor: None }
+    Group { name: "turn", blocks, targets }
 }
 
 fn case<H: Handler>(name: &str, threads: usize) -> Case {

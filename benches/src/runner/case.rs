@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::{Mark, Metric, Sample, Target, sample_between};
+use super::{Mark, Sample, Target, sample_between};
 
 /// The size of a trial's workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,14 +34,13 @@ impl Effort {
 /// One benchmark: an implementation or variant of its block's workload.
 pub struct Case {
     name: String,
-    documented: Option<(Metric, f64)>,
     body: Box<dyn FnMut(Effort) -> Sample>,
 }
 
 impl Case {
     /// Creates a case whose `body` runs one trial and returns the measurements.
     pub fn new(name: impl Into<String>, body: impl FnMut(Effort) -> Sample + 'static) -> Self {
-        Self { name: name.into(), documented: None, body: Box::new(body) }
+        Self { name: name.into(), body: Box::new(body) }
     }
 
     /// Creates a case that times `body` on the calling thread. `body` takes the number of operations to run.
@@ -57,23 +56,9 @@ impl Case {
         })
     }
 
-    /// Sets the case's reference value: its result on a reference machine, in the unit of `metric`.
-    ///
-    /// Reference values are printed for comparison and do not affect the exit code.
-    #[must_use]
-    pub fn documented(mut self, metric: Metric, nanoseconds: f64) -> Self {
-        self.documented = Some((metric, nanoseconds));
-        self
-    }
-
     /// Returns the name used in reports and filters.
     pub fn name(&self) -> &str {
         &self.name
-    }
-
-    /// Returns the case's reference value and its metric, if set.
-    pub fn documented_figure(&self) -> Option<(Metric, f64)> {
-        self.documented
     }
 
     /// Runs one trial and returns its measurements.
@@ -104,15 +89,6 @@ impl Block {
     }
 }
 
-/// Identifies the calibration case, which scales reference values to the current machine.
-#[derive(Clone, Debug)]
-pub struct Floor {
-    /// The name of the block that contains the case.
-    pub block: String,
-    /// The name of the case, which must have a reference value.
-    pub case: String,
-}
-
 /// A set of blocks that run together, with their targets.
 #[derive(Debug)]
 pub struct Group {
@@ -122,8 +98,6 @@ pub struct Group {
     pub blocks: Vec<Block>,
     /// The targets to check the results against.
     pub targets: Vec<Target>,
-    /// The calibration case, or `None` to leave reference values unscaled.
-    pub floor: Option<Floor>,
 }
 
 impl Group {

@@ -33,7 +33,7 @@ mod target;
 mod threads;
 mod watchdog;
 
-pub use case::{Block, Case, Effort, Floor, Group};
+pub use case::{Block, Case, Effort, Group};
 pub use clock::{Mark, ThreadMark, ThreadTime, sample_between};
 pub use machine::machine;
 pub use ratio::{Spread, geometric_mean, to_f64};
@@ -43,7 +43,6 @@ pub use sample::{Metric, Sample};
 pub use table::Table;
 pub use target::{
     Against, Better, Judged, Row, Target, Verdict, allocations, any_gate_missed, figures, judge, verdicts,
-    why_marked,
 };
 pub use threads::together;
 pub use watchdog::{HANG_EXIT_CODE, Watchdog};

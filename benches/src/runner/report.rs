@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Floor, Group, Metric, Sample, Spread};
+use super::{Block, Group, Metric, Sample, Spread};
 
 /// Identifies a case within a group.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -25,8 +25,6 @@ impl Key {
 pub struct Report {
     /// Indexed by block, then by case, in the group's order.
     keys: Vec<Vec<Key>>,
-    documented: BTreeMap<Key, (Metric, f64)>,
-    floor: Option<Floor>,
     /// One value per round: allocation metrics from the counting rounds, all others from the timed rounds.
     values: BTreeMap<(Key, Metric), Vec<f64>>,
 }
@@ -34,20 +32,9 @@ pub struct Report {
 impl Report {
     /// Creates an empty report for `group`.
     pub fn new(group: &Group) -> Self {
-        let mut documented = BTreeMap::new();
-        let mut keys = Vec::new();
-        for block in &group.blocks {
-            let mut row = Vec::new();
-            for case in &block.cases {
-                let key = Key::new(&block.name, case.name());
-                if let Some(figure) = case.documented_figure() {
-                    documented.insert(key.clone(), figure);
-                }
-                row.push(key);
-            }
-            keys.push(row);
-        }
-        Self { keys, documented, floor: group.floor.clone(), values: BTreeMap::new() }
+        let keys =
+            |block: &Block| block.cases.iter().map(|case| Key::new(&block.name, case.name())).collect();
+        Self { keys: group.blocks.iter().map(keys).collect(), values: BTreeMap::new() }
     }
 
     /// Records one trial of the case at the indexes `block` and `case`.
@@ -74,20 +61,5 @@ impl Report {
     /// Returns the median and range of a case's values, or `None` if there are none.
     pub fn spread(&self, key: &Key, metric: Metric) -> Option<Spread> {
         Spread::of(self.values(key, metric))
-    }
-
-    /// Returns a case's reference value and its metric, if set.
-    pub fn documented(&self, key: &Key) -> Option<(Metric, f64)> {
-        self.documented.get(key).copied()
-    }
-
-    /// Returns the calibration case's median divided by its reference value, or 1 if either is missing.
-    pub fn scale(&self) -> f64 {
-        let scale = self.floor.as_ref().and_then(|floor| {
-            let key = Key::new(&floor.block, &floor.case);
-            let (metric, documented) = self.documented(&key)?;
-            Some(self.spread(&key, metric)?.median / documented)
-        });
-        scale.unwrap_or(1.0)
     }
 }

@@ -134,12 +134,8 @@ mod tests {
     fn cases_take_turns_and_the_first_round_is_thrown_away() {
         let log = Rc::new(RefCell::new(Vec::new()));
         let cases = vec![logged("a", &log), logged("b", &log)];
-        let mut group = Group {
-            name: "planted",
-            blocks: vec![Block::new("one", cases)],
-            targets: Vec::new(),
-            floor: None,
-        };
+        let mut group =
+            Group { name: "planted", blocks: vec![Block::new("one", cases)], targets: Vec::new() };
         let settings = Settings { effort: Effort::Smoke, rounds: 2, counted_rounds: 1 };
         let watchdog = Watchdog::exiting(Duration::from_mins(1));
         let mut seen = Vec::new();

@@ -280,62 +280,20 @@ pub fn allocations(report: &Report) -> Table {
 const FIGURES: [Metric; 7] =
     [Metric::Cpu, Metric::Wall, Metric::Rate, Metric::P50, Metric::P99, Metric::P999, Metric::Batches];
 
-/// The relative deviation from its reference value beyond which a case is flagged.
-const REPRODUCED: f64 = 0.4;
-
-/// Returns `true` if `measured` lies between the raw and the scaled reference value, or near either.
-///
-/// The whole range is accepted because machines do not differ by a single factor: the calibration case may be
-/// slow on a machine where everything else is fast.
-fn is_reproduced(measured: f64, documented: f64, scale: f64) -> bool {
-    let scaled = documented * scale;
-    let (low, high) = (documented.min(scaled), documented.max(scaled));
-    (low * (1.0 - REPRODUCED)..=high * (1.0 + REPRODUCED)).contains(&measured)
-}
-
-/// Returns `true` if the case has a reference value for `metric` and its median is outside the tolerance.
-fn differs(report: &Report, key: &Key, metric: Metric) -> bool {
-    let documented = report.documented(key).filter(|(of, _)| *of == metric);
-    documented
-        .zip(report.spread(key, metric))
-        .is_some_and(|((_, documented), spread)| !is_reproduced(spread.median, documented, report.scale()))
-}
-
-/// Returns a one-line explanation of the `differs` flag, or `None` if no case is flagged.
-pub fn why_marked(report: &Report) -> Option<String> {
-    report.keys().find(|key| FIGURES.iter().any(|metric| differs(report, key, *metric)))?;
-    let scale = report.scale();
-    let how = if scale > 1.0 + REPRODUCED {
-        format!("atomic operations cost {scale:.1} times as much here, but other costs may not")
-    } else {
-        "costs do not scale uniformly between machines".to_owned()
-    };
-    Some(format!("differs: the result is far from the reference machine's; {how}"))
-}
-
-/// Returns the table of absolute measurements, with the raw and scaled reference values.
+/// Returns the table of absolute measurements.
 pub fn figures(report: &Report) -> Table {
-    let titles =
-        ["case", "metric", "median", "min", "max", "allocations", "reference", "scaled", "vs scaled", ""];
-    let mut table = Table::new(&titles);
-    let scale = report.scale();
+    let mut table = Table::new(&["case", "metric", "median", "min", "max", "allocations"]);
     for key in report.keys() {
         let allocations = report.spread(key, Metric::Allocations);
         for metric in FIGURES {
             let Some(spread) = report.spread(key, metric) else { continue };
-            let documented = report.documented(key).filter(|(of, _)| *of == metric).map(|(_, value)| value);
-            let optional = |value: Option<f64>| value.map_or_else(String::new, short);
             table.row(vec![
                 format!("{}/{}", key.block, key.case),
                 metric.label().into(),
                 short(spread.median),
                 short(spread.min),
                 short(spread.max),
-                optional(allocations.map(|spread| spread.median)),
-                optional(documented),
-                optional(documented.map(|value| value * scale)),
-                optional(documented.map(|value| spread.median / (value * scale))),
-                if differs(report, key, metric) { "differs" } else { "" }.into(),
+                allocations.map_or_else(String::new, |spread| short(spread.median)),
             ]);
         }
     }

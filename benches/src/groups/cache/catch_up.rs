@@ -5,7 +5,7 @@
 //! - The *run* thread works on ledger 1. One operation inserts 100 consecutive entries through a new writer,
 //!   starting at a random ID below 49,900, and removes them.
 //!
-//! Both threads run for a fixed time and report their own CPU time. The *alone* cases run only one of them.
+//! Both threads run for a fixed time and report their own CPU time. The *alone* case runs only the tail.
 //!
 //! The two cases share a trial: whichever comes first in a round runs it and saves the other's sample.
 
@@ -20,7 +20,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::entry::{Cut, Random, Run, empty};
-use super::peers::{documented, every_peer};
+use super::peers::every_peer;
 use super::tested::{Make, Options, Tested};
 use crate::runner::{Case, Effort, Mark, Sample, ThreadMark, sample_between};
 
@@ -33,13 +33,8 @@ const CACHED: i64 = 10_000;
 const EVERY: i64 = 100;
 const COUNT: i64 = 100;
 
-/// The peers' reference CPU times, in nanoseconds.
-const TAIL_DOCUMENTED: [f64; 7] = [603.0, 391.0, 263.0, 282.0, 699.0, 1001.0, 3159.0];
-const RUN_DOCUMENTED: [f64; 7] = [79_600.0, 31_300.0, 24_000.0, 25_000.0, 52_000.0, 70_000.0, 231_000.0];
-
-/// Operations per full trial in the single-threaded tail and run cases.
+/// Operations per full trial in the single-threaded tail case.
 const TAIL_ALONE: u64 = 500_000;
-const RUNS_ALONE: u64 = 5_000;
 
 /// Inserts at the tail.
 struct TailWriter<'a, C: Tested> {
@@ -179,8 +174,7 @@ impl Make for Pair {
 
 /// Returns the tail cases and the run cases of all peers.
 pub(super) fn of_peers() -> (Vec<Case>, Vec<Case>) {
-    let (tails, runs) = every_peer(&Pair).into_iter().unzip();
-    (documented(tails, TAIL_DOCUMENTED), documented(runs, RUN_DOCUMENTED))
+    every_peer(&Pair).into_iter().unzip()
 }
 
 /// Returns a case that runs only the tail writer.
@@ -193,25 +187,6 @@ pub(super) fn tail_alone<C: Tested>(name: &'static str) -> Case {
         let start = Mark::now();
         (0..hundreds).for_each(|_| tail.hundred());
         sample_between(start, Mark::now(), hundreds * EVERY.unsigned_abs())
-    })
-}
-
-/// Returns a case that runs only the run writer, which then also drains the removal queue.
-///
-/// One operation is a single insert, not a whole run.
-pub(super) fn runs_alone<C: Tested>(name: &'static str) -> Case {
-    Case::new(name, move |effort| {
-        let cache = C::open(Options::default());
-        let mut runs = RunWriter::open(&cache);
-        let count = effort.scale(RUNS_ALONE);
-        let mut run = || {
-            runs.run();
-            cache.evict_before(0, 1);
-        };
-        (0..count.div_ceil(8)).for_each(|_| run());
-        let start = Mark::now();
-        (0..count).for_each(|_| run());
-        sample_between(start, Mark::now(), count * COUNT.unsigned_abs())
     })
 }
 

@@ -64,19 +64,12 @@ pub(super) struct Entry {
     data: Bytes,
     expected: AtomicI32,
     removed: AtomicBool,
-    accessed: AtomicBool,
 }
 
 impl Entry {
     #[inline]
     pub(super) fn new(position: Position, data: Bytes) -> Self {
-        Self {
-            position,
-            data,
-            expected: AtomicI32::new(0),
-            removed: AtomicBool::new(false),
-            accessed: AtomicBool::new(false),
-        }
+        Self { position, data, expected: AtomicI32::new(0), removed: AtomicBool::new(false) }
     }
 
     pub(super) fn position(&self) -> Position {
@@ -92,7 +85,6 @@ impl Entry {
         // Relaxed: the map publishes the entry afterwards.
         self.expected.store(expected.cast_signed(), Ordering::Relaxed);
         self.removed.store(false, Ordering::Relaxed);
-        self.accessed.store(false, Ordering::Relaxed);
     }
 
     /// Decrements the number of expected reads.
@@ -115,18 +107,6 @@ impl Entry {
     pub(super) fn is_removed(&self) -> bool {
         // Relaxed: as in `set_removed`.
         self.removed.load(Ordering::Relaxed)
-    }
-
-    /// Marks the entry as recently accessed.
-    pub(super) fn set_accessed(&self) {
-        // Relaxed: the flag is only an eviction hint.
-        self.accessed.store(true, Ordering::Relaxed);
-    }
-
-    /// Clears the accessed flag and returns its previous value.
-    pub(super) fn take_accessed(&self) -> bool {
-        // Relaxed: as in `set_accessed`.
-        self.accessed.load(Ordering::Relaxed) && self.accessed.swap(false, Ordering::Relaxed)
     }
 }
 

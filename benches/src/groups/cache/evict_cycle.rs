@@ -73,7 +73,7 @@ impl<C: Tested> Cycle<C> {
         let data = one_byte();
         let entry = |id| ((0, id), C::value((0, id), &data));
         Self {
-            cache: C::open(Options { max_requeues: 1, extend_recently_accessed: false }),
+            cache: C::open(Options { max_requeues: 1 }),
             entries: (0..setting.batch.cast_signed()).map(entry).collect(),
             expected: setting.requeue.into(),
         }

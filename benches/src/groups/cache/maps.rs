@@ -1,7 +1,7 @@
 //! Adapters for the peer maps, which store one `Arc<Entry>` per position.
 //!
 //! Unordered maps read a range by looking up every position in it. Hash maps use the standard hasher with
-//! fixed keys, for repeatable runs. Cache libraries have enough capacity that they never evict on their own.
+//! fixed keys, for repeatable runs. `quick_cache` has enough capacity that it never evicts on its own.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasherDefault, DefaultHasher};
@@ -11,7 +11,6 @@ use crossbeam_skiplist::SkipMap;
 use dashmap::DashMap;
 use quick_cache::UnitWeighter;
 use quick_cache::sync::DefaultLifecycle;
-use scc::{Guard, TreeIndex};
 
 use super::entry::{Entry, Position, Run};
 
@@ -190,110 +189,6 @@ impl Map for QuickCache {
     }
 }
 
-impl Map for papaya::HashMap<Position, Arc<Entry>, Hasher> {
-    fn new() -> Self {
-        Self::default()
-    }
-
-    #[inline]
-    fn insert(&self, position: Position, entry: Arc<Entry>) {
-        self.pin().insert(position, entry);
-    }
-
-    #[inline]
-    fn get(&self, position: Position) -> Option<Arc<Entry>> {
-        self.pin().get(&position).cloned()
-    }
-
-    #[inline]
-    fn remove(&self, position: Position) -> Option<Arc<Entry>> {
-        self.pin().remove(&position).cloned()
-    }
-
-    #[inline]
-    fn visit_run(&self, run: Run, mut visit: impl FnMut(Position, &Arc<Entry>)) {
-        let pinned = self.pin();
-        for position in run.positions() {
-            if let Some(entry) = pinned.get(&position) {
-                visit(position, entry);
-            }
-        }
-    }
-
-    #[inline]
-    fn remove_run(&self, run: Run, mut removed: impl FnMut(&Entry)) {
-        let pinned = self.pin();
-        for entry in run.positions().filter_map(|position| pinned.remove(&position)) {
-            removed(entry);
-        }
-    }
-}
-
-/// An ordered tree with lock-free reads.
-///
-/// `remove_sync` does not return the value, so `remove` looks it up first. The tree's range removal is not
-/// used, because later scans that start inside the removed range return nothing.
-impl Map for TreeIndex<Position, Arc<Entry>> {
-    fn new() -> Self {
-        Self::new()
-    }
-
-    #[inline]
-    fn insert(&self, position: Position, entry: Arc<Entry>) {
-        assert!(self.insert_sync(position, entry).is_ok(), "the position should be vacant");
-    }
-
-    #[inline]
-    fn get(&self, position: Position) -> Option<Arc<Entry>> {
-        self.peek_with(&position, |_, entry| Arc::clone(entry))
-    }
-
-    #[inline]
-    fn remove(&self, position: Position) -> Option<Arc<Entry>> {
-        let entry = Map::get(self, position)?;
-        self.remove_sync(&position).then_some(entry)
-    }
-
-    #[inline]
-    fn visit_run(&self, run: Run, mut visit: impl FnMut(Position, &Arc<Entry>)) {
-        let guard = Guard::new();
-        for (position, entry) in self.range(run.range(), &guard) {
-            visit(*position, entry);
-        }
-    }
-
-    #[inline]
-    fn remove_run(&self, run: Run, mut removed: impl FnMut(&Entry)) {
-        let guard = Guard::new();
-        for (position, entry) in self.range(run.range(), &guard) {
-            if self.remove_sync(position) {
-                removed(entry);
-            }
-        }
-    }
-}
-
-impl Map for moka::sync::Cache<Position, Arc<Entry>, Hasher> {
-    fn new() -> Self {
-        moka::sync::Cache::builder().build_with_hasher(Hasher::default())
-    }
-
-    #[inline]
-    fn insert(&self, position: Position, entry: Arc<Entry>) {
-        self.insert(position, entry);
-    }
-
-    #[inline]
-    fn get(&self, position: Position) -> Option<Arc<Entry>> {
-        self.get(&position)
-    }
-
-    #[inline]
-    fn remove(&self, position: Position) -> Option<Arc<Entry>> {
-        self.remove(&position)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::super::entry::empty;
@@ -333,8 +228,5 @@ mod tests {
         keeps_the_order_and_removes_what_it_was_told::<Locked>();
         keeps_the_order_and_removes_what_it_was_told::<DashMap<Position, Arc<Entry>, Hasher>>();
         keeps_the_order_and_removes_what_it_was_told::<QuickCache>();
-        keeps_the_order_and_removes_what_it_was_told::<papaya::HashMap<Position, Arc<Entry>, Hasher>>();
-        keeps_the_order_and_removes_what_it_was_told::<TreeIndex<Position, Arc<Entry>>>();
-        keeps_the_order_and_removes_what_it_was_told::<moka::sync::Cache<Position, Arc<Entry>, Hasher>>();
     }
 }

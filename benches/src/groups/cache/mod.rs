@@ -17,16 +17,13 @@
 //!
 //! Each peer combines a concurrent map with a removal queue. All peers use the same queue implementation.
 
-mod batch;
 mod catch_up;
 mod entry;
-mod evict_all;
 mod evict_cycle;
 mod floor;
 mod get;
 mod maps;
 mod memory;
-mod metadata;
 mod ours;
 mod peers;
 mod queue;
@@ -40,12 +37,10 @@ use bytes::Bytes;
 
 use self::entry::Entry;
 pub(super) use self::entry::Random;
-use self::get::Threads;
 use self::ours::{OURS, OURS_ARC, Ours};
-use self::peers::{DASH_MAP, Dash, LOCKED, SKIP_MAP, Skip, Tree, documented, every_peer};
+use self::peers::{DASH_MAP, LOCKED, PEERS, SKIP_MAP, Tree, every_peer};
 use self::tested::Make;
-use super::floors;
-use crate::runner::{Against, Block, Case, Group, Metric, Row, Target};
+use crate::runner::{Against, Better, Block, Group, Metric, Row, Target};
 
 const FLOOR: &str = "floor: allocate and plain ring";
 
@@ -59,11 +54,8 @@ type InArc = Ours<Arc<Entry>>;
 const TAIL: u64 = 1_000_000;
 const TAIL_OF_PEERS: u64 = 100_000;
 
-/// Tail blocks that include peers: name, cached entries, and the floor's and the peers' reference values.
-const TAILS: [(&str, u64, f64, [f64; 7]); 2] = [
-    ("tail, 1k cached", 1_000, 41.0, [563.0, 165.0, 173.0, 150.0, 292.0, 628.0, 1726.0]),
-    ("tail, 100k cached", 100_000, 47.0, [692.0, 259.0, 510.0, 440.0, 828.0, 853.0, 5411.0]),
-];
+/// Tail blocks that include peers: name and cached entries.
+const TAILS: [(&str, u64); 2] = [("tail, 1k cached", 1_000), ("tail, 100k cached", 100_000)];
 
 /// The baseline block for [`OTHER_TAILS`], repeated so that it runs next to them.
 const AGAIN: &str = "tail, 1k cached, once more";
@@ -78,7 +70,6 @@ const OTHER_TAILS: [(&str, u64, u64, f64, f64); 4] = [
 
 const TWO_READERS: &str = "tail, marked by two readers";
 const TAIL_ALONE: &str = "catch-up: tail alone";
-const RUN_ALONE: &str = "catch-up: runs alone, an insert";
 
 /// Returns the `cache` group.
 pub fn group() -> Group {
@@ -86,42 +77,26 @@ pub fn group() -> Group {
     blocks.extend(tails_of_ours());
     blocks.extend(catch_ups());
     blocks.extend(evict_cycle::Setting::ALL.map(|setting| {
-        let mut cases = vec![setting.floor(FLOOR)];
-        cases.extend(ours(&setting));
+        let mut cases = vec![setting.floor(FLOOR), setting.make::<InSlot>(OURS)];
         cases.extend(every_peer(&setting));
         Block::new(setting.name(), cases)
     }));
     blocks.extend(read::Setting::ALL.map(|setting| {
-        let (visited, copied) = (setting.visited::<InArc>(OURS_ARC), setting.copied::<InArc>(OURS_ARC));
-        setting.block(vec![setting.make::<InArc>(OURS_ARC), visited, copied])
-    }));
-    blocks.extend(evict_all::Setting::ALL.map(|setting| {
-        let mut cases = ours(&setting);
-        cases.extend([
-            setting.make::<Skip>(SKIP_MAP),
-            setting.make::<Tree>(LOCKED),
-            setting.make::<Dash>(DASH_MAP),
-        ]);
+        let mut cases = vec![setting.make::<InArc>(OURS_ARC), setting.make::<Tree>(LOCKED)];
+        if setting.hits == 100 {
+            cases.push(setting.visited::<InArc>(OURS_ARC));
+        }
         Block::new(setting.name(), cases)
     }));
-    blocks.extend(get::blocks::<InArc, InSlot>(OURS_ARC, OURS));
-    blocks.extend(batch::blocks());
-    blocks.extend(metadata::blocks());
+    blocks.extend(get::blocks::<InArc>(OURS_ARC));
     blocks.push(memory::block());
-    blocks.push(floors::scale_block());
-    Group { name: "cache", blocks, targets: targets(), floor: Some(floors::scale_floor()) }
+    Group { name: "cache", blocks, targets: targets() }
 }
 
-/// Returns a case for each of the two `RangeCache` variants.
-fn ours(make: &impl Make<Made = Case>) -> Vec<Case> {
-    vec![make.make::<InSlot>(OURS), make.make::<InArc>(OURS_ARC)]
-}
-
-fn tail_block((name, cached, floor, peers): (&str, u64, f64, [f64; 7])) -> Block {
-    let mut cases = vec![floor::case(FLOOR, cached, TAIL).documented(Metric::Cpu, floor)];
-    cases.extend(ours(&tail::Setting { cached, every: 100, operations: TAIL }));
-    let of_peers = tail::Setting { cached, every: 100, operations: TAIL_OF_PEERS };
-    cases.extend(documented(every_peer(&of_peers), peers));
+fn tail_block((name, cached): (&str, u64)) -> Block {
+    let of = |operations| tail::Setting { cached, every: 100, operations };
+    let mut cases = vec![floor::case(FLOOR, cached, TAIL), of(TAIL).make::<InSlot>(OURS)];
+    cases.extend(every_peer(&of(TAIL_OF_PEERS)));
     Block::new(name, cases)
 }
 
@@ -137,16 +112,14 @@ fn tails_of_ours() -> Vec<Block> {
 }
 
 fn catch_ups() -> Vec<Block> {
-    let (mut tails, mut runs): (Vec<Case>, Vec<Case>) =
-        [catch_up::pair::<InSlot>(OURS), catch_up::pair::<InArc>(OURS_ARC)].into_iter().unzip();
-    let (tails_of_peers, runs_of_peers) = catch_up::of_peers();
-    tails.extend(tails_of_peers);
-    runs.extend(runs_of_peers);
+    let (tail, run) = catch_up::pair::<InSlot>(OURS);
+    let (mut tails, mut runs) = catch_up::of_peers();
+    tails.insert(0, tail);
+    runs.insert(0, run);
     vec![
         Block::new(TAIL_ALONE, vec![catch_up::tail_alone::<InSlot>(OURS)]),
         Block::new(catch_up::TAIL, tails),
         Block::new(catch_up::RUN, runs),
-        Block::new(RUN_ALONE, vec![catch_up::runs_alone::<InSlot>(OURS)]),
     ]
 }
 
@@ -154,6 +127,20 @@ fn catch_ups() -> Vec<Block> {
 fn of_row(what: &str, row: (&str, &str), other: (&str, &str), gate: f64, goal: f64) -> Target {
     let against = Against::Row(Row::case(other.0, other.1));
     Target::lower(what, Row::case(row.0, row.1), against, Metric::Cpu, gate, goal)
+}
+
+/// Returns a target that reports the CPU time of `case` divided by that of the fastest peer in `block`.
+fn of_best_peer(block: &str, case: &str) -> Target {
+    let (name, peers) = (format!("{block} vs the fastest map"), PEERS.map(|peer| Row::case(block, peer)));
+    Target {
+        name,
+        row: Row::case(block, case),
+        against: Against::BestOf(peers.into()),
+        metric: Metric::Cpu,
+        better: Better::Lower,
+        gate: None,
+        goal: None,
+    }
 }
 
 fn targets() -> Vec<Target> {
@@ -204,8 +191,10 @@ fn targets() -> Vec<Target> {
     }));
     targets.extend(reads());
     targets.extend(gets());
-    targets.extend(batch::targets());
-    targets.extend(metadata::targets());
+    let inserts = TAILS.map(|(block, _)| block).into_iter().chain([catch_up::TAIL, catch_up::RUN]);
+    targets.extend(inserts.map(|block| of_best_peer(block, OURS)));
+    targets.extend(evict_cycle::Setting::ALL.map(|setting| of_best_peer(&setting.name(), OURS)));
+    targets.push(of_best_peer(get::BLOCK, OURS_ARC));
     targets.extend(memory::targets());
     targets
 }
@@ -219,14 +208,14 @@ fn reads() -> Vec<Target> {
         (0, OURS_ARC, "owned", 1.5, 1.0),
     ]
     .map(|(hits, case, how, gate, goal)| {
-        let block = read::Setting { batch: 100, hits }.name();
+        let block = read::Setting { hits }.name();
         of_row(&format!("{block}, {how} vs {LOCKED}"), (&block, case), (&block, LOCKED), gate, goal)
     })
     .into()
 }
 
 fn gets() -> Vec<Target> {
-    let name = |threads| Threads::case_name(OURS_ARC, threads);
+    let name = |threads| get::threads_name(OURS_ARC, threads);
     let mut targets = vec![of_row(
         &format!("get vs {DASH_MAP}"),
         (get::BLOCK, OURS_ARC),

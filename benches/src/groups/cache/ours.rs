@@ -66,7 +66,7 @@ impl<P: Payload> Tested for Ours<P> {
     fn open(options: Options) -> Self {
         let mut eviction = EvictionOptions::default();
         eviction.max_requeues = options.max_requeues;
-        eviction.extend_recently_accessed = options.extend_recently_accessed;
+        eviction.extend_recently_accessed = false;
         let queue = EvictionQueue::new(eviction);
         Self { cache: RangeCache::new(&queue), queue }
     }

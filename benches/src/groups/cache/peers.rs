@@ -8,45 +8,32 @@ use std::sync::Arc;
 use bytes::Bytes;
 use crossbeam_skiplist::SkipMap;
 use dashmap::DashMap;
-use scc::TreeIndex;
 
 use super::entry::{Cut, Entry, Position, Run};
 use super::maps::{Hasher, Locked, Map, QuickCache};
 use super::queue::{Evict, RemovalQueue};
 use super::tested::{Make, Options, Tested};
-use crate::runner::{Case, Metric};
 
 pub(super) const SKIP_MAP: &str = "crossbeam SkipMap";
 pub(super) const LOCKED: &str = "RwLock<BTreeMap>";
 pub(super) const DASH_MAP: &str = "DashMap";
 const QUICK_CACHE: &str = "quick_cache";
-const PAPAYA: &str = "papaya";
-const TREE_INDEX: &str = "scc TreeIndex";
-const MOKA: &str = "moka";
+
+/// The case names of all peers.
+pub(super) const PEERS: [&str; 4] = [SKIP_MAP, LOCKED, DASH_MAP, QUICK_CACHE];
 
 pub(super) type Skip = Cached<SkipMap<Position, Arc<Entry>>>;
 pub(super) type Tree = Cached<Locked>;
 pub(super) type Dash = Cached<DashMap<Position, Arc<Entry>, Hasher>>;
 
-/// Calls `make` for every peer and returns the results, in the order of the reference value arrays.
+/// Calls `make` for every peer and returns the results.
 pub(super) fn every_peer<K: Make>(make: &K) -> Vec<K::Made> {
     vec![
         make.make::<Skip>(SKIP_MAP),
         make.make::<Tree>(LOCKED),
         make.make::<Dash>(DASH_MAP),
         make.make::<Cached<QuickCache>>(QUICK_CACHE),
-        make.make::<Cached<papaya::HashMap<Position, Arc<Entry>, Hasher>>>(PAPAYA),
-        make.make::<Cached<TreeIndex<Position, Arc<Entry>>>>(TREE_INDEX),
-        make.make::<Cached<moka::sync::Cache<Position, Arc<Entry>, Hasher>>>(MOKA),
     ]
-}
-
-/// Returns `cases` with `figures` set as their reference CPU times, in nanoseconds. NaN means no value.
-pub(super) fn documented(cases: Vec<Case>, figures: [f64; 7]) -> Vec<Case> {
-    let add = |(case, figure): (Case, f64)| {
-        if figure.is_finite() { case.documented(Metric::Cpu, figure) } else { case }
-    };
-    cases.into_iter().zip(figures).map(add).collect()
 }
 
 /// A map with a removal queue.
@@ -94,13 +81,7 @@ impl<M: Map> Tested for Cached<M> {
 
     #[inline]
     fn get(&self, position: Position) -> Option<Arc<Entry>> {
-        let found = self.map.get(position);
-        if self.queue.options().extend_recently_accessed
-            && let Some(entry) = &found
-        {
-            entry.set_accessed();
-        }
-        found
+        self.map.get(position)
     }
 
     #[inline]

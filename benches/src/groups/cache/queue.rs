@@ -42,10 +42,6 @@ impl RemovalQueue {
         Self { waiting: SegQueue::new(), head: Mutex::new(None), options }
     }
 
-    pub(super) fn options(&self) -> Options {
-        self.options
-    }
-
     #[inline]
     pub(super) fn push(&self, entry: Arc<Entry>, time: u64) {
         self.waiting.push(Waiting { entry, time, requeues: 0 });
@@ -72,8 +68,7 @@ impl RemovalQueue {
                 *kept = Some(head);
                 break;
             }
-            let recent = self.options.extend_recently_accessed && head.entry.take_accessed();
-            if recent || (head.requeues < self.options.max_requeues && head.entry.is_expected()) {
+            if head.requeues < self.options.max_requeues && head.entry.is_expected() {
                 head.time = now;
                 head.requeues += 1;
                 self.waiting.push(head);
@@ -119,7 +114,7 @@ mod tests {
 
     #[test]
     fn an_expected_entry_goes_round_once_and_leaves_last() {
-        let queue = RemovalQueue::new(Options { max_requeues: 1, extend_recently_accessed: false });
+        let queue = RemovalQueue::new(Options { max_requeues: 1 });
         let entries: Vec<_> = (0..3).map(entry).collect();
         entries[0].renew(1);
         for entry in &entries {

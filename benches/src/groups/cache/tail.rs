@@ -42,11 +42,6 @@ pub(super) struct Head<C: Tested> {
 }
 
 impl<C: Tested> Head<C> {
-    /// Returns the number of entries inserted, which is the index of the next entry.
-    pub(super) fn total(&self) -> u64 {
-        self.total
-    }
-
     #[inline]
     fn insert(&mut self, cache: &C, expected: u32) {
         let position = numbered(self.total);

@@ -9,8 +9,6 @@ use super::entry::{Cut, Position, Run};
 pub(super) struct Options {
     /// Maximum number of times that an entry with expected reads is requeued. Defaults to 0.
     pub(super) max_requeues: u32,
-    /// Whether a recently accessed entry is requeued. Defaults to `false`.
-    pub(super) extend_recently_accessed: bool,
 }
 
 /// A cache with its removal queue. Timestamps are in nanoseconds.

@@ -5,18 +5,18 @@
 use std::sync::mpsc;
 
 use folio_completer::{InlineCompleter, Policy};
-use folio_sync::{Arc, Job, SerialExecutor};
 
 use super::executors::{ChannelExecutor, Level};
 use crate::runner::{Against, Block, Case, Effort, Mark, Metric, Row, Sample, Target, sample_between};
 
 const BLOCK: &str = "chain of 20,000";
+const HAND_WRITTEN: &str = "hand-written guard, limit 10";
 
 /// Completions per chain.
 const HOPS: u64 = 20_000;
 
 /// Runs a completion inline, or submits it to an executor if the thread is at its depth limit.
-pub(super) trait Completer: Send + Sync + 'static {
+trait Completer: Send + Sync + 'static {
     fn complete(&'static self, completion: impl FnOnce() + Send + 'static);
 }
 
@@ -28,28 +28,16 @@ impl Completer for InlineCompleter {
     }
 }
 
-/// The executor that the baseline completer uses at the depth limit.
-pub(super) enum Overflow {
-    Rayon,
-    Serial(Arc<dyn SerialExecutor>),
-}
-
 /// A minimal baseline completer built on a thread-local depth counter.
-pub(super) struct HandWritten {
-    pub(super) limit: u32,
-    pub(super) overflow: Overflow,
+struct HandWritten {
+    limit: u32,
 }
 
 impl Completer for HandWritten {
     #[inline]
     fn complete(&'static self, completion: impl FnOnce() + Send + 'static) {
         let Some(_level) = Level::enter(self.limit) else {
-            match &self.overflow {
-                Overflow::Rayon => rayon::spawn_fifo(move || self.complete_landed(completion)),
-                Overflow::Serial(executor) => executor
-                    .submit(Job::new(move || self.complete_landed(completion)))
-                    .expect("the executor should accept the job"),
-            }
+            rayon::spawn_fifo(move || self.complete_landed(completion));
             return;
         };
         completion();
@@ -66,7 +54,7 @@ impl HandWritten {
 }
 
 /// Triggers the next completion, or calls `end` if `left` is 0.
-pub(super) fn hop<C: Completer>(completer: &'static C, left: u64, end: impl FnOnce() + Send + 'static) {
+fn hop<C: Completer>(completer: &'static C, left: u64, end: impl FnOnce() + Send + 'static) {
     if left == 0 {
         end();
     } else {
@@ -75,7 +63,7 @@ pub(super) fn hop<C: Completer>(completer: &'static C, left: u64, end: impl FnOn
 }
 
 /// Leaks `completer` and returns a reference to it, so that hops need no reference counting.
-pub(super) fn forever<C>(completer: C) -> &'static C {
+fn forever<C>(completer: C) -> &'static C {
     Box::leak(Box::new(completer))
 }
 
@@ -97,30 +85,18 @@ fn ours(limit: u32) -> Case {
     Case::new(format!("InlineCompleter, limit {limit}"), move |effort| trial(completer, effort))
 }
 
-fn hand_written(limit: u32, documented: f64) -> Case {
-    let completer = forever(HandWritten { limit, overflow: Overflow::Rayon });
-    Case::new(format!("hand-written guard, limit {limit}"), move |effort| trial(completer, effort))
-        .documented(Metric::Wall, documented)
-}
-
-/// Returns the block of completion chains at depth limits 1, 10 and 64.
+/// Returns the block of completion chains at depth limits 10 and 1.
 pub(super) fn block() -> Block {
-    Block::new(
-        BLOCK,
-        vec![
-            ours(10),
-            ours(64),
-            ours(1),
-            hand_written(10, 10.4),
-            hand_written(64, 6.5),
-            hand_written(1, 37.0),
-        ],
-    )
+    let baseline = forever(HandWritten { limit: 10 });
+    Block::new(BLOCK, vec![ours(10), ours(1), Case::new(HAND_WRITTEN, move |effort| trial(baseline, effort))])
 }
 
-/// Returns the target for depth limit 10 relative to depth limit 1.
+/// Returns the targets for depth limit 10, relative to depth limit 1 and to the baseline.
 pub(super) fn targets() -> Vec<Target> {
     let limit = |limit: u32| Row::case(BLOCK, format!("InlineCompleter, limit {limit}"));
-    let one = Against::Row(limit(1));
-    vec![Target::lower("chain at limit 10 vs limit 1", limit(10), one, Metric::Wall, 0.4, 0.3)]
+    let (one, baseline) = (Against::Row(limit(1)), Row::case(BLOCK, HAND_WRITTEN));
+    vec![
+        Target::lower("chain at limit 10 vs limit 1", limit(10), one, Metric::Wall, 0.4, 0.3),
+        Target::shown("chain at limit 10 vs a hand-written guard", limit(10), baseline, Metric::Wall),
+    ]
 }

@@ -1,4 +1,4 @@
-//! Executors and a depth guard for the completion benchmarks, and benchmarks of cross-thread round trips.
+//! Executors and a depth guard for the completion benchmarks.
 
 use std::cell::Cell;
 use std::hint::spin_loop;
@@ -8,8 +8,6 @@ use std::thread::{self, Thread, ThreadId};
 
 use folio_executor::OrderedExecutor;
 use folio_sync::{Executor, Job, RejectReason, Rejected, SerialExecutor};
-
-use crate::runner::{Block, Case, Metric};
 
 /// A serial executor whose thread drains a channel. The thread exits after the last handle is dropped.
 #[derive(Clone)]
@@ -132,36 +130,4 @@ impl Waiter {
             }
         }
     }
-}
-
-/// Returns the block that measures a round trip to another thread.
-pub(super) fn block() -> Block {
-    let channel = Case::looped("channel there and back", 20_000, |turns| {
-        let (ask, asked) = crossbeam_channel::unbounded::<u64>();
-        let (answer, answered) = crossbeam_channel::unbounded::<u64>();
-        thread::scope(|scope| {
-            scope.spawn(move || {
-                for turn in asked {
-                    answer.send(turn).expect("the receiver should be alive");
-                }
-            });
-            for turn in 0..turns {
-                ask.send(turn).expect("the receiver should be alive");
-                answered.recv().expect("the other thread should reply");
-            }
-            drop(ask);
-        });
-    });
-    let pool = Case::looped("rayon::spawn from outside, and back", 5_000, |turns| {
-        let waiter = Arc::new(Waiter::new());
-        for turn in 1..=turns {
-            let done = Arc::clone(&waiter);
-            rayon::spawn_fifo(move || done.complete());
-            waiter.wait(turn);
-        }
-    });
-    Block::new(
-        "a change of threads",
-        vec![channel.documented(Metric::Wall, 525.0), pool.documented(Metric::Wall, 857.0)],
-    )
 }

@@ -1,4 +1,4 @@
-//! Benchmarks of completing a read inline or on the ledger's thread (the `B5` blocks).
+//! Benchmarks of completing a read inline or on the ledger's thread.
 //!
 //! The ledger and the dispatcher each have a serial executor. In one operation, the benchmark thread submits
 //! a read to the dispatcher and waits for the result. The read completes inline or on the ledger's executor.
@@ -7,9 +7,9 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use folio_completer::InlineCompleter;
-use folio_sync::{Executor, Job, SerialExecutor};
+use folio_sync::{Executor, Job};
 
-use super::executors::{ChannelExecutor, OrderedWorker, Waiter};
+use super::executors::{OrderedWorker, Waiter};
 use crate::runner::{Against, Block, Case, Metric, Row, Target};
 
 const OPERATIONS: u64 = 2_000;
@@ -48,41 +48,10 @@ impl Read {
     }
 }
 
-/// Selects the thread that completes a read.
-#[derive(Clone)]
-enum Completes {
-    /// The calling thread, without a depth limit.
-    AtOnce,
-    /// The ledger's thread: inline if already on it, otherwise queued.
-    Ledger(Arc<dyn SerialExecutor>),
-    /// The thread chosen by the completer's policy.
-    Completer(InlineCompleter),
-}
-
-impl Completes {
-    fn complete(&self, read: Arc<Read>) {
-        let completion = move || read.complete(7);
-        let taken = match self {
-            Self::AtOnce => {
-                completion();
-                true
-            }
-            Self::Ledger(ledger) if ledger.is_current() => {
-                completion();
-                true
-            }
-            Self::Ledger(ledger) => ledger.submit(Job::new(completion)).is_ok(),
-            Self::Completer(completer) => completer.complete(completion).is_ok(),
-        };
-        assert!(taken, "the executor should accept the job");
-    }
-}
-
 /// The executors and policies of a case.
-#[derive(Clone)]
 struct Shape {
-    dispatcher: Arc<dyn SerialExecutor>,
-    completes: Completes,
+    dispatcher: OrderedWorker,
+    completer: InlineCompleter,
     dispatcher_handoff: bool,
 }
 
@@ -91,16 +60,18 @@ impl Shape {
         let (shape, waiter) = (Arc::clone(self), Arc::clone(waiter));
         let task = Job::new(move || {
             let read = Arc::new(Read::default());
-            shape.completes.complete(Arc::clone(&read));
+            let pending = Arc::clone(&read);
+            let accepted = shape.completer.complete(move || pending.complete(7));
+            assert!(accepted.is_ok(), "the executor should accept the job");
             read.then(move |_| {
                 if shape.dispatcher_handoff {
-                    submit(&*shape.dispatcher, Job::new(move || waiter.complete()));
+                    submit(&shape.dispatcher, Job::new(move || waiter.complete()));
                 } else {
                     waiter.complete();
                 }
             });
         });
-        submit(&*self.dispatcher, task);
+        submit(&self.dispatcher, task);
     }
 }
 
@@ -120,35 +91,17 @@ fn case(name: &str, shape: Shape) -> Case {
 }
 
 fn block_name(dispatcher_handoff: bool) -> String {
-    format!("B5, dispatcher {}", if dispatcher_handoff { "hand-off" } else { "direct" })
+    format!("read, dispatcher {}", if dispatcher_handoff { "hand-off" } else { "direct" })
 }
 
 const OURS_INLINE: &str = "InlineCompleter, inline";
 const OURS_AFFINE: &str = "InlineCompleter, affine to the ledger";
 
 fn block(dispatcher_handoff: bool) -> Block {
-    let shape =
-        |dispatcher: Arc<dyn SerialExecutor>, completes| Shape { dispatcher, completes, dispatcher_handoff };
-    let ordered = || Arc::new(OrderedWorker::start());
-    let channel = || Arc::new(ChannelExecutor::start());
-    let inline = Completes::Completer(InlineCompleter::inline(OrderedWorker::start()));
-    let affine = Completes::Completer(InlineCompleter::affine(OrderedWorker::start()));
-    let mut at_once = case("channel executors, inline", shape(channel(), Completes::AtOnce));
-    let mut by_ledger =
-        case("channel executors, through the ledger", shape(channel(), Completes::Ledger(channel())));
-    if !dispatcher_handoff {
-        at_once = at_once.documented(Metric::Wall, 555.0);
-        by_ledger = by_ledger.documented(Metric::Wall, 13_600.0);
-    }
-    Block::new(
-        block_name(dispatcher_handoff),
-        vec![
-            case(OURS_INLINE, shape(ordered(), inline)),
-            case(OURS_AFFINE, shape(ordered(), affine)),
-            at_once,
-            by_ledger,
-        ],
-    )
+    let shape = |completer| Shape { dispatcher: OrderedWorker::start(), completer, dispatcher_handoff };
+    let inline = case(OURS_INLINE, shape(InlineCompleter::inline(OrderedWorker::start())));
+    let affine = case(OURS_AFFINE, shape(InlineCompleter::affine(OrderedWorker::start())));
+    Block::new(block_name(dispatcher_handoff), vec![inline, affine])
 }
 
 /// Returns the blocks without and with an extra dispatcher task.

@@ -2,7 +2,9 @@
 
 use folio_ledger::{ManagedCursor, Position};
 
-use super::super::floors::compare_exchange;
+use std::hint::black_box;
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use super::super::ledger::Storage;
 use super::{durable, fill, keeper, world};
 use crate::runner::{Against, Block, Case, Effort, Mark, Metric, Row, Sample, Target, sample_between};
@@ -86,4 +88,15 @@ fn trial(
     drop((cursor, keeper));
     world.shut();
     sample
+}
+
+/// Returns a case that times an uncontended, successful compare-and-set.
+fn compare_exchange(name: &str) -> Case {
+    Case::looped(name, 1_000_000, |turns| {
+        let word = AtomicU64::new(0);
+        for turn in 0..turns {
+            let word = black_box(&word);
+            let _ = black_box(word.compare_exchange(turn, turn + 1, Ordering::AcqRel, Ordering::Relaxed));
+        }
+    })
 }

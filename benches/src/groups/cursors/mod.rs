@@ -24,7 +24,7 @@ use crate::runner::{Effort, Group};
 pub fn group() -> Group {
     let blocks = vec![ack::block(), persist::block(), memory::block()];
     let targets = [ack::targets(), persist::targets(), memory::targets()].concat();
-    Group { name: "cursors", blocks, targets, floor: None }
+    Group { name: "cursors", blocks, targets }
 }
 
 /// Collects the positions of appended entries, to be sent once there are `wanted` of them.

@@ -58,7 +58,7 @@ pub fn group() -> Group {
             blocks.push(Block::new(block, cases));
         }
     }
-    Group { name: "embedded", blocks, targets, floor: None }
+    Group { name: "embedded", blocks, targets }
 }
 
 fn trial(effort: Effort, workload: Workload, run: fn(&Broker, Workload) -> Sample) -> Sample {

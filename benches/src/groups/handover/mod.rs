@@ -26,7 +26,6 @@ mod typed;
 
 pub use trial::{Open, Peer, Regime, Setting, Sink, Task, trial};
 
-use super::floors;
 use crate::runner::{Against, Block, Case, Group, Metric, Row, Sample, Target};
 
 /// The case names.
@@ -44,28 +43,12 @@ const SEGQUEUE_ORDERED: &str = "batched SegQueue, OrderedExecutor";
 /// The typed channels. The target for the mean CPU time compares with the fastest of them.
 const TYPED: [&str; 5] = [KANAL, CROSSFIRE, CROSSBEAM, STD_MPSC, FLUME];
 
-/// Reference CPU times per task, in nanoseconds and in the order of [`Setting::ALL`].
-const DOCUMENTED: [(&str, [f64; 8]); 8] = [
-    (KANAL, [25.0, 26.0, 48.0, 131.0, 151.0, 368.0, 238.0, 297.0]),
-    (CROSSFIRE, [90.0, 82.0, 83.0, 131.0, 182.0, 116.0, 107.0, 246.0]),
-    (CROSSBEAM, [95.0, 98.0, 101.0, 141.0, 79.0, 156.0, 148.0, 283.0]),
-    (STD_MPSC, [121.0, 139.0, 200.0, 175.0, 139.0, 184.0, 184.0, 236.0]),
-    (FLUME, [212.0, 272.0, 269.0, 210.0, 312.0, 496.0, 293.0, 329.0]),
-    (BOXED_MUTEX, [387.0, 330.0, 380.0, 371.0, f64::NAN, f64::NAN, f64::NAN, f64::NAN]),
-    (BOXED_CROSSBEAM, [210.0, 128.0, 123.0, 165.0, 526.0, 349.0, 187.0, 302.0]),
-    (SEGQUEUE, [103.0, 85.0, 83.0, 117.0, 161.0, 168.0, 146.0, 212.0]),
-];
-
 /// Returns the `handover` group.
 pub fn group() -> Group {
-    let mut blocks: Vec<Block> = Setting::ALL
-        .iter()
-        .enumerate()
-        .map(|(index, &setting)| Block::new(setting.name(), cases(index, setting)))
-        .collect();
+    let mut blocks: Vec<Block> =
+        Setting::ALL.iter().map(|&setting| Block::new(setting.name(), cases(setting))).collect();
     blocks.push(latency::block());
-    blocks.push(floors::scale_block());
-    Group { name: "handover", blocks, targets: targets(), floor: Some(floors::scale_floor()) }
+    Group { name: "handover", blocks, targets: targets() }
 }
 
 /// A function that runs one trial, given a setting and an approximate number of tasks.
@@ -90,14 +73,9 @@ pub fn explored() -> impl Iterator<Item = (&'static str, Run)> {
     WAYS.into_iter().filter(|(name, _)| [OURS, KANAL, CROSSFIRE, CROSSBEAM, SEGQUEUE_ORDERED].contains(name))
 }
 
-fn cases(index: usize, setting: Setting) -> Vec<Case> {
+fn cases(setting: Setting) -> Vec<Case> {
     let case = |(name, run): (&'static str, Run)| {
-        let case = Case::new(name, move |effort| run(setting, effort.scale(setting.tasks())));
-        let documented = DOCUMENTED.iter().find(|(of, _)| *of == name).map(|(_, figures)| figures[index]);
-        match documented {
-            Some(figure) if figure.is_finite() => case.documented(Metric::Cpu, figure),
-            _ => case,
-        }
+        Case::new(name, move |effort| run(setting, effort.scale(setting.tasks())))
     };
     WAYS.into_iter().map(case).collect()
 }

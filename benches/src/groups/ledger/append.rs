@@ -2,12 +2,7 @@
 //!
 //! There are no readers, and entries are not cached. Like the producers of the end-to-end scenarios, each
 //! thread has at most [`UNDER_WAY`] appends of 128 bytes in flight. It parks at that limit.
-//!
-//! The in-memory peer, `channel and Vec`, sends each entry through crossbeam-channel to a writer thread,
-//! which pushes it to a vector and acknowledges it. It has the same producers, flow control and rollover
-//! size, but no metadata, fencing or cursors. The `storage` group has the peers for synced writes.
 
-use std::hint::black_box;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, Thread};
@@ -17,7 +12,7 @@ use folio_ledger::{AppendError, AppendSink, ManagedLedger, Position};
 use folio_sync::time::Instant;
 
 use super::beside;
-use super::world::{ENTRIES_PER_LEDGER, Storage, World};
+use super::world::{Storage, World};
 use crate::groups::storage::with_rate;
 use crate::runner::{Block, Case, Effort, Mark, Sample, Target, sample_between};
 
@@ -31,34 +26,21 @@ fn name(threads: usize) -> String {
     if threads == 1 { "1 thread".to_owned() } else { format!("{threads} threads") }
 }
 
-fn peer_name(threads: usize) -> String {
-    format!("{}, channel and Vec", name(threads))
-}
-
 pub(super) fn blocks() -> Vec<Block> {
     ENTRIES
         .into_iter()
         .map(|(storage, block, entries)| {
             let case =
                 |threads| Case::new(name(threads), move |effort| trial(storage, threads, entries, effort));
-            let mut cases = Vec::from(THREADS.map(case));
-            if storage == Storage::Memory {
-                cases.extend(THREADS.map(|threads| {
-                    Case::new(peer_name(threads), move |effort| peer_trial(threads, effort.scale(entries)))
-                }));
-            }
-            Block::new(block, cases)
+            Block::new(block, THREADS.map(case).into())
         })
         .collect()
 }
 
 pub(super) fn targets() -> Vec<Target> {
     let mut targets = Vec::new();
-    for (storage, block, _) in ENTRIES {
+    for (_, block, _) in ENTRIES {
         targets.extend(THREADS[1..].iter().map(|&threads| beside(block, &name(threads), &name(1))));
-        if storage == Storage::Memory {
-            targets.extend(THREADS.map(|threads| beside(block, &name(threads), &peer_name(threads))));
-        }
     }
     targets
 }
@@ -129,28 +111,6 @@ fn trial(storage: Storage, threads: usize, entries: u64, effort: Effort) -> Samp
         world.ledger.append(payload, producer);
     });
     world.shut();
-    sample
-}
-
-/// Runs one trial of the `channel and Vec` peer.
-fn peer_trial(threads: usize, entries: u64) -> Sample {
-    let (sender, receiver) = crossbeam_channel::unbounded::<(Bytes, Arc<Producer>)>();
-    let writer = thread::spawn(move || {
-        let mut log = Vec::new();
-        for (payload, producer) in receiver {
-            if log.len() as u64 == ENTRIES_PER_LEDGER {
-                log.clear();
-            }
-            log.push(payload);
-            producer.acknowledge();
-        }
-        black_box(log);
-    });
-    let sample = measure(threads, entries, |payload, producer| {
-        sender.send((payload, producer)).expect("the writer exited early");
-    });
-    drop(sender);
-    writer.join().expect("the writer panicked");
     sample
 }
 

@@ -16,7 +16,7 @@ pub fn group() -> Group {
     let blocks = append::blocks().into_iter().chain([read::tail(), read::catch_up()]).collect();
     let mut targets: Vec<Target> = append::targets();
     targets.extend(read::targets());
-    Group { name: "ledger", blocks, targets, floor: None }
+    Group { name: "ledger", blocks, targets }
 }
 
 /// Returns a target that reports the throughput of `case` divided by that of `of`, without thresholds.

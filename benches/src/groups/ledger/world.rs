@@ -17,7 +17,7 @@ use crate::groups::storage::{Folder, open_store};
 use crate::runner::Effort;
 
 /// The number of entries at which a ledger rolls over.
-pub(super) const ENTRIES_PER_LEDGER: u64 = 1_000_000;
+const ENTRIES_PER_LEDGER: u64 = 1_000_000;
 
 /// The storage backend of a trial.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -5,7 +5,7 @@
 //! # Implementations
 //!
 //! `FileStorage` runs through the public trait, synced and with default options. The raw loop overwrites a
-//! preallocated file and shows the disk's limit. LMDB, fjall and redb store the same entries keyed by ledger
+//! preallocated file and shows the disk's limit. LMDB and fjall store the same entries keyed by ledger
 //! ID and entry ID, inserted in key order with each store's bulk method.
 //!
 //! # Growing and trimmed logs
@@ -31,39 +31,28 @@ use self::commit::{Setting, case};
 pub(super) use self::folder::Folder;
 use self::ours::Ours;
 pub(super) use self::ours::open as open_store;
-use self::peers::{Fjall, FjallData, Lmdb, Redb};
+use self::peers::{Fjall, FjallData, Lmdb};
 use self::raw::Raw;
-use crate::runner::{Against, Block, Case, Group, Metric, Row, Target};
+use crate::runner::{Against, Block, Group, Metric, Row, Target};
 
 const OURS: &str = "FileStorage";
 const RAW: &str = "raw loop";
 const LMDB: &str = "LMDB (heed)";
 const FJALL: &str = "fjall";
+const FJALL_DATA: &str = "fjall, data synced only";
 
-/// The commit workloads, with reference rates in entries per second for the raw loop, LMDB, fjall and redb.
-const SETTINGS: [(Setting, [Option<f64>; 4]); 4] = [
-    (
-        Setting { name: BLOCK, bytes: 128, entries: 1_000, commits: 300, trimmed: false },
-        [Some(918e3), Some(645e3), Some(364e3), Some(271e3)],
-    ),
-    (
-        Setting { name: TRIMMED, bytes: 128, entries: 1_000, commits: 300, trimmed: true },
-        [None, None, None, None],
-    ),
-    (
-        Setting {
-            name: "1,000 entries of 1 KB a commit",
-            bytes: 1_024,
-            entries: 1_000,
-            commits: 40,
-            trimmed: false,
-        },
-        [Some(145e3), Some(157e3), Some(105e3), Some(48e3)],
-    ),
-    (
-        Setting { name: "one entry of 128 B a commit", bytes: 128, entries: 1, commits: 300, trimmed: false },
-        [Some(3.5e3), Some(1.5e3), Some(3.8e3), Some(1.7e3)],
-    ),
+/// The commit workloads.
+const SETTINGS: [Setting; 4] = [
+    Setting { name: BLOCK, bytes: 128, entries: 1_000, commits: 300, trimmed: false },
+    Setting { name: TRIMMED, bytes: 128, entries: 1_000, commits: 300, trimmed: true },
+    Setting {
+        name: "1,000 entries of 1 KB a commit",
+        bytes: 1_024,
+        entries: 1_000,
+        commits: 40,
+        trimmed: false,
+    },
+    Setting { name: "one entry of 128 B a commit", bytes: 128, entries: 1, commits: 300, trimmed: false },
 ];
 
 const BLOCK: &str = "1,000 entries of 128 B a commit";
@@ -74,25 +63,20 @@ pub fn group() -> Group {
     let mut blocks: Vec<Block> = SETTINGS.into_iter().map(block).collect();
     blocks.push(many::block());
     blocks.push(beside::block());
-    Group { name: "storage", blocks, targets: targets(), floor: None }
+    Group { name: "storage", blocks, targets: targets() }
 }
 
-fn block((setting, [raw, lmdb, fjall, redb]): (Setting, [Option<f64>; 4])) -> Block {
-    let peer = |case: Case, documented: Option<f64>| match documented {
-        Some(rate) => case.documented(Metric::Rate, rate),
-        None => case,
-    };
-    Block::new(
-        setting.name,
-        vec![
-            peer(case::<Raw>(RAW, setting), raw),
-            case::<Ours>(OURS, setting),
-            peer(case::<Lmdb>(LMDB, setting), lmdb),
-            peer(case::<Fjall>(FJALL, setting), fjall),
-            case::<FjallData>("fjall, data synced only", setting),
-            peer(case::<Redb>("redb", setting), redb),
-        ],
-    )
+fn block(setting: Setting) -> Block {
+    let mut cases = vec![
+        case::<Raw>(RAW, setting),
+        case::<Ours>(OURS, setting),
+        case::<Lmdb>(LMDB, setting),
+        case::<Fjall>(FJALL, setting),
+    ];
+    if setting.name == BLOCK {
+        cases.push(case::<FjallData>(FJALL_DATA, setting));
+    }
+    Block::new(setting.name, cases)
 }
 
 fn targets() -> Vec<Target> {
@@ -111,7 +95,9 @@ fn targets() -> Vec<Target> {
         1.0,
         0.5,
     ));
-    for (Setting { name: block, .. }, _) in &SETTINGS {
+    let data_only = Row::case(BLOCK, FJALL_DATA);
+    targets.push(Target::shown(rate(BLOCK, FJALL_DATA), Row::case(BLOCK, OURS), data_only, Metric::Rate));
+    for Setting { name: block, .. } in &SETTINGS {
         let row = |case| Row::case(*block, case);
         for peer in [RAW, LMDB, FJALL] {
             if !judged.iter().any(|(of, with, ..)| of == block && *with == peer) {

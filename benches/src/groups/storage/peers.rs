@@ -1,8 +1,8 @@
-//! Adapters for LMDB, fjall and redb, with durable commits and inserts in key order.
+//! Adapters for LMDB and fjall, with durable commits and inserts in key order.
 //!
 //! LMDB uses the `APPEND` flag, which skips the key search. fjall writes batches, and has one case that syncs
-//! data and metadata and one that syncs only data, as `FileStorage` does. redb has no such option.
-//! Compression is disabled because the payloads are random.
+//! data and metadata and one that syncs only data, as `FileStorage` does. Compression is disabled because
+//! the payloads are random.
 
 use std::marker::PhantomData;
 
@@ -10,7 +10,6 @@ use bytes::Bytes;
 use fjall::{Database, Keyspace, KeyspaceCreateOptions, PersistMode};
 use folio_benches_lmdb::heed::{Env, PutFlags};
 use folio_benches_lmdb::{Table, create};
-use redb::{Durability, ReadableDatabase, TableDefinition};
 
 use super::commit::{Log, key};
 use super::folder::Folder;
@@ -128,52 +127,5 @@ impl<P: Persist> Log for FjallWith<P> {
         let keyspace = self.keyspace.as_ref()?;
         let found = keyspace.get(key(self.ledger, entry)).expect("the read should succeed");
         found.map(|payload| payload.to_vec())
-    }
-}
-
-const ENTRIES: TableDefinition<'_, (i64, i64), &[u8]> = TableDefinition::new("entries");
-
-/// A redb database with one table for all ledgers.
-pub(super) struct Redb {
-    database: redb::Database,
-    ledger: i64,
-    /// Declared last so that the database closes before its directory is removed.
-    _folder: Folder,
-}
-
-impl Log for Redb {
-    fn open(_effort: Effort) -> Self {
-        let folder = Folder::create();
-        let database =
-            redb::Database::create(folder.path().join("redb")).expect("failed to create the database");
-        Self { database, ledger: 0, _folder: folder }
-    }
-
-    fn begin(&mut self, ledger: i64, trimmed: bool) {
-        if trimmed {
-            let change = self.database.begin_write().expect("failed to begin a write transaction");
-            change.delete_table(ENTRIES).expect("failed to delete the table");
-            change.commit().expect("the write should succeed");
-        }
-        self.ledger = ledger;
-    }
-
-    fn commit(&mut self, first: i64, entries: &mut Vec<Bytes>) {
-        let mut change = self.database.begin_write().expect("failed to begin a write transaction");
-        change.set_durability(Durability::Immediate).expect("failed to set the durability");
-        {
-            let mut table = change.open_table(ENTRIES).expect("failed to open the table");
-            for (entry, payload) in (first..).zip(&*entries) {
-                table.insert((self.ledger, entry), &payload[..]).expect("the write should succeed");
-            }
-        }
-        change.commit().expect("the write should succeed");
-    }
-
-    fn read(&mut self, entry: i64) -> Option<Vec<u8>> {
-        let look = self.database.begin_read().expect("the read should succeed");
-        let table = look.open_table(ENTRIES).expect("failed to open the table");
-        let found = table.get((self.ledger, entry)).expect("the read should succeed");
-        found.map(|payload| payload.value().to_vec())
     }
 }

@@ -1,20 +1,18 @@
 //! Tests of target checking.
 
-use super::super::{Block, Case, Floor, Group, Sample};
+use super::super::{Block, Case, Group, Sample};
 use super::*;
 
-/// Returns a group of two blocks whose calibration case has a reference value of 2.
+/// Returns a group of two blocks.
 fn group() -> Group {
     let case = |name: &str| Case::new(name, |_| Sample::new());
-    let floor = Case::new("floor", |_| Sample::new()).documented(Metric::Cpu, 2.0);
     Group {
         name: "planted",
         blocks: vec![
-            Block::new("one", vec![case("ours"), case("peer"), case("other"), floor]),
+            Block::new("one", vec![case("ours"), case("peer"), case("other")]),
             Block::new("two", vec![case("ours"), case("peer")]),
         ],
         targets: Vec::new(),
-        floor: Some(Floor { block: "one".into(), case: "floor".into() }),
     }
 }
 
@@ -165,40 +163,10 @@ fn a_run_of_too_few_rounds_judges_allocations_and_no_times() {
 }
 
 #[test]
-fn marked_figures_say_why() {
-    let same = report(&[(0, 3, &[2.0, 2.0, 2.0])]);
-    assert_eq!(why_marked(&same), None);
-    let mut group = group();
-    let body = |_| Sample::new();
-    group.blocks[1].cases[0] = Case::new("ours", body).documented(Metric::Cpu, 10.0);
-    let report_of = |floor: f64, ours: f64| {
-        let mut report = Report::new(&group);
-        report.add(0, 3, &Sample::new().with(Metric::Cpu, floor), false);
-        report.add(1, 0, &Sample::new().with(Metric::Cpu, ours), false);
-        report
-    };
-    assert_eq!(why_marked(&report_of(6.0, 30.0)), None, "the result matches the scaled reference value");
-    let why = why_marked(&report_of(6.0, 1.0)).unwrap();
-    assert!(why.starts_with("differs: ") && why.contains("cost 3.0 times as much"), "{why}");
-    assert!(!why_marked(&report_of(2.0, 1.0)).unwrap().contains("times as much"));
-}
-
-#[test]
-fn documented_figures_are_scaled_by_the_floor_row() {
-    let mut report = report(&[(0, 3, &[3.0, 3.0, 3.0])]);
-    assert!((report.scale() - 1.5).abs() < 1e-9);
-    report.add(1, 0, &Sample::new().with(Metric::Cpu, 7.0), false);
-    let text = figures(&report).to_string();
-    let floor = text.lines().find(|line| line.contains("one/floor")).unwrap();
-    assert!(floor.contains("3.00") && floor.contains("1.00"), "{floor}");
-}
-
-#[test]
-fn a_figure_is_marked_when_neither_the_documented_one_nor_the_scaled_one_is_near() {
-    let near = [3.0, 5.0, 10.0, 20.0, 27.0].map(|measured| is_reproduced(measured, 5.0, 4.0));
-    assert_eq!(near, [true; 5]);
-    assert!(!is_reproduced(2.9, 5.0, 4.0) && !is_reproduced(28.1, 5.0, 4.0));
-    assert!(is_reproduced(3.0, 20.0, 0.25), "a scale below 1 widens the range downwards");
+fn figures_list_the_median_and_range_of_each_measured_case() {
+    let text = figures(&report(&[(1, 0, &[9.0, 2.0, 3.0])])).to_string();
+    let rows: Vec<Vec<_>> = text.lines().skip(2).map(|row| row.split_whitespace().collect()).collect();
+    assert_eq!(rows, [["two/ours", "CPU", "ns", "3.00", "2.00", "9.00"]]);
 }
 
 #[test]
