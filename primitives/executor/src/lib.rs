@@ -52,7 +52,7 @@ pub use adapters::RayonExecutor;
 #[cfg(feature = "tokio")]
 pub use adapters::TokioExecutor;
 pub use batching::{
-    BatchingExecutor, Builder, ConfigError, DEFAULT_BLOCK, Failure, Flush, Handler, Linger, Part,
+    BatchingExecutor, Builder, ConfigError, DEFAULT_BLOCK, Failure, Flush, Handler, Linger, Part, Sender,
     WouldDeadlock,
 };
 pub use ordered::{JobPanic, OrderedBuilder, OrderedExecutor, Worker};

@@ -198,6 +198,8 @@ pub enum RejectReason {
     Closed,
     /// The receiver cannot accept the submission at the moment. A retry may succeed.
     Refused,
+    /// The queue is at capacity, and the caller cannot wait because its own thread has to free capacity.
+    WouldDeadlock,
 }
 
 impl fmt::Display for RejectReason {
@@ -206,6 +208,9 @@ impl fmt::Display for RejectReason {
             Self::Full => "the queue is full",
             Self::Closed => "closed",
             Self::Refused => "refused",
+            Self::WouldDeadlock => {
+                "the queue is full, and waiting on the executor's own thread would deadlock"
+            }
         })
     }
 }

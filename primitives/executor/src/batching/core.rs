@@ -2,21 +2,28 @@
 //!
 //! The *turn* is the exclusive right to consume from the [queue](crate::queue).
 
-use std::vec::Drain;
-
-use folio_sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use folio_sync::atomic::{AtomicBool, Ordering};
 use folio_sync::cell::UnsafeCell;
 use folio_sync::{Arc, Job, RejectReason, Rejected, SerialExecutor, SharedJob, unwind};
 
+use super::capacity::Capacity;
 use super::delegate::Delegate;
-use super::flush::Waiters;
+use super::finish::Finish;
+use super::flush::{Done, Flushes};
 use super::frame::Frame;
-use super::{Failure, Handler, Limits, Part};
+use super::waiter::Waiter;
+use super::{Failure, Handler, Linger, Part};
 use crate::queue::word::{CLOSED, FLUSH, SHUT, Word};
-use crate::queue::{Ended, HEAVIEST, Next, Pushed, Queue, Turn};
+use crate::queue::{Ended, Next, Queue, Turn};
 
-/// The maximum number of tasks that `submit_all` queues with one claim.
-const TOGETHER: usize = 64;
+/// The validated limits of a batch.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Limits {
+    pub(super) max_items: u32,
+    /// `u64::MAX` means unlimited.
+    pub(super) max_weight: u64,
+    pub(super) linger: Linger,
+}
 
 /// A function that returns a task's weight.
 pub(super) type Weigher<T> = Box<dyn Fn(&T) -> u64 + Send + Sync>;
@@ -31,20 +38,22 @@ pub(super) struct Handlers<T> {
 pub(super) struct Core<T, const N: usize> {
     pub(super) queue: Queue<T, N>,
     pub(super) limits: Limits,
+    /// The bounds on the queue, or `None` if only its hard limit applies.
+    pub(super) capacity: Option<Box<Capacity>>,
     pub(super) weigh: Option<Weigher<T>>,
     pub(super) failed: Box<dyn Fn(Failure) + Send + Sync>,
     /// Released on shutdown. Otherwise a batch job still queued on the delegate would form a reference cycle.
     pub(super) delegate: Delegate,
-    /// The total weight of the queued tasks. Tracked only if `max_queued_weight` is set.
-    pub(super) queued_weight: AtomicU64,
     /// A hint that stops a running batch early. Set before the queue's `SHUT` flag, which is authoritative.
     pub(super) stop: AtomicBool,
-    pub(super) waiters: Waiters,
+    pub(super) flushes: Flushes,
+    pub(super) finish: Finish,
     pub(super) handlers: UnsafeCell<Handlers<T>>,
 }
 
 // SAFETY: only the holder of the queue's turn calls the handlers, and passing the turn synchronizes the
-// threads. Tasks and handlers are `Send`, and all other fields are `Sync`.
+// threads. One thread drops them, after the last turn. Tasks and handlers are `Send`, and all other fields are
+// `Sync`.
 unsafe impl<T: Send, const N: usize> Sync for Core<T, N> {}
 
 /// The next step after a batch ends.
@@ -64,7 +73,7 @@ enum HandOver {
 }
 
 impl<T: Send + 'static, const N: usize> Core<T, N> {
-    fn identity(&self) -> *const () {
+    pub(super) fn identity(&self) -> *const () {
         std::ptr::from_ref(self).cast()
     }
 
@@ -82,111 +91,23 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
     }
 
     /// Calls `f` with the delegate. Returns `None` if the delegate has been released or `f` panics.
-    fn use_delegate<R>(&self, f: impl FnOnce(&dyn SerialExecutor) -> R) -> Option<R> {
+    pub(super) fn use_delegate<R>(&self, f: impl FnOnce(&dyn SerialExecutor) -> R) -> Option<R> {
         let used = self.delegate.using(f, |payload| self.report(Part::Delegate, payload))?;
         used.map_err(|payload| self.report(Part::Delegate, payload)).ok()
     }
 
-    /// Queues a task and schedules a batch if needed.
-    #[inline]
-    pub(super) fn submit(&self, task: T, handle: &Arc<dyn SharedJob>) -> Result<(), Rejected<T>> {
-        if Frame::is_rejecting(self.identity()) {
-            return Err(Rejected::new(task, RejectReason::Refused));
+    /// Frees the capacity of `tasks` tasks with a total of `weight`, and wakes the callers that receive it.
+    pub(super) fn release(&self, tasks: u32, weight: u64) {
+        if let Some(capacity) = &self.capacity {
+            self.wake(capacity.release(tasks, weight));
         }
-        let weight = self.weigh(&task);
-        if !self.charge(weight) {
-            return Err(Rejected::new(task, self.why_full()));
-        }
-        match self.queue.push(task, weight, self.limits.max_queued) {
-            Ok(Pushed::Joined) => Ok(()),
-            Ok(Pushed::MustSchedule(ticket)) => self.schedule(Some(ticket), handle),
-            Err(rejected) => {
-                self.discharge(weight);
-                Err(rejected)
+    }
+
+    pub(super) fn wake(&self, waiters: Vec<Waiter>) {
+        for waiter in waiters {
+            if let Err(payload) = unwind::catch(|| waiter.wake()) {
+                self.report(Part::Waker, payload);
             }
-        }
-    }
-
-    /// Queues tasks in order, leaving those that are not accepted in `tasks`.
-    pub(super) fn submit_all(
-        &self,
-        tasks: &mut Vec<T>,
-        handle: &Arc<dyn SharedJob>,
-    ) -> Result<(), RejectReason> {
-        let mut left = tasks.drain(..);
-        while !left.as_slice().is_empty() {
-            if let Err(reason) = self.submit_some(&mut left, handle) {
-                let left: Vec<_> = left.collect();
-                tasks.extend(left);
-                return Err(reason);
-            }
-        }
-        Ok(())
-    }
-
-    /// Queues up to `TOGETHER` tasks with one claim and schedules a batch if needed.
-    fn submit_some(&self, tasks: &mut Drain<'_, T>, handle: &Arc<dyn SharedJob>) -> Result<(), RejectReason> {
-        if Frame::is_rejecting(self.identity()) {
-            return Err(RejectReason::Refused);
-        }
-        // Weigh the tasks first, so that no user code runs between claiming a slot and writing it.
-        let mut weights = [0; TOGETHER];
-        let mut charged = 0;
-        for (weight, task) in weights.iter_mut().zip(tasks.as_slice()) {
-            *weight = self.weigh(task);
-            if !self.charge(*weight) {
-                break;
-            }
-            charged += 1;
-        }
-        if charged == 0 {
-            return Err(self.why_full());
-        }
-        let before = tasks.len();
-        let pushed = self.queue.push_all(tasks, &weights[..charged], self.limits.max_queued);
-        let taken = before - tasks.len();
-        weights[taken..charged].iter().for_each(|weight| self.discharge(*weight));
-        if let Pushed::MustSchedule(_) = pushed? {
-            // The error type cannot carry tasks, so if the delegate rejects the batch they all go to the
-            // reject handler.
-            let _nobodys_own = self.schedule(None, handle);
-        }
-        Ok(())
-    }
-
-    /// Returns the reject reason for a task over the weight limit. `Closed` takes precedence over `Full`.
-    fn why_full(&self) -> RejectReason {
-        if self.queue.word().has(CLOSED) { RejectReason::Closed } else { RejectReason::Full }
-    }
-
-    fn weigh(&self, task: &T) -> u64 {
-        let Some(weigh) = &self.weigh else { return 0 };
-        let weight = unwind::catch(|| weigh(task)).unwrap_or_else(|payload| {
-            self.report(Part::Weigher, payload);
-            0
-        });
-        // Cap the weight to what a slot can store, so that `discharge` subtracts what `charge` added.
-        weight.min(HEAVIEST)
-    }
-
-    /// Adds `weight` to the queued weight, or returns `false` if that would exceed the limit.
-    ///
-    /// Any weight is accepted while the queued weight is 0.
-    fn charge(&self, weight: u64) -> bool {
-        let Some(most) = self.limits.max_queued_weight else { return true };
-        // Relaxed: the counter publishes no other data.
-        self.queued_weight
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |queued| {
-                let sum = queued.checked_add(weight)?;
-                (queued == 0 || sum <= most).then_some(sum)
-            })
-            .is_ok()
-    }
-
-    fn discharge(&self, weight: u64) {
-        if self.limits.max_queued_weight.is_some() && weight > 0 {
-            // Relaxed: the counter publishes no other data.
-            self.queued_weight.fetch_sub(weight, Ordering::Relaxed);
         }
     }
 
@@ -194,7 +115,11 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
     ///
     /// If the delegate rejects the job, this thread takes the turn and rejects the queued tasks. The caller's
     /// task, identified by the ticket `own`, is returned in the error. All others go to the reject handler.
-    fn schedule(&self, mut own: Option<u32>, handle: &Arc<dyn SharedJob>) -> Result<(), Rejected<T>> {
+    pub(super) fn schedule(
+        &self,
+        mut own: Option<u32>,
+        handle: &Arc<dyn SharedJob>,
+    ) -> Result<(), Rejected<T>> {
         let mut given_back = None;
         while let HandOver::Refused(reason) = self.hand_over(handle, |delegate, job| delegate.submit(job)) {
             // A shutdown or a previously scheduled batch may have taken the turn.
@@ -202,7 +127,7 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
             if let Some(ticket) = own.take()
                 && let Next::Item(task, weight) = turn.next_if(ticket)
             {
-                self.discharge(weight);
+                self.release(1, weight);
                 given_back =
                     Some(Rejected::new(task, if turn.is_shut() { RejectReason::Closed } else { reason }));
             }
@@ -223,7 +148,7 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
         loop {
             let reason = if turn.is_shut() { RejectReason::Closed } else { reason };
             while let Next::Item(task, weight) = turn.next() {
-                self.discharge(weight);
+                self.release(1, weight);
                 let rejected = Rejected::new(task, reason);
                 let called = self.handlers.with_mut(|handlers| {
                     // SAFETY: holding `turn` gives exclusive access to the handlers, and submissions from the
@@ -256,9 +181,9 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
                 self.report(Part::Task, payload);
             }
             if progress.items > 0 {
+                self.release(progress.items, progress.weight);
                 self.end_batch(&mut turn);
             }
-            self.discharge(progress.weight);
         }
         if turn.is_shut() || self.stops() {
             frame.set_rejecting(true);
@@ -392,6 +317,14 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
     /// Stops accepting new tasks. Queued tasks still run.
     pub(super) fn close(&self) {
         self.queue.set(CLOSED);
+        self.dismiss_waiters();
+    }
+
+    /// Wakes the callers that are waiting for capacity, and lets no more wait. The queue must be closed.
+    fn dismiss_waiters(&self) {
+        if let Some(capacity) = &self.capacity {
+            self.wake(capacity.close());
+        }
     }
 
     /// Stops accepting new tasks and rejects the queued ones, or leaves that to the running batch.
@@ -399,26 +332,34 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
         // Relaxed: a hint; see `stops`.
         self.stop.store(true, Ordering::Relaxed);
         self.queue.set(CLOSED | SHUT);
+        self.dismiss_waiters();
         self.give_all_back(RejectReason::Closed);
         self.delegate.let_go(|payload| self.report(Part::Delegate, payload));
     }
 
+    /// Calls `done` once all pending tasks have run or been rejected.
+    pub(super) fn on_flushed(&self, done: Done) {
+        if let Some(done) = self.flushes.add(&self.queue, done) {
+            self.complete_flush(done);
+        }
+    }
+
     fn complete_flushes(&self, word: Word) {
         if word.has(FLUSH) {
-            for done in self.waiters.take_done(&self.queue) {
+            for done in self.flushes.take_done(&self.queue) {
                 self.complete_flush(done);
             }
         }
     }
 
-    pub(super) fn complete_flush(&self, done: Box<dyn FnOnce() + Send>) {
+    pub(super) fn complete_flush(&self, done: Done) {
         if let Err(payload) = unwind::catch(done) {
             self.report(Part::Flush, payload);
         }
     }
 
     /// Passes a panic to the failure callback. A panic in the callback itself is discarded.
-    fn report(&self, part: Part, payload: unwind::Payload) {
+    pub(super) fn report(&self, part: Part, payload: unwind::Payload) {
         unwind::contained(|| (self.failed)(Failure { part, payload }));
     }
 }

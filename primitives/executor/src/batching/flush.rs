@@ -4,34 +4,34 @@ use std::error::Error;
 use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll};
 
 use folio_sync::{Arc, Mutex, thread};
 
+use super::waiter::Waiter;
 use crate::queue::Queue;
 use crate::queue::word::{FLUSH, reached};
+
+/// A callback that completes a flush.
+pub(super) type Done = Box<dyn FnOnce() + Send>;
 
 /// A callback to run once all tasks before `ticket` have finished.
 struct Waiting {
     ticket: u32,
-    done: Box<dyn FnOnce() + Send>,
+    done: Done,
 }
 
 /// The pending flushes of one executor.
 ///
 /// The queue's `FLUSH` flag is set whenever the list is non-empty, and changes only under the list's lock.
 #[derive(Default)]
-pub(super) struct Waiters(Mutex<Vec<Waiting>>);
+pub(super) struct Flushes(Mutex<Vec<Waiting>>);
 
-impl Waiters {
+impl Flushes {
     /// Registers `done` to run once all currently pending tasks have finished.
     ///
     /// If no tasks are pending, returns `done` for the caller to run.
-    pub(super) fn add<T, const N: usize>(
-        &self,
-        queue: &Queue<T, N>,
-        done: Box<dyn FnOnce() + Send>,
-    ) -> Option<Box<dyn FnOnce() + Send>> {
+    pub(super) fn add<T, const N: usize>(&self, queue: &Queue<T, N>, done: Done) -> Option<Done> {
         let mut list = self.0.lock();
         let word = queue.set(FLUSH);
         if word.pending() == 0 {
@@ -47,7 +47,7 @@ impl Waiters {
     /// Removes and returns the callbacks whose tasks have finished.
     ///
     /// Called after a turn ends with `FLUSH` set.
-    pub(super) fn take_done<T, const N: usize>(&self, queue: &Queue<T, N>) -> Vec<Box<dyn FnOnce() + Send>> {
+    pub(super) fn take_done<T, const N: usize>(&self, queue: &Queue<T, N>) -> Vec<Done> {
         let mut list = self.0.lock();
         let done = queue.word().done();
         let (ready, rest) = std::mem::take(&mut *list)
@@ -68,17 +68,12 @@ struct State {
     waiter: Option<Waiter>,
 }
 
-/// The async task or thread to wake when a flush completes.
-enum Waiter {
-    Task(Waker),
-    Thread(thread::Thread),
-}
-
 /// A future that completes once all tasks submitted before its creation have run or been rejected.
 ///
-/// Await it on any async runtime, or block on it with [`wait`](Self::wait). Dropping it does not affect the
-/// tasks.
-#[must_use = "`flush` does not block; use `.await` or `wait` to wait for the tasks"]
+/// If it comes from [`finish`](crate::BatchingExecutor::finish), it also waits until the handler has been
+/// dropped. Await it on any async runtime, or block on it with [`wait`](Self::wait). Dropping it does not
+/// affect the tasks.
+#[must_use = "`flush` and `finish` do not block; use `.await` or `wait` to wait for the tasks"]
 pub struct Flush {
     state: Arc<Mutex<State>>,
     /// Returns `true` if blocking the current thread would deadlock.
@@ -86,7 +81,7 @@ pub struct Flush {
 }
 
 impl Flush {
-    pub(super) fn new(inside: Box<dyn Fn() -> bool + Send + Sync>) -> (Self, Box<dyn FnOnce() + Send>) {
+    pub(super) fn new(inside: Box<dyn Fn() -> bool + Send + Sync>) -> (Self, Done) {
         let state = Arc::new(Mutex::new(State::default()));
         let told = Arc::clone(&state);
         let done = Box::new(move || {
@@ -95,10 +90,8 @@ impl Flush {
                 state.done = true;
                 state.waiter.take()
             };
-            match waiter {
-                Some(Waiter::Task(waker)) => waker.wake(),
-                Some(Waiter::Thread(thread)) => thread.unpark(),
-                None => {}
+            if let Some(waiter) = waiter {
+                waiter.wake();
             }
         });
         (Self { state, inside }, done)

@@ -1,7 +1,6 @@
 //! A linearizable multi-producer queue that also elects its single consumer.
 //!
-//! Batching over a general-purpose queue needs a fence and a separate flag to schedule the consumer. The
-//! `batched SegQueue` benchmark cases measure what that costs.
+//! Batching over a general-purpose queue needs a fence and a separate flag to schedule the consumer.
 //!
 //! # Guarantees
 //! * **Progress.** A push is lock-free: a compare-and-set loop on one word, then a walk over at most the

@@ -1,0 +1,248 @@
+//! The settings of a batching executor.
+
+use std::{fmt, io};
+
+use folio_sync::atomic::AtomicBool;
+use folio_sync::cell::UnsafeCell;
+use folio_sync::{Executor, Job, Rejected, SerialExecutor};
+
+use super::capacity::Capacity;
+use super::core::{Core, Handlers, Limits, Weigher};
+use super::delegate::Delegate;
+use super::finish::Finish;
+use super::flush::Flushes;
+use super::handler::Closure;
+use super::{BatchingExecutor, DEFAULT_BLOCK, Failure, Handler, Linger};
+use crate::OrderedExecutor;
+use crate::queue::Queue;
+use crate::queue::word::MOST;
+
+/// The error returned by [`Builder::build`] for invalid settings.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ConfigError {
+    /// [`Builder::max_queued`] is 0 or greater than 268,435,455. Contains the invalid value.
+    MaxQueued(usize),
+    /// [`Builder::max_queued_weight`] is set without [`Builder::weigh`].
+    NoWeigher,
+}
+
+impl fmt::Display for ConfigError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::MaxQueued(given) => {
+                write!(f, "`max_queued` must be between 1 and {MOST}, not {given}")
+            }
+            Self::NoWeigher => f.write_str("`max_queued_weight` requires a weigher; set one with `weigh`"),
+        }
+    }
+}
+
+impl std::error::Error for ConfigError {}
+
+/// Configures and builds a [`BatchingExecutor`].
+#[must_use = "a builder does nothing until `spawn` or `build` is called"]
+pub struct Builder<T, const BLOCK: usize = DEFAULT_BLOCK> {
+    max_items: usize,
+    max_weight: u64,
+    max_queued: usize,
+    max_queued_weight: u64,
+    linger: Linger,
+    weigh: Option<Weigher<T>>,
+    failed: Box<dyn Fn(Failure) + Send + Sync>,
+    handlers: Handlers<T>,
+}
+
+impl<T: Send + 'static, const BLOCK: usize> Builder<T, BLOCK> {
+    /// Creates a builder with default settings for an executor that calls `handler` with each task.
+    ///
+    /// Each queue block holds `BLOCK` tasks. `BLOCK` must be a power of two no greater than 65,536, which is
+    /// checked at compile time.
+    pub fn new(handler: impl FnMut(T) + Send + 'static) -> Self {
+        Self::handled_by(Closure(handler))
+    }
+
+    /// Creates a builder that uses a [`Handler`], which is also notified at the end of each batch.
+    ///
+    /// See [`new`](Self::new) for the requirements on `BLOCK`.
+    pub fn handled_by(handler: impl Handler<T> + 'static) -> Self {
+        Self {
+            max_items: 1024,
+            max_weight: 5 << 20,
+            max_queued: MOST as usize,
+            max_queued_weight: 0,
+            linger: Linger::default(),
+            weigh: None,
+            failed: Box::new(|_| ()),
+            handlers: Handlers { run: Box::new(handler), reject: Box::new(drop) },
+        }
+    }
+
+    /// Sets the maximum number of tasks per batch.
+    ///
+    /// 0 and 1 both disable batching. Defaults to 1024.
+    pub fn max_items(mut self, tasks: usize) -> Self {
+        self.max_items = tasks;
+        self
+    }
+
+    /// Sets the total task [weight](Self::weigh) at which a batch ends.
+    ///
+    /// The task that reaches or exceeds the limit is part of the batch. 0 means unlimited. Defaults to
+    /// 5,242,880, which is 5 MiB if weights are in bytes.
+    pub fn max_weight(mut self, weight: u64) -> Self {
+        self.max_weight = weight;
+        self
+    }
+
+    /// Sets the weigher, a function that returns a task's weight, such as its size in bytes.
+    ///
+    /// The weigher is called on the submitting thread. Weights are capped at 2^62 - 1. By default, every task
+    /// has a weight of 0.
+    pub fn weigh(mut self, weigh: impl Fn(&T) -> u64 + Send + Sync + 'static) -> Self {
+        self.weigh = Some(Box::new(weigh));
+        self
+    }
+
+    /// Sets the maximum number of queued tasks, including those in the running batch.
+    ///
+    /// At the limit, [`submit`](BatchingExecutor::submit) fails with [`Full`](crate::RejectReason::Full), and
+    /// [`submit_async`](BatchingExecutor::submit_async) and
+    /// [`submit_blocking`](BatchingExecutor::submit_blocking) wait. A batch frees its capacity after its last
+    /// task has run, and before [`Handler::batch_ended`].
+    ///
+    /// Must be between 1 and 268,435,455. Defaults to 268,435,455.
+    pub fn max_queued(mut self, tasks: usize) -> Self {
+        self.max_queued = tasks;
+        self
+    }
+
+    /// Sets the maximum total weight of the queued tasks.
+    ///
+    /// The limit works like [`max_queued`](Self::max_queued), except that a task of any weight is accepted
+    /// while the queued weight is 0. A limit requires a [weigher](Self::weigh). Defaults to 0, which means
+    /// unlimited.
+    pub fn max_queued_weight(mut self, weight: u64) -> Self {
+        self.max_queued_weight = weight;
+        self
+    }
+
+    /// Sets how long the executor pauses after a small batch.
+    ///
+    /// Defaults to [`Linger::default`].
+    pub fn linger(mut self, linger: Linger) -> Self {
+        self.linger = linger;
+        self
+    }
+
+    /// Sets the reject handler, which receives tasks that were accepted but will never run.
+    ///
+    /// This happens on shutdown, and when the delegate rejects or drops a batch. The handler is called with
+    /// one task at a time, in order, on the thread that detects the rejection. By default, the tasks are
+    /// dropped.
+    pub fn on_rejected(mut self, handler: impl FnMut(Rejected<T>) + Send + 'static) -> Self {
+        self.handlers.reject = Box::new(handler);
+        self
+    }
+
+    /// Sets the callback that receives panics caught in user code.
+    ///
+    /// By default, only the process's panic hook reports them.
+    pub fn on_failure(mut self, sink: impl Fn(Failure) + Send + Sync + 'static) -> Self {
+        self.failed = Box::new(sink);
+        self
+    }
+
+    /// Builds an executor that runs its batches on a new thread.
+    ///
+    /// The thread exits once the executor has [finished](BatchingExecutor::finish), shut down or been dropped.
+    /// To name the thread or share it between executors, pass a worker of an [`OrderedExecutor`] to
+    /// [`build`](Self::build).
+    ///
+    /// # Errors
+    /// Returns [`io::ErrorKind::InvalidInput`] with a [`ConfigError`] if the settings are invalid, or the OS
+    /// error if the thread cannot be spawned.
+    pub fn spawn(self) -> io::Result<BatchingExecutor<T, BLOCK>> {
+        let max_queued =
+            self.validate().map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
+        let pool = OrderedExecutor::builder().name("folio-batch").threads(1).build()?;
+        Ok(self.assemble(max_queued, OwnThread(pool)))
+    }
+
+    /// Builds an executor that runs its batches on `delegate`.
+    ///
+    /// # Errors
+    /// Returns [`ConfigError`] if `max_queued` is out of range, or if `max_queued_weight` is set without a
+    /// weigher.
+    pub fn build(
+        self,
+        delegate: impl SerialExecutor + 'static,
+    ) -> Result<BatchingExecutor<T, BLOCK>, ConfigError> {
+        let max_queued = self.validate()?;
+        Ok(self.assemble(max_queued, delegate))
+    }
+
+    /// Checks the settings and returns `max_queued`.
+    fn validate(&self) -> Result<u32, ConfigError> {
+        let max_queued = u32::try_from(self.max_queued)
+            .ok()
+            .filter(|tasks| (1..=MOST).contains(tasks))
+            .ok_or(ConfigError::MaxQueued(self.max_queued))?;
+        if self.max_queued_weight > 0 && self.weigh.is_none() {
+            return Err(ConfigError::NoWeigher);
+        }
+        Ok(max_queued)
+    }
+
+    fn assemble(
+        self,
+        max_queued: u32,
+        delegate: impl SerialExecutor + 'static,
+    ) -> BatchingExecutor<T, BLOCK> {
+        let max_queued_weight = (self.max_queued_weight > 0).then_some(self.max_queued_weight);
+        let bounded = max_queued < MOST || max_queued_weight.is_some();
+        BatchingExecutor::new(Core {
+            queue: Queue::new(),
+            limits: Limits {
+                max_items: u32::try_from(self.max_items).unwrap_or(u32::MAX).max(1),
+                max_weight: if self.max_weight == 0 { u64::MAX } else { self.max_weight },
+                linger: self.linger,
+            },
+            capacity: bounded.then(|| Box::new(Capacity::new(max_queued, max_queued_weight))),
+            weigh: self.weigh,
+            failed: self.failed,
+            delegate: Delegate::new(delegate),
+            stop: AtomicBool::new(false),
+            flushes: Flushes::default(),
+            finish: Finish::default(),
+            handlers: UnsafeCell::new(self.handlers),
+        })
+    }
+}
+
+impl<T, const BLOCK: usize> fmt::Debug for Builder<T, BLOCK> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Builder")
+            .field("max_items", &self.max_items)
+            .field("max_weight", &self.max_weight)
+            .field("max_queued", &self.max_queued)
+            .field("max_queued_weight", &self.max_queued_weight)
+            .field("linger", &self.linger)
+            .finish_non_exhaustive()
+    }
+}
+
+/// A delegate that owns a pool of one worker. Dropping it lets the worker exit.
+struct OwnThread(OrderedExecutor);
+
+impl Executor for OwnThread {
+    fn submit(&self, job: Job) -> Result<(), Rejected<Job>> {
+        self.0.workers()[0].submit(job)
+    }
+}
+
+impl SerialExecutor for OwnThread {
+    fn is_current(&self) -> bool {
+        self.0.workers()[0].is_current()
+    }
+}

@@ -1,0 +1,288 @@
+//! The bounds on queued tasks, and the line of callers that wait for capacity.
+//!
+//! # Guarantees
+//! * **Bounds.** The capacity in use never exceeds the limits, except that any weight fits while none is in
+//!   use.
+//! * **Fairness.** Waiters receive capacity in the order in which they joined the line. An acquisition that
+//!   starts while the line is not empty fails.
+//! * **Progress.** Acquiring and undoing are lock-free. The other operations lock the line only if it is not
+//!   empty, or to join or leave it.
+//!
+//! # Protocol
+//! One word holds the number of tasks that have capacity, and the flags `WAITING` and `CLOSED`. Their weight is
+//! in a second word. A caller *acquires* the count first and then the weight, and they are *released* in the
+//! opposite order. A caller that has both is a *holder*.
+//!
+//! `WAITING` is set while the line is not empty, and changes only under the line's lock. A thread that joins or
+//! leaves the line, or finds `WAITING` set when it releases, *admits* waiters from the front for as long as they
+//! fit: it acquires capacity for them and advances `admitted` past their IDs.
+//!
+//! A caller whose weight does not fit *undoes* its count without admitting anyone, which keeps it lock-free. That
+//! strands no waiter, because a waiter is only ever blocked while there is a holder, whose release admits it. If
+//! it is blocked by weight, that weight has a holder. If it is blocked by the count, take the last caller that
+//! raised the count. Either it is a holder, or it met the weight of a holder, which cannot have released since,
+//! or the count would be below the limit.
+//!
+//! # Orderings
+//! * Release (`fetch_sub`, Release) pairs with acquire (compare-and-set, Acquire) and admit (load,
+//!   Acquire), so that a thread that sees the lower count also sees the lower weight.
+//! * The weight is otherwise Relaxed, because it publishes no other data.
+//! * `admitted` is stored with Release and loaded with Acquire, so that a waiter's release follows the
+//!   acquisition that was made for it.
+//! * Setting either flag is Relaxed. Of two threads that modify the word, the later one sees the other's change.
+//!
+//! # Limits
+//! An admitted waiter holds its capacity until it is polled or dropped.
+
+use std::collections::VecDeque;
+use std::task::Poll;
+
+use crossbeam_utils::CachePadded;
+use folio_sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use folio_sync::hint::Backoff;
+use folio_sync::{Mutex, RejectReason, step};
+
+use super::waiter::Waiter;
+use crate::queue::word::MOST;
+
+/// The line is not empty.
+const WAITING: u32 = 1 << 31;
+/// The executor is closed, and nobody may wait.
+const CLOSED: u32 = 1 << 30;
+
+/// The capacity of a bounded executor. See the [module documentation](self).
+pub(super) struct Capacity {
+    max_tasks: u32,
+    max_weight: Option<u64>,
+    used: CachePadded<Used>,
+    /// The waiters with lower IDs have been admitted or have left. Written under the line's lock.
+    admitted: AtomicU64,
+    line: Mutex<Line>,
+}
+
+struct Used {
+    /// The number of tasks and the flags.
+    word: AtomicU32,
+    /// Stays 0 if the weight is unlimited.
+    weight: AtomicU64,
+}
+
+#[derive(Default)]
+struct Line {
+    /// Sorted by ID.
+    entries: VecDeque<Entry>,
+    /// The number of entries without a waiter.
+    vacant: usize,
+    next_id: u64,
+}
+
+struct Entry {
+    id: u64,
+    weight: u64,
+    /// `None` once the waiter has left. Removing each entry at once would take linear time.
+    waiter: Option<Waiter>,
+}
+
+impl Line {
+    fn waiter(&mut self, id: u64) -> Option<&mut Option<Waiter>> {
+        let index = self.entries.binary_search_by_key(&id, |entry| entry.id).ok()?;
+        Some(&mut self.entries[index].waiter)
+    }
+}
+
+impl Capacity {
+    pub(super) fn new(max_tasks: u32, max_weight: Option<u64>) -> Self {
+        Self {
+            max_tasks,
+            max_weight,
+            used: CachePadded::new(Used { word: AtomicU32::new(0), weight: AtomicU64::new(0) }),
+            admitted: AtomicU64::new(0),
+            line: Mutex::default(),
+        }
+    }
+
+    pub(super) fn max_tasks(&self) -> u32 {
+        self.max_tasks
+    }
+
+    /// Returns the weight in use.
+    pub(super) fn weight(&self) -> u64 {
+        // Relaxed: the counter publishes no other data.
+        self.used.weight.load(Ordering::Relaxed)
+    }
+
+    /// Acquires capacity for as many of the tasks with these `weights` as fit, and returns their number.
+    ///
+    /// Returns an error if the executor is closed, if others are waiting, or if the first task does not fit.
+    #[inline]
+    pub(super) fn acquire(&self, weights: &[u64]) -> Result<u32, RejectReason> {
+        let counted = self.count(u32::try_from(weights.len()).unwrap_or(MOST))?;
+        let mut charged = 0;
+        while charged < counted && self.charge(weights[charged as usize]) {
+            charged += 1;
+        }
+        if charged < counted {
+            self.undo(counted - charged, 0);
+        }
+        if charged == 0 { Err(RejectReason::Full) } else { Ok(charged) }
+    }
+
+    /// Raises the number of tasks by up to `wanted`, and returns by how many.
+    #[inline]
+    fn count(&self, wanted: u32) -> Result<u32, RejectReason> {
+        // Relaxed: the compare-and-set validates this value.
+        let mut seen = self.used.word.load(Ordering::Relaxed);
+        let mut backoff = Backoff::new();
+        // Either flag makes the word exceed the limit.
+        while seen < self.max_tasks {
+            let count = wanted.min(self.max_tasks - seen);
+            // Acquire: makes the weight that was released with the count visible. Pairs with `subtract`.
+            match step!(
+                "capacity.count",
+                self.used.word.compare_exchange_weak(
+                    seen,
+                    seen + count,
+                    Ordering::Acquire,
+                    Ordering::Relaxed
+                )
+            ) {
+                Ok(_) => return Ok(count),
+                Err(found) => seen = found,
+            }
+            backoff.wait();
+        }
+        Err(if seen & CLOSED == 0 { RejectReason::Full } else { RejectReason::Closed })
+    }
+
+    /// Adds `weight` to the weight in use, or returns `false` if it does not fit.
+    #[inline]
+    fn charge(&self, weight: u64) -> bool {
+        let Some(max) = self.max_weight else { return true };
+        let add = |used: u64| used.checked_add(weight).filter(|sum| used == 0 || *sum <= max);
+        // Relaxed: the counter publishes no other data.
+        step!(
+            "capacity.charge",
+            self.used.weight.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()
+        )
+    }
+
+    /// Returns capacity that was never used, without admitting waiters.
+    ///
+    /// Weight may be undone only if the queue is closed or at its hard limit, where no waiter depends on it.
+    pub(super) fn undo(&self, tasks: u32, weight: u64) {
+        self.subtract(tasks, weight);
+    }
+
+    /// Returns a holder's capacity, and returns the waiters to wake.
+    #[must_use]
+    pub(super) fn release(&self, tasks: u32, weight: u64) -> Vec<Waiter> {
+        if self.subtract(tasks, weight) & WAITING == 0 {
+            return Vec::new();
+        }
+        self.admit(&mut self.line.lock())
+    }
+
+    /// Lowers the weight and then the count, and returns the previous word.
+    fn subtract(&self, tasks: u32, weight: u64) -> u32 {
+        if self.max_weight.is_some() && weight > 0 {
+            // Relaxed: published by the Release below.
+            self.used.weight.fetch_sub(weight, Ordering::Relaxed);
+        }
+        // Release: publishes the lower weight. Pairs with the Acquire in `count` and in `admit`.
+        step!("capacity.subtract", self.used.word.fetch_sub(tasks, Ordering::Release))
+    }
+
+    /// Stops all waiting, and returns the waiters to wake.
+    #[must_use]
+    pub(super) fn close(&self) -> Vec<Waiter> {
+        // Relaxed: a thread that sets `WAITING` later modifies the same word, so it sees the flag.
+        if step!("capacity.close", self.used.word.fetch_or(CLOSED, Ordering::Relaxed)) & WAITING == 0 {
+            return Vec::new();
+        }
+        self.admit(&mut self.line.lock())
+    }
+
+    /// Adds a waiter to the end of the line. Returns its ID and the waiters to wake, which may include it.
+    #[must_use]
+    pub(super) fn join(&self, weight: u64, waiter: Waiter) -> (u64, Vec<Waiter>) {
+        let mut line = self.line.lock();
+        let id = line.next_id;
+        line.next_id += 1;
+        line.entries.push_back(Entry { id, weight, waiter: Some(waiter) });
+        if line.entries.len() == 1 {
+            // Relaxed: a release either follows this and sees the flag, or precedes it and is seen by `admit`.
+            step!("capacity.join", self.used.word.fetch_or(WAITING, Ordering::Relaxed));
+        }
+        (id, self.admit(&mut line))
+    }
+
+    /// Returns `true` if the waiter `id`, which must not have left the line, holds capacity.
+    pub(super) fn is_admitted(&self, id: u64) -> bool {
+        // Acquire: orders the waiter's release after the acquisition. Pairs with the Release in `admit`.
+        id < self.admitted.load(Ordering::Acquire)
+    }
+
+    /// Returns whether the waiter `id` was admitted or the executor closed. If neither, wakes `waiter` later.
+    pub(super) fn poll(&self, id: u64, waiter: Waiter) -> Poll<Result<(), RejectReason>> {
+        let mut line = self.line.lock();
+        let Some(place) = line.waiter(id) else {
+            return Poll::Ready(if self.is_admitted(id) { Ok(()) } else { Err(RejectReason::Closed) });
+        };
+        let previous = place.replace(waiter);
+        drop(line);
+        drop(previous);
+        Poll::Pending
+    }
+
+    /// Removes the waiter `id` or releases its capacity. Returns it, if it was waiting, and the waiters to wake.
+    #[must_use]
+    pub(super) fn leave(&self, id: u64, weight: u64) -> (Option<Waiter>, Vec<Waiter>) {
+        let mut line = self.line.lock();
+        let left = line.waiter(id).and_then(Option::take);
+        if left.is_some() {
+            line.vacant += 1;
+            if line.vacant * 2 > line.entries.len() {
+                line.entries.retain(|entry| entry.waiter.is_some());
+                line.vacant = 0;
+            }
+        } else if self.is_admitted(id) {
+            self.subtract(1, weight);
+        }
+        (left, self.admit(&mut line))
+    }
+
+    /// Admits the waiters that fit, or dismisses all of them if the executor is closed. Returns them.
+    fn admit(&self, line: &mut Line) -> Vec<Waiter> {
+        // Acquire: makes the weight that was released with the count visible. Pairs with `subtract`.
+        let word = step!("capacity.admit", self.used.word.load(Ordering::Acquire));
+        if word & WAITING == 0 {
+            return Vec::new();
+        }
+        // Until the flag is cleared, only this thread raises the count, and every release admits again.
+        let closed = word & CLOSED != 0;
+        let free = self.max_tasks - (word & MOST);
+        let (mut woken, mut tasks, mut last) = (Vec::new(), 0, None);
+        while let Some(entry) = line.entries.front_mut() {
+            if entry.waiter.is_none() {
+                line.vacant -= 1;
+            } else if !closed {
+                if tasks == free || !self.charge(entry.weight) {
+                    break;
+                }
+                tasks += 1;
+                last = Some(entry.id);
+            }
+            woken.extend(line.entries.pop_front().and_then(|entry| entry.waiter));
+        }
+        let cleared = if line.entries.is_empty() { WAITING } else { 0 };
+        if tasks != 0 || cleared != 0 {
+            // Relaxed: the count publishes no other data.
+            self.used.word.fetch_add(tasks.wrapping_sub(cleared), Ordering::Relaxed);
+        }
+        if let Some(last) = last {
+            // Release: publishes the acquisition. Pairs with the Acquire in `is_admitted`.
+            self.admitted.store(last + 1, Ordering::Release);
+        }
+        woken
+    }
+}

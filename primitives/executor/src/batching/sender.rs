@@ -1,0 +1,115 @@
+//! The cloneable handle for submitting tasks.
+
+use std::fmt;
+
+use folio_sync::{Arc, RejectReason, Rejected, SharedJob, arc_dyn};
+
+#[cfg(doc)]
+use super::BatchingExecutor;
+use super::core::{Batches, Core};
+use super::flush::Done;
+use super::{DEFAULT_BLOCK, Flush};
+use crate::queue::word::{CLOSED, MOST};
+
+/// A cloneable handle that submits tasks to a [`BatchingExecutor`].
+///
+/// A sender does not keep the executor open, and dropping the last one does not close it.
+///
+/// ```
+/// use folio_executor::BatchingExecutor;
+///
+/// let writer = BatchingExecutor::builder(|line: String| println!("{line}")).max_queued(100).spawn()?;
+/// let sender = writer.sender();
+/// std::thread::spawn(move || sender.submit_blocking("from a thread".into())).join().unwrap()?;
+/// writer.finish().wait()?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+pub struct Sender<T: Send + 'static, const BLOCK: usize = DEFAULT_BLOCK> {
+    pub(super) core: Arc<Core<T, BLOCK>>,
+    /// The job that runs one batch.
+    handle: Arc<dyn SharedJob>,
+}
+
+impl<T: Send + 'static, const BLOCK: usize> Sender<T, BLOCK> {
+    pub(super) fn new(core: Core<T, BLOCK>) -> Self {
+        let core = Arc::new(core);
+        let handle = arc_dyn!(Batches(Arc::clone(&core)) => dyn SharedJob);
+        Self { core, handle }
+    }
+
+    /// Queues a task without waiting.
+    ///
+    /// # Errors
+    /// See [`BatchingExecutor::submit`].
+    #[inline]
+    pub fn submit(&self, task: T) -> Result<(), Rejected<T>> {
+        self.core.submit(task, &self.handle)
+    }
+
+    /// Queues a task, waiting asynchronously while the queue is full. Waiting is fair and cancel-safe.
+    ///
+    /// # Errors
+    /// See [`BatchingExecutor::submit_async`].
+    #[inline]
+    pub fn submit_async(&self, task: T) -> impl Future<Output = Result<(), Rejected<T>>> + Send {
+        self.core.submit_async(task, &self.handle)
+    }
+
+    /// Queues a task, blocking the current thread while the queue is full.
+    ///
+    /// # Errors
+    /// See [`BatchingExecutor::submit_blocking`].
+    pub fn submit_blocking(&self, task: T) -> Result<(), Rejected<T>> {
+        self.core.submit_blocking(task, &self.handle)
+    }
+
+    /// Queues several tasks in order, amortizing the cost of synchronization.
+    ///
+    /// # Errors
+    /// See [`BatchingExecutor::submit_all`].
+    #[inline]
+    pub fn submit_all(&self, tasks: &mut Vec<T>) -> Result<(), RejectReason> {
+        self.core.submit_all(tasks, &self.handle)
+    }
+
+    /// Returns a future that completes once all previously submitted tasks have run or been rejected.
+    ///
+    /// See [`BatchingExecutor::flush`].
+    pub fn flush(&self) -> Flush {
+        let (flush, done) = self.new_flush();
+        self.core.on_flushed(done);
+        flush
+    }
+
+    /// Returns a future and the callback that completes it.
+    pub(super) fn new_flush(&self) -> (Flush, Done) {
+        let core = Arc::clone(&self.core);
+        Flush::new(Box::new(move || core.is_inside()))
+    }
+
+    /// Returns `true` if the executor has been closed, shut down or dropped.
+    pub fn is_closed(&self) -> bool {
+        self.core.queue.word().has(CLOSED)
+    }
+
+    /// Returns the number of queued tasks. See [`BatchingExecutor::queued`].
+    pub fn queued(&self) -> usize {
+        let max = self.core.capacity.as_ref().map_or(MOST, |capacity| capacity.max_tasks());
+        self.core.queue.word().pending().min(max) as usize
+    }
+}
+
+impl<T: Send + 'static, const BLOCK: usize> Clone for Sender<T, BLOCK> {
+    fn clone(&self) -> Self {
+        Self { core: Arc::clone(&self.core), handle: Arc::clone(&self.handle) }
+    }
+}
+
+impl<T: Send + 'static, const BLOCK: usize> fmt::Debug for Sender<T, BLOCK> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Sender")
+            .field("queued", &self.queued())
+            .field("closed", &self.is_closed())
+            .finish_non_exhaustive()
+    }
+}
