@@ -8,7 +8,7 @@ use folio_cache::{EvictionOptions, EvictionQueue, RangeCache};
 use folio_completer::{InlineCompleter, Policy};
 use folio_executor::{BatchingExecutor, OrderedExecutor};
 use folio_sync::time::Instant;
-use folio_sync::{Executor, Job, Rejected};
+use folio_sync::{Executor, Job, Rejected, unwind};
 use folio_turn::{Demand, Next, Stranded, Turn, Work};
 use loom::sync::Arc;
 use loom::sync::atomic::AtomicU32;
@@ -33,6 +33,65 @@ fn executor_flush_waits_for_submitted_tasks() {
 
         drop(writer);
         assert!(pool.join().unwrap().is_empty());
+    });
+}
+
+/// Submits `tasks` to `handler`, calls `meanwhile` on this thread and waits for the tasks.
+fn run_handler(handler: impl FnMut(u32) + Send + 'static, tasks: &[u32], meanwhile: impl FnOnce()) {
+    let pool = OrderedExecutor::builder().threads(1).build().expect("one thread is a valid size");
+    let writer = BatchingExecutor::builder(handler).build(pool.worker("log").clone()).expect("valid options");
+    for &task in tasks {
+        writer.submit(task).expect("the executor is open and unbounded");
+    }
+    meanwhile();
+    writer.flush().wait().expect("the pool is running");
+    drop(writer);
+    pool.join().expect("this thread is not a worker");
+}
+
+#[test]
+#[should_panic(expected = "Causality violation")]
+fn data_race_in_a_handler_fails_the_model() {
+    struct Shared {
+        value: loom::cell::Cell<u32>,
+        is_ready: AtomicU32,
+    }
+    // SAFETY: loom runs one thread at a time, and panics before a racing access to the cell.
+    unsafe impl Sync for Shared {}
+
+    loom::model(|| {
+        let shared = Arc::new(Shared { value: loom::cell::Cell::new(0), is_ready: AtomicU32::new(0) });
+        let reader = Arc::clone(&shared);
+        let handler = move |_| {
+            if reader.is_ready.load(Relaxed) == 1 {
+                reader.value.get();
+            }
+        };
+        run_handler(handler, &[1], || {
+            shared.value.set(1);
+            // The bug: publishing the value needs Release here and Acquire above.
+            shared.is_ready.store(1, Relaxed);
+        });
+    });
+}
+
+#[test]
+#[should_panic(expected = "wrong task")]
+fn failed_assertion_in_a_handler_fails_the_model() {
+    loom::model(|| run_handler(|task| assert_eq!(task, 1, "wrong task"), &[2], || ()));
+}
+
+#[test]
+fn executor_continues_after_an_expected_panic() {
+    loom::model(|| {
+        let written = Arc::new(AtomicU32::new(0));
+        let output = Arc::clone(&written);
+        let handler = move |task| match task {
+            1 => unwind::expected_panic("disk full"),
+            _ => output.store(task, Relaxed),
+        };
+        run_handler(handler, &[1, 2], || ());
+        assert_eq!(written.load(Relaxed), 2);
     });
 }
 

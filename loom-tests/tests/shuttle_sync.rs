@@ -4,7 +4,7 @@
 
 use folio_sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use folio_sync::test_util::{ManualExecutor, Tracked, shuttle_check, spurious_every};
-use folio_sync::{Arc, Executor, Job, Mutex, thread};
+use folio_sync::{Arc, Executor, Job, Mutex, thread, unwind};
 
 const THREADS: usize = 4;
 const ROUNDS: u64 = 5;
@@ -159,4 +159,31 @@ fn a_second_drop_is_caught() {
 #[should_panic(expected = "`iterations` must be at least 2, got 1")]
 fn a_single_iteration_is_refused() {
     shuttle_check("once", 1, || ());
+}
+
+#[test]
+#[should_panic(expected = "unexpected panic in a model: a real fault")]
+fn contained_panic_fails_a_plain_shuttle_test() {
+    let body = || {
+        unwind::contained(|| unwind::expected_panic("disk full"));
+        let worker = thread::spawn(|| unwind::contained(|| panic!("a real fault")));
+        // This thread is blocked inside `contained` when the execution is torn down.
+        unwind::contained(|| drop(worker.join()));
+    };
+    shuttle::check_random(body, 10);
+}
+
+#[test]
+fn expected_panic_is_caught_in_a_plain_shuttle_test() {
+    let body = || {
+        let payload = unwind::catch(|| unwind::expected_panic("disk full")).unwrap_err();
+        assert_eq!(unwind::message(&*payload), "disk full");
+    };
+    shuttle::check_random(body, 10);
+}
+
+#[test]
+fn any_panic_is_caught_outside_an_execution() {
+    let payload = unwind::catch(|| panic!("disk full")).unwrap_err();
+    assert_eq!(unwind::message(&*payload), "disk full");
 }

@@ -70,7 +70,7 @@ impl Work for Consumer {
         self.taken.append(&mut self.shared.mailbox.lock());
         self.shared.inside.store(false, Ordering::Relaxed);
         if self.steps.is_multiple_of(7) {
-            std::panic::resume_unwind(Box::new("planted"));
+            folio_sync::unwind::expected_panic("planted");
         }
         if self.taken.is_empty() {
             return if self.steps.is_multiple_of(2) { Next::Wait } else { Next::Idle };

@@ -524,3 +524,92 @@ fn a_timer_is_fired_or_cancelled_once() {
         assert_eq!(fired.load(Ordering::Relaxed) + usize::from(cancelled), 1);
     });
 }
+
+/// Calls a closure through `unwind::contained` when dropped.
+struct ContainedOnDrop(fn());
+
+impl Drop for ContainedOnDrop {
+    fn drop(&mut self) {
+        unwind::contained(self.0);
+    }
+}
+
+#[test]
+fn every_unwind_helper_fails_the_model_on_an_unexpected_panic() {
+    struct PanicOnDrop;
+    impl Drop for PanicOnDrop {
+        fn drop(&mut self) {
+            panic!("a real fault");
+        }
+    }
+    let helpers: [fn(); 6] = [
+        || drop(unwind::catch(|| drop(PanicOnDrop))),
+        || unwind::contained(|| drop(PanicOnDrop)),
+        || unwind::discard(Box::new(PanicOnDrop)),
+        || unwind::for_each_contained([PanicOnDrop], drop),
+        || unwind::drop_all([PanicOnDrop, PanicOnDrop]),
+        || unwind::clear(&mut vec![PanicOnDrop, PanicOnDrop]),
+    ];
+    for helper in helpers {
+        assert_reported("a real fault", || loom::model(helper));
+    }
+}
+
+#[test]
+fn expected_panic_does_not_excuse_another_panic() {
+    loom::model(|| unwind::contained(|| unwind::expected_panic("disk full")));
+    assert_reported("disk full", || {
+        loom::model(|| {
+            unwind::contained(|| unwind::expected_panic("disk full"));
+            unwind::contained(|| panic!("disk full"));
+        });
+    });
+}
+
+#[test]
+fn allow_panic_allows_only_the_named_message() {
+    loom::model(|| unwind::contained(|| unwind::allow_panic("full", || panic!("disk full"))));
+    assert_reported("a real fault", || {
+        loom::model(|| unwind::contained(|| unwind::allow_panic("full", || panic!("a real fault"))));
+    });
+    assert_reported("`text` is empty", || unwind::allow_panic("", || ()));
+}
+
+#[test]
+fn unexpected_panic_during_unwinding_fails_the_model_without_aborting() {
+    // The suspended thread never finishes unwinding, so its OS thread counts as panicking from then on.
+    #[allow(clippy::disallowed_methods, reason = "the thread runs a model and is not part of one")]
+    let runner = std::thread::spawn(|| {
+        loom::model(|| {
+            unwind::contained(|| {
+                let _guard = ContainedOnDrop(|| panic!("a real fault"));
+                unwind::expected_panic("disk full");
+            });
+        });
+    });
+    assert!(unwind::message(&*runner.join().unwrap_err()).contains("a real fault"));
+}
+
+#[test]
+fn unexpected_panic_fails_a_model_that_is_at_the_thread_limit() {
+    assert_reported("a real fault", || {
+        loom::model(|| {
+            for _ in 1..loom::MAX_THREADS {
+                thread::spawn(|| ()).join().unwrap();
+            }
+            unwind::contained(|| unwind::contained(|| panic!("a real fault")));
+        });
+    });
+}
+
+#[test]
+fn unexpected_panic_fails_the_model_after_its_main_thread_has_returned() {
+    assert_reported("a real fault", || {
+        loom::model(|| drop(thread::spawn(|| drop(ContainedOnDrop(|| panic!("a real fault"))))));
+    });
+}
+
+#[test]
+fn deadlock_in_a_contained_call_fails_the_model() {
+    assert_reported("deadlock", || loom::model(|| unwind::contained(loom::thread::park)));
+}

@@ -179,7 +179,7 @@ impl Work for Reader {
         }
         if demand.contains(PANIC) {
             self.broken = true;
-            std::panic::resume_unwind(Box::new("planted"));
+            folio_sync::unwind::expected_panic("planted");
         }
         if self.agains > 0 {
             self.agains -= 1;

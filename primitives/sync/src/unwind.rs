@@ -1,10 +1,24 @@
 //! Helpers for catching panics in user code.
+//!
+//! # Panics in models
+//! Loom reports a data race by panicking, as does a failed assertion. Inside a loom or shuttle execution, a
+//! panic that reaches any helper in this module therefore fails the test, with the original message. This
+//! covers the handlers, jobs, callbacks and destructors that Folio's crates run.
+//!
+//! To test recovery from a panic, raise it with [`expected_panic`], or wrap the code that raises it in
+//! [`allow_panic`]. Both mark that one panic, so any other panic in the same model still fails it.
 
 use std::any::Any;
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+
+#[cfg(any(loom, shuttle))]
+mod model;
 
 /// A panic payload.
 pub type Payload = Box<dyn Any + Send>;
+
+/// The payload of a panic that a model expects. Holds the message.
+struct Expected(String);
 
 /// Calls `f` and returns its result, catching any panic.
 ///
@@ -21,9 +35,51 @@ pub type Payload = Box<dyn Any + Send>;
 /// ```
 ///
 /// # Errors
-/// Returns the panic payload if `f` panics.
+/// Returns the panic payload if `f` panics. Under loom and shuttle, an unexpected panic
+/// [fails the model](self#panics-in-models) instead.
 pub fn catch<R>(f: impl FnOnce() -> R) -> Result<R, Payload> {
-    catch_unwind(AssertUnwindSafe(f))
+    let result = catch_unwind(AssertUnwindSafe(f));
+    #[cfg(any(loom, shuttle))]
+    let result = result.map_err(model::fail_unless_expected);
+    result
+}
+
+/// Starts a panic that can be caught without [failing a model](self#panics-in-models).
+///
+/// The panic hook does not run, so a model does not print the message once per execution. Read the message
+/// from the payload with [`message`].
+///
+/// ```
+/// use folio_sync::unwind;
+///
+/// let payload = unwind::catch(|| unwind::expected_panic("disk full")).unwrap_err();
+/// assert_eq!(unwind::message(&*payload), "disk full");
+/// ```
+pub fn expected_panic(message: &str) -> ! {
+    resume_unwind(Box::new(Expected(message.to_owned())))
+}
+
+/// Calls `f`, and turns a panic whose message contains `text` into an [`expected_panic`].
+///
+/// Other panics propagate unchanged. Wrap the code that panics, inside the handler or job: a panic that
+/// another helper catches within `f` never reaches this function.
+///
+/// ```
+/// use folio_sync::unwind;
+///
+/// let write = |len: usize| assert!(len <= 512, "record too long");
+/// let result = unwind::catch(|| unwind::allow_panic("too long", || write(513)));
+/// assert_eq!(unwind::message(&*result.unwrap_err()), "record too long");
+/// ```
+///
+/// # Panics
+/// Panics if `f` panics, or if `text` is empty, because that would allow every panic.
+pub fn allow_panic<R>(text: &str, f: impl FnOnce() -> R) -> R {
+    assert!(!text.is_empty(), "`allow_panic` needs part of the expected message, but `text` is empty");
+    catch_unwind(AssertUnwindSafe(f)).unwrap_or_else(|payload| match message(&*payload) {
+        message if message.contains(text) => expected_panic(message),
+        _ => resume_unwind(payload),
+    })
 }
 
 /// Installs a panic hook that writes directly to stderr, bypassing test output capture.
@@ -110,6 +166,8 @@ pub fn message(payload: &(dyn Any + Send)) -> &str {
     if let Some(text) = payload.downcast_ref::<&'static str>() {
         text
     } else if let Some(text) = payload.downcast_ref::<String>() {
+        text
+    } else if let Some(Expected(text)) = payload.downcast_ref() {
         text
     } else {
         "a panic without a message"
