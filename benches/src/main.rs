@@ -86,7 +86,7 @@ struct Ratios {
     /// Report a hang and exit with code 3 if a trial takes longer than this.
     #[arg(long, default_value_t = 60)]
     trial_limit_seconds: u64,
-    /// Groups to run. Defaults to all groups.
+    /// Groups to run. Defaults to all groups, without `pulsar` if its harness is not built.
     groups: Vec<String>,
 }
 
@@ -143,19 +143,23 @@ fn ratios(options: &Ratios) -> ExitCode {
             settings.rounds
         );
     }
-    let names = if options.groups.is_empty() {
-        groups::NAMES.map(str::to_owned).to_vec()
-    } else {
-        options.groups.clone()
-    };
-    if let Some(unknown) = names.iter().find(|name| !groups::NAMES.contains(&name.as_str())) {
-        eprintln!("unknown group {unknown:?}; expected one of: {}", groups::NAMES.join(", "));
-        return ExitCode::from(2);
+    let defaults = groups::NAMES.map(str::to_owned);
+    let names = if options.groups.is_empty() { &defaults[..] } else { &options.groups };
+    let mut selected = Vec::new();
+    for name in names {
+        match groups::by_name(name) {
+            Ok(group) => selected.push(group),
+            Err(reason) if options.groups.is_empty() => eprintln!("note: skipping group {name:?}: {reason}"),
+            Err(reason) => {
+                eprintln!("cannot run group {name:?}: {reason}");
+                return ExitCode::from(2);
+            }
+        }
     }
     let watchdog = Watchdog::exiting(Duration::from_secs(options.trial_limit_seconds.max(1)));
     let complete = options.only.is_empty();
     let mut ran = Vec::new();
-    for mut group in names.iter().filter_map(|name| groups::by_name(name)) {
+    for mut group in selected {
         group.keep_only(&options.only);
         if !group.blocks.is_empty() {
             ran.push((group.name, run_group(group, &settings, &watchdog, complete)));

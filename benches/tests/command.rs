@@ -5,6 +5,8 @@
     reason = "tests of a command are not model-checked"
 )]
 
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Output};
 
 fn folio_benches(arguments: &[&str]) -> Output {
@@ -121,6 +123,41 @@ fn a_log_whose_writer_was_killed_is_opened_and_deleted() {
     // The time depends on the machine; the exit code must agree with the reported result.
     let is_met = rows.iter().all(|row| row.contains("met"));
     assert_eq!(output.status.code(), Some(i32::from(!is_met)), "{text}");
-    let left = std::fs::read_dir(&folder).expect("the directory should still exist").count();
+    let left = fs::read_dir(&folder).expect("the directory should still exist").count();
     assert_eq!(left, 0, "the command should delete its log");
+}
+
+/// Runs `ratios --smoke` with a shell script in place of the Java harness, or with no harness.
+fn with_harness(script: Option<&str>, arguments: &[&str]) -> (Output, String) {
+    let folder = tempfile::tempdir().expect("failed to create a temporary directory");
+    let path = folder.path().join("harness");
+    if let Some(script) = script {
+        fs::write(&path, format!("#!/bin/sh\n{script}\n")).expect("failed to write the script");
+        fs::set_permissions(&path, PermissionsExt::from_mode(0o700)).expect("failed to set the mode");
+    }
+    let mut command = Command::new(env!("CARGO_BIN_EXE_folio-benches"));
+    command.env("FOLIO_PULSAR_HARNESS", path).args(["ratios", "--smoke"]).args(arguments);
+    let output = command.output().expect("spawn failed");
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    (output, stderr)
+}
+
+#[test]
+fn missing_java_harness_is_skipped_unless_its_group_is_named() {
+    let (output, stderr) = with_harness(None, &["--only", "uncontended/Turn"]);
+    assert_eq!(output.status.code(), Some(0), "{stderr}");
+    assert!(
+        stderr.contains("skipping group \"pulsar\"") && stderr.contains("benches/java/build"),
+        "{stderr}"
+    );
+    let (output, stderr) = with_harness(None, &["pulsar"]);
+    assert_eq!(output.status.code(), Some(2), "{stderr}");
+    assert!(stderr.contains("cannot run") && stderr.contains("benches/java/build"), "{stderr}");
+}
+
+#[test]
+fn failure_of_the_java_harness_fails_the_run() {
+    let (output, stderr) = with_harness(Some("read request; exit 7"), &["--only", "1k cached", "pulsar"]);
+    assert!(!output.status.success());
+    assert!(stderr.contains("failed on `tail 1000 100`: it ended with exit status: 7"), "{stderr}");
 }

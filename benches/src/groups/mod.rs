@@ -10,27 +10,43 @@ pub mod cursors;
 pub mod embedded;
 pub mod handover;
 pub mod ledger;
+pub mod pulsar;
 pub mod storage;
 pub mod turn;
 
 use crate::runner::Group;
 
 /// The names of all groups, in the order in which they run.
-pub const NAMES: [&str; 9] =
-    ["handover", "completion", "turn", "cache", "storage", "ledger", "cursors", "broker", "embedded"];
+pub const NAMES: [&str; 10] = [
+    "handover",
+    "completion",
+    "turn",
+    "cache",
+    "storage",
+    "ledger",
+    "cursors",
+    "broker",
+    "embedded",
+    "pulsar",
+];
 
-/// Returns the group called `name`, or `None` if there is no such group.
-pub fn by_name(name: &str) -> Option<Group> {
+/// Returns the group called `name`.
+///
+/// # Errors
+///
+/// Returns the reason if there is no such group, or if it needs a program that has not been built.
+pub fn by_name(name: &str) -> Result<Group, String> {
     match name {
-        "handover" => Some(handover::group()),
-        "completion" => Some(completion::group()),
-        "turn" => Some(turn::group()),
-        "cache" => Some(cache::group()),
-        "storage" => Some(storage::group()),
-        "ledger" => Some(ledger::group()),
-        "cursors" => Some(cursors::group()),
-        "broker" => Some(broker::group()),
-        "embedded" => Some(embedded::group()),
-        _ => None,
+        "handover" => Ok(handover::group()),
+        "completion" => Ok(completion::group()),
+        "turn" => Ok(turn::group()),
+        "cache" => Ok(cache::group()),
+        "storage" => Ok(storage::group()),
+        "ledger" => Ok(ledger::group()),
+        "cursors" => Ok(cursors::group()),
+        "broker" => Ok(broker::group()),
+        "embedded" => Ok(embedded::group()),
+        "pulsar" => pulsar::group(),
+        _ => Err(format!("expected one of: {}", NAMES.join(", "))),
     }
 }
