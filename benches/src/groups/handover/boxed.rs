@@ -1,4 +1,4 @@
-//! Peers that allocate one boxed job per task.
+//! The peer that allocates one boxed job per task.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
@@ -70,26 +70,5 @@ impl Peer for MutexCondvar {
     #[inline]
     fn send(sender: &mut Self::Sender, task: Task) {
         sender.push(boxed(task));
-    }
-}
-
-/// Boxed jobs over crossbeam's channel.
-#[derive(Debug)]
-pub(super) struct Crossbeam;
-
-impl Peer for Crossbeam {
-    type Sender = crossbeam_channel::Sender<BoxedJob>;
-
-    fn open(sink: Sink, producers: u64) -> Open<Self::Sender> {
-        let (sender, receiver) = crossbeam_channel::unbounded::<BoxedJob>();
-        let close = run_all(sink, move || receiver.recv().expect("the channel closed early"));
-        Open { senders: (0..producers).map(|_| sender.clone()).collect(), close }
-    }
-
-    #[inline]
-    fn send(sender: &mut Self::Sender, task: Task) {
-        if sender.send(boxed(task)).is_err() {
-            unreachable!("the consumer exited early");
-        }
     }
 }

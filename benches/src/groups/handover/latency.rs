@@ -4,14 +4,14 @@
 //! reports the elapsed time. The result includes both the submission and the wake-up.
 
 use std::hint::spin_loop;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
 
-use super::{CROSSBEAM, CROSSFIRE, KANAL, OURS, STD_MPSC, ours};
+use super::{CROSSFIRE, OURS, ours};
 use crate::runner::{Against, Block, Case, Effort, Metric, Row, Sample, Target, to_f64};
 
 const BLOCK: &str = "one task to an idle executor";
@@ -61,39 +61,25 @@ pub(super) fn measure(effort: Effort, arrival: &Arrival, mut submit: impl FnMut(
     Sample::new().with(Metric::P50, at(0.5)).with(Metric::P99, at(0.99))
 }
 
-/// Builds a latency case for a channel that a dedicated thread drains.
-macro_rules! channel {
-    ($name:expr, $open:expr) => {
-        Case::new($name, |effort| {
-            let (sender, receiver) = $open;
-            let arrival = Arrival::default();
-            let tell = arrival.clone();
-            let consumer = thread::spawn(move || {
-                while let Ok(submitted) = receiver.recv() {
-                    tell.arrived(submitted);
-                }
-            });
-            let sample =
-                measure(effort, &arrival, |now| sender.send(now).expect("the consumer exited early"));
-            drop(sender);
-            consumer.join().expect("the consumer panicked");
-            sample
-        })
-    };
+/// Runs one trial on a crossfire channel that a dedicated thread drains.
+fn crossfire(effort: Effort) -> Sample {
+    let (sender, receiver) = crossfire::mpsc::unbounded_blocking::<Instant>();
+    let arrival = Arrival::default();
+    let tell = arrival.clone();
+    let consumer = thread::spawn(move || {
+        while let Ok(submitted) = receiver.recv() {
+            tell.arrived(submitted);
+        }
+    });
+    let sample = measure(effort, &arrival, |now| sender.send(now).expect("the consumer exited early"));
+    drop(sender);
+    consumer.join().expect("the consumer panicked");
+    sample
 }
 
 /// Returns the block of wake-up latencies.
 pub(super) fn block() -> Block {
-    Block::new(
-        BLOCK,
-        vec![
-            Case::new(OURS, ours::latency),
-            channel!(CROSSFIRE, crossfire::mpsc::unbounded_blocking::<Instant>()),
-            channel!(CROSSBEAM, crossbeam_channel::unbounded::<Instant>()),
-            channel!(KANAL, kanal::unbounded::<Instant>()),
-            channel!(STD_MPSC, mpsc::channel::<Instant>()),
-        ],
-    )
+    Block::new(BLOCK, vec![Case::new(OURS, ours::latency), Case::new(CROSSFIRE, crossfire)])
 }
 
 /// Returns the p50 and p99 latency targets, relative to crossfire.

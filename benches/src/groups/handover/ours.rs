@@ -12,12 +12,12 @@ use super::{Open, Peer, Sink, Task};
 use crate::runner::{Effort, Sample};
 
 /// Returns a pool with one worker thread.
-pub(super) fn pool() -> OrderedExecutor {
+fn pool() -> OrderedExecutor {
     OrderedExecutor::builder().name("bench").threads(1).build().expect("failed to spawn a thread")
 }
 
 /// Joins the pool and asserts that every job ran.
-pub(super) fn end(pool: OrderedExecutor) {
+fn end(pool: OrderedExecutor) {
     let unrun = pool.join().expect("`join` should not be called from a worker");
     assert!(unrun.is_empty(), "a graceful shutdown should run every job");
 }

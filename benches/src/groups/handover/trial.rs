@@ -86,6 +86,12 @@ pub struct Sink {
 }
 
 impl Sink {
+    /// Returns a handler for `tasks` tasks, and the receiver of the time of the last one and of the checksum.
+    pub(super) fn new(tasks: u64, handled: Option<Handled>) -> (Self, mpsc::Receiver<(Mark, u64)>) {
+        let (finish, finished) = mpsc::channel();
+        (Self { left: tasks, sum: 0, handled, finish }, finished)
+    }
+
     /// Handles one task.
     #[inline]
     pub fn handle(&mut self, task: Task) {
@@ -149,8 +155,7 @@ pub fn trial<P: Peer>(setting: Setting, tasks: u64) -> Sample {
     let window = setting.window();
     let handled: Option<Handled> =
         window.map(|_| (0..setting.producers).map(|_| CachePadded::new(AtomicU64::new(0))).collect());
-    let (finish, finished) = mpsc::channel();
-    let sink = Sink { left: total, sum: 0, handled: handled.clone(), finish };
+    let (sink, finished) = Sink::new(total, handled.clone());
     let open = P::open(sink, setting.producers);
     let start_line = Arc::new(Barrier::new(open.senders.len() + 1));
 
@@ -183,8 +188,7 @@ pub fn trial<P: Peer>(setting: Setting, tasks: u64) -> Sample {
     }
     let batches = (open.close)();
 
-    let expected = setting.producers.wrapping_mul(each * (each - 1) / 2);
-    assert_eq!(sum, expected, "each task is handled exactly once");
+    verify(sum, setting.producers, each);
     let sample = sample_between(start, end, total);
     match batches {
         Some(batches) => sample.with(Metric::Batches, 1_000.0 * to_f64(batches) / to_f64(total)),
@@ -192,7 +196,12 @@ pub fn trial<P: Peer>(setting: Setting, tasks: u64) -> Sample {
     }
 }
 
-fn task(producer: u64, sequence: u64) -> Task {
+/// Asserts that `sum` is the checksum of `each` tasks from each producer.
+pub(super) fn verify(sum: u64, producers: u64, each: u64) {
+    assert_eq!(sum, producers.wrapping_mul(each * (each - 1) / 2), "each task is handled exactly once");
+}
+
+pub(super) fn task(producer: u64, sequence: u64) -> Task {
     Task { producer, sequence, value: sequence }
 }
 

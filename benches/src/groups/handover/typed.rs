@@ -1,12 +1,11 @@
 //! Peers that send tasks by value through a channel to a dedicated thread.
 
-use std::sync::mpsc;
 use std::thread;
 
 use super::{Open, Peer, Sink, Task};
 
 /// Spawns a thread that receives until all tasks are handled. Returns a closure that joins it.
-pub(super) fn drain(
+fn drain(
     mut sink: Sink,
     mut next: impl FnMut() -> Task + Send + 'static,
 ) -> Box<dyn FnOnce() -> Option<u64>> {
@@ -57,12 +56,4 @@ typed_channel!(
 typed_channel!(
     /// The crossbeam channel: linked blocks with multiple consumers.
     Crossbeam, crossbeam_channel::Sender<Task>, crossbeam_channel::unbounded::<Task>()
-);
-typed_channel!(
-    /// The standard library's channel.
-    StdMpsc, mpsc::Sender<Task>, mpsc::channel::<Task>()
-);
-typed_channel!(
-    /// The flume channel: a deque protected by a lock.
-    Flume, flume::Sender<Task>, flume::unbounded::<Task>()
 );
