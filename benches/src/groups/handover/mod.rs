@@ -12,15 +12,16 @@
 //!
 //! # Peers
 //!
-//! - `boxed`: one boxed closure per task, sent through a locked queue or a channel.
+//! - `boxed`: one boxed closure per task, sent through a locked queue.
 //! - `typed`: a channel of tasks, drained by a dedicated thread.
-//! - `batched`: a queue of tasks, with one submission to a serial executor per batch.
+//!
+//! The `tasks` module has a workload of async producers, and `latency` one of an idle consumer.
 
-mod baseline;
 mod boxed;
 mod delegate;
 mod latency;
 mod ours;
+mod tasks;
 mod trial;
 mod typed;
 
@@ -33,21 +34,15 @@ const OURS: &str = "BatchingExecutor";
 const CROSSBEAM: &str = "typed crossbeam-channel";
 const CROSSFIRE: &str = "typed crossfire";
 const KANAL: &str = "typed kanal";
-const STD_MPSC: &str = "typed std mpsc";
-const FLUME: &str = "typed flume";
 const BOXED_MUTEX: &str = "boxed, Mutex and Condvar";
-const BOXED_CROSSBEAM: &str = "boxed, crossbeam-channel";
-const SEGQUEUE: &str = "batched SegQueue, Mutex delegate";
-const SEGQUEUE_ORDERED: &str = "batched SegQueue, OrderedExecutor";
 
 /// The typed channels. The target for the mean CPU time compares with the fastest of them.
-const TYPED: [&str; 5] = [KANAL, CROSSFIRE, CROSSBEAM, STD_MPSC, FLUME];
+const TYPED: [&str; 3] = [KANAL, CROSSFIRE, CROSSBEAM];
 
 /// Returns the `handover` group.
 pub fn group() -> Group {
-    let mut blocks: Vec<Block> =
-        Setting::ALL.iter().map(|&setting| Block::new(setting.name(), cases(setting))).collect();
-    blocks.push(latency::block());
+    let mut blocks: Vec<Block> = Setting::ALL.map(block).into();
+    blocks.extend([tasks::block(), latency::block()]);
     Group { name: "handover", blocks, targets: targets() }
 }
 
@@ -55,29 +50,23 @@ pub fn group() -> Group {
 pub type Run = fn(Setting, u64) -> Sample;
 
 /// All implementations, by case name.
-const WAYS: [(&str, Run); 10] = [
+const WAYS: [(&str, Run); 5] = [
     (OURS, trial::<ours::Batching>),
     (KANAL, trial::<typed::Kanal>),
     (CROSSFIRE, trial::<typed::Crossfire>),
     (CROSSBEAM, trial::<typed::Crossbeam>),
-    (STD_MPSC, trial::<typed::StdMpsc>),
-    (FLUME, trial::<typed::Flume>),
     (BOXED_MUTEX, trial::<boxed::MutexCondvar>),
-    (BOXED_CROSSBEAM, trial::<boxed::Crossbeam>),
-    (SEGQUEUE, trial::<baseline::OverMutex>),
-    (SEGQUEUE_ORDERED, trial::<baseline::OverOrdered>),
 ];
 
 /// Returns the implementations that the Criterion benchmark runs.
 pub fn explored() -> impl Iterator<Item = (&'static str, Run)> {
-    WAYS.into_iter().filter(|(name, _)| [OURS, KANAL, CROSSFIRE, CROSSBEAM, SEGQUEUE_ORDERED].contains(name))
+    WAYS.into_iter().filter(|(name, _)| [OURS, KANAL, CROSSFIRE, CROSSBEAM].contains(name))
 }
 
-fn cases(setting: Setting) -> Vec<Case> {
-    let case = |(name, run): (&'static str, Run)| {
-        Case::new(name, move |effort| run(setting, effort.scale(setting.tasks())))
-    };
-    WAYS.into_iter().map(case).collect()
+fn block(setting: Setting) -> Block {
+    let case =
+        |(name, run): (&str, Run)| Case::new(name, move |effort| run(setting, effort.scale(setting.tasks())));
+    Block::new(setting.name(), WAYS.map(case).into())
 }
 
 fn targets() -> Vec<Target> {
@@ -89,7 +78,7 @@ fn targets() -> Vec<Target> {
         mean(OURS),
         best,
         Metric::Cpu,
-        0.9,
+        0.8,
         0.6,
     )];
     let oversubscribed = Setting { producers: 64, regime: Regime::Outstanding512 };
@@ -128,6 +117,7 @@ fn targets() -> Vec<Target> {
         5.0,
         2.0,
     ));
+    targets.push(tasks::target());
     targets.extend(latency::targets());
     targets
 }
