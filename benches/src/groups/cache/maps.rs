@@ -1,7 +1,7 @@
 //! Adapters for the peer maps, which store one `Arc<Entry>` per position.
 //!
-//! Unordered maps read a range by looking up every position in it. Hash maps use the standard hasher with
-//! fixed keys, for repeatable runs. `quick_cache` has enough capacity that it never evicts on its own.
+//! Unordered maps read a range by looking up every position in it. Each hash map uses its default hash
+//! function. `quick_cache` has enough capacity that it never evicts on its own.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasherDefault, DefaultHasher};
@@ -10,7 +10,6 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use crossbeam_skiplist::SkipMap;
 use dashmap::DashMap;
 use quick_cache::UnitWeighter;
-use quick_cache::sync::DefaultLifecycle;
 
 use super::entry::{Entry, Position, Run};
 
@@ -164,13 +163,12 @@ impl Map for DashMap<Position, Arc<Entry>, Hasher> {
 }
 
 /// An S3-FIFO cache whose capacity is never reached.
-pub(super) struct QuickCache(quick_cache::sync::Cache<Position, Arc<Entry>, UnitWeighter, Hasher>);
+pub(super) struct QuickCache(quick_cache::sync::Cache<Position, Arc<Entry>>);
 
 impl Map for QuickCache {
     fn new() -> Self {
         const UNREACHED: u64 = 1 << 32;
-        let lifecycle = DefaultLifecycle::default();
-        Self(quick_cache::sync::Cache::with(1_000, UNREACHED, UnitWeighter, Hasher::default(), lifecycle))
+        Self(quick_cache::sync::Cache::with_weighter(1_000, UNREACHED, UnitWeighter))
     }
 
     #[inline]
