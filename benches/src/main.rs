@@ -175,6 +175,10 @@ fn ratios(options: &Ratios) -> ExitCode {
 /// Runs one group, prints its measurements and returns the results of its targets.
 fn run_group(mut group: Group, settings: &Settings, watchdog: &Watchdog, complete: bool) -> Vec<Judged> {
     let name = group.name;
+    let counts =
+        settings.effort == Effort::Smoke || group.targets.iter().any(|target| target.metric.is_counted());
+    let settings =
+        &Settings { counted_rounds: if counts { settings.counted_rounds } else { 0 }, ..*settings };
     let report = runner::run(&mut group, settings, watchdog, |round, total| {
         eprintln!("{name}: round {} of {total}", round + 1);
     });

@@ -9,7 +9,7 @@
 //!
 //! The runner records both wall time and the CPU time of all threads: CPU time omits sleep and preemption,
 //! while wall time omits parallel work. Allocations are counted in separate rounds because counting adds
-//! overhead.
+//! overhead. A full run omits those rounds for a group without allocation targets.
 //!
 //! # Targets
 //!
