@@ -53,6 +53,9 @@
 //! # Limits
 //! - `size_of::<V>()` must be at most 256 bytes.
 //! - An insert fails with [`Reason::Busy`], returning the value, if its slot is temporarily in use.
+//! - Heap addresses must fit in 48 bits, or an insert that allocates a page panics. A tag in a pointer's top
+//!   byte, as on Android or with Arm's memory tagging, is supported. Linux returns wider addresses only to
+//!   programs that ask for them.
 //! - [`RangeCache::len`] visits every page.
 //! - The index groups entry IDs into regions of 131,072. A range that spans ledgers scans all regions of the
 //!   cache once for every 32 regions that it finds in the range.

@@ -16,4 +16,4 @@ pub(crate) const CHUNKS: usize = if cfg!(loom) { 4 } else { 104 };
 pub(crate) const ALIKE_BITS: u32 = if cfg!(loom) { 0 } else { 2 };
 
 /// The reader count in a page word at which further readers take an owned reference instead.
-pub(crate) const MOST_COUNTED: u64 = if cfg!(loom) { 2 } else { 1 << 15 };
+pub(crate) const MOST_COUNTED: u64 = if cfg!(loom) { 2 } else { 1 << 13 };

@@ -13,8 +13,15 @@ use crate::page::Page;
 use crate::size::MOST_COUNTED;
 
 /// The number of low bits of a page word that count readers. The remaining bits hold the address.
-const READER_BITS: u32 = 16;
+const READER_BITS: u32 = 14;
 const READERS: u64 = (1 << READER_BITS) - 1;
+
+/// The top byte of a pointer, where an allocator may store a tag. A page word holds it in the same place.
+const TAG: u64 = 0xFF << 56;
+
+/// The shift of the 48 address bits in a page word. Pages are aligned to 64 bytes, so the lowest six of those
+/// bits are 0 and can overlap the reader count.
+const ADDRESS_SHIFT: u32 = READER_BITS - 6;
 
 /// The number of references that the index holds to a linked page.
 ///
@@ -55,10 +62,22 @@ const _: () = assert!(
     "`page` must start half a cache line into `Linked`"
 );
 
+/// Packs a pointer's tag and address into a page word.
+#[inline]
+pub(super) const fn pack(pointer: u64) -> u64 {
+    pointer & TAG | pointer << ADDRESS_SHIFT & !TAG
+}
+
+/// Extracts the pointer from a page word.
+#[inline]
+pub(super) const fn unpack(word: u64) -> u64 {
+    word & TAG | (word & !TAG & !READERS) >> ADDRESS_SHIFT
+}
+
 /// Encodes `page` as a page word with a reader count of 0.
 #[inline]
 fn address<T>(page: NonNull<Linked<T>>) -> u64 {
-    (page.as_ptr().expose_provenance() as u64) << READER_BITS
+    pack(page.as_ptr().expose_provenance() as u64)
 }
 
 /// Returns `true` if `word` points to `page`.
@@ -71,7 +90,7 @@ fn names<T>(word: u64, page: NonNull<Linked<T>>) -> bool {
 #[inline]
 fn named<T>(word: u64) -> *mut Linked<T> {
     ptr::with_exposed_provenance_mut(
-        usize::try_from(word >> READER_BITS).expect("page address should fit in `usize`"),
+        usize::try_from(unpack(word)).expect("page address should fit in `usize`"),
     )
 }
 
@@ -82,9 +101,10 @@ impl<T> Linked<T> {
     pub(crate) fn boxed(key: PageKey, birth: u64, reserved: u32) -> Box<Self> {
         let mut linked = Box::<Self>::new_uninit();
         let fields = linked.as_mut_ptr();
+        let pointer = fields.expose_provenance() as u64;
         assert!(
-            fields.expose_provenance() as u64 >> (64 - READER_BITS) == 0,
-            "page address must fit in 48 bits"
+            unpack(pack(pointer)) == pointer,
+            "page address {pointer:#x} must fit in 48 bits, apart from a tag in its top byte"
         );
         /// Initializes one field in place.
         macro_rules! write {

@@ -96,7 +96,8 @@
 //! | take from a pool | `Acquire` | `Relaxed` | On success it reads the value already loaded. |
 //!
 //! # Limits
-//! - Page addresses must fit in 48 bits.
+//! - Page addresses must fit in 48 bits, apart from a tag in the top byte.
+//! - Fewer than 8,192 threads may be exchanging their count in one page word for a reference at once.
 //! - Generations wrap. A stale node word can match again if a thread holds it while the node is reused 2^32
 //!   times.
 //! - A walk that spans many regions scans all heads once for every 32 regions that it visits.

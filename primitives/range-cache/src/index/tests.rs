@@ -161,3 +161,20 @@ fn dropping_a_pool_drops_its_nodes() {
     drop(pool);
     assert_eq!(Arc::strong_count(&value), 1);
 }
+
+#[test]
+fn page_word_preserves_a_tagged_pointer_beside_any_reader_count() {
+    use super::linked::{pack, unpack};
+
+    for tag in 0..=0xFF_u64 {
+        for address in [0x40, 0x7F12_3456_7880, 0xFFFF_FFFF_FFC0] {
+            let pointer = tag << 56 | address;
+            for readers in [0, 1, 2 * crate::size::MOST_COUNTED - 1] {
+                assert_eq!(unpack(pack(pointer) + readers), pointer);
+            }
+        }
+    }
+    for wide in (48..56).map(|bit| 1 << bit | 0x40) {
+        assert_ne!(unpack(pack(wide)), wide, "`Linked::boxed` must detect {wide:#x}");
+    }
+}
