@@ -115,7 +115,7 @@ impl<V> Inner<V> {
             // The lock prevents a concurrent `set_options` from restoring the budget after closing.
             let _changes = self.options.lock();
             self.evictor.close();
-            self.queue.set_budget(0);
+            self.queue.close();
         }
         self.evictor.stop_ticks();
         self.permits.close();
@@ -162,7 +162,8 @@ impl<V: Send + Sync + 'static> CacheManager<V> {
     /// Creates an empty cache, for one or more ledgers, that counts against the manager's budget.
     ///
     /// Its entries are removed and their weight is released when all its handles and inserters are dropped,
-    /// or when the manager is closed. After the manager is closed, the cache rejects inserts.
+    /// or when the manager is closed. After the manager is closed, inserts fail with
+    /// [`Reason::Closed`](crate::Reason::Closed).
     pub fn cache(&self) -> RangeCache<V> {
         let Inner { queue, evictor, .. } = &*self.0;
         evictor::arm(evictor, queue);

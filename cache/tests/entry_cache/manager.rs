@@ -359,7 +359,7 @@ fn a_closed_manager_is_empty_and_takes_nothing() {
         assert_eq!((cache.len(), cache.weight(), timers.pending()), (0, 0, 0));
         assert_eq!(*told.lock(), [Some(PermitError::Closed)]);
         let given_back = cache.insert((1, 0), tally.value((1, 0), 1), 0, Instant::ORIGIN);
-        assert_eq!(outcome(given_back), Some(Reason::OverBudget));
+        assert_eq!(outcome(given_back), Some(Reason::Closed));
         assert!(executor.run_next());
         assert_eq!((executor.queued(), executor.submissions()), (0, 1), "it has nothing to do, and ends");
         if let Some(snapshot) = snapshot {
@@ -534,4 +534,21 @@ fn an_executor_that_runs_passes_at_once_will_do() {
     assert!(cache.len() <= 98);
     manager.close();
     assert_eq!((cache.len(), timers.pending()), (0, 0));
+}
+
+#[test]
+fn insert_after_the_manager_is_dropped_names_the_cause_even_with_credit_left() {
+    let (clock, tally) = (ManualClock::new(), Tally::new(3));
+    let manager =
+        CacheManager::new(options(1 << 30), ManualExecutor::new(), ManualTimers::new(&clock), clock);
+    let cache = manager.as_ref().unwrap().cache();
+    let mut inserter = cache.inserter();
+    inserter.insert((1, 0), tally.value((1, 0), 1), 0, Instant::ORIGIN).unwrap();
+    drop(manager);
+    assert!(cache.weight() > 1, "the inserter should have credit left");
+    let error = inserter.insert((1, 1), tally.value((1, 1), 1), 0, Instant::ORIGIN).unwrap_err();
+    assert_eq!(error.reason, Reason::Closed);
+    assert!(error.to_string().contains("its manager was dropped"), "{error}");
+    let rejected = inserter.insert_batch([((1, 2), tally.value((1, 2), 0), 0)], Instant::ORIGIN);
+    assert_eq!((rejected[0].reason, cache.len()), (Reason::Closed, 0));
 }

@@ -88,7 +88,7 @@ fn everything_at_once_and_then_the_end() {
                 let value = tally.value(position, 1 + random.below(40));
                 let reads = u32::try_from(random.below(3)).unwrap();
                 let outcome = outcome(inserter.insert(position, value, reads, clock.coarse()));
-                assert!(matches!(outcome, None | Some(Reason::OverBudget)), "{outcome:?}");
+                assert!(matches!(outcome, None | Some(Reason::OverBudget | Reason::Closed)), "{outcome:?}");
                 let charged = manager.snapshot().charged_weight;
                 assert!(charged <= BUDGET + BUDGET / 4, "{charged}");
                 match random.below(64) {

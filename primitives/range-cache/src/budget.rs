@@ -4,6 +4,7 @@ use crossbeam_utils::CachePadded;
 use folio_sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use folio_sync::step;
 
+use crate::error::Reason;
 use crate::eviction::EvictionOptions;
 
 /// The maximum credit of an inserter, that is, the weight that it may charge in advance.
@@ -17,7 +18,7 @@ const ALL_CREDIT_SHARE: u64 = 16;
 
 /// Counters and settings shared by all caches of an eviction queue.
 ///
-/// None of them publishes other memory, so all accesses are `Relaxed`.
+/// None of them publishes other memory, so all accesses are `Relaxed`, except that `limit` publishes `closed`.
 pub(crate) struct Budget {
     /// The weight of cached entries, retired entries and unused credit.
     ///
@@ -40,6 +41,8 @@ pub(crate) struct Budget {
     limit: AtomicU64,
     max_requeues: AtomicU32,
     extend_recently_accessed: AtomicBool,
+    /// Whether all inserts are rejected. Never cleared.
+    closed: AtomicBool,
 }
 
 impl Budget {
@@ -55,6 +58,7 @@ impl Budget {
             limit: AtomicU64::new(options.budget),
             max_requeues: AtomicU32::new(options.max_requeues),
             extend_recently_accessed: AtomicBool::new(options.extend_recently_accessed),
+            closed: AtomicBool::new(false),
         }
     }
 
@@ -170,8 +174,29 @@ impl Budget {
     }
 
     pub(crate) fn set_budget(&self, budget: u64) {
+        // Release: publishes `closed` to the Acquire in `rejection`.
+        self.limit.store(budget, Ordering::Release);
+    }
+
+    pub(crate) fn close(&self) {
         // Relaxed: see `Budget`.
-        self.limit.store(budget, Ordering::Relaxed);
+        self.closed.store(true, Ordering::Relaxed);
+        self.set_budget(0);
+    }
+
+    #[inline]
+    pub(crate) fn is_closed(&self) -> bool {
+        // Relaxed: see `Budget`.
+        self.closed.load(Ordering::Relaxed)
+    }
+
+    /// Returns the reason why the calling thread could not charge an entry.
+    #[cold]
+    pub(crate) fn rejection(&self) -> Reason {
+        // Acquire: pairs with the Release in `set_budget`, so a thread that was rejected by the budget of a
+        // closed queue also sees `closed`.
+        self.limit.load(Ordering::Acquire);
+        if self.is_closed() { Reason::Closed } else { Reason::OverBudget }
     }
 
     pub(crate) fn max_requeues(&self) -> u32 {

@@ -17,6 +17,10 @@ pub enum Reason {
     Busy,
     /// The insert would exceed 1.25 times the budget. Evict and retry, or skip caching the entry.
     OverBudget,
+    /// The cache's [`EvictionQueue`](crate::EvictionQueue) is closed, and every later insert fails too.
+    ///
+    /// A `CacheManager` of `folio-cache` closes its queue when it is closed or dropped.
+    Closed,
 }
 
 /// The error returned when an insert is rejected. Contains the rejected value.
@@ -46,6 +50,7 @@ impl<V> fmt::Display for NotInserted<V> {
             Reason::Occupied => "the position is already occupied",
             Reason::Busy => "its slot is temporarily in use",
             Reason::OverBudget => "it would exceed the cache budget; evict entries first",
+            Reason::Closed => "the cache is closed, because its manager was dropped or its queue was closed",
         };
         write!(f, "entry {ledger}:{entry} was not cached: {why}")
     }

@@ -175,6 +175,9 @@ impl<V> Inserter<V> {
     /// Ensures that the inserter has at least `weight` of credit. Returns `false` if the budget rejects it.
     #[inline]
     fn cover(&mut self, weight: u64) -> bool {
+        if self.registration.core.budget.is_closed() {
+            return false;
+        }
         let Some(lack) = weight.checked_sub(self.credit).filter(|lack| *lack != 0) else {
             return weight != 0 || self.caches;
         };
@@ -237,7 +240,7 @@ impl<V: Weigh> Inserter<V> {
     ) -> Result<(), NotInserted<V>> {
         let weight = value.weight();
         if !self.cover(weight) {
-            return Err(NotInserted { position, value, reason: Reason::OverBudget });
+            return Err(NotInserted { position, value, reason: self.registration.core.budget.rejection() });
         }
         let (key, slot) = PageKey::of(position);
         let (linked, left) = self.enter(key, 1);
@@ -295,7 +298,11 @@ impl<V: Weigh> Inserter<V> {
                 pending = sum;
                 values.put(slot, Entry::new(value, weight, expected_reads, now));
             } else {
-                refused.push(NotInserted { position, value, reason: Reason::OverBudget });
+                refused.push(NotInserted {
+                    position,
+                    value,
+                    reason: self.registration.core.budget.rejection(),
+                });
             }
         }
         self.insert_page(page, &mut values, &mut refused);

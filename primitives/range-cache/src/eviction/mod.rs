@@ -347,6 +347,13 @@ impl<V> EvictionQueue<V> {
         self.0.budget.set_budget(budget);
     }
 
+    /// Sets the budget to 0, and makes all later inserts fail with [`Reason::Closed`](crate::Reason::Closed).
+    ///
+    /// Closing is permanent. Cached entries stay until they are removed or evicted.
+    pub fn close(&self) {
+        self.0.budget.close();
+    }
+
     /// Returns the weight charged to the budget across all caches.
     ///
     /// This includes cached entries, removed entries whose pages still have readers, and the credit that
