@@ -1,14 +1,12 @@
 //! The completer: one depth a thread, and one end for every completion.
-//!
-//! Panics in a completion are contained: each model ends by asserting that there were none.
 #![cfg(loom)]
 #![allow(clippy::unwrap_used, reason = "models unwrap also in their helpers")]
 
 use folio_completer::{Completed, Completion, InlineCompleter, Policy, current_depth, refusable};
 use folio_sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use folio_sync::cell::UnsafeCell;
-use folio_sync::test_util::{Tracked, model};
-use folio_sync::{Arc, Executor, Job, RejectReason, Rejected, SerialExecutor, thread};
+use folio_sync::test_util::{Model, Tracked, model};
+use folio_sync::{Arc, Executor, Job, RejectReason, Rejected, SerialExecutor, thread, unwind};
 
 const EMPTY: u32 = 0;
 const FULL: u32 = 1;
@@ -104,10 +102,6 @@ impl Ends {
     }
 }
 
-fn no_panics(completer: &InlineCompleter) {
-    assert_eq!(completer.counts().panics, 0, "a completion failed");
-}
-
 /// Two mailboxes: the first that comes gets one, the second the other.
 #[derive(Clone)]
 struct Pair(Arc<(AtomicUsize, [Mailbox; 2])>);
@@ -151,7 +145,6 @@ fn each_thread_nests_to_the_limit_by_itself() {
             mailbox.take().unwrap().run();
         }
         assert_eq!((ends.get(), completer.counts().queued), ((2, 0), 2));
-        no_panics(&completer);
     });
 }
 
@@ -185,7 +178,6 @@ fn a_completion_ends_once_when_its_executor_closes() {
         assert_eq!(usize::from(ran) + usize::from(given_back) + usize::from(dropped), 1);
         assert_eq!(ends.get(), (usize::from(ran), usize::from(given_back || dropped)));
         assert_eq!(completer.counts().refused, u64::from(dropped));
-        no_panics(&completer);
     });
 }
 
@@ -226,6 +218,58 @@ fn what_lands_at_the_limit_runs_on_the_serial_executor_or_is_refused() {
         let refused = !ran && !left;
         assert_eq!(ends.get(), (usize::from(ran || left), usize::from(refused)));
         assert_eq!(counts.refused, u64::from(refused));
-        no_panics(&completer);
+    });
+}
+
+#[test]
+fn completion_runs_or_is_returned_if_its_executor_keeps_a_rejected_job() {
+    struct KeepsRejected(Mailbox);
+
+    impl Executor for KeepsRejected {
+        fn submit(&self, job: Job) -> Result<(), Rejected<Job>> {
+            self.0.submit(job)?;
+            Err(Rejected::new(Job::new(|| ()), RejectReason::Refused))
+        }
+    }
+
+    impl SerialExecutor for KeepsRejected {
+        fn is_current(&self) -> bool {
+            false
+        }
+    }
+
+    Model::new("job racing its rejection").at_every_step().check(|| {
+        let (mailbox, ends) = (Mailbox::new(), Ends::new());
+        let completer = InlineCompleter::affine(KeepsRejected(mailbox.clone()));
+        let completion = ends.completion(1);
+        let caller = thread::spawn(move || completer.complete(completion).is_err());
+        if let Some(job) = mailbox.take() {
+            job.run();
+        }
+        let is_returned = caller.join().unwrap();
+        mailbox.close();
+        assert_eq!(ends.get(), (usize::from(!is_returned), 0));
+    });
+}
+
+#[test]
+fn concurrent_panics_are_each_counted_and_reported() {
+    Model::new("two panicking completions").few_executions("the threads share two counters").check(|| {
+        let reports = Arc::new(AtomicUsize::new(0));
+        let sink = Arc::clone(&reports);
+        let completer = InlineCompleter::builder(Policy::Inline, Mailbox::new())
+            .on_panic(move |_| {
+                sink.fetch_add(1, Ordering::Relaxed);
+            })
+            .build();
+        let fail = |completer: &InlineCompleter| {
+            let completed = completer.complete(|| unwind::expected_panic("callback failed"));
+            assert_eq!((completed.unwrap(), current_depth()), (Completed::Panicked, 0));
+        };
+        let other = completer.clone();
+        let thread = thread::spawn(move || fail(&other));
+        fail(&completer);
+        thread.join().unwrap();
+        assert_eq!((completer.counts().panics, reports.load(Ordering::Relaxed)), (2, 2));
     });
 }

@@ -525,6 +525,18 @@ fn a_timer_is_fired_or_cancelled_once() {
     });
 }
 
+#[test]
+fn counter_loses_no_concurrent_addition() {
+    Model::new("two additions to a counter").few_executions("one operation per thread").check(|| {
+        let counter = Arc::new(folio_sync::Counter::default());
+        let other = Arc::clone(&counter);
+        let adder = thread::spawn(move || other.add(1));
+        counter.add(2);
+        adder.join().unwrap();
+        assert_eq!(counter.get(), 3);
+    });
+}
+
 /// Calls a closure through `unwind::contained` when dropped.
 struct ContainedOnDrop(fn());
 

@@ -11,9 +11,9 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc as StdArc, Mutex as StdMutex};
 
 use folio_sync::cell::UnsafeCell;
-use folio_sync::test_util::{Tracked, model, spurious_every};
+use folio_sync::test_util::{Model, Tracked, model, spurious_every};
 use folio_sync::{Arc, Executor, Job, RejectReason, Rejected, thread, unwind};
-use folio_turn::{Demand, Joined, Next, Panicked, Recovery, Stranded, Turn, Why, Work};
+use folio_turn::{Demand, Joined, Next, Ownership, Panicked, Recovery, Stranded, Turn, Why, Work};
 
 /// What the two recorders of a model ask for; each has a mailbox of its own.
 const ASK: [Demand; 2] = [Demand::soft(0), Demand::soft(1)];
@@ -179,7 +179,7 @@ impl Work for Reader {
         }
         if demand.contains(PANIC) {
             self.broken = true;
-            folio_sync::unwind::expected_panic("planted");
+            unwind::expected_panic("planted");
         }
         if self.agains > 0 {
             self.agains -= 1;
@@ -590,6 +590,96 @@ fn dropped_ownership_lets_go_with_state_and_demand() {
         second.join().unwrap();
         let _joined = join_here(&rig);
         assert_eq!(rig.mail(), [1, 1], "demand was lost");
+        rig.assert_free();
+    });
+}
+
+/// A `record` must publish its caller's writes even if its flag is already set.
+#[test]
+fn two_threads_record_the_same_flag() {
+    use folio_sync::atomic::AtomicU32;
+
+    /// Stores the sum of two inputs in the third element.
+    struct Sum(Arc<[AtomicU32; 3]>);
+
+    impl Work for Sum {
+        fn step(&mut self, _turn: &Turn<Self>, _demand: Demand) -> Next {
+            self.0[2].store(self.0[0].load(Relaxed) + self.0[1].load(Relaxed), Relaxed);
+            Next::Idle
+        }
+
+        fn stranded(_: Stranded<Self>) {
+            unreachable!("the turn never yields");
+        }
+    }
+
+    Model::new("same flag from two threads").at_every_step().check(|| {
+        let values = Arc::new([0; 3].map(AtomicU32::new));
+        let (turn, inputs) =
+            (Turn::builder(Sum(Arc::clone(&values))).yield_to(Slot::new()), Arc::clone(&values));
+        let request = move |index: usize| {
+            inputs[index].store(1, Relaxed);
+            if turn.record(ASK[0]).must_run() {
+                turn.join().unwrap();
+            }
+        };
+        let other = request.clone();
+        let thread = thread::spawn(move || other(1));
+        request(0);
+        thread.join().unwrap();
+        assert_eq!(values[2].load(Relaxed), 2, "no step saw both inputs");
+    });
+}
+
+/// Returns a turn with no pending demand, and its ownership after a rejected yield.
+fn owned_rig() -> (Rig, Ownership<Reader>) {
+    let rig = Rig::new(Slot::new().refusing(1), 1, |reader| reader.agains = 1);
+    assert!(rig.turn.record(Demand::soft(3)).must_run());
+    let ownership = rig.turn.join().unwrap_err().ownership;
+    (rig, ownership)
+}
+
+fn request_from_another_thread(rig: &Rig) -> thread::JoinHandle<()> {
+    let rig = rig.clone();
+    thread::spawn(move || {
+        if rig.ask(0, ASK[0]) {
+            let _joined = join_here(&rig);
+        }
+    })
+}
+
+#[test]
+fn ownership_leave_racing_a_record_loses_no_demand() {
+    Model::new("leave racing a record").at_every_step().check(|| {
+        let (rig, mut ownership) = owned_rig();
+        let recorder = request_from_another_thread(&rig);
+        ownership.with(|reader| reader.own = Tracked::new(()));
+        if let Err(ownership) = ownership.leave() {
+            ownership.run().unwrap();
+        }
+        recorder.join().unwrap();
+        assert_eq!(rig.mail(), [1, 0], "demand was lost");
+        rig.assert_free();
+    });
+}
+
+#[test]
+fn ownership_schedule_passes_state_and_racing_demand_to_the_job() {
+    model("scheduled ownership racing a record", || {
+        let (rig, mut ownership) = owned_rig();
+        let recorder = request_from_another_thread(&rig);
+        let slot = rig.slot.clone();
+        let worker = thread::spawn(move || {
+            // Lets the main thread queue the job first. Loom cannot see the slot.
+            thread::yield_now();
+            slot.run_one()
+        });
+        ownership.with(|reader| reader.own = Tracked::new(()));
+        ownership.schedule(&rig.slot).unwrap();
+        recorder.join().unwrap();
+        worker.join().unwrap();
+        rig.slot.run_all();
+        assert_eq!(rig.mail(), [1, 0], "demand was lost");
         rig.assert_free();
     });
 }

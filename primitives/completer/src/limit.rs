@@ -15,7 +15,7 @@
 //! # Limits
 //! As an exception, this module uses a `std` atomic instead of one from `folio_sync`. A `static` needs a
 //! `const` constructor, which `folio_sync` atomics lack under a model checker, and a process-wide value
-//! outlives each model execution. Model checkers therefore do not see this word.
+//! outlives each model execution. Only this module's own model replaces it with a loom atomic.
 
 use std::ffi::OsStr;
 use std::io::Write;
@@ -91,11 +91,17 @@ pub fn depth_limit_source() -> DepthLimitSource {
 const UNREAD: u64 = 0;
 
 /// The cached limit and source, encoded by [`pack`].
+#[cfg(not(all(test, loom)))]
 #[allow(
     clippy::disallowed_types,
     reason = "a static needs a const constructor, which `folio_sync` atomics lack under a model checker"
 )]
 static LIMIT: std::sync::atomic::AtomicU64 = std::sync::atomic::AtomicU64::new(UNREAD);
+
+#[cfg(all(test, loom))]
+folio_sync::__private::loom::lazy_static! {
+    static ref LIMIT: folio_sync::atomic::AtomicU64 = folio_sync::atomic::AtomicU64::new(UNREAD);
+}
 
 fn of_process() -> (u32, DepthLimitSource) {
     // Relaxed: the word publishes no other data.

@@ -102,6 +102,8 @@ mod counter;
 mod executor;
 pub mod hint;
 mod local;
+#[cfg(all(test, loom))]
+mod models;
 mod mutex;
 mod once;
 #[doc(hidden)]

@@ -146,6 +146,12 @@ pub fn park_timeout(limit: std::time::Duration) {
     raw::park_timeout(limit);
 }
 
+/// Parks without a time limit in this crate's own models, so that a timeout cannot hide a lost wake-up.
+#[cfg(all(test, loom))]
+pub(crate) fn park_timeout(_limit: std::time::Duration) {
+    park();
+}
+
 /// Blocks the current thread for at least `duration`.
 ///
 /// Test executors report this as a blocking call if a job makes it. Not available under loom or shuttle,

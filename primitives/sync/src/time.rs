@@ -98,10 +98,10 @@ impl<C: Clock + ?Sized> Clock for crate::Arc<C> {
     }
 }
 
-#[cfg(not(any(loom, shuttle)))]
+#[cfg(any(not(any(loom, shuttle)), all(test, loom)))]
 pub use system::{SystemClock, Upkeep};
 
-#[cfg(not(any(loom, shuttle)))]
+#[cfg(any(not(any(loom, shuttle)), all(test, loom)))]
 mod system {
     use std::fmt;
 

@@ -7,10 +7,10 @@ use crate::{Arc, Job, Rejected};
 
 #[cfg(any(feature = "test-util", not(any(loom, shuttle))))]
 pub(crate) mod schedule;
-#[cfg(not(any(loom, shuttle)))]
+#[cfg(any(not(any(loom, shuttle)), all(test, loom)))]
 mod threaded;
 
-#[cfg(not(any(loom, shuttle)))]
+#[cfg(any(not(any(loom, shuttle)), all(test, loom)))]
 pub use threaded::{ThreadTimers, ThreadTimersBuilder};
 
 /// The ID of a scheduled timer, used to cancel it.
