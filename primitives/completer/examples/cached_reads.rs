@@ -8,9 +8,9 @@ use std::sync::{Arc, Mutex};
 use std::thread::{self, ThreadId};
 
 use folio_completer::{
-    Completion, DepthLimitSource, InlineCompleter, Policy, current_depth, depth_limit_source, refusable,
+    Completion, DepthLimitSource, Executor, InlineCompleter, Job, Policy, RejectReason, Rejected,
+    SerialExecutor, current_depth, depth_limit_source, refusable,
 };
-use folio_sync::{Executor, Job, RejectReason, Rejected, SerialExecutor};
 
 /// A minimal serial executor: one thread and a queue.
 #[derive(Clone)]

@@ -10,17 +10,13 @@ use crate::limit::depth_limit;
 
 /// Configures and builds an [`InlineCompleter`].
 ///
-/// Created by [`InlineCompleter::builder`].
+/// Created by [`InlineCompleter::builder`] or [`InlineCompleter::builder_with_spawner`].
 ///
 /// ```
-/// use folio_completer::{InlineCompleter, Policy};
-/// use folio_sync::test_util::ManualExecutor;
-/// use folio_sync::unwind;
+/// use folio_completer::{InlineCompleter, unwind};
 ///
-/// let (worker, overflow) = (ManualExecutor::new(), ManualExecutor::new());
-/// let completer = InlineCompleter::builder(Policy::Inline, worker)
+/// let completer = InlineCompleter::builder_with_spawner(|job| std::thread::spawn(|| job.run()))
 ///     .depth_limit(4)
-///     .overflow(overflow)
 ///     .on_panic(|payload| eprintln!("a callback panicked: {}", unwind::message(&*payload)))
 ///     .build();
 /// assert_eq!(completer.depth_limit(), 4);

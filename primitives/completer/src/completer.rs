@@ -39,6 +39,7 @@ use crate::builder::Builder;
 use crate::completion::Completion;
 use crate::depth::Level;
 use crate::parcel;
+use crate::spawner::Spawner;
 
 /// Determines which threads may run a completion inline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -85,10 +86,8 @@ pub struct Counts {
 ///
 /// ```
 /// use folio_completer::{Completed, InlineCompleter};
-/// use folio_sync::test_util::ManualExecutor;
 ///
-/// let worker = ManualExecutor::new();
-/// let completer = InlineCompleter::inline(worker);
+/// let completer = InlineCompleter::builder_with_spawner(|job| std::thread::spawn(|| job.run())).build();
 /// let completed = completer.complete(|| println!("done")).expect("below the depth limit");
 /// assert_eq!(completed, Completed::Ran);
 /// ```
@@ -111,6 +110,35 @@ impl InlineCompleter {
     /// needs a fresh stack.
     pub fn builder(policy: Policy, serial: impl SerialExecutor + 'static) -> Builder {
         Builder::new(policy, arc_dyn!(serial => dyn SerialExecutor))
+    }
+
+    /// Returns a builder for an [inline](Policy::Inline) completer that queues completions by calling `spawn`.
+    ///
+    /// `spawn` must arrange for [`Job::run`] to be called on a fresh stack, such as in a new task or thread.
+    /// Its return value, typically a join handle, is dropped. If the job is dropped without running, as when
+    /// a runtime shuts down, [`Completion::refused`] is called. Rayon's global pool is not started.
+    ///
+    /// ```
+    /// use folio_completer::{Completed, InlineCompleter};
+    ///
+    /// let runtime = tokio::runtime::Runtime::new()?;
+    /// let handle = runtime.handle().clone();
+    /// let completer = InlineCompleter::builder_with_spawner(move |job| handle.spawn(async { job.run() }))
+    ///     .depth_limit(1)
+    ///     .build();
+    ///
+    /// let (tx, rx) = std::sync::mpsc::channel();
+    /// let inner = completer.clone();
+    /// completer.complete(move || {
+    ///     let nested = inner.complete(move || tx.send(tokio::task::try_id().is_some()).unwrap());
+    ///     assert_eq!(nested.unwrap(), Completed::Queued);
+    /// })?;
+    /// assert!(rx.recv()?, "the nested completion ran in a task");
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn builder_with_spawner<R>(spawn: impl Fn(Job) -> R + Send + Sync + 'static) -> Builder {
+        let spawner = arc_dyn!(Spawner(move |job| drop(spawn(job))) => dyn SerialExecutor);
+        Builder::new(Policy::Inline, Arc::clone(&spawner)).overflow(spawner)
     }
 
     /// Creates a completer with [`Policy::Inline`] and default settings.

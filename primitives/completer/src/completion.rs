@@ -48,12 +48,8 @@ pub struct Refusable<T, D, R> {
 /// Creates a completion that passes `value` to `deliver` if it runs, or to `refuse` if it is rejected.
 ///
 /// ```
-/// use folio_completer::{Completion, InlineCompleter, refusable};
-/// use folio_sync::test_util::ManualExecutor;
-/// use folio_sync::{RejectReason, Rejected};
+/// use folio_completer::{InlineCompleter, RejectReason, refusable};
 ///
-/// let worker = ManualExecutor::new();
-/// let completer = InlineCompleter::affine(worker.clone());
 /// let (tx, rx) = std::sync::mpsc::channel();
 /// let read = refusable(
 ///     (vec!["an entry"], tx),
@@ -61,11 +57,10 @@ pub struct Refusable<T, D, R> {
 ///     |(_entries, tx), reason| tx.send(Err(reason)).unwrap(),
 /// );
 ///
-/// worker.close();
-/// match completer.complete(read) {
-///     Ok(_) => unreachable!("the completion must be queued, but the worker is closed"),
-///     Err(Rejected { value, reason }) => value.refused(reason),
-/// }
+/// // This spawner drops every job, like a runtime that has shut down.
+/// let completer = InlineCompleter::builder_with_spawner(drop).depth_limit(1).build();
+/// let inner = completer.clone();
+/// completer.complete(move || drop(inner.complete(read))).unwrap();
 /// assert_eq!(rx.recv(), Ok(Err(RejectReason::Closed)));
 /// ```
 pub fn refusable<T, D, R>(value: T, deliver: D, refuse: R) -> Refusable<T, D, R>

@@ -5,25 +5,41 @@
 //! thread switch each time. [`InlineCompleter`] runs completions inline up to a depth limit. It queues only
 //! the completion that would exceed the limit, so the chain continues on a fresh stack.
 //!
+//! ```toml
+//! [dependencies]
+//! folio-completer = { path = "../folio/primitives/completer" } # not published yet
 //! ```
-//! use folio_completer::{InlineCompleter, Policy};
-//! use folio_sync::test_util::ManualExecutor;
+//!
+//! ```
+//! use std::sync::mpsc::{Sender, channel};
+//! use std::thread;
+//!
+//! use folio_completer::{InlineCompleter, current_depth};
 //!
 //! /// Starts each operation from the callback of the previous one.
-//! fn chain(completer: &InlineCompleter, remaining: u32) {
-//!     if remaining > 0 {
-//!         let next = completer.clone();
-//!         completer.complete(move || chain(&next, remaining - 1)).expect("the executor is open");
-//!     }
+//! fn chain(completer: InlineCompleter, remaining: u32, depths: Sender<u32>) {
+//!     let next = completer.clone();
+//!     let callback = move || {
+//!         depths.send(current_depth()).unwrap();
+//!         if remaining > 1 {
+//!             chain(next, remaining - 1, depths);
+//!         }
+//!     };
+//!     completer.complete(callback).expect("a spawner never rejects a job");
 //! }
 //!
-//! let worker = ManualExecutor::new();
-//! let overflow = ManualExecutor::new();
-//! let completer =
-//!     InlineCompleter::builder(Policy::Inline, worker).depth_limit(10).overflow(overflow.clone()).build();
-//! chain(&completer, 25);
-//! assert_eq!(overflow.run_all(), 2, "the 11th and 21st completions were queued");
+//! fn main() {
+//!     // With tokio, spawn `async { job.run() }` on a runtime handle instead.
+//!     let builder = InlineCompleter::builder_with_spawner(|job| thread::spawn(|| job.run()));
+//!     let (sender, depths) = channel();
+//!     chain(builder.depth_limit(3).build(), 7, sender);
+//!     // The fourth and seventh callbacks ran on a fresh stack.
+//!     assert_eq!(Vec::from_iter(depths), [1, 2, 3, 1, 2, 3, 1]);
+//! }
 //! ```
+//!
+//! To use an existing event loop or worker thread, implement [`Executor`] and [`SerialExecutor`] for it and
+//! call [`InlineCompleter::builder`]. This crate re-exports those traits and the types that they use.
 //!
 //! # Rules for callers
 //! * **Mark an operation as pending before starting it.** Its completion may run before the call returns.
@@ -46,7 +62,8 @@
 //! # Overflow
 //! With the default `rayon` feature, completions over the depth limit are spawned on rayon's global pool in
 //! FIFO order. On a worker of another rayon pool they stay in that pool. If the pool has only one worker,
-//! they go to the serial executor instead.
+//! they go to the serial executor instead. A completer with a
+//! [spawner](InlineCompleter::builder_with_spawner) never uses the pool.
 //!
 //! * **Building an inline completer without an overflow executor starts the global pool.** To configure the
 //!   pool, do so before building the first completer.
@@ -70,11 +87,13 @@ mod limit;
 mod parcel;
 #[cfg(all(feature = "rayon", not(any(loom, shuttle))))]
 mod pool;
+mod spawner;
 
 pub use builder::Builder;
 pub use completer::{Completed, Counts, InlineCompleter, Policy};
 pub use completion::{Completion, Refusable, refusable};
 pub use depth::current_depth;
+pub use folio_sync::{Executor, Job, RejectReason, Rejected, SerialExecutor, unwind};
 pub use limit::{
     DEFAULT_DEPTH_LIMIT, DEPTH_LIMIT_VARIABLE, DepthLimitSource, depth_limit, depth_limit_source,
     set_depth_limit,
