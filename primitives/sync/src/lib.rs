@@ -10,20 +10,16 @@
 //! Components take an [`Executor`], a [`Clock`](time::Clock) and [`Timers`](timers::Timers) as parameters
 //! instead of spawning threads or reading the system clock. The `test_util` module has a manually driven
 //! implementation of each. It requires the `test-util` feature, which should be enabled only in
-//! `dev-dependencies`:
+//! `dev-dependencies`. This example implements a minimal executor:
 //!
 //! ```toml
 //! [dependencies]
-//! folio-sync = "0.1"
-//!
-//! [dev-dependencies]
-//! folio-sync = { version = "0.1", features = ["test-util"] }
+//! folio-sync = { path = "../folio/primitives/sync" } # not published yet
 //! ```
 //!
-//! This example implements a minimal executor:
-//!
 //! ```
-//! use folio_sync::{Executor, Job, RejectReason, Rejected};
+//! use folio_sync::atomic::{AtomicU32, Ordering};
+//! use folio_sync::{Arc, Executor, Job, Rejected};
 //!
 //! /// Runs every job immediately on the submitting thread.
 //! struct CallerRuns;
@@ -35,18 +31,24 @@
 //!     }
 //! }
 //!
-//! let (tx, rx) = std::sync::mpsc::channel();
-//! CallerRuns.submit(Job::new(move || tx.send(1).unwrap())).unwrap();
-//! assert_eq!(rx.recv(), Ok(1));
+//! fn main() {
+//!     let ran = Arc::new(AtomicU32::new(0));
+//!     let flag = Arc::clone(&ran);
+//!     CallerRuns.submit(Job::new(move || flag.store(1, Ordering::Relaxed))).expect("never rejected");
+//!     assert_eq!(ran.load(Ordering::Relaxed), 1);
+//! }
 //! ```
 //!
 //! # Writing models
 //! A *model* is a test that loom runs repeatedly under different thread interleavings. Each run is an
 //! *execution*. Any code that synchronizes through this crate, directly or through its dependencies, can be
-//! model-checked. Add the two dependencies above, declare the `cfg` flags, and define a profile in the
-//! workspace's root `Cargo.toml`:
+//! model-checked. Enable `test-util`, declare the `cfg` flags, and define a profile in the workspace's root
+//! `Cargo.toml`:
 //!
 //! ```toml
+//! [dev-dependencies]
+//! folio-sync = { path = "../folio/primitives/sync", features = ["test-util"] }
+//!
 //! [lints.rust]
 //! unexpected_cfgs = { level = "warn", check-cfg = ["cfg(loom)", "cfg(shuttle)"] }
 //!
@@ -88,6 +90,9 @@
 //! dependencies, if necessary by moving the models to their own package.
 //!
 //! A model with few executions has explored few interleavings, so `model` fails if there are fewer than 20.
+//!
+//! A panic in a handler, job or callback fails the model, although Folio's crates catch it in other builds.
+//! See [`unwind`](unwind#panics-in-models) for how to test recovery from a panic.
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![allow(
     clippy::disallowed_types,

@@ -10,8 +10,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
 
-use folio_sync::{Executor, Job, RejectReason, Rejected};
-use folio_turn::{Demand, Next, Scheduled, Stranded, Turn, Work};
+use folio_turn::{Demand, Executor, Job, Next, RejectReason, Rejected, Scheduled, Stranded, Turn, Work};
 
 /// There is capacity for another batch. Soft, because it can wait while a read is in flight.
 const MORE: Demand = Demand::soft(0);

@@ -11,56 +11,68 @@
 //!
 //! This pattern is also known as a strand, or a serial drain loop with a work-in-progress counter.
 //!
+//! ```toml
+//! [dependencies]
+//! folio-turn = { path = "../folio/primitives/turn" } # not published yet
 //! ```
-//! use std::sync::atomic::{AtomicU32, Ordering};
-//! use std::sync::Arc;
 //!
-//! use folio_sync::test_util::ManualExecutor;
-//! use folio_turn::{Demand, Next, Stranded, Turn, Work};
+//! ```
+//! use std::sync::mpsc::{Receiver, Sender, channel};
+//! use std::thread;
+//!
+//! use folio_turn::{Demand, Executor, Job, Next, Rejected, Stranded, Turn, Work};
 //!
 //! const MORE: Demand = Demand::soft(0);
 //!
-//! /// Sums the values in the mailbox. Only the owner accesses `sum`, so it needs no lock.
+//! /// Sums the numbers in an inbox. Only the owner accesses this state, so it needs no lock.
 //! struct Sum {
-//!     mailbox: Arc<AtomicU32>,
-//!     sum: u32,
+//!     inbox: Receiver<u32>,
+//!     total: u32,
+//!     totals: Sender<u32>,
 //! }
 //!
 //! impl Work for Sum {
-//!     fn step(&mut self, _turn: &Turn<Self>, demand: Demand) -> Next {
-//!         if demand.contains(MORE) {
-//!             self.sum += self.mailbox.swap(0, Ordering::Relaxed);
-//!             println!("the sum is {}", self.sum);
-//!         }
+//!     fn step(&mut self, _turn: &Turn<Self>, _demand: Demand) -> Next {
+//!         self.total += self.inbox.try_iter().sum::<u32>();
+//!         let _ = self.totals.send(self.total);
 //!         Next::Idle
 //!     }
 //!
 //!     fn stranded(stranded: Stranded<Self>) {
-//!         // The executor did not run the job. Release ownership and leave the demand pending.
-//!         drop(stranded.ownership);
+//!         drop(stranded.ownership); // The executor did not run the job. Demand stays pending.
 //!     }
 //! }
 //!
-//! let mailbox = Arc::new(AtomicU32::new(0));
-//! let executor = ManualExecutor::new();
-//! let turn = Turn::builder(Sum { mailbox: Arc::clone(&mailbox), sum: 0 }).yield_to(executor.clone());
+//! /// Continues the work on a new thread once a caller has run its budget of steps.
+//! struct NewThread;
 //!
-//! // Write the data, record the demand, then run the turn if it has no owner.
-//! mailbox.fetch_add(3, Ordering::Relaxed);
-//! if turn.record(MORE).must_run() {
-//!     turn.join()?;
-//! }
-//!
-//! // A thread that must not run the work schedules it. Repeated requests share one job.
-//! for _ in 0..5 {
-//!     mailbox.fetch_add(1, Ordering::Relaxed);
-//!     if turn.record(MORE).must_run() {
-//!         turn.schedule(&executor)?;
+//! impl Executor for NewThread {
+//!     fn submit(&self, job: Job) -> Result<(), Rejected<Job>> {
+//!         thread::spawn(|| job.run());
+//!         Ok(())
 //!     }
 //! }
-//! assert_eq!(executor.run_all(), 1);
-//! # Ok::<(), Stranded<Sum>>(())
+//!
+//! fn main() {
+//!     let ((numbers, inbox), (totals, results)) = (channel(), channel());
+//!     let turn = Turn::builder(Sum { inbox, total: 0, totals }).yield_to(NewThread);
+//!     for number in 1..=4 {
+//!         let (numbers, turn) = (numbers.clone(), turn.clone());
+//!         thread::spawn(move || {
+//!             // Write the data, record the demand, then run the turn if it has no owner.
+//!             numbers.send(number).unwrap();
+//!             if turn.record(MORE).must_run() {
+//!                 turn.join().expect("`NewThread` never rejects a job");
+//!             }
+//!         });
+//!     }
+//!     drop(turn); // `results` ends when the last handle is dropped.
+//!     assert_eq!(results.iter().last(), Some(10));
+//! }
 //! ```
+//!
+//! A thread that must not run the work calls `turn.schedule(&executor)` instead of `join`. Repeated requests
+//! then share one job.
 //!
 //! # Guarantees
 //! * **Exclusive access.** At most one thread or queued job owns the turn. Only the owner accesses the state,
@@ -147,7 +159,13 @@ mod word;
 mod work;
 
 pub use demand::Demand;
+pub use folio_sync::{Executor, Job, RejectReason, Rejected, SerialExecutor, unwind};
 pub use outcome::{Joined, Recorded, Scheduled, Stranded, Why};
 pub use ownership::Ownership;
 pub use turn::{Builder, Turn};
 pub use work::{Next, Panicked, Recovery, Work};
+
+/// Runs the README example as a doctest.
+#[cfg(doctest)]
+#[doc = include_str!("../README.md")]
+struct Readme;
