@@ -1,19 +1,26 @@
 //! An embeddable message broker with topics and subscriptions modelled on Apache Pulsar.
 //!
+//! ```toml
+//! [dependencies]
+//! folio-broker = { path = "../folio/broker" } # not published yet
 //! ```
-//! use folio_broker::{Broker, Error};
 //!
-//! # folio_broker::wait(async {
-//! let broker = Broker::in_memory()?; // or `Broker::open("data")`
-//! let mut consumer = broker.consumer("orders", "billing").key_shared().await?;
-//! let producer = broker.producer("orders").await?;
-//! producer.message("hello").key("customer 4").property("trace", "7").send().await?;
+//! ```
+//! use folio_broker::{Broker, Error, wait};
 //!
-//! let message = consumer.next().await.expect("the broker is running")?;
-//! assert_eq!(message.property("trace"), Some("7"));
-//! consumer.acknowledge(&message)?;
-//! broker.close().await?;
-//! # Ok::<(), Error>(()) }).unwrap();
+//! fn main() -> Result<(), Error> {
+//!     wait(async {
+//!         let broker = Broker::in_memory()?; // or `Broker::open("data")`
+//!         let mut consumer = broker.consumer("orders", "billing").key_shared().await?;
+//!         let producer = broker.producer("orders").await?;
+//!         producer.message("hello").key("customer 4").property("trace", "7").send().await?;
+//!
+//!         let message = consumer.next().await.expect("the broker is running")?;
+//!         assert_eq!(message.property("trace"), Some("7"));
+//!         consumer.acknowledge(&message)?;
+//!         broker.close().await
+//!     })
+//! }
 //! ```
 //!
 //! The broker runs on its own threads. Its futures work on any async runtime, or with [`wait`] and none.

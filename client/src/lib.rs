@@ -4,18 +4,27 @@
 //! [entries](folio_wire::Entry) and returns their receipts in order. A [`Consumer`] receives entries as they
 //! were published.
 //!
+//! ```toml
+//! [dependencies]
+//! folio-client = { path = "../folio/client" } # not published yet
+//! folio-wire = { path = "../folio/wire" }
+//! tokio = { version = "1", features = ["macros", "rt-multi-thread"] }
+//! ```
+//!
 //! ```no_run
 //! use folio_client::Client;
 //! use folio_wire::{Entry, Metadata};
 //!
-//! # async fn publish() -> Result<(), Box<dyn std::error::Error>> {
-//! let client = Client::new("pulsar://127.0.0.1:6650")?;
-//! let mut producer = client.producer("orders").create().await?;
-//! let entry = Entry::new(Metadata::new(producer.name(), 0, 1_790_000_000_000), b"hello").encode()?;
-//! producer.send(0, &entry)?;
-//! let mut receipts = Vec::new();
-//! producer.receipts(&mut receipts).await?;
-//! # Ok(()) }
+//! #[tokio::main]
+//! async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//!     let client = Client::new("pulsar://127.0.0.1:6650")?;
+//!     let mut producer = client.producer("orders").create().await?;
+//!     let entry = Entry::new(Metadata::new(producer.name(), 0, 1_790_000_000_000), b"hello").encode()?;
+//!     producer.send(0, &entry)?;
+//!     let mut receipts = Vec::new();
+//!     producer.receipts(&mut receipts).await?;
+//!     Ok(())
+//! }
 //! ```
 //!
 //! # Driving a connection

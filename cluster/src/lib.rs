@@ -3,17 +3,25 @@
 //! A [`Cluster`] provides the two stores of a broker or ledger factory. Entries go to a bucket, and etcd holds
 //! the metadata and decides which entries are committed. The process keeps nothing on its own disk.
 //!
+//! ```toml
+//! [dependencies]
+//! folio-broker = { path = "../folio/broker" } # not published yet
+//! folio-cluster = { path = "../folio/cluster" }
+//! ```
+//!
 //! ```no_run
 //! use folio_broker::{Broker, wait};
 //! use folio_cluster::Cluster;
 //!
-//! // The S3 endpoint, region and keys come from the `AWS_*` environment variables.
-//! let cluster = Cluster::builder("s3://bucket/prefix", ["http://127.0.0.1:2379"]).connect()?;
-//! let broker = Broker::builder().with_stores(cluster.log(), cluster.metadata())?;
-//! // ...
-//! wait(broker.close())?;
-//! wait(cluster.close())?;
-//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! fn main() -> Result<(), Box<dyn std::error::Error>> {
+//!     // The S3 endpoint, region and keys come from the `AWS_*` environment variables.
+//!     let cluster = Cluster::builder("s3://bucket/prefix", ["http://127.0.0.1:2379"]).connect()?;
+//!     let broker = Broker::builder().with_stores(cluster.log(), cluster.metadata())?;
+//!     // ...
+//!     wait(broker.close())?;
+//!     wait(cluster.close())?;
+//!     Ok(())
+//! }
 //! ```
 //!
 //! Opening a topic fences its previous owner. Brokers that run at the same time must therefore agree on who

@@ -4,19 +4,26 @@
 //! new ones and acknowledges them. An entry is retained, across restarts, until every durable cursor has
 //! acknowledged it. The cursor methods use "delete" to mean "acknowledge".
 //!
+//! ```toml
+//! [dependencies]
+//! folio-ledger = { path = "../folio/ledger" } # not published yet
+//! ```
+//!
 //! ```
 //! use folio_ledger::{LedgerFactory, ask, wait};
 //!
-//! let factory = LedgerFactory::in_memory()?; // or `LedgerFactory::open_dir("data")`
-//! let ledger = wait(factory.ledger("orders"))?;
-//! let cursor = wait(ledger.durable_cursor("billing"))?;
+//! fn main() -> Result<(), Box<dyn std::error::Error>> {
+//!     let factory = LedgerFactory::in_memory()?; // or `LedgerFactory::open_dir("data")`
+//!     let ledger = wait(factory.ledger("orders"))?;
+//!     let cursor = wait(ledger.durable_cursor("billing"))?;
 //!
-//! wait(ledger.append_future("hello".into()))?;
-//! let entries = wait(ask(|done| cursor.read_or_wait(100, Vec::new(), |read| done.complete(read))))?;
-//! assert_eq!(entries[0].payload, "hello");
-//! cursor.mark_delete(cursor.position())?;
-//! wait(factory.close())?;
-//! # Ok::<(), Box<dyn std::error::Error>>(())
+//!     wait(ledger.append_future("hello".into()))?;
+//!     let entries = wait(ask(|done| cursor.read_or_wait(100, Vec::new(), |read| done.complete(read))))?;
+//!     assert_eq!(entries[0].payload, "hello");
+//!     cursor.mark_delete(cursor.position())?;
+//!     wait(factory.close())?;
+//!     Ok(())
+//! }
 //! ```
 //!
 //! # API overview

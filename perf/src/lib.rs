@@ -4,14 +4,21 @@
 //! and returns the measurements and the verification result. The [`compare`] module compares runs of several
 //! scenarios or builds, and [`stages`] measures each stage of the message pipeline.
 //!
+//! ```toml
+//! [dependencies]
+//! folio-perf = { path = "../folio/perf" } # not published yet
+//! ```
+//!
 //! ```
 //! use folio_perf::{Changes, Runner, Scenario};
 //!
-//! let changes = Changes::set(["messages=2000", "broker.storage=memory"]).small();
-//! let scenario = Scenario::find("key-shared-500x20", &changes)?;
-//! let outcome = Runner::new(&scenario).run()?;
-//! assert!(outcome.report.verdict.is_good(), "{outcome}");
-//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! fn main() -> Result<(), Box<dyn std::error::Error>> {
+//!     let changes = Changes::set(["messages=2000", "broker.storage=memory"]).small();
+//!     let scenario = Scenario::find("key-shared-500x20", &changes)?;
+//!     let outcome = Runner::new(&scenario).run()?;
+//!     assert!(outcome.report.verdict.is_good(), "{outcome}");
+//!     Ok(())
+//! }
 //! ```
 #![forbid(unsafe_code)]
 #![allow(

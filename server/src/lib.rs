@@ -2,11 +2,18 @@
 //!
 //! A test can start one on a free port:
 //!
+//! ```toml
+//! [dependencies]
+//! folio = { path = "../folio/server" } # not published yet
 //! ```
-//! let server = folio::Server::builder().in_memory()?; // or `.open("data")`
-//! assert!(server.url().starts_with("pulsar://127.0.0.1:"));
-//! server.shutdown()?;
-//! # Ok::<(), folio::Error>(())
+//!
+//! ```
+//! fn main() -> Result<(), folio::Error> {
+//!     let server = folio::Server::builder().in_memory()?; // or `.open("data")`
+//!     assert!(server.url().starts_with("pulsar://127.0.0.1:"));
+//!     server.shutdown()?;
+//!     Ok(())
+//! }
 //! ```
 //!
 //! The server runs on its own threads, so it works with any async runtime or none. It logs with [`tracing`].

@@ -11,6 +11,22 @@
 //! Header integers are big-endian. [`Entry::parse`] returns an entry that borrows from its input, and
 //! [`Entry::encode`] serializes one.
 //!
+//! ```toml
+//! [dependencies]
+//! folio-wire = { path = "../folio/wire" } # not published yet
+//! ```
+//!
+//! ```
+//! use folio_wire::{Entry, Metadata};
+//!
+//! fn main() -> Result<(), Box<dyn std::error::Error>> {
+//!     let metadata = Metadata::new("orders-1", 7, 1_790_000_000_000); // producer, sequence ID, time in ms
+//!     let bytes = Entry::new(metadata, b"hello").encode()?;
+//!     assert_eq!(Entry::parse(&bytes)?.payload, b"hello");
+//!     Ok(())
+//! }
+//! ```
+//!
 //! The `protocol` feature adds the frames and commands that carry entries over the network.
 //!
 //! # Limits
