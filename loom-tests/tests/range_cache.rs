@@ -360,3 +360,65 @@ fn insert_racing_the_end_of_its_page() {
         ends_empty(&queue, &cache);
     });
 }
+
+/// Returns a cache with the entries 3 and 4, which are in adjacent pages, and inserters that hold those pages.
+fn across_two_pages() -> (RangeCache<Numbered>, [Inserter<Numbered>; 2]) {
+    let cache = RangeCache::new(&EvictionQueue::default());
+    let inserters = [3, 4].map(|entry| {
+        let mut inserter = cache.inserter();
+        inserter.put((1, entry), Numbered(1)).unwrap();
+        inserter
+    });
+    (cache, inserters)
+}
+
+/// A weightless value that can be cloned.
+#[derive(Clone, Copy, Debug, PartialEq)]
+struct Numbered(u8);
+
+impl Weigh for Numbered {
+    fn weight(&self) -> u64 {
+        0
+    }
+}
+
+#[test]
+fn contiguous_read_never_spans_a_truncation() {
+    model("contiguous read against truncate and append", || {
+        let (cache, [low, mut high]) = across_two_pages();
+        let other = cache.clone();
+        let reader = thread::spawn(move || (other.contiguous((1, 3), 2), other));
+        assert_eq!(cache.truncate((1, 3)).entries, 2);
+        high.put((1, 4), Numbered(2)).unwrap();
+        let (seen, _other) = reader.join().unwrap();
+        assert!(seen.iter().all(|value| *value == Numbered(1)), "{seen:?} joins two logs");
+        drop(low);
+    });
+}
+
+#[test]
+fn first_and_last_race_with_removal_and_append() {
+    model("first and last against remove and append", || {
+        let (cache, [low, mut high]) = across_two_pages();
+        let other = cache.clone();
+        let reader = thread::spawn(move || (other.first(), other.last(), other));
+        assert!(cache.remove((1, 3)));
+        high.put((1, 5), Numbered(1)).unwrap();
+        let (first, last, _other) = reader.join().unwrap();
+        assert!(matches!((first, last), (Some((1, 3 | 4)), Some((1, 4 | 5)))), "{first:?}, {last:?}");
+        drop(low);
+    });
+}
+
+#[test]
+fn insert_racing_close_never_blames_the_budget() {
+    Model::new("insert against close").few_executions("closing is two stores").check(|| {
+        let (queue, cache) = within(100);
+        let mut inserter = cache.inserter();
+        let closer = thread::spawn(move || (queue.close(), queue));
+        let reason = put(&mut inserter, (1, 0), 1, 0);
+        assert!(matches!(reason, None | Some(Reason::Closed)), "{reason:?}");
+        closer.join().unwrap();
+        assert_eq!(put(&mut inserter, (1, 1), 10, 0), Some(Reason::Closed));
+    });
+}

@@ -70,6 +70,28 @@ impl Budget {
         MOST_CREDIT.min(budget / CREDIT_SHARE).min(budget / ALL_CREDIT_SHARE / inserters)
     }
 
+    /// Returns how much an inserter of a self-trimming cache charges in order to cover `need`.
+    ///
+    /// Its credit is also the amount that it evicts at a time. The credit is cut to the space that `weight`
+    /// leaves in the budget, so nothing is evicted before the cache is full.
+    pub(crate) fn trimming_credit(&self, need: u64, weight: u64) -> u64 {
+        let budget = self.limit();
+        let credit = MOST_CREDIT.min(budget / ALL_CREDIT_SHARE / self.inserters().max(1));
+        let space = budget.saturating_sub(weight);
+        if need <= space { credit.min(space) } else { credit }.max(need)
+    }
+
+    /// Charges `weight` regardless of the budget. Returns `false` if the total would overflow.
+    pub(crate) fn force_charge(&self, weight: u64) -> bool {
+        // Relaxed: see `Budget`.
+        self.charged.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |sum| sum.checked_add(weight)).is_ok()
+    }
+
+    pub(crate) fn inserters(&self) -> u64 {
+        // Relaxed: see `Budget`.
+        self.inserters.load(Ordering::Relaxed)
+    }
+
     pub(crate) fn inserter_came(&self) {
         // Relaxed: see `Budget`.
         self.inserters.fetch_add(1, Ordering::Relaxed);
@@ -138,6 +160,12 @@ impl Budget {
     pub(crate) fn birth(&self) -> u64 {
         // Relaxed: see `Budget`.
         self.births.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// Returns the number of IDs handed out so far.
+    pub(crate) fn births(&self) -> u64 {
+        // Relaxed: see `Budget`.
+        self.births.load(Ordering::Relaxed)
     }
 
     pub(crate) fn refused(&self) -> u64 {

@@ -3,14 +3,15 @@
 use std::fmt;
 use std::ops::RangeBounds;
 
-use folio_sync::Arc;
+use folio_sync::atomic::{AtomicU64, Ordering};
 use folio_sync::time::Instant;
+use folio_sync::{Arc, step};
 
 use crate::core::{Core, Removed};
 use crate::entry::Entry;
 use crate::error::NotInserted;
 use crate::eviction::EvictionQueue;
-use crate::index::PageKey;
+use crate::index::{Direction, PageKey};
 use crate::inserter::Inserter;
 use crate::range::{Position, Span};
 use crate::weigh::Weigh;
@@ -18,20 +19,35 @@ use crate::weigh::Weigh;
 /// The maximum inline size of a value, in bytes. A removal moves up to a page of values onto the stack.
 const MOST_BYTES: usize = 256;
 
-/// A cache's registration with its eviction queue.
+/// A cache's registration with its eviction queue, if it has one.
 ///
 /// Handles and inserters share it. When the last one is dropped, the cache is cleared and unregistered.
 pub(crate) struct Registration<V> {
     pub(crate) core: Arc<Core<V>>,
-    pub(crate) queue: EvictionQueue<V>,
-    /// The cache's ID in the queue.
-    pub(crate) id: u64,
+    /// The queue and the cache's ID in it, or `None` if the cache trims itself.
+    pub(crate) queue: Option<(EvictionQueue<V>, u64)>,
+    /// The number of completed truncations.
+    truncations: AtomicU64,
+}
+
+impl<V> Registration<V> {
+    pub(crate) fn new(core: Arc<Core<V>>, queue: Option<(EvictionQueue<V>, u64)>) -> Self {
+        const {
+            assert!(
+                size_of::<V>() <= MOST_BYTES,
+                "the value type must be at most 256 bytes: wrap it in an `Arc` or a `Box`"
+            );
+        };
+        Self { core, queue, truncations: AtomicU64::new(0) }
+    }
 }
 
 impl<V> Drop for Registration<V> {
     fn drop(&mut self) {
         self.core.remove_range(Span::ALL);
-        self.queue.shared().delist(self.id);
+        if let Some((queue, id)) = &self.queue {
+            queue.shared().delist(*id);
+        }
     }
 }
 
@@ -45,9 +61,8 @@ impl<V> Drop for Registration<V> {
 ///
 /// # Progress
 /// Inserts, lookups, range reads and removals are lock-free, so a stalled thread blocks no other thread. A
-/// stalled reader delays dropping the values removed from its current page, and inserts at their positions
-/// fail with [`Reason::Busy`](crate::Reason::Busy). Creating or dropping a cache briefly takes a lock in the
-/// eviction queue.
+/// stalled reader delays dropping the values removed from its current page. Creating or dropping a cache
+/// briefly takes a lock in its eviction queue, if it has one.
 ///
 /// # Memory
 /// Entries are stored in pages of 64 consecutive IDs, with no allocation per entry. A page is allocated by
@@ -81,16 +96,52 @@ impl<V> RangeCache<V> {
     ///
     /// Fails to compile if `size_of::<V>()` is greater than 256.
     pub fn new(queue: &EvictionQueue<V>) -> Self {
-        const {
-            assert!(
-                size_of::<V>() <= MOST_BYTES,
-                "the value type must be at most 256 bytes: wrap it in an `Arc` or a `Box`"
-            );
-        };
-        let queue = queue.clone();
         let core = Arc::new(Core::new(Arc::clone(&queue.shared().budget)));
         let id = queue.shared().enlist(&core);
-        Self { core: Arc::clone(&core), registration: Arc::new(Registration { core, queue, id }) }
+        Self::register(core, Some((queue.clone(), id)))
+    }
+
+    /// Creates an empty cache that evicts its oldest entries to stay within `bytes`.
+    ///
+    /// Inserts do the evicting, so the cache needs no thread, clock or [`EvictionQueue`]. Use
+    /// [`put`](Self::put): timestamps and expected reads have no effect on this cache's eviction.
+    ///
+    /// - **Weight.** An entry counts as its [`Weigh::weight`], which is the length of a buffer or string. An
+    ///   entry that exceeds `bytes` is rejected with [`Reason::TooLarge`](crate::Reason::TooLarge) and evicts
+    ///   nothing. A budget of 0 rejects every entry.
+    /// - **Order.** Pages of 64 consecutive IDs are evicted in the order of their first insert, each from its
+    ///   lowest ID. A log that is appended in order thus retains its newest entries, with no gaps. An insert
+    ///   never evicts its own entry.
+    /// - **Amount.** Nothing is evicted until an entry does not fit. An [`Inserter`] then makes space for
+    ///   several inserts at once: up to 1/16 of the budget, and at most 64 KiB.
+    ///
+    /// Fails to compile if `size_of::<V>()` is greater than 256.
+    ///
+    /// # Memory
+    /// An insert evicts after it adds its entry, so [`weight`](Self::weight) exceeds the budget by the inserts
+    /// in progress. If an entry and the credit of inserters together exceed the budget, the entry stays.
+    ///
+    /// The budget does not cover [removed values that readers still hold](Self::retired_weight), or the pages
+    /// themselves. Pages are limited separately to `bytes` or 4 MiB, whichever is greater, plus one page per
+    /// inserter. Sparse IDs, or entries lighter than their slot (`size_of::<V>()` plus 24 bytes), can reach
+    /// that limit first.
+    ///
+    /// # Examples
+    /// ```
+    /// use folio_range_cache::RangeCache;
+    ///
+    /// let cache = RangeCache::with_budget(10_000);
+    /// for entry in 0..1000 {
+    ///     cache.put((0, entry), vec![0_u8; 100]).unwrap();
+    /// }
+    /// assert_eq!((cache.first(), cache.last()), (Some((0, 900)), Some((0, 999))));
+    /// ```
+    pub fn with_budget(bytes: u64) -> Self {
+        Self::register(Arc::new(Core::trimming(bytes)), None)
+    }
+
+    fn register(core: Arc<Core<V>>, queue: Option<(EvictionQueue<V>, u64)>) -> Self {
+        Self { core: Arc::clone(&core), registration: Arc::new(Registration::new(core, queue)) }
     }
 
     /// Creates an [`Inserter`] for one writer.
@@ -98,12 +149,29 @@ impl<V> RangeCache<V> {
         Inserter::new(Arc::clone(&self.registration))
     }
 
+    /// Inserts `value` at `position` through a temporary [`Inserter`], like [`Inserter::put`].
+    ///
+    /// To insert several entries, reuse an inserter instead.
+    ///
+    /// # Errors
+    /// Returns the value and a [`Reason`](crate::Reason) if it was not inserted. An existing entry is not
+    /// replaced.
+    ///
+    /// # Panics
+    /// Panics if [`Weigh::weight`] panics. The cache is unchanged.
+    pub fn put(&self, position: Position, value: V) -> Result<(), NotInserted<V>>
+    where
+        V: Weigh,
+    {
+        self.insert(position, value, 0, Instant::ORIGIN)
+    }
+
     /// Inserts one entry through a temporary [`Inserter`].
     ///
     /// See [`Inserter::insert`] for the arguments. To insert several entries, reuse an inserter instead.
     ///
     /// # Errors
-    /// Returns the value if the position is occupied or busy, or the cache is over budget.
+    /// Returns the value and a [`Reason`](crate::Reason) if it was not inserted.
     ///
     /// # Panics
     /// Panics if [`Weigh::weight`] panics. The cache is unchanged.
@@ -117,7 +185,9 @@ impl<V> RangeCache<V> {
     where
         V: Weigh,
     {
-        self.inserter().insert(position, value, expected_reads, now)
+        let mut inserter = self.inserter();
+        inserter.is_temporary = true;
+        inserter.insert(position, value, expected_reads, now)
     }
 
     /// Returns a clone of the value at `position`, or `None` if it is not cached.
@@ -143,7 +213,59 @@ impl<V> RangeCache<V> {
     /// Returns `true` if an entry is cached at `position`. Does not count as an access for eviction.
     pub fn contains(&self, position: Position) -> bool {
         let (key, slot) = PageKey::of(position);
-        self.core.index.find(key).is_some_and(|linked| linked.page.present(1 << slot) != 0)
+        self.core.index.find(key).is_some_and(|linked| linked.page.list_present(1 << slot) != 0)
+    }
+
+    /// Returns the lowest cached position, or `None` if the cache is empty.
+    ///
+    /// The result was cached during the call, and no lower position was cached for the whole call. The cost
+    /// grows with the number of ledgers, not of entries.
+    pub fn first(&self) -> Option<Position> {
+        self.core.edge(Direction::Ascending)
+    }
+
+    /// Returns the highest cached position, or `None` if the cache is empty. See [`first`](Self::first).
+    pub fn last(&self) -> Option<Position> {
+        self.core.edge(Direction::Descending)
+    }
+
+    /// Returns clones of up to `max_entries` consecutive values of one ledger, starting at `from`.
+    ///
+    /// Stops at the first position that is not cached, so the result is empty if `from` is not. It never joins
+    /// entries that a [`truncate`](Self::truncate) removed to entries that were inserted after it.
+    ///
+    /// # Panics
+    /// Panics if `V::clone` panics. The entries stay cached.
+    ///
+    /// # Examples
+    /// ```
+    /// let cache = folio_range_cache::RangeCache::with_budget(1 << 20);
+    /// for entry in [1, 2, 3, 5] {
+    ///     cache.put((0, entry), entry.to_string()).unwrap();
+    /// }
+    /// assert_eq!(cache.contiguous((0, 2), 10), ["2", "3"]);
+    /// assert!(cache.contiguous((0, 4), 10).is_empty());
+    /// ```
+    pub fn contiguous(&self, from: Position, max_entries: usize) -> Vec<V>
+    where
+        V: Clone,
+    {
+        let (truncations, extends) = (&self.registration.truncations, self.core.budget.extends_accessed());
+        loop {
+            // Acquire: pairs with the Release in `truncate`, so the read sees the counted truncations.
+            let before = truncations.load(Ordering::Acquire);
+            let mut values = Vec::new();
+            self.core.visit_run(from, max_entries, |entry| {
+                if extends {
+                    entry.mark_accessed();
+                }
+                values.push(entry.value.clone());
+            });
+            // Relaxed: reading an entry acquires everything before its insert, including this count.
+            if truncations.load(Ordering::Relaxed) == before {
+                return values;
+            }
+        }
     }
 
     /// Returns the positions and cloned values of the cached entries in `range`, in order.
@@ -183,6 +305,25 @@ impl<V> RangeCache<V> {
             }
             visit(position, &entry.value);
         });
+    }
+
+    /// Removes the entry at `position`, like [`remove_range`](Self::remove_range).
+    ///
+    /// Returns `false` if it was not cached.
+    pub fn remove(&self, position: Position) -> bool {
+        self.core.remove_at(position)
+    }
+
+    /// Removes the entries of `from`'s ledger at and after `from`, so that they can be appended again.
+    ///
+    /// Readers do not delay this call or the inserts that follow. Unlike [`remove_range`](Self::remove_range),
+    /// it also restarts concurrent [`contiguous`](Self::contiguous) reads, which could otherwise see the old
+    /// entries of one page and the new entries of the next.
+    pub fn truncate(&self, from: Position) -> Removed {
+        let removed = self.core.remove_range(Span { first: from, ..Span::ledger(from.0) });
+        // Release: publishes the removal to the Acquire in `contiguous`.
+        step!("cache.truncated", self.registration.truncations.fetch_add(1, Ordering::Release));
+        removed
     }
 
     /// Removes the entries in `range`, and returns their number and weight.

@@ -7,11 +7,14 @@ use crossbeam_utils::CachePadded;
 use folio_sync::Arc;
 use folio_sync::atomic::{AtomicU64, Ordering};
 
+use crate::bits::Bits;
 use crate::budget::Budget;
 use crate::entry::Entry;
-use crate::index::{Counted, Index, Linked, PageKey};
-use crate::page::{Fate, Owner, Values};
+use crate::index::{Counted, Direction, Index, Link, Linked, Owned, PageKey};
+use crate::page::{Fate, Owner, Reclaimed, Sealed, Values};
 use crate::range::{Position, Span};
+use crate::size::PAGE_SLOTS;
+use crate::trim::Ranking;
 
 #[cfg(all(test, loom))]
 mod models;
@@ -49,6 +52,8 @@ pub(crate) struct Core<V> {
     /// The number of linked pages.
     pages: AtomicU64,
     pub(crate) budget: Arc<Budget>,
+    /// The eviction order, if the cache trims itself instead of belonging to an eviction queue.
+    pub(crate) ranking: Option<Box<Ranking>>,
 }
 
 /// The [`Owner`] for one page operation. Updates the counters, and unlinks the page if it is sealed.
@@ -59,13 +64,20 @@ struct Keeper<'a, V> {
     removed: Cell<Removed>,
 }
 
+impl<V> Keeper<'_, V> {
+    fn record(&self, mut removed: Removed) {
+        removed.add(self.removed.get());
+        self.removed.set(removed);
+    }
+}
+
 impl<V> Owner<Entry<V>> for Keeper<'_, V> {
     fn retiring<'a>(&self, values: impl Iterator<Item = &'a Entry<V>>)
     where
         V: 'a,
     {
         let removed = Removed::of(values);
-        self.removed.set(removed);
+        self.record(removed);
         // No thread can reclaim the values until this callback returns, so the subtraction in `released`
         // cannot underflow.
         add(&self.core.retired, removed.weight);
@@ -79,7 +91,7 @@ impl<V> Owner<Entry<V>> for Keeper<'_, V> {
             subtract(&self.core.retired, removed.weight);
             subtract(self.core.budget.retired_counter(), removed.weight);
         } else {
-            self.removed.set(removed);
+            self.record(removed);
             subtract(&self.core.weight, removed.weight);
         }
         self.core.budget.discharge(removed.weight);
@@ -111,6 +123,7 @@ impl<V> Core<V> {
             retired: CachePadded::new(AtomicU64::new(0)),
             pages: AtomicU64::new(0),
             budget,
+            ranking: None,
         }
     }
 
@@ -125,7 +138,53 @@ impl<V> Core<V> {
             // its reservations still prevent sealing.
             self.pages.fetch_sub(1, Ordering::Relaxed);
             self.budget.page_unlinked();
+            if let Some(ranking) = &self.ranking {
+                ranking.unlinked(linked);
+            }
         }
+    }
+
+    /// Finds or creates the page for `key`, and returns it with `reserved` reservations.
+    #[cold]
+    pub(crate) fn open(&self, key: PageKey, reserved: u32) -> Owned<Entry<V>> {
+        let mut unused = None;
+        loop {
+            let found = if let Some(found) = self.index.find(key) {
+                found
+            } else {
+                let fresh = unused.take().unwrap_or_else(|| self.new_page(key, reserved));
+                match self.index.link(fresh) {
+                    Link::Linked(made) => {
+                        self.linked();
+                        return made;
+                    }
+                    Link::Found(found, fresh) => {
+                        unused = Some(fresh);
+                        found
+                    }
+                }
+            };
+            match found.page.reserve(reserved) {
+                Ok(()) => {
+                    if let (Some(ranking), Some(unused)) = (&self.ranking, unused) {
+                        ranking.remove(unused.birth);
+                    }
+                    return found.own();
+                }
+                // Unlink the page instead of waiting for the thread that sealed it.
+                Err(Sealed) => self.settle(&found, Fate::Sealed),
+            }
+        }
+    }
+
+    /// Allocates an unlinked page, and ranks it if the cache trims itself.
+    #[expect(clippy::unnecessary_box_returns, reason = "a page can be too large for the stack")]
+    fn new_page(&self, key: PageKey, reserved: u32) -> Box<Linked<Entry<V>>> {
+        let page = Linked::boxed(key, self.budget.birth(), reserved);
+        if let Some(ranking) = &self.ranking {
+            ranking.add(page.birth, key);
+        }
+        page
     }
 
     /// Counts a newly linked page.
@@ -144,6 +203,15 @@ impl<V> Core<V> {
         Some(taken)
     }
 
+    /// Charges `weight` even if that exceeds the budget. Returns `false` if the total would overflow.
+    pub(crate) fn force_charge(&self, weight: u64) -> bool {
+        let charged = self.budget.force_charge(weight);
+        if charged {
+            add(&self.weight, weight);
+        }
+        charged
+    }
+
     /// Returns unused credit to the budget.
     pub(crate) fn discharge(&self, weight: u64) {
         subtract(&self.weight, weight);
@@ -158,7 +226,7 @@ impl<V> Core<V> {
         slots: u64,
         visit: impl FnMut(u32, &Entry<V>),
     ) -> u64 {
-        linked.page.read(slots, visit, &self.keeper(linked), &mut Values::new())
+        linked.page.list_read(slots, visit, &self.keeper(linked), &mut Reclaimed::new())
     }
 
     /// Calls `visit` for every entry of a page. Reclaimed entries are moved into `left` for the caller to
@@ -167,9 +235,9 @@ impl<V> Core<V> {
         &self,
         linked: &Linked<Entry<V>>,
         visit: impl FnMut(u32, &Entry<V>),
-        left: &mut Values<Entry<V>>,
+        left: &mut Reclaimed<Entry<V>>,
     ) {
-        linked.page.read(u64::MAX, visit, &self.keeper(linked), left);
+        linked.page.list_read(u64::MAX, visit, &self.keeper(linked), left);
     }
 
     /// Removes the entries in `slots` of a page, and returns their number and weight.
@@ -179,10 +247,10 @@ impl<V> Core<V> {
         &self,
         linked: &Linked<Entry<V>>,
         slots: u64,
-        out: &mut Values<Entry<V>>,
+        out: &mut Reclaimed<Entry<V>>,
     ) -> Removed {
         let keeper = self.keeper(linked);
-        linked.page.remove(slots, &keeper, out);
+        linked.page.list_remove(slots, &keeper, out);
         keeper.removed.get()
     }
 
@@ -212,7 +280,7 @@ impl<V> Core<V> {
         let mut all = Vec::new();
         self.index.walk(span, |linked, slots| {
             // Reserve once per page. The count rarely changes before the read.
-            all.reserve(linked.page.present(slots).count_ones() as usize);
+            all.reserve(linked.page.list_present(slots).count_ones() as usize);
             self.read(linked, slots, |slot, entry| {
                 // `extend` constructs the element in place. `push` would copy it through the stack and stall
                 // on that copy.
@@ -220,6 +288,44 @@ impl<V> Core<V> {
             });
         });
         all
+    }
+
+    /// Calls `visit` for up to `max` consecutive entries, from `position` to the first one that is not cached.
+    pub(crate) fn visit_run(&self, mut position: Position, mut max: usize, mut visit: impl FnMut(&Entry<V>)) {
+        while max != 0 {
+            let (key, first) = PageKey::of(position);
+            let Some(linked) = self.index.find(key) else { return };
+            let mut next = first;
+            self.read(&linked, u64::MAX << first, |slot, entry| {
+                if slot == next && max != 0 {
+                    visit(entry);
+                    (next, max) = (next + 1, max - 1);
+                }
+            });
+            match position.1.checked_add((next - first).into()) {
+                Some(entry) if next == PAGE_SLOTS => position.1 = entry,
+                _ => return,
+            }
+        }
+    }
+
+    /// Returns the first cached position in `direction`.
+    pub(crate) fn edge(&self, direction: Direction) -> Option<Position> {
+        let (lowest, highest) = Span::ALL.pages();
+        let ascends = direction == Direction::Ascending;
+        self.index.search(if ascends { lowest } else { highest }, direction, |linked| {
+            let present = linked.page.list_present(u64::MAX);
+            let slot = if ascends { Bits(present).next() } else { present.checked_ilog2() };
+            slot.map(|slot| linked.key.position(slot))
+        })
+    }
+
+    /// Removes the entry at `position`. Returns `false` if there is none.
+    pub(crate) fn remove_at(&self, position: Position) -> bool {
+        let (key, slot) = PageKey::of(position);
+        self.index
+            .find(key)
+            .is_some_and(|linked| self.remove(&linked, 1 << slot, &mut Reclaimed::new()).entries != 0)
     }
 
     /// Removes the entries in `span`, and returns their number and weight.
@@ -231,20 +337,27 @@ impl<V> Core<V> {
 
     /// Removes the entries in `slots` of a page, adds their totals to `sum`, and drops any reclaimed values.
     fn remove_from(&self, linked: &Counted<'_, Entry<V>>, slots: u64, sum: &mut Removed) {
-        let mut out = Values::new();
+        let mut out = Reclaimed::new();
         sum.add(self.remove(linked, slots, &mut out));
     }
 
     /// Returns the number of entries by walking all pages.
     pub(crate) fn len(&self) -> usize {
         let mut len = 0;
-        self.index.walk(Span::ALL, |linked, slots| len += linked.page.present(slots).count_ones() as usize);
+        self.index
+            .walk(Span::ALL, |linked, slots| len += linked.page.list_present(slots).count_ones() as usize);
         len
     }
 
     pub(crate) fn weight(&self) -> u64 {
         // Relaxed: the counter publishes no other memory.
         self.weight.load(Ordering::Relaxed)
+    }
+
+    /// Returns the latest weight, and orders this call with the same call in other threads.
+    pub(crate) fn synchronized_weight(&self) -> u64 {
+        // AcqRel: the later of two callers sees the entries that the earlier one had published.
+        self.weight.fetch_add(0, Ordering::AcqRel)
     }
 
     pub(crate) fn retired_weight(&self) -> u64 {

@@ -10,13 +10,15 @@ use crate::range::Position;
 pub enum Reason {
     /// An entry is already cached at the position. Its value is not replaced.
     Occupied,
-    /// Another insert or removal at the position is in progress, or a removed value still occupies the slot
-    /// because its page has readers.
+    /// Another insert or removal at the position is in progress. Readers never cause this.
     ///
     /// The condition is temporary. The caller can retry or skip caching the entry.
     Busy,
     /// The insert would exceed 1.25 times the budget. Evict and retry, or skip caching the entry.
     OverBudget,
+    /// The entry weighs more than the whole budget of a cache made by
+    /// [`with_budget`](crate::RangeCache::with_budget), or that budget is 0.
+    TooLarge,
     /// The cache's [`EvictionQueue`](crate::EvictionQueue) is closed, and every later insert fails too.
     ///
     /// A `CacheManager` of `folio-cache` closes its queue when it is closed or dropped.
@@ -50,6 +52,7 @@ impl<V> fmt::Display for NotInserted<V> {
             Reason::Occupied => "the position is already occupied",
             Reason::Busy => "its slot is temporarily in use",
             Reason::OverBudget => "it would exceed the cache budget; evict entries first",
+            Reason::TooLarge => "it does not fit in the cache budget, even if the cache is empty",
             Reason::Closed => "the cache is closed, because its manager was dropped or its queue was closed",
         };
         write!(f, "entry {ledger}:{entry} was not cached: {why}")

@@ -11,8 +11,8 @@ use crate::cache::Registration;
 use crate::entry::Entry;
 use crate::error::{NotInserted, Reason};
 use crate::eviction::Key;
-use crate::index::{Link, Linked, Owned, PageKey};
-use crate::page::{Fate, Sealed, Values};
+use crate::index::{Linked, Owned, PageKey};
+use crate::page::Values;
 use crate::range::Position;
 use crate::size::PAGE_SLOTS;
 use crate::weigh::Weigh;
@@ -35,7 +35,8 @@ const RUN: u32 = PAGE_SLOTS;
 /// # Memory
 /// Each new page takes one allocation. An inserter also charges weight to the budget in advance. This
 /// *credit* is limited to the smallest of 64 KiB, 1/4096 of the budget, and 1/16 of the budget divided by the
-/// number of live inserters.
+/// number of live inserters. The limit of 1/4096 does not apply to a cache made by
+/// [`with_budget`](crate::RangeCache::with_budget).
 ///
 /// # Examples
 /// ```
@@ -62,13 +63,17 @@ pub struct Inserter<V> {
     /// Whether the budget was non-zero at creation or at the last page lookup. A budget of 0 rejects even
     /// zero-weight entries.
     caches: bool,
+    /// Whether the inserter has added weight or a page to a self-trimming cache since it last trimmed.
+    must_trim: bool,
+    /// Whether the inserter serves a single insert. In a self-trimming cache, it then takes no credit.
+    pub(crate) is_temporary: bool,
 }
 
 impl<V> Inserter<V> {
     pub(crate) fn new(registration: Arc<Registration<V>>) -> Self {
         registration.core.budget.inserter_came();
         let caches = registration.core.budget.limit() != 0;
-        Self { registration, current: None, credit: 0, caches }
+        Self { registration, current: None, credit: 0, caches, must_trim: false, is_temporary: false }
     }
 
     /// Releases the inserter's unused credit and its current page, so that the page can be freed once empty.
@@ -108,7 +113,10 @@ impl<V> Inserter<V> {
     fn go_to(&mut self, key: PageKey) {
         if !self.extend(key) {
             self.leave_page();
-            self.current = Some((self.look_up(key), RUN));
+            let linked = self.registration.core.open(key, RUN);
+            self.announce(&linked);
+            self.current = Some((linked, RUN));
+            self.must_trim = self.registration.queue.is_none();
             self.caches = self.registration.core.budget.limit() != 0;
         }
     }
@@ -125,44 +133,11 @@ impl<V> Inserter<V> {
         }
     }
 
-    /// Finds or creates the page for `key`, and returns it with `RUN` reservations.
-    #[cold]
-    fn look_up(&self, key: PageKey) -> Owned<Entry<V>> {
-        let core = &self.registration.core;
-        let mut unused = None;
-        loop {
-            let found = if let Some(found) = core.index.find(key) {
-                found
-            } else {
-                let fresh = unused.take().unwrap_or_else(|| Linked::boxed(key, core.budget.birth(), RUN));
-                match core.index.link(fresh) {
-                    Link::Linked(made) => {
-                        core.linked();
-                        self.announce(&made);
-                        return made;
-                    }
-                    Link::Found(found, fresh) => {
-                        unused = Some(fresh);
-                        found
-                    }
-                }
-            };
-            match found.page.reserve(RUN) {
-                Ok(()) => {
-                    self.announce(&found);
-                    return found.own();
-                }
-                // Unlink the page instead of waiting for the thread that sealed it.
-                Err(Sealed) => core.settle(&found, Fate::Sealed),
-            }
-        }
-    }
-
     /// Pushes the page's key to the eviction queue, unless the page is already announced.
     fn announce(&self, linked: &Linked<Entry<V>>) {
+        let Some((queue, id)) = &self.registration.queue else { return };
         // Acquire: pairs with the store below, so the key has been pushed if the flag is set.
         if !linked.announced.load(Ordering::Acquire) {
-            let Registration { queue, id, .. } = &*self.registration;
             step!(
                 "eviction.leave_key",
                 queue.shared().push(Key { cache: *id, page: linked.key, birth: linked.birth })
@@ -172,31 +147,64 @@ impl<V> Inserter<V> {
         }
     }
 
-    /// Ensures that the inserter has at least `weight` of credit. Returns `false` if the budget rejects it.
+    /// Ensures that the inserter has credit for `pending` plus an entry of `weight`, and returns that sum.
     #[inline]
-    fn cover(&mut self, weight: u64) -> bool {
+    fn cover(&mut self, pending: u64, weight: u64) -> Result<u64, Reason> {
         if self.registration.core.budget.is_closed() {
-            return false;
+            return Err(Reason::Closed);
         }
-        let Some(lack) = weight.checked_sub(self.credit).filter(|lack| *lack != 0) else {
-            return weight != 0 || self.caches;
-        };
-        self.take_credit(lack)
+        match pending.checked_add(weight) {
+            Some(sum) if sum <= self.credit && self.caches => Ok(sum),
+            sum => self.take_credit(sum.ok_or(Reason::OverBudget)?, weight),
+        }
     }
 
-    /// Charges at least `lack` as credit and invokes the pressure callback. Returns `false` if over budget.
+    /// Raises the credit to at least `sum`, which includes an entry of `weight`. The slow path of `cover`.
     #[cold]
-    fn take_credit(&mut self, lack: u64) -> bool {
-        let charged = self.registration.core.charge(lack);
-        self.credit += charged.unwrap_or(0);
-        self.registration.queue.pressed();
-        charged.is_some()
+    fn take_credit(&mut self, sum: u64, weight: u64) -> Result<u64, Reason> {
+        let Registration { core, queue, .. } = &*self.registration;
+        let lack = sum.saturating_sub(self.credit);
+        if let Some((queue, _)) = queue {
+            if lack == 0 {
+                return if sum == 0 { Err(core.budget.rejection()) } else { Ok(sum) };
+            }
+            let charged = core.charge(lack);
+            self.credit += charged.unwrap_or(0);
+            queue.pressed();
+            return charged.map(|_| sum).ok_or_else(|| core.budget.rejection());
+        }
+        if !self.caches || weight > core.budget.limit() {
+            return Err(Reason::TooLarge);
+        }
+        let amount = if self.is_temporary { lack } else { core.budget.trimming_credit(lack, core.weight()) };
+        if !core.force_charge(amount) {
+            return Err(Reason::OverBudget);
+        }
+        self.credit += amount;
+        self.must_trim = true;
+        Ok(sum)
+    }
+
+    /// Evicts what exceeds the budget of a self-trimming cache, except the entry just inserted at `newest`.
+    #[cold]
+    fn trim(&mut self, newest: Position) {
+        self.must_trim = false;
+        let core = &self.registration.core;
+        if let Some(ranking) = &core.ranking {
+            core.trim(ranking, newest);
+        }
     }
 
     /// Returns credit above the per-inserter limit to the budget. Rejected entries can leave such an excess.
     fn keep_credit(&mut self) {
         let core = &self.registration.core;
-        if let Some(excess) = self.credit.checked_sub(core.budget.credit()).filter(|excess| *excess != 0) {
+        let max = match &self.registration.queue {
+            Some(_) => core.budget.credit(),
+            // Credit that no trim has made space for would keep the cache above its budget.
+            None if self.must_trim => 0,
+            None => core.budget.trimming_credit(0, 0),
+        };
+        if let Some(excess) = self.credit.checked_sub(max).filter(|excess| *excess != 0) {
             core.discharge(excess);
             self.credit -= excess;
         }
@@ -217,6 +225,21 @@ impl<V> Inserter<V> {
 }
 
 impl<V: Weigh> Inserter<V> {
+    /// Inserts `value` at `position`, with no expected reads and no timestamp.
+    ///
+    /// This is all that a cache made by [`with_budget`](crate::RangeCache::with_budget) needs. To an
+    /// [`EvictionQueue`](crate::EvictionQueue), the entry is as old as [`Instant::ORIGIN`].
+    ///
+    /// # Errors
+    /// Returns the value and a [`Reason`] if it was not inserted. An existing entry is not replaced.
+    ///
+    /// # Panics
+    /// Panics if [`Weigh::weight`] panics. The cache is unchanged.
+    #[inline]
+    pub fn put(&mut self, position: Position, value: V) -> Result<(), NotInserted<V>> {
+        self.insert(position, value, 0, Instant::ORIGIN)
+    }
+
     /// Inserts `value` at `position`.
     ///
     /// `expected_reads` is the number of deliveries expected for the entry. Eviction requeues the entry a
@@ -239,24 +262,25 @@ impl<V: Weigh> Inserter<V> {
         now: Instant,
     ) -> Result<(), NotInserted<V>> {
         let weight = value.weight();
-        if !self.cover(weight) {
-            return Err(NotInserted { position, value, reason: self.registration.core.budget.rejection() });
+        if let Err(reason) = self.cover(0, weight) {
+            return Err(NotInserted { position, value, reason });
         }
         let (key, slot) = PageKey::of(position);
         let (linked, left) = self.enter(key, 1);
-        match linked.page.insert(slot, Entry::new(value, weight, expected_reads, now)) {
-            Ok(()) => {
-                *left -= 1;
-                self.credit -= weight;
-                Ok(())
-            }
-            Err(entry) => {
-                let Some((linked, _)) = &self.current else { unreachable!("`enter` sets the current page") };
-                let refused = self.refuse(linked, slot, entry);
-                self.keep_credit();
-                Err(refused)
-            }
+        let entry = Entry::new(value, weight, expected_reads, now);
+        let Some(vacant) = linked.page.list_claim(slot) else {
+            let Some((linked, _)) = &self.current else { unreachable!("`enter` sets the current page") };
+            let refused = self.refuse(linked, slot, entry);
+            self.keep_credit();
+            return Err(refused);
+        };
+        vacant.fill(entry);
+        *left -= 1;
+        self.credit -= weight;
+        if self.must_trim {
+            self.trim(position);
         }
+        Ok(())
     }
 
     /// Inserts `(position, value, expected_reads)` items, and returns the rejected ones in unspecified order.
@@ -294,15 +318,12 @@ impl<V: Weigh> Inserter<V> {
                 self.insert_page(page, &mut values, &mut refused);
                 (page, pending) = (Some(key), 0);
             }
-            if let Some(sum) = pending.checked_add(weight).filter(|sum| self.cover(*sum)) {
-                pending = sum;
-                values.put(slot, Entry::new(value, weight, expected_reads, now));
-            } else {
-                refused.push(NotInserted {
-                    position,
-                    value,
-                    reason: self.registration.core.budget.rejection(),
-                });
+            match self.cover(pending, weight) {
+                Ok(sum) => {
+                    pending = sum;
+                    values.put(slot, Entry::new(value, weight, expected_reads, now));
+                }
+                Err(reason) => refused.push(NotInserted { position, value, reason }),
             }
         }
         self.insert_page(page, &mut values, &mut refused);
@@ -320,14 +341,22 @@ impl<V: Weigh> Inserter<V> {
         let weights = |values: &Values<Entry<V>>| values.iter().map(|entry| entry.weight).sum::<u64>();
         let before = weights(values);
         let (linked, left) = self.enter(key, values.mask().count_ones());
-        *left -= linked.page.insert_all(values).count_ones();
-        self.credit -= before - weights(values);
+        let inserted = linked.page.list_insert_all(values);
+        *left -= inserted.count_ones();
+        let rejected = weights(values);
+        self.credit -= before - rejected;
         let Some((linked, _)) = &self.current else { unreachable!("`enter` sets the current page") };
         while values.mask() != 0 {
             let slot = values.mask().trailing_zeros();
             refused.extend(values.take(slot).map(|entry| self.refuse(linked, slot, entry)));
         }
-        self.keep_credit();
+        if rejected != 0 {
+            // Release the credit of rejected entries first, so that nothing is evicted for them.
+            self.keep_credit();
+        }
+        if let Some(slot) = inserted.checked_ilog2().filter(|_| self.must_trim) {
+            self.trim(key.position(slot));
+        }
     }
 }
 

@@ -81,6 +81,7 @@ mod near;
 pub mod page;
 mod range;
 mod size;
+mod trim;
 mod weigh;
 
 /// Prevents address reuse in loom models, because pages are identified by address.

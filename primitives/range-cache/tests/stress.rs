@@ -26,7 +26,7 @@ fn main() {
 mod count {
     use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-    use folio_range_cache::{EvictionQueue, RangeCache, Reason, Weigh};
+    use folio_range_cache::{EvictionQueue, RangeCache, Weigh};
     use folio_sync::Arc;
     use folio_sync::test_util::alloc::{Counting, Counts};
     use folio_sync::time::Instant;
@@ -200,9 +200,8 @@ mod count {
             let mut random = Random::new(1);
             for _ in 0..ROUNDS {
                 let entry = random.entry(63);
-                match outcome(inserter.insert((1, entry), item(&alive), 0, at(1))) {
-                    None => _ = taken.fetch_add(1, Ordering::Relaxed),
-                    outcome => assert_eq!(outcome, Some(Reason::Busy)),
+                if inserter.insert((1, entry), item(&alive), 0, at(1)).is_ok() {
+                    taken.fetch_add(1, Ordering::Relaxed);
                 }
                 cache.remove_range((1, entry)..=(1, entry));
                 let now = alive.load(Ordering::Relaxed).max(cache.retired_weight());
@@ -212,8 +211,8 @@ mod count {
         });
         assert_eq!(
             (taken.into_inner(), most.into_inner()),
-            (63, 64),
-            "each place was taken once, and its value kept"
+            (ROUNDS, 64),
+            "every insert must succeed, and only the first value of each slot is retained"
         );
         assert_eq!((cache.retired_weight(), cache.len()), (0, 1));
         cache.clear();

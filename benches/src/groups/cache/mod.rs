@@ -17,6 +17,7 @@
 //!
 //! Each peer combines a concurrent map with a removal queue. All peers use the same queue implementation.
 
+mod budget;
 mod catch_up;
 mod entry;
 mod evict_cycle;
@@ -89,6 +90,7 @@ pub fn group() -> Group {
         Block::new(setting.name(), cases)
     }));
     blocks.extend(get::blocks::<InArc>(OURS_ARC));
+    blocks.extend(budget::blocks());
     blocks.push(memory::block());
     Group { name: "cache", blocks, targets: targets() }
 }
@@ -195,6 +197,7 @@ fn targets() -> Vec<Target> {
     targets.extend(inserts.map(|block| of_best_peer(block, OURS)));
     targets.extend(evict_cycle::Setting::ALL.map(|setting| of_best_peer(&setting.name(), OURS)));
     targets.push(of_best_peer(get::BLOCK, OURS_ARC));
+    targets.extend(budget::targets());
     targets.extend(memory::targets());
     targets
 }

@@ -11,7 +11,7 @@ use crate::budget::Budget;
 use crate::entry::Entry;
 use crate::eviction::EvictionOptions;
 use crate::index::{Link, Linked, Owned, PageKey};
-use crate::page::Values;
+use crate::page::Reclaimed;
 
 struct Scene {
     core: Core<Tracked<()>>,
@@ -38,7 +38,7 @@ impl Scene {
 
     /// Removes the entry in `slot` and returns the reported totals.
     fn remove(&self, slot: u32) -> Removed {
-        self.core.remove(&self.page, 1 << slot, &mut Values::new())
+        self.core.remove(&self.page, 1 << slot, &mut Reclaimed::new())
     }
 
     /// Reads the entry in `slot`.

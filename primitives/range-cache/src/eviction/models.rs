@@ -40,7 +40,7 @@ fn scene() -> (EvictionQueue<Nothing>, Arc<Registration<Nothing>>) {
     let shared = queue.shared();
     let core = Arc::new(Core::new(Arc::clone(&shared.budget)));
     let id = shared.enlist(&core);
-    let registration = Registration { core, queue: queue.clone(), id };
+    let registration = Registration::new(core, Some((queue.clone(), id)));
     (queue, Arc::new(registration))
 }
 

@@ -11,7 +11,7 @@ use super::{EvictError, Evicted, Shared};
 use crate::core::Core;
 use crate::entry::Entry;
 use crate::index::{Counted, Linked};
-use crate::page::{Fate, Values};
+use crate::page::{Fate, Reclaimed};
 use crate::size::PAGE_SLOTS;
 
 /// An adopted page key, with the range of slots that eviction by weight examines next.
@@ -84,8 +84,8 @@ impl<V> Shared<V> {
                 };
                 // `left` receives values reclaimed when the evictor unpins the page, and `out` those from its
                 // removal. Both are dropped outside the lock.
-                let mut left = Values::new();
-                let mut out = Values::new();
+                let mut left = Reclaimed::new();
+                let mut out = Reclaimed::new();
                 let verdict = self.judge(&core, &page, queued, goal, evicted.weight, now, &mut left);
                 let Verdict::Walked { remove, requeued, resume } = verdict else {
                     fifo.0.push_front(queued);
@@ -105,7 +105,7 @@ impl<V> Shared<V> {
                     // A key that went to the back is reached only if the round covers the whole queue.
                     keys = if is_inherited && resume.is_none() { fifo.0.len() } else { keys + 1 };
                 }
-                if left.mask() | out.mask() != 0 {
+                if !(left.is_empty() && out.is_empty()) {
                     // Run destructors outside the lock, because they may evict or block indefinitely.
                     drop(fifo);
                     left.clear();
@@ -136,7 +136,7 @@ impl<V> Shared<V> {
         goal: Goal,
         evicted: u64,
         now: Instant,
-        left: &mut Values<Entry<V>>,
+        left: &mut Reclaimed<Entry<V>>,
     ) -> Verdict {
         let (max_requeues, extend) = (self.budget.max_requeues(), self.budget.extends_accessed());
         let (mut seen, mut due, mut remove) = (0_u64, 0_u64, 0_u64);

@@ -39,9 +39,11 @@ pub(crate) struct Linked<T> {
     refs: AtomicU64,
     /// The page's key in the index. Immutable.
     pub(crate) key: PageKey,
+    pub(crate) page: Page<T>,
     /// An ID that is unique among all pages of the eviction queue's caches. Immutable.
     pub(crate) birth: u64,
-    pub(crate) page: Page<T>,
+    /// The page's place in the eviction order of a cache that [trims](crate::trim) itself. Starts as `birth`.
+    pub(crate) rank: AtomicU64,
     /// The pool number of the page's leaf. Written before the page is linked.
     pub(super) leaf: u32,
     /// Whether the page's key has been pushed to the eviction inbox.
@@ -58,8 +60,8 @@ pub(crate) struct Linked<T> {
 unsafe impl<T: Send + Sync> Sync for Linked<T> {}
 
 const _: () = assert!(
-    cfg!(any(loom, shuttle)) || std::mem::offset_of!(Linked<u64>, page) == 32,
-    "`page` must start half a cache line into `Linked`"
+    cfg!(any(loom, shuttle)) || std::mem::offset_of!(Linked<u64>, page) == 24,
+    "the header of `page` must fill the first cache line of `Linked`"
 );
 
 /// Packs a pointer's tag and address into a page word.
@@ -118,6 +120,7 @@ impl<T> Linked<T> {
         write!(refs, AtomicU64::new(BIAS + 1));
         write!(key, key);
         write!(birth, birth);
+        write!(rank, AtomicU64::new(birth));
         write!(leaf, 0);
         write!(announced, AtomicBool::new(false));
         write!(adopted, AtomicBool::new(false));

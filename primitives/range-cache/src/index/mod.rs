@@ -113,6 +113,7 @@ mod linked;
 mod models;
 mod node;
 mod pool;
+mod search;
 #[cfg(all(test, not(any(loom, shuttle))))]
 mod tests;
 mod walk;
@@ -120,6 +121,7 @@ mod walk;
 pub(crate) use key::PageKey;
 pub(crate) use linked::{Counted, Linked, Owned};
 pub(crate) use pool::{Pool, Pooled};
+pub(crate) use search::Direction;
 
 use key::Path;
 use node::{Closed, Node, NodeRef, ROOT, WORDS};

@@ -64,25 +64,31 @@ impl<T> Index<T> {
     /// Scans all heads and returns the lowest `COLLECTED` regions in `from..=to`.
     fn regions(&self, from: (i64, i64), to: (i64, i64)) -> Regions {
         let mut found = Regions { len: 0, regions: [(0, 0); COLLECTED] };
-        for word in &self.root {
-            // Acquire: pairs with the CAS that linked the node, so the node is initialized.
-            if let Some(head) = NodeRef::of(step!("index.collect_node", word.load(Ordering::Acquire))) {
-                self.regions_below(self.heads.get(head.number()), from, to, &mut found);
+        self.each_region(|region| {
+            if (from..=to).contains(&region) {
+                found.add(region);
             }
-        }
+        });
         found
     }
 
-    /// Adds the regions of `head` and its descendants to `found`, if they are in `from..=to`.
-    fn regions_below(&self, head: &Node, from: (i64, i64), to: (i64, i64), found: &mut Regions) {
-        let region = head.key();
-        if (from..=to).contains(&region) {
-            found.add(region);
+    /// Scans all heads and calls `visit` with their regions, in no particular order.
+    pub(super) fn each_region(&self, mut visit: impl FnMut((i64, i64))) {
+        for word in &self.root {
+            // Acquire: pairs with the CAS that linked the node, so the node is initialized.
+            if let Some(head) = NodeRef::of(step!("index.collect_node", word.load(Ordering::Acquire))) {
+                self.regions_below(self.heads.get(head.number()), &mut visit);
+            }
         }
+    }
+
+    /// Calls `visit` with the regions of `head` and its descendants.
+    fn regions_below(&self, head: &Node, visit: &mut impl FnMut((i64, i64))) {
+        visit(head.key());
         for word in &head.words[FURTHER..] {
             // Acquire: as above.
             if let Some(head) = NodeRef::of(step!("index.collect_node", word.load(Ordering::Acquire))) {
-                self.regions_below(self.heads.get(head.number()), from, to, found);
+                self.regions_below(self.heads.get(head.number()), visit);
             }
         }
     }

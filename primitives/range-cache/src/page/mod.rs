@@ -18,29 +18,32 @@
 //!
 //! # Protocol
 //! An inserter first takes a *reservation*, which prevents sealing. A reader *pins* the page by incrementing
-//! `pins` for the duration of its read. Three bitmaps hold the state of each slot:
+//! `pins` for the duration of its read. Four bitmaps hold the state of each slot:
 //!
-//! | State | `claimed` | `present` | `retired` | Meaning |
-//! |---|---|---|---|---|
-//! | free | 0 | 0 | 0 | The slot is empty. |
-//! | claimed | 1 | 0 | 0 | One inserter is writing the value. |
-//! | present | 1 | 1 | 0 | The value is visible to readers. |
-//! | won | 1 | 0 | 0 | The value is removed, and one thread is responsible for it. |
-//! | retired | 1 | 0 | 1 | The value is removed, and awaits reclamation. |
+//! | State | `claimed` | `present` | `held` | `retired` | Meaning |
+//! |---|---|---|---|---|---|
+//! | free | 0 | 0 | 0 | 0 | The slot is empty. |
+//! | claimed | 1 | 0 | 0 | 0 | One inserter is writing the value. |
+//! | present | 1 | 1 | 0 | 0 | The value is visible to readers. |
+//! | won | 1 | 0 | 0 | 0 | The value is removed, and one thread is responsible for it. |
+//! | retired | any | 0 | 1 | 1 | The value is removed, and awaits reclamation. |
+//! | taken | any | 0 | 1 | 0 | One thread is reclaiming the value. |
 //!
-//! 1. **Free to claimed.** An inserter sets the `claimed` bit with `fetch_or`. If the bit was clear, the
-//!    inserter owns the slot, and its reservation passes to the slot.
+//! 1. **Free to claimed.** An inserter sets the `claimed` bit with `fetch_or`. If the bit was clear and the
+//!    slot is not `held`, the inserter owns the slot, and its reservation passes to the slot. If the slot is
+//!    held, [`Page::insert`] clears the bit and fails, whereas a cache stores the value in an overflow page.
 //! 2. **Claimed to present.** The inserter writes the value and publishes it by setting the `present` bit.
 //! 3. **Present to won.** The remover whose `fetch_and` clears the `present` bit wins the value.
 //! 4. **Won to free or retired.** The remover checks `pins`. If the page is unpinned, it moves the value out
-//!    and frees the slot. Otherwise it sets the `retired` bit and attempts reclamation.
+//!    and frees the slot. Otherwise it sets `held`, clears `claimed`, sets `retired` and attempts
+//!    reclamation.
 //!
 //! *Reclamation* frees retired slots. The last reader to unpin the page also runs it.
 //!
 //! 1. Check `pins`, and stop if the page is pinned. The last reader will reclaim instead.
 //! 2. Swap `retired` with 0, which makes this thread the winner of all retired slots.
 //! 3. Check `pins` again. If the page is pinned, restore the `retired` bits and go to step 1.
-//! 4. Move the values out and free their slots.
+//! 4. Move the values out and free their slots by clearing `held`.
 //!
 //! Step 3 is needed because, between steps 1 and 2, a new reader can start reading a value that another
 //! remover then retires.
@@ -54,8 +57,13 @@
 //!
 //! `claimed`:
 //!
-//! - Freeing (`Release`) pairs with claiming (`Acquire`), so the old value is moved out before a new one is
-//!   written.
+//! - Clearing (`Release`) pairs with claiming (`Acquire`), so the old value has been moved out, or the
+//!   inserter sees that it is `held`.
+//!
+//! `held`:
+//!
+//! - Clearing (`Release`) pairs with the inserter's load (`Acquire`), so the old value is moved out before a
+//!   new one is written.
 //!
 //! `present`:
 //!
@@ -120,17 +128,19 @@
 use std::fmt;
 use std::mem::MaybeUninit;
 
-use folio_sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use folio_sync::atomic::{AtomicPtr, AtomicU32, AtomicU64, Ordering};
 use folio_sync::cell::UnsafeCell;
 use folio_sync::step;
 
 mod life;
 #[cfg(all(test, loom))]
 mod models;
+mod overflow;
 mod reclaim;
 mod values;
 
 pub use life::{Fate, Sealed};
+pub(crate) use overflow::Reclaimed;
 pub use values::Values;
 
 use crate::bits::Bits;
@@ -161,11 +171,13 @@ pub trait Owner<T> {
 /// See the [module documentation](self) for the guarantees and the protocol.
 #[repr(C)]
 pub struct Page<T> {
+    /// The next overflow page, or null. Set at most once, and only in a cache's pages.
+    overflow: AtomicPtr<Self>,
     /// The count of claimed slots and unused reservations, and the sealed bit.
     life: Life,
     /// The number of active readers.
     pins: AtomicU32,
-    /// Slots that are in use, from an inserter's claim until the value is moved out.
+    /// Slots that are in use, from an inserter's claim until the value is moved out or held.
     claimed: AtomicU64,
     /// Slots whose values are visible. Set by the claiming inserter and cleared by the winning remover.
     present: AtomicU64,
@@ -174,6 +186,8 @@ pub struct Page<T> {
     /// The values. Each is written by the inserter that claimed the slot, read by pinned readers that saw it
     /// present, and moved out by the thread that won it.
     slots: [UnsafeCell<MaybeUninit<T>>; SLOTS],
+    /// Slots that still store a removed value. Readers do not need it, so it is not in their cache line.
+    held: AtomicU64,
 }
 
 // SAFETY: a page owns its values, and `T: Send` lets the receiving thread drop them or move them out.
@@ -207,6 +221,8 @@ impl<T> Page<T> {
                 unsafe { place.write($value) };
             }};
         }
+        write!(overflow, AtomicPtr::new(std::ptr::null_mut()));
+        write!(held, AtomicU64::new(0));
         write!(life, Life::new(reserved));
         write!(pins, AtomicU32::new(0));
         write!(claimed, AtomicU64::new(0));
@@ -261,7 +277,7 @@ impl<T> Page<T> {
     /// Inserts `value` into a free slot, consuming one of the caller's reservations.
     ///
     /// # Errors
-    /// Returns the value if the slot is already claimed. The caller keeps its reservation.
+    /// Returns the value if the slot is in use. The caller keeps its reservation.
     ///
     /// # Panics
     /// Panics if `slot` is not less than [`SLOTS`].
@@ -269,7 +285,7 @@ impl<T> Page<T> {
     pub fn insert(&self, slot: u32, value: T) -> Result<(), T> {
         assert!(slot < PAGE_SLOTS, "`slot` must be less than `SLOTS`");
         let bit = 1 << slot;
-        if self.claim(bit) == 0 {
+        if self.claim_vacant(bit) == 0 {
             return Err(value);
         }
         self.fill(slot, value);
@@ -282,7 +298,11 @@ impl<T> Page<T> {
     /// The slots are claimed in one atomic step and published in another. Each inserted value consumes one of
     /// the caller's reservations. The other values remain in `values`.
     pub fn insert_all(&self, values: &mut Values<T>) -> u64 {
-        let won = self.claim(values.mask());
+        self.fill_all(self.claim_vacant(values.mask()), values)
+    }
+
+    /// Moves the values in `won` into their slots, which the caller has claimed, and publishes them.
+    fn fill_all(&self, won: u64, values: &mut Values<T>) -> u64 {
         for slot in Bits(won) {
             if let Some(value) = values.take(slot) {
                 self.fill(slot, value);
@@ -294,8 +314,33 @@ impl<T> Page<T> {
 
     /// Claims the free slots in `mask` and returns their mask.
     #[inline]
-    fn claim(&self, mask: u64) -> u64 {
+    fn claim_vacant(&self, mask: u64) -> u64 {
+        let won = self.claim(mask);
+        let held = self.held(won);
+        self.unclaim(held);
+        won & !held
+    }
+
+    /// Returns the subset of `mask` whose slots still store a removed value.
+    #[inline]
+    fn held(&self, mask: u64) -> u64 {
         // Acquire: pairs with the Release in `take_out`, so the previous value has been moved out.
+        self.held.load(Ordering::Acquire) & mask
+    }
+
+    /// Releases the claims on `slots`.
+    #[inline]
+    fn unclaim(&self, slots: u64) {
+        if slots != 0 {
+            // Release: pairs with the Acquire in `claim`, so the values have been moved out or are held.
+            step!("page.free", self.claimed.fetch_and(!slots, Ordering::Release));
+        }
+    }
+
+    /// Claims the unclaimed slots in `mask`, which may be held, and returns their mask.
+    #[inline]
+    fn claim(&self, mask: u64) -> u64 {
+        // Acquire: pairs with the Release in `unclaim`, so the previous value has been moved out or is held.
         mask & !step!("page.claim", self.claimed.fetch_or(mask, Ordering::Acquire))
     }
 
@@ -346,16 +391,10 @@ impl<T> Page<T> {
             return 0;
         }
         let inside = self.enter(owner, removed);
-        // Acquire: pairs with the Release in `publish`, so the values are initialized.
-        let seen = step!("page.read", self.present.load(Ordering::Acquire)) & mask;
+        let seen = self.readable(mask);
         for slot in Bits(seen) {
-            self.slots[slot as usize].with(|place| {
-                // SAFETY: this reader saw the slot present after pinning the page, so the value is not moved
-                // out until it unpins.
-                let place = unsafe { &*place };
-                // SAFETY: the slot was present, so it is initialized.
-                visit(slot, unsafe { place.assume_init_ref() });
-            });
+            // SAFETY: `inside` pinned the page before the slot was seen present.
+            unsafe { self.visit(slot, &mut visit) };
         }
         drop(inside);
         seen
@@ -391,6 +430,7 @@ impl<T> Drop for Page<T> {
         let left = self.present.load(Ordering::Relaxed) | self.retired.load(Ordering::Relaxed);
         let mut values = Values::new();
         self.move_out(left, &mut values);
+        self.drop_overflow();
     }
 }
 

@@ -12,6 +12,8 @@ use folio_sync::{Arc, thread};
 use super::{Fate, Owner, Page, SLOTS, Values};
 use crate::bits::Bits;
 
+mod overflow;
+
 /// All slots of a page.
 const ALL: u64 = (1 << SLOTS) - 1;
 
@@ -168,6 +170,7 @@ impl Shelf {
         let present = page.present.load(Ordering::Relaxed);
         assert_eq!(page.pins.load(Ordering::Relaxed), 0, "the page is still pinned");
         assert_eq!(page.retired.load(Ordering::Relaxed), 0, "retired slots remain");
+        assert_eq!(page.held.load(Ordering::Relaxed), 0, "held slots remain");
         assert_eq!(page.claimed.load(Ordering::Relaxed), present, "an empty slot is still claimed");
         assert_eq!(
             page.is_sealed(),
@@ -261,6 +264,28 @@ fn reader_against_two_inserts() {
         inserter.join().unwrap();
         shelf.close(0);
     });
+}
+
+/// A reader sees all of a batch or none of it.
+#[test]
+fn reader_against_insert_all() {
+    Model::new("page: reader against insert_all")
+        .at_every_step()
+        .few_executions("one insert, one read")
+        .check(|| {
+            let shelf = Shelf::new(&[], 2);
+            let inserter = spawn(&shelf, |shelf| {
+                let mut values = Values::new();
+                values.put(0, card(0));
+                values.put(1, card(1));
+                assert_eq!(shelf.page.insert_all(&mut values), 0b11);
+                shelf.told().inserted.extend([0, 1]);
+            });
+            let seen = shelf.read(ALL);
+            assert!(seen.is_empty() || seen == [0, 1], "{seen:?} is part of a batch");
+            inserter.join().unwrap();
+            shelf.close(0);
+        });
 }
 
 /// A thread that sees a value present also sees all writes that preceded its insert.

@@ -14,10 +14,50 @@ impl<T> Page<T> {
         owner: &'a O,
         removed: &'a mut Values<T>,
     ) -> Inside<'a, T, O> {
+        self.pin();
+        Inside { page: self, owner, removed }
+    }
+
+    /// Pins the page. The caller must call [`unpin`](Self::unpin) exactly once.
+    #[inline]
+    pub(super) fn pin(&self) {
         // Acquire: pairs with the Release in `look`, so a reader that pins after a remover's check sees the
         // `present` bits that the remover cleared.
         step!("page.enter", self.pins.fetch_add(1, Ordering::Acquire));
-        Inside { page: self, owner, removed }
+    }
+
+    /// Releases a pin. The last reader moves the retired values into `removed`.
+    #[inline]
+    pub(super) fn unpin(&self, owner: &impl Owner<T>, removed: &mut Values<T>) {
+        // AcqRel: pairs with `look` in both directions. This reader's accesses happen before the values are
+        // moved out, and the load below sees the slots retired before any earlier `look`.
+        let before = step!("page.leave", self.pins.fetch_sub(1, Ordering::AcqRel));
+        // Relaxed: see above.
+        if before == 1 && self.retired.load(Ordering::Relaxed) != 0 {
+            self.reclaim(owner, removed);
+        }
+    }
+
+    /// Returns the subset of `mask` that the caller, which has just pinned the page, may read.
+    #[inline]
+    pub(super) fn readable(&self, mask: u64) -> u64 {
+        // Acquire: pairs with the Release in `publish`, so the values are initialized.
+        step!("page.read", self.present.load(Ordering::Acquire)) & mask
+    }
+
+    /// Calls `visit` with the value in `slot`.
+    ///
+    /// # Safety
+    /// The caller must have seen the slot present after pinning the page, and must still hold that pin.
+    #[inline]
+    pub(super) unsafe fn visit(&self, slot: u32, visit: &mut impl FnMut(u32, &T)) {
+        self.slots[slot as usize].with(|place| {
+            // SAFETY: this reader saw the slot present after pinning the page, so the value is not moved out
+            // until it unpins.
+            let place = unsafe { &*place };
+            // SAFETY: the slot was present, so it is initialized.
+            visit(slot, unsafe { place.assume_init_ref() });
+        });
     }
 
     /// Returns the number of readers that have the page pinned.
@@ -48,6 +88,9 @@ impl<T> Page<T> {
         });
         // If the callback panics, the slots must still be retired, or their values would leak.
         let reported = unwind::catch(|| owner.retiring(values));
+        // Relaxed: `unclaim` publishes the bits to the next inserter.
+        self.held.fetch_or(won, Ordering::Relaxed);
+        self.unclaim(won);
         // Release: pairs with the Acquire in `reclaim`, so the removal and the `retiring` callback happen
         // before another thread takes these slots.
         step!("page.retire", self.retired.fetch_or(won, Ordering::Release));
@@ -84,9 +127,13 @@ impl<T> Page<T> {
     #[inline]
     fn take_out(&self, slots: u64, retired: bool, owner: &impl Owner<T>, removed: &mut Values<T>) {
         self.move_out(slots, removed);
-        // Release: pairs with the Acquire in `claim`, so the values are moved out before the slots are
-        // reused.
-        step!("page.free", self.claimed.fetch_and(!slots, Ordering::Release));
+        if retired {
+            // Release: pairs with the Acquire in `held`, so the values are moved out before the slots are
+            // reused.
+            step!("page.unhold", self.held.fetch_and(!slots, Ordering::Release));
+        } else {
+            self.unclaim(slots);
+        }
         let fate = self.life.give_back(slots.count_ones());
         owner.released(removed, retired, fate);
     }
@@ -117,13 +164,6 @@ pub(super) struct Inside<'a, T, O: Owner<T>> {
 impl<T, O: Owner<T>> Drop for Inside<'_, T, O> {
     #[inline]
     fn drop(&mut self) {
-        let page = self.page;
-        // AcqRel: pairs with `look` in both directions. This reader's accesses happen before the values are
-        // moved out, and the load below sees the slots retired before any earlier `look`.
-        let before = step!("page.leave", page.pins.fetch_sub(1, Ordering::AcqRel));
-        // Relaxed: see above.
-        if before == 1 && page.retired.load(Ordering::Relaxed) != 0 {
-            page.reclaim(self.owner, self.removed);
-        }
+        self.page.unpin(self.owner, self.removed);
     }
 }

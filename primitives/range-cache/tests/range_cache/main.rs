@@ -21,9 +21,11 @@ mod loaded;
 #[cfg(not(tsan))]
 mod properties;
 mod queue_keys;
+mod raft_log;
 mod stall;
 mod stalled;
 mod stalled_index;
 mod threads;
 mod user_code;
 mod user_reads;
+mod with_budget;

@@ -1,7 +1,7 @@
 //! Threads that stand still right before or right after a step in the index or the eviction queue, while others go on.
 
 use crate::common::{Scene, at, evicted};
-use crate::stall::{Inside, PLACE, insert_there, scene, stalled};
+use crate::stall::{PLACE, insert_there, scene, stalled};
 use folio_range_cache::{EvictError, Reason};
 use folio_sync::test_util::pause::When;
 use folio_sync::time::Instant;
@@ -23,7 +23,7 @@ fn with_nodes() -> Scene {
 /// Stops on both sides of a step of an entry's coming and going; its place can be used meanwhile, and ranges are whole.
 fn both_sides(step: &'static str, scene: impl Fn() -> Scene, operation: fn(&Scene)) {
     for when in [When::Before, When::After] {
-        stalled(step, when, Inside::No, scene(), operation, |scene| {
+        stalled(step, when, scene(), operation, |scene| {
             assert!(matches!(insert_there(scene), None | Some(Reason::Busy | Reason::Occupied)));
             scene.put_all(3, 0..130);
             assert_eq!(scene.found((3, 0)..(4, 0)).len(), 130);
@@ -103,7 +103,7 @@ fn a_reader_stalled_as_it_counts_itself_in_or_out() {
     for step in ["index.count_in", "index.count_out"] {
         both_sides(step, with_an_entry, read);
         for when in [When::Before, When::After] {
-            stalled(step, when, Inside::No, with_an_entry(), read, |scene| {
+            stalled(step, when, with_an_entry(), read, |scene| {
                 assert_eq!(scene.cache.clear().entries, 1);
                 assert_eq!((scene.cache.pages(), scene.cache.retired_weight()), (0, 0));
                 assert_eq!(
@@ -126,7 +126,7 @@ fn a_reader_stalled_at_a_node() {
         scene
     };
     for when in [When::Before, When::After] {
-        stalled("index.read_node", when, Inside::No, with_an_entry(), read, |scene| {
+        stalled("index.read_node", when, with_an_entry(), read, |scene| {
             assert_eq!(scene.cache.clear().entries, 1);
             assert_eq!(scene.cache.pages(), 0);
             // The node has another place now.
@@ -152,7 +152,7 @@ fn a_maker_stalled_before_it_has_announced_its_page() {
         ("eviction.announce", When::Before),
         ("eviction.announce", When::After),
     ] {
-        stalled(step, when, Inside::No, scene(), come_and_go, |scene| {
+        stalled(step, when, scene(), come_and_go, |scene| {
             scene.put((1, 7), 1);
             assert_eq!(evicted(scene.queue.evict_before(at(2), at(2)).unwrap()), (1, 1), "{when:?} {step}");
             assert_eq!((scene.cache.len(), scene.cache.pages()), (0, 1), "its maker holds it");
@@ -175,7 +175,7 @@ fn an_evictor_stalled_in_its_pass() {
                 let evicted = scene.queue.evict_before(at(2), at(3)).unwrap();
                 assert_eq!(evicted.entries, 0, "what it was to evict has gone meanwhile");
             };
-            stalled(step, when, Inside::No, scene, pass, |scene| {
+            stalled(step, when, scene, pass, |scene| {
                 let pass = scene.queue.evict_weight(1, at(2));
                 assert_eq!(pass, Err(EvictError::Busy));
                 assert_eq!(scene.queue.evict_before(Instant::ORIGIN, at(2)), Err(EvictError::Busy));
@@ -193,7 +193,7 @@ fn an_evictor_stalled_before_it_removes() {
     // So that the page stays.
     scene.put_at((1, 9), 1, 0, 100);
     let pass = |scene: &Scene| assert_eq!(scene.evict_before(2, 3), (1, 1));
-    stalled("page.remove", When::Before, Inside::No, scene, pass, |scene| {
+    stalled("page.remove", When::Before, scene, pass, |scene| {
         assert_eq!(scene.cache.remove_range(PLACE..=PLACE).entries, 1);
         scene.put_at(PLACE, 1, 0, 100);
     });

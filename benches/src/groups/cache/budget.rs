@@ -1,0 +1,116 @@
+//! Benchmarks of tail inserts into a full cache that evicts by itself.
+//!
+//! One operation clones a shared buffer and inserts it at the next position, with 50,000 entries per ledger.
+//! The cache is at its budget, so each insert also pays for evicting and dropping one entry. Both caches store
+//! the same `Bytes`, weigh it by its length and have the same budget. `quick_cache` uses its default hasher.
+
+use std::hint::black_box;
+
+use bytes::Bytes;
+use folio_cache::RangeCache;
+use quick_cache::Weighter;
+
+use super::entry::{Position, numbered};
+use crate::runner::{Against, Block, Case, Mark, Metric, Row, Target, sample_between};
+
+const OURS: &str = "RangeCache::with_budget";
+const PEER: &str = "quick_cache";
+
+/// Operations per full trial.
+const OPERATIONS: u64 = 500_000;
+
+/// Block names, with the bytes per entry and the budget.
+const SETTINGS: [(&str, usize, u64); 2] = [
+    ("budget of 1 MiB, 1 KiB entries", 1 << 10, 1 << 20),
+    ("budget of 16 MiB, 128 B entries", 128, 16 << 20),
+];
+
+/// A writer of a cache that evicts by weight.
+trait Budgeted: 'static {
+    fn open(entries: u64, budget: u64) -> Self;
+
+    fn put(&mut self, position: Position, value: Bytes);
+
+    fn weight(&self) -> u64;
+}
+
+impl Budgeted for (RangeCache<Bytes>, folio_cache::Inserter<Bytes>) {
+    fn open(_: u64, budget: u64) -> Self {
+        let cache = RangeCache::with_budget(budget);
+        let tail = cache.inserter();
+        (cache, tail)
+    }
+
+    #[inline]
+    fn put(&mut self, position: Position, value: Bytes) {
+        assert!(self.1.put(position, value).is_ok(), "the cache should make space for every entry");
+    }
+
+    fn weight(&self) -> u64 {
+        self.0.weight()
+    }
+}
+
+#[derive(Clone)]
+struct ByLength;
+
+impl Weighter<Position, Bytes> for ByLength {
+    #[inline]
+    fn weight(&self, _: &Position, value: &Bytes) -> u64 {
+        value.len() as u64
+    }
+}
+
+type Quick = quick_cache::sync::Cache<Position, Bytes, ByLength>;
+
+impl Budgeted for Quick {
+    fn open(entries: u64, budget: u64) -> Self {
+        Self::with_weighter(usize::try_from(entries).expect("the entries fit in memory"), budget, ByLength)
+    }
+
+    #[inline]
+    fn put(&mut self, position: Position, value: Bytes) {
+        self.insert(position, value);
+    }
+
+    fn weight(&self) -> u64 {
+        Self::weight(self)
+    }
+}
+
+fn case<C: Budgeted>(name: &str, bytes: usize, budget: u64) -> Case {
+    let (data, entries) = (Bytes::from(vec![7; bytes]), budget / bytes as u64);
+    let (mut cache, mut total) = (None, 0);
+    Case::new(name, move |effort| {
+        let cache: &mut C = cache.get_or_insert_with(|| C::open(entries, budget));
+        let warm_up = if total == 0 { 2 * entries } else { effort.scale(OPERATIONS / 8) };
+        let mut append = |count: u64| {
+            for number in total..total + count {
+                cache.put(numbered(number), black_box(&data).clone());
+            }
+            total += count;
+        };
+        append(warm_up);
+        let (operations, start) = (effort.scale(OPERATIONS), Mark::now());
+        append(operations);
+        let sample = sample_between(start, Mark::now(), operations);
+        assert!((budget / 10 * 9..=budget).contains(&cache.weight()), "the cache should be at its budget");
+        sample
+    })
+}
+
+pub(super) fn blocks() -> Vec<Block> {
+    let block = |(name, bytes, budget)| {
+        let ours = case::<(RangeCache<Bytes>, _)>(OURS, bytes, budget);
+        Block::new(name, vec![ours, case::<Quick>(PEER, bytes, budget)])
+    };
+    SETTINGS.map(block).into()
+}
+
+pub(super) fn targets() -> Vec<Target> {
+    let target = |(block, ..): (&str, usize, u64)| {
+        let against = Against::Row(Row::case(block, PEER));
+        Target::lower(format!("{block} vs {PEER}"), Row::case(block, OURS), against, Metric::Cpu, 0.5, 0.25)
+    };
+    SETTINGS.map(target).into()
+}

@@ -1,0 +1,127 @@
+//! Loom models of overflow pages: refilling a held slot, and reading and removing across a list.
+
+use folio_sync::Arc;
+
+use super::{ALL, Shelf, card, spawn, stepwise};
+use crate::page::{Reclaimed, Values};
+
+impl Shelf {
+    /// Creates a page with the values 0 and 1, and replaces 0 with 10 in an overflow page.
+    fn with_overflow(unused: u32) -> Arc<Self> {
+        let shelf = Self::new(&[0, 1], unused + 1);
+        shelf.read_and(1, |_| shelf.replace(0, 10));
+        assert_eq!(shelf.page.list().count(), 2);
+        shelf
+    }
+
+    /// Inserts a value using the caller's reservation. Returns `false` if the slot is claimed.
+    fn list_insert(&self, slot: u32, name: u32) -> bool {
+        let Some(vacant) = self.page.list_claim(slot) else { return false };
+        vacant.fill(card(name));
+        self.told().inserted.push(name);
+        true
+    }
+
+    fn list_remove(&self, mask: u64) -> u64 {
+        self.page.list_remove(mask, self, &mut Reclaimed::new())
+    }
+
+    fn replace(&self, slot: u32, name: u32) {
+        assert_eq!(self.list_remove(1 << slot), 1 << slot);
+        assert!(self.list_insert(slot, name), "a reader must not make an insert fail");
+    }
+
+    fn list_read(&self) -> Vec<u32> {
+        let mut names = Vec::new();
+        self.page.list_read(ALL, |_, value| names.push(value.get().name), self, &mut Reclaimed::new());
+        names
+    }
+
+    /// Asserts that the list holds `names`, empties it and checks the invariants.
+    fn list_close(&self, names: &[u32], unused: u32) {
+        assert_eq!(self.list_read(), names);
+        assert_eq!(self.list_remove(ALL).count_ones() as usize, names.len());
+        assert!(self.page.list().all(|page| page.held(ALL) == 0), "a slot is still held");
+        self.close(unused);
+    }
+}
+
+#[test]
+fn refill_succeeds_beside_a_reader() {
+    stepwise("overflow: refill beside a reader").check(|| {
+        let shelf = Shelf::new(&[0, 1], 2);
+        let writer = spawn(&shelf, |shelf| {
+            shelf.replace(0, 10);
+            assert!(shelf.list_insert(2, 2));
+        });
+        let seen = shelf.list_read();
+        assert!(
+            [&[0, 1][..], &[1], &[10, 1], &[10, 1, 2]].contains(&&seen[..]),
+            "{seen:?} is not a snapshot"
+        );
+        writer.join().unwrap();
+        shelf.list_close(&[10, 1, 2], 0);
+    });
+}
+
+#[test]
+fn read_is_a_snapshot_of_the_whole_list() {
+    stepwise("overflow: snapshot of a list").check(|| {
+        let shelf = Shelf::with_overflow(2);
+        let writer = spawn(&shelf, |shelf| {
+            assert!(shelf.list_insert(2, 2));
+            shelf.replace(0, 20);
+        });
+        let seen = shelf.list_read();
+        let states = [&[10, 1][..], &[10, 1, 2], &[1, 2], &[20, 1, 2]];
+        assert!(states.contains(&&seen[..]), "{seen:?} is not a snapshot");
+        writer.join().unwrap();
+        shelf.list_close(&[20, 1, 2], 0);
+    });
+}
+
+#[test]
+fn racing_inserters_share_one_overflow_page() {
+    stepwise("overflow: two inserters append a page").check(|| {
+        let shelf = Shelf::new(&[0, 1], 3);
+        shelf.read_and(1, |_| {
+            assert_eq!(shelf.list_remove(0b11), 0b11);
+            let batch = spawn(&shelf, |shelf| {
+                let mut values = Values::new();
+                values.put(1, card(11));
+                values.put(2, card(12));
+                assert_eq!(shelf.page.list_insert_all(&mut values), 0b110);
+                shelf.told().inserted.extend([11, 12]);
+            });
+            assert!(shelf.list_insert(0, 10));
+            let seen = shelf.list_read();
+            assert!(seen == [10] || seen == [10, 11, 12], "{seen:?} shows part of a batch");
+            batch.join().unwrap();
+        });
+        assert_eq!(shelf.page.list().count(), 2);
+        shelf.list_close(&[10, 11, 12], 0);
+    });
+}
+
+#[test]
+fn slot_in_an_overflow_page_is_claimed_until_its_removal() {
+    stepwise("overflow: insert against removal").check(|| {
+        let shelf = Shelf::with_overflow(1);
+        let remover = spawn(&shelf, |shelf| shelf.list_remove(1));
+        let inserted = shelf.list_insert(0, 20);
+        assert_eq!(remover.join().unwrap(), 1);
+        shelf.list_close(if inserted { &[20, 1] } else { &[1] }, (!inserted).into());
+    });
+}
+
+#[test]
+fn removal_takes_one_value_per_slot() {
+    stepwise("overflow: removal against a refill").check(|| {
+        let shelf = Shelf::new(&[0, 1], 1);
+        let remover = spawn(&shelf, |shelf| shelf.list_remove(1));
+        let inserted = std::cell::Cell::new(false);
+        shelf.read_and(0b10, |_| inserted.set(shelf.list_insert(0, 10)));
+        assert_eq!(remover.join().unwrap(), 1);
+        shelf.list_close(if inserted.get() { &[10, 1] } else { &[1] }, (!inserted.get()).into());
+    });
+}

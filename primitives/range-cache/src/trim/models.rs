@@ -1,0 +1,109 @@
+//! Loom models of trimming, and of the ranking's keys.
+#![allow(clippy::unwrap_used, reason = "a failed unwrap fails the model")]
+
+use folio_sync::test_util::{Tracked, model};
+use folio_sync::time::Instant;
+use folio_sync::{Arc, thread};
+
+use super::Ranking;
+use crate::core::Core;
+use crate::entry::Entry;
+use crate::index::{Owned, PageKey};
+
+type Page = Owned<Entry<Tracked<()>>>;
+
+/// A cache with a budget of 3, and its first page, which is empty and has `reserved` reservations.
+struct Scene {
+    core: Core<Tracked<()>>,
+    page: Page,
+}
+
+fn key(number: i64) -> PageKey {
+    PageKey { ledger: 1, number }
+}
+
+impl Scene {
+    fn new(reserved: u32) -> Arc<Self> {
+        let core = Core::trimming(3);
+        let page = core.open(key(0), reserved);
+        Arc::new(Self { core, page })
+    }
+
+    fn ranking(&self) -> &Ranking {
+        self.core.ranking.as_ref().unwrap()
+    }
+
+    /// Charges and inserts an entry of weight 2, in the same order as an inserter.
+    fn insert(&self, slot: u32) {
+        assert!(self.core.force_charge(2));
+        self.page.page.list_claim(slot).unwrap().fill(Entry::new(Tracked::new(()), 2, 0, Instant::ORIGIN));
+    }
+
+    fn put(&self, slot: u32) {
+        self.insert(slot);
+        self.core.trim(self.ranking(), self.page.key.position(slot));
+    }
+
+    fn release(&self, page: &Page) {
+        self.core.settle(page, page.page.give_back(1));
+    }
+
+    fn assert_one_key_per_page(&self, pages: u64) {
+        assert_eq!((self.core.pages(), self.ranking().0.len() as u64), (pages, pages));
+    }
+}
+
+fn race(scene: &Arc<Scene>, there: impl FnOnce(&Scene) + Send + 'static, here: impl FnOnce(&Scene)) {
+    let other = Arc::clone(scene);
+    let thread = thread::spawn(move || (there(&other), other));
+    here(scene);
+    thread.join().unwrap();
+}
+
+#[test]
+fn racing_inserters_end_within_the_budget() {
+    model("trim: two inserters", || {
+        let scene = Scene::new(3);
+        race(&scene, |scene| scene.put(0), |scene| scene.put(1));
+        assert!(scene.core.weight() <= 3, "the cache is over budget and no insert is in progress");
+        assert_eq!(scene.core.weight(), 2 * scene.core.len() as u64);
+    });
+}
+
+#[test]
+fn trimming_races_with_a_removal() {
+    model("trim: against a removal", || {
+        let scene = Scene::new(2);
+        scene.insert(0);
+        race(&scene, |scene| _ = scene.core.remove_at((1, 0)), |scene| scene.put(1));
+        assert_eq!((scene.core.weight(), scene.page.page.present(u64::MAX)), (2, 0b10));
+    });
+}
+
+#[test]
+fn moving_a_page_races_with_unlinking_it() {
+    model("trim: move against unlink", || {
+        let scene = Scene::new(1);
+        // A second key keeps the ranking's own page open.
+        let _beside = scene.core.open(key(1), 1);
+        let moves = |scene: &Scene| scene.ranking().move_to_back(&scene.page, 0, scene.core.budget.birth());
+        race(&scene, moves, |scene| scene.release(&scene.page));
+        scene.assert_one_key_per_page(1);
+    });
+}
+
+#[test]
+fn racing_creators_leave_one_key() {
+    model("trim: two creators of a page", || {
+        let scene = Scene::new(1);
+        let opens = |scene: &Scene| {
+            let page = scene.core.open(key(1), 1);
+            assert!(
+                scene.ranking().0.visit(super::position(page.birth), |_| ()),
+                "a linked page needs a key"
+            );
+        };
+        race(&scene, opens, opens);
+        scene.assert_one_key_per_page(2);
+    });
+}

@@ -1,0 +1,130 @@
+//! The operations of a Raft log: contiguous reads, the first and last positions, and truncation.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use folio_range_cache::{Position, RangeCache, Reason};
+
+use crate::common::{Random, Scene, at, outcome, threads};
+
+/// A cache, and the IDs of the values that it must hold.
+struct Checked {
+    scene: Scene,
+    model: BTreeMap<Position, usize>,
+    random: Random,
+}
+
+impl Checked {
+    /// Runs random operations. Some run inside a read, which pins pages for up to `depth` nested levels.
+    fn run(&mut self, operations: u32, depth: u32) {
+        let cache = self.scene.cache.clone();
+        for _ in 0..operations {
+            let (ledger, entry) = (self.random.entry(2), 56 + self.random.entry(16));
+            let position = (ledger, entry);
+            match self.random.below(12) {
+                0 => assert_eq!(cache.remove(position), self.model.remove(&position).is_some()),
+                1 => {
+                    let before = self.model.len();
+                    self.model.retain(|other, _| other.0 != ledger || other.1 < entry);
+                    assert_eq!(cache.truncate(position).entries, (before - self.model.len()) as u64);
+                }
+                2 if depth > 0 => cache.for_each_in_range(position..=position, |_, value| {
+                    self.run(20, depth - 1);
+                    assert_eq!(value.copies(), 1, "a value must stay alive while it is visited");
+                }),
+                3 => {
+                    let values = [0, 1, 2].map(|next| self.scene.value((ledger, entry + next), 1));
+                    let occupied =
+                        values.iter().filter(|value| self.model.contains_key(&value.position)).count();
+                    values.iter().for_each(|value| _ = self.model.entry(value.position).or_insert(value.id));
+                    let batch = values.map(|value| (value.position, value, 0));
+                    assert_eq!(cache.inserter().insert_batch(batch, at(1)).len(), occupied);
+                }
+                _ => {
+                    let value = self.scene.value(position, 1);
+                    let is_new = *self.model.entry(position).or_insert(value.id) == value.id;
+                    assert_eq!(outcome(cache.put(position, value)), (!is_new).then_some(Reason::Occupied));
+                }
+            }
+            self.compare(position);
+        }
+    }
+
+    fn compare(&mut self, from: Position) {
+        let (cache, model) = (&self.scene.cache, &self.model);
+        let all: Vec<_> = cache.range(..).iter().map(|(position, value)| (*position, value.id)).collect();
+        assert_eq!(all, model.iter().map(|(position, id)| (*position, *id)).collect::<Vec<_>>());
+        assert_eq!((cache.len(), cache.weight()), (model.len(), model.len() as u64));
+        assert_eq!(
+            (cache.first(), cache.last()),
+            (model.keys().next().copied(), model.keys().last().copied())
+        );
+        assert_eq!(cache.contains(from), model.contains_key(&from));
+        let max = usize::try_from(self.random.below(20)).unwrap();
+        let run: Vec<_> =
+            (from.1..).map_while(|entry| model.get(&(from.0, entry)).copied()).take(max).collect();
+        assert_eq!(cache.contiguous(from, max).iter().map(|value| value.id).collect::<Vec<_>>(), run);
+    }
+}
+
+#[test]
+fn operations_beside_nested_readers_match_an_ordered_map() {
+    for seed in 0..6 {
+        let mut checked = Checked { scene: Scene::new(), model: BTreeMap::new(), random: Random::new(seed) };
+        checked.run(150, 3);
+        assert_eq!(checked.scene.cache.retired_weight(), 0);
+        assert_eq!(checked.scene.evict_weight(u64::MAX, 2).0, checked.model.len() as u64);
+        checked.scene.assert_empty();
+    }
+}
+
+#[test]
+fn first_and_last_skip_empty_pages_across_regions_and_ledgers() {
+    let cache = RangeCache::with_budget(1 << 20);
+    let entries = [i64::MIN, -131_073, -1, 0, 63, 64, 4_096, 131_072, i64::MAX];
+    let all: Vec<_> = [i64::MIN, -1, 0, 7, i64::MAX]
+        .into_iter()
+        .flat_map(|ledger| entries.map(|entry| (ledger, entry)))
+        .collect();
+    // Each inserter keeps its page linked after the entry is removed.
+    let mut inserters: Vec<_> = all.iter().map(|_| cache.inserter()).collect();
+    all.iter().zip(&mut inserters).for_each(|(position, by)| by.put(*position, String::new()).unwrap());
+    let mut left = &all[..];
+    while let [first, middle @ .., last] = left {
+        assert_eq!((cache.first(), cache.last()), (Some(*first), Some(*last)));
+        assert!(cache.remove(*first) && cache.remove(*last) && !cache.remove(*last));
+        left = middle;
+    }
+    assert!(cache.remove(left[0]));
+    assert_eq!((cache.first(), cache.last()), (None, None));
+}
+
+#[test]
+fn contiguous_read_ends_with_its_ledger() {
+    let cache = RangeCache::with_budget(1 << 20);
+    for position in [(0, i64::MAX - 1), (0, i64::MAX), (0, i64::MIN), (1, i64::MIN), (1, 0)] {
+        cache.put(position, String::new()).unwrap();
+    }
+    assert_eq!(cache.contiguous((0, i64::MAX - 1), usize::MAX).len(), 2);
+}
+
+#[test]
+fn readers_see_only_whole_logs_while_a_writer_truncates_and_appends() {
+    let (cache, done) = (RangeCache::with_budget(1 << 20), AtomicBool::new(false));
+    threads(3, |thread| {
+        while thread > 0 && !done.load(Ordering::Relaxed) {
+            let log: Vec<String> = cache.contiguous((0, 60), usize::MAX);
+            assert!(log.iter().all(|term| *term == log[0]), "{log:?} mixes terms");
+        }
+        if thread == 0 {
+            let mut tail = cache.inserter();
+            let appended = (0..3_000).try_for_each(|term| {
+                cache.truncate((0, 60));
+                (60..68).try_for_each(|entry| tail.put((0, entry), term.to_string()))
+            });
+            done.store(true, Ordering::Relaxed);
+            appended.unwrap();
+        }
+    });
+    assert_eq!((cache.len(), cache.retired_weight()), (8, 0));
+}

@@ -1,0 +1,184 @@
+//! Caches that evict by themselves.
+
+use std::collections::VecDeque;
+
+use folio_range_cache::{Position, RangeCache, Reason};
+use folio_sync::test_util::pause::{Stop, When};
+
+use crate::common::{Random, Tally, Value, assert_cache_empty, at, outcome, threads};
+
+fn bytes(len: u64) -> Vec<u8> {
+    vec![0; usize::try_from(len).unwrap()]
+}
+
+fn positions<V>(cache: &RangeCache<V>) -> Vec<Position> {
+    let mut found = Vec::new();
+    cache.for_each_in_range(.., |position, _| found.push(position));
+    found
+}
+
+#[test]
+fn appended_log_retains_its_newest_entries_and_fills_the_budget() {
+    for (seed, (budget, max_weight)) in
+        [(1, 1), (100, 100), (1_000, 30), (10_000, 10_000), (50_000, 100), (2 << 20, 5_000)]
+            .into_iter()
+            .enumerate()
+    {
+        let (cache, tally, mut random) =
+            (RangeCache::with_budget(budget), Tally::new(3_000), Random::new(seed));
+        let (mut tail, mut log, mut total) = (cache.inserter(), VecDeque::new(), 0);
+        for number in 0..3_000 {
+            let (position, weight) = ((number / 1_100, number % 1_100 - 70), 1 + random.below(max_weight));
+            tail.put(position, tally.value(position, weight)).unwrap();
+            log.push_back((position, weight));
+            total += weight;
+            while log[0].0 != cache.first().unwrap() {
+                assert!(total + budget / 16 > budget, "evicted at a weight of {total} of {budget}");
+                total -= log.pop_front().unwrap().1;
+            }
+            assert_eq!((cache.last(), cache.len()), (Some(position), log.len()));
+            assert!(total <= budget && (cache.weight() <= budget || log.len() == 1), "{cache:?}");
+        }
+        assert_eq!(tally.copies(), log.len(), "evicted values must be dropped");
+        drop((tail, cache));
+        tally.assert_all_gone();
+    }
+}
+
+#[test]
+fn nothing_is_evicted_until_an_entry_does_not_fit() {
+    let cache = RangeCache::with_budget(10_000);
+    let mut tail = cache.inserter();
+    (0..100).for_each(|entry| tail.put((0, entry), bytes(100)).unwrap());
+    assert_eq!((cache.len(), cache.weight()), (100, 10_000));
+    assert_eq!(outcome(tail.put((0, 7), bytes(5_000))), Some(Reason::Occupied));
+    assert_eq!((cache.len(), cache.weight()), (100, 10_000), "a rejected insert must not evict");
+    tail.put((0, 100), bytes(100)).unwrap();
+    assert_eq!(cache.first(), Some((0, 7)), "an inserter makes space for 1/16 of the budget");
+}
+
+#[test]
+fn entry_larger_than_the_budget_is_rejected_and_evicts_nothing() {
+    let cache = RangeCache::with_budget(100);
+    cache.put((0, 0), bytes(10)).unwrap();
+    let error = cache.put((0, 1), bytes(101)).unwrap_err();
+    assert_eq!((error.reason, error.value.len(), cache.len()), (Reason::TooLarge, 101, 1));
+    assert!(error.to_string().contains("even if the cache is empty"), "{error}");
+    cache.put((0, 1), bytes(100)).unwrap();
+    assert_eq!(positions(&cache), [(0, 1)]);
+}
+
+#[test]
+fn zero_budget_rejects_every_entry() {
+    let cache = RangeCache::with_budget(0);
+    assert_eq!([0, 1].map(|len| outcome(cache.put((0, 0), bytes(len)))), [Some(Reason::TooLarge); 2]);
+    assert_cache_empty(&cache);
+}
+
+#[test]
+fn total_weight_cannot_overflow() {
+    let (cache, tally) = (RangeCache::with_budget(u64::MAX), Tally::new(2));
+    cache.put((0, 0), tally.value((0, 0), u64::MAX)).unwrap();
+    assert_eq!(outcome(cache.put((0, 1), tally.value((0, 1), 1))), Some(Reason::OverBudget));
+}
+
+#[test]
+fn batch_larger_than_the_budget_retains_its_end() {
+    let cache = RangeCache::with_budget(1_000);
+    let batch = (0..200).map(|entry| ((0, entry), bytes(if entry == 150 { 1_001 } else { 100 }), 1));
+    let rejected = cache.inserter().insert_batch(batch, at(1));
+    assert_eq!(
+        rejected.iter().map(|error| (error.position, error.reason)).collect::<Vec<_>>(),
+        [((0, 150), Reason::TooLarge)]
+    );
+    assert_eq!(positions(&cache), (190..200).map(|entry| (0, entry)).collect::<Vec<_>>());
+}
+
+#[test]
+fn pages_are_evicted_in_insertion_order_and_an_insert_spares_its_own_entry() {
+    let cache = RangeCache::with_budget(30);
+    for position in [(9, 5), (1, 1_000), (1, 0), (9, 4)] {
+        cache.put(position, bytes(10)).unwrap();
+    }
+    assert_eq!(positions(&cache), [(1, 0), (1, 1_000), (9, 4)]);
+    cache.put((0, 0), bytes(20)).unwrap();
+    assert_eq!(positions(&cache), [(0, 0), (1, 0)]);
+}
+
+#[test]
+fn slow_writer_does_not_stay_first_in_line() {
+    let cache = RangeCache::with_budget(1_000);
+    let mut slow = cache.inserter();
+    slow.put((1, 0), bytes(10)).unwrap();
+    (0..101).for_each(|entry| cache.put((2, entry), bytes(10)).unwrap());
+    assert!(!cache.contains((1, 0)));
+    slow.put((1, 1), bytes(10)).unwrap();
+    (101..120).for_each(|entry| cache.put((2, entry), bytes(10)).unwrap());
+    assert!(cache.contains((1, 1)), "older entries of the other ledger must be evicted first");
+}
+
+#[test]
+fn sparse_and_weightless_entries_are_limited_by_page_memory() {
+    let cache = RangeCache::with_budget(1 << 20);
+    let mut tail = cache.inserter();
+    (0..3_000).for_each(|page| tail.put((0, page * 64), bytes(0)).unwrap());
+    let slots = cache.pages() * 64 * (size_of::<Vec<u8>>() as u64 + 24);
+    assert!((3 << 20..=4 << 20).contains(&slots), "{slots} bytes of slots");
+    assert_eq!(cache.first(), Some((0, (3_000 - cache.pages().cast_signed()) * 64)));
+}
+
+#[test]
+fn reader_delays_only_the_drop_of_its_own_page() {
+    let (cache, tally) = (RangeCache::with_budget(100), Tally::new(1_000));
+    let put = |entry| cache.put((0, entry), tally.value((0, entry), 1)).unwrap();
+    put(0);
+    cache.for_each_in_range((0, 0)..(0, 1), |_, _| {
+        (1..1_000).for_each(put);
+        assert_eq!((cache.len(), cache.retired_weight(), tally.copies()), (100, 64, 164));
+    });
+    assert_eq!((cache.retired_weight(), tally.copies()), (0, 100));
+}
+
+#[test]
+fn stalled_inserter_does_not_stop_eviction() {
+    for step in ["index.link_page", "trim.begin", "trim.evict", "page.remove", "trim.unrank"] {
+        for when in [When::Before, When::After] {
+            let (cache, stop) = (RangeCache::with_budget(100), Stop::new(step, when));
+            cache.put((0, 0), bytes(100)).unwrap();
+            std::thread::scope(|scope| {
+                scope.spawn(|| stop.run(|| cache.put((1, 0), bytes(1)).unwrap()));
+                let _stopped = stop.stopped();
+                for entry in 0..500 {
+                    cache.put((2, entry), bytes(1)).unwrap();
+                    assert!(cache.len() <= 101 && cache.contains((2, entry)), "{when:?} {step}");
+                }
+            });
+            assert!(cache.weight() <= 100, "{when:?} {step}");
+            cache.clear();
+            assert_cache_empty(&cache);
+        }
+    }
+}
+
+#[test]
+fn concurrent_inserters_are_never_rejected_and_stay_near_the_budget() {
+    const BUDGET: u64 = 20_000;
+    let (cache, tally) = (RangeCache::<Value>::with_budget(BUDGET), Tally::new(20_000));
+    tally.let_others_run();
+    threads(4, |thread| {
+        let (ledger, mut random) = (i64::try_from(thread).unwrap(), Random::new(thread));
+        let mut tail = cache.inserter();
+        for entry in 0..2_000 {
+            tail.put((ledger, entry), tally.value((ledger, entry), 1 + random.below(100))).unwrap();
+            assert!(cache.weight() <= BUDGET + 4 * BUDGET / 16, "{cache:?}");
+            if entry % 50 == 0 {
+                cache.contiguous((ledger ^ 1, entry - 20), 20);
+            }
+        }
+    });
+    assert!((BUDGET / 2..=BUDGET).contains(&cache.weight()), "{cache:?}");
+    assert_eq!(tally.copies(), cache.len());
+    cache.clear();
+    assert_cache_empty(&cache);
+    tally.assert_all_gone();
+}
