@@ -7,11 +7,12 @@ use folio_sync::cell::UnsafeCell;
 use folio_sync::{Executor, Job, Rejected, SerialExecutor};
 
 use super::capacity::Capacity;
-use super::core::{Core, Handlers, Limits, Weigher};
+use super::core::{Core, Handlers, Weigher};
 use super::delegate::Delegate;
 use super::finish::Finish;
 use super::flush::Flushes;
 use super::handler::Closure;
+use super::runner::Limits;
 use super::{BatchingExecutor, DEFAULT_BLOCK, Failure, Handler, Linger};
 use crate::OrderedExecutor;
 use crate::queue::Queue;
@@ -50,7 +51,7 @@ pub struct Builder<T, const BLOCK: usize = DEFAULT_BLOCK> {
     linger: Linger,
     weigh: Option<Weigher<T>>,
     failed: Box<dyn Fn(Failure) + Send + Sync>,
-    handlers: Handlers<T>,
+    handlers: Handlers<T, BLOCK>,
 }
 
 impl<T: Send + 'static, const BLOCK: usize> Builder<T, BLOCK> {

@@ -113,10 +113,10 @@ impl Capacity {
 
     /// Acquires capacity for as many of the tasks with these `weights` as fit, and returns their number.
     ///
-    /// Returns an error if the executor is closed, if others are waiting, or if the first task does not fit.
+    /// Returns 0 if the executor is closed, if others are waiting, or if the first task does not fit.
     #[inline]
-    pub(super) fn acquire(&self, weights: &[u64]) -> Result<u32, RejectReason> {
-        let counted = self.count(u32::try_from(weights.len()).unwrap_or(MOST))?;
+    pub(super) fn acquire(&self, weights: &[u64]) -> u32 {
+        let counted = self.count(u32::try_from(weights.len()).unwrap_or(MOST));
         let mut charged = 0;
         while charged < counted && self.charge(weights[charged as usize]) {
             charged += 1;
@@ -124,12 +124,12 @@ impl Capacity {
         if charged < counted {
             self.undo(counted - charged, 0);
         }
-        if charged == 0 { Err(RejectReason::Full) } else { Ok(charged) }
+        charged
     }
 
     /// Raises the number of tasks by up to `wanted`, and returns by how many.
     #[inline]
-    fn count(&self, wanted: u32) -> Result<u32, RejectReason> {
+    fn count(&self, wanted: u32) -> u32 {
         // Relaxed: the compare-and-set validates this value.
         let mut seen = self.used.word.load(Ordering::Relaxed);
         let mut backoff = Backoff::new();
@@ -146,12 +146,12 @@ impl Capacity {
                     Ordering::Relaxed
                 )
             ) {
-                Ok(_) => return Ok(count),
+                Ok(_) => return count,
                 Err(found) => seen = found,
             }
             backoff.wait();
         }
-        Err(if seen & CLOSED == 0 { RejectReason::Full } else { RejectReason::Closed })
+        0
     }
 
     /// Adds `weight` to the weight in use, or returns `false` if it does not fit.

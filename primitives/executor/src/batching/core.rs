@@ -11,26 +11,18 @@ use super::delegate::Delegate;
 use super::finish::Finish;
 use super::flush::{Done, Flushes};
 use super::frame::Frame;
+use super::runner::{Limits, Progress, Runner};
 use super::waiter::Waiter;
-use super::{Failure, Handler, Linger, Part};
+use super::{Failure, Part};
 use crate::queue::word::{CLOSED, FLUSH, SHUT, Word};
 use crate::queue::{Ended, Next, Queue, Turn};
-
-/// The validated limits of a batch.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Limits {
-    pub(super) max_items: u32,
-    /// `u64::MAX` means unlimited.
-    pub(super) max_weight: u64,
-    pub(super) linger: Linger,
-}
 
 /// A function that returns a task's weight.
 pub(super) type Weigher<T> = Box<dyn Fn(&T) -> u64 + Send + Sync>;
 
 /// User callbacks that may only be called while holding the queue's turn.
-pub(super) struct Handlers<T> {
-    pub(super) run: Box<dyn Handler<T>>,
+pub(super) struct Handlers<T, const N: usize> {
+    pub(super) run: Box<dyn Runner<T, N>>,
     pub(super) reject: Box<dyn FnMut(Rejected<T>) + Send>,
 }
 
@@ -48,7 +40,7 @@ pub(super) struct Core<T, const N: usize> {
     pub(super) stop: AtomicBool,
     pub(super) flushes: Flushes,
     pub(super) finish: Finish,
-    pub(super) handlers: UnsafeCell<Handlers<T>>,
+    pub(super) handlers: UnsafeCell<Handlers<T, N>>,
 }
 
 // SAFETY: only the holder of the queue's turn calls the handlers, and passing the turn synchronizes the
@@ -115,6 +107,7 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
     ///
     /// If the delegate rejects the job, this thread takes the turn and rejects the queued tasks. The caller's
     /// task, identified by the ticket `own`, is returned in the error. All others go to the reject handler.
+    #[inline(never)]
     pub(super) fn schedule(
         &self,
         mut own: Option<u32>,
@@ -210,28 +203,17 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
             // SAFETY: holding `turn` gives exclusive access to the handlers, and a re-entrant batch is
             // deferred to the outer frame.
             let handlers = unsafe { &mut *handlers };
-            while progress.items < self.limits.max_items
-                && (progress.weight < self.limits.max_weight || progress.items == 0)
-                && !self.stops()
-            {
-                let Next::Item(task, weight) = turn.next() else {
-                    progress.found_all = true;
-                    break;
-                };
-                progress.items += 1;
-                progress.weight = progress.weight.saturating_add(weight);
-                handlers.run.run(task);
-            }
+            handlers.run.run_some(turn, progress, &self.limits, &self.stop);
         });
     }
 
-    /// Calls [`Handler::batch_ended`]. The `_turn` argument proves that the caller holds the turn.
+    /// Calls [`Handler::batch_ended`](super::Handler::batch_ended). The `_turn` argument proves that the caller holds the turn.
     fn end_batch(&self, _turn: &mut Turn<'_, T, N>) {
         let called = self.handlers.with_mut(|handlers| {
             // SAFETY: holding `turn` gives exclusive access to the handlers, and a re-entrant batch is
             // deferred to the outer frame.
             let handlers = unsafe { &mut *handlers };
-            unwind::catch(|| handlers.run.batch_ended())
+            unwind::catch(|| handlers.run.end_batch())
         });
         if let Err(payload) = called {
             self.report(Part::BatchEnd, payload);
@@ -362,15 +344,6 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
     pub(super) fn report(&self, part: Part, payload: unwind::Payload) {
         unwind::contained(|| (self.failed)(Failure { part, payload }));
     }
-}
-
-/// The number and total weight of the tasks that a batch has run so far.
-#[derive(Default)]
-struct Progress {
-    items: u32,
-    weight: u64,
-    /// Set if the batch ran out of tasks before reaching a limit.
-    found_all: bool,
 }
 
 /// An executor's reusable job. Each submission runs one batch.

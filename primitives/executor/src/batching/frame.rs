@@ -77,6 +77,12 @@ impl Frame {
         })
     }
 
+    /// Returns `true` if this thread has no frames.
+    #[inline]
+    pub(crate) fn is_outside_all() -> bool {
+        INNERMOST.try_with(|innermost| innermost.get().is_null()).unwrap_or(true)
+    }
+
     /// Returns `true` if this thread is rejecting tasks of `executor`.
     #[inline]
     pub(crate) fn is_rejecting(executor: *const ()) -> bool {

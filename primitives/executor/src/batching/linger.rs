@@ -10,12 +10,12 @@ const SKIPPED_PAUSES: u32 = 15;
 
 /// A short pause after a small batch, which lets more tasks accumulate for the next one.
 ///
-/// After a batch of fewer than `below` tasks, the thread issues a round of `spins` spin-loop hints. It spins
-/// again, for up to eight rounds in all, while at least two tasks arrive per five hints and fewer than
-/// `below` are waiting. If no task arrives at all, it yields `yields` times, in case the producers are
-/// waiting for its core. If a few tasks arrive, all in the first half of the first round, the producers are
-/// probably waiting for their tasks to run, so the next 15 pauses are skipped. A batch that reached its item or
-/// weight limit does not linger.
+/// After a batch of fewer than `below` tasks, the thread issues a round of `spins` spin-loop hints. It goes on,
+/// half a round at a time and for up to eight rounds in all, while at least two tasks arrived per five hints of
+/// the last half and fewer than `below` are waiting. If no task arrives at all, it yields `yields` times, in
+/// case the producers are waiting for its core. If a few tasks arrive, all in the first half of the first round,
+/// the producers are probably waiting for their tasks to run, so the next 15 pauses are skipped. A batch that
+/// reached its item or weight limit does not linger.
 ///
 /// The pause comes after the batch's tasks have run, so it does not delay them. Under load, it stops the
 /// worker from pulling each task out of its producer's CPU cache as soon as it is written, which costs both
@@ -43,28 +43,30 @@ impl Linger {
             return;
         }
         let initial = waiting();
-        let mut current = initial;
         let mut spin = |hints| {
             for _ in 0..hints {
                 hint::spin_loop();
             }
             waiting()
         };
+        let is_fast = |arrivals: u32, hints: u32| u64::from(arrivals) * 5 >= u64::from(hints.max(1)) * 2;
+        let half = self.spins.div_ceil(2);
         let halfway = spin(self.spins / 2);
-        for round in 0..MAX_ROUNDS {
-            let hints = if round == 0 { self.spins.div_ceil(2) } else { self.spins };
-            let previous = std::mem::replace(&mut current, spin(hints));
-            if current >= self.below {
-                break;
-            }
-            if u64::from(current - previous) * 5 < u64::from(self.spins.max(1)) * 2 {
-                // A slow producer keeps submitting, and its batches gain from pauses. One that has reached its
-                // limit of tasks in flight stops, and pauses only delay it.
-                if round == 0 && halfway > initial && current == halfway {
-                    *skips = SKIPPED_PAUSES;
+        let mut current = spin(half);
+        if is_fast(current - halfway, half) {
+            for _ in 2..2 * MAX_ROUNDS {
+                if current >= self.below {
+                    break;
                 }
-                break;
+                let previous = std::mem::replace(&mut current, spin(half));
+                if !is_fast(current - previous, half) {
+                    break;
+                }
             }
+        } else if halfway > initial && current == halfway && !is_fast(current - initial, self.spins) {
+            // A slow producer keeps submitting, and its batches gain from pauses. One that has reached its
+            // limit of tasks in flight stops, and pauses only delay it.
+            *skips = SKIPPED_PAUSES;
         }
         // An arrival shows that a producer runs on another core. A yield would then only put this thread
         // behind every other runnable one.
@@ -93,10 +95,16 @@ mod tests {
 
     #[test]
     fn pause_adapts_to_the_arrival_rate() {
-        for (arrivals_per_round, rounds, yields) in [(0, 1, 1), (11, 1, 0), (12, 8, 0), (128, 2, 0)] {
+        for (arrivals_per_round, rounds, yields) in [(0, 1, 1), (10, 1, 0), (12, 8, 0), (128, 2, 0)] {
             let spent = pause(&mut 0, |spins| spins * arrivals_per_round / 30);
             assert_eq!(spent, (30 * rounds, yields), "{arrivals_per_round} arrivals per round");
         }
+    }
+
+    #[test]
+    fn pause_ends_half_a_round_after_the_last_arrival() {
+        assert_eq!(pause(&mut 0, |spins| (spins * 2).min(30)), (30, 0));
+        assert_eq!(pause(&mut 0, |spins| (spins * 2).min(60)), (45, 0));
     }
 
     #[test]

@@ -9,6 +9,7 @@ mod flush;
 mod frame;
 mod handler;
 mod linger;
+mod runner;
 mod sender;
 mod submit;
 mod waiter;

@@ -12,94 +12,86 @@ use super::core::Core;
 use super::frame::Frame;
 use super::waiter::Waiter;
 use crate::queue::word::{CLOSED, MOST};
-use crate::queue::{HEAVIEST, Pushed};
+use crate::queue::{HEAVIEST, Pushed, Reserved};
 
 /// The maximum number of tasks that `submit_all` queues with one claim.
 const TOGETHER: usize = 64;
-
-/// The outcome of an attempt to acquire capacity for one task.
-enum Attempt<'a, T: Send + 'static, const N: usize> {
-    /// The task has capacity. Contains its weight.
-    Acquired(u64),
-    /// The queue is full.
-    MustWait(Wait<'a, T, N>),
-    Failed(RejectReason),
-}
 
 impl<T: Send + 'static, const N: usize> Core<T, N> {
     /// Queues a task and schedules a batch if needed.
     #[inline]
     pub(super) fn submit(&self, task: T, handle: &Arc<dyn SharedJob>) -> Result<(), Rejected<T>> {
-        let acquired = match self.attempt(&task) {
-            Attempt::Acquired(weight) => Ok(weight),
-            Attempt::MustWait(_) => Err(self.why_full()),
-            Attempt::Failed(reason) => Err(reason),
-        };
-        self.push(task, acquired, handle)
+        // The common case is small enough to be inlined, which lets the caller build the task in its slot.
+        if self.weigh.is_none() && self.capacity.is_none() && Frame::is_outside_all() {
+            return self.fill(self.queue.reserve(), task, 0, handle);
+        }
+        self.submit_checked(task, handle)
+    }
+
+    #[inline(never)]
+    fn submit_checked(&self, task: T, handle: &Arc<dyn SharedJob>) -> Result<(), Rejected<T>> {
+        let weight = self.weigh(&task);
+        self.fill(self.acquire(weight).and_then(|()| self.reserve(weight)), task, weight, handle)
     }
 
     /// Queues a task, waiting for capacity if needed.
-    #[inline]
     pub(super) async fn submit_async(&self, task: T, handle: &Arc<dyn SharedJob>) -> Result<(), Rejected<T>> {
-        let acquired = match self.attempt(&task) {
-            Attempt::Acquired(weight) => Ok(weight),
-            Attempt::MustWait(mut wait) => {
-                poll_fn(|context| wait.poll(|| Waiter::Task(context.waker().clone()))).await
-            }
-            Attempt::Failed(reason) => Err(reason),
-        };
-        self.push(task, acquired, handle)
+        let weight = self.weigh(&task);
+        let mut acquired = self.acquire(weight);
+        if let Some(mut wait) = self.wait_if_full(acquired, weight) {
+            acquired = poll_fn(|context| wait.poll(|| Waiter::Task(context.waker().clone()))).await;
+        }
+        self.fill(acquired.and_then(|()| self.reserve(weight)), task, weight, handle)
     }
 
     /// Queues a task, blocking until there is capacity if needed.
     pub(super) fn submit_blocking(&self, task: T, handle: &Arc<dyn SharedJob>) -> Result<(), Rejected<T>> {
-        let acquired = match self.attempt(&task) {
-            Attempt::Acquired(weight) => Ok(weight),
-            Attempt::MustWait(_) if self.is_inside() => Err(RejectReason::WouldDeadlock),
-            Attempt::MustWait(mut wait) => loop {
-                match wait.poll(|| Waiter::Thread(thread::current())) {
-                    Poll::Ready(acquired) => break acquired,
-                    Poll::Pending => thread::park(),
-                }
-            },
-            Attempt::Failed(reason) => Err(reason),
-        };
-        self.push(task, acquired, handle)
+        let weight = self.weigh(&task);
+        let mut acquired = self.acquire(weight);
+        if let Some(wait) = self.wait_if_full(acquired, weight) {
+            acquired = if self.is_inside() { Err(RejectReason::WouldDeadlock) } else { wait.block() };
+        }
+        self.fill(acquired.and_then(|()| self.reserve(weight)), task, weight, handle)
     }
 
+    /// Acquires capacity for one task, without waiting.
     #[inline]
-    fn attempt(&self, task: &T) -> Attempt<'_, T, N> {
+    fn acquire(&self, weight: u64) -> Result<(), RejectReason> {
         if Frame::is_rejecting(self.identity()) {
-            return Attempt::Failed(RejectReason::Refused);
+            return Err(RejectReason::Refused);
         }
-        let weight = self.weigh(task);
-        let Some(capacity) = &self.capacity else { return Attempt::Acquired(weight) };
-        match capacity.acquire(&[weight]) {
-            Ok(_) => Attempt::Acquired(weight),
-            Err(RejectReason::Full) => Attempt::MustWait(Wait { core: self, capacity, weight, id: None }),
-            Err(reason) => Attempt::Failed(reason),
+        match &self.capacity {
+            Some(capacity) if capacity.acquire(&[weight]) == 0 => Err(self.why_full()),
+            _ => Ok(()),
         }
     }
 
-    /// Queues a task if it has `acquired` capacity for that weight, and schedules a batch if needed.
+    fn wait_if_full(&self, acquired: Result<(), RejectReason>, weight: u64) -> Option<Wait<'_, T, N>> {
+        let capacity = self.capacity.as_deref().filter(|_| acquired == Err(RejectReason::Full))?;
+        Some(Wait { core: self, capacity, weight, id: None })
+    }
+
+    /// Claims a slot for a task that has capacity, or returns that capacity.
     #[inline]
-    fn push(
+    fn reserve(&self, weight: u64) -> Result<Reserved<'_, T>, RejectReason> {
+        self.queue.reserve().inspect_err(|_| self.undo(&[weight]))
+    }
+
+    /// Writes a task to its slot, if it has one, and schedules a batch if needed.
+    #[inline]
+    fn fill(
         &self,
+        reserved: Result<Reserved<'_, T>, RejectReason>,
         task: T,
-        acquired: Result<u64, RejectReason>,
+        weight: u64,
         handle: &Arc<dyn SharedJob>,
     ) -> Result<(), Rejected<T>> {
-        let weight = match acquired {
-            Ok(weight) => weight,
-            Err(reason) => return Err(Rejected::new(task, reason)),
-        };
-        match self.queue.push(task, weight, MOST) {
-            Ok(Pushed::Joined) => Ok(()),
-            Ok(Pushed::MustSchedule(ticket)) => self.schedule(Some(ticket), handle),
-            Err(rejected) => {
-                self.undo(&[weight]);
-                Err(rejected)
-            }
+        match reserved {
+            Ok(reserved) => match self.queue.fill(reserved, task, weight) {
+                Pushed::Joined => Ok(()),
+                Pushed::MustSchedule(ticket) => self.schedule(Some(ticket), handle),
+            },
+            Err(reason) => Err(Rejected::new(task, reason)),
         }
     }
 
@@ -132,7 +124,10 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
             *weight = self.weigh(task);
         }
         let weights = match &self.capacity {
-            Some(capacity) => &weights[..capacity.acquire(weights).map_err(|_| self.why_full())? as usize],
+            Some(capacity) => match capacity.acquire(weights) {
+                0 => return Err(self.why_full()),
+                tasks => &weights[..tasks as usize],
+            },
             None => weights,
         };
         let before = tasks.len();
@@ -147,6 +142,7 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
     }
 
     /// Returns the capacity of tasks that the queue refused.
+    #[inline(never)]
     fn undo(&self, weights: &[u64]) {
         if let Some(capacity) = &self.capacity {
             for &weight in weights {
@@ -182,8 +178,8 @@ struct Wait<'a, T: Send + 'static, const N: usize> {
 }
 
 impl<T: Send + 'static, const N: usize> Wait<'_, T, N> {
-    /// Returns the task's weight once it has capacity. Until then, arranges for `waiter` to be woken.
-    fn poll(&mut self, waiter: impl FnOnce() -> Waiter) -> Poll<Result<u64, RejectReason>> {
+    /// Completes once the task has capacity or the executor is closed. Until then, arranges for `waiter` to be woken.
+    fn poll(&mut self, waiter: impl FnOnce() -> Waiter) -> Poll<Result<(), RejectReason>> {
         let outcome = match self.id {
             Some(id) if self.capacity.is_admitted(id) => Ok(()),
             Some(id) => std::task::ready!(self.capacity.poll(id, waiter())),
@@ -198,7 +194,16 @@ impl<T: Send + 'static, const N: usize> Wait<'_, T, N> {
             }
         };
         self.id = None;
-        Poll::Ready(outcome.map(|()| self.weight))
+        Poll::Ready(outcome)
+    }
+
+    fn block(mut self) -> Result<(), RejectReason> {
+        loop {
+            match self.poll(|| Waiter::Thread(thread::current())) {
+                Poll::Ready(outcome) => return outcome,
+                Poll::Pending => thread::park(),
+            }
+        }
     }
 }
 

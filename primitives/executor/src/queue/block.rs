@@ -26,6 +26,32 @@ pub(crate) struct Slot<T> {
     pub(crate) value: UnsafeCell<MaybeUninit<T>>,
 }
 
+impl<T> Slot<T> {
+    /// Writes the value.
+    ///
+    /// # Safety
+    /// The caller must have claimed this slot and not yet published it.
+    #[inline]
+    pub(crate) unsafe fn write(&self, item: T) {
+        self.value.with_mut(|value| {
+            // SAFETY: the caller owns the ticket, so it is the only writer, and the value is not read until
+            // the slot is `FULL`.
+            unsafe { value.write(MaybeUninit::new(item)) };
+        });
+    }
+
+    /// Moves the value out of a published slot.
+    ///
+    /// # Safety
+    /// The slot's publication must happen before this call, and each slot may be taken only once.
+    pub(crate) unsafe fn take(&self) -> T {
+        // SAFETY: the caller saw `FULL`, so the write is complete, and the single consumer reads each slot once.
+        let value = self.value.with(|value| unsafe { value.read() });
+        // SAFETY: a slot that is `FULL` has been written.
+        unsafe { value.assume_init() }
+    }
+}
+
 /// The slots of `N` consecutive tickets.
 pub(crate) struct Block<T, const N: usize> {
     /// The first ticket; written before the block is linked.
@@ -94,6 +120,7 @@ impl<T, const N: usize> Block<T, N> {
     }
 
     /// Returns the next block, allocating and linking it if there is none.
+    #[inline(never)]
     pub(crate) fn next_or_link(&self) -> *mut Self {
         // Acquire: makes the block's fields visible. Pairs with the Release below.
         let next = self.next.load(Ordering::Acquire);

@@ -87,10 +87,11 @@ mod block;
 mod models;
 #[cfg(all(test, not(any(loom, shuttle))))]
 mod tests;
+mod turn;
 pub(crate) mod word;
 
-use std::mem::MaybeUninit;
-use std::ptr;
+use std::marker::PhantomData;
+use std::ptr::{self, NonNull};
 use std::vec::Drain;
 
 use crossbeam_utils::CachePadded;
@@ -99,7 +100,9 @@ use folio_sync::cell::UnsafeCell;
 use folio_sync::hint::Backoff;
 use folio_sync::{RejectReason, Rejected, step};
 
-use block::{AWAITED, Block, EMPTY, FULL, Slot, WEIGHT_SHIFT};
+use block::{AWAITED, Block, FULL, Slot, WEIGHT_SHIFT};
+use turn::Place;
+pub(crate) use turn::{Ended, Next, Turn};
 use word::{CLOSED, FLUSH, MOST, QUEUED, SHUT, TICKET, Word, reached};
 
 /// The largest weight that a slot can store. Larger weights are capped to it.
@@ -117,47 +120,15 @@ pub(crate) enum Pushed {
     Joined,
 }
 
-/// How a turn ended.
-#[must_use]
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Ended {
-    /// Nothing is pending; the next push must schedule.
-    Idle,
-    /// The head slot is not yet written. Its producer will schedule a consumer.
-    Awaited,
-    /// Items remain and `QUEUED` is set. The caller must schedule a consumer.
-    Again,
+/// A slot that is claimed but not yet written.
+#[must_use = "a slot that is not filled blocks all later items"]
+pub(crate) struct Reserved<'q, T> {
+    /// Not a reference, because the block may be freed before `fill` returns.
+    slot: NonNull<Slot<T>>,
+    /// The state word before the claim.
+    claimed: Word,
+    queue: PhantomData<&'q ()>,
 }
-
-/// The next item of a turn.
-pub(crate) enum Next<T> {
-    /// An item and its weight.
-    Item(T, u64),
-    /// The next slot is claimed but not yet written.
-    Unwritten,
-    /// All items that were pending when the turn began have been taken.
-    End,
-}
-
-/// The consumer's position. A turn works on a copy and writes it back when it ends.
-struct Place<T, const N: usize> {
-    /// The ticket of the next item.
-    head: u32,
-    /// See [`Turn::consumer_state`].
-    state: u32,
-    /// The block of the item before `head`, or of `head` itself; null before the first turn.
-    block: *mut Block<T, N>,
-    /// The oldest block that has not been freed: `block` or an earlier one.
-    oldest: *mut Block<T, N>,
-}
-
-impl<T, const N: usize> Clone for Place<T, N> {
-    fn clone(&self) -> Self {
-        *self
-    }
-}
-
-impl<T, const N: usize> Copy for Place<T, N> {}
 
 struct Tail<T, const N: usize> {
     /// The block where producers start their walk, never past the newest claim. Null means `first`.
@@ -190,12 +161,7 @@ impl<T, const N: usize> Queue<T, N> {
                 block: AtomicPtr::new(ptr::null_mut()),
                 first: AtomicPtr::new(ptr::null_mut()),
             }),
-            consumer: CachePadded::new(UnsafeCell::new(Place {
-                head: 0,
-                state: 0,
-                block: ptr::null_mut(),
-                oldest: ptr::null_mut(),
-            })),
+            consumer: CachePadded::new(UnsafeCell::new(Place::new())),
         }
     }
 
@@ -263,22 +229,48 @@ impl<T, const N: usize> Queue<T, N> {
 
     #[inline]
     fn push_unless(&self, barred: u64, item: T, weight: u64, most: u32) -> Result<Pushed, Rejected<T>> {
-        match self.claim(barred, 1, most) {
-            Ok((claimed, _)) => {
-                let slot = self.claimed_block(claimed.ticket()).claimed_slot(claimed.ticket());
-                // SAFETY: this thread claimed the slot and publishes it below.
-                unsafe { slot.write(item) };
-                Ok(self.publish(claimed, &slot.state, weight))
-            }
+        match self.reserve_unless(barred, most) {
+            Ok(reserved) => Ok(self.fill(reserved, item, weight)),
             Err(reason) => Err(Rejected::new(item, reason)),
         }
+    }
+
+    /// Claims the next slot, which the caller must [`fill`](Self::fill) without running user code first.
+    ///
+    /// Returns an error if the queue is closed or at its hard limit.
+    #[inline]
+    pub(crate) fn reserve(&self) -> Result<Reserved<'_, T>, RejectReason> {
+        self.reserve_unless(CLOSED, MOST)
+    }
+
+    #[inline]
+    fn reserve_unless(&self, barred: u64, most: u32) -> Result<Reserved<'_, T>, RejectReason> {
+        // Relaxed: the compare-and-set validates this value.
+        let seen = Word(self.word.load(Ordering::Relaxed));
+        let claimed =
+            if seen.is_joinable(most) && self.try_claim(seen, seen.0.wrapping_add(TICKET + 1)).is_ok() {
+                seen
+            } else {
+                self.claim(barred, 1, most)?.0
+            };
+        let slot = self.claimed_block(claimed.ticket()).claimed_slot(claimed.ticket());
+        Ok(Reserved { slot: NonNull::from(slot), claimed, queue: PhantomData })
+    }
+
+    /// Writes and publishes a slot that was reserved in this queue.
+    #[inline]
+    pub(crate) fn fill(&self, reserved: Reserved<'_, T>, item: T, weight: u64) -> Pushed {
+        // SAFETY: the slot's block is not freed until the slot has been published.
+        let slot = unsafe { reserved.slot.as_ref() };
+        // SAFETY: `reserved` is the only claim to the slot, which is published below.
+        unsafe { slot.write(item) };
+        self.publish(reserved.claimed, &slot.state, weight)
     }
 
     /// Claims up to `wanted` consecutive tickets, and returns the previous state word and the number claimed.
     ///
     /// Returns an error if a flag in `barred` is set or `most` items are already pending.
-    #[expect(clippy::inline_always, reason = "inlining simplifies the common single-ticket claim")]
-    #[inline(always)]
+    #[inline(never)]
     fn claim(&self, barred: u64, wanted: u32, most: u32) -> Result<(Word, u32), RejectReason> {
         // Relaxed: the compare-and-set validates this value.
         let mut seen = Word(self.word.load(Ordering::Relaxed));
@@ -290,16 +282,10 @@ impl<T, const N: usize> Queue<T, N> {
             if seen.pending() >= most {
                 return Err(RejectReason::Full);
             }
-            let count = if wanted == 1 { 1 } else { wanted.min(most - seen.pending()) };
+            let count = wanted.min(most - seen.pending());
             let schedule = if seen.pending() == 0 { QUEUED } else { 0 };
             let claim = seen.0.wrapping_add((TICKET + 1) * u64::from(count)) | schedule;
-            let tried = step!(
-                "queue.claim",
-                // Acquire: a claim after a block's release must see the moved tail. Pairs with the
-                // `fetch_or(0)` in `walk_from`.
-                self.word.compare_exchange_weak(seen.0, claim, Ordering::Acquire, Ordering::Relaxed)
-            );
-            match tried {
+            match self.try_claim(seen, claim) {
                 Ok(_) => return Ok((seen, count)),
                 Err(found) => {
                     seen = Word(found);
@@ -307,6 +293,16 @@ impl<T, const N: usize> Queue<T, N> {
                 }
             }
         }
+    }
+
+    #[inline]
+    fn try_claim(&self, seen: Word, claim: u64) -> Result<u64, u64> {
+        step!(
+            "queue.claim",
+            // Acquire: a claim after a block's release must see the moved tail. Pairs with the `fetch_or(0)`
+            // in `walk_from`.
+            self.word.compare_exchange_weak(seen.0, claim, Ordering::Acquire, Ordering::Relaxed)
+        )
     }
 
     /// Publishes the first item of a claim and returns whether the caller must schedule a consumer.
@@ -332,6 +328,7 @@ impl<T, const N: usize> Queue<T, N> {
     }
 
     /// Makes the turn available by setting `QUEUED`. The caller must hold the turn.
+    #[inline(never)]
     fn offer_turn(&self) {
         // Release: the consumer's last access to the head slot happens before the next turn, which may free
         // its block.
@@ -412,28 +409,6 @@ impl<T, const N: usize> Queue<T, N> {
             }
         }
     }
-
-    /// Takes the turn, or returns `None` if it is not available.
-    ///
-    /// The caller is the only consumer until it calls [`Turn::end`].
-    pub(crate) fn begin(&self) -> Option<Turn<'_, T, N>> {
-        // Acquire: makes the consumer's position visible. Pairs with the Release in `Turn::end`.
-        let before = step!("queue.begin", Word(self.word.fetch_and(!QUEUED, Ordering::Acquire)));
-        if !before.has(QUEUED) {
-            return None;
-        }
-        debug_assert!(before.pending() > 0, "`QUEUED` was set with no pending items: {before:?}");
-        let mut place = self.consumer.with(|place| {
-            // SAFETY: this thread holds the turn, which gives exclusive access to the consumer's position.
-            unsafe { *place }
-        });
-        if place.block.is_null() {
-            place.block = self.first();
-            place.oldest = place.block;
-        }
-        let until = place.head.wrapping_add(before.pending());
-        Some(Turn { queue: self, place, begun: place.head, until, shut: before.has(SHUT) })
-    }
 }
 
 impl<T, const N: usize> Drop for Queue<T, N> {
@@ -456,7 +431,7 @@ impl<T, const N: usize> Drop for Queue<T, N> {
                 let ticket = here.start.wrapping_add(offset);
                 if reached(ticket, head) && slot.state.load(Ordering::Relaxed) & FULL != 0 {
                     // SAFETY: the slot is `FULL` and not before the head, so it still holds its value.
-                    rest.push(unsafe { take(slot) });
+                    rest.push(unsafe { slot.take() });
                 }
             }
             let next = here.next.load(Ordering::Relaxed);
@@ -469,156 +444,8 @@ impl<T, const N: usize> Drop for Queue<T, N> {
     }
 }
 
-/// The exclusive right to consume from a queue.
-#[must_use = "a turn that is not ended leaves the queue without a consumer"]
-pub(crate) struct Turn<'q, T, const N: usize> {
-    queue: &'q Queue<T, N>,
-    place: Place<T, N>,
-    /// The ticket of the first item of the turn.
-    begun: u32,
-    /// The ticket after the last item that was pending when the turn began.
-    until: u32,
-    shut: bool,
-}
-
-impl<T, const N: usize> Turn<'_, T, N> {
-    /// Returns `true` if `SHUT` was set when the turn began.
-    pub(crate) fn is_shut(&self) -> bool {
-        self.shut
-    }
-
-    /// Returns a value, initially 0, that is passed from turn to turn in a cache line that producers do not use.
-    pub(crate) fn consumer_state(&mut self) -> &mut u32 {
-        &mut self.place.state
-    }
-
-    /// Returns the head slot, advancing to the next block if needed. The head's ticket must be claimed.
-    #[inline]
-    fn head_slot(&mut self) -> &Slot<T> {
-        // SAFETY: only the consumer frees blocks, and only after moving past them.
-        let here = unsafe { &*self.place.block };
-        if here.holds(self.place.head) {
-            return here.slot(self.place.head);
-        }
-        self.place.block = here.next_or_link();
-        self.place.free_spent();
-        // SAFETY: as above.
-        let here = unsafe { &*self.place.block };
-        here.slot(self.place.head)
-    }
-
-    /// Takes the next item, if it was pending when the turn began and has been published.
-    #[inline]
-    pub(crate) fn next(&mut self) -> Next<T> {
-        if self.place.head == self.until {
-            return Next::End;
-        }
-        let slot = self.head_slot();
-        // Acquire: makes the value visible, and ensures that its producer has finished accessing earlier
-        // blocks. Pairs with `publish`.
-        let state = slot.state.load(Ordering::Acquire);
-        if state & FULL == 0 {
-            return Next::Unwritten;
-        }
-        // SAFETY: this thread holds the turn and saw `FULL`. Advancing the head prevents a second take.
-        let item = unsafe { take(slot) };
-        self.place.head = self.place.head.wrapping_add(1);
-        Next::Item(item, state >> WEIGHT_SHIFT)
-    }
-
-    /// Takes the head item if its ticket is `ticket`. Otherwise returns [`Next::End`].
-    pub(crate) fn next_if(&mut self, ticket: u32) -> Next<T> {
-        if self.place.head == ticket { self.next() } else { Next::End }
-    }
-
-    /// Ends the turn, and returns the outcome and the state word just after subtracting the items taken.
-    pub(crate) fn end(mut self) -> (Ended, Word) {
-        let left = (self.place.head != self.until).then(|| ptr::from_ref(self.head_slot()));
-        let block = self.place.block;
-        self.place.free_spent();
-        let place = self.place;
-        self.queue.consumer.with_mut(|left| {
-            // SAFETY: this thread holds the turn at least until the `fetch_sub` below, so it has exclusive
-            // access to the consumer's position.
-            unsafe { *left = place }
-        });
-        let taken = u64::from(place.head.wrapping_sub(self.begun));
-        // Release: publishes the consumer's position and the effects of handling the items to the next turn,
-        // and to any thread that sees the items as finished.
-        let before = step!("queue.end", Word(self.queue.word.fetch_sub(taken, Ordering::Release)));
-        let now = Word(before.0 - taken);
-        if now.pending() == 0 {
-            return (Ended::Idle, now);
-        }
-        if let Some(slot) = left {
-            // SAFETY: the head item has not been taken, and its block cannot be freed until it is.
-            let slot = unsafe { &*slot };
-            // SAFETY: as above. `touch` lets loom check that this access happens before the block is freed.
-            unsafe { &*block }.touch();
-            // Release: the `fetch_sub` and this access happen before the producer offers the turn. Pairs with
-            // `publish`. Relaxed on failure: this thread still holds the turn.
-            let awaited = step!(
-                "queue.await",
-                slot.state.compare_exchange(EMPTY, AWAITED, Ordering::Release, Ordering::Relaxed)
-            );
-            if awaited.is_ok() {
-                return (Ended::Awaited, now);
-            }
-        }
-        self.queue.offer_turn();
-        (Ended::Again, now)
-    }
-}
-
 /// Returns the state of a published slot with the given weight.
 #[inline]
 fn full(weight: u64) -> u64 {
     FULL | weight.min(HEAVIEST) << WEIGHT_SHIFT
-}
-
-impl<T> Slot<T> {
-    /// Writes the value.
-    ///
-    /// # Safety
-    /// The caller must have claimed this slot and not yet published it.
-    #[inline]
-    unsafe fn write(&self, item: T) {
-        self.value.with_mut(|value| {
-            // SAFETY: the caller owns the ticket, so it is the only writer, and the value is not read until
-            // the slot is `FULL`.
-            unsafe { value.write(MaybeUninit::new(item)) };
-        });
-    }
-}
-
-/// Moves the value out of a published slot.
-///
-/// # Safety
-/// The slot's publication must happen before this call, and each slot may be taken only once.
-unsafe fn take<T>(slot: &Slot<T>) -> T {
-    // SAFETY: the caller saw `FULL`, so the write is complete, and the single consumer reads each slot once.
-    let value = slot.value.with(|value| unsafe { value.read() });
-    // SAFETY: a slot that is `FULL` has been written.
-    unsafe { value.assume_init() }
-}
-
-impl<T, const N: usize> Place<T, N> {
-    /// Frees the blocks that the consumer has moved past and no producer can reach.
-    fn free_spent(&mut self) {
-        while self.oldest != self.block {
-            // SAFETY: `oldest` and all later blocks are live.
-            let oldest = unsafe { &*self.oldest };
-            let Some(released) = oldest.released_at() else { break };
-            if !reached(self.head, released) {
-                break;
-            }
-            // Acquire: the consumer already synchronized with this link when it followed it, so only the
-            // pointer value is needed.
-            let next = oldest.next.load(Ordering::Acquire);
-            // SAFETY: the head has left this block and reached its release ticket. See "Block reclamation" in
-            // the module documentation.
-            unsafe { Block::free(self.oldest) };
-            self.oldest = next;
-        }
-    }
 }

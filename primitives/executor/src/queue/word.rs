@@ -39,6 +39,13 @@ impl Word {
         low(self.0) & MOST
     }
 
+    /// Returns `true` if the queue is open, is not idle, and has fewer than `most` pending items.
+    #[inline]
+    pub(crate) fn is_joinable(self, most: u32) -> bool {
+        // `CLOSED` and `SHUT` make the value exceed any count.
+        (1..most.min(MOST)).contains(&low(self.0 & !(QUEUED | FLUSH)))
+    }
+
     pub(crate) fn has(self, flag: u64) -> bool {
         self.0 & flag != 0
     }
