@@ -43,7 +43,7 @@ const TYPED: [&str; 3] = [KANAL, CROSSFIRE, CROSSBEAM];
 pub fn group() -> Group {
     let mut blocks: Vec<Block> = Setting::ALL.map(block).into();
     blocks.extend([tasks::block(), latency::block()]);
-    Group { name: "handover", blocks, targets: targets(), floor: None }
+    Group { name: "handover", blocks, targets: targets() }
 }
 
 /// A function that runs one trial, given a setting and an approximate number of tasks.
