@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use folio_cache::{EvictionOptions, EvictionQueue, Inserter, RangeCache, Reason, Weigh};
+use folio_cache::{EvictionOptions, EvictionQueue, Inserter, RangeCache, Weigh};
 use folio_sync::time::Instant;
 
 use super::entry::{Cut, Entry, Position, Run};
@@ -85,8 +85,7 @@ impl<P: Payload> Tested for Ours<P> {
     fn insert(&self, by: &mut Inserter<P>, position: Position, value: P, expected: u32, now: u64) {
         let inserted = by.insert(position, value, expected, Instant::from_nanos(now));
         if let Err(refused) = inserted {
-            // An evictor on another thread may still be inspecting the page of the run that was just removed.
-            assert_eq!(refused.reason, Reason::Busy, "only a busy page should refuse this insert");
+            panic!("the insert at {position:?} was refused: {:?}", refused.reason);
         }
     }
 

@@ -32,7 +32,7 @@ pub(super) trait Tested: Send + Sync + Sized + 'static {
     ///
     /// # Panics
     ///
-    /// Panics if the cache refuses the value for a reason other than a busy page.
+    /// Panics if the cache refuses the value.
     fn insert(&self, by: &mut Self::Writer, position: Position, value: Self::Value, expected: u32, now: u64);
 
     /// Removes a range.
