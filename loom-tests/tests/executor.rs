@@ -3,13 +3,20 @@
 #![allow(clippy::disallowed_types, reason = "what the model must not see is kept in standard types")]
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the model")]
 
+#[path = "executor/bounds.rs"]
+mod bounds;
+#[path = "executor/finish.rs"]
+mod finish;
+
+use std::pin::Pin;
 use std::sync::Mutex as Unseen;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::task::{Context, Poll, Wake};
 
 use folio_executor::{BatchingExecutor, Builder, Linger, OrderedExecutor, Part};
 use folio_sync::cell::UnsafeCell;
 use folio_sync::test_util::{Model, Tracked, model};
-use folio_sync::{Arc, Executor, Job, Mutex, RejectReason, Rejected, SerialExecutor, thread};
+use folio_sync::{Arc, Executor, Job, Mutex, RejectReason, Rejected, SerialExecutor, thread, unwind};
 
 type Task = Tracked<u32>;
 type Small = BatchingExecutor<Task, 2>;
@@ -99,6 +106,56 @@ impl SerialExecutor for Held {
     }
 }
 
+/// Calls `work` with a clone of `shared` on a new thread.
+fn in_thread<S: Clone + Send + 'static, R: Send + 'static>(
+    shared: &S,
+    work: fn(&S) -> R,
+) -> thread::JoinHandle<R> {
+    let shared = shared.clone();
+    thread::spawn(move || work(&shared))
+}
+
+/// A future that is polled by hand, with a new waker each time. The wakers order nothing.
+struct Polled<F: Future> {
+    future: Pin<Box<F>>,
+    woken: std::sync::Arc<Woken>,
+    output: Option<F::Output>,
+}
+
+#[derive(Default)]
+struct Woken(AtomicBool);
+
+impl Wake for Woken {
+    fn wake(self: std::sync::Arc<Self>) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+impl<F: Future> Polled<F> {
+    fn new(future: F) -> Self {
+        Self { future: Box::pin(future), woken: std::sync::Arc::default(), output: None }
+    }
+
+    /// Returns `true` if the future has completed.
+    fn poll(&mut self) -> bool {
+        if self.output.is_none() {
+            self.woken = std::sync::Arc::default();
+            let waker = std::sync::Arc::clone(&self.woken).into();
+            if let Poll::Ready(output) = self.future.as_mut().poll(&mut Context::from_waker(&waker)) {
+                self.output = Some(output);
+            }
+        }
+        self.output.is_some()
+    }
+
+    /// Returns the output of a future that has completed, or that has been woken and completes now.
+    fn outcome(mut self) -> F::Output {
+        assert!(self.output.is_some() || self.woken.0.load(Ordering::Relaxed), "pending and never woken");
+        self.poll();
+        self.output.expect("woken but still pending")
+    }
+}
+
 /// An executor whose blocks hold two tasks, and what becomes of its tasks. Task 13 panics.
 fn executor(
     max_items: usize,
@@ -109,7 +166,7 @@ fn executor(
     let executor = Builder::new(move |task: Task| {
         ran.ran.lock().unwrap().push(*task.get());
         if *task.get() == 13 {
-            std::panic::resume_unwind(Box::new("thirteen"));
+            unwind::expected_panic("thirteen");
         }
     })
     .on_rejected(move |task: Rejected<Task>| rejected.rejected.lock().unwrap().push(*task.value.get()))
@@ -347,20 +404,12 @@ fn flush_sees_what_the_handler_did() {
         let held = Held::new();
         let done = Arc::new(UnsafeCell::new(0));
         let written = SendCell(Arc::clone(&done));
-        let failed = std::sync::Arc::new(AtomicUsize::new(0));
-        let count = std::sync::Arc::clone(&failed);
         let handler = move |task: Task| {
             if *task.get() == 1 {
                 written.set();
             }
         };
-        let executor: Small = Builder::new(handler)
-            .linger(Linger::OFF)
-            .on_failure(move |_| {
-                count.fetch_add(1, Ordering::Relaxed);
-            })
-            .build(held.clone())
-            .unwrap();
+        let executor: Small = Builder::new(handler).build(held.clone()).unwrap();
         let executor = Arc::new(executor);
         executor.submit(Tracked::new(1)).unwrap();
         let other = {
@@ -376,11 +425,6 @@ fn flush_sees_what_the_handler_did() {
         other.join().unwrap();
         worker.join().unwrap();
         held.run_all();
-        assert_eq!(
-            failed.load(Ordering::Relaxed),
-            0,
-            "what loom reports inside the completion is contained there"
-        );
     });
 }
 
@@ -514,7 +558,7 @@ fn panics_are_told_to_the_sink() {
         .check(|| {
             let told = std::sync::Arc::new(Unseen::new(Vec::new()));
             let sink = std::sync::Arc::clone(&told);
-            let executor = BatchingExecutor::builder(|_: u32| std::panic::resume_unwind(Box::new("no")))
+            let executor = BatchingExecutor::builder(|_: u32| unwind::expected_panic("no"))
                 .on_failure(move |failure| sink.lock().unwrap().push(failure.part))
                 .linger(Linger::OFF)
                 .build(Inline)

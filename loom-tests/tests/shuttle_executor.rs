@@ -10,6 +10,8 @@ use folio_sync::{Arc, Executor, Job, RejectReason, Rejected, SerialExecutor, thr
 
 const PRODUCERS: usize = 8;
 const EACH: usize = 3;
+/// The default of `max_queued`.
+const UNBOUNDED: usize = (1 << 28) - 1;
 const SCHEDULES: usize = 300;
 
 /// Who submitted it, and as which of his.
@@ -74,7 +76,7 @@ impl SerialExecutor for Moody {
 }
 
 /// Eight producers, and `last` as the ninth thread; everything is settled in the end.
-fn eight_producers(every: usize, last: impl FnOnce(&BatchingExecutor<Task, 2>)) {
+fn eight_producers(every: usize, max_queued: usize, last: impl FnOnce(&BatchingExecutor<Task, 2>)) {
     let _spurious = spurious_every(5);
     let pool = OrderedExecutor::builder().threads(1).spins(1).build().unwrap();
     let account = Arc::new(Account::default());
@@ -82,6 +84,7 @@ fn eight_producers(every: usize, last: impl FnOnce(&BatchingExecutor<Task, 2>)) 
     let delegate = Moody { worker: pool.workers()[0].clone(), every, offered: AtomicUsize::new(0) };
     let executor = Builder::<Task, 2>::new(move |task| ran.note(&task))
         .max_items(3)
+        .max_queued(max_queued)
         .on_rejected(move |rejected| handed.note(&rejected.value))
         .build(delegate)
         .unwrap();
@@ -91,7 +94,7 @@ fn eight_producers(every: usize, last: impl FnOnce(&BatchingExecutor<Task, 2>)) 
             let (executor, account) = (Arc::clone(&executor), Arc::clone(&account));
             thread::spawn(move || {
                 for number in 0..EACH {
-                    if let Err(rejected) = executor.submit(Tracked::new((producer, number))) {
+                    if let Err(rejected) = executor.submit_blocking(Tracked::new((producer, number))) {
                         account.returned.lock().unwrap().push(*rejected.value.get());
                     }
                 }
@@ -102,7 +105,7 @@ fn eight_producers(every: usize, last: impl FnOnce(&BatchingExecutor<Task, 2>)) 
     for producer in producers {
         producer.join().unwrap();
     }
-    executor.flush().wait().unwrap();
+    executor.finish().wait().unwrap();
     account.settle();
     drop(executor);
     assert!(pool.join().unwrap().is_empty());
@@ -111,22 +114,37 @@ fn eight_producers(every: usize, last: impl FnOnce(&BatchingExecutor<Task, 2>)) 
 /// I1, I2, I3, I4: eight producers and a worker: each task runs once, in its producer's order.
 #[test]
 fn eight_producers_on_a_worker() {
-    shuttle_check("eight producers", SCHEDULES, || eight_producers(0, |_| ()));
+    shuttle_check("eight producers", SCHEDULES, || eight_producers(0, UNBOUNDED, |_| ()));
 }
 
 /// I1, I2, I3, I4, I7: of three batches one is refused and one is dropped: each task is still run, handed over or returned once.
 #[test]
 fn eight_producers_on_a_moody_worker() {
-    shuttle_check("eight producers, refusals", SCHEDULES, || eight_producers(3, |_| ()));
+    shuttle_check("eight producers, refusals", SCHEDULES, || eight_producers(3, UNBOUNDED, |_| ()));
 }
 
 /// I1, I2, I3: a shutdown amid the producers.
 #[test]
 fn eight_producers_and_a_shutdown() {
     shuttle_check("eight producers, shutdown", SCHEDULES, || {
-        eight_producers(0, |executor| {
+        eight_producers(0, UNBOUNDED, |executor| {
             thread::yield_now();
             executor.shutdown_now();
+        });
+    });
+}
+
+#[test]
+fn eight_producers_wait_for_two_places() {
+    shuttle_check("eight producers, two places", SCHEDULES, || eight_producers(3, 2, |_| ()));
+}
+
+#[test]
+fn eight_waiting_producers_and_a_finish() {
+    shuttle_check("eight waiting producers, finish", SCHEDULES, || {
+        eight_producers(0, 2, |executor| {
+            thread::yield_now();
+            executor.finish().wait().unwrap();
         });
     });
 }

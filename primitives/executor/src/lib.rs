@@ -1,41 +1,42 @@
-//! Batches tasks from many producers onto one serial executor.
+//! Batches tasks from many threads or async tasks onto one worker.
 //!
-//! * [`BatchingExecutor`] queues tasks and runs them in order, using one executor job per batch.
+//! * [`BatchingExecutor`] queues tasks and runs them in order, in batches. A [`Handler`] can act once per batch,
+//!   for example to sync a file, and a [`Sender`] submits from anywhere.
 //! * [`OrderedExecutor`] is a pool of serial workers, selected by key.
 //! * [`Serial`] turns any executor into a serial executor.
 //! * The `rayon` and `tokio` features add adapters for those runtimes.
 //!
+//! ```toml
+//! [dependencies]
+//! folio-executor = "0.1"
+//! ```
+//!
 //! ```
 //! use folio_executor::BatchingExecutor;
-//! use folio_sync::test_util::ManualExecutor;
 //!
-//! let worker = ManualExecutor::new();
-//! let (tx, rx) = std::sync::mpsc::channel();
-//! let writer = BatchingExecutor::builder(move |line: &str| tx.send(line).unwrap()).build(worker.clone())?;
-//!
-//! for line in ["one", "two", "three"] {
-//!     writer.submit(line)?;
+//! fn main() -> Result<(), Box<dyn std::error::Error>> {
+//!     let writer = BatchingExecutor::builder(|line: &str| println!("{line}")).max_queued(2).spawn()?;
+//!     for line in ["one", "two", "three"] {
+//!         writer.submit_blocking(line)?; // or `submit_async(line).await`
+//!     }
+//!     writer.finish().wait()?; // or `finish().await`
+//!     Ok(())
 //! }
-//! assert_eq!(worker.queued(), 1, "three tasks share one job");
-//! worker.run_next();
-//! assert_eq!(rx.try_iter().collect::<Vec<_>>(), ["one", "two", "three"]);
-//! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! # Graceful shutdown
-//! Close, flush and drop each [`BatchingExecutor`], then join the workers that it runs on.
+//! # Sharing threads
+//! Many executors can run on the workers of one pool. Finish each of them before joining the pool.
 //!
 //! ```
 //! use folio_executor::{BatchingExecutor, OrderedExecutor};
 //!
-//! let workers = OrderedExecutor::builder().threads(1).build()?;
+//! let workers = OrderedExecutor::builder().threads(2).build()?;
+//! // A key always maps to the same worker.
 //! let worker = workers.worker("log").clone();
 //! let writer = BatchingExecutor::builder(|line: &str| println!("{line}")).build(worker)?;
 //! writer.submit("the last line")?;
 //!
-//! writer.close();
-//! writer.flush().wait()?;
-//! drop(writer);
+//! writer.finish().wait()?;
 //! let unstarted = workers.join()?;
 //! assert!(unstarted.is_empty());
 //! # Ok::<(), Box<dyn std::error::Error>>(())

@@ -8,6 +8,8 @@
 )]
 
 mod support;
+#[path = "bounds/waiting.rs"]
+mod waiting;
 
 use folio_executor::{BatchingExecutor, OrderedExecutor};
 use folio_sync::test_util::ManualExecutor;

@@ -7,6 +7,8 @@
     reason = "tests run on the standard library only, and their helpers unwrap as they do"
 )]
 
+#[path = "shutdown/finish.rs"]
+mod finish;
 mod support;
 
 use std::sync::atomic::{AtomicUsize, Ordering};

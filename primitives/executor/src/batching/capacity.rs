@@ -34,6 +34,9 @@
 //! # Limits
 //! An admitted waiter holds its capacity until it is polled or dropped.
 
+#[cfg(all(test, loom))]
+mod models;
+
 use std::collections::VecDeque;
 use std::task::Poll;
 

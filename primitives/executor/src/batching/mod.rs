@@ -46,7 +46,7 @@ pub const DEFAULT_BLOCK: usize = 128;
 ///   received in the meantime.
 ///
 /// # Progress
-/// Submitting is lock-free. A batch never waits for a producer. If it reaches a queue slot that is claimed
+/// [`submit`](Self::submit) is lock-free. A batch never waits for a producer. If it reaches a queue slot that is claimed
 /// but not yet written, the batch ends, and that slot's producer schedules the next one.
 ///
 /// # Memory

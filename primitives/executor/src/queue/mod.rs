@@ -206,7 +206,7 @@ impl<T, const N: usize> Queue<T, N> {
         most: u32,
     ) -> Result<Pushed, RejectReason> {
         let wanted = u32::try_from(weights.len()).unwrap_or(MOST);
-        let (claimed, count) = self.claim(CLOSED, wanted, most)?;
+        let (claimed, count) = self.claim(self.peek(), CLOSED, wanted, most)?;
         let mut block = self.claimed_block(claimed.ticket());
         let head_slot = block.claimed_slot(claimed.ticket());
         let mut items = items.take(count as usize).zip(weights);
@@ -245,14 +245,16 @@ impl<T, const N: usize> Queue<T, N> {
 
     #[inline]
     fn reserve_unless(&self, barred: u64, most: u32) -> Result<Reserved<'_, T>, RejectReason> {
-        // Relaxed: the compare-and-set validates this value.
-        let seen = Word(self.word.load(Ordering::Relaxed));
-        let claimed =
-            if seen.is_joinable(most) && self.try_claim(seen, seen.0.wrapping_add(TICKET + 1)).is_ok() {
-                seen
-            } else {
-                self.claim(barred, 1, most)?.0
-            };
+        let seen = self.peek();
+        let joined = if seen.is_joinable(most) {
+            self.try_claim(seen, seen.0.wrapping_add(TICKET + 1))
+        } else {
+            Err(seen)
+        };
+        let claimed = match joined {
+            Ok(()) => seen,
+            Err(seen) => self.claim(seen, barred, 1, most)?.0,
+        };
         let slot = self.claimed_block(claimed.ticket()).claimed_slot(claimed.ticket());
         Ok(Reserved { slot: NonNull::from(slot), claimed, queue: PhantomData })
     }
@@ -269,11 +271,15 @@ impl<T, const N: usize> Queue<T, N> {
 
     /// Claims up to `wanted` consecutive tickets, and returns the previous state word and the number claimed.
     ///
-    /// Returns an error if a flag in `barred` is set or `most` items are already pending.
+    /// `seen` is a recent state word. Returns an error if a flag in `barred` is set or `most` items are already pending.
     #[inline(never)]
-    fn claim(&self, barred: u64, wanted: u32, most: u32) -> Result<(Word, u32), RejectReason> {
-        // Relaxed: the compare-and-set validates this value.
-        let mut seen = Word(self.word.load(Ordering::Relaxed));
+    fn claim(
+        &self,
+        mut seen: Word,
+        barred: u64,
+        wanted: u32,
+        most: u32,
+    ) -> Result<(Word, u32), RejectReason> {
         let (mut backoff, most) = (Backoff::new(), most.min(MOST));
         loop {
             if seen.has(barred) {
@@ -286,23 +292,32 @@ impl<T, const N: usize> Queue<T, N> {
             let schedule = if seen.pending() == 0 { QUEUED } else { 0 };
             let claim = seen.0.wrapping_add((TICKET + 1) * u64::from(count)) | schedule;
             match self.try_claim(seen, claim) {
-                Ok(_) => return Ok((seen, count)),
+                Ok(()) => return Ok((seen, count)),
                 Err(found) => {
-                    seen = Word(found);
+                    seen = found;
                     backoff.wait();
                 }
             }
         }
     }
 
+    /// Returns a state word to base a claim on.
     #[inline]
-    fn try_claim(&self, seen: Word, claim: u64) -> Result<u64, u64> {
-        step!(
+    fn peek(&self) -> Word {
+        // Relaxed: the claim's compare-and-set validates this value.
+        Word(self.word.load(Ordering::Relaxed))
+    }
+
+    /// Replaces the state word `seen` with `claim`, or returns the current word.
+    #[inline]
+    fn try_claim(&self, seen: Word, claim: u64) -> Result<(), Word> {
+        let tried = step!(
             "queue.claim",
             // Acquire: a claim after a block's release must see the moved tail. Pairs with the `fetch_or(0)`
             // in `walk_from`.
             self.word.compare_exchange_weak(seen.0, claim, Ordering::Acquire, Ordering::Relaxed)
-        )
+        );
+        tried.map(drop).map_err(Word)
     }
 
     /// Publishes the first item of a claim and returns whether the caller must schedule a consumer.

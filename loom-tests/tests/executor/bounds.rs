@@ -1,0 +1,131 @@
+//! Models of the bounds on the queue, and of waiting for capacity.
+
+use folio_executor::{Builder, Executor as _, Job, OrderedExecutor};
+use folio_sync::test_util::Model;
+use folio_sync::{Arc, Mutex, RejectReason, Rejected, thread};
+
+use crate::{Held, Inline, Polled, in_thread};
+
+type Executor = Arc<folio_executor::BatchingExecutor<u64, 2>>;
+
+/// Returns an executor whose tasks weigh their value, with `queued` submitted. A `max_weight` of 0 is unlimited.
+fn bounded(max_tasks: usize, max_weight: u64, queued: &[u64]) -> (Executor, Held) {
+    let held = Held::new();
+    let builder = Builder::new(drop).weigh(|&task| task).max_queued(max_tasks).max_queued_weight(max_weight);
+    let executor = Arc::new(builder.build(held.clone()).unwrap());
+    executor.submit_all(&mut queued.to_vec()).unwrap();
+    (executor, held)
+}
+
+fn model(name: &'static str, body: fn()) {
+    Model::new(name).at_every_step().check(body);
+}
+
+fn one_of_two_fits(max_tasks: usize, max_weight: u64) {
+    let (executor, held) = bounded(max_tasks, max_weight, &[]);
+    let other = in_thread(&executor, |executor| executor.submit_all(&mut vec![6]).is_ok());
+    assert_ne!(executor.submit(6).is_ok(), other.join().unwrap());
+    held.run_all();
+}
+
+#[test]
+fn two_submissions_at_the_count_bound() {
+    model("two submissions at the count bound", || one_of_two_fits(1, 0));
+}
+
+#[test]
+fn two_submissions_at_the_weight_bound() {
+    model("two submissions at the weight bound", || one_of_two_fits(2, 10));
+}
+
+#[test]
+fn two_jobs_at_the_capacity_of_a_worker() {
+    Model::new("two jobs at the capacity of a worker").check(|| {
+        let pool = OrderedExecutor::builder().threads(1).capacity(2).build().unwrap();
+        let worker = pool.workers()[0].clone();
+        // The first job holds its place until both submissions have returned.
+        let gate = Arc::new(Mutex::new(()));
+        let (closed, shared) = (gate.lock(), Arc::clone(&gate));
+        worker.submit(Job::new(move || drop(shared.lock()))).unwrap();
+        let other = in_thread(&worker, |worker| worker.submit(Job::new(|| ())).is_ok());
+        assert_ne!(worker.submit(Job::new(|| ())).is_ok(), other.join().unwrap());
+        pool.shutdown_now();
+        drop(closed);
+        pool.join().unwrap();
+    });
+}
+
+/// The second poll replaces the waker while the batch may be waking the first.
+#[test]
+fn waiter_racing_the_release() {
+    model("waiter racing the release", || {
+        let (executor, held) = bounded(1, 0, &[6]);
+        let worker = in_thread(&held, |held| held.take().unwrap().run());
+        let mut call = Polled::new(executor.submit_async(7));
+        call.poll();
+        call.poll();
+        worker.join().unwrap();
+        assert_eq!(call.outcome(), Ok(()));
+        held.run_all();
+    });
+}
+
+/// The waiter is polled without having been woken.
+#[test]
+fn admitted_waiter_sees_its_admission() {
+    model("admitted waiter sees its admission", || {
+        let (executor, held) = bounded(1, 10, &[6]);
+        let mut call = Polled::new(executor.submit_async(7));
+        call.poll();
+        let worker = in_thread(&held, Held::run_all);
+        if call.poll() {
+            assert_eq!(executor.queued_weight(), 7);
+        }
+        worker.join().unwrap();
+        assert_eq!(call.outcome(), Ok(()));
+        held.run_all();
+    });
+}
+
+#[test]
+fn cancellation_racing_the_release() {
+    model("cancellation racing the release", || {
+        let (executor, held) = bounded(1, 0, &[1]);
+        let (mut first, mut second) =
+            (Polled::new(executor.submit_async(2)), Polled::new(executor.submit_async(3)));
+        assert!(!first.poll() && !second.poll());
+        let worker = in_thread(&held, Held::run_all);
+        drop(first);
+        worker.join().unwrap();
+        assert_eq!(second.outcome(), Ok(()));
+        assert!(executor.submit(4).is_err(), "the capacity was released twice");
+        held.run_all();
+        assert_eq!(executor.submit(5), Ok(()));
+    });
+}
+
+#[test]
+fn waiter_racing_close() {
+    model("waiter racing close", || {
+        let (executor, held) = bounded(1, 0, &[1]);
+        let closer = in_thread(&executor, |executor| executor.close());
+        let mut call = Polled::new(executor.submit_async(2));
+        call.poll();
+        closer.join().unwrap();
+        assert_eq!(call.outcome(), Err(Rejected::new(2, RejectReason::Closed)));
+        held.run_all();
+    });
+}
+
+/// A lost wake-up leaves a thread parked, which loom reports as a deadlock.
+#[test]
+fn two_threads_block_for_one_place() {
+    Model::new("two threads block for one place").check(|| {
+        let executor = Builder::<u64, 2>::new(drop).max_queued(1).build(Inline).unwrap();
+        let sender = executor.sender();
+        let other = thread::spawn(move || sender.submit_blocking(1).unwrap());
+        executor.submit_blocking(2).unwrap();
+        other.join().unwrap();
+        assert_eq!(executor.queued(), 0);
+    });
+}

@@ -1,0 +1,150 @@
+//! Models of `flush`, `finish` and dropping the handler.
+
+use folio_executor::{BatchingExecutor, Builder};
+use folio_sync::atomic::{AtomicU32, Ordering};
+use folio_sync::test_util::{Model, Tracked};
+use folio_sync::{Arc, SerialExecutor};
+
+use crate::{Held, Inline, Polled, in_thread};
+
+fn model(name: &'static str, body: fn()) {
+    Model::new(name).at_every_step().check(body);
+}
+
+/// The sum of the tasks that ran, and whether the handler has been dropped. Relaxed, so that only the executor
+/// orders the accesses.
+#[derive(Default)]
+struct Effects {
+    sum: AtomicU32,
+    drops: AtomicU32,
+}
+
+impl Effects {
+    fn get(&self) -> (u32, u32) {
+        (self.sum.load(Ordering::Relaxed), self.drops.load(Ordering::Relaxed))
+    }
+}
+
+struct Handler(Arc<Effects>, Tracked<()>);
+
+impl folio_executor::Handler<u32> for Handler {
+    fn run(&mut self, task: u32) {
+        self.1.get();
+        self.0.sum.store(self.0.sum.load(Ordering::Relaxed) + task, Ordering::Relaxed);
+    }
+}
+
+impl Drop for Handler {
+    fn drop(&mut self) {
+        self.0.drops.store(self.0.drops.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
+    }
+}
+
+fn executor(delegate: impl SerialExecutor + 'static) -> (Arc<BatchingExecutor<u32, 4>>, Arc<Effects>) {
+    let effects = Arc::new(Effects::default());
+    let executor =
+        Builder::handled_by(Handler(Arc::clone(&effects), Tracked::new(()))).build(delegate).unwrap();
+    (Arc::new(executor), effects)
+}
+
+#[test]
+fn poll_of_a_flush_racing_its_completion() {
+    let model =
+        Model::new("poll of a flush racing its completion").few_executions("the threads share one lock");
+    model.at_every_step().check(|| {
+        let held = Held::new();
+        let (executor, effects) = executor(held.clone());
+        executor.submit(1).unwrap();
+        let mut flush = Polled::new(executor.flush());
+        let worker = in_thread(&held, Held::run_all);
+        if flush.poll() {
+            assert_eq!(effects.get(), (1, 0));
+        }
+        worker.join().unwrap();
+        flush.outcome();
+    });
+}
+
+/// The thread that ended the first batch may be the one that completes the flush of the second.
+#[test]
+fn flush_completed_by_the_previous_batch() {
+    model("flush completed by the previous batch", || {
+        let held = Held::new();
+        let (executor, effects) = executor(held.clone());
+        executor.submit(1).unwrap();
+        executor.flush_with(|| ());
+        let first = held.take().unwrap();
+        let worker = folio_sync::thread::spawn(move || first.run());
+        executor.submit(2).unwrap();
+        executor.flush_with(move || assert_eq!(effects.get(), (3, 0)));
+        held.run_all();
+        worker.join().unwrap();
+        held.run_all();
+    });
+}
+
+#[test]
+fn wait_for_a_flush_racing_shutdown() {
+    model("wait for a flush racing shutdown", || {
+        let (executor, _) = executor(Held::new());
+        executor.submit(1).unwrap();
+        let other = in_thread(&executor, |executor| executor.shutdown_now());
+        executor.flush().wait().unwrap();
+        assert_eq!(executor.queued(), 0);
+        other.join().unwrap();
+    });
+}
+
+#[test]
+fn finish_racing_submit() {
+    model("finish racing submit", || {
+        let (executor, effects) = executor(Inline);
+        let other = in_thread(&executor, |executor| executor.submit(1).is_ok());
+        executor.finish().wait().unwrap();
+        assert_eq!(effects.get(), (other.join().unwrap().into(), 1));
+    });
+}
+
+#[test]
+fn finish_racing_finish() {
+    model("finish racing finish", || {
+        let (executor, effects) = executor(Inline);
+        let finish = |(executor, effects): &(Arc<BatchingExecutor<u32, 4>>, Arc<Effects>)| {
+            executor.finish().wait().unwrap();
+            assert_eq!(effects.get(), (0, 1));
+        };
+        let shared = (executor, effects);
+        let other = in_thread(&shared, finish);
+        finish(&shared);
+        other.join().unwrap();
+    });
+}
+
+#[test]
+fn finish_racing_shutdown_and_the_batch() {
+    Model::new("finish racing shutdown and the batch").check(|| {
+        let held = Held::new();
+        let (executor, effects) = executor(held.clone());
+        executor.submit(1).unwrap();
+        let job = held.take().unwrap();
+        let worker = folio_sync::thread::spawn(move || job.run());
+        let finish = executor.finish();
+        executor.shutdown_now();
+        worker.join().unwrap();
+        held.run_all();
+        assert!(finish.is_done());
+        assert_eq!(effects.get().1, 1);
+    });
+}
+
+#[test]
+fn drop_racing_a_sender() {
+    model("drop racing a sender", || {
+        let (executor, effects) = executor(Inline);
+        let sender = executor.sender();
+        let other = in_thread(&sender, |sender| sender.submit(1).is_ok());
+        drop(executor);
+        other.join().unwrap();
+        assert_eq!(effects.get().1, 1, "the handler outlives the executor");
+    });
+}
