@@ -44,13 +44,13 @@ impl Workspace {
         let root = Path::new(target["src_path"].as_str()?)
             .strip_prefix(self.metadata["workspace_root"].as_str()?)
             .ok()?;
-        let sources =
-            if root.ends_with("main.rs") || root.ends_with("lib.rs") { root.parent()? } else { root };
+        // The modules of `tests/NAME.rs` are in `tests/NAME/`.
+        let is_in_folder = root.ends_with("main.rs") || root.ends_with("lib.rs");
+        let modules = if is_in_folder { root.parent()?.to_owned() } else { root.with_extension("") };
         let function = test.rsplit("::").next()?;
-        let found = self
-            .functions
-            .iter()
-            .find(|(file, name)| name == function && Path::new(file).starts_with(sources));
+        let found = self.functions.iter().find(|(file, name)| {
+            name == function && (root == Path::new(file) || Path::new(file).starts_with(&modules))
+        });
         found.map(|(file, _)| file.as_str())
     }
 

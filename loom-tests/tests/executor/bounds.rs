@@ -77,7 +77,7 @@ fn admitted_waiter_sees_its_admission() {
         let (executor, held) = bounded(1, 10, &[6]);
         let mut call = Polled::new(executor.submit_async(7));
         call.poll();
-        let worker = in_thread(&held, Held::run_all);
+        let worker = in_thread(&held, |held| held.take().unwrap().run());
         if call.poll() {
             assert_eq!(executor.queued_weight(), 7);
         }
