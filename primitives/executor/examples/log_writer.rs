@@ -14,7 +14,6 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use folio_executor::{BatchingExecutor, OrderedExecutor};
-use folio_sync::RejectReason;
 use tempfile::NamedTempFile;
 
 const PRODUCERS: usize = 8;
@@ -31,7 +30,7 @@ struct Message {
 struct Setting {
     name: &'static str,
     max_items: usize,
-    /// The queue capacity. A producer that finds the queue full yields and retries.
+    /// The queue capacity. A producer that finds the queue full waits.
     max_queued: Option<usize>,
 }
 
@@ -46,7 +45,6 @@ struct Outcome {
     elapsed: Duration,
     cpu: Option<Duration>,
     batches: u64,
-    full: usize,
 }
 
 /// The log file and its first write error.
@@ -78,21 +76,11 @@ fn cpu_time() -> Option<Duration> {
     Some(Duration::from_millis(ticks * 10))
 }
 
-/// Submits one producer's messages and returns how many times the queue was full.
-fn produce(log: &BatchingExecutor<Message>, producer: usize) -> Result<usize, String> {
-    let mut full = 0;
-    for number in 0..MESSAGES_EACH {
-        let mut message = Message { producer, number };
-        while let Err(rejected) = log.submit(message) {
-            if rejected.reason != RejectReason::Full {
-                return Err(format!("a message was rejected: {}", rejected.reason));
-            }
-            full += 1;
-            message = rejected.into_inner();
-            thread::yield_now();
-        }
-    }
-    Ok(full)
+/// Submits one producer's messages.
+fn produce(log: &BatchingExecutor<Message>, producer: usize) -> Result<(), String> {
+    (0..MESSAGES_EACH)
+        .try_for_each(|number| log.submit_blocking(Message { producer, number }))
+        .map_err(|rejected| rejected.to_string())
 }
 
 /// Writes all producers' messages to `path` and returns the measurements.
@@ -114,7 +102,7 @@ fn run(setting: &Setting, path: &Path) -> Result<Outcome, String> {
     let log = builder.build(writer.clone()).map_err(|error| error.to_string())?;
 
     let (start, cpu_before) = (Instant::now(), cpu_time());
-    let full = thread::scope(|scope| {
+    thread::scope(|scope| {
         let producers: Vec<_> = (0..PRODUCERS)
             .map(|producer| {
                 scope.spawn({
@@ -123,23 +111,18 @@ fn run(setting: &Setting, path: &Path) -> Result<Outcome, String> {
                 })
             })
             .collect();
-        let mut full = 0;
-        for producer in producers {
-            full += producer.join().map_err(|_| "a producer panicked".to_owned())??;
-        }
-        Ok::<_, String>(full)
+        producers.into_iter().try_for_each(|producer| producer.join().map_err(|_| "a producer panicked")?)
     })?;
-    log.flush().wait().map_err(|error| error.to_string())?;
+    log.finish().wait().map_err(|error| error.to_string())?;
     let (elapsed, cpu_after) = (start.elapsed(), cpu_time());
 
-    drop(log);
     let unstarted = threads.join().map_err(|error| error.to_string())?;
     if !unstarted.is_empty() {
         return Err(format!("{} batches did not run", unstarted.len()));
     }
     file.lock().expect("lock poisoned").finish().map_err(describe)?;
     let cpu = cpu_after.zip(cpu_before).map(|(after, before)| after.saturating_sub(before));
-    Ok(Outcome { elapsed, cpu, batches: writer.jobs(), full })
+    Ok(Outcome { elapsed, cpu, batches: writer.jobs() })
 }
 
 /// Checks that `log` contains each message exactly once, in order for each producer.
@@ -198,8 +181,8 @@ fn compare() -> Result<(), String> {
     check_the_check()?;
     println!("{PRODUCERS} threads write {MESSAGES_EACH} messages each through one writer thread.\n");
     println!(
-        "{:<33} {:>9} {:>9} {:>11} {:>22} {:>15} {:>15}",
-        "", "messages", "time", "batches", "messages per batch", "CPU per message", "queue full"
+        "{:<33} {:>9} {:>9} {:>11} {:>22} {:>15}",
+        "", "messages", "time", "batches", "messages per batch", "CPU per message"
     );
     let mut times = Vec::new();
     for setting in &SETTINGS {
@@ -216,14 +199,13 @@ fn compare() -> Result<(), String> {
             ));
         }
         println!(
-            "{:<33} {:>9} {:>6} ms {:>11} {:>22.1} {:>15} {:>15}",
+            "{:<33} {:>9} {:>6} ms {:>11} {:>22.1} {:>15}",
             setting.name,
             messages,
             outcome.elapsed.as_millis(),
             outcome.batches,
             ratio(messages, outcome.batches),
             per_message(outcome.cpu),
-            outcome.full,
         );
         times.push(outcome.elapsed);
     }

@@ -73,7 +73,7 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
 
     /// Claims a slot for a task that has capacity, or returns that capacity.
     #[inline]
-    fn reserve(&self, weight: u64) -> Result<Reserved<'_, T>, RejectReason> {
+    fn reserve(&self, weight: u64) -> Result<Reserved<'_, T, N>, RejectReason> {
         self.queue.reserve().inspect_err(|_| self.undo(&[weight]))
     }
 
@@ -81,13 +81,13 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
     #[inline]
     fn fill(
         &self,
-        reserved: Result<Reserved<'_, T>, RejectReason>,
+        reserved: Result<Reserved<'_, T, N>, RejectReason>,
         task: T,
         weight: u64,
         handle: &Arc<dyn SharedJob>,
     ) -> Result<(), Rejected<T>> {
         match reserved {
-            Ok(reserved) => match self.queue.fill(reserved, task, weight) {
+            Ok(reserved) => match reserved.fill(task, weight) {
                 Pushed::Joined => Ok(()),
                 Pushed::MustSchedule(ticket) => self.schedule(Some(ticket), handle),
             },

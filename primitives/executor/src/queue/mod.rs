@@ -90,7 +90,6 @@ mod tests;
 mod turn;
 pub(crate) mod word;
 
-use std::marker::PhantomData;
 use std::ptr::{self, NonNull};
 use std::vec::Drain;
 
@@ -122,12 +121,24 @@ pub(crate) enum Pushed {
 
 /// A slot that is claimed but not yet written.
 #[must_use = "a slot that is not filled blocks all later items"]
-pub(crate) struct Reserved<'q, T> {
+pub(crate) struct Reserved<'q, T, const N: usize> {
+    queue: &'q Queue<T, N>,
     /// Not a reference, because the block may be freed before `fill` returns.
     slot: NonNull<Slot<T>>,
     /// The state word before the claim.
     claimed: Word,
-    queue: PhantomData<&'q ()>,
+}
+
+impl<T, const N: usize> Reserved<'_, T, N> {
+    /// Writes and publishes the slot.
+    #[inline]
+    pub(crate) fn fill(self, item: T, weight: u64) -> Pushed {
+        // SAFETY: the slot's block is not freed until the slot has been published.
+        let slot = unsafe { self.slot.as_ref() };
+        // SAFETY: `self` is the only claim to the slot, which is published below.
+        unsafe { slot.write(item) };
+        self.queue.publish(self.claimed, &slot.state, weight)
+    }
 }
 
 struct Tail<T, const N: usize> {
@@ -230,21 +241,21 @@ impl<T, const N: usize> Queue<T, N> {
     #[inline]
     fn push_unless(&self, barred: u64, item: T, weight: u64, most: u32) -> Result<Pushed, Rejected<T>> {
         match self.reserve_unless(barred, most) {
-            Ok(reserved) => Ok(self.fill(reserved, item, weight)),
+            Ok(reserved) => Ok(reserved.fill(item, weight)),
             Err(reason) => Err(Rejected::new(item, reason)),
         }
     }
 
-    /// Claims the next slot, which the caller must [`fill`](Self::fill) without running user code first.
+    /// Claims the next slot, which the caller must [`fill`](Reserved::fill) without running user code first.
     ///
     /// Returns an error if the queue is closed or at its hard limit.
     #[inline]
-    pub(crate) fn reserve(&self) -> Result<Reserved<'_, T>, RejectReason> {
+    pub(crate) fn reserve(&self) -> Result<Reserved<'_, T, N>, RejectReason> {
         self.reserve_unless(CLOSED, MOST)
     }
 
     #[inline]
-    fn reserve_unless(&self, barred: u64, most: u32) -> Result<Reserved<'_, T>, RejectReason> {
+    fn reserve_unless(&self, barred: u64, most: u32) -> Result<Reserved<'_, T, N>, RejectReason> {
         let seen = self.peek();
         let joined = if seen.is_joinable(most) {
             self.try_claim(seen, seen.0.wrapping_add(TICKET + 1))
@@ -256,17 +267,7 @@ impl<T, const N: usize> Queue<T, N> {
             Err(seen) => self.claim(seen, barred, 1, most)?.0,
         };
         let slot = self.claimed_block(claimed.ticket()).claimed_slot(claimed.ticket());
-        Ok(Reserved { slot: NonNull::from(slot), claimed, queue: PhantomData })
-    }
-
-    /// Writes and publishes a slot that was reserved in this queue.
-    #[inline]
-    pub(crate) fn fill(&self, reserved: Reserved<'_, T>, item: T, weight: u64) -> Pushed {
-        // SAFETY: the slot's block is not freed until the slot has been published.
-        let slot = unsafe { reserved.slot.as_ref() };
-        // SAFETY: `reserved` is the only claim to the slot, which is published below.
-        unsafe { slot.write(item) };
-        self.publish(reserved.claimed, &slot.state, weight)
+        Ok(Reserved { slot: NonNull::from(slot), claimed, queue: self })
     }
 
     /// Claims up to `wanted` consecutive tickets, and returns the previous state word and the number claimed.

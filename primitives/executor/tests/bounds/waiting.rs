@@ -8,9 +8,10 @@ use std::task::{Context, Poll, Wake, Waker};
 
 use folio_executor::{BatchingExecutor, Builder, Handler, Part, RejectReason, Rejected, Sender};
 use folio_sync::test_util::ManualExecutor;
+use folio_sync::test_util::pause::{Stop, When};
 use proptest::prelude::*;
 
-use crate::support::{Account, Log, failures_to, producers};
+use crate::support::{Account, Log, failures_to, producers, until};
 
 type Submitted = Result<(), Rejected<u64>>;
 
@@ -113,9 +114,9 @@ fn cancelled_waiter_passes_on_its_place_or_its_capacity() {
 
 #[test]
 fn closing_returns_the_tasks_of_waiters() {
-    let closes: [fn(&BatchingExecutor<u64>); 3] =
+    let ways: [fn(&BatchingExecutor<u64>); 3] =
         [BatchingExecutor::close, BatchingExecutor::shutdown_now, |executor| drop(executor.finish())];
-    for close in closes {
+    for close in ways {
         let (executor, delegate, ran) = bounded(|builder| builder.max_queued(1).max_queued_weight(10));
         executor.submit(1).unwrap();
         let (admitted, waiting) = (Call::waiting(&executor, 2), Call::waiting(&executor, 3));
@@ -207,6 +208,29 @@ fn blocking_inside_a_full_executor_is_an_error() {
 }
 
 #[test]
+fn submit_returns_while_a_waiter_is_stalled() {
+    for step in ["capacity.count", "capacity.charge", "capacity.subtract", "capacity.join", "capacity.admit"]
+    {
+        for when in [When::Before, When::After] {
+            let (executor, delegate, ran) = bounded(|builder| builder.max_queued(3).max_queued_weight(10));
+            executor.submit(6).unwrap();
+            let stop = Stop::new(step, when);
+            let accepted = std::thread::scope(|scope| {
+                let waiter = scope.spawn(|| stop.run(|| executor.submit_blocking(7)));
+                let stopped = stop.stopped();
+                let accepted = (0..10_000).filter(|_| executor.submit(1).is_ok()).count();
+                drop(stopped);
+                until("the waiter has submitted", || delegate.run_all() == 0 && waiter.is_finished());
+                accepted
+            });
+            delegate.run_all();
+            assert!(accepted <= 2, "{step} {when:?}");
+            assert_eq!(ran.take(), [vec![6], vec![1; accepted], vec![7]].concat(), "{step} {when:?}");
+        }
+    }
+}
+
+#[test]
 fn threads_and_tokio_tasks_share_a_small_bound() {
     const EACH: usize = 500;
     let account = Account::new(8, EACH);
@@ -236,7 +260,9 @@ fn threads_and_tokio_tasks_share_a_small_bound() {
             assert!(executor.queued_weight() <= 8);
         }
     });
-    tasks.into_iter().for_each(|task| runtime.block_on(task).unwrap());
+    for task in tasks {
+        runtime.block_on(task).unwrap();
+    }
     runtime.block_on(executor.finish());
     assert_eq!((account.settle().ran, executor.queued_weight()), (8 * EACH, 0));
 }
