@@ -131,9 +131,22 @@ fn finish_racing_shutdown_and_the_batch() {
         let finish = executor.finish();
         executor.shutdown_now();
         worker.join().unwrap();
-        held.run_all();
         assert!(finish.is_done());
         assert_eq!(effects.get().1, 1);
+    });
+}
+
+/// The delegate runs no job, so the shutdown has to complete the finish in either order.
+#[test]
+fn finish_racing_shutdown() {
+    model("finish racing shutdown", || {
+        let held = Held::new();
+        let (executor, effects) = executor(held.clone());
+        let other = in_thread(&executor, |executor| executor.shutdown_now());
+        executor.finish().wait().unwrap();
+        other.join().unwrap();
+        held.run_all();
+        assert_eq!(effects.get(), (0, 1));
     });
 }
 

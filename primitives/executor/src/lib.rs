@@ -8,7 +8,7 @@
 //!
 //! ```toml
 //! [dependencies]
-//! folio-executor = "0.1"
+//! folio-executor = { path = "../folio/primitives/executor" } # not yet published
 //! ```
 //!
 //! ```

@@ -9,30 +9,30 @@
 //!   empty, or to join or leave it.
 //!
 //! # Protocol
-//! One word holds the number of tasks that have capacity, and the flags `WAITING` and `CLOSED`. Their weight is
-//! in a second word. A caller *acquires* the count first and then the weight, and they are *released* in the
-//! opposite order. A caller that has both is a *holder*.
+//! One word holds the number of tasks that have capacity, and the flags `WAITING` and `CLOSED`. Their weight is in
+//! a second word. A caller that finds the count below its limit *charges* its weight and then raises the count,
+//! which makes it a *holder*. A holder *releases* its weight and then its count.
 //!
 //! `WAITING` is set while the line is not empty, and changes only under the line's lock. A thread that joins or
 //! leaves the line, or finds `WAITING` set when it releases, *admits* waiters from the front for as long as they
 //! fit: it acquires capacity for them and advances `admitted` past their IDs.
 //!
-//! A caller whose weight does not fit *undoes* its count without admitting anyone, which keeps it lock-free. That
-//! strands no waiter, because a waiter is only ever blocked while there is a holder, whose release admits it. If
-//! it is blocked by weight, that weight has a holder. If it is blocked by the count, take the last caller that
-//! raised the count. Either it is a holder, or it met the weight of a holder, which cannot have released since,
-//! or the count would be below the limit.
+//! If the count reaches its limit between the two steps, the caller *refunds* its weight. That weight may have
+//! blocked a waiter, but admitting it would take the lock. The caller reads the count again instead. If it is
+//! still at the limit, a holder has yet to release. Otherwise the caller starts over, and either becomes a holder
+//! or meets weight that has yet to be released or refunded. A release therefore follows every refund.
 //!
 //! # Orderings
-//! * Release (`fetch_sub`, Release) pairs with acquire (compare-and-set, Acquire) and admit (load,
-//!   Acquire), so that a thread that sees the lower count also sees the lower weight.
-//! * The weight is otherwise Relaxed, because it publishes no other data.
+//! * Release and refund (`fetch_sub`, `AcqRel`) pair with each other and with admit (load, Acquire), so that a
+//!   thread that acts on the count also sees the weight that was subtracted before.
+//! * Charging and raising the count are Relaxed, because they publish no other data.
 //! * `admitted` is stored with Release and loaded with Acquire, so that a waiter's release follows the
 //!   acquisition that was made for it.
-//! * Setting either flag is Relaxed. Of two threads that modify the word, the later one sees the other's change.
+//! * Changing either flag is Relaxed. Of two threads that modify the word, the later one sees the other's change.
 //!
 //! # Limits
-//! An admitted waiter holds its capacity until it is polled or dropped.
+//! An admitted waiter holds its capacity until it is polled or dropped. Until it is refunded, a weight
+//! can refuse another caller, or keep a waiter in the line until the next release.
 
 #[cfg(all(test, loom))]
 mod models;
@@ -52,6 +52,9 @@ use crate::queue::word::MOST;
 const WAITING: u32 = 1 << 31;
 /// The executor is closed, and nobody may wait.
 const CLOSED: u32 = 1 << 30;
+
+/// The number of entries for which an empty line retains memory.
+const RETAINED_ENTRIES: usize = 256;
 
 /// The capacity of a bounded executor. See the [module documentation](self).
 pub(super) struct Capacity {
@@ -119,33 +122,47 @@ impl Capacity {
     /// Returns 0 if the executor is closed, if others are waiting, or if the first task does not fit.
     #[inline]
     pub(super) fn acquire(&self, weights: &[u64]) -> u32 {
-        let counted = self.count(u32::try_from(weights.len()).unwrap_or(MOST));
-        let mut charged = 0;
-        while charged < counted && self.charge(weights[charged as usize]) {
-            charged += 1;
+        // Relaxed: a stale count is either validated by `count`, or makes this fail without effect.
+        let seen = self.used.word.load(Ordering::Relaxed);
+        if seen & (WAITING | CLOSED) == 0 { self.take(seen, weights) } else { 0 }
+    }
+
+    /// Acquires capacity regardless of the flags. `seen` is a recent word.
+    #[inline]
+    fn take(&self, mut seen: u32, weights: &[u64]) -> u32 {
+        loop {
+            let wanted = weights.iter().zip(1..=self.free(seen));
+            let Some((_, charged)) = wanted.take_while(|(weight, _)| self.charge(**weight)).last() else {
+                return 0;
+            };
+            let counted = self.count(seen, charged);
+            if counted == charged || self.max_weight.is_none() {
+                return counted;
+            }
+            seen = self.subtract(0, weights[counted as usize..charged as usize].iter().sum());
+            if counted > 0 {
+                return counted;
+            }
         }
-        if charged < counted {
-            self.undo(counted - charged, 0);
-        }
-        charged
+    }
+
+    fn free(&self, word: u32) -> u32 {
+        self.max_tasks - (word & MOST)
     }
 
     /// Raises the number of tasks by up to `wanted`, and returns by how many.
     #[inline]
-    fn count(&self, wanted: u32) -> u32 {
-        // Relaxed: the compare-and-set validates this value.
-        let mut seen = self.used.word.load(Ordering::Relaxed);
+    fn count(&self, mut seen: u32, wanted: u32) -> u32 {
         let mut backoff = Backoff::new();
-        // Either flag makes the word exceed the limit.
-        while seen < self.max_tasks {
-            let count = wanted.min(self.max_tasks - seen);
-            // Acquire: makes the weight that was released with the count visible. Pairs with `subtract`.
+        while self.free(seen) > 0 {
+            let count = wanted.min(self.free(seen));
+            // Relaxed: the count publishes no other data.
             match step!(
                 "capacity.count",
                 self.used.word.compare_exchange_weak(
                     seen,
                     seen + count,
-                    Ordering::Acquire,
+                    Ordering::Relaxed,
                     Ordering::Relaxed
                 )
             ) {
@@ -169,11 +186,12 @@ impl Capacity {
         )
     }
 
-    /// Returns capacity that was never used, without admitting waiters.
+    /// Returns one task's capacity without admitting waiters.
     ///
-    /// Weight may be undone only if the queue is closed or at its hard limit, where no waiter depends on it.
-    pub(super) fn undo(&self, tasks: u32, weight: u64) {
-        self.subtract(tasks, weight);
+    /// The queue must have refused the task. It is then closed or at its hard limit, so the waiters are about to
+    /// be dismissed or another release follows.
+    pub(super) fn undo(&self, weight: u64) {
+        self.subtract(1, weight);
     }
 
     /// Returns a holder's capacity, and returns the waiters to wake.
@@ -191,8 +209,8 @@ impl Capacity {
             // Relaxed: published by the Release below.
             self.used.weight.fetch_sub(weight, Ordering::Relaxed);
         }
-        // Release: publishes the lower weight. Pairs with the Acquire in `count` and in `admit`.
-        step!("capacity.subtract", self.used.word.fetch_sub(tasks, Ordering::Release))
+        // AcqRel: publishes the lower weight to `admit` and to later subtractions, and sees that of earlier ones.
+        step!("capacity.subtract", self.used.word.fetch_sub(tasks, Ordering::AcqRel))
     }
 
     /// Stops all waiting, and returns the waiters to wake.
@@ -256,31 +274,24 @@ impl Capacity {
 
     /// Admits the waiters that fit, or dismisses all of them if the executor is closed. Returns them.
     fn admit(&self, line: &mut Line) -> Vec<Waiter> {
-        // Acquire: makes the weight that was released with the count visible. Pairs with `subtract`.
-        let word = step!("capacity.admit", self.used.word.load(Ordering::Acquire));
-        if word & WAITING == 0 {
-            return Vec::new();
-        }
-        // Until the flag is cleared, only this thread raises the count, and every release admits again.
-        let closed = word & CLOSED != 0;
-        let free = self.max_tasks - (word & MOST);
-        let (mut woken, mut tasks, mut last) = (Vec::new(), 0, None);
-        while let Some(entry) = line.entries.front_mut() {
+        let (mut woken, mut last) = (Vec::new(), None);
+        while let Some(entry) = line.entries.front() {
+            // Acquire: makes the weight that was released with the count visible. Pairs with `subtract`.
+            let word = step!("capacity.admit", self.used.word.load(Ordering::Acquire));
             if entry.waiter.is_none() {
                 line.vacant -= 1;
-            } else if !closed {
-                if tasks == free || !self.charge(entry.weight) {
+            } else if word & CLOSED == 0 {
+                if self.take(word, &[entry.weight]) == 0 {
                     break;
                 }
-                tasks += 1;
                 last = Some(entry.id);
             }
             woken.extend(line.entries.pop_front().and_then(|entry| entry.waiter));
         }
-        let cleared = if line.entries.is_empty() { WAITING } else { 0 };
-        if tasks != 0 || cleared != 0 {
-            // Relaxed: the count publishes no other data.
-            self.used.word.fetch_add(tasks.wrapping_sub(cleared), Ordering::Relaxed);
+        if line.entries.is_empty() {
+            line.entries.shrink_to(RETAINED_ENTRIES);
+            // Relaxed: the flag changes only under the lock.
+            self.used.word.fetch_and(!WAITING, Ordering::Relaxed);
         }
         if let Some(last) = last {
             // Release: publishes the acquisition. Pairs with the Acquire in `is_admitted`.

@@ -8,14 +8,38 @@ use super::flush::Done;
 use super::frame::Frame;
 use super::handler::Closure;
 
-/// The callbacks that wait for the handlers to be dropped, or `None` once they have been.
-///
-/// The thread that adds the first callback arranges the drop.
-pub(super) struct Finish(Mutex<Option<Vec<Done>>>);
+/// The progress of dropping an executor's handlers.
+#[derive(Default)]
+pub(super) struct Finish(Mutex<State>);
 
-impl Default for Finish {
-    fn default() -> Self {
-        Self(Mutex::new(Some(Vec::new())))
+#[derive(Default)]
+struct State {
+    stage: Stage,
+    /// The callbacks to call once the handlers have been dropped.
+    waiting: Vec<Done>,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Stage {
+    #[default]
+    Unrequested,
+    /// Tasks may still be running.
+    Flushing,
+    /// The queue is closed and empty. The thread that leaves this stage drops the handlers.
+    Ready,
+    Dropping,
+    Finished,
+}
+
+impl Finish {
+    /// Moves from one stage to another, or returns `false` if the current stage is not `from`.
+    fn advance(&self, from: Stage, to: Stage) -> bool {
+        let mut state = self.0.lock();
+        let is_due = state.stage == from;
+        if is_due {
+            state.stage = to;
+        }
+        is_due
     }
 }
 
@@ -23,14 +47,13 @@ impl Default for Finish {
 pub(super) fn begin<T: Send + 'static, const N: usize>(core: &Arc<Core<T, N>>, done: Done) {
     core.close();
     let mut state = core.finish.0.lock();
-    let Some(waiting) = state.as_mut() else {
+    if state.stage == Stage::Finished {
         drop(state);
         return core.complete_flush(done);
-    };
-    waiting.push(done);
-    let is_first = waiting.len() == 1;
+    }
+    state.waiting.push(done);
     drop(state);
-    if is_first {
+    if core.finish.advance(Stage::Unrequested, Stage::Flushing) {
         let shared = Arc::clone(core);
         core.on_flushed(Box::new(move || dispose(&shared)));
     }
@@ -38,6 +61,7 @@ pub(super) fn begin<T: Send + 'static, const N: usize>(core: &Arc<Core<T, N>>, d
 
 /// Drops the handlers on the delegate, since their destructors may block. The queue must be closed and empty.
 fn dispose<T: Send + 'static, const N: usize>(core: &Arc<Core<T, N>>) {
+    core.finish.advance(Stage::Flushing, Stage::Ready);
     let disposal = Disposal(Arc::clone(core));
     if !core.is_inside() {
         // If the delegate is gone, or rejects or drops the job, that drops `disposal` too.
@@ -45,29 +69,37 @@ fn dispose<T: Send + 'static, const N: usize>(core: &Arc<Core<T, N>>) {
     }
 }
 
-/// Drops the handlers when it is dropped. Created once, after the queue's last turn has ended.
+/// Drops the handlers when it is dropped.
 struct Disposal<T: Send + 'static, const N: usize>(Arc<Core<T, N>>);
 
 impl<T: Send + 'static, const N: usize> Drop for Disposal<T, N> {
     fn drop(&mut self) {
-        let core = &*self.0;
-        let Handlers { run, reject } = core.handlers.with_mut(|handlers| {
-            // SAFETY: a flush of the closed queue has completed, so every turn happened before, and no other can
-            // begin. There is only one `Disposal`.
-            unsafe { handlers.replace(Handlers { run: Box::new(Closure(drop)), reject: Box::new(drop) }) }
-        });
-        // In the frame, a destructor that waits for `finish` gets an error instead of a deadlock.
-        Frame::within(core.identity(), false, |_| {
-            for dropped in [unwind::catch(|| drop(run)), unwind::catch(|| drop(reject))] {
-                if let Err(payload) = dropped {
-                    core.report(Part::Drop, payload);
-                }
+        drop_handlers_if_ready(&self.0);
+    }
+}
+
+/// Drops the handlers and completes the callbacks, if only that remains to be done and no other thread does it.
+pub(super) fn drop_handlers_if_ready<T: Send + 'static, const N: usize>(core: &Core<T, N>) {
+    if !core.finish.advance(Stage::Ready, Stage::Dropping) {
+        return;
+    }
+    let Handlers { run, reject } = core.handlers.with_mut(|handlers| {
+        // SAFETY: a flush of the closed queue has completed, so every turn happened before, and no other can
+        // begin. Only one thread leaves `Ready`.
+        unsafe { handlers.replace(Handlers { run: Box::new(Closure(drop)), reject: Box::new(drop) }) }
+    });
+    // In the frame, a destructor that waits for `finish` gets an error instead of a deadlock.
+    Frame::within(core.identity(), false, |_| {
+        for dropped in [unwind::catch(|| drop(run)), unwind::catch(|| drop(reject))] {
+            if let Err(payload) = dropped {
+                core.report(Part::Drop, payload);
             }
-        });
-        core.delegate.let_go(|payload| core.report(Part::Delegate, payload));
-        let waiting = core.finish.0.lock().take();
-        for done in waiting.into_iter().flatten() {
-            core.complete_flush(done);
         }
+    });
+    core.delegate.let_go(|payload| core.report(Part::Delegate, payload));
+    let finished = State { stage: Stage::Finished, waiting: Vec::new() };
+    let State { waiting, .. } = std::mem::replace(&mut *core.finish.0.lock(), finished);
+    for done in waiting {
+        core.complete_flush(done);
     }
 }

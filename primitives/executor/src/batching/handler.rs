@@ -74,7 +74,8 @@ pub enum Part {
     Flush,
     /// The waker of a submission that was waiting for capacity panicked.
     Waker,
-    /// The destructor of the handler or of the reject handler panicked.
+    /// The destructor of the handler or of the reject handler panicked, in
+    /// [`finish`](super::BatchingExecutor::finish) or when an executor that has had senders was dropped.
     Drop,
 }
 

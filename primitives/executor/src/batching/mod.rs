@@ -63,7 +63,8 @@ pub const DEFAULT_BLOCK: usize = 128;
 /// # Dropping
 /// Unless [`finish`](Self::finish) has been called, dropping the executor is equivalent to
 /// [`shutdown_now`](Self::shutdown_now), even while senders exist. Without a
-/// [reject handler](Builder::on_rejected), queued tasks are then silently dropped.
+/// [reject handler](Builder::on_rejected), queued tasks are then silently dropped. Senders do not keep the
+/// handler alive.
 pub struct BatchingExecutor<T: Send + 'static, const BLOCK: usize = DEFAULT_BLOCK> {
     sender: Sender<T, BLOCK>,
     /// Set by `sender`. Both flags are Relaxed, because only `drop` reads them.
@@ -140,9 +141,10 @@ impl<T: Send + 'static, const BLOCK: usize> BatchingExecutor<T, BLOCK> {
     /// ```
     ///
     /// # Fairness
-    /// Waiting callers receive capacity in the order in which they began to wait, and no later submission
-    /// overtakes them. A heavy task therefore holds up the lighter ones after it. Capacity that a caller has
-    /// received stays reserved until its future is polled or dropped.
+    /// Waiting callers receive capacity in the order in which they began to wait, and before any later caller. A
+    /// heavy task therefore holds up the lighter ones after it. A task is queued when its future is next polled,
+    /// so callers that have capacity at the same time can run in any order. Until then, or until the future is
+    /// dropped, the capacity stays reserved.
     ///
     /// # Cancel safety
     /// If the future is dropped before it completes, the task is dropped without having been queued, and its
@@ -164,7 +166,9 @@ impl<T: Send + 'static, const BLOCK: usize> BatchingExecutor<T, BLOCK> {
     /// Queues a task, blocking the current thread while the queue is full.
     ///
     /// The caller waits in the same line as those of [`submit_async`](Self::submit_async), which async code
-    /// should use instead.
+    /// should use instead. Do not block a thread that the delegate needs, such as a thread of the tokio runtime
+    /// or rayon pool that it runs on: the batch may be queued for that very thread, which cannot be detected. A
+    /// handler can block on an executor that has [its own thread](Builder::spawn).
     ///
     /// # Errors
     /// Fails like `submit_async`. If the queue is full and the call is made from
@@ -231,9 +235,10 @@ impl<T: Send + 'static, const BLOCK: usize> BatchingExecutor<T, BLOCK> {
 
     /// Closes the executor, and returns a future that completes once the handler has been dropped.
     ///
-    /// The queued tasks run first. The handler and the reject handler are then dropped on the delegate, or on
-    /// the thread that finds that the delegate accepts no more jobs, and the delegate is released. Await the
-    /// result or call [`wait`](Flush::wait). The work goes on even if the future or the executor is dropped.
+    /// The queued tasks run first. The handler and the reject handler are then dropped on the delegate, and the
+    /// delegate is released. If the delegate is full or closed, or the executor is shut down, the thread that
+    /// finds it so drops them, which can be the caller of this method. Await the result or call
+    /// [`wait`](Flush::wait). The work goes on even if the future or the executor is dropped.
     ///
     /// Every call waits for the same event. After [`shutdown_now`](Self::shutdown_now), the tasks that have not
     /// started are rejected instead of run. A panic in a destructor is passed to
@@ -284,9 +289,11 @@ impl<T: Send + 'static, const BLOCK: usize> BatchingExecutor<T, BLOCK> {
     ///
     /// # Progress
     /// Does not wait for a running batch. If none is running, the calling thread runs the reject handler for
-    /// each queued task and completes pending flushes.
+    /// each queued task, and completes pending flushes and a pending [`finish`](Self::finish).
     pub fn shutdown_now(&self) {
         self.sender.core.shut();
+        // A `finish` must not depend on a job that the released delegate has yet to run.
+        finish::drop_handlers_if_ready(&self.sender.core);
     }
 
     /// Returns `true` if called from this executor's handler or reject handler, or from a job on its

@@ -13,7 +13,8 @@ use crate::queue::word::{CLOSED, MOST};
 
 /// A cloneable handle that submits tasks to a [`BatchingExecutor`].
 ///
-/// A sender does not keep the executor open, and dropping the last one does not close it.
+/// A sender does not keep the executor open, and dropping the last one does not close it. The handler may own
+/// one. A sender in the weigher or the failure callback forms a reference cycle, which leaks them.
 ///
 /// ```
 /// use folio_executor::BatchingExecutor;

@@ -146,7 +146,7 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
     fn undo(&self, weights: &[u64]) {
         if let Some(capacity) = &self.capacity {
             for &weight in weights {
-                capacity.undo(1, weight);
+                capacity.undo(weight);
             }
         }
     }

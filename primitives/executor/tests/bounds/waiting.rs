@@ -209,8 +209,7 @@ fn blocking_inside_a_full_executor_is_an_error() {
 
 #[test]
 fn submit_returns_while_a_waiter_is_stalled() {
-    for step in ["capacity.count", "capacity.charge", "capacity.subtract", "capacity.join", "capacity.admit"]
-    {
+    for step in ["capacity.charge", "capacity.join", "capacity.admit"] {
         for when in [When::Before, When::After] {
             let (executor, delegate, ran) = bounded(|builder| builder.max_queued(3).max_queued_weight(10));
             executor.submit(6).unwrap();

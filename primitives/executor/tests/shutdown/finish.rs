@@ -103,6 +103,16 @@ fn shutdown_cuts_a_finish_short() {
 }
 
 #[test]
+fn shutdown_completes_a_finish_that_waits_for_the_delegate() {
+    let (delegate, log) = (ManualExecutor::new(), Log::new());
+    let executor = probed(&log).build(delegate.clone()).unwrap();
+    let finish = executor.finish();
+    executor.shutdown_now();
+    assert!(finish.is_done());
+    assert_eq!((delegate.run_all(), log.take()), (1, vec![DROPPED]));
+}
+
+#[test]
 fn panicking_destructor_is_reported_and_finish_completes() {
     let failures = Log::new();
     let builder = BatchingExecutor::handled_by(Probe(Log::new(), || panic!("cannot close")));

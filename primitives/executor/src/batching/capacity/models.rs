@@ -1,4 +1,4 @@
-//! Models of acquiring, undoing and releasing capacity while a caller joins the line.
+//! Models of acquiring, refunding and releasing capacity while a caller joins the line.
 
 use std::task::Waker;
 
@@ -7,32 +7,56 @@ use folio_sync::{Arc, thread};
 
 use super::{Capacity, Waiter};
 
-/// A holder of weight 6 releases while one caller tries to acquire 8 and another waits for 7, of 10 in all.
-fn holder_acquirer_and_waiter(max_tasks: u32) {
-    let capacity = Arc::new(Capacity::new(max_tasks, Some(10)));
-    assert_eq!(capacity.acquire(&[6]), 1);
-    let shared = Arc::clone(&capacity);
-    let holder = thread::spawn(move || shared.release(1, 6).len());
-    let shared = Arc::clone(&capacity);
-    let acquirer = thread::spawn(move || shared.acquire(&[8]));
-    let (id, woken) = capacity.join(7, Waiter::Task(Waker::noop().clone()));
-    let mut woken = woken.len() + holder.join().expect("the holder should not panic");
-    if acquirer.join().expect("the acquirer should not panic") == 1 {
-        assert!(!capacity.is_admitted(id), "both bounds were exceeded");
-        woken += capacity.release(1, 8).len();
-    }
-    assert!(capacity.is_admitted(id), "the waiter is stranded");
-    assert_eq!((woken, capacity.weight()), (1, 7));
+fn join(capacity: &Capacity, weight: u64) -> (u64, usize) {
+    let (id, woken) = capacity.join(weight, Waiter::Task(Waker::noop().clone()));
+    (id, woken.len())
 }
 
-/// The acquirer takes the holder's count. If it then saw the holder's weight, its undo would strand the waiter.
+/// The waiter joins before, during or after the release of the weight that blocks it.
 #[test]
-fn acquirer_takes_the_only_place() {
-    Model::new("acquirer takes the only place").at_every_step().check(|| holder_acquirer_and_waiter(1));
+fn waiter_sees_the_released_weight() {
+    Model::new("waiter sees the released weight").at_every_step().check(|| {
+        let capacity = Arc::new(Capacity::new(2, Some(10)));
+        assert_eq!(capacity.acquire(&[6]), 1);
+        let shared = Arc::clone(&capacity);
+        let holder = thread::spawn(move || shared.release(1, 6).len());
+        let (id, woken) = join(&capacity, 7);
+        assert_eq!(woken + holder.join().expect("the holder should not panic"), 1);
+        assert!(capacity.is_admitted(id));
+    });
 }
 
-/// The acquirer's count blocks the waiter until it is undone.
+/// One caller charges 8 and loses the only place to another, which releases it while a waiter needs 7 of 10.
 #[test]
-fn acquirer_undoes_its_count() {
-    Model::new("acquirer undoes its count").at_every_step().check(|| holder_acquirer_and_waiter(2));
+fn refund_strands_no_waiter() {
+    Model::new("refund strands no waiter").at_every_step().check(|| {
+        let capacity = Arc::new(Capacity::new(1, Some(10)));
+        let shared = Arc::clone(&capacity);
+        let other = thread::spawn(move || shared.acquire(&[8]));
+        let is_holder = capacity.acquire(&[2]) == 1;
+        let (id, mut woken) = join(&capacity, 7);
+        if is_holder {
+            woken += capacity.release(1, 2).len();
+        }
+        if other.join().expect("the other caller should not panic") == 1 {
+            assert!(!capacity.is_admitted(id), "both bounds were exceeded");
+            woken += capacity.release(1, 8).len();
+        }
+        assert!(capacity.is_admitted(id), "the waiter is stranded");
+        assert_eq!((woken, capacity.weight()), (1, 7));
+    });
+}
+
+#[test]
+fn task_that_is_too_heavy_refuses_no_other() {
+    Model::new("task that is too heavy refuses no other").at_every_step().check(|| {
+        let capacity = Arc::new(Capacity::new(2, Some(10)));
+        assert_eq!(capacity.acquire(&[9]), 1);
+        let shared = Arc::clone(&capacity);
+        let heavy = thread::spawn(move || shared.acquire(&[5, 5]));
+        assert_eq!(
+            (capacity.acquire(&[1]), heavy.join().expect("the other caller should not panic")),
+            (1, 0)
+        );
+    });
 }
