@@ -23,8 +23,9 @@
 //! or meets weight that has yet to be released or refunded. A release therefore follows every refund.
 //!
 //! # Orderings
-//! * Release and refund (`fetch_sub`, `AcqRel`) pair with each other and with admit (load, Acquire), so that a
-//!   thread that acts on the count also sees the weight that was subtracted before.
+//! * Release and refund (`fetch_sub`, Release) pair with admit (load, Acquire), so that a thread that admits on
+//!   the basis of a count also sees the weight that was subtracted before. A caller that starts over needs no
+//!   Acquire: any weight that it sees is subtracted after its own refund.
 //! * Charging and raising the count are Relaxed, because they publish no other data.
 //! * `admitted` is stored with Release and loaded with Acquire, so that a waiter's release follows the
 //!   acquisition that was made for it.
@@ -209,8 +210,8 @@ impl Capacity {
             // Relaxed: published by the Release below.
             self.used.weight.fetch_sub(weight, Ordering::Relaxed);
         }
-        // AcqRel: publishes the lower weight to `admit` and to later subtractions, and sees that of earlier ones.
-        step!("capacity.subtract", self.used.word.fetch_sub(tasks, Ordering::AcqRel))
+        // Release: publishes the lower weight. Pairs with the Acquire in `admit`.
+        step!("capacity.subtract", self.used.word.fetch_sub(tasks, Ordering::Release))
     }
 
     /// Stops all waiting, and returns the waiters to wake.
