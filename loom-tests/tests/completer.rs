@@ -263,8 +263,8 @@ fn concurrent_panics_are_each_counted_and_reported() {
             })
             .build();
         let fail = |completer: &InlineCompleter| {
-            let completed = completer.complete(|| unwind::expected_panic("callback failed"));
-            assert_eq!((completed.unwrap(), current_depth()), (Completed::Panicked, 0));
+            let outcome = completer.complete(|| unwind::expected_panic("callback failed"));
+            assert_eq!((outcome.unwrap(), current_depth()), (Completed::Panicked, 0));
         };
         let other = completer.clone();
         let thread = thread::spawn(move || fail(&other));

@@ -10,7 +10,7 @@ mod support;
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use folio_completer::{Completed, Completion, InlineCompleter, Policy, current_depth, refusable};
+use folio_completer::{Completed, Completion, InlineCompleter, Job, Policy, current_depth, refusable};
 use folio_sync::test_util::ManualExecutor;
 use folio_sync::{Arc, Mutex, RejectReason, Rejected};
 use support::{Always, Does, count};
@@ -242,4 +242,16 @@ fn the_value_of_a_refusable_completion_can_be_had_back() {
     let read = refusable(7, |_| (), |_, _| ());
     assert_eq!(format!("{read:?}"), "Refusable { value: 7, .. }");
     assert_eq!(read.into_value(), 7);
+}
+
+#[test]
+fn spawner_that_drops_its_job_or_runs_it_inline_fails_the_read_once() {
+    for (spawn, reason) in [(drop as fn(Job), RejectReason::Closed), (Job::run, RejectReason::Refused)] {
+        let completer = InlineCompleter::builder_with_spawner(spawn).depth_limit(1).build();
+        let read = Read::new();
+        let (inner, nested) = (completer.clone(), read.clone());
+        let outer = completer.complete(move || assert_eq!(ask(&inner, &nested), Some(Completed::Queued)));
+        assert_eq!(outer.unwrap(), Completed::Ran);
+        read.assert_ended(Err(reason));
+    }
 }
