@@ -13,8 +13,15 @@ use crate::page::Page;
 use crate::size::MOST_COUNTED;
 
 /// The number of low bits of a page word that count readers. The remaining bits hold the address.
-const READER_BITS: u32 = 16;
+const READER_BITS: u32 = 14;
 const READERS: u64 = (1 << READER_BITS) - 1;
+
+/// The top byte of a pointer, where an allocator may store a tag. A page word holds it in the same place.
+const TAG: u64 = 0xFF << 56;
+
+/// The shift of the 48 address bits in a page word. Pages are aligned to 64 bytes, so the lowest six of those
+/// bits are 0 and can overlap the reader count.
+const ADDRESS_SHIFT: u32 = READER_BITS - 6;
 
 /// The number of references that the index holds to a linked page.
 ///
@@ -32,9 +39,11 @@ pub(crate) struct Linked<T> {
     refs: AtomicU64,
     /// The page's key in the index. Immutable.
     pub(crate) key: PageKey,
+    pub(crate) page: Page<T>,
     /// An ID that is unique among all pages of the eviction queue's caches. Immutable.
     pub(crate) birth: u64,
-    pub(crate) page: Page<T>,
+    /// The page's place in the eviction order of a cache that [trims](crate::trim) itself. Starts as `birth`.
+    pub(crate) rank: AtomicU64,
     /// The pool number of the page's leaf. Written before the page is linked.
     pub(super) leaf: u32,
     /// Whether the page's key has been pushed to the eviction inbox.
@@ -51,14 +60,26 @@ pub(crate) struct Linked<T> {
 unsafe impl<T: Send + Sync> Sync for Linked<T> {}
 
 const _: () = assert!(
-    cfg!(any(loom, shuttle)) || std::mem::offset_of!(Linked<u64>, page) == 32,
-    "`page` must start half a cache line into `Linked`"
+    cfg!(any(loom, shuttle)) || std::mem::offset_of!(Linked<u64>, page) == 24,
+    "the header of `page` must fill the first cache line of `Linked`"
 );
+
+/// Packs a pointer's tag and address into a page word.
+#[inline]
+pub(super) const fn pack(pointer: u64) -> u64 {
+    pointer & TAG | pointer << ADDRESS_SHIFT & !TAG
+}
+
+/// Extracts the pointer from a page word.
+#[inline]
+pub(super) const fn unpack(word: u64) -> u64 {
+    word & TAG | (word & !TAG & !READERS) >> ADDRESS_SHIFT
+}
 
 /// Encodes `page` as a page word with a reader count of 0.
 #[inline]
 fn address<T>(page: NonNull<Linked<T>>) -> u64 {
-    (page.as_ptr().expose_provenance() as u64) << READER_BITS
+    pack(page.as_ptr().expose_provenance() as u64)
 }
 
 /// Returns `true` if `word` points to `page`.
@@ -71,7 +92,7 @@ fn names<T>(word: u64, page: NonNull<Linked<T>>) -> bool {
 #[inline]
 fn named<T>(word: u64) -> *mut Linked<T> {
     ptr::with_exposed_provenance_mut(
-        usize::try_from(word >> READER_BITS).expect("page address should fit in `usize`"),
+        usize::try_from(unpack(word)).expect("page address should fit in `usize`"),
     )
 }
 
@@ -82,9 +103,10 @@ impl<T> Linked<T> {
     pub(crate) fn boxed(key: PageKey, birth: u64, reserved: u32) -> Box<Self> {
         let mut linked = Box::<Self>::new_uninit();
         let fields = linked.as_mut_ptr();
+        let pointer = fields.expose_provenance() as u64;
         assert!(
-            fields.expose_provenance() as u64 >> (64 - READER_BITS) == 0,
-            "page address must fit in 48 bits"
+            unpack(pack(pointer)) == pointer,
+            "page address {pointer:#x} must fit in 48 bits, apart from a tag in its top byte"
         );
         /// Initializes one field in place.
         macro_rules! write {
@@ -98,6 +120,7 @@ impl<T> Linked<T> {
         write!(refs, AtomicU64::new(BIAS + 1));
         write!(key, key);
         write!(birth, birth);
+        write!(rank, AtomicU64::new(birth));
         write!(leaf, 0);
         write!(announced, AtomicBool::new(false));
         write!(adopted, AtomicBool::new(false));
