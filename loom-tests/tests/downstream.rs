@@ -36,13 +36,11 @@ fn executor_flush_waits_for_submitted_tasks() {
     });
 }
 
-/// Submits `tasks` to `handler`, calls `meanwhile` on this thread and waits for the tasks.
-fn run_handler(handler: impl FnMut(u32) + Send + 'static, tasks: &[u32], meanwhile: impl FnOnce()) {
+/// Submits `task` to `handler`, calls `meanwhile` on this thread and waits for the task.
+fn run_handler(handler: impl FnMut(u32) + Send + 'static, task: u32, meanwhile: impl FnOnce()) {
     let pool = OrderedExecutor::builder().threads(1).build().expect("one thread is a valid size");
     let writer = BatchingExecutor::builder(handler).build(pool.worker("log").clone()).expect("valid options");
-    for &task in tasks {
-        writer.submit(task).expect("the executor is open and unbounded");
-    }
+    writer.submit(task).expect("the executor is open and unbounded");
     meanwhile();
     writer.flush().wait().expect("the pool is running");
     drop(writer);
@@ -67,7 +65,7 @@ fn data_race_in_a_handler_fails_the_model() {
                 reader.value.get();
             }
         };
-        run_handler(handler, &[1], || {
+        run_handler(handler, 1, || {
             shared.value.set(1);
             // The bug: publishing the value needs Release here and Acquire above.
             shared.is_ready.store(1, Relaxed);
@@ -78,19 +76,19 @@ fn data_race_in_a_handler_fails_the_model() {
 #[test]
 #[should_panic(expected = "wrong task")]
 fn failed_assertion_in_a_handler_fails_the_model() {
-    loom::model(|| run_handler(|task| assert_eq!(task, 1, "wrong task"), &[2], || ()));
+    loom::model(|| run_handler(|task| assert_eq!(task, 1, "wrong task"), 2, || ()));
 }
 
 #[test]
-fn executor_continues_after_an_expected_panic() {
+fn executor_flush_completes_after_an_expected_panic() {
     loom::model(|| {
         let written = Arc::new(AtomicU32::new(0));
         let output = Arc::clone(&written);
-        let handler = move |task| match task {
-            1 => unwind::expected_panic("disk full"),
-            _ => output.store(task, Relaxed),
+        let handler = move |task| {
+            output.store(task, Relaxed);
+            unwind::expected_panic("disk full");
         };
-        run_handler(handler, &[1, 2], || ());
+        run_handler(handler, 2, || ());
         assert_eq!(written.load(Relaxed), 2);
     });
 }

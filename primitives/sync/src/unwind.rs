@@ -7,6 +7,9 @@
 //!
 //! To test recovery from a panic, raise it with [`expected_panic`], or wrap the code that raises it in
 //! [`allow_panic`]. Both mark that one panic, so any other panic in the same model still fails it.
+//!
+//! Outside an execution the helpers catch every panic, although loom or shuttle then prints that no execution
+//! is running.
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
