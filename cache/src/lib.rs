@@ -8,6 +8,49 @@
 //!
 //! The entries are stored in a [`RangeCache`]. That type and the rest of [`folio_range_cache`] are
 //! re-exported here.
+//!
+//! ```toml
+//! [dependencies] # the Folio crates are not published, so depend on them by path
+//! bytes = "1"
+//! folio-cache = { path = "../folio/cache" }
+//! folio-executor = { path = "../folio/primitives/executor" }
+//! folio-sync = { path = "../folio/primitives/sync" }
+//! ```
+//!
+//! ```rust
+//! use bytes::Bytes;
+//! use folio_cache::pending::{ReadDone, ReadStorage};
+//! use folio_cache::{CacheManager, CacheOptions, EntryCache, EntryCacheOptions, ReadRequest};
+//! use folio_executor::OrderedExecutor;
+//! use folio_sync::{time::SystemClock, timers::ThreadTimers};
+//!
+//! struct Disk;
+//!
+//! impl ReadStorage<Bytes> for Disk {
+//!     fn read(&self, _ledger: i64, _first: i64, count: u32, done: ReadDone<Bytes>) {
+//!         done.succeed(vec![Bytes::from("from disk"); count as usize]);
+//!     }
+//! }
+//!
+//! fn main() -> Result<(), Box<dyn std::error::Error>> {
+//!     // One manager evicts for all caches, on the executor that you give it.
+//!     let pool = OrderedExecutor::builder().threads(1).build()?;
+//!     let worker = pool.worker("eviction").clone();
+//!     let manager = CacheManager::new(CacheOptions::default(), worker, ThreadTimers::new(), SystemClock::new())?;
+//!
+//!     let expected_reads = |_position| 1;
+//!     let cache = EntryCache::new(&manager, Disk, expected_reads, EntryCacheOptions::default());
+//!     cache.inserter().insert((1, 1), Bytes::from("appended"), 1, manager.now());
+//!
+//!     // Entry 0 comes from storage, and entry 1 from memory.
+//!     let (sender, receiver) = std::sync::mpsc::channel();
+//!     let request = ReadRequest { ledger: 1, first: 0, count: 2, last_confirmed: (1, 1) };
+//!     cache.read(request, Vec::new(), move |entries| drop(sender.send(entries)));
+//!     let entries = receiver.recv()??;
+//!     assert_eq!([&entries[0].value, &entries[1].value], ["from disk", "appended"]);
+//!     Ok(())
+//! }
+//! ```
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
 pub mod active;

@@ -12,7 +12,7 @@ use std::sync::{Arc as StdArc, Mutex as StdMutex};
 use std::time::Duration;
 
 use folio_cache::{Acquired, Permit, PermitError, PermitOptions, ReadPermits};
-use folio_sync::test_util::{Tracked, model};
+use folio_sync::test_util::{Model, Tracked, model};
 use folio_sync::timers::{TimerId, Timers};
 use folio_sync::{Arc, Job, Mutex, Rejected, arc_dyn, thread};
 
@@ -264,6 +264,35 @@ fn acquire_racing_a_larger_budget() {
         thread.join().unwrap();
         assert_eq!(told.get(), [Ok(1)]);
         drop(one);
+        ends(&permits, &timers);
+    });
+}
+
+#[test]
+fn acquire_racing_shrink() {
+    model("acquire racing shrink", || {
+        let (timers, told) = (Fake::default(), Told::default());
+        let permits = permits(2, &timers);
+        let mut both = take(&permits, 2);
+        let (asks, tells) = (permits.clone(), told.clone());
+        let thread = thread::spawn(move || ask(&asks, 1, &tells));
+        both.shrink(1);
+        thread.join().unwrap();
+        assert_eq!((told.get(), permits.in_use()), (vec![Ok(1)], 1));
+        drop(both);
+        ends(&permits, &timers);
+    });
+}
+
+#[test]
+fn only_one_of_two_try_acquires_gets_the_last_byte() {
+    Model::new("two try_acquires").few_executions("one word decides").at_every_step().check(|| {
+        let timers = Fake::default();
+        let permits = permits(1, &timers);
+        let other = permits.clone();
+        let thread = thread::spawn(move || other.try_acquire(1));
+        let taken = [permits.try_acquire(1), thread.join().unwrap()];
+        assert_eq!(taken.into_iter().flatten().count(), 1);
         ends(&permits, &timers);
     });
 }

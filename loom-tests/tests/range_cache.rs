@@ -422,3 +422,35 @@ fn insert_racing_close_never_blames_the_budget() {
         assert_eq!(put(&mut inserter, (1, 1), 10, 0), Some(Reason::Closed));
     });
 }
+
+#[test]
+fn read_racing_eviction_sees_a_live_value_or_none() {
+    model("read against eviction", || {
+        let (queue, cache) = within(100);
+        let mut inserter = cache.inserter();
+        assert_eq!(put(&mut inserter, (1, 0), 1, 0), None);
+        let other = cache.clone();
+        let reader = thread::spawn(move || (found(&other), other));
+        assert_eq!(evict(&queue), (1, 1));
+        let (seen, _other) = reader.join().unwrap();
+        assert!(seen.is_empty() || seen == [(0, 1)], "{seen:?}");
+        drop(inserter);
+        ends_empty(&queue, &cache);
+    });
+}
+
+#[test]
+fn insert_racing_a_queue_clear_is_removed_once() {
+    model("insert against clearing the queue", || {
+        let (queue, cache) = within(100);
+        let mut inserter = cache.inserter();
+        assert_eq!(put(&mut inserter, (1, 0), 1, 0), None);
+        let other = queue.clone();
+        let clearer = thread::spawn(move || (other.clear(), other));
+        assert_eq!(put(&mut inserter, (1, 1), 2, 0), None);
+        let (Removed { entries, weight }, _other) = clearer.join().unwrap();
+        assert_eq!(sum((entries, weight), clear(&cache)), (2, 3));
+        drop(inserter);
+        ends_empty(&queue, &cache);
+    });
+}

@@ -375,3 +375,41 @@ fn destructors_that_call_the_cache() {
         assert_eq!(queue.keys(), 0);
     });
 }
+
+/// Two writers share the pages of a self-evicting cache, and a third truncates and refills beside a reader.
+#[test]
+fn self_evicting_cache_with_everything_at_once() {
+    shuttle_check("self-evicting cache", 1_000, || {
+        let _spurious = spurious_every(5);
+        let cache = RangeCache::with_budget(40);
+        let writers = [0, 1].map(|parity| {
+            let cache = cache.clone();
+            thread::spawn(move || {
+                let mut tail = cache.inserter();
+                for entry in (60 + parity..68).step_by(2) {
+                    tail.put((1, entry), "ten bytes.".to_owned()).unwrap();
+                }
+            })
+        });
+        let other = cache.clone();
+        let reader = thread::spawn(move || {
+            for _ in 0..3 {
+                let log = other.contiguous((2, 63), 2);
+                assert!(log.iter().all(|term| *term == log[0]), "{log:?} mixes terms");
+            }
+        });
+        for term in ["a", "b", "c"] {
+            cache.truncate((2, 63));
+            for entry in [63, 64] {
+                // A writer that is evicting the old entry makes the position busy.
+                let rejected = cache.put((2, entry), term.to_owned()).err().map(|error| error.reason);
+                assert!(matches!(rejected, None | Some(Reason::Busy)), "{rejected:?}");
+            }
+        }
+        writers.into_iter().chain([reader]).for_each(|thread| thread.join().unwrap());
+        let cached: usize = cache.range(..).iter().map(|(_, value)| value.len()).sum();
+        assert!(cached <= 40 && cache.weight() == cached as u64, "{cached} bytes in {cache:?}");
+        cache.clear();
+        assert_eq!((cache.weight(), cache.retired_weight(), cache.pages()), (0, 0, 0));
+    });
+}

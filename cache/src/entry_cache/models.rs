@@ -97,16 +97,23 @@ impl Scene {
 /// 1.7, I12: a storage read that started before an invalidation leaves nothing cached, in any interleaving.
 #[test]
 fn invalidation_racing_the_answer() {
-    model("invalidation racing the answer", || {
-        let scene = Scene::new(1);
-        scene.read(0, 1);
-        let answering = scene.clone();
-        let storage = thread::spawn(move || assert!(answering.shelf.answer()));
-        scene.cache.invalidate_all(1);
-        storage.join().unwrap();
-        assert!(scene.cache.range_cache().is_empty());
-        scene.ends(1, 1);
-    });
+    model("invalidation racing the answer", || race_the_answer(|cache| cache.invalidate_all(1)));
+}
+
+#[test]
+fn clear_racing_the_answer() {
+    model("clear racing the answer", || race_the_answer(EntryCache::clear));
+}
+
+fn race_the_answer(invalidate: fn(&EntryCache<Load>) -> crate::Removed) {
+    let scene = Scene::new(1);
+    scene.read(0, 1);
+    let answering = scene.clone();
+    let storage = thread::spawn(move || assert!(answering.shelf.answer()));
+    invalidate(&scene.cache);
+    storage.join().unwrap();
+    assert!(scene.cache.range_cache().is_empty());
+    scene.ends(1, 1);
 }
 
 /// 1.9, I24: a read racing with a storage completion joins it or hits the cache, so storage is read once.

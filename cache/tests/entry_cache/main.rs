@@ -22,6 +22,7 @@ mod permits;
 mod permits_properties;
 mod permits_stalled;
 mod reads;
+mod reexports;
 mod storage;
 #[cfg(feature = "bytes")]
 mod threads;

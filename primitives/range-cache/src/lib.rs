@@ -1,24 +1,34 @@
 //! A lock-free cache for append-only logs.
 //!
 //! A [`RangeCache`] holds the entries of one log, keyed by `(ledger, entry)`. Each writer inserts through its
-//! own [`Inserter`]. An [`EvictionQueue`], usually shared by all caches in the process, decides which entries
-//! are evicted first. Entries are stored in 64-slot pages, which can also be used on their own: see [`page`].
+//! own [`Inserter`].
 //!
+//! ```toml
+//! [dependencies] # the Folio crates are not published, so depend on them by path
+//! folio-range-cache = { path = "../folio/primitives/range-cache" }
 //! ```
-//! use bytes::Bytes;
-//! use folio_range_cache::{EvictionQueue, RangeCache};
-//! use folio_sync::time::Instant;
 //!
-//! let cache = RangeCache::new(&EvictionQueue::default());
-//! let mut tail = cache.inserter();
-//! for entry in 0..100 {
-//!     tail.insert((1, entry), Bytes::from_static(b"payload"), 0, Instant::ORIGIN)?;
+//! ```rust
+//! use folio_range_cache::RangeCache;
+//!
+//! fn main() -> Result<(), Box<dyn std::error::Error>> {
+//!     let cache = RangeCache::with_budget(1 << 20); // bytes
+//!     let mut tail = cache.inserter(); // one per writer
+//!     for index in 0..10_000 {
+//!         tail.put((0, index), vec![0_u8; 1024])?; // evicts the oldest entries
+//!     }
+//!     assert_eq!((cache.get((0, 0)), cache.last()), (None, Some((0, 9_999))));
+//!     assert_eq!(cache.contiguous((0, 9_990), 64).len(), 10); // stops at the first gap
+//!
+//!     cache.truncate((0, 9_995)); // readers on other threads do not get in the way
+//!     tail.put((0, 9_995), b"from the new leader".to_vec())?;
+//!     Ok(())
 //! }
-//! assert_eq!(cache.range((1, 90)..).len(), 10);
-//! assert_eq!(cache.remove_range(..(1, 50)).entries, 50);
-//! assert!(cache.get((1, 49)).is_none());
-//! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
+//!
+//! A cache made by [`RangeCache::with_budget`] evicts by itself. To share one budget between caches, or to evict
+//! by age, create them with an [`EvictionQueue`] instead. Entries are stored in 64-slot pages, which can also be
+//! used on their own: see [`page`].
 //!
 //! # Guarantees
 //! *Progress.* Inserts, lookups, range reads and range removals are lock-free. A stalled thread blocks no
@@ -27,7 +37,8 @@
 //!
 //! *Consistency.* Inserts, lookups and removals of a single position are linearizable. A range read visits
 //! pages in order, sees an atomic snapshot of each page, and returns each entry at most once. A range removal
-//! misses no entry that is present for the whole call.
+//! misses no entry that is present for the whole call. In a page with an overflow page (see below), the
+//! snapshot may omit an entry that is both inserted and removed during the read.
 //!
 //! *Exactly once.* If removals race (by range, by ledger, by `clear`, or by either kind of eviction), exactly
 //! one of them removes a given value. The value is dropped once: by the removing thread or, if its page has
@@ -35,7 +46,8 @@
 //!
 //! *Memory.* A page is allocated for 64 consecutive entry IDs, and freed once it is empty and no inserter
 //! holds it. There is no allocation per entry. The index uses a node of about 550 bytes per 4,096 IDs, and
-//! retains its peak number of nodes plus about 25%.
+//! retains its peak number of nodes plus about 25%. If a position is refilled while a reader still holds
+//! its removed value, the new value goes to an *overflow page*, which is reused and is freed with the page.
 //!
 //! *Accounting.* The reported weight is never less than the weight of the cached entries. It exceeds that by
 //! at most the credit (budget reserved in advance) of live inserters, and is exact once they have released
@@ -52,7 +64,8 @@
 //!
 //! # Limits
 //! - `size_of::<V>()` must be at most 256 bytes.
-//! - An insert fails with [`Reason::Busy`], returning the value, if its slot is temporarily in use.
+//! - An insert fails with [`Reason::Busy`], returning the value, if it races with another insert or
+//!   removal at its position. Readers never make it fail.
 //! - Heap addresses must fit in 48 bits, or an insert that allocates a page panics. A tag in a pointer's top
 //!   byte, as on Android or with Arm's memory tagging, is supported. Linux returns wider addresses only to
 //!   programs that ask for them.
@@ -98,6 +111,6 @@ pub use range::Position;
 pub use weigh::Weigh;
 
 /// Runs the README example as a doctest.
-#[cfg(all(doctest, feature = "bytes"))]
+#[cfg(doctest)]
 #[doc = include_str!("../README.md")]
 struct Readme;

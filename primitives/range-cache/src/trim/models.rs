@@ -8,7 +8,8 @@ use folio_sync::{Arc, thread};
 use super::Ranking;
 use crate::core::Core;
 use crate::entry::Entry;
-use crate::index::{Owned, PageKey};
+use crate::index::{Link, Linked, Owned, PageKey};
+use crate::page::Reclaimed;
 
 type Page = Owned<Entry<Tracked<()>>>;
 
@@ -64,7 +65,14 @@ fn race(scene: &Arc<Scene>, there: impl FnOnce(&Scene) + Send + 'static, here: i
 fn racing_inserters_end_within_the_budget() {
     model("trim: two inserters", || {
         let scene = Scene::new(3);
-        race(&scene, |scene| scene.put(0), |scene| scene.put(1));
+        // Two whole trims are too many steps for loom, and run under shuttle. This one knows its victim.
+        let brief = |scene: &Scene| {
+            scene.insert(0);
+            if scene.core.synchronized_weight() > 3 {
+                scene.core.remove(&scene.page, 0b10, &mut Reclaimed::new());
+            }
+        };
+        race(&scene, brief, |scene| scene.put(1));
         assert!(scene.core.weight() <= 3, "the cache is over budget and no insert is in progress");
         assert_eq!(scene.core.weight(), 2 * scene.core.len() as u64);
     });
@@ -75,7 +83,11 @@ fn trimming_races_with_a_removal() {
     model("trim: against a removal", || {
         let scene = Scene::new(2);
         scene.insert(0);
-        race(&scene, |scene| _ = scene.core.remove_at((1, 0)), |scene| scene.put(1));
+        race(
+            &scene,
+            |scene| _ = scene.core.remove(&scene.page, 1, &mut Reclaimed::new()),
+            |scene| scene.put(1),
+        );
         assert_eq!((scene.core.weight(), scene.page.page.present(u64::MAX)), (2, 0b10));
     });
 }
@@ -96,14 +108,25 @@ fn moving_a_page_races_with_unlinking_it() {
 fn racing_creators_leave_one_key() {
     model("trim: two creators of a page", || {
         let scene = Scene::new(1);
-        let opens = |scene: &Scene| {
-            let page = scene.core.open(key(1), 1);
-            assert!(
-                scene.ranking().0.visit(super::position(page.birth), |_| ()),
-                "a linked page needs a key"
-            );
+        let rival = Linked::boxed(key(1), scene.core.budget.birth(), 1);
+        let rank = rival.birth;
+        scene.ranking().add(rank, key(1));
+        let other = Arc::clone(&scene);
+        let creator = thread::spawn(move || (other.core.open(key(1), 1), other));
+        let lost = match scene.core.index.link(rival) {
+            Link::Linked(_) => false,
+            Link::Found(page, _) => {
+                let keys = &scene.ranking().0;
+                assert!(keys.visit(super::position(page.birth), |_| ()), "a linked page needs a key");
+                true
+            }
         };
-        race(&scene, opens, opens);
+        creator.join().unwrap();
+        if lost {
+            scene.ranking().remove(rank);
+        } else {
+            scene.core.linked();
+        }
         scene.assert_one_key_per_page(2);
     });
 }

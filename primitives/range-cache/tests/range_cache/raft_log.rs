@@ -36,7 +36,9 @@ impl Checked {
                     let values = [0, 1, 2].map(|next| self.scene.value((ledger, entry + next), 1));
                     let occupied =
                         values.iter().filter(|value| self.model.contains_key(&value.position)).count();
-                    values.iter().for_each(|value| _ = self.model.entry(value.position).or_insert(value.id));
+                    for value in &values {
+                        self.model.entry(value.position).or_insert(value.id);
+                    }
                     let batch = values.map(|value| (value.position, value, 0));
                     assert_eq!(cache.inserter().insert_batch(batch, at(1)).len(), occupied);
                 }

@@ -1,6 +1,7 @@
 //! Loom models of overflow pages: refilling a held slot, and reading and removing across a list.
 
 use folio_sync::Arc;
+use folio_sync::test_util::model;
 
 use super::{ALL, Shelf, card, spawn, stepwise};
 use crate::page::{Reclaimed, Values};
@@ -48,7 +49,7 @@ impl Shelf {
 
 #[test]
 fn refill_succeeds_beside_a_reader() {
-    stepwise("overflow: refill beside a reader").check(|| {
+    model("overflow: refill beside a reader", || {
         let shelf = Shelf::new(&[0, 1], 2);
         let writer = spawn(&shelf, |shelf| {
             shelf.replace(0, 10);
@@ -66,7 +67,7 @@ fn refill_succeeds_beside_a_reader() {
 
 #[test]
 fn read_is_a_snapshot_of_the_whole_list() {
-    stepwise("overflow: snapshot of a list").check(|| {
+    model("overflow: snapshot of a list", || {
         let shelf = Shelf::with_overflow(2);
         let writer = spawn(&shelf, |shelf| {
             assert!(shelf.list_insert(2, 2));
@@ -82,7 +83,7 @@ fn read_is_a_snapshot_of_the_whole_list() {
 
 #[test]
 fn racing_inserters_share_one_overflow_page() {
-    stepwise("overflow: two inserters append a page").check(|| {
+    model("overflow: two inserters append a page", || {
         let shelf = Shelf::new(&[0, 1], 3);
         shelf.read_and(1, |_| {
             assert_eq!(shelf.list_remove(0b11), 0b11);

@@ -1,0 +1,33 @@
+//! The paths that `folio-cache` re-exports. `ci/semver` cannot follow a re-export into another crate.
+
+use std::any::TypeId;
+
+/// Asserts that each path names the same type in both crates.
+macro_rules! assert_same {
+    ($($($segment:ident)::+ $(<$argument:ty>)?),* $(,)?) => {$(
+        assert_eq!(
+            TypeId::of::<folio_cache::$($segment)::+ $(<$argument>)?>(),
+            TypeId::of::<folio_range_cache::$($segment)::+ $(<$argument>)?>(),
+        );
+    )*};
+}
+
+/// Compiles only if both crates name the same trait.
+fn _owner<O: folio_range_cache::page::Owner<u8>>(owner: O) -> impl folio_cache::page::Owner<u8> {
+    owner
+}
+
+#[test]
+fn range_cache_items_are_reexported() {
+    assert_same!(EvictError, Evicted, EvictionOptions, EvictionQueue<u8>, Inserter<u8>, NotInserted<u8>);
+    assert_same!(Position, RangeCache<u8>, Reason, Removed);
+    assert_same!(
+        eviction::EvictError,
+        eviction::Evicted,
+        eviction::EvictionOptions,
+        eviction::EvictionQueue<u8>
+    );
+    assert_same!(page::Fate, page::Page<u8>, page::Sealed, page::Values<u8>);
+    assert_eq!(TypeId::of::<dyn folio_cache::Weigh>(), TypeId::of::<dyn folio_range_cache::Weigh>());
+    assert_eq!(folio_cache::page::SLOTS, folio_range_cache::page::SLOTS);
+}
