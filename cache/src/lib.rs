@@ -36,7 +36,8 @@
 //!     // One manager evicts for all caches, on the executor that you give it.
 //!     let pool = OrderedExecutor::builder().threads(1).build()?;
 //!     let worker = pool.worker("eviction").clone();
-//!     let manager = CacheManager::new(CacheOptions::default(), worker, ThreadTimers::new(), SystemClock::new())?;
+//!     let options = CacheOptions::default();
+//!     let manager = CacheManager::new(options, worker, ThreadTimers::new(), SystemClock::new())?;
 //!
 //!     let expected_reads = |_position| 1;
 //!     let cache = EntryCache::new(&manager, Disk, expected_reads, EntryCacheOptions::default());

@@ -18,7 +18,8 @@ const ALL_CREDIT_SHARE: u64 = 16;
 
 /// Counters and settings shared by all caches of an eviction queue.
 ///
-/// None of them publishes other memory, so all accesses are `Relaxed`, except that `limit` publishes `closed`.
+/// None of them publishes other memory, so all accesses are `Relaxed`, except that `limit` publishes
+/// `closed`.
 pub(crate) struct Budget {
     /// The weight of cached entries, retired entries and unused credit.
     ///

@@ -118,8 +118,9 @@ impl<V> RangeCache<V> {
     /// Fails to compile if `size_of::<V>()` is greater than 256.
     ///
     /// # Memory
-    /// An insert evicts after it adds its entry, so [`weight`](Self::weight) exceeds the budget by the inserts
-    /// in progress. If an entry and the credit of inserters together exceed the budget, the entry stays.
+    /// An insert evicts after it adds its entry, so [`weight`](Self::weight) exceeds the budget by the
+    /// inserts in progress. If an entry and the credit of inserters together exceed the budget, the entry
+    /// stays.
     ///
     /// The budget does not cover [removed values that readers still hold](Self::retired_weight), or the pages
     /// themselves. Pages are limited separately to `bytes` or 4 MiB, whichever is greater, plus one page per
@@ -231,8 +232,8 @@ impl<V> RangeCache<V> {
 
     /// Returns clones of up to `max_entries` consecutive values of one ledger, starting at `from`.
     ///
-    /// Stops at the first position that is not cached, so the result is empty if `from` is not. It never joins
-    /// entries that a [`truncate`](Self::truncate) removed to entries that were inserted after it.
+    /// Stops at the first position that is not cached, so the result is empty if `from` is not. It never
+    /// joins entries that a [`truncate`](Self::truncate) removed to entries that were inserted after it.
     ///
     /// # Panics
     /// Panics if `V::clone` panics. The entries stay cached.
@@ -316,9 +317,9 @@ impl<V> RangeCache<V> {
 
     /// Removes the entries of `from`'s ledger at and after `from`, so that they can be appended again.
     ///
-    /// Readers do not delay this call or the inserts that follow. Unlike [`remove_range`](Self::remove_range),
-    /// it also restarts concurrent [`contiguous`](Self::contiguous) reads, which could otherwise see the old
-    /// entries of one page and the new entries of the next.
+    /// Readers do not delay this call or the inserts that follow. Unlike
+    /// [`remove_range`](Self::remove_range), it also restarts concurrent [`contiguous`](Self::contiguous)
+    /// reads, which could otherwise see the old entries of one page and the new entries of the next.
     pub fn truncate(&self, from: Position) -> Removed {
         let removed = self.core.remove_range(Span { first: from, ..Span::ledger(from.0) });
         // Release: publishes the removal to the Acquire in `contiguous`.

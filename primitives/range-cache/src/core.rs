@@ -290,7 +290,8 @@ impl<V> Core<V> {
         all
     }
 
-    /// Calls `visit` for up to `max` consecutive entries, from `position` to the first one that is not cached.
+    /// Calls `visit` for up to `max` consecutive entries, from `position` to the first one that is not
+    /// cached.
     pub(crate) fn visit_run(&self, mut position: Position, mut max: usize, mut visit: impl FnMut(&Entry<V>)) {
         while max != 0 {
             let (key, first) = PageKey::of(position);

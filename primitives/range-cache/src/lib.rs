@@ -26,9 +26,9 @@
 //! }
 //! ```
 //!
-//! A cache made by [`RangeCache::with_budget`] evicts by itself. To share one budget between caches, or to evict
-//! by age, create them with an [`EvictionQueue`] instead. Entries are stored in 64-slot pages, which can also be
-//! used on their own: see [`page`].
+//! A cache made by [`RangeCache::with_budget`] evicts by itself. To share one budget between caches, or to
+//! evict by age, create them with an [`EvictionQueue`] instead. Entries are stored in 64-slot pages, which
+//! can also be used on their own: see [`page`].
 //!
 //! # Guarantees
 //! *Progress.* Inserts, lookups, range reads and range removals are lock-free. A stalled thread blocks no

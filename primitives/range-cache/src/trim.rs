@@ -9,8 +9,8 @@
 //! *Memory.* There is one key per linked page, plus one per operation in progress.
 //!
 //! # Protocol
-//! Each page has a unique *rank*. The [`Ranking`] maps ranks to page keys, and is itself a small cache. Trimming
-//! skips a key if its page is not linked, or has a higher `rank` word.
+//! Each page has a unique *rank*. The [`Ranking`] maps ranks to page keys, and is itself a small cache.
+//! Trimming skips a key if its page is not linked, or has a higher `rank` word.
 //!
 //! 1. **Add.** A page's creator adds the key before it links the page, so every visible entry can be found.
 //! 2. **Move.** A trimmer adds a key with a new rank, and replaces `rank` by compare-and-set. It then removes

@@ -1,8 +1,9 @@
 //! Benchmarks of tail inserts into a full cache that evicts by itself.
 //!
 //! One operation clones a shared buffer and inserts it at the next position, with 50,000 entries per ledger.
-//! The cache is at its budget, so each insert also pays for evicting and dropping one entry. Both caches store
-//! the same `Bytes`, weigh it by its length and have the same budget. `quick_cache` uses its default hasher.
+//! The cache is at its budget, so each insert also pays for evicting and dropping one entry. Both caches
+//! store the same `Bytes`, weigh it by its length and have the same budget. `quick_cache` uses its default
+//! hasher.
 
 use std::hint::black_box;
 

@@ -106,6 +106,9 @@ pub struct EvictionOptions {
     ///
     /// The queue does not evict by itself: the caller must run passes to stay within the budget. Inserts are
     /// rejected only if they would exceed 1.25 times the budget. Defaults to `u64::MAX` (no limit).
+    ///
+    /// For a single cache that evicts by itself, use
+    /// [`RangeCache::with_budget`](crate::RangeCache::with_budget).
     pub budget: u64,
 }
 

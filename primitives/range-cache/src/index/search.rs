@@ -70,7 +70,8 @@ impl<T> Index<T> {
             let end = if leaf_at == high.leaf_at() { high.page_at() } else { WORDS - 1 };
             direction
                 .over(begin, end)
-                // Relaxed: an empty word is a valid miss, and `page` reads a non-empty one again with Acquire.
+                // Relaxed: an empty word is a valid miss, and `page` reads a non-empty one again with
+                // Acquire.
                 .filter(|page_at| leaf.words[*page_at].load(Ordering::Relaxed) != 0)
                 .find_map(|page_at| visit(&Self::page(leaf, PageKey::at(region, leaf_at, page_at))?))
         })

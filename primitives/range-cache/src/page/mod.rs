@@ -127,6 +127,7 @@
 
 use std::fmt;
 use std::mem::MaybeUninit;
+use std::panic::UnwindSafe;
 
 use folio_sync::atomic::{AtomicPtr, AtomicU32, AtomicU64, Ordering};
 use folio_sync::cell::UnsafeCell;
@@ -196,6 +197,9 @@ unsafe impl<T: Send> Send for Page<T> {}
 // (`T: Send`). The protocol in the module docs orders each write of a slot before its reads, and those reads
 // before the next write.
 unsafe impl<T: Send + Sync> Sync for Page<T> {}
+
+// `overflow` owns its page, but as a raw pointer it would also require `Self: RefUnwindSafe`.
+impl<T: UnwindSafe> UnwindSafe for Page<T> {}
 
 impl<T> Page<T> {
     /// Creates an empty page directly on the heap, with `reserved` reservations for the caller.

@@ -1,7 +1,7 @@
 //! Overflow pages, which let a slot be refilled while a reader still holds its removed value.
 //!
-//! A cache's page is the *primary* of a list of pages with the same slots. A value is stored in the first page
-//! of the list whose slot is not `held`. Most lists consist of the primary alone.
+//! A cache's page is the *primary* of a list of pages with the same slots. A value is stored in the first
+//! page of the list whose slot is not `held`. Most lists consist of the primary alone.
 //!
 //! # Guarantees
 //! *Progress.* A reader never makes an insert fail or wait. A read retries only if another thread has
@@ -11,8 +11,8 @@
 //! list, except that it may overlook a value that is both inserted and removed while it takes the snapshot.
 //!
 //! *Memory.* An overflow page is added only if every page of the list is held at one of the inserted slots,
-//! and is freed with the primary. Readers pin only pages with visible values, so the list has at most one page
-//! per slot and one per concurrent operation, plus one.
+//! and is freed with the primary. Readers pin only pages with visible values, so the list has at most one
+//! page per slot and one per concurrent operation, plus one.
 //!
 //! # Protocol
 //! The primary's `claimed` bit grants a slot in the whole list, and the primary counts all reservations. An
