@@ -106,6 +106,9 @@ pub struct EvictionOptions {
     ///
     /// The queue does not evict by itself: the caller must run passes to stay within the budget. Inserts are
     /// rejected only if they would exceed 1.25 times the budget. Defaults to `u64::MAX` (no limit).
+    ///
+    /// For a single cache that evicts by itself, use
+    /// [`RangeCache::with_budget`](crate::RangeCache::with_budget).
     pub budget: u64,
 }
 
@@ -345,6 +348,13 @@ impl<V> EvictionQueue<V> {
     /// Sets the [budget](EvictionOptions::budget) without evicting anything.
     pub fn set_budget(&self, budget: u64) {
         self.0.budget.set_budget(budget);
+    }
+
+    /// Sets the budget to 0, and makes all later inserts fail with [`Reason::Closed`](crate::Reason::Closed).
+    ///
+    /// Closing is permanent. Cached entries stay until they are removed or evicted.
+    pub fn close(&self) {
+        self.0.budget.close();
     }
 
     /// Returns the weight charged to the budget across all caches.

@@ -96,7 +96,8 @@
 //! | take from a pool | `Acquire` | `Relaxed` | On success it reads the value already loaded. |
 //!
 //! # Limits
-//! - Page addresses must fit in 48 bits.
+//! - Page addresses must fit in 48 bits, apart from a tag in the top byte.
+//! - Fewer than 8,192 threads may be exchanging their count in one page word for a reference at once.
 //! - Generations wrap. A stale node word can match again if a thread holds it while the node is reused 2^32
 //!   times.
 //! - A walk that spans many regions scans all heads once for every 32 regions that it visits.
@@ -112,6 +113,7 @@ mod linked;
 mod models;
 mod node;
 mod pool;
+mod search;
 #[cfg(all(test, not(any(loom, shuttle))))]
 mod tests;
 mod walk;
@@ -119,6 +121,7 @@ mod walk;
 pub(crate) use key::PageKey;
 pub(crate) use linked::{Counted, Linked, Owned};
 pub(crate) use pool::{Pool, Pooled};
+pub(crate) use search::Direction;
 
 use key::Path;
 use node::{Closed, Node, NodeRef, ROOT, WORDS};
