@@ -152,14 +152,13 @@ fn count_of_an_occupied_insert_racing_removal() {
                     | (None, Some(Reason::Busy), Some(7), Some(7))
                     | (Some(Reason::Occupied), None, Some(3), Some(3 | 7))
                     | (Some(Reason::Busy), None, Some(3), Some(3))
-                    | (Some(Reason::Occupied | Reason::Busy), Some(Reason::Busy), None, None)
             ),
             "{outcome:?}"
         );
         clear(&cache);
         ends_empty(&queue, &cache);
     });
-    assert_eq!(outcomes.lock().unwrap().len(), 7, "each outcome is seen");
+    assert_eq!(outcomes.lock().unwrap().len(), 5, "each outcome is seen");
 }
 
 /// I11, I12: each entry goes to the evictor or to the range removal, and the page and its key go with the last.

@@ -35,13 +35,13 @@ impl Scene {
     }
 
     /// Charges and inserts an entry of weight 2, in the same order as an inserter.
-    fn insert(&self, slot: u32) {
+    fn insert(&self, page: &Page, slot: u32) {
         assert!(self.core.force_charge(2));
-        self.page.page.list_claim(slot).unwrap().fill(Entry::new(Tracked::new(()), 2, 0, Instant::ORIGIN));
+        page.page.list_claim(slot).unwrap().fill(Entry::new(Tracked::new(()), 2, 0, Instant::ORIGIN));
     }
 
     fn put(&self, slot: u32) {
-        self.insert(slot);
+        self.insert(&self.page, slot);
         self.core.trim(self.ranking(), self.page.key.position(slot));
     }
 
@@ -65,9 +65,11 @@ fn race(scene: &Arc<Scene>, there: impl FnOnce(&Scene) + Send + 'static, here: i
 fn racing_inserters_end_within_the_budget() {
     model("trim: two inserters", || {
         let scene = Scene::new(3);
+        // With separate pages, only the weight orders the two inserts.
+        let second = scene.core.open(key(1), 2);
         // Two whole trims are too many steps for loom, and run under shuttle. This one knows its victim.
-        let brief = |scene: &Scene| {
-            scene.insert(0);
+        let brief = move |scene: &Scene| {
+            scene.insert(&second, 0);
             if scene.core.synchronized_weight() > 3 {
                 scene.core.remove(&scene.page, 0b10, &mut Reclaimed::new());
             }
@@ -82,7 +84,7 @@ fn racing_inserters_end_within_the_budget() {
 fn trimming_races_with_a_removal() {
     model("trim: against a removal", || {
         let scene = Scene::new(2);
-        scene.insert(0);
+        scene.insert(&scene.page, 0);
         race(
             &scene,
             |scene| _ = scene.core.remove(&scene.page, 1, &mut Reclaimed::new()),

@@ -66,6 +66,21 @@ fn refill_succeeds_beside_a_reader() {
 }
 
 #[test]
+fn second_refill_succeeds_beside_a_reader_of_the_overflow_page() {
+    model("overflow: second refill beside a reader", || {
+        let shelf = Shelf::new(&[0, 1], 2);
+        shelf.read_and(1, |_| {
+            shelf.replace(0, 10);
+            let writer = spawn(&shelf, |shelf| shelf.replace(0, 20));
+            let seen = shelf.list_read();
+            assert!([&[10, 1][..], &[1], &[20, 1]].contains(&&seen[..]), "{seen:?} is not a snapshot");
+            writer.join().unwrap();
+        });
+        shelf.list_close(&[20, 1], 0);
+    });
+}
+
+#[test]
 fn read_is_a_snapshot_of_the_whole_list() {
     model("overflow: snapshot of a list", || {
         let shelf = Shelf::with_overflow(2);
@@ -110,6 +125,7 @@ fn slot_in_an_overflow_page_is_claimed_until_its_removal() {
         let shelf = Shelf::with_overflow(1);
         let remover = spawn(&shelf, |shelf| shelf.list_remove(1));
         let inserted = shelf.list_insert(0, 20);
+        assert!(shelf.page.list().filter(|page| page.present(1) != 0).count() <= 1, "two values in one slot");
         assert_eq!(remover.join().unwrap(), 1);
         shelf.list_close(if inserted { &[20, 1] } else { &[1] }, (!inserted).into());
     });
