@@ -322,7 +322,8 @@ impl<V> RangeCache<V> {
     /// reads, which could otherwise see the old entries of one page and the new entries of the next.
     pub fn truncate(&self, from: Position) -> Removed {
         let removed = self.core.remove_range(Span { first: from, ..Span::ledger(from.0) });
-        // Release: publishes the removal to the Acquire in `contiguous`.
+        // Release: publishes the removal to the Acquire in `contiguous`. No loom model distinguishes this
+        // pair from Relaxed, because both threads also update the page words.
         step!("cache.truncated", self.registration.truncations.fetch_add(1, Ordering::Release));
         removed
     }
