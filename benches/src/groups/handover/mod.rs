@@ -39,6 +39,9 @@ const BOXED_MUTEX: &str = "boxed, Mutex and Condvar";
 /// The typed channels. The target for the mean CPU time compares with the fastest of them.
 const TYPED: [&str; 3] = [KANAL, CROSSFIRE, CROSSBEAM];
 
+/// The setting in which batch sizes and the boxed peer are reported.
+const SATURATED: Setting = Setting { producers: 8, regime: Regime::Unbounded };
+
 /// Returns the `handover` group.
 pub fn group() -> Group {
     let mut blocks: Vec<Block> = Setting::ALL.map(block).into();
@@ -66,13 +69,14 @@ pub fn explored() -> impl Iterator<Item = (&'static str, Run)> {
 fn block(setting: Setting) -> Block {
     let case =
         |(name, run): (&str, Run)| Case::new(name, move |effort| run(setting, effort.scale(setting.tasks())));
-    Block::new(setting.name(), WAYS.map(case).into())
+    let ways = WAYS.into_iter().filter(|(name, _)| *name != BOXED_MUTEX || setting == SATURATED);
+    Block::new(setting.name(), ways.map(case).collect())
 }
 
 fn targets() -> Vec<Target> {
     let mean = |name: &str| Row::Mean(name.into());
     let best = Against::BestOf(TYPED.iter().map(|name| mean(name)).collect());
-    let saturated = Setting { producers: 8, regime: Regime::Unbounded }.name();
+    let saturated = SATURATED.name();
     let mut targets = vec![Target::lower(
         "mean of eight settings vs the best typed channel",
         mean(OURS),
