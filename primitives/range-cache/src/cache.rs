@@ -26,7 +26,7 @@ pub(crate) struct Registration<V> {
     pub(crate) core: Arc<Core<V>>,
     /// The queue and the cache's ID in it, or `None` if the cache trims itself.
     pub(crate) queue: Option<(EvictionQueue<V>, u64)>,
-    /// The number of completed truncations.
+    /// The number of completed truncations that removed entries.
     truncations: AtomicU64,
 }
 
@@ -111,7 +111,8 @@ impl<V> RangeCache<V> {
     ///   nothing. A budget of 0 rejects every entry.
     /// - **Order.** Pages of 64 consecutive IDs are evicted in the order of their first insert, each from its
     ///   lowest ID. A log that is appended in order thus retains its newest entries, with no gaps. An insert
-    ///   never evicts its own entry.
+    ///   never evicts its own entry, but a batch can evict its earlier entries. An emptied page counts as
+    ///   new.
     /// - **Amount.** Nothing is evicted until an entry does not fit. An [`Inserter`] then makes space for
     ///   several inserts at once: up to 1/16 of the budget, and at most 64 KiB.
     ///
@@ -123,9 +124,10 @@ impl<V> RangeCache<V> {
     /// stays.
     ///
     /// The budget does not cover [removed values that readers still hold](Self::retired_weight), or the pages
-    /// themselves. Pages are limited separately to `bytes` or 4 MiB, whichever is greater, plus one page per
-    /// inserter. Sparse IDs, or entries lighter than their slot (`size_of::<V>()` plus 24 bytes), can reach
-    /// that limit first.
+    /// themselves. Pages, including overflow pages, are limited separately to `bytes` or 4 MiB, whichever is
+    /// greater, plus one page per inserter. Sparse IDs, or entries lighter than their slot (`size_of::<V>()`
+    /// plus 24 bytes), can reach that limit first. The [index](Self::index_bytes) is not counted: it needs
+    /// about 1 KiB per ledger, and at most that much per page.
     ///
     /// # Examples
     /// ```
@@ -219,7 +221,8 @@ impl<V> RangeCache<V> {
 
     /// Returns the lowest cached position, or `None` if the cache is empty.
     ///
-    /// The result was cached during the call, and no lower position was cached for the whole call. The cost
+    /// The result was cached during the call, and no lower position was cached for the whole call. A log
+    /// that is appended in order and is never empty does not yield `None`. The cost
     /// grows with the number of ledgers, not of entries.
     pub fn first(&self) -> Option<Position> {
         self.core.edge(Direction::Ascending)
@@ -233,7 +236,9 @@ impl<V> RangeCache<V> {
     /// Returns clones of up to `max_entries` consecutive values of one ledger, starting at `from`.
     ///
     /// Stops at the first position that is not cached, so the result is empty if `from` is not. It never
-    /// joins entries that a [`truncate`](Self::truncate) removed to entries that were inserted after it.
+    /// joins entries that a [`truncate`](Self::truncate) removed to entries that were inserted after it. To
+    /// ensure that, it stops early, at the end of a page, if a truncation in any ledger removes entries
+    /// meanwhile.
     ///
     /// # Panics
     /// Panics if `V::clone` panics. The entries stay cached.
@@ -252,21 +257,24 @@ impl<V> RangeCache<V> {
         V: Clone,
     {
         let (truncations, extends) = (&self.registration.truncations, self.core.budget.extends_accessed());
-        loop {
-            // Acquire: pairs with the Release in `truncate`, so the read sees the counted truncations.
-            let before = truncations.load(Ordering::Acquire);
-            let mut values = Vec::new();
-            self.core.visit_run(from, max_entries, |entry| {
+        // Acquire: pairs with the Release in `truncate`, so the read sees the counted truncations.
+        let before = truncations.load(Ordering::Acquire);
+        let (mut values, mut next) = (Vec::new(), Some(from));
+        while let Some(position) = next.filter(|_| values.len() < max_entries) {
+            let valid = values.len();
+            next = self.core.visit_run(position, max_entries - valid, |entry| {
                 if extends {
                     entry.mark_accessed();
                 }
                 values.push(entry.value.clone());
             });
             // Relaxed: reading an entry acquires everything before its insert, including this count.
-            if truncations.load(Ordering::Relaxed) == before {
-                return values;
+            if valid != 0 && truncations.load(Ordering::Relaxed) != before {
+                values.truncate(valid);
+                break;
             }
         }
+        values
     }
 
     /// Returns the positions and cloned values of the cached entries in `range`, in order.
@@ -317,14 +325,19 @@ impl<V> RangeCache<V> {
 
     /// Removes the entries of `from`'s ledger at and after `from`, so that they can be appended again.
     ///
-    /// Readers do not delay this call or the inserts that follow. Unlike
-    /// [`remove_range`](Self::remove_range), it also restarts concurrent [`contiguous`](Self::contiguous)
-    /// reads, which could otherwise see the old entries of one page and the new entries of the next.
+    /// Readers do not delay this call or the inserts that follow. Such an insert is
+    /// [busy](crate::Reason::Busy) only if another thread is still removing or evicting that position.
+    ///
+    /// Unlike [`remove_range`](Self::remove_range), this also ends concurrent
+    /// [`contiguous`](Self::contiguous) reads, which could otherwise see the old entries of one page and the
+    /// new entries of the next.
     pub fn truncate(&self, from: Position) -> Removed {
         let removed = self.core.remove_range(Span { first: from, ..Span::ledger(from.0) });
-        // Release: publishes the removal to the Acquire in `contiguous`. No loom model distinguishes this
-        // pair from Relaxed, because both threads also update the page words.
-        step!("cache.truncated", self.registration.truncations.fetch_add(1, Ordering::Release));
+        if removed.entries != 0 {
+            // Release: publishes the removal to the Acquire in `contiguous`. No loom model distinguishes this
+            // pair from Relaxed, because both threads also update the page words.
+            step!("cache.truncated", self.registration.truncations.fetch_add(1, Ordering::Release));
+        }
         removed
     }
 
@@ -391,9 +404,9 @@ impl<V> RangeCache<V> {
         self.core.len()
     }
 
-    /// Returns `true` if the cache has no entries. Walks all pages.
+    /// Returns `true` if the cache has no entries.
     pub fn is_empty(&self) -> bool {
-        self.len() == 0
+        self.first().is_none()
     }
 
     /// Returns the weight of all entries, plus the unused credit of live inserters (at most 64 KiB each).

@@ -51,6 +51,8 @@ pub(crate) struct Core<V> {
     retired: CachePadded<AtomicU64>,
     /// The number of linked pages.
     pages: AtomicU64,
+    /// The number of pages that have ever been linked.
+    links: AtomicU64,
     pub(crate) budget: Arc<Budget>,
     /// The eviction order, if the cache trims itself instead of belonging to an eviction queue.
     pub(crate) ranking: Option<Box<Ranking>>,
@@ -122,6 +124,7 @@ impl<V> Core<V> {
             weight: CachePadded::new(AtomicU64::new(0)),
             retired: CachePadded::new(AtomicU64::new(0)),
             pages: AtomicU64::new(0),
+            links: AtomicU64::new(0),
             budget,
             ranking: None,
         }
@@ -191,6 +194,7 @@ impl<V> Core<V> {
     pub(crate) fn linked(&self) {
         // Relaxed: the counter publishes no other memory.
         self.pages.fetch_add(1, Ordering::Relaxed);
+        self.links.fetch_add(1, Ordering::Relaxed);
         self.budget.page_linked();
     }
 
@@ -259,7 +263,16 @@ impl<V> Core<V> {
     pub(crate) fn visit(&self, position: Position, mut visit: impl FnMut(&Entry<V>)) -> bool {
         let (key, slot) = PageKey::of(position);
         let Some(linked) = self.index.find_to_read(key, slot) else { return false };
-        self.read(&linked, 1 << slot, |_, entry| visit(entry)) != 0
+        if linked.page.has_overflow() {
+            return self.visit_overflow(&linked, slot, &mut visit);
+        }
+        // If the entry moves to an overflow page from here on, it was absent in between, so a miss is valid.
+        linked.page.read(1 << slot, |_, entry| visit(entry), &self.keeper(&linked), &mut Values::new()) != 0
+    }
+
+    #[cold]
+    fn visit_overflow(&self, linked: &Linked<Entry<V>>, slot: u32, visit: &mut dyn FnMut(&Entry<V>)) -> bool {
+        self.read(linked, 1 << slot, |_, entry| visit(entry)) != 0
     }
 
     /// Calls `visit` for each entry in `span`, in order.
@@ -290,28 +303,46 @@ impl<V> Core<V> {
         all
     }
 
-    /// Calls `visit` for up to `max` consecutive entries, from `position` to the first one that is not
-    /// cached.
-    pub(crate) fn visit_run(&self, mut position: Position, mut max: usize, mut visit: impl FnMut(&Entry<V>)) {
-        while max != 0 {
-            let (key, first) = PageKey::of(position);
-            let Some(linked) = self.index.find(key) else { return };
-            let mut next = first;
-            self.read(&linked, u64::MAX << first, |slot, entry| {
-                if slot == next && max != 0 {
-                    visit(entry);
-                    (next, max) = (next + 1, max - 1);
-                }
-            });
-            match position.1.checked_add((next - first).into()) {
-                Some(entry) if next == PAGE_SLOTS => position.1 = entry,
-                _ => return,
+    /// Calls `visit` for up to `max` consecutive entries of one page, starting at `from`.
+    ///
+    /// Returns the first position of the next page if the entries reach the end of this one.
+    pub(crate) fn visit_run(
+        &self,
+        from: Position,
+        mut max: usize,
+        mut visit: impl FnMut(&Entry<V>),
+    ) -> Option<Position> {
+        let (key, first) = PageKey::of(from);
+        let (linked, mut next) = (self.index.find(key)?, first);
+        self.read(&linked, u64::MAX << first, |slot, entry| {
+            if slot == next && max != 0 {
+                visit(entry);
+                (next, max) = (next + 1, max - 1);
             }
-        }
+        });
+        let entry = from.1.checked_add((next - first).into())?;
+        (next == PAGE_SLOTS).then_some((from.0, entry))
     }
 
     /// Returns the first cached position in `direction`.
     pub(crate) fn edge(&self, direction: Direction) -> Option<Position> {
+        loop {
+            // Relaxed (both): the counter publishes no other memory.
+            let links = self.links.load(Ordering::Relaxed);
+            if let Some(position) = self.search_edge(direction) {
+                return Some(position);
+            }
+            // A moving log can slip past one search. It cannot slip past an ascending one without linking a
+            // page.
+            let is_empty =
+                direction == Direction::Ascending || self.search_edge(Direction::Ascending).is_none();
+            if is_empty && self.links.load(Ordering::Relaxed) == links {
+                return None;
+            }
+        }
+    }
+
+    fn search_edge(&self, direction: Direction) -> Option<Position> {
         let (lowest, highest) = Span::ALL.pages();
         let ascends = direction == Direction::Ascending;
         self.index.search(if ascends { lowest } else { highest }, direction, |linked| {

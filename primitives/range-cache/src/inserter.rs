@@ -102,7 +102,13 @@ impl<V> Inserter<V> {
             self.go_to(key);
         }
         match &mut self.current {
-            Some((linked, left)) => (linked, left),
+            Some((linked, left)) => {
+                let core = &self.registration.core;
+                if let Some(ranking) = core.ranking.as_ref().filter(|_| linked.page.present(u64::MAX) == 0) {
+                    core.renew(ranking, linked);
+                }
+                (linked, left)
+            }
             None => unreachable!("`go_to` always sets the current page"),
         }
     }
@@ -186,11 +192,16 @@ impl<V> Inserter<V> {
     }
 
     /// Evicts what exceeds the budget of a self-trimming cache, except the entry just inserted at `newest`.
+    ///
+    /// `appended` is `true` if that insert added an overflow page.
     #[cold]
-    fn trim(&mut self, newest: Position) {
+    fn trim(&mut self, newest: Position, appended: bool) {
         self.must_trim = false;
         let core = &self.registration.core;
         if let Some(ranking) = &core.ranking {
+            if let Some((linked, _)) = self.current.as_ref().filter(|_| appended) {
+                ranking.overflowed(linked);
+            }
             core.trim(ranking, newest);
         }
     }
@@ -274,11 +285,11 @@ impl<V: Weigh> Inserter<V> {
             self.keep_credit();
             return Err(refused);
         };
-        vacant.fill(entry);
+        let appended = vacant.fill(entry);
         *left -= 1;
         self.credit -= weight;
-        if self.must_trim {
-            self.trim(position);
+        if self.must_trim || appended {
+            self.trim(position, appended);
         }
         Ok(())
     }
@@ -341,7 +352,7 @@ impl<V: Weigh> Inserter<V> {
         let weights = |values: &Values<Entry<V>>| values.iter().map(|entry| entry.weight).sum::<u64>();
         let before = weights(values);
         let (linked, left) = self.enter(key, values.mask().count_ones());
-        let inserted = linked.page.list_insert_all(values);
+        let (inserted, appended) = linked.page.list_insert_all(values);
         *left -= inserted.count_ones();
         let rejected = weights(values);
         self.credit -= before - rejected;
@@ -354,8 +365,8 @@ impl<V: Weigh> Inserter<V> {
             // Release the credit of rejected entries first, so that nothing is evicted for them.
             self.keep_credit();
         }
-        if let Some(slot) = inserted.checked_ilog2().filter(|_| self.must_trim) {
-            self.trim(key.position(slot));
+        if let Some(slot) = inserted.checked_ilog2().filter(|_| self.must_trim || appended) {
+            self.trim(key.position(slot), appended);
         }
     }
 }

@@ -69,6 +69,7 @@
 //! - Heap addresses must fit in 48 bits, or an insert that allocates a page panics. A tag in a pointer's top
 //!   byte, as on Android or with Arm's memory tagging, is supported. Linux returns wider addresses only to
 //!   programs that ask for them.
+//! - Fewer than 8,192 threads may access one page at the same time.
 //! - [`RangeCache::len`] visits every page.
 //! - The index groups entry IDs into regions of 131,072. A range that spans ledgers scans all regions of the
 //!   cache once for every 32 regions that it finds in the range.

@@ -3,7 +3,7 @@
 use std::ops::Deref;
 use std::ptr::{self, NonNull};
 
-use folio_sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use folio_sync::atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering};
 use folio_sync::cell::UnsafeCell;
 use folio_sync::step;
 
@@ -44,6 +44,8 @@ pub(crate) struct Linked<T> {
     pub(crate) birth: u64,
     /// The page's place in the eviction order of a cache that [trims](crate::trim) itself. Starts as `birth`.
     pub(crate) rank: AtomicU64,
+    /// The number of overflow pages that the cache has counted. Negative once the page is unlinked.
+    pub(crate) overflows: AtomicI32,
     /// The pool number of the page's leaf. Written before the page is linked.
     pub(super) leaf: u32,
     /// Whether the page's key has been pushed to the eviction inbox.
@@ -121,6 +123,7 @@ impl<T> Linked<T> {
         write!(key, key);
         write!(birth, birth);
         write!(rank, AtomicU64::new(birth));
+        write!(overflows, AtomicI32::new(0));
         write!(leaf, 0);
         write!(announced, AtomicBool::new(false));
         write!(adopted, AtomicBool::new(false));
@@ -128,7 +131,7 @@ impl<T> Linked<T> {
         // SAFETY: `fields` points to an allocation for `Self`, so the field is in bounds.
         let page = unsafe { &raw mut (*fields).page };
         // SAFETY: `page` is valid for writes, and the allocation is not shared yet.
-        unsafe { Page::write(page, reserved) };
+        unsafe { Page::write(page, reserved, true) };
         // SAFETY: all fields have been written.
         unsafe { linked.assume_init() }
     }

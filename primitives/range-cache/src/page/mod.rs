@@ -18,38 +18,39 @@
 //!
 //! # Protocol
 //! An inserter first takes a *reservation*, which prevents sealing. A reader *pins* the page by incrementing
-//! `pins` for the duration of its read. Four bitmaps hold the state of each slot:
+//! `pins` for the duration of its read. Three bitmaps hold the state of each slot:
 //!
-//! | State | `claimed` | `present` | `held` | `retired` | Meaning |
-//! |---|---|---|---|---|---|
-//! | free | 0 | 0 | 0 | 0 | The slot is empty. |
-//! | claimed | 1 | 0 | 0 | 0 | One inserter is writing the value. |
-//! | present | 1 | 1 | 0 | 0 | The value is visible to readers. |
-//! | won | 1 | 0 | 0 | 0 | The value is removed, and one thread is responsible for it. |
-//! | retired | any | 0 | 1 | 1 | The value is removed, and awaits reclamation. |
-//! | taken | any | 0 | 1 | 0 | One thread is reclaiming the value. |
+//! | State | `claimed` | `present` | `retired` | Meaning |
+//! |---|---|---|---|---|
+//! | free | 0 | 0 | 0 | The slot is empty. |
+//! | claimed | 1 | 0 | 0 | One inserter is writing the value. |
+//! | present | 1 | 1 | 0 | The value is visible to readers. |
+//! | won | 1 | 0 | 0 | The value is removed, and one thread is responsible for it. |
+//! | retired | 1 | 0 | 1 | The value is removed, and awaits reclamation. |
 //!
-//! 1. **Free to claimed.** An inserter sets the `claimed` bit with `fetch_or`. If the bit was clear and the
-//!    slot is not `held`, the inserter owns the slot, and its reservation passes to the slot. If the slot is
-//!    held, [`Page::insert`] clears the bit and fails, whereas a cache stores the value in an overflow page.
+//! 1. **Free to claimed.** An inserter sets the `claimed` bit with `fetch_or`. If the bit was clear, the
+//!    inserter owns the slot, and its reservation passes to the slot.
 //! 2. **Claimed to present.** The inserter writes the value and publishes it by setting the `present` bit.
 //! 3. **Present to won.** The remover whose `fetch_and` clears the `present` bit wins the value.
 //! 4. **Won to free or retired.** The remover checks `pins`. If the page is unpinned, it moves the value out
-//!    and frees the slot. Otherwise it sets `held`, clears `claimed`, sets `retired` and attempts
-//!    reclamation.
+//!    and frees the slot. Otherwise it sets the `retired` bit and attempts reclamation.
 //!
 //! *Reclamation* frees retired slots. The last reader to unpin the page also runs it.
 //!
 //! 1. Check `pins`, and stop if the page is pinned. The last reader will reclaim instead.
 //! 2. Swap `retired` with 0, which makes this thread the winner of all retired slots.
 //! 3. Check `pins` again. If the page is pinned, restore the `retired` bits and go to step 1.
-//! 4. Move the values out and free their slots by clearing `held`.
+//! 4. Move the values out and free their slots.
 //!
 //! Step 3 is needed because, between steps 1 and 2, a new reader can start reading a value that another
 //! remover then retires.
 //!
 //! A slot is freed after its value is moved out. Its reservation is released next, and the value's destructor
 //! runs last.
+//!
+//! A cache's own pages are *refillable*. Before such a page retires a slot, it sets the slot's bit in a
+//! fourth bitmap, `held`, and clears `claimed`. Reclamation then clears `held`. An inserter that claims a
+//! held slot stores its value in an overflow page.
 //!
 //! # Memory ordering
 //! `life` (the reservation count and sealed bit) is `Relaxed`. It is a single word that is changed only by
@@ -189,6 +190,8 @@ pub struct Page<T> {
     slots: [UnsafeCell<MaybeUninit<T>>; SLOTS],
     /// Slots that still store a removed value. Readers do not need it, so it is not in their cache line.
     held: AtomicU64,
+    /// Whether a retired slot is held instead of claimed. Such a page needs the `list_` methods. Immutable.
+    refillable: bool,
 }
 
 // SAFETY: a page owns its values, and `T: Send` lets the receiving thread drop them or move them out.
@@ -204,9 +207,14 @@ impl<T: UnwindSafe> UnwindSafe for Page<T> {}
 impl<T> Page<T> {
     /// Creates an empty page directly on the heap, with `reserved` reservations for the caller.
     pub fn boxed(reserved: u32) -> Box<Self> {
+        Self::allocate(reserved, false)
+    }
+
+    #[allow(clippy::unnecessary_box_returns, reason = "a page can be too large for the stack")]
+    fn allocate(reserved: u32, refillable: bool) -> Box<Self> {
         let mut page = Box::<Self>::new_uninit();
         // SAFETY: the box is valid for writes of a page and is not shared.
-        unsafe { Self::write(page.as_mut_ptr(), reserved) };
+        unsafe { Self::write(page.as_mut_ptr(), reserved, refillable) };
         // SAFETY: `write` wrote all fields.
         unsafe { page.assume_init() }
     }
@@ -215,7 +223,7 @@ impl<T> Page<T> {
     ///
     /// # Safety
     /// `page` must be valid for writes, and the caller must have exclusive access to it.
-    pub(crate) unsafe fn write(page: *mut Self, reserved: u32) {
+    pub(crate) unsafe fn write(page: *mut Self, reserved: u32, refillable: bool) {
         /// Initializes one field in place.
         macro_rules! write {
             ($field:ident, $value:expr) => {{
@@ -227,6 +235,7 @@ impl<T> Page<T> {
         }
         write!(overflow, AtomicPtr::new(std::ptr::null_mut()));
         write!(held, AtomicU64::new(0));
+        write!(refillable, refillable);
         write!(life, Life::new(reserved));
         write!(pins, AtomicU32::new(0));
         write!(claimed, AtomicU64::new(0));
@@ -289,7 +298,7 @@ impl<T> Page<T> {
     pub fn insert(&self, slot: u32, value: T) -> Result<(), T> {
         assert!(slot < PAGE_SLOTS, "`slot` must be less than `SLOTS`");
         let bit = 1 << slot;
-        if self.claim_vacant(bit) == 0 {
+        if self.claim(bit) == 0 {
             return Err(value);
         }
         self.fill(slot, value);
@@ -302,7 +311,7 @@ impl<T> Page<T> {
     /// The slots are claimed in one atomic step and published in another. Each inserted value consumes one of
     /// the caller's reservations. The other values remain in `values`.
     pub fn insert_all(&self, values: &mut Values<T>) -> u64 {
-        self.fill_all(self.claim_vacant(values.mask()), values)
+        self.fill_all(self.claim(values.mask()), values)
     }
 
     /// Moves the values in `won` into their slots, which the caller has claimed, and publishes them.
@@ -314,15 +323,6 @@ impl<T> Page<T> {
         }
         self.publish(won);
         won
-    }
-
-    /// Claims the free slots in `mask` and returns their mask.
-    #[inline]
-    fn claim_vacant(&self, mask: u64) -> u64 {
-        let won = self.claim(mask);
-        let held = self.held(won);
-        self.unclaim(held);
-        won & !held
     }
 
     /// Returns the subset of `mask` whose slots still store a removed value.

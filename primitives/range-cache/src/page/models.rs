@@ -77,7 +77,11 @@ impl Owner<Value> for Shelf {
 impl Shelf {
     /// Creates a page with the values `names` in its first slots, and `unused` extra reservations.
     fn new(names: &[u32], unused: u32) -> Arc<Self> {
-        let page = Page::boxed(u32::try_from(names.len()).unwrap() + unused);
+        Self::create(names, unused, false)
+    }
+
+    fn create(names: &[u32], unused: u32, refillable: bool) -> Arc<Self> {
+        let page = Page::allocate(u32::try_from(names.len()).unwrap() + unused, refillable);
         let shelf = Self { page, told: Unseen::default() };
         for (slot, &name) in (0..).zip(names) {
             assert!(shelf.insert(slot, name));
@@ -365,6 +369,22 @@ fn reinsert_while_the_old_value_is_read() {
         let done = other.join().unwrap();
         assert_eq!(shelf.read(ALL), if done { vec![10, 1] } else { vec![1] });
         shelf.close(0);
+    });
+}
+
+/// One of two inserts succeeds if the second starts after the slot has been reclaimed.
+#[test]
+fn insert_at_a_retired_slot_does_not_block_a_later_insert() {
+    stepwise("page: two inserts around a reclamation").check(|| {
+        let shelf = Shelf::new(&[0], 2);
+        let early = std::cell::Cell::new(None);
+        shelf.read_and(1, |_| {
+            assert_eq!(shelf.remove(1), 1);
+            early.set(Some(spawn(&shelf, |shelf| shelf.insert(0, 10))));
+        });
+        let inserted = shelf.insert(0, 11);
+        assert_ne!(inserted, early.take().unwrap().join().unwrap(), "exactly one insert must succeed");
+        shelf.close(1);
     });
 }
 

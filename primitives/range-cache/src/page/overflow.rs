@@ -95,14 +95,18 @@ fn empty_buffer<T>(buffers: &mut Vec<Values<T>>) -> &mut Values<T> {
 pub(crate) struct Vacant<'a, T> {
     page: &'a Page<T>,
     slot: u32,
+    appended: bool,
 }
 
 impl<T> Vacant<'_, T> {
     /// Stores and publishes `value`, consuming one of the caller's reservations.
+    ///
+    /// Returns `true` if claiming the slot appended an overflow page.
     #[inline]
-    pub(crate) fn fill(self, value: T) {
+    pub(crate) fn fill(self, value: T) -> bool {
         self.page.fill(self.slot, value);
         self.page.publish(1 << self.slot);
+        self.appended
     }
 }
 
@@ -187,15 +191,20 @@ impl<T> Page<T> {
         unsafe { next.as_ref() }
     }
 
+    #[inline]
+    pub(crate) fn has_overflow(&self) -> bool {
+        self.next().is_some()
+    }
+
     /// Returns this page and all that follow it.
     #[inline]
     pub(super) fn list(&self) -> impl Iterator<Item = &Self> {
         iter::successors(Some(self), |page| page.next())
     }
 
-    /// Links a new page after this one, unless another thread does so first.
-    fn append(&self) {
-        let fresh = Box::into_raw(Self::boxed(1));
+    /// Links a new page after this one, and returns `false` if another thread did so first.
+    fn append(&self) -> bool {
+        let fresh = Box::into_raw(Self::allocate(1, true));
         // Release: publishes the initialized page to the Acquire in `next`.
         let linked = step!(
             "page.append",
@@ -205,6 +214,7 @@ impl<T> Page<T> {
             // SAFETY: the page came from a box, and was not published.
             drop(unsafe { Box::from_raw(fresh) });
         }
+        linked.is_ok()
     }
 
     /// Frees the pages that follow this one.
@@ -219,24 +229,25 @@ impl<T> Page<T> {
         }
     }
 
-    /// Returns the first page of the list in which none of the slots in `won` is held.
+    /// Returns the first page of the list in which none of the slots in `won` is held, and whether this call
+    /// appended a page.
     ///
     /// The caller must have claimed these slots in `self`, and must fill them in the returned page.
     #[inline]
-    fn vacancy(&self, won: u64) -> &Self {
-        if self.held(won) == 0 { self } else { self.overflow_vacancy(won) }
+    fn vacancy(&self, won: u64) -> (&Self, bool) {
+        if self.held(won) == 0 { (self, false) } else { self.overflow_vacancy(won) }
     }
 
     #[cold]
-    fn overflow_vacancy(&self, won: u64) -> &Self {
-        let mut page = self;
+    fn overflow_vacancy(&self, won: u64) -> (&Self, bool) {
+        let (mut page, mut appended) = (self, false);
         loop {
             match page.next() {
-                None => page.append(),
+                None => appended = page.append(),
                 Some(next) if next.held(won) != 0 => page = next,
                 Some(next) => {
                     next.reserve(won.count_ones()).expect("an overflow page has a permanent reservation");
-                    return next;
+                    return (next, appended);
                 }
             }
         }
@@ -246,13 +257,19 @@ impl<T> Page<T> {
     #[inline]
     pub(crate) fn list_claim(&self, slot: u32) -> Option<Vacant<'_, T>> {
         let bit = 1 << slot;
-        (self.claim(bit) != 0).then(|| Vacant { page: self.vacancy(bit), slot })
+        (self.claim(bit) != 0).then(|| {
+            let (page, appended) = self.vacancy(bit);
+            Vacant { page, slot, appended }
+        })
     }
 
     /// Inserts `values` like [`insert_all`](Self::insert_all), but into an overflow page if a slot is held.
-    pub(crate) fn list_insert_all(&self, values: &mut Values<T>) -> u64 {
+    ///
+    /// Also returns whether it appended a page.
+    pub(crate) fn list_insert_all(&self, values: &mut Values<T>) -> (u64, bool) {
         let won = self.claim(values.mask());
-        self.vacancy(won).fill_all(won, values)
+        let (page, appended) = self.vacancy(won);
+        (page.fill_all(won, values), appended)
     }
 
     /// Returns the subset of `mask` whose slots hold a visible value in any page of the list.

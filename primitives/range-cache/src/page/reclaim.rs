@@ -88,9 +88,11 @@ impl<T> Page<T> {
         });
         // If the callback panics, the slots must still be retired, or their values would leak.
         let reported = unwind::catch(|| owner.retiring(values));
-        // Relaxed: `unclaim` publishes the bits to the next inserter.
-        self.held.fetch_or(won, Ordering::Relaxed);
-        self.unclaim(won);
+        if self.refillable {
+            // Relaxed: `unclaim` publishes the bits to the next inserter.
+            self.held.fetch_or(won, Ordering::Relaxed);
+            self.unclaim(won);
+        }
         // Release: pairs with the Acquire in `reclaim`, so the removal and the `retiring` callback happen
         // before another thread takes these slots.
         step!("page.retire", self.retired.fetch_or(won, Ordering::Release));
@@ -127,7 +129,7 @@ impl<T> Page<T> {
     #[inline]
     fn take_out(&self, slots: u64, retired: bool, owner: &impl Owner<T>, removed: &mut Values<T>) {
         self.move_out(slots, removed);
-        if retired {
+        if retired && self.refillable {
             // Release: pairs with the Acquire in `held`, so the values are moved out before the slots are
             // reused.
             step!("page.unhold", self.held.fetch_and(!slots, Ordering::Release));

@@ -1,7 +1,8 @@
 //! Loom models of trimming, and of the ranking's keys.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the model")]
 
-use folio_sync::test_util::{Tracked, model};
+use folio_sync::atomic::Ordering;
+use folio_sync::test_util::{Model, Tracked, model};
 use folio_sync::time::Instant;
 use folio_sync::{Arc, thread};
 
@@ -50,7 +51,7 @@ impl Scene {
     }
 
     fn assert_one_key_per_page(&self, pages: u64) {
-        assert_eq!((self.core.pages(), self.ranking().0.len() as u64), (pages, pages));
+        assert_eq!((self.core.pages(), self.ranking().keys.len() as u64), (pages, pages));
     }
 }
 
@@ -107,6 +108,16 @@ fn moving_a_page_races_with_unlinking_it() {
 }
 
 #[test]
+fn counting_an_overflow_page_races_with_unlinking() {
+    Model::new("trim: overflow count against unlink").few_executions("one word decides").check(|| {
+        let scene = Scene::new(1);
+        let counts = |scene: &Scene| scene.ranking().overflowed(&scene.page);
+        race(&scene, counts, |scene| scene.release(&scene.page));
+        assert_eq!(scene.ranking().overflows.load(Ordering::Relaxed), 0);
+    });
+}
+
+#[test]
 fn racing_creators_leave_one_key() {
     model("trim: two creators of a page", || {
         let scene = Scene::new(1);
@@ -118,7 +129,7 @@ fn racing_creators_leave_one_key() {
         let lost = match scene.core.index.link(rival) {
             Link::Linked(_) => false,
             Link::Found(page, _) => {
-                let keys = &scene.ranking().0;
+                let keys = &scene.ranking().keys;
                 assert!(keys.visit(super::position(page.birth), |_| ()), "a linked page needs a key");
                 true
             }

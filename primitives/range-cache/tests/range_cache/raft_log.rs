@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use folio_range_cache::{Position, RangeCache, Reason};
+use folio_sync::test_util::pause::{Stop, When};
 
 use crate::common::{Random, Scene, at, outcome, threads};
 
@@ -129,4 +130,36 @@ fn readers_see_only_whole_logs_while_a_writer_truncates_and_appends() {
         }
     });
     assert_eq!((cache.len(), cache.retired_weight()), (8, 0));
+}
+
+#[test]
+fn last_finds_a_log_that_moves_past_its_search() {
+    let (cache, stop) = (RangeCache::with_budget(1), Stop::new("index.count_out", When::After));
+    // The second inserter links the next page in advance, so the log moves without linking one.
+    let (mut tail, mut ahead) = (cache.inserter(), cache.inserter());
+    ahead.put((0, 64), "a".to_owned()).unwrap();
+    tail.put((0, 63), "a".to_owned()).unwrap();
+    std::thread::scope(|scope| {
+        let last = scope.spawn(|| stop.run(|| cache.last()));
+        let stopped = stop.stopped();
+        ahead.put((0, 64), "a".to_owned()).unwrap();
+        drop(stopped);
+        assert_eq!(last.join().unwrap(), Some((0, 64)));
+    });
+}
+
+#[test]
+fn truncation_ends_a_contiguous_read_at_a_page_boundary_only_if_it_removes_entries() {
+    for (ledger, expected) in [(1, 4), (2, 8)] {
+        let (cache, stop) = (RangeCache::with_budget(100), Stop::new("page.leave", When::After));
+        (60..68).for_each(|entry| cache.put((0, entry), "a".to_owned()).unwrap());
+        cache.put((1, 0), "a".to_owned()).unwrap();
+        std::thread::scope(|scope| {
+            let read = scope.spawn(|| stop.run(|| cache.contiguous((0, 60), 8)));
+            let stopped = stop.stopped();
+            cache.truncate((ledger, 0));
+            drop(stopped);
+            assert_eq!(read.join().unwrap().len(), expected);
+        });
+    }
 }

@@ -182,3 +182,34 @@ fn concurrent_inserters_are_never_rejected_and_stay_near_the_budget() {
     assert_cache_empty(&cache);
     tally.assert_all_gone();
 }
+
+#[test]
+fn truncated_log_is_evicted_from_its_start_although_a_later_page_stayed_open() {
+    for resumes in [false, true] {
+        let cache = RangeCache::with_budget(20_000);
+        let (mut old, mut new) = (cache.inserter(), cache.inserter());
+        (0..140).for_each(|entry| old.put((0, entry), bytes(100)).unwrap());
+        cache.for_each_in_range((0, 130)..=(0, 130), |_, _| {
+            cache.truncate((0, 60));
+            (60..128).for_each(|entry| new.put((0, entry), bytes(100)).unwrap());
+        });
+        let tail = if resumes { &mut old } else { &mut new };
+        (128..300).for_each(|entry| tail.put((0, entry), bytes(100)).unwrap());
+        assert_eq!(cache.contiguous(cache.first().unwrap(), usize::MAX).len(), cache.len());
+    }
+}
+
+#[test]
+fn overflow_pages_count_towards_the_page_limit() {
+    let pages = |refills: bool| {
+        let cache = RangeCache::with_budget(1 << 20);
+        for position in (0..1_500).map(|page| (0, page * 64)) {
+            cache.put(position, bytes(1)).unwrap();
+            cache.for_each_in_range(position..=position, |_, _| {
+                assert!(!refills || cache.remove(position) && cache.put(position, bytes(1)).is_ok());
+            });
+        }
+        cache.pages()
+    };
+    assert!(pages(true).abs_diff(pages(false) / 2) <= 1);
+}

@@ -9,7 +9,7 @@ use crate::page::{Reclaimed, Values};
 impl Shelf {
     /// Creates a page with the values 0 and 1, and replaces 0 with 10 in an overflow page.
     fn with_overflow(unused: u32) -> Arc<Self> {
-        let shelf = Self::new(&[0, 1], unused + 1);
+        let shelf = Self::create(&[0, 1], unused + 1, true);
         shelf.read_and(1, |_| shelf.replace(0, 10));
         assert_eq!(shelf.page.list().count(), 2);
         shelf
@@ -50,7 +50,7 @@ impl Shelf {
 #[test]
 fn refill_succeeds_beside_a_reader() {
     model("overflow: refill beside a reader", || {
-        let shelf = Shelf::new(&[0, 1], 2);
+        let shelf = Shelf::create(&[0, 1], 2, true);
         let writer = spawn(&shelf, |shelf| {
             shelf.replace(0, 10);
             assert!(shelf.list_insert(2, 2));
@@ -68,7 +68,7 @@ fn refill_succeeds_beside_a_reader() {
 #[test]
 fn second_refill_succeeds_beside_a_reader_of_the_overflow_page() {
     model("overflow: second refill beside a reader", || {
-        let shelf = Shelf::new(&[0, 1], 2);
+        let shelf = Shelf::create(&[0, 1], 2, true);
         shelf.read_and(1, |_| {
             shelf.replace(0, 10);
             let writer = spawn(&shelf, |shelf| shelf.replace(0, 20));
@@ -99,14 +99,14 @@ fn read_is_a_snapshot_of_the_whole_list() {
 #[test]
 fn racing_inserters_share_one_overflow_page() {
     model("overflow: two inserters append a page", || {
-        let shelf = Shelf::new(&[0, 1], 3);
+        let shelf = Shelf::create(&[0, 1], 3, true);
         shelf.read_and(1, |_| {
             assert_eq!(shelf.list_remove(0b11), 0b11);
             let batch = spawn(&shelf, |shelf| {
                 let mut values = Values::new();
                 values.put(1, card(11));
                 values.put(2, card(12));
-                assert_eq!(shelf.page.list_insert_all(&mut values), 0b110);
+                assert_eq!(shelf.page.list_insert_all(&mut values).0, 0b110);
                 shelf.told().inserted.extend([11, 12]);
             });
             assert!(shelf.list_insert(0, 10));
@@ -134,7 +134,7 @@ fn slot_in_an_overflow_page_is_claimed_until_its_removal() {
 #[test]
 fn removal_takes_one_value_per_slot() {
     stepwise("overflow: removal against a refill").check(|| {
-        let shelf = Shelf::new(&[0, 1], 1);
+        let shelf = Shelf::create(&[0, 1], 1, true);
         let remover = spawn(&shelf, |shelf| shelf.list_remove(1));
         let inserted = std::cell::Cell::new(false);
         shelf.read_and(0b10, |_| inserted.set(shelf.list_insert(0, 10)));
