@@ -127,7 +127,7 @@ impl<V> RangeCache<V> {
     /// themselves. Pages, including overflow pages, are limited separately to `bytes` or 4 MiB, whichever is
     /// greater, plus one page per inserter. Sparse IDs, or entries lighter than their slot (`size_of::<V>()`
     /// plus 24 bytes), can reach that limit first. The [index](Self::index_bytes) is not counted: it needs
-    /// about 1 KiB per ledger, and at most that much per page.
+    /// about 1.3 KiB per ledger, and at most that much per page.
     ///
     /// # Examples
     /// ```
