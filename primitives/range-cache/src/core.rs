@@ -181,7 +181,7 @@ impl<V> Core<V> {
     }
 
     /// Allocates an unlinked page, and ranks it if the cache trims itself.
-    #[expect(clippy::unnecessary_box_returns, reason = "a page can be too large for the stack")]
+    #[allow(clippy::unnecessary_box_returns, reason = "a page can be too large for the stack")]
     fn new_page(&self, key: PageKey, reserved: u32) -> Box<Linked<Entry<V>>> {
         let page = Linked::boxed(key, self.budget.birth(), reserved);
         if let Some(ranking) = &self.ranking {
