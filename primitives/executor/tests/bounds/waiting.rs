@@ -166,6 +166,7 @@ fn panicking_waker_does_not_affect_other_waiters() {
 }
 
 #[test]
+#[cfg_attr(tsan, ignore = "ThreadSanitizer cannot see the synchronization in `std` channels")]
 fn caller_acknowledged_at_the_end_of_a_batch_finds_capacity() {
     /// Stays in `batch_ended` until the caller has submitted again.
     struct Acknowledge(mpsc::SyncSender<()>);
@@ -230,10 +231,11 @@ fn submit_returns_while_a_waiter_is_stalled() {
 }
 
 #[test]
+#[cfg_attr(tsan, ignore = "ThreadSanitizer cannot see the synchronization in tokio")]
 fn threads_and_tokio_tasks_share_a_small_bound() {
     const EACH: usize = 500;
     let account = Account::new(8, EACH);
-    let ran = Arc::clone(&account);
+    let ran = account.clone();
     let builder = BatchingExecutor::builder(move |task| ran.run(task));
     let executor =
         builder.max_queued(3).weigh(|task| task.1 as u64 % 7).max_queued_weight(8).spawn().unwrap();

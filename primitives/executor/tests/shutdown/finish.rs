@@ -143,6 +143,7 @@ fn dropping_the_executor_drops_a_handler_that_owns_a_sender() {
 }
 
 #[test]
+#[cfg_attr(tsan, ignore = "ThreadSanitizer cannot see the synchronization in `std` channels")]
 fn spawned_thread_exits_after_finish_shutdown_or_drop() {
     thread_local!(static ALIVE: RefCell<Option<mpsc::Sender<()>>> = const { RefCell::new(None) });
     let ends: [fn(&mut Option<BatchingExecutor<_>>); 3] = [
