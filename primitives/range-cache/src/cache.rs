@@ -3,7 +3,7 @@
 use std::fmt;
 use std::ops::RangeBounds;
 
-use folio_sync::atomic::{AtomicU64, Ordering};
+use folio_sync::atomic::Ordering;
 use folio_sync::time::Instant;
 use folio_sync::{Arc, step};
 
@@ -26,8 +26,6 @@ pub(crate) struct Registration<V> {
     pub(crate) core: Arc<Core<V>>,
     /// The queue and the cache's ID in it, or `None` if the cache trims itself.
     pub(crate) queue: Option<(EvictionQueue<V>, u64)>,
-    /// The number of completed truncations that removed entries.
-    truncations: AtomicU64,
 }
 
 impl<V> Registration<V> {
@@ -38,7 +36,7 @@ impl<V> Registration<V> {
                 "the value type must be at most 256 bytes: wrap it in an `Arc` or a `Box`"
             );
         };
-        Self { core, queue, truncations: AtomicU64::new(0) }
+        Self { core, queue }
     }
 }
 
@@ -256,7 +254,7 @@ impl<V> RangeCache<V> {
     where
         V: Clone,
     {
-        let (truncations, extends) = (&self.registration.truncations, self.core.budget.extends_accessed());
+        let (truncations, extends) = (&self.core.truncations, self.core.budget.extends_accessed());
         // Acquire: pairs with the Release in `truncate`, so the read sees the counted truncations.
         let before = truncations.load(Ordering::Acquire);
         let (mut values, mut next) = (Vec::new(), Some(from));
@@ -336,7 +334,7 @@ impl<V> RangeCache<V> {
         if removed.entries != 0 {
             // Release: publishes the removal to the Acquire in `contiguous`. No loom model distinguishes this
             // pair from Relaxed, because both threads also update the page words.
-            step!("cache.truncated", self.registration.truncations.fetch_add(1, Ordering::Release));
+            step!("cache.truncated", self.core.truncations.fetch_add(1, Ordering::Release));
         }
         removed
     }

@@ -53,6 +53,8 @@ pub(crate) struct Core<V> {
     pages: AtomicU64,
     /// The number of pages that have ever been linked.
     links: AtomicU64,
+    /// The number of completed truncations that removed entries.
+    pub(crate) truncations: AtomicU64,
     pub(crate) budget: Arc<Budget>,
     /// The eviction order, if the cache trims itself instead of belonging to an eviction queue.
     pub(crate) ranking: Option<Box<Ranking>>,
@@ -125,6 +127,7 @@ impl<V> Core<V> {
             retired: CachePadded::new(AtomicU64::new(0)),
             pages: AtomicU64::new(0),
             links: AtomicU64::new(0),
+            truncations: AtomicU64::new(0),
             budget,
             ranking: None,
         }

@@ -214,6 +214,8 @@ impl<T: Send + 'static, const BLOCK: usize> Builder<T, BLOCK> {
             failed: self.failed,
             delegate: Delegate::new(delegate),
             stop: AtomicBool::new(false),
+            has_senders: AtomicBool::new(false),
+            finishing: AtomicBool::new(false),
             flushes: Flushes::default(),
             finish: Finish::default(),
             handlers: UnsafeCell::new(self.handlers),

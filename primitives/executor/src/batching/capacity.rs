@@ -41,7 +41,6 @@ mod models;
 use std::collections::VecDeque;
 use std::task::Poll;
 
-use crossbeam_utils::CachePadded;
 use folio_sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use folio_sync::hint::Backoff;
 use folio_sync::{Mutex, RejectReason, step};
@@ -58,20 +57,20 @@ const CLOSED: u32 = 1 << 30;
 const RETAINED_ENTRIES: usize = 256;
 
 /// The capacity of a bounded executor. See the [module documentation](self).
+///
+/// Every submission writes to it, so it shares no cache line with other data.
+#[repr(align(64))]
 pub(super) struct Capacity {
     max_tasks: u32,
     max_weight: Option<u64>,
-    used: CachePadded<Used>,
-    /// The waiters with lower IDs have been admitted or have left. Written under the line's lock.
-    admitted: AtomicU64,
-    line: Mutex<Line>,
-}
-
-struct Used {
     /// The number of tasks and the flags.
     word: AtomicU32,
     /// Stays 0 if the weight is unlimited.
     weight: AtomicU64,
+    /// The waiters with lower IDs have been admitted or have left. Written under the line's lock.
+    admitted: AtomicU64,
+    /// Allocated for the first waiter, which keeps this struct within one cache line.
+    line: Mutex<Option<Box<Line>>>,
 }
 
 #[derive(Default)]
@@ -102,7 +101,8 @@ impl Capacity {
         Self {
             max_tasks,
             max_weight,
-            used: CachePadded::new(Used { word: AtomicU32::new(0), weight: AtomicU64::new(0) }),
+            word: AtomicU32::new(0),
+            weight: AtomicU64::new(0),
             admitted: AtomicU64::new(0),
             line: Mutex::default(),
         }
@@ -115,7 +115,7 @@ impl Capacity {
     /// Returns the weight in use.
     pub(super) fn weight(&self) -> u64 {
         // Relaxed: the counter publishes no other data.
-        self.used.weight.load(Ordering::Relaxed)
+        self.weight.load(Ordering::Relaxed)
     }
 
     /// Acquires capacity for as many of the tasks with these `weights` as fit, and returns their number.
@@ -124,7 +124,7 @@ impl Capacity {
     #[inline]
     pub(super) fn acquire(&self, weights: &[u64]) -> u32 {
         // Relaxed: a stale count is either validated by `count`, or makes this fail without effect.
-        let seen = self.used.word.load(Ordering::Relaxed);
+        let seen = self.word.load(Ordering::Relaxed);
         if seen & (WAITING | CLOSED) == 0 { self.take(seen, weights) } else { 0 }
     }
 
@@ -160,12 +160,7 @@ impl Capacity {
             // Relaxed: the count publishes no other data.
             match step!(
                 "capacity.count",
-                self.used.word.compare_exchange_weak(
-                    seen,
-                    seen + count,
-                    Ordering::Relaxed,
-                    Ordering::Relaxed
-                )
+                self.word.compare_exchange_weak(seen, seen + count, Ordering::Relaxed, Ordering::Relaxed)
             ) {
                 Ok(_) => return count,
                 Err(found) => seen = found,
@@ -181,10 +176,7 @@ impl Capacity {
         let Some(max) = self.max_weight else { return true };
         let add = |used: u64| used.checked_add(weight).filter(|sum| used == 0 || *sum <= max);
         // Relaxed: the counter publishes no other data.
-        step!(
-            "capacity.charge",
-            self.used.weight.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()
-        )
+        step!("capacity.charge", self.weight.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok())
     }
 
     /// Returns one task's capacity without admitting waiters.
@@ -201,41 +193,42 @@ impl Capacity {
         if self.subtract(tasks, weight) & WAITING == 0 {
             return Vec::new();
         }
-        self.admit(&mut self.line.lock())
+        self.admit(self.line.lock().get_or_insert_default())
     }
 
     /// Lowers the weight and then the count, and returns the previous word.
     fn subtract(&self, tasks: u32, weight: u64) -> u32 {
         if self.max_weight.is_some() && weight > 0 {
             // Relaxed: published by the Release below.
-            self.used.weight.fetch_sub(weight, Ordering::Relaxed);
+            self.weight.fetch_sub(weight, Ordering::Relaxed);
         }
         // Release: publishes the lower weight. Pairs with the Acquire in `admit`.
-        step!("capacity.subtract", self.used.word.fetch_sub(tasks, Ordering::Release))
+        step!("capacity.subtract", self.word.fetch_sub(tasks, Ordering::Release))
     }
 
     /// Stops all waiting, and returns the waiters to wake.
     #[must_use]
     pub(super) fn close(&self) -> Vec<Waiter> {
         // Relaxed: a thread that sets `WAITING` later modifies the same word, so it sees the flag.
-        if step!("capacity.close", self.used.word.fetch_or(CLOSED, Ordering::Relaxed)) & WAITING == 0 {
+        if step!("capacity.close", self.word.fetch_or(CLOSED, Ordering::Relaxed)) & WAITING == 0 {
             return Vec::new();
         }
-        self.admit(&mut self.line.lock())
+        self.admit(self.line.lock().get_or_insert_default())
     }
 
     /// Adds a waiter to the end of the line. Returns its ID and the waiters to wake, which may include it.
     #[must_use]
     pub(super) fn join(&self, weight: u64, waiter: Waiter) -> (u64, Vec<Waiter>) {
-        let mut line = self.line.lock();
+        let mut guard = self.line.lock();
+        let line = guard.get_or_insert_default();
         let id = line.next_id;
         line.next_id += 1;
         line.entries.push_back(Entry { id, weight, waiter: Some(waiter) });
         if line.entries.len() == 1 {
             // Relaxed: a release either follows this and sees the flag, or precedes it and is seen by `admit`.
-            step!("capacity.join", self.used.word.fetch_or(WAITING, Ordering::Relaxed));
+            step!("capacity.join", self.word.fetch_or(WAITING, Ordering::Relaxed));
         }
-        (id, self.admit(&mut line))
+        (id, self.admit(line))
     }
 
     /// Returns `true` if the waiter `id`, which must not have left the line, holds capacity.
@@ -246,12 +239,13 @@ impl Capacity {
 
     /// Returns whether the waiter `id` was admitted or the executor closed. If neither, wakes `waiter` later.
     pub(super) fn poll(&self, id: u64, waiter: Waiter) -> Poll<Result<(), RejectReason>> {
-        let mut line = self.line.lock();
+        let mut guard = self.line.lock();
+        let line = guard.get_or_insert_default();
         let Some(place) = line.waiter(id) else {
             return Poll::Ready(if self.is_admitted(id) { Ok(()) } else { Err(RejectReason::Closed) });
         };
         let previous = place.replace(waiter);
-        drop(line);
+        drop(guard);
         drop(previous);
         Poll::Pending
     }
@@ -259,7 +253,8 @@ impl Capacity {
     /// Removes the waiter `id` or releases its capacity. Returns it, if it was waiting, and the waiters to wake.
     #[must_use]
     pub(super) fn leave(&self, id: u64, weight: u64) -> (Option<Waiter>, Vec<Waiter>) {
-        let mut line = self.line.lock();
+        let mut guard = self.line.lock();
+        let line = guard.get_or_insert_default();
         let left = line.waiter(id).and_then(Option::take);
         if left.is_some() {
             line.vacant += 1;
@@ -270,7 +265,7 @@ impl Capacity {
         } else if self.is_admitted(id) {
             self.subtract(1, weight);
         }
-        (left, self.admit(&mut line))
+        (left, self.admit(line))
     }
 
     /// Admits the waiters that fit, or dismisses all of them if the executor is closed. Returns them.
@@ -278,7 +273,7 @@ impl Capacity {
         let (mut woken, mut last) = (Vec::new(), None);
         while let Some(entry) = line.entries.front() {
             // Acquire: makes the weight that was released with the count visible. Pairs with `subtract`.
-            let word = step!("capacity.admit", self.used.word.load(Ordering::Acquire));
+            let word = step!("capacity.admit", self.word.load(Ordering::Acquire));
             if entry.waiter.is_none() {
                 line.vacant -= 1;
             } else if word & CLOSED == 0 {
@@ -292,7 +287,7 @@ impl Capacity {
         if line.entries.is_empty() {
             line.entries.shrink_to(RETAINED_ENTRIES);
             // Relaxed: the flag changes only under the lock.
-            self.used.word.fetch_and(!WAITING, Ordering::Relaxed);
+            self.word.fetch_and(!WAITING, Ordering::Relaxed);
         }
         if let Some(last) = last {
             // Release: publishes the acquisition. Pairs with the Acquire in `is_admitted`.

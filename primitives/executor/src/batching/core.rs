@@ -38,6 +38,10 @@ pub(super) struct Core<T, const N: usize> {
     pub(super) delegate: Delegate,
     /// A hint that stops a running batch early. Set before the queue's `SHUT` flag, which is authoritative.
     pub(super) stop: AtomicBool,
+    /// Set by `sender`. This flag and the next are Relaxed, because only the executor's destructor reads them.
+    pub(super) has_senders: AtomicBool,
+    /// Set by `finish`.
+    pub(super) finishing: AtomicBool,
     pub(super) flushes: Flushes,
     pub(super) finish: Finish,
     pub(super) handlers: UnsafeCell<Handlers<T, N>>,

@@ -16,7 +16,7 @@ mod waiter;
 
 use std::fmt;
 
-use folio_sync::atomic::{AtomicBool, Ordering};
+use folio_sync::atomic::Ordering;
 use folio_sync::{RejectReason, Rejected};
 
 use self::core::Core;
@@ -67,10 +67,6 @@ pub const DEFAULT_BLOCK: usize = 128;
 /// handler alive.
 pub struct BatchingExecutor<T: Send + 'static, const BLOCK: usize = DEFAULT_BLOCK> {
     sender: Sender<T, BLOCK>,
-    /// Set by `sender`. Both flags are Relaxed, because only `drop` reads them.
-    has_senders: AtomicBool,
-    /// Set by `finish`.
-    finishing: AtomicBool,
 }
 
 impl<T: Send + 'static> BatchingExecutor<T> {
@@ -89,11 +85,7 @@ impl<T: Send + 'static> BatchingExecutor<T> {
 
 impl<T: Send + 'static, const BLOCK: usize> BatchingExecutor<T, BLOCK> {
     fn new(core: Core<T, BLOCK>) -> Self {
-        Self {
-            sender: Sender::new(core),
-            has_senders: AtomicBool::new(false),
-            finishing: AtomicBool::new(false),
-        }
+        Self { sender: Sender::new(core) }
     }
 
     /// Returns a cloneable handle that submits tasks to this executor.
@@ -101,7 +93,7 @@ impl<T: Send + 'static, const BLOCK: usize> BatchingExecutor<T, BLOCK> {
     /// Senders do not keep the executor open. Once it is closed or dropped, they return each task as
     /// [`Closed`](RejectReason::Closed).
     pub fn sender(&self) -> Sender<T, BLOCK> {
-        self.has_senders.store(true, Ordering::Relaxed);
+        self.sender.core.has_senders.store(true, Ordering::Relaxed);
         self.sender.clone()
     }
 
@@ -259,7 +251,7 @@ impl<T: Send + 'static, const BLOCK: usize> BatchingExecutor<T, BLOCK> {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn finish(&self) -> Flush {
-        self.finishing.store(true, Ordering::Relaxed);
+        self.sender.core.finishing.store(true, Ordering::Relaxed);
         let (flush, done) = self.sender.new_flush();
         finish::begin(&self.sender.core, done);
         flush
@@ -330,11 +322,11 @@ impl<T: Send + 'static, const BLOCK: usize> BatchingExecutor<T, BLOCK> {
 
 impl<T: Send + 'static, const BLOCK: usize> Drop for BatchingExecutor<T, BLOCK> {
     fn drop(&mut self) {
-        if self.finishing.load(Ordering::Relaxed) {
+        if self.sender.core.finishing.load(Ordering::Relaxed) {
             return;
         }
         self.shutdown_now();
-        if self.has_senders.load(Ordering::Relaxed) {
+        if self.sender.core.has_senders.load(Ordering::Relaxed) {
             // Senders keep the shared state alive, and the handler may own one.
             finish::begin(&self.sender.core, Box::new(|| ()));
         }
