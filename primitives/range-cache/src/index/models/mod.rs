@@ -10,7 +10,7 @@ use super::key::FURTHER;
 use super::node::{Node, NodeRef, ROOT};
 use super::pool::{Pool, high};
 use super::{Index, Link, Linked, Owned, PageKey, Path};
-use crate::page::{Fate, Owner, Sealed, Values};
+use crate::page::{Fate, Owner, Reclaimed, Sealed, Values};
 use crate::size::PAGE_SLOTS;
 
 mod nodes;
@@ -117,7 +117,7 @@ impl Shelf {
     /// Inserts `value` into `slot`. Returns `false` if the slot is claimed.
     fn insert(&self, key: PageKey, slot: u32, value: u32) -> bool {
         let page = self.open(key);
-        let done = page.page.insert(slot, Tracked::new(value)).is_ok();
+        let done = page.page.list_claim(slot).map(|vacant| vacant.fill(Tracked::new(value))).is_some();
         if !done {
             self.close(&page);
         }
@@ -129,7 +129,12 @@ impl Shelf {
         let found = self.0.find(key)?;
         let mut value = None;
         let keeper = Keeper(self, &found);
-        found.page.read(1 << slot, |_, shown| value = Some(*shown.get()), &keeper, &mut Values::new());
+        found.page.list_read(
+            1 << slot,
+            |_, shown| value = Some(*shown.get()),
+            &keeper,
+            &mut Reclaimed::new(),
+        );
         value
     }
 
@@ -140,7 +145,7 @@ impl Shelf {
     }
 
     fn remove_from(&self, page: &Linked<Tracked<u32>>, slots: u64) -> u64 {
-        page.page.remove(slots, &Keeper(self, page), &mut Values::new())
+        page.page.list_remove(slots, &Keeper(self, page), &mut Reclaimed::new())
     }
 
     /// Checks the invariants of every linked and pooled node, and returns the number of linked pages.

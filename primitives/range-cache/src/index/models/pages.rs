@@ -104,10 +104,9 @@ fn replaced_under_a_reader() {
         assert!(shelf.insert(AT, 0, 7));
         let reads = spawn(&shelf, |shelf| assert!(matches!(shelf.get(AT, 0), None | Some(7 | 8))));
         assert_eq!(shelf.remove(AT, 1), 1);
-        // The insert can fail, because the slot stays claimed while the reader has the page pinned.
-        let inserted = shelf.insert(AT, 0, 8);
+        assert!(shelf.insert(AT, 0, 8), "a reader must not make an insert fail");
         reads.join().unwrap();
-        assert_eq!(shelf.remove(AT, 1) == 1, inserted);
+        assert_eq!(shelf.remove(AT, 1), 1);
         shelf.close(&beside);
         shelf.end();
     });
