@@ -7,6 +7,8 @@
 mod bounds;
 #[path = "executor/finish.rs"]
 mod finish;
+#[path = "executor/inline_scope.rs"]
+mod inline_scope;
 
 use std::pin::Pin;
 use std::sync::Mutex as Unseen;

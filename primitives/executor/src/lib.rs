@@ -2,7 +2,8 @@
 //!
 //! * [`BatchingExecutor`] queues tasks and runs them in order, in batches. A [`Handler`] can act once per batch,
 //!   for example to sync a file, and a [`Sender`] submits from anywhere.
-//! * [`OrderedExecutor`] is a pool of serial workers, selected by key.
+//! * [`OrderedExecutor`] is a pool of serial workers, selected by key. With [`inline`], a thread runs the
+//!   jobs of idle workers instead of waking them.
 //! * [`Serial`] turns any executor into a serial executor.
 //! * The `rayon` and `tokio` features add adapters for those runtimes.
 //!
@@ -44,6 +45,7 @@
 
 mod adapters;
 mod batching;
+pub mod inline;
 mod ordered;
 mod queue;
 mod serial;

@@ -7,6 +7,8 @@
     reason = "tests run on the standard library only, and their helpers unwrap as they do"
 )]
 
+#[path = "ordered/inline_scope.rs"]
+mod inline_scope;
 mod support;
 
 use folio_sync::Arc;

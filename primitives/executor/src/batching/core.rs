@@ -189,7 +189,8 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
             self.complete_flushes(self.queue.word());
             return batch;
         }
-        if progress.found_all && progress.items < self.limits.linger.below {
+        // A thread that runs the batch inline is itself the producer, so a pause would collect nothing.
+        if progress.found_all && progress.items < self.limits.linger.below && !crate::inline::is_active() {
             // This batch's tasks count as pending until the turn ends.
             self.limits.linger.pause(turn.consumer_state(), || self.queue.word().pending() - progress.items);
         }

@@ -117,6 +117,7 @@ impl Flush {
         if (self.inside)() {
             return Err(WouldDeadlock);
         }
+        crate::inline::hand_off();
         while !self.is_done() {
             thread::park();
         }

@@ -15,7 +15,7 @@ const SKIPPED_PAUSES: u32 = 15;
 /// the last half and fewer than `below` are waiting. If no task arrives at all, it yields `yields` times, in
 /// case the producers are waiting for its core. If a few tasks arrive, all in the first half of the first round,
 /// the producers are probably waiting for their tasks to run, so the next 15 pauses are skipped. A batch that
-/// reached its item or weight limit does not linger.
+/// reached its item or weight limit does not linger, and neither does one that runs [inline](crate::inline).
 ///
 /// The pause comes after the batch's tasks have run, so it does not delay them. Under load, it stops the
 /// worker from pulling each task out of its producer's CPU cache as soon as it is written, which costs both

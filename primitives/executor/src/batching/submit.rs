@@ -201,7 +201,10 @@ impl<T: Send + 'static, const N: usize> Wait<'_, T, N> {
         loop {
             match self.poll(|| Waiter::Thread(thread::current())) {
                 Poll::Ready(outcome) => return outcome,
-                Poll::Pending => thread::park(),
+                Poll::Pending => {
+                    crate::inline::hand_off();
+                    thread::park();
+                }
             }
         }
     }

@@ -6,10 +6,11 @@
 //! Each worker consumes its own [queue](crate::queue). A push that finds the queue empty, or its slot
 //! awaited, sets `QUEUED` and then unparks the worker. The worker checks `QUEUED` before parking, and an
 //! early unpark makes the next park return immediately, so no wakeup is lost. `shutdown_now` sets `SHUT`, and
-//! the worker then moves its queued jobs to a list that `join` returns.
+//! the worker then moves its queued jobs to a list that `join` returns. A thread that runs a job
+//! [inline](crate::inline) unparks the worker afterwards if the queue is closed, so that the worker can exit.
 //!
 //! # Orderings
-//! The queue provides the synchronization. Statistics are Relaxed counters with a single writer.
+//! The queue provides the synchronization. Statistics are Relaxed counters with one writer at a time.
 
 mod worker;
 
@@ -18,7 +19,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
 
 use folio_sync::time::Clock;
-use folio_sync::{Arc, Executor, Job, Rejected, arc_dyn, thread, unwind};
+use folio_sync::{Arc, Executor, Job, Rejected, SerialExecutor, arc_dyn, thread, unwind};
 
 use worker::Shared;
 pub use worker::Worker;
@@ -140,16 +141,17 @@ impl OrderedExecutor {
     /// [`BatchingExecutor`](crate::BatchingExecutor) reject the tasks of a cancelled batch.
     ///
     /// # Errors
-    /// Returns [`WouldDeadlock`] if called from one of the worker threads. The executor is still closed.
+    /// Returns [`WouldDeadlock`] if called from one of the workers' threads or jobs. The executor is still closed.
     ///
     /// # Panics
     /// Panics if a worker thread panicked. Panics in jobs are caught, so this indicates a bug in this crate.
     pub fn join(mut self) -> Result<Vec<Job>, WouldDeadlock> {
         self.close();
         let here = thread::current().id();
-        if self.workers.iter().any(|worker| worker.thread.id() == here) {
+        if self.workers.iter().any(|worker| worker.thread.id() == here || worker.is_current()) {
             return Err(WouldDeadlock);
         }
+        crate::inline::hand_off();
         for thread in std::mem::take(&mut self.threads) {
             // Workers catch panics in jobs, so this panic is an internal bug. Propagate it.
             if let Err(payload) = thread.join() {
@@ -202,6 +204,7 @@ pub struct OrderedBuilder {
     name: String,
     capacity: Option<usize>,
     spins: u32,
+    allow_inline: bool,
     clock: Option<Arc<dyn Clock>>,
     panicked: Arc<dyn Fn(JobPanic) + Send + Sync>,
 }
@@ -213,6 +216,7 @@ impl OrderedBuilder {
             name: "folio".into(),
             capacity: None,
             spins: if cfg!(loom) { 0 } else { 100 },
+            allow_inline: false,
             clock: system_clock(),
             panicked: arc_dyn!(drop => dyn Fn(JobPanic) + Send + Sync),
         }
@@ -251,6 +255,14 @@ impl OrderedBuilder {
         self
     }
 
+    /// Sets whether other threads may run the jobs of an idle worker, in an [`inline::scope`](crate::inline::scope).
+    ///
+    /// The jobs must then not depend on their thread, and must not block. Defaults to `false`.
+    pub fn allow_inline(mut self, allow_inline: bool) -> Self {
+        self.allow_inline = allow_inline;
+        self
+    }
+
     /// Sets the clock that measures [`Worker::busy`].
     ///
     /// Defaults to the system clock.
@@ -261,7 +273,7 @@ impl OrderedBuilder {
 
     /// Sets the callback that receives panics caught in jobs.
     ///
-    /// The callback runs on the worker thread. By default, only the process's panic hook reports panics.
+    /// The callback runs on the thread that ran the job. By default, only the process's panic hook reports panics.
     pub fn on_panic(mut self, sink: impl Fn(JobPanic) + Send + Sync + 'static) -> Self {
         self.panicked = arc_dyn!(sink => dyn Fn(JobPanic) + Send + Sync);
         self
@@ -296,6 +308,7 @@ impl OrderedBuilder {
                 name.clone(),
                 capacity,
                 self.spins,
+                self.allow_inline,
                 self.clock.clone(),
                 Arc::clone(&self.panicked),
             ));
@@ -315,6 +328,7 @@ impl fmt::Debug for OrderedBuilder {
             .field("name", &self.name)
             .field("capacity", &self.capacity)
             .field("spins", &self.spins)
+            .field("allow_inline", &self.allow_inline)
             .finish_non_exhaustive()
     }
 }

@@ -11,8 +11,9 @@ use folio_sync::time::{Clock, Instant};
 use folio_sync::{Arc, Executor, Job, Mutex, Rejected, SerialExecutor, hint, step, thread, unwind};
 
 use super::JobPanic;
-use crate::queue::word::{CLOSED, MOST, QUEUED, SHUT};
-use crate::queue::{Next, Pushed, Queue, Turn};
+use crate::inline;
+use crate::queue::word::{CLOSED, MOST, QUEUED, SHUT, Word};
+use crate::queue::{Ended, Next, Pushed, Queue, Turn};
 
 /// The number of jobs per queue block.
 const BLOCK: usize = 64;
@@ -24,7 +25,7 @@ const BATCH: u32 = 64;
 const SPIN_PERIOD: u32 = 8;
 
 folio_sync::thread_local! {
-    /// The identity of the worker that runs on this thread, or null.
+    /// The identity of the worker whose jobs this thread runs, or null.
     static CURRENT: Cell<*const ()> = Cell::new(ptr::null());
 }
 
@@ -36,6 +37,7 @@ pub(super) struct Shared {
     capacity: Option<u32>,
     /// The number of times the worker polls its queue before parking.
     spins: u32,
+    allow_inline: bool,
     clock: Option<Arc<dyn Clock>>,
     panicked: Arc<dyn Fn(JobPanic) + Send + Sync>,
     /// A hint that stops a running batch early. Set before the queue's `SHUT` flag, which is authoritative.
@@ -45,7 +47,7 @@ pub(super) struct Shared {
     unrun: Mutex<Option<Vec<Job>>>,
 }
 
-/// Statistics that only the worker writes and any thread may read.
+/// Statistics that any thread may read. The queue's consumer writes the counts, and the worker's thread the times.
 ///
 /// All accesses are Relaxed, because the values publish no other data.
 #[derive(Default)]
@@ -58,7 +60,7 @@ struct Figures {
 }
 
 impl Figures {
-    /// Adds `more` to a counter that only this thread writes.
+    /// Adds `more` to a counter that no other thread writes concurrently.
     fn add(number: &AtomicU64, more: u64) {
         // Relaxed: see `Figures`.
         number.store(number.load(Ordering::Relaxed).wrapping_add(more), Ordering::Relaxed);
@@ -70,6 +72,7 @@ impl Shared {
         name: String,
         capacity: Option<u32>,
         spins: u32,
+        allow_inline: bool,
         clock: Option<Arc<dyn Clock>>,
         panicked: Arc<dyn Fn(JobPanic) + Send + Sync>,
     ) -> Self {
@@ -78,6 +81,7 @@ impl Shared {
             name,
             capacity,
             spins,
+            allow_inline,
             clock,
             panicked,
             stop: AtomicBool::new(false),
@@ -107,7 +111,9 @@ impl Shared {
         let mut parks = 0_u32;
         loop {
             if let Some(turn) = self.queue.begin() {
-                self.run(turn);
+                // A bounded worker ends the turn after each job, to free capacity immediately. If jobs remain,
+                // either `QUEUED` is set, or the producer of the awaited slot will set it and schedule.
+                let _next = self.run(turn, if self.capacity.is_some() { 1 } else { BATCH });
             } else if self.is_over() {
                 break;
             } else if (parks < SPIN_PERIOD || parks.is_multiple_of(SPIN_PERIOD)) && self.spin() {
@@ -139,7 +145,7 @@ impl Shared {
         false
     }
 
-    /// Parks the worker. Any other thread that sets `QUEUED` or `CLOSED` unparks it afterwards.
+    /// Parks the worker. Any other thread that sets `QUEUED` or `CLOSED` unparks it afterwards, or runs the jobs.
     fn park(&self) {
         self.end_busy();
         step!("worker.park", thread::park());
@@ -160,10 +166,8 @@ impl Shared {
         Figures::add(&self.figures.busy_nanos, u64::try_from(busy).unwrap_or(u64::MAX));
     }
 
-    /// Runs up to one batch of the jobs that were pending when the turn began.
-    fn run(&self, mut turn: Turn<'_, Job, BLOCK>) {
-        // A bounded worker ends the turn after each job, to free capacity immediately.
-        let most = if self.capacity.is_some() { 1 } else { BATCH };
+    /// Runs up to `most` of the jobs that were pending when the turn began, and ends the turn.
+    fn run(&self, mut turn: Turn<'_, Job, BLOCK>, most: u32) -> (Ended, Word) {
         let mut count = 0;
         // Relaxed: `stop` is only a hint. The queue's `SHUT` flag is authoritative.
         while count < most && !turn.is_shut() && !self.stop.load(Ordering::Relaxed) {
@@ -185,10 +189,9 @@ impl Shared {
                 kept.append(&mut unrun);
             }
         }
-        // If jobs remain, either `end` sets `QUEUED`, or the producer of the awaited slot will set it and
-        // unpark this thread.
-        let _next = turn.end();
+        let ended = turn.end();
         drop_each(unrun);
+        ended
     }
 
     /// Removes and returns the cancelled jobs. Jobs cancelled after this call are dropped.
@@ -241,7 +244,7 @@ impl Worker {
         self.shared.figures.batches.load(Ordering::Relaxed)
     }
 
-    /// Returns the total time that the worker has spent unparked.
+    /// Returns the total time that the worker's own thread has spent unparked.
     ///
     /// The worker reads the clock only when it parks or wakes. A call that races with either can be off by
     /// the length of the busy period that is ending or starting.
@@ -267,10 +270,29 @@ impl Worker {
         self.thread.unpark();
     }
 
-    /// Unparks the worker if the push requires a consumer to be scheduled.
+    pub(crate) fn unpark(&self) {
+        step!("worker.unpark", self.thread.unpark());
+    }
+
+    /// Runs the next job on this thread, unless another thread is the consumer, and schedules the rest.
+    pub(crate) fn run_next_job(&self) {
+        let Some(turn) = self.shared.queue.begin() else { return };
+        let outer = CURRENT.try_with(|current| current.replace(self.shared.identity()));
+        let (ended, word) = self.shared.run(turn, 1);
+        let _restored = outer.and_then(|outer| CURRENT.try_with(|current| current.set(outer)));
+        if word.has(CLOSED) {
+            // The worker may have parked to wait for this job.
+            self.unpark();
+        } else if ended == Ended::Again {
+            inline::schedule(self);
+        }
+    }
+
+    /// Schedules a consumer if the push requires one.
     fn see_to(&self, pushed: Pushed) {
         match pushed {
-            Pushed::MustSchedule(_) => step!("worker.unpark", self.thread.unpark()),
+            Pushed::MustSchedule(_) if self.shared.allow_inline => inline::schedule(self),
+            Pushed::MustSchedule(_) => self.unpark(),
             Pushed::Joined => {}
         }
     }

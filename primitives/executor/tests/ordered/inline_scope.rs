@@ -1,0 +1,169 @@
+//! Running the jobs of idle workers on the thread that submits them.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::mpsc;
+use std::thread;
+use std::time::SystemTime;
+
+use folio_executor::{BatchingExecutor, OrderedExecutor, Worker, WouldDeadlock, inline};
+use folio_sync::test_util::idled;
+use folio_sync::time::{Clock, Instant};
+use folio_sync::{Arc, Executor, Job, SerialExecutor, unwind};
+
+use crate::support::until;
+
+/// Counts its reads. A worker reads it when it starts, and again when it has decided to park.
+#[derive(Clone, Default)]
+struct CountingClock(Arc<AtomicUsize>);
+
+impl Clock for CountingClock {
+    fn now(&self) -> Instant {
+        self.0.fetch_add(1, Ordering::Release);
+        Instant::ORIGIN
+    }
+
+    fn coarse(&self) -> Instant {
+        Instant::ORIGIN
+    }
+
+    fn wall(&self) -> SystemTime {
+        SystemTime::UNIX_EPOCH
+    }
+}
+
+/// Returns a pool of two parked workers, and those workers.
+fn parked(allow_inline: bool) -> (OrderedExecutor, Worker, Worker) {
+    let clock = CountingClock::default();
+    let builder = OrderedExecutor::builder().threads(2).spins(0).clock(clock.clone());
+    let pool = builder.allow_inline(allow_inline).build().unwrap();
+    until("the workers park", || clock.0.load(Ordering::Acquire) >= 4);
+    let (first, second) = (pool.workers()[0].clone(), pool.workers()[1].clone());
+    (pool, first, second)
+}
+
+/// Collects the number of each job that has run, and whether it ran on the test's thread.
+struct Runs(mpsc::Sender<(u32, bool)>, mpsc::Receiver<(u32, bool)>);
+
+impl Runs {
+    fn new() -> Self {
+        let (sender, receiver) = mpsc::channel();
+        Self(sender, receiver)
+    }
+
+    fn job(&self, number: u32) -> Job {
+        let (sender, here) = (self.0.clone(), thread::current().id());
+        Job::new(move || sender.send((number, thread::current().id() == here)).unwrap())
+    }
+
+    fn take(&self, count: usize) -> Vec<(u32, bool)> {
+        self.1.iter().take(count).collect()
+    }
+}
+
+#[test]
+fn jobs_run_after_the_body_and_so_do_the_jobs_that_they_submit() {
+    let ((_pool, first, second), runs) = (parked(true), Runs::new());
+    let (worker, next) = (first.clone(), runs.job(3));
+    let chained = Job::new(move || {
+        assert!(worker.is_current() && !second.is_current());
+        second.submit(next).unwrap();
+    });
+    let body = || {
+        first.submit(runs.job(1)).unwrap();
+        first.submit(chained).unwrap();
+        inline::defer(runs.job(2));
+        assert!(runs.1.try_recv().is_err());
+    };
+    inline::scope(|| true, body);
+    assert_eq!(runs.1.try_iter().collect::<Vec<_>>(), [(1, true), (2, true), (3, true)]);
+    assert!(!first.is_current());
+    assert_eq!((first.jobs(), first.depth()), (2, 0));
+}
+
+#[test]
+fn workers_keep_their_jobs_by_default_and_outside_a_scope() {
+    let ((_pool, default, _), (_other, allowing, _), runs) = (parked(false), parked(true), Runs::new());
+    inline::scope(|| true, || default.submit(runs.job(1)).unwrap());
+    assert_eq!(runs.take(1), [(1, false)]);
+    allowing.submit(runs.job(2)).unwrap();
+    assert_eq!(runs.take(1), [(2, false)]);
+}
+
+#[test]
+fn a_scope_without_time_wakes_the_workers_and_drops_deferred_jobs() {
+    for inline_jobs in 0..3 {
+        let ((pool, worker, _), runs, mut calls) = (parked(true), Runs::new(), 0);
+        let has_time = || {
+            calls += 1;
+            calls <= 1 + inline_jobs
+        };
+        inline::scope(has_time, || (0..3).for_each(|number| worker.submit(runs.job(number)).unwrap()));
+        assert_eq!(runs.take(3), [0, 1, 2].map(|number| (number, number < inline_jobs)));
+        inline::scope(|| false, || inline::defer(runs.job(3)));
+        inline::defer(runs.job(4));
+        pool.join().unwrap();
+        assert!(runs.1.try_recv().is_err());
+    }
+}
+
+#[test]
+fn a_nested_scope_leaves_its_jobs_to_the_outer_one() {
+    let ((_pool, worker, _), runs) = (parked(true), Runs::new());
+    let body = || {
+        inline::scope(|| true, || worker.submit(runs.job(1)).unwrap());
+        assert!(runs.1.try_recv().is_err());
+    };
+    inline::scope(|| true, body);
+    assert_eq!(runs.take(1), [(1, true)]);
+}
+
+#[test]
+fn panics_strand_no_job() {
+    let ((_pool, first, second), runs) = (parked(true), Runs::new());
+    let body = || {
+        first.submit(Job::new(|| panic!("expected"))).unwrap();
+        inline::defer(Job::new(|| panic!("expected")));
+        first.submit(runs.job(1)).unwrap();
+    };
+    inline::scope(|| true, body);
+    assert_eq!(runs.take(1), [(1, true)]);
+    let body = || {
+        second.submit(runs.job(2)).unwrap();
+        panic!("expected");
+    };
+    assert!(unwind::catch(|| inline::scope(|| true, body)).is_err());
+    assert_eq!(runs.take(1), [(2, false)]);
+}
+
+#[test]
+fn blocking_calls_wake_the_workers_first() {
+    let ((_pool, first, second), runs) = (parked(true), Runs::new());
+    let [flushed, bounded] = [first, second]
+        .map(|worker| BatchingExecutor::builder(Job::run).max_queued(1).build(worker).unwrap());
+    let body = || {
+        flushed.submit(runs.job(1)).unwrap();
+        flushed.flush().wait().unwrap();
+        bounded.submit(runs.job(2)).unwrap();
+        bounded.submit_blocking(runs.job(3)).unwrap();
+    };
+    inline::scope(|| true, body);
+    assert_eq!(runs.take(2), [(1, false), (2, false)]);
+    assert_eq!(runs.take(1)[0].0, 3);
+}
+
+#[test]
+fn an_inline_job_cannot_join_its_pool() {
+    let ((pool, worker, _), (sender, receiver)) = (parked(true), mpsc::channel());
+    let job = Job::new(move || sender.send(pool.join().map(drop)).unwrap());
+    inline::scope(|| true, || worker.submit(job).unwrap());
+    assert!(matches!(receiver.try_recv(), Ok(Err(WouldDeadlock))));
+}
+
+#[test]
+fn an_inline_batch_does_not_linger() {
+    let ((_pool, worker, _), runs, before) = (parked(true), Runs::new(), idled());
+    let executor = BatchingExecutor::builder(Job::run).build(worker).unwrap();
+    inline::scope(|| true, || executor.submit(runs.job(1)).unwrap());
+    assert_eq!(runs.take(1), [(1, true)]);
+    assert_eq!((idled().spins, idled().yields), (before.spins, before.yields));
+}
