@@ -46,6 +46,15 @@ impl BrokerBuilder {
         self
     }
 
+    /// Sets whether the thread that has work for an idle worker may do it, instead of waking the worker.
+    ///
+    /// This saves CPU time and latency at low load, but a slow callback then delays the writes of all topics.
+    /// See [`FactoryBuilder::allow_inline`]. Defaults to `false`.
+    pub fn allow_inline(mut self, allow_inline: bool) -> Self {
+        self.factory = self.factory.allow_inline(allow_inline);
+        self
+    }
+
     /// Sets the options of the broker and its topics.
     pub fn options(self, options: BrokerOptions) -> Self {
         Self { options, ..self }

@@ -67,6 +67,16 @@ impl FactoryBuilder {
         self
     }
 
+    /// Sets whether the thread that has work for an idle worker may do it, instead of waking the worker.
+    ///
+    /// This saves CPU time and latency at low load. The file store's thread does so between commits, and other
+    /// threads in an [`inline::scope`](folio_executor::inline::scope). A slow callback then delays the writes of all
+    /// managed ledgers. Defaults to `false`.
+    pub fn allow_inline(mut self, allow_inline: bool) -> Self {
+        self.pool = self.pool.allow_inline(allow_inline);
+        self
+    }
+
     /// Sets the default options of the managed ledgers.
     pub fn options(mut self, options: LedgerOptions) -> Self {
         self.options = options;

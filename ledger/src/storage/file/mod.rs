@@ -83,6 +83,7 @@ mod writer;
 
 use std::collections::HashMap;
 use std::fmt;
+use std::time::Duration;
 
 use allocator::SegmentAllocator;
 use bytes::Bytes;
@@ -114,6 +115,8 @@ pub(crate) use writer::capacity_error;
 
 /// The name of the store's lock file.
 const LOCK_FILE: &str = "LOCK";
+/// How long after a small commit the writer thread may start the jobs of idle workers.
+const INLINE_TIME: Duration = Duration::from_millis(1);
 
 /// A [`LogStorage`] that stores ledgers in segment files in one directory.
 ///
@@ -287,7 +290,13 @@ fn run_writer<D: Directory>(mut writer: LogWriter<D>) {
             let pacer = pacer.as_mut().filter(|_| only_appends && !requests.is_empty());
             let next_commit =
                 pacer.and_then(|pacer| pacer.on_commit(clock.now(), requests.len(), appended_bytes));
-            writer.process_requests(&mut requests);
+            // The work that follows a large commit is worth waking other threads for.
+            let mut deadline = None;
+            let has_time = || {
+                let now = clock.now();
+                appended_bytes < pacer::LARGE_COMMIT_BYTES && now < *deadline.get_or_insert(now + INLINE_TIME)
+            };
+            writer.process_requests(&mut requests, has_time);
             if let Some(next_commit) = next_commit {
                 folio_sync::thread::sleep(next_commit.since(clock.now()));
             }
@@ -410,7 +419,7 @@ impl<D: Directory> Stepper<D> {
         let Some(writer) = &mut self.0 else { return };
         let mut requests = Vec::new();
         writer.shared().inbox.try_recv_all(&mut requests);
-        writer.process_requests(&mut requests);
+        writer.process_requests(&mut requests, || false);
         writer.remove_free_segments(1);
     }
 

@@ -17,7 +17,7 @@ use crate::storage::log::Durability;
 /// The minimum time between the starts of two paced commits.
 const INTERVAL: Duration = Duration::from_micros(400);
 /// A commit of this many bytes is already efficient, and ends pacing.
-const LARGE_COMMIT_BYTES: usize = 32 << 10;
+pub(super) const LARGE_COMMIT_BYTES: usize = 32 << 10;
 /// The number of commits over which throughput is measured without delays.
 const BASELINE_COMMITS: u32 = 128;
 /// The number of paced commits after which the baseline is measured again.

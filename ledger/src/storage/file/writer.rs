@@ -3,6 +3,7 @@
 use std::io;
 use std::mem::take;
 
+use folio_executor::inline;
 use folio_sync::Arc;
 use folio_sync::unwind::drop_all;
 
@@ -89,15 +90,21 @@ impl<D: Directory> LogWriter<D> {
     }
 
     /// Drains `requests`, commits them, and completes each one.
-    pub(super) fn process_requests(&mut self, requests: &mut Vec<WriteRequest>) {
+    ///
+    /// While `has_time` returns `true`, this thread also runs the jobs that the completions submit to idle workers.
+    pub(super) fn process_requests(
+        &mut self,
+        requests: &mut Vec<WriteRequest>,
+        has_time: impl FnMut() -> bool,
+    ) {
         for request in requests.drain(..) {
             match &self.failure {
                 Some(error) => request.reject(error.clone()),
                 None => self.handle_request(request),
             }
         }
-        // `commit` reports any error to the staged requests.
-        let _reported = self.commit();
+        // `commit_then` reports any error to the staged requests.
+        let _reported = self.commit_then(has_time);
     }
 
     /// Syncs the active segment and appends a shutdown marker if it fits. Does nothing if the store has
@@ -349,6 +356,11 @@ impl<D: Directory> LogWriter<D> {
     /// On failure, rolls the ledger table back, fails the requests that are not yet acknowledged, and returns
     /// the error.
     pub(super) fn commit(&mut self) -> Result<(), StoreError> {
+        self.commit_then(|| false)
+    }
+
+    /// Commits, and completes the requests in an [`inline::scope`] with `has_time`.
+    fn commit_then(&mut self, has_time: impl FnMut() -> bool) -> Result<(), StoreError> {
         let WriteBatch {
             mut buffer,
             mut record_sizes,
@@ -379,7 +391,7 @@ impl<D: Directory> LogWriter<D> {
             Ok(()) => self.apply_effects(&effects, &record_sizes),
             Err(_) => self.table = self.shared.state.lock().table.clone(),
         }
-        complete_all(&mut completions, durability, result.as_ref().err());
+        inline::scope(has_time, || complete_all(&mut completions, durability, result.as_ref().err()));
         buffer.clear();
         record_sizes.clear();
         // This may free the payloads, so do it after the completions to avoid delaying them.
