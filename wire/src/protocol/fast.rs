@@ -1,14 +1,16 @@
-//! Hand-written codecs for the commands that accompany every message: `Send`, `SendReceipt` and `Message`.
+//! Hand-written codecs for the commands that accompany every message: `Send`, `SendReceipt` and `Message`,
+//! and a decoder for `Ack`.
 //!
 //! They cover only the usual form, with fields in numerical order and no ack set. Anything else is left to
 //! prost, against which the tests compare them.
 
 use super::Command;
-use super::command::{Message, MessageId, Send, SendReceipt};
+use super::command::{Ack, Message, MessageId, Send, SendReceipt};
 
 const SEND: u8 = 6;
 const SEND_RECEIPT: u8 = 7;
 const MESSAGE: u8 = 9;
+const ACK: u8 = 10;
 const KIND_KEY: u8 = 1 << 3;
 /// The wire type of a nested message.
 const NESTED: u8 = 2;
@@ -116,7 +118,12 @@ struct Reader<'a>(&'a [u8]);
 impl Reader<'_> {
     #[inline(always)]
     fn number(&mut self, field: u8) -> Option<u64> {
-        let (mut number, bytes) = (0, self.0.strip_prefix(&[field << 3])?);
+        self.varint(field << 3)
+    }
+
+    #[inline(always)]
+    fn varint(&mut self, key: u8) -> Option<u64> {
+        let (mut number, bytes) = (0, self.0.strip_prefix(&[key])?);
         for (index, &byte) in bytes.iter().take(10).enumerate() {
             number |= u64::from(byte & 0x7f) << (7 * index);
             // The tenth byte holds only the highest bit.
@@ -164,6 +171,22 @@ impl Reader<'_> {
     }
 }
 
+/// Decodes the fields after the type of an `Ack`, which is often longer than 127 bytes.
+fn decode_ack(mut fields: Reader<'_>) -> Option<Command> {
+    if fields.varint(ACK << 3 | NESTED)? != fields.0.len() as u64 {
+        return None;
+    }
+    let (consumer_id, is_cumulative) = (fields.number(1)?, fields.number(2)? != 0);
+    // A typical ID takes at least this many bytes.
+    let mut message_ids = Vec::with_capacity(fields.0.len() / 8);
+    while let Some(id) = fields.id(3) {
+        message_ids.push(id);
+    }
+    let ack =
+        Ack { consumer_id, is_cumulative, message_ids, txn_least_bits: None, request_id: fields.number(8) };
+    fields.0.is_empty().then_some(Command::Ack(ack))
+}
+
 /// Decodes the command section of a frame, or returns `None` if prost must do that.
 #[inline(always)]
 pub(super) fn decode(bytes: &[u8]) -> Option<Command> {
@@ -195,6 +218,7 @@ pub(super) fn decode(bytes: &[u8]) -> Option<Command> {
                 consumer_epoch: fields.number(5),
             })
         })?),
+        ACK => return decode_ack(envelope),
         _ => return None,
     };
     envelope.0.is_empty().then_some(command)
@@ -214,22 +238,33 @@ mod tests {
         prop_oneof![(any::<u64>(), 0..64).prop_map(|(number, shift)| number >> shift), Just(u64::MAX)]
     }
 
-    fn command() -> impl Strategy<Value = Command> {
-        let small = || of(any::<i32>());
-        let id = (number(), number(), small(), small(), small()).prop_map(
-            |(ledger, entry, partition, index, size)| {
-                let (ledger, entry) = (ledger.cast_signed(), entry.cast_signed());
-                MessageId {
-                    ledger,
-                    entry,
-                    partition,
-                    batch_index: index,
-                    ack_set: Vec::new(),
-                    batch_size: size,
-                }
+    fn small() -> impl Strategy<Value = Option<i32>> {
+        of(any::<i32>())
+    }
+
+    fn id() -> impl Strategy<Value = MessageId> {
+        (number(), number(), small(), small(), small()).prop_map(|(ledger, entry, partition, index, size)| {
+            let (ledger, entry) = (ledger.cast_signed(), entry.cast_signed());
+            MessageId { ledger, entry, partition, batch_index: index, ack_set: Vec::new(), batch_size: size }
+        })
+    }
+
+    fn ack() -> impl Strategy<Value = Command> {
+        (number(), any::<bool>(), proptest::collection::vec(id(), 0..8), of(number())).prop_map(
+            |(consumer_id, is_cumulative, message_ids, request_id)| {
+                Command::Ack(Ack {
+                    consumer_id,
+                    is_cumulative,
+                    message_ids,
+                    txn_least_bits: None,
+                    request_id,
+                })
             },
-        );
-        (0..3, number(), number(), of(number()), small(), id).prop_map(
+        )
+    }
+
+    fn command() -> impl Strategy<Value = Command> {
+        (0..3, number(), number(), of(number()), small(), id()).prop_map(
             |(kind, first, second, last, small, id)| match kind {
                 0 => Command::Send(Send {
                     producer_id: first,
@@ -272,7 +307,16 @@ mod tests {
         }
 
         #[test]
-        fn damaged_input_is_declined_or_decoded_like_prost(command in command(), at: usize, byte: u8) {
+        fn acks_are_decoded_like_prost(ack in ack()) {
+            prop_assert_eq!(decode(&envelope(ack.clone()).encode_to_vec()), Some(ack));
+        }
+
+        #[test]
+        fn damaged_input_is_declined_or_decoded_like_prost(
+            command in prop_oneof![3 => command(), 1 => ack()],
+            at: usize,
+            byte: u8,
+        ) {
             let mut bytes = envelope(command).encode_to_vec();
             let at = at % bytes.len();
             bytes[at] = byte;
