@@ -39,6 +39,19 @@ fn frame_bytes(messages: &[Message]) -> usize {
     messages.iter().map(|message| message.payload.len() + FRAME_OVERHEAD).sum()
 }
 
+/// Reads a byte from each cache line of the payloads that will be copied.
+///
+/// Another thread wrote them some time ago. In this short loop their cache misses overlap, which they would not
+/// if a frame were encoded between each two.
+fn prefetch(messages: &[Message]) {
+    let mut sum = 0;
+    for Message { payload, .. } in messages {
+        let copied = &payload[..Output::copied_bytes(payload)];
+        sum ^= copied.chunks(64).fold(copied.last().map_or(0, |byte| *byte), |sum, line| sum ^ line[0]);
+    }
+    std::hint::black_box(sum);
+}
+
 impl Consumer for Callbacks {
     fn deliver(&self, batch: Batch<'_>) -> WriteStatus {
         let Batch { messages, permits, epoch, redeliveries, .. } = batch;
@@ -78,13 +91,15 @@ impl OpenConsumer {
             Entry::parse_trusted(&message.payload).map_or(1, |entry| u64::from(entry.metadata.messages()))
         };
         // Messages that are already acknowledged use no permits.
-        let has_ack_sets = delivery.messages.iter().map(count).sum::<u64>() != u64::from(delivery.permits);
+        let has_ack_sets = self.handle.subscription().ack_set_bytes() > 0
+            && delivery.messages.iter().map(count).sum::<u64>() != u64::from(delivery.permits);
         // A client drops messages with an old epoch, which only these types then deliver again.
         let is_ordered = matches!(self.source.kind, SubscriptionType::Exclusive | SubscriptionType::Failover);
         let consumer_epoch = self.epoch.filter(|_| is_ordered).map(|_| delivery.epoch);
         output.reserve(
             delivery.messages.iter().map(|entry| Output::copied_bytes(&entry.payload) + FRAME_OVERHEAD).sum(),
         );
+        prefetch(&delivery.messages);
         for (index, entry) in delivery.messages.iter().enumerate() {
             let mut id = message_id(entry.position);
             id.partition = self.source.partition;

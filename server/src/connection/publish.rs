@@ -112,6 +112,28 @@ pub(super) struct PublishRun<'a> {
     frames: Vec<(Cow<'a, [u8]>, u64, Pending)>,
     /// The replication stream that has an unflushed batch.
     stream: Option<u64>,
+    /// The only frame of the read, if it has an allocation of its own.
+    frame: Option<&'a Bytes>,
+}
+
+impl<'a> PublishRun<'a> {
+    /// Creates the run of one frame that was assembled from several reads.
+    pub(super) fn of_frame(frame: &'a Bytes) -> Self {
+        Self { frame: Some(frame), ..Self::default() }
+    }
+
+    /// Returns the entries in one allocation, so that a cached entry does not keep a read buffer alive.
+    fn entries(&self) -> Bytes {
+        if let (Some(frame), [(Cow::Borrowed(entry), ..)]) = (self.frame, &self.frames[..])
+            // The cache does not account for the rest of the frame, so it must be negligible.
+            && frame.len() - entry.len() <= entry.len() / 64
+        {
+            return frame.slice_ref(entry);
+        }
+        let mut buffer = Vec::with_capacity(self.frames.iter().map(|(entry, ..)| entry.len()).sum());
+        self.frames.iter().for_each(|(entry, ..)| buffer.extend_from_slice(entry));
+        buffer.into()
+    }
 }
 
 /// Checks an entry, and returns its message without the payload.
@@ -201,14 +223,11 @@ impl Connection {
         let ProducerState::Open(Created { producer, stats, is_persistent, .. }) = &mut slot.state else {
             return;
         };
-        // One allocation of the exact size, so that a cached entry does not keep a read buffer alive.
-        let mut buffer = Vec::with_capacity(run.frames.iter().map(|(entry, ..)| entry.len()).sum());
-        run.frames.iter().for_each(|(entry, ..)| buffer.extend_from_slice(entry));
+        let mut buffer = run.entries();
         stats.record(
             run.messages.iter().map(|message| u64::from(message.messages)).sum(),
             buffer.len() as u64,
         );
-        let mut buffer = Bytes::from(buffer);
         for (message, (entry, ..)) in run.messages.iter_mut().zip(&run.frames) {
             message.payload = buffer.split_to(entry.len());
             // The quota of a non-persistent topic bounds its memory, so chunks get no exemption from it.
