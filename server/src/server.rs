@@ -210,7 +210,8 @@ impl Server {
     /// Returns the broker of the persistent topics, for use within this process.
     ///
     /// It names a topic of `public/default` by its last part, and others as `tenant/namespace/topic`. In a
-    /// cluster, it opens only the topics that this server owns.
+    /// cluster, it opens only the topics that this server owns. It [runs jobs inline](BrokerBuilder::allow_inline), so
+    /// a slow callback delays the server's other clients.
     pub fn broker(&self) -> &Broker {
         &self.broker
     }

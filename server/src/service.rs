@@ -116,6 +116,7 @@ impl Service {
             ledger.max_queued = smallest_entries.clamp(ledger.max_queued, MAX_QUEUED_ENTRIES);
         }
         let builder = Member::restrict(member.as_ref(), &catalog, Broker::builder())
+            .allow_inline(true)
             .options(options)
             .cache(CacheOptions { budget: settings.cache_bytes, ..CacheOptions::default() })
             .default_policies(settings.policies)

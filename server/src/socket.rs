@@ -1,24 +1,30 @@
 //! Drives one [`Connection`] on a socket.
 
+mod lend;
+
 use std::cell::RefCell;
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use folio_executor::inline;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, Sleep, sleep, timeout};
 
+use self::lend::{Flush, Lender, Reclaimed};
 use crate::connection::{Connection, SMALL_FRAME_BYTES, Violation};
 use crate::limits::{Share, Total};
 use crate::transport::Stream;
 
 /// The number of reads after which a connection yields to the others.
 const READS_PER_TURN: usize = 2;
+/// The number of jobs that a connection's turn may run for idle workers and connections.
+const INLINE_JOBS_PER_TURN: usize = 4;
 const MAX_SLICES: usize = 256;
 /// A connection that holds buffers is stalled if it transfers fewer than [`MIN_PROGRESS_BYTES`] in this time.
 const STALL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -84,6 +90,8 @@ struct Driver {
     stall_timer: Option<Pin<Box<Sleep>>>,
     /// The bytes read and written since `stall_timer` was set.
     progress: usize,
+    /// Whether all output has reached the socket. TLS has a buffer of its own.
+    is_flushed: bool,
 }
 
 /// Serves `connection` until either side closes it.
@@ -91,7 +99,7 @@ struct Driver {
 /// Once it has a consumer, it moves to the runtime `consuming`. Otherwise it would get one turn for each turn
 /// of every producer's connection, and fall behind many producers.
 pub(crate) async fn serve(stream: Stream, connection: Connection, buffers: Arc<Buffers>, consuming: Handle) {
-    let mut driver = Driver {
+    let driver = Box::new(Driver {
         stream,
         connection,
         buffers,
@@ -102,27 +110,52 @@ pub(crate) async fn serve(stream: Stream, connection: Connection, buffers: Arc<B
         blocked: None,
         stall_timer: None,
         progress: 0,
-    };
-    let ended = poll_fn(|context| match driver.poll(context) {
-        Ok(()) if !driver.connection.has_consumers() => Poll::Pending,
-        result => Poll::Ready(result.err()),
+        is_flushed: true,
     });
-    if let Some(reason) = ended.await {
-        return close(driver, reason).await;
-    }
+    let Some(mut driver) = run(driver, Connection::has_consumers).await else { return };
     let moved = consuming.spawn(async move {
         // The timers stay with the other runtime.
         if let Err(error) = driver.stream.move_to_current_runtime() {
             tracing::debug!(%error, "cannot move a consumer's socket to the delivery threads");
         }
-        let reason =
-            poll_fn(|context| driver.poll(context).map_or_else(Poll::Ready, |()| Poll::Pending)).await;
-        close(driver, reason).await;
+        run(driver, |_| false).await;
     });
     let _ended = moved.await;
 }
 
-async fn close(mut driver: Driver, reason: End) {
+/// Polls `driver` until its connection is closed, or returns it once `should_return` is `true`.
+async fn run(driver: Box<Driver>, should_return: fn(&Connection) -> bool) -> Option<Box<Driver>> {
+    let mut lender = Lender::new(driver);
+    let ended = poll_fn(|context| {
+        // The first call precedes the turn itself.
+        let mut calls = 0;
+        let has_time = || {
+            calls += 1;
+            calls <= 1 + INLINE_JOBS_PER_TURN
+        };
+        inline::scope(has_time, || {
+            let (driver, mailbox_waker) = match lender.reclaim(context.waker()) {
+                Reclaimed::Here(driver, mailbox_waker) => (driver, mailbox_waker),
+                Reclaimed::Borrowed => return Poll::Pending,
+                Reclaimed::Lost => return Poll::Ready(None),
+            };
+            match driver.poll(context, mailbox_waker) {
+                Ok(()) if !should_return(&driver.connection) => {}
+                result => return Poll::Ready(result.err()),
+            }
+            if driver.waits_only_for_input() {
+                lender.lend();
+            }
+            Poll::Pending
+        })
+    });
+    let (reason, driver) = (ended.await, lender.into_inner()?);
+    let Some(reason) = reason else { return Some(driver) };
+    close(driver, reason).await;
+    None
+}
+
+async fn close(mut driver: Box<Driver>, reason: End) {
     let client = driver.stream.socket().peer_addr().ok().map(tracing::field::display);
     match reason {
         End::Violation(_) | End::Stalled if driver.connection.is_established() => {
@@ -140,13 +173,33 @@ async fn close(mut driver: Driver, reason: End) {
     }
 }
 
+impl Flush for Box<Driver> {
+    /// Writes receipts and messages. It uses no timer, because the runtime may have shut down.
+    fn flush(&mut self, mailbox_waker: &Waker) -> bool {
+        // The task takes over after an error or a full socket, and its own attempt meets the same.
+        let mut context = Context::from_waker(Waker::noop());
+        if !self.waits_only_for_input() || !self.connection.handle_output_events() {
+            return false;
+        }
+        // The second call flushes, unless the first has left output.
+        (0..2).all(|_| self.write(&mut context).is_ok())
+            && self.waits_only_for_input()
+            && self.connection.await_events(mailbox_waker)
+    }
+}
+
 impl Driver {
-    /// Makes all possible progress, and arranges for the task to be woken for more.
-    fn poll(&mut self, context: &mut Context<'_>) -> Result<(), End> {
+    /// Returns `true` if no receipt or delivery, once written, can let the task do more than it could before.
+    fn waits_only_for_input(&self) -> bool {
+        self.is_flushed && self.storing.is_none() && self.connection.waits_only_for_input()
+    }
+
+    /// Makes all possible progress, and arranges for the task or `mailbox_waker` to be woken for more.
+    fn poll(&mut self, context: &mut Context<'_>, mailbox_waker: &Waker) -> Result<(), End> {
         let mut turns = 0;
         loop {
             let has_read = self.read(context)?;
-            let has_events = self.connection.handle_events(context.waker());
+            let has_events = self.connection.handle_events(mailbox_waker);
             let has_written = self.write(context)?;
             if self.connection.is_drained() {
                 return Err(End::Drained);
@@ -216,9 +269,10 @@ impl Driver {
         let output = self.connection.output();
         if output.len() == 0 {
             self.blocked = None;
-            let _flushed = Pin::new(&mut self.stream).poll_flush(context)?;
+            self.is_flushed = Pin::new(&mut self.stream).poll_flush(context)?.is_ready();
             return Ok(false);
         }
+        self.is_flushed = false;
         let stream = Pin::new(&mut self.stream);
         let written = if let Some(bytes) = output.contiguous() {
             stream.poll_write(context, bytes)

@@ -82,9 +82,17 @@ struct State {
     waker: Option<Waker>,
     /// The payload bytes in `events`.
     queued_bytes: usize,
-    /// The connection's unwritten output, as of its last call to `take`.
+    /// The connection's unwritten output, as of its last look at the events.
     output_bytes: usize,
     is_closed: bool,
+}
+
+impl State {
+    fn register(&mut self, waker: &Waker) {
+        if !self.waker.as_ref().is_some_and(|current| current.will_wake(waker)) {
+            self.waker = Some(waker.clone());
+        }
+    }
 }
 
 #[derive(Default)]
@@ -134,11 +142,40 @@ impl Mailbox {
     pub(super) fn take(&self, events: &mut Vec<Event>, output_bytes: usize, waker: &Waker) {
         let mut state = self.0.lock();
         state.output_bytes = output_bytes + std::mem::take(&mut state.queued_bytes);
-        if !state.events.is_empty() {
+        if state.events.is_empty() {
+            state.register(waker);
+        } else {
             std::mem::swap(events, &mut state.events);
-        } else if !state.waker.as_ref().is_some_and(|current| current.will_wake(waker)) {
-            state.waker = Some(waker.clone());
         }
+    }
+
+    /// Moves all events to the empty vector `events` if they only add output, and returns whether it did.
+    pub(super) fn take_output(&self, events: &mut Vec<Event>) -> bool {
+        let mut state = self.0.lock();
+        let is_output = |event: &Event| {
+            matches!(
+                event,
+                Event::Producer(_, ProducerEvent::Stored { .. })
+                    | Event::Consumer(_, ConsumerEvent::Delivered(_))
+            )
+        };
+        let is_taken = state.events.iter().all(is_output);
+        if is_taken {
+            state.output_bytes += std::mem::take(&mut state.queued_bytes);
+            std::mem::swap(events, &mut state.events);
+        }
+        is_taken
+    }
+
+    /// Returns `true` if there are no events, in which case `waker` is woken by the next one.
+    pub(super) fn wait(&self, output_bytes: usize, waker: &Waker) -> bool {
+        let mut state = self.0.lock();
+        state.output_bytes = output_bytes;
+        let is_empty = state.events.is_empty();
+        if is_empty {
+            state.register(waker);
+        }
+        is_empty
     }
 
     /// Returns `true` if the connection is open, and makes it check that its client still responds.

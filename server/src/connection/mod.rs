@@ -29,6 +29,7 @@ use std::sync::Arc;
 use std::task::Waker;
 use std::time::Duration;
 
+use bytes::Bytes;
 use folio_broker::ledger::detach;
 use folio_wire::message;
 use folio_wire::protocol::command::{self, ErrorCode};
@@ -198,6 +199,11 @@ impl Connection {
             && self.output.response_bytes() < 2 * HIGH_WATERMARK
     }
 
+    /// Returns `true` if the connection is reading, has no output, and has no dispatcher to resume.
+    pub(crate) fn waits_only_for_input(&self) -> bool {
+        self.wants_input() && self.output.len() == 0 && self.paused_consumers.is_empty()
+    }
+
     fn max_frame_bytes(&self) -> usize {
         if self.is_established() { self.service.limits.max_frame_bytes() } else { SMALL_FRAME_BYTES }
     }
@@ -232,18 +238,21 @@ impl Connection {
             self.partial.extend_from_slice(head);
             bytes = rest;
             if Frame::size(&self.partial, self.max_frame_bytes())? == Some(self.partial.len()) {
-                let frame = std::mem::take(&mut self.partial);
-                self.receive_frames(&frame)?;
+                let frame = Bytes::from(std::mem::take(&mut self.partial));
+                self.receive_frames(&frame, PublishRun::of_frame(&frame))?;
             }
         }
-        let rest = self.receive_frames(bytes)?;
+        let rest = self.receive_frames(bytes, PublishRun::default())?;
         self.partial.extend_from_slice(rest);
         Ok(())
     }
 
     /// Handles the complete frames in `bytes`, and returns the bytes after them.
-    fn receive_frames<'a>(&mut self, mut bytes: &'a [u8]) -> Result<&'a [u8], Violation> {
-        let mut run = PublishRun::default();
+    fn receive_frames<'a>(
+        &mut self,
+        mut bytes: &'a [u8],
+        mut run: PublishRun<'a>,
+    ) -> Result<&'a [u8], Violation> {
         let result = loop {
             match Frame::split(bytes, self.max_frame_bytes()) {
                 Ok(Some((frame, rest))) => match self.handle_frame(frame, &mut run) {
@@ -332,6 +341,24 @@ impl Connection {
         let mut events = std::mem::take(&mut self.events);
         self.mailbox.take(&mut events, self.output.len(), waker);
         let has_events = !events.is_empty();
+        self.on_events(events);
+        has_events
+    }
+
+    /// Handles what the broker has posted if that is only receipts and deliveries. Otherwise returns `false`.
+    pub(crate) fn handle_output_events(&mut self) -> bool {
+        let mut events = std::mem::take(&mut self.events);
+        let is_taken = self.mailbox.take_output(&mut events);
+        self.on_events(events);
+        is_taken
+    }
+
+    /// Returns `true` if nothing is posted, in which case `waker` is woken by the next event.
+    pub(crate) fn await_events(&self, waker: &Waker) -> bool {
+        self.mailbox.wait(self.output.len(), waker)
+    }
+
+    fn on_events(&mut self, mut events: Vec<Event>) {
         for event in events.drain(..) {
             match event {
                 Event::Producer(key, event) => self.on_producer_event(key, event),
@@ -356,7 +383,6 @@ impl Connection {
             }
         }
         self.events = events;
-        has_events
     }
 
     /// Stops reading and delivering. The connection is closed after the responses that are still due.
