@@ -1,0 +1,55 @@
+//! A loop that appends to preallocated files and calls `fdatasync` after each write.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::num::NonZeroU32;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+const FILE_BYTES: u32 = 64 << 20;
+
+/// Writes and syncs `bytes` at a time for `time`, at most once per `interval` on average.
+///
+/// Returns the results as JSON, with times in seconds. The caller removes the files from `directory`, so that
+/// freeing their blocks is not measured.
+pub(crate) fn measure(
+    directory: &Path,
+    bytes: NonZeroU32,
+    interval: Duration,
+    time: Duration,
+) -> io::Result<String> {
+    let block = vec![0x5a; bytes.get() as usize];
+    let syncs_per_file = (FILE_BYTES / bytes).max(1);
+    let create = |number: u32| {
+        let file = File::create_new(directory.join(format!("sync-{number}")))?;
+        #[cfg(target_os = "linux")]
+        rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, FILE_BYTES.into())?;
+        file.sync_data().map(|()| file)
+    };
+    let mut file = create(0)?;
+    let (mut latencies, mut syncs) = (Vec::new(), 0);
+    let (cpu_before, began) = (cpu_time()?, Instant::now());
+    while syncs == 0 || began.elapsed() < time {
+        std::thread::sleep((interval * syncs).saturating_sub(began.elapsed()));
+        let start = Instant::now();
+        file.write_all(&block)?;
+        file.sync_data()?;
+        latencies.push(start.elapsed());
+        syncs += 1;
+        if syncs.is_multiple_of(syncs_per_file) {
+            file = create(syncs / syncs_per_file)?;
+        }
+    }
+    let (seconds, cpu) =
+        (began.elapsed().as_secs_f64(), cpu_time()?.saturating_sub(cpu_before).as_secs_f64());
+    latencies.sort_unstable();
+    let [p50, p99] = [50, 99].map(|percent| latencies[latencies.len() * percent / 100].as_secs_f64());
+    Ok(format!(r#"{{"syncs": {syncs}, "seconds": {seconds}, "cpu": {cpu}, "p50": {p50}, "p99": {p99}}}"#))
+}
+
+/// Returns the CPU time that this thread had used when it last blocked.
+fn cpu_time() -> io::Result<Duration> {
+    let text = fs::read_to_string("/proc/thread-self/schedstat")?;
+    let nanos = text.split(' ').next().unwrap_or_default().parse().map_err(io::Error::other)?;
+    Ok(Duration::from_nanos(nanos))
+}
