@@ -1,12 +1,15 @@
-"""The options and loads of `benches/pulsar/compare`."""
+"""The options, loads and targets of `benches/pulsar/compare`."""
 
-from dataclasses import dataclass
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[3]
 
-# Without a JVM there is no compiler to wait for, so a verified run on Folio warms up for at most this long.
-FOLIO_WARM_UP_SECONDS = 5
+SERVERS = ["folio", "baseline", "pulsar", "forwarder"]
+# The name under which the raw sync loop appears beside the servers.
+SYNC_LOOP = "sync loop"
+PRODUCERS = 500
 
 
 class RunError(Exception):
@@ -20,8 +23,8 @@ class Options:
     rounds: int
     seconds: int
     warm_up: int
-    load: str | None
-    server: str | None
+    load: Sequence[str] | None
+    server: Sequence[str] | None
     producers: int
     rate: int | None
     set: list[str]
@@ -29,21 +32,83 @@ class Options:
     folio: Path
     data: Path | None
     out: Path | None
+    baseline: Path | None = None
+    floor: Path = ROOT / "target/release/folio-benches-floor"
+    pulsar_set: Sequence[str] = ()
+
+
+@dataclass(frozen=True)
+class Tuning:
+    """Pulsar's JVM flags, and the settings that it gets in addition to those of `ci/pulsar`."""
+
+    memory: str
+    settings: tuple[str, ...]
+
+
+THROUGHPUT = Tuning(
+    "-XX:+UseParallelGC -Xmx1g -XX:MaxDirectMemorySize=512m",
+    (
+        "dispatcherMaxReadBatchSize=1000",
+        "preciseDispatcherFlowControl=true",
+        "dispatcherRetryBackoffInitialTimeInMs=0",
+        "dispatcherRetryBackoffMaxTimeInMs=0",
+    ),
+)
+
+
+@dataclass(frozen=True)
+class Target:
+    """The target and the goal for Folio's figure, divided by that of `reference`."""
+
+    figure: str
+    reference: str
+    target: float
+    goal: float | None = None
 
 
 @dataclass(frozen=True)
 class Load:
     """A scenario of `folio perf`, and the consumer settings that give pulsar-perf the same load."""
 
-    scenario: str
-    subscription_type: str
-    consumers: int
-    receive_queue: int
+    scenario: str = "key-shared-500x20"
+    subscription_type: str = "Key_Shared"
+    consumers: int = 20
+    receive_queue: int = 1_000
+    producers: int | None = None
+    # The messages in flight for each producer.
+    outstanding: int = 40
+    payload_bytes: int = 128
+    rate: int | None = None
+    # The size of an unthrottled warm-up round.
+    round_messages: int = 50_000
+    tuning: Tuning = THROUGHPUT
+    targets: tuple[Target, ...] = ()
+
+    def resolve(self, options: Options) -> "Load":
+        """Returns the load with the rate and the number of producers that it has under `options`."""
+        return replace(self, producers=self.producers or options.producers, rate=options.rate or self.rate)
 
 
+SAME_LATENCY = Target("e2e_p99", "baseline", 1)
+LARGE_TARGETS = (Target("delivered", "pulsar", 5, 6),)
+
+# Consecutive loads with the same tuning share a Pulsar process.
 LOADS = {
-    "key-shared": Load("key-shared-500x20", "Key_Shared", 20, 1_000),
+    "key-shared": Load(
+        targets=(
+            Target("delivered", "pulsar", 10, 12),
+            Target("cpu", "pulsar", 1 / 14, 1 / 20),
+            Target("memory", "pulsar", 1 / 10, 1 / 20),
+        )
+    ),
     "exclusive": Load("read-completion-isolation", "Exclusive", 1, 50_000),
+    "rate-30k": Load(rate=30_000, targets=(Target("cpu", "pulsar", 0.45, 0.33), SAME_LATENCY)),
+    "rate-1k": Load(
+        rate=1_000, targets=(Target("cpu", "pulsar", 0.4, 0.3), Target("switches", "absolute", 6), SAME_LATENCY)
+    ),
+    "awaiting": Load(producers=1, outstanding=1, round_messages=1_000, targets=(Target("p50", "floor", 1.25, 1.1),)),
+    "8k": Load(payload_bytes=8 << 10, outstanding=8, round_messages=15_000, targets=LARGE_TARGETS),
+    "64k": Load(payload_bytes=64 << 10, outstanding=1, round_messages=3_000, targets=LARGE_TARGETS),
 }
 
 

@@ -2,18 +2,21 @@
 
 import json
 import math
+import os
 import re
 import signal
 import statistics
 import subprocess
+import tempfile
 import time
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from harness import FOLIO_WARM_UP_SECONDS, ROOT, Load, Options, RunError, last_lines
+from harness import ROOT, Load, Options, RunError, last_lines
 from harness.servers import Server, child
+from harness.usage import THREAD, Usage
 
 Result = tuple[dict[str, float], list[str]]
 
@@ -21,64 +24,123 @@ Result = tuple[dict[str, float], list[str]]
 EXTRA_SECONDS = 480
 # The interval at which pulsar-perf reports, which no option changes.
 REPORT_SECONDS = 10
+# The rounds that precede each verified measurement. At a fixed rate, a round takes one second.
+WARM_UP_ROUNDS = 2
+# The number of snapshots of the server's counters during a measurement.
+SNAPSHOTS = 16
+# The share of a JVM's CPU time above which its compiler is reported.
+MAX_COMPILING = 0.05
+# The interval at which `folio perf run` sends the messages that are due at a fixed rate.
+PACING_SECONDS = 0.001
+MAX_SYNC_BYTES = 16 << 20
+SYNC_SECONDS = 2
+LATENCIES = {"p50": "publish p50", "p99": "publish p99", "e2e_p50": "end to end p50", "e2e_p99": "end to end p99"}
 
 
-def folio_perf(
-    options: Options, server: Server, load: Load, report: Path, settings: list[str], stop_after: int | None = None
-) -> dict[str, Any]:
-    """Runs `folio perf run --url`, which is interrupted after `stop_after` seconds. Returns its run-info.json."""
+def perf_command(options: Options, server: Server, load: Load, report: Path, settings: list[str]) -> list[str | Path]:
+    """Returns the command line of `folio perf run --url`."""
+    load = load.resolve(options)
     settings = [
         "messages=0",
         f"seconds={options.seconds}",
         f"timeoutSeconds={options.seconds + EXTRA_SECONDS}",
-        f"producers.count={options.producers}",
-        f"rate={options.rate or 0}",
+        f"producers.count={load.producers}",
+        f"producers.outstanding={load.outstanding}",
+        f"payloadBytes={load.payload_bytes}",
+        f"rate={load.rate or 0}",
+        f"warmUp.rounds={min(options.warm_up, WARM_UP_ROUNDS)}",
+        f"warmUp.messages={load.rate or load.round_messages}",
         *options.set,
         *settings,
     ]
     command: list[str | Path] = [options.folio.resolve(), "perf", "run", load.scenario, "--out", report]
-    command += ["--url", server.url, "--server-pid", str(server.pid), *(f"--set={setting}" for setting in settings)]
-    log = report.with_suffix(".log")
-    with child(command, log) as process:
-        with suppress(subprocess.TimeoutExpired):
-            process.wait(stop_after)
-        process.send_signal(signal.SIGINT)
-        code = process.wait()
+    return [*command, "--url", server.url, "--server-pid", str(server.pid), *(f"--set={each}" for each in settings)]
+
+
+def verified_info(report: Path, code: int) -> dict[str, Any]:
+    """Returns the run-info.json of a run that passed verification."""
     if not (report / "run-info.json").exists():
-        raise RunError(f"`folio perf run` exited with code {code}:\n{last_lines(log)}")
+        raise RunError(f"`folio perf run` exited with code {code}:\n{last_lines(report.with_suffix('.log'))}")
     info: dict[str, Any] = json.loads((report / "run-info.json").read_text())
-    if not info["good"] or (code != 0 and stop_after is None):
+    if not info["good"]:
         raise RunError(f"{report.name}: {info['verdict']}")
     return info
 
 
+def warm_up_jvm(options: Options, server: Server, load: Load, logs: Path) -> None:
+    """Applies the load for `--warm-up` seconds."""
+    # Each round is drained before the next. That warms up dispatch even if it starves under load, and leaves little
+    # to drain when the time is over.
+    command = perf_command(options, server, load, logs / "warm-up", ["warmUp.rounds=1000", "timeoutSeconds=1000000"])
+    with child(command, logs / "warm-up.log") as process:
+        with suppress(subprocess.TimeoutExpired):
+            # The command samples the system's noise for one second before it starts.
+            process.wait(options.warm_up + 1)
+        process.send_signal(signal.SIGINT)
+        verified_info(logs / "warm-up", process.wait())
+
+
 def run_verified(options: Options, server: Server, load: Load, logs: Path) -> Result:
-    """Warms up and measures with `folio perf run`, which reads the server's /proc/PID/stat with each sample."""
-    if warm_up := min(options.warm_up, FOLIO_WARM_UP_SECONDS) if server.name == "folio" else options.warm_up:
-        # Each round is drained before the next. That warms up dispatch even if it starves under load, and leaves
-        # little to drain when the time is over.
-        rounds = ["warmUp.rounds=1000", f"warmUp.messages={options.rate or 50_000}", "timeoutSeconds=1000000"]
-        # The command samples the system's noise for one second before it starts.
-        folio_perf(options, server, load, logs / "warm-up", rounds, stop_after=warm_up + 1)
-    cpu = server.cpu_seconds()
-    info = folio_perf(options, server, load, logs / "measurement", [])
-    cpu = server.cpu_seconds() - cpu
+    """Measures with `folio perf run`, after a short warm-up on the same connections."""
+    report, usage = logs / "measurement", Usage(server.pid)
+    with child(perf_command(options, server, load, report, []), logs / "measurement.log") as process:
+        usage.watch(process, options.seconds / SNAPSHOTS)
+        code = process.wait()
+    info = verified_info(report, code)
+    if code != 0:
+        raise RunError(f"{report.name}: {info['verdict']}")
     metrics = info["metrics"]
     if "published" not in metrics:
         raise RunError("nothing was published in the steady-state window")
-    seconds, _, delivered, _ = map(float, (logs / "measurement/samples.csv").read_text().split()[-1].split(","))
+    samples = [[float(cell) for cell in row.split(",")] for row in (report / "samples.csv").read_text().split()[1:]]
+    delivered = [(at, received) for at, _, received, _ in samples]
+    seconds, messages = delivered[-1]
+    # The last sample before the final receipt.
+    sending = max((at for at, stored, _, _ in samples if stored < samples[-1][1]), default=0)
     figures = {
         "delivered": metrics["delivered"],
         "egress": metrics["delivered"] / metrics["published"],
-        "p99": metrics["publish p99"] / 1e3,
-        "drained": delivered / seconds,
-        "drained_cpu": cpu * 1e6 / delivered,
+        "drained": messages / seconds,
         "load_cpu": metrics["load generator CPU time per message"] / 1e3,
     }
-    # The metric is absent if nothing was delivered in the window.
-    if (nanos := metrics.get("server CPU time per message")) is not None:
-        figures["cpu"] = nanos / 1e3
-    return figures, info["disturbed"]
+    figures |= {key: metrics[name] / 1e3 for key, name in LATENCIES.items() if name in metrics}
+    figures |= usage.per_message(delivered, min(sending / 5, 20), sending)
+    if (cpu := usage.per_message(delivered, 0, seconds).get("cpu")) is not None:
+        figures["drained_cpu"] = cpu
+    warnings: list[str] = info["disturbed"]
+    compiling = sum(value for key, value in figures.items() if key.startswith(THREAD) and "CompilerThre" in key)
+    if compiling > MAX_COMPILING * figures.get("cpu", 0):
+        warnings.append(f"the JIT compiler used {compiling / figures['cpu']:.0%} of the server's CPU time")
+    return figures, warnings
+
+
+def run_sync_loop(options: Options, load: Load, logs: Path) -> Result:
+    """Writes and syncs the load's payloads in the largest groups that a server could form without waiting."""
+    load = load.resolve(options)
+    if load.rate:
+        messages = math.ceil(load.rate * PACING_SECONDS)
+        interval = messages / load.rate
+    else:
+        in_flight = (load.producers or 1) * load.outstanding
+        messages, interval = min(in_flight, MAX_SYNC_BYTES // load.payload_bytes), 0
+    log = logs / "sync.log"
+    with tempfile.TemporaryDirectory(prefix="folio-compare-sync-", dir=options.data) as data:
+        arguments = [messages * load.payload_bytes, round(interval * 1e6), min(options.seconds, SYNC_SECONDS) * 1_000]
+        os.sync()
+        with child([options.floor.resolve(), "sync", data, *map(str, arguments)], log) as process:
+            if process.wait() != 0:
+                raise RunError(f"the sync loop failed:\n{last_lines(log)}")
+    result = json.loads(log.read_text())
+    rate = result["syncs"] * messages / result["seconds"]
+    return {
+        "delivered": rate,
+        "cpu": result["cpu"] * 1e6 / result["syncs"] / messages,
+        "p50": result["p50"] * 1e3,
+        "p99": result["p99"] * 1e3,
+        "sync_messages": messages,
+        "sync_cpu": result["cpu"] * 1e6 / result["syncs"],
+        "sync_rate": rate * load.payload_bytes / 1e6,
+    }, []
 
 
 @dataclass(frozen=True)
@@ -120,6 +182,7 @@ class Tool:
 
 def run_pulsar_perf(options: Options, server: Server, load: Load, logs: Path) -> Result:
     """Runs the stock pulsar-perf as one consuming and one producing process."""
+    load = load.resolve(options)
     limit = options.warm_up + options.seconds + EXTRA_SECONDS
     deadline = time.monotonic() + limit
 
@@ -132,9 +195,10 @@ def run_pulsar_perf(options: Options, server: Server, load: Load, logs: Path) ->
         return [ROOT / "ci/pulsar", "perf", server.url, *arguments.split(), "cross-check"]
 
     consume = f"consume -st {load.subscription_type} -n {load.consumers} -c {load.consumers} -q {load.receive_queue}"
-    produce = f"produce -db -s 128 -o 40 -mk random -n {options.producers} -c {options.producers}"
+    produce = f"produce -db -s {load.payload_bytes} -o {load.outstanding} -mk random"
+    produce += f" -n {load.producers} -c {load.producers}"
     # Without --rate, the limit is far above what one JVM can send.
-    produce += f" -r {options.rate or 100_000_000}"
+    produce += f" -r {load.rate or 100_000_000}"
     reports = 1 + math.ceil(options.seconds / REPORT_SECONDS)
     with child(command(consume), logs / "consume.log") as consuming:
         consumer = Tool(consuming, logs / "consume.log", server)
@@ -142,7 +206,7 @@ def run_pulsar_perf(options: Options, server: Server, load: Load, logs: Path) ->
             pause()
         with child(command(produce), logs / "produce.log") as producing:
             producer = Tool(producing, logs / "produce.log", server)
-            while f"Created {options.producers} producers" not in producer.read():
+            while f"Created {load.producers} producers" not in producer.read():
                 consumer.read()
                 pause()
             start = time.monotonic() + options.warm_up

@@ -1,6 +1,7 @@
 """Starts, observes and stops the servers."""
 
 import os
+import signal
 import socket
 import subprocess
 import tempfile
@@ -10,9 +11,13 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from harness import ROOT, Options, RunError, last_lines
+from harness import ROOT, THROUGHPUT, Options, RunError, Tuning, last_lines
+from harness.usage import cpu_seconds
 
 START_LIMIT_SECONDS = 180
+# A server has settled when it uses less than SETTLED_LOAD of a core, or after SETTLE_LIMIT_SECONDS.
+SETTLED_LOAD = 0.1
+SETTLE_LIMIT_SECONDS = 5
 
 
 @dataclass(frozen=True)
@@ -27,8 +32,7 @@ class Server:
 
     def cpu_seconds(self) -> float:
         """Returns the user and system time of all threads so far."""
-        fields = Path(f"/proc/{self.pid}/stat").read_text().rpartition(")")[2].split()
-        return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+        return cpu_seconds(self.pid)
 
     def peak_memory(self) -> int:
         """Returns the peak resident memory in bytes."""
@@ -36,6 +40,22 @@ class Server:
             if line.startswith("VmHWM:"):
                 return int(line.split()[1]) * 1024
         raise RunError("the server has exited")
+
+    def pause(self) -> None:
+        """Lets the server finish its background work, and stops it so that it does not disturb other runs."""
+        deadline = time.monotonic() + SETTLE_LIMIT_SECONDS
+        while time.monotonic() < deadline:
+            before = self.cpu_seconds()
+            time.sleep(0.25)
+            if self.cpu_seconds() - before < 0.25 * SETTLED_LOAD:
+                break
+        os.kill(self.pid, signal.SIGSTOP)
+
+    def resume(self) -> None:
+        """Continues a paused server, and resets its peak memory to its current memory."""
+        os.sync()
+        os.kill(self.pid, signal.SIGCONT)
+        Path(f"/proc/{self.pid}/clear_refs").write_text("5")
 
 
 @contextmanager
@@ -61,19 +81,32 @@ def is_listening(port: int) -> bool:
 
 
 @contextmanager
-def running(options: Options, name: str, logs: Path) -> Iterator[Server]:
+def running(options: Options, name: str, logs: Path, tuning: Tuning = THROUGHPUT) -> Iterator[Server]:
     """Starts the server `name` on a new data directory, and waits for its first acknowledged publish."""
     port, http = free_ports()
     url, log = f"pulsar://127.0.0.1:{port}", logs / "server.log"
-    program = options.folio.resolve() if name == "folio" else ROOT / "ci/pulsar"
     publish = [str(options.folio.resolve()), "produce", "first-publish", "--url", url, "--message", "first"]
     with tempfile.TemporaryDirectory(prefix=f"folio-compare-{name}-", dir=options.data) as data:
         flags = ["--data", f"{data}/data", "--listen", f"127.0.0.1:{port}", "--http", f"127.0.0.1:{http}"]
+        command: list[str | Path]
+        if name == "pulsar":
+            command = [
+                "env",
+                f"PULSAR_MEM={os.environ.get('PULSAR_MEM') or tuning.memory}",
+                ROOT / "ci/pulsar",
+                "serve",
+            ]
+            command += flags + [word for each in [*tuning.settings, *options.pulsar_set] for word in ("--set", each)]
+        elif name == "forwarder":
+            command = [options.floor.resolve(), "forward", f"127.0.0.1:{port}"]
+        else:
+            program = options.baseline if name == "baseline" and options.baseline else options.folio
+            command = [program.resolve(), "serve", *flags]
         # Write back what earlier runs left in the page cache.
         os.sync()
         began = time.monotonic()
-        with child([program, "serve", *flags], log) as process:
-            while not (is_listening(port) and subprocess.run(publish, capture_output=True).returncode == 0):
+        with child(command, log) as process:
+            while not is_listening(port) or subprocess.run(publish, check=False, capture_output=True).returncode:
                 waited = time.monotonic() - began
                 if process.poll() is not None:
                     raise RunError(f"the server exited with code {process.returncode}:\n{last_lines(log)}")

@@ -3,23 +3,36 @@
 import statistics
 from dataclasses import dataclass, field
 
-from harness import FOLIO_WARM_UP_SECONDS, Options
+from harness import LOADS, PRODUCERS, SYNC_LOOP, Options, Target
+from harness.usage import THREAD
 
-# The ratio of egress to ingress below which the consumers did not keep up.
+# The share of the published rate, or of a fixed rate, below which a server did not keep up.
 MIN_EGRESS = 0.98
+# The share of a server's CPU time below which a thread is not listed.
+MIN_THREAD_SHARE = 0.005
 
 # The label and the number format of each figure.
 FIGURES = {
     "delivered": ("delivered messages/s", ",.0f"),
     "egress": ("egress / ingress", ".3f"),
-    "p99": ("publish p99, ms", ",.1f"),
-    "cpu": ("server CPU per delivered message, µs", ",.2f"),
+    "cpu": ("server CPU per message, µs", ",.2f"),
+    "switches": ("context switches per message", ",.3f"),
+    "p50": ("publish p50, ms", ",.3f"),
+    "p99": ("publish p99, ms", ",.2f"),
+    "e2e_p50": ("end-to-end p50, ms", ",.3f"),
+    "e2e_p99": ("end-to-end p99, ms", ",.2f"),
     "memory": ("peak memory, MiB", ",.0f"),
+    "reused_memory": ("peak memory after earlier loads, MiB", ",.0f"),
     "start": ("exec to first acknowledged publish, ms", ",.0f"),
     "drained": ("including the drain: delivered messages/s", ",.0f"),
     "drained_cpu": ("including the drain: server CPU per message, µs", ",.2f"),
     "load_cpu": ("load generator CPU per message, µs", ",.2f"),
+    "sync_messages": ("messages per sync", ",.0f"),
+    "sync_cpu": ("CPU per sync, µs", ",.1f"),
+    "sync_rate": ("written, MB/s", ",.1f"),
 }
+# The figures that are shown only if a server did not keep up.
+DRAIN_FIGURES = ("drained", "drained_cpu")
 
 
 @dataclass
@@ -33,65 +46,141 @@ class Run:
     failure: str | None = None
 
 
+@dataclass(frozen=True)
+class Results:
+    """The runs of one load."""
+
+    runs: list[Run]
+    rate: int | None
+
+    def values(self, server: str, key: str) -> list[float]:
+        """Returns a figure of each run that passed. The server "floor" combines the two floors."""
+        if server != "floor":
+            return [run.figures[key] for run in self.runs if run.server == server and key in run.figures]
+        parts = [median for name in ("forwarder", SYNC_LOOP) if (median := self.median(name, key)) is not None]
+        if len(parts) < 2 or key not in ("delivered", "cpu", "p50"):
+            return []
+        return [min(parts) if key == "delivered" else sum(parts)]
+
+    def median(self, server: str, key: str) -> float | None:
+        values = self.values(server, key)
+        return statistics.median(values) if values else None
+
+    def has_lagged(self, server: str) -> bool:
+        """Returns whether the server's backlog grew, or it fell short of the fixed rate."""
+        egress, delivered = self.median(server, "egress"), self.median(server, "delivered")
+        if egress is None or delivered is None:
+            return False
+        return egress < MIN_EGRESS or delivered < MIN_EGRESS * (self.rate or 0)
+
+    def ratio(self, key: str, reference: str) -> float | str:
+        """Returns the ratio of Folio's median to the reference's, or the reason why there is none."""
+        folio, other = self.median("folio", key), 1 if reference == "absolute" else self.median(reference, key)
+        if folio is None or not other:
+            return ""
+        # While consumers starve, these figures show how a server divides its time, not what it can sustain.
+        if key in ("delivered", "cpu") and (self.has_lagged("folio") or self.has_lagged(reference)):
+            return "none: a server lagged"
+        return folio / other
+
+
 def describe(run: Run) -> str:
     """Returns a progress message."""
-    figures = "; ".join(f"{FIGURES[key][0]} {value:{FIGURES[key][1]}}" for key, value in run.figures.items())
+    keys = [key for key in FIGURES if key in run.figures and key not in DRAIN_FIGURES]
+    figures = "; ".join(f"{FIGURES[key][0]} {run.figures[key]:{FIGURES[key][1]}}" for key in keys)
     return f"{run.load}, {run.server}: " + (f"FAILED: {run.failure}" if run.failure else figures)
 
 
 def spread(values: list[float], style: str) -> str:
     if not values:
-        return "no result"
+        return ""
     median = f"{statistics.median(values):{style}}"
     return median if len(values) == 1 else f"{median} ({min(values):{style}} to {max(values):{style}})"
 
 
-def ratio(folio: list[float], pulsar: list[float]) -> str:
-    """Returns the ratio of the medians."""
-    if not folio or not pulsar or statistics.median(pulsar) == 0:
-        return "no result"
-    value = statistics.median(folio) / statistics.median(pulsar)
-    return f"{value:.3g} (1/{1 / value:,.1f})" if 0 < value <= 0.5 else f"{value:,.2f}"
+def show(ratio: float | str) -> str:
+    if isinstance(ratio, str):
+        return ratio
+    return f"1/{1 / ratio:,.1f}" if 0 < ratio <= 0.2 else f"{ratio:,.2f}"
 
 
-def table(runs: list[Run]) -> list[str]:
+def markdown(rows: list[list[str]]) -> list[str]:
+    """Returns a table without the columns that have only a heading."""
+    columns = [column for column in zip(*rows, strict=True) if any(column[1:])]
+    widths = [max(map(len, column)) for column in columns]
+    cells = [*zip(*columns, strict=True)]
+    cells.insert(1, tuple("-" * width for width in widths))
+    return ["| " + " | ".join(map(str.ljust, row, widths)) + " |" for row in cells] + [""]
+
+
+def table(results: Results) -> list[str]:
     """Returns the table and the notes of one load."""
-    servers = list(dict.fromkeys(run.server for run in runs))
-    passed = {name: [run for run in runs if run.server == name and not run.failure] for name in servers}
-    has_ratio = len(servers) == 2
-    rows = [["", *map(str.capitalize, servers), "Folio / Pulsar"]]
-    rows.append(["runs passed", *(f"{len(passed[n])} of {sum(run.server == n for run in runs)}" for n in servers), ""])
-    egress = [[run.figures["egress"] for run in passed[name]] for name in servers]
-    kept_up = all(statistics.median(some) >= MIN_EGRESS for some in egress if some)
+    runs = results.runs
+    servers = [*dict.fromkeys(run.server for run in runs), "floor"]
+    references = ["pulsar", "baseline", "floor"]
+    rows = [["", *map(str.capitalize, servers), *(f"Folio / {name.capitalize()}" for name in references)]]
+    passes = [[not run.failure for run in runs if run.server == name] for name in servers]
+    rows.append(["runs passed", *(f"{sum(each)} of {len(each)}" if each else "" for each in passes), "", "", ""])
     for key, (label, style) in FIGURES.items():
-        values = [[run.figures[key] for run in passed[name] if key in run.figures] for name in servers]
-        if any(values):
-            compared = ratio(*values) if has_ratio and key != "egress" else ""
-            # While consumers starve, these figures show how a server divides its time, not what it can sustain.
-            if key in ("delivered", "cpu") and not kept_up:
-                compared = "none: consumers lagged"
-            rows.append([label, *(spread(some, style) for some in values), compared])
-    rows = [row if has_ratio else row[:-1] for row in rows]
-    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    rows.insert(1, ["-" * width for width in widths])
-    lines = ["| " + " | ".join(map(str.ljust, row, widths)) + " |" for row in rows] + [""]
+        values = [results.values(name, key) for name in servers]
+        if any(values) and (key not in DRAIN_FIGURES or any(map(results.has_lagged, servers))):
+            ratios = ["" if key == "egress" else show(results.ratio(key, name)) for name in references]
+            rows.append([label, *(spread(some, style) for some in values), *ratios])
+    folios = [run for run in runs if run.server in ("folio", "baseline")]
+    for key in sorted({key for run in folios for key in run.figures if key.startswith(THREAD)}):
+        if any(run.figures.get(key, 0) > MIN_THREAD_SHARE * run.figures.get("cpu", 0) for run in folios):
+            cells = [spread(results.values(n, key), ",.3f") if n in ("folio", "baseline") else "" for n in servers]
+            rows.append([f"CPU per message of `{key.removeprefix(THREAD)}`, µs", *cells, "", "", ""])
+    lines = markdown(rows)
     for name in servers:
-        if lagged := sum(run.figures["egress"] < MIN_EGRESS for run in passed[name]):
-            lines.append(f"- {name}: egress / ingress was below {MIN_EGRESS} in {lagged} of {len(passed[name])} runs")
+        egress = results.values(name, "egress")
+        if lagged := sum(value < MIN_EGRESS for value in egress):
+            lines.append(f"- {name}: egress / ingress was below {MIN_EGRESS} in {lagged} of {len(egress)} runs")
     lines += [f"- {run.server}: FAILED and excluded: {run.failure}" for run in runs if run.failure]
-    return lines + [f"- {run.server}: system noise: {'; '.join(run.warnings)}" for run in runs if run.warnings]
+    return lines + [f"- {run.server}: noise: {'; '.join(run.warnings)}" for run in runs if run.warnings]
+
+
+def verdict(target: Target, ratio: float | str) -> str:
+    if isinstance(ratio, str):
+        return "no result"
+    sign = 1 if target.figure == "delivered" else -1
+    if target.goal is not None and sign * ratio >= sign * target.goal:
+        return "goal met"
+    return "target met" if sign * ratio >= sign * target.target else "missed"
+
+
+def targets(results: dict[str, Results]) -> list[str]:
+    """Returns the table of the targets whose reference has run."""
+    rows = [["load", "figure", "Folio", "reference", "ratio", "target", "goal", "result"]]
+    for load, each in results.items():
+        servers = {"absolute", *("floor" if run.server == SYNC_LOOP else run.server for run in each.runs)}
+        for target in LOADS[load].targets:
+            if {"folio", target.reference} <= servers:
+                (label, style), ratio = FIGURES[target.figure], each.ratio(target.figure, target.reference)
+                folio, other = (each.median(name, target.figure) for name in ("folio", target.reference))
+                row = [load, label, "" if folio is None else f"{folio:{style}}"]
+                row += ["", ""] if other is None else [f"{other:{style}} ({target.reference})", show(ratio)]
+                rows.append([*row, show(target.target), show(target.goal or ""), verdict(target, ratio)])
+    return ["", "## Targets", "", *markdown(rows)] if len(rows) > 1 else []
 
 
 def summarize(options: Options, runs: list[Run]) -> str:
     generator = "pulsar-perf, unverified" if options.pulsar_perf else "folio perf run, verified"
-    rate = f"{options.rate:,} messages/s" if options.rate else "unthrottled"
-    is_shorter = not options.pulsar_perf and options.warm_up > FOLIO_WARM_UP_SECONDS
-    warm_up = f"{options.warm_up} s" + (f" (Folio: {FOLIO_WARM_UP_SECONDS} s)" if is_shorter else "")
     measured = f"{options.seconds} s" + (", rounded up to 10 s intervals" if options.pulsar_perf else "")
     lines = [
-        f"Load: {', '.join([generator, f'{options.producers} producers', rate, *options.set])}.",
-        f"Warm-up: {warm_up}. Measured: {measured}. Medians, with ranges.",
+        f"Load: {', '.join([generator, *options.set, *(f'Pulsar with {each}' for each in options.pulsar_set)])}.",
+        f"Warm-up with a JVM: {options.warm_up} s. Measured: {measured}. Medians, with ranges.",
     ]
-    for load in dict.fromkeys(run.load for run in runs):
-        lines += ["", f"## {load}", "", *table([run for run in runs if run.load == load])]
+    results = {}
+    for name in dict.fromkeys(run.load for run in runs):
+        load = LOADS[name].resolve(options)
+        results[name] = Results([run for run in runs if run.load == name], load.rate)
+        rate = f"{load.rate:,} messages/s" if load.rate else "unthrottled"
+        about = (
+            f"Producers: {load.producers}, each with {load.outstanding} in flight; {load.payload_bytes:,} B; {rate}."
+        )
+        lines += ["", f"## {name}", "", about, "", *table(results[name])]
+    # The targets apply only to the loads as they are defined.
+    if not (options.pulsar_perf or options.rate or options.set or options.producers != PRODUCERS):
+        lines += targets(results)
     return "\n".join(lines).rstrip().replace("\n\n\n", "\n\n")
