@@ -1,35 +1,19 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- Lists the Apache Pulsar jars that ci/pulsar installs: one profile for the server, one for the tools. -->
+<!-- Lists the jars of the reference server, which ci/pulsar installs. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>folio.interop</groupId>
-  <artifactId>pulsar-reference</artifactId>
+  <artifactId>pulsar-server</artifactId>
   <version>0</version>
   <packaging>pom</packaging>
 
-  <!-- Disables the repositories that Pulsar's pom adds, so that every jar comes from Maven Central. -->
-  <repositories>
-    <repository>
-      <id>confluent</id>
-      <url>file:///nonexistent</url>
-      <releases><enabled>false</enabled></releases>
-      <snapshots><enabled>false</enabled></snapshots>
-    </repository>
-    <repository>
-      <id>maven.restlet.org</id>
-      <url>file:///nonexistent</url>
-      <releases><enabled>false</enabled></releases>
-      <snapshots><enabled>false</enabled></snapshots>
-    </repository>
-  </repositories>
-
-  <!-- Selects the versions of Netty, Jetty, Jackson and the rest that the Pulsar release uses. -->
+  <!-- Selects Pulsar's version of Netty. Maven would otherwise mix it with the older ones of other dependencies. -->
   <dependencyManagement>
     <dependencies>
       <dependency>
-        <groupId>org.apache.pulsar</groupId>
-        <artifactId>pulsar</artifactId>
-        <version>${pulsar.version}</version>
+        <groupId>io.netty</groupId>
+        <artifactId>netty-bom</artifactId>
+        <version>4.2.19.Final</version>
         <type>pom</type>
         <scope>import</scope>
       </dependency>
@@ -38,73 +22,22 @@
 
   <dependencies>
     <dependency>
-      <groupId>org.apache.logging.log4j</groupId>
-      <artifactId>log4j-core</artifactId>
+      <groupId>org.apache.pulsar</groupId>
+      <artifactId>pulsar-broker</artifactId>
+      <version>5.0.1</version>
+      <exclusions>
+        <!-- Only functions and their package storage use it. -->
+        <exclusion>
+          <groupId>org.apache.distributedlog</groupId>
+          <artifactId>*</artifactId>
+        </exclusion>
+      </exclusions>
     </dependency>
+    <!-- Maven would otherwise select a version that is too old for Pulsar's jackson-databind. -->
     <dependency>
-      <groupId>org.apache.logging.log4j</groupId>
-      <artifactId>log4j-slf4j2-impl</artifactId>
+      <groupId>com.fasterxml.jackson.core</groupId>
+      <artifactId>jackson-annotations</artifactId>
+      <version>2.21</version>
     </dependency>
   </dependencies>
-
-  <profiles>
-    <profile>
-      <id>server</id>
-      <properties>
-        <pulsar.version>4.0.7</pulsar.version>
-      </properties>
-      <dependencies>
-        <dependency>
-          <groupId>org.apache.pulsar</groupId>
-          <artifactId>pulsar-broker</artifactId>
-          <version>${pulsar.version}</version>
-          <exclusions>
-            <!-- Standalone stores its metadata in RocksDB, not etcd. -->
-            <exclusion>
-              <groupId>org.apache.pulsar</groupId>
-              <artifactId>jetcd-core-shaded</artifactId>
-            </exclusion>
-          </exclusions>
-        </dependency>
-        <dependency>
-          <groupId>io.dropwizard.metrics</groupId>
-          <artifactId>metrics-core</artifactId>
-        </dependency>
-        <dependency>
-          <groupId>org.xerial.snappy</groupId>
-          <artifactId>snappy-java</artifactId>
-        </dependency>
-      </dependencies>
-    </profile>
-    <profile>
-      <id>tools</id>
-      <properties>
-        <pulsar.version>4.0.8</pulsar.version>
-      </properties>
-      <dependencies>
-        <dependency>
-          <groupId>org.apache.pulsar</groupId>
-          <artifactId>pulsar-testclient</artifactId>
-          <version>${pulsar.version}</version>
-          <exclusions>
-            <!-- Only the server uses it. -->
-            <exclusion>
-              <groupId>org.apache.pulsar</groupId>
-              <artifactId>pulsar-opentelemetry</artifactId>
-            </exclusion>
-            <!-- Only the server uses it. -->
-            <exclusion>
-              <groupId>org.apache.pulsar</groupId>
-              <artifactId>jetcd-core-shaded</artifactId>
-            </exclusion>
-          </exclusions>
-        </dependency>
-        <dependency>
-          <groupId>org.apache.pulsar</groupId>
-          <artifactId>pulsar-client-tools</artifactId>
-          <version>${pulsar.version}</version>
-        </dependency>
-      </dependencies>
-    </profile>
-  </profiles>
 </project>
