@@ -45,14 +45,22 @@ class Tuning:
     settings: tuple[str, ...]
 
 
-THROUGHPUT = Tuning(
-    "-XX:+UseParallelGC -Xmx1g -XX:MaxDirectMemorySize=512m",
-    (
-        "dispatcherMaxReadBatchSize=1000",
-        "preciseDispatcherFlowControl=true",
-        "dispatcherRetryBackoffInitialTimeInMs=0",
-        "dispatcherRetryBackoffMaxTimeInMs=0",
-    ),
+PULSAR_SETTINGS = (
+    "dispatcherMaxReadBatchSize=1000",
+    "preciseDispatcherFlowControl=true",
+    "dispatcherRetryBackoffInitialTimeInMs=0",
+    "dispatcherRetryBackoffMaxTimeInMs=0",
+    # The bookie handles a write on its network thread.
+    "numAddWorkerThreads=0",
+    # Journal files that are no longer needed do not fill the disk.
+    "journalMaxBackups=0",
+)
+# For the loads whose CPU time and memory are compared.
+FRUGAL = Tuning("-XX:+UseParallelGC -Xmx1g -XX:MaxDirectMemorySize=512m", PULSAR_SETTINGS)
+# For the others. Large messages exhaust 512 MiB of direct memory, and the journal's group wait delays a lone message.
+FAST = Tuning(
+    "-XX:+UseParallelGC -Xms2g -Xmx2g -XX:MaxDirectMemorySize=4g",
+    (*PULSAR_SETTINGS, "journalFlushWhenQueueEmpty=true"),
 )
 
 
@@ -81,7 +89,7 @@ class Load:
     rate: int | None = None
     # The size of an unthrottled warm-up round.
     round_messages: int = 50_000
-    tuning: Tuning = THROUGHPUT
+    tuning: Tuning = FRUGAL
     targets: tuple[Target, ...] = ()
 
     def resolve(self, options: Options) -> "Load":
@@ -92,7 +100,7 @@ class Load:
 SAME_LATENCY = Target("e2e_p99", "baseline", 1)
 LARGE_TARGETS = (Target("delivered", "pulsar", 5, 6),)
 
-# Consecutive loads with the same tuning share a Pulsar process.
+# Loads with the same tuning share a Pulsar process, which the first of them warms up.
 LOADS = {
     "key-shared": Load(
         targets=(
@@ -106,9 +114,11 @@ LOADS = {
     "rate-1k": Load(
         rate=1_000, targets=(Target("cpu", "pulsar", 0.4, 0.3), Target("switches", "absolute", 6), SAME_LATENCY)
     ),
-    "awaiting": Load(producers=1, outstanding=1, round_messages=1_000, targets=(Target("p50", "floor", 1.25, 1.1),)),
-    "8k": Load(payload_bytes=8 << 10, outstanding=8, round_messages=15_000, targets=LARGE_TARGETS),
-    "64k": Load(payload_bytes=64 << 10, outstanding=1, round_messages=3_000, targets=LARGE_TARGETS),
+    "8k": Load(payload_bytes=8 << 10, outstanding=8, round_messages=15_000, tuning=FAST, targets=LARGE_TARGETS),
+    "64k": Load(payload_bytes=64 << 10, outstanding=1, round_messages=3_000, tuning=FAST, targets=LARGE_TARGETS),
+    "awaiting": Load(
+        producers=1, outstanding=1, round_messages=2_000, tuning=FAST, targets=(Target("p50", "floor", 1.25, 1.1),)
+    ),
 }
 
 

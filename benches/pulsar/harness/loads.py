@@ -9,7 +9,6 @@ import statistics
 import subprocess
 import tempfile
 import time
-from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -26,6 +25,7 @@ EXTRA_SECONDS = 480
 REPORT_SECONDS = 10
 # The rounds that precede each verified measurement. At a fixed rate, a round takes one second.
 WARM_UP_ROUNDS = 2
+JVM_WARM_UP_ROUNDS = 5
 # The number of snapshots of the server's counters during a measurement.
 SNAPSHOTS = 16
 # The share of a JVM's CPU time above which its compiler is reported.
@@ -40,6 +40,7 @@ LATENCIES = {"p50": "publish p50", "p99": "publish p99", "e2e_p50": "end to end 
 def perf_command(options: Options, server: Server, load: Load, report: Path, settings: list[str]) -> list[str | Path]:
     """Returns the command line of `folio perf run --url`."""
     load = load.resolve(options)
+    rounds = JVM_WARM_UP_ROUNDS if server.name == "pulsar" else WARM_UP_ROUNDS
     settings = [
         "messages=0",
         f"seconds={options.seconds}",
@@ -48,7 +49,7 @@ def perf_command(options: Options, server: Server, load: Load, report: Path, set
         f"producers.outstanding={load.outstanding}",
         f"payloadBytes={load.payload_bytes}",
         f"rate={load.rate or 0}",
-        f"warmUp.rounds={min(options.warm_up, WARM_UP_ROUNDS)}",
+        f"warmUp.rounds={min(options.warm_up, rounds)}",
         f"warmUp.messages={load.rate or load.round_messages}",
         *options.set,
         *settings,
@@ -67,15 +68,25 @@ def verified_info(report: Path, code: int) -> dict[str, Any]:
     return info
 
 
+def compiler_cpu(figures: dict[str, float]) -> float:
+    """Returns the CPU time of a JVM's compiler threads, whose names the kernel truncates."""
+    return sum(figures.get(f"{THREAD}{compiler} CompilerThre", 0) for compiler in ("C1", "C2"))
+
+
 def warm_up_jvm(options: Options, server: Server, load: Load, logs: Path) -> None:
-    """Applies the load for `--warm-up` seconds."""
+    """Applies the load for `--warm-up` seconds, and up to three times as long while the JIT compiler is busy."""
     # Each round is drained before the next. That warms up dispatch even if it starves under load, and leaves little
     # to drain when the time is over.
     command = perf_command(options, server, load, logs / "warm-up", ["warmUp.rounds=1000", "timeoutSeconds=1000000"])
     with child(command, logs / "warm-up.log") as process:
-        with suppress(subprocess.TimeoutExpired):
-            # The command samples the system's noise for one second before it starts.
-            process.wait(options.warm_up + 1)
+        # The command samples the system's noise for one second before it starts.
+        began, usage = time.monotonic() + 1, Usage(server.pid)
+        while process.poll() is None and (elapsed := time.monotonic() - began) < 3 * options.warm_up:
+            usage.sample()
+            recent = usage.totals(usage.snapshots[-5:])
+            if elapsed >= options.warm_up and compiler_cpu(recent) <= MAX_COMPILING * recent["cpu"]:
+                break
+            time.sleep(1)
         process.send_signal(signal.SIGINT)
         verified_info(logs / "warm-up", process.wait())
 
@@ -108,9 +119,11 @@ def run_verified(options: Options, server: Server, load: Load, logs: Path) -> Re
     if (cpu := usage.per_message(delivered, 0, seconds).get("cpu")) is not None:
         figures["drained_cpu"] = cpu
     warnings: list[str] = info["disturbed"]
-    compiling = sum(value for key, value in figures.items() if key.startswith(THREAD) and "CompilerThre" in key)
-    if compiling > MAX_COMPILING * figures.get("cpu", 0):
-        warnings.append(f"the JIT compiler used {compiling / figures['cpu']:.0%} of the server's CPU time")
+    if compiling := compiler_cpu(figures):
+        if compiling > MAX_COMPILING * figures["cpu"]:
+            warnings.append(f"the JIT compiler used {compiling / figures['cpu']:.0%} of the server's CPU time")
+        # A JVM that has run for long enough no longer compiles.
+        figures["cpu"] -= compiling
     return figures, warnings
 
 

@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from harness import ROOT, THROUGHPUT, Options, RunError, Tuning, last_lines
+from harness import FRUGAL, ROOT, Options, RunError, Tuning, last_lines
 from harness.usage import cpu_seconds
 
 START_LIMIT_SECONDS = 180
@@ -81,7 +81,7 @@ def is_listening(port: int) -> bool:
 
 
 @contextmanager
-def running(options: Options, name: str, logs: Path, tuning: Tuning = THROUGHPUT) -> Iterator[Server]:
+def running(options: Options, name: str, logs: Path, tuning: Tuning = FRUGAL) -> Iterator[Server]:
     """Starts the server `name` on a new data directory, and waits for its first acknowledged publish."""
     port, http = free_ports()
     url, log = f"pulsar://127.0.0.1:{port}", logs / "server.log"

@@ -169,7 +169,7 @@ def summarize(options: Options, runs: list[Run]) -> str:
     measured = f"{options.seconds} s" + (", rounded up to 10 s intervals" if options.pulsar_perf else "")
     lines = [
         f"Load: {', '.join([generator, *options.set, *(f'Pulsar with {each}' for each in options.pulsar_set)])}.",
-        f"Warm-up with a JVM: {options.warm_up} s. Measured: {measured}. Medians, with ranges.",
+        f"Warm-up of a JVM: at least {options.warm_up} s. Measured: {measured}. Medians, with ranges.",
     ]
     results = {}
     for name in dict.fromkeys(run.load for run in runs):

@@ -4,7 +4,7 @@ import bisect
 import os
 import subprocess
 import time
-from collections import Counter
+from collections import defaultdict
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -89,14 +89,18 @@ class Usage:
         messages = interpolate(delivered, last.at - began) - interpolate(delivered, first.at - began)
         if messages <= 0:
             return {}
-        totals = Counter[str]()
+        return {key: total / messages for key, total in self.totals(inside).items() if total}
+
+    def totals(self, snapshots: list[Snapshot]) -> dict[str, float]:
+        """Returns the context switches and the CPU times in microseconds between the first and the last snapshot."""
+        first = snapshots[0]
+        totals = defaultdict(float, cpu=(snapshots[-1].cpu_seconds - first.cpu_seconds) * 1e6)
         # A thread that has exited counts until its last snapshot.
-        for thread, (nanos, switches) in {k: v for snapshot in inside for k, v in snapshot.threads.items()}.items():
+        for thread, (nanos, switches) in {k: v for snapshot in snapshots for k, v in snapshot.threads.items()}.items():
             nanos_before, switches_before = first.threads.get(thread, (0, 0))
-            totals[THREAD + self.names[thread]] += (nanos - nanos_before) // 1_000
+            totals[THREAD + self.names[thread]] += (nanos - nanos_before) / 1e3
             totals["switches"] += switches - switches_before
-        figures = {key: total / messages for key, total in totals.items() if total}
-        return {"cpu": (last.cpu_seconds - first.cpu_seconds) * 1e6 / messages} | figures
+        return totals
 
 
 def interpolate(points: list[tuple[float, float]], x: float) -> float:
