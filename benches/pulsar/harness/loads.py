@@ -74,10 +74,11 @@ def compiler_cpu(figures: dict[str, float]) -> float:
 
 
 def warm_up_jvm(options: Options, server: Server, load: Load, logs: Path) -> None:
-    """Applies the load for `--warm-up` seconds, and up to three times as long while the JIT compiler is busy."""
+    """Applies the load unthrottled for `--warm-up` seconds, or up to three times as long if the compiler is busy."""
     # Each round is drained before the next. That warms up dispatch even if it starves under load, and leaves little
     # to drain when the time is over.
-    command = perf_command(options, server, load, logs / "warm-up", ["warmUp.rounds=1000", "timeoutSeconds=1000000"])
+    rounds = ["rate=0", "warmUp.rounds=1000", f"warmUp.messages={load.round_messages}", "timeoutSeconds=1000000"]
+    command = perf_command(options, server, load, logs / "warm-up", rounds)
     with child(command, logs / "warm-up.log") as process:
         # The command samples the system's noise for one second before it starts.
         began, usage = time.monotonic() + 1, Usage(server.pid)
