@@ -17,7 +17,7 @@ pub(crate) enum Stream {
 }
 
 impl Stream {
-    #[cfg_attr(not(feature = "tls"), expect(unused_variables))]
+    #[cfg_attr(not(feature = "tls"), expect(unused_variables, reason = "only TLS has options"))]
     pub(crate) async fn connect(address: &Address, options: &Options) -> io::Result<Self> {
         let socket = TcpStream::connect((address.host.as_str(), address.port)).await?;
         socket.set_nodelay(true)?;
