@@ -1,5 +1,6 @@
 //! One buffered connection: the handshake, framing, requests and keep-alive.
 
+use std::cell::Cell;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -22,6 +23,14 @@ use crate::stream::Stream;
 /// The bounds of the read size, which doubles whenever a read returns at least half of it.
 const MIN_READ_BYTES: usize = 4 << 10;
 const MAX_READ_BYTES: usize = 256 << 10;
+/// The capacity above which an output buffer is not passed on to other connections.
+const MAX_SPARE_BYTES: usize = 1 << 20;
+
+thread_local! {
+    /// The output buffer that was drained last, which is empty. Connections that send in turn share it, so that
+    /// they copy into memory that is in the CPU's cache.
+    static SPARE_OUTPUT: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+}
 
 /// The time limits of a connection.
 #[derive(Clone, Copy, Debug)]
@@ -128,6 +137,9 @@ impl Connection {
     /// Appends a frame to the output buffer.
     #[inline]
     pub(crate) fn queue(&mut self, command: &Command, payload: &[u8]) {
+        if self.output.capacity() == 0 {
+            self.output = SPARE_OUTPUT.try_with(Cell::take).unwrap_or_default();
+        }
         command.encode_frame(payload.len(), &mut self.output);
         self.output.extend_from_slice(payload);
     }
@@ -266,6 +278,10 @@ impl Connection {
         }
         self.output.clear();
         self.written = 0;
+        if (1..=MAX_SPARE_BYTES).contains(&self.output.capacity()) {
+            // This fails only while the thread exits, and the connection then retains its buffer.
+            let _shared = SPARE_OUTPUT.try_with(|spare| spare.set(std::mem::take(&mut self.output)));
+        }
         // TLS has a buffer of its own.
         Pin::new(&mut self.stream).poll_flush(cx).map_err(|cause| self.lost(cause))
     }
