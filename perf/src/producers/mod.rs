@@ -239,7 +239,13 @@ impl Driver {
         let (mut has_seen, mut left, mut held) = (false, most, (usize::MAX, false));
         let (first, takes_turns) = (self.first, self.transport.takes_turns());
         for at in (first..self.senders.len()).chain(0..first) {
-            has_seen |= self.see(at);
+            // With a `rate`, most producers have nothing in flight and nothing to send.
+            if self.senders[at].seen < self.senders[at].entries {
+                has_seen |= self.see(at);
+            }
+            if left == 0 {
+                continue;
+            }
             let mut room = self.room(at).min(left);
             let topic = self.senders[at].topic;
             if at.is_multiple_of(8) || held.0 != topic {
