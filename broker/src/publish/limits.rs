@@ -7,9 +7,10 @@ use std::fmt;
 use std::time::Duration;
 
 use folio_sync::atomic::{AtomicU64, Ordering};
+use folio_sync::shard::Watermark;
 use folio_sync::time::{Clock, Instant};
 use folio_sync::timers::Timers;
-use folio_sync::{Arc, Mutex, OnceLock, step};
+use folio_sync::{Arc, Mutex, OnceLock};
 
 use super::ProducerState;
 use crate::options::PublishRate;
@@ -39,60 +40,40 @@ fn resume(paused: &Mutex<PausedProducers>) {
 
 /// Limits the payload bytes in flight to storage, across all topics.
 ///
-/// One atomic word holds the byte count and a waiter flag. The thread that clears the flag resumes all paused
-/// producers.
+/// Threads count against credit of their own, so that they rarely write to shared memory. See [`Watermark`].
 pub(crate) struct PublishBufferLimiter {
-    /// The byte count multiplied by 2, with [`HAS_WAITERS`] in the lowest bit.
-    word: AtomicU64,
-    max_bytes: u64,
+    bytes: Watermark,
     paused: Mutex<PausedProducers>,
 }
 
-/// Set while a producer is paused.
-const HAS_WAITERS: u64 = 1;
-
 impl PublishBufferLimiter {
     pub(crate) fn new(max_bytes: u64) -> Self {
-        Self { word: AtomicU64::new(0), max_bytes, paused: Mutex::default() }
+        Self { bytes: Watermark::new(max_bytes), paused: Mutex::default() }
     }
 
-    /// Adds `bytes` to the in-flight count. Returns `true` if the count then exceeds the limit.
+    /// Adds `bytes` to the in-flight count. Returns `true` if the producer must be paused.
+    #[inline]
     pub(crate) fn acquire(&self, bytes: usize) -> bool {
-        // Relaxed: the count publishes no other data.
-        let previous = self.word.fetch_add(2 * bytes as u64, Ordering::Relaxed);
-        previous / 2 + bytes as u64 > self.max_bytes
+        self.bytes.acquire(bytes as u64, || resume(&self.paused))
     }
 
     /// Pauses `producer` until at most half of the limit is in flight, which may resume it immediately.
     pub(crate) fn pause(&self, producer: &Arc<ProducerState>) {
         self.paused.lock().add(producer);
-        // Release: the thread that clears the flag must find the producer in the set.
-        let word = step!("budget.hold", self.word.fetch_or(HAS_WAITERS, Ordering::Release));
-        if word / 2 <= self.max_bytes / 2 {
-            self.resume();
-        }
+        self.bytes.wait(|| resume(&self.paused));
     }
 
     /// Subtracts `bytes` from the in-flight count, and resumes paused producers at half of the limit.
     pub(crate) fn release(&self, bytes: usize) {
-        // Relaxed: the count publishes no other data, and `resume` synchronizes when it clears the flag.
-        let previous = self.word.fetch_sub(2 * bytes as u64, Ordering::Relaxed);
-        if previous & HAS_WAITERS != 0 && previous / 2 - bytes as u64 <= self.max_bytes / 2 {
-            self.resume();
-        }
-    }
-
-    fn resume(&self) {
-        // Acquire: pairs with the Release in `pause`.
-        if self.word.fetch_and(!HAS_WAITERS, Ordering::Acquire) & HAS_WAITERS != 0 {
-            resume(&self.paused);
-        }
+        self.bytes.release(bytes as u64, || resume(&self.paused));
     }
 }
 
 impl fmt::Debug for PublishBufferLimiter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("PublishBufferLimiter").field("max_bytes", &self.max_bytes).finish_non_exhaustive()
+        f.debug_struct("PublishBufferLimiter")
+            .field("reserved", &self.bytes.reserved())
+            .finish_non_exhaustive()
     }
 }
 

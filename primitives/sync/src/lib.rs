@@ -113,6 +113,8 @@ mod mutex;
 mod once;
 #[doc(hidden)]
 pub mod pause;
+#[doc(hidden)]
+pub mod shard;
 #[cfg(feature = "count-allocations")]
 pub mod test_util;
 pub mod thread;

@@ -1,0 +1,84 @@
+//! Loom models of per-thread credit and the watermark. Of three threads, two share a shard.
+
+use super::{Credit, Watermark};
+use crate::atomic::{AtomicBool, Ordering};
+use crate::test_util::{Model, model};
+use crate::{Arc, thread};
+
+/// A limit with chunks of one byte.
+const MAX: u64 = 1024;
+
+#[test]
+fn credit_is_handed_out_exactly_once() {
+    model("put, take and take all", || {
+        let credit = Arc::new(Credit::default());
+        assert_eq!(credit.put(3, 2), 0);
+        let threads = [(); 2].map(|()| {
+            let credit = Arc::clone(&credit);
+            thread::spawn(move || credit.put(2, 2) + u64::from(credit.take(1)))
+        });
+        let taken = credit.take_all() + threads.map(|thread| thread.join().unwrap()).iter().sum::<u64>();
+        assert_eq!(taken + credit.take_all(), 7);
+    });
+}
+
+/// A watermark with one waiter, whose flags are `Relaxed` so that only the watermark orders them.
+struct Scene {
+    bytes: Watermark,
+    is_waiting: AtomicBool,
+    is_resumed: AtomicBool,
+}
+
+impl Scene {
+    fn new() -> Arc<Self> {
+        let [is_waiting, is_resumed] = [false; 2].map(AtomicBool::new);
+        Arc::new(Self { bytes: Watermark::new(MAX), is_waiting, is_resumed })
+    }
+
+    fn resume(&self) {
+        assert!(self.is_waiting.load(Ordering::Relaxed), "the resuming thread must find the waiter");
+        assert!(!self.is_resumed.swap(true, Ordering::Relaxed));
+    }
+
+    fn acquire(&self, bytes: u64) -> bool {
+        self.bytes.acquire(bytes, || self.resume())
+    }
+
+    fn release(&self, bytes: u64) {
+        self.bytes.release(bytes, || self.resume());
+    }
+}
+
+#[test]
+fn waiter_is_resumed_although_threads_retain_credit() {
+    model("wait racing releases and an acquisition", || {
+        let scene = Scene::new();
+        assert!(scene.acquire(MAX + 2));
+        let (large, small) = (Arc::clone(&scene), Arc::clone(&scene));
+        let threads = [
+            thread::spawn(move || large.release(MAX + 2)),
+            thread::spawn(move || {
+                small.acquire(2);
+                small.release(2);
+            }),
+        ];
+        scene.is_waiting.store(true, Ordering::Relaxed);
+        scene.bytes.wait(|| scene.resume());
+        threads.into_iter().for_each(|thread| thread.join().unwrap());
+        assert!(scene.is_resumed.load(Ordering::Relaxed));
+        assert!(scene.bytes.reserved() <= Credit::max_total(1));
+    });
+}
+
+#[test]
+fn racing_acquisitions_do_not_exceed_the_limit_unreported() {
+    Model::new("acquisitions racing at the limit").at_every_step().check(|| {
+        let scene = Scene::new();
+        assert!(!scene.acquire(MAX - 3));
+        let admit = |scene: &Scene| (0..2).filter(|_| !scene.acquire(1)).count();
+        let other = Arc::clone(&scene);
+        let thread = thread::spawn(move || admit(&other));
+        let admitted = admit(&scene) + thread.join().unwrap();
+        assert!((2..=3).contains(&admitted), "{admitted} of the last 3 bytes were admitted");
+    });
+}
