@@ -118,7 +118,7 @@ impl FactoryParts {
         cache: CacheOptions,
     ) -> Result<Self, CacheOptionsError> {
         let (timers, eviction_worker) = (Arc::new(ThreadTimers::new()), pool.worker("eviction").clone());
-        let cache = CacheManager::new(cache, eviction_worker, Arc::clone(&timers), SystemClock::new())?;
+        let cache = CacheManager::new(cache, eviction_worker, Arc::clone(&timers), SystemClock::uncached())?;
         Ok(Self::new(log, metadata, &cache, timers, Workers::ordered(pool)))
     }
 }

@@ -7,7 +7,7 @@
 //! # Protocol
 //! One atomic caches the latest time read by any thread. [`now`](Clock::now) advances it and
 //! [`coarse`](Clock::coarse) loads it. An `Upkeep` thread calls `now` periodically until its stop flag is
-//! set.
+//! set. An uncached `SystemClock` has no such atomic, and relies on the OS clock being monotonic.
 //!
 //! # Orderings
 //! All operations are Relaxed:
@@ -113,7 +113,7 @@ mod system {
     /// A [`Clock`] backed by the operating system's clocks.
     ///
     /// The coarse time is the latest value that [`now`](Clock::now) returned to any thread. Use an [`Upkeep`]
-    /// to refresh it periodically.
+    /// to refresh it periodically, or an [uncached](Self::uncached) clock if it is rarely needed.
     ///
     /// ```
     /// use folio_sync::time::{Clock, SystemClock};
@@ -127,14 +127,28 @@ mod system {
     /// Lock-free. `now` costs one OS clock read and one read-modify-write. `coarse` costs one load.
     pub struct SystemClock {
         origin: std::time::Instant,
-        /// The latest reading in nanoseconds, or 0 if the clock has not been read yet.
-        recent: AtomicU64,
+        /// The latest reading in nanoseconds, or 0 if the clock has not been read yet. `None` if uncached.
+        recent: Option<AtomicU64>,
     }
 
     impl SystemClock {
         /// Creates a clock whose origin is the current time.
         pub fn new() -> Self {
-            Self { origin: std::time::Instant::now(), recent: AtomicU64::new(0) }
+            Self { origin: std::time::Instant::now(), recent: Some(AtomicU64::new(0)) }
+        }
+
+        /// Creates a clock that writes no shared memory, for many threads that read the precise time.
+        ///
+        /// It caches no time, so both [`now`](Clock::now) and [`coarse`](Clock::coarse) cost one OS clock read.
+        ///
+        /// ```
+        /// use folio_sync::time::{Clock, SystemClock};
+        ///
+        /// let clock = SystemClock::uncached();
+        /// assert!(clock.now() <= clock.coarse());
+        /// ```
+        pub fn uncached() -> Self {
+            Self { recent: None, ..Self::new() }
         }
     }
 
@@ -153,15 +167,16 @@ mod system {
     impl Clock for SystemClock {
         fn now(&self) -> Instant {
             let now = nanos(self.origin.elapsed()).max(1);
+            let Some(recent) = &self.recent else { return Instant(now) };
             // Relaxed: publishes no other data. `fetch_max` keeps both the precise and the coarse time
             // monotonic across threads.
-            let before = self.recent.fetch_max(now, Ordering::Relaxed);
+            let before = recent.fetch_max(now, Ordering::Relaxed);
             Instant(now.max(before))
         }
 
         fn coarse(&self) -> Instant {
             // Relaxed: publishes no other data.
-            match self.recent.load(Ordering::Relaxed) {
+            match self.recent.as_ref().map_or(0, |recent| recent.load(Ordering::Relaxed)) {
                 0 => self.now(),
                 recent => Instant(recent),
             }

@@ -25,7 +25,6 @@ fn moments_saturate_at_both_ends() {
 
 #[test]
 fn the_system_clock_never_goes_back_and_its_coarse_time_is_never_ahead() {
-    let clock = Arc::new(SystemClock::new());
     let watch = |clock: &SystemClock| {
         let mut last = Instant::ORIGIN;
         let mut last_coarse = Instant::ORIGIN;
@@ -36,13 +35,23 @@ fn the_system_clock_never_goes_back_and_its_coarse_time_is_never_ahead() {
             (last, last_coarse) = (now, coarse);
         }
     };
-    let threads = [(); 3].map(|()| {
-        let clock = Arc::clone(&clock);
-        std::thread::spawn(move || watch(&clock))
-    });
-    for thread in threads {
-        thread.join().unwrap();
+    for clock in [SystemClock::new(), SystemClock::uncached()].map(Arc::new) {
+        let threads = [(); 3].map(|()| {
+            let clock = Arc::clone(&clock);
+            std::thread::spawn(move || watch(&clock))
+        });
+        for thread in threads {
+            thread.join().unwrap();
+        }
     }
+}
+
+#[test]
+fn the_coarse_time_of_an_uncached_clock_advances_by_itself() {
+    let clock = SystemClock::uncached();
+    let earlier = clock.coarse();
+    std::thread::sleep(Duration::from_millis(1));
+    assert!(clock.coarse() > earlier);
 }
 
 #[test]

@@ -140,7 +140,8 @@ impl FactoryBuilder {
         self.options.validate()?;
         let (pool, timers) = (self.pool.build().map_err(StartError::Threads)?, Arc::new(ThreadTimers::new()));
         let eviction_worker = pool.worker("eviction").clone();
-        let cache = CacheManager::new(self.cache, eviction_worker, Arc::clone(&timers), SystemClock::new())?;
+        let cache =
+            CacheManager::new(self.cache, eviction_worker, Arc::clone(&timers), SystemClock::uncached())?;
         let (log, metadata) = open_stores()?;
         let (log, metadata) = (Detachable::log(log), Detachable::metadata(metadata));
         let workers = Workers::ordered(&pool);

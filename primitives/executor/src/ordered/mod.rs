@@ -322,7 +322,7 @@ impl fmt::Debug for OrderedBuilder {
 #[cfg(not(any(loom, shuttle)))]
 #[allow(clippy::unnecessary_wraps, reason = "the loom and shuttle version returns `None`")]
 fn system_clock() -> Option<Arc<dyn Clock>> {
-    Some(arc_dyn!(folio_sync::time::SystemClock::new() => dyn Clock))
+    Some(arc_dyn!(folio_sync::time::SystemClock::uncached() => dyn Clock))
 }
 
 #[cfg(any(loom, shuttle))]
