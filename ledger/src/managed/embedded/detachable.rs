@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use folio_sync::shard::{Padded, Sharded};
 use folio_sync::{Arc, Mutex, thread};
 
 use crate::storage::{
@@ -10,9 +11,13 @@ use crate::storage::{
     MetadataStore, ReadLimits, StoreError, Versioned,
 };
 
+/// A reference to a store that has a count of its own, so that a request need not change the store's.
+type Handle<S> = Arc<Padded<Arc<S>>>;
+
 /// Forwards requests to a store until it is detached. Later requests fail with [`StoreError::Shut`].
 pub(super) struct Detachable<S: ?Sized> {
-    store: Arc<Mutex<Option<Arc<S>>>>,
+    /// Sharded, so that requests from different threads share neither a lock nor a reference count.
+    handles: Arc<Sharded<Mutex<Option<Handle<S>>>>>,
     /// The capabilities of a log store, which stay available after it is detached.
     capabilities: Option<Capabilities>,
     /// The limits of a metadata store.
@@ -21,7 +26,7 @@ pub(super) struct Detachable<S: ?Sized> {
 
 impl<S: ?Sized> Clone for Detachable<S> {
     fn clone(&self) -> Self {
-        Self { store: Arc::clone(&self.store), capabilities: self.capabilities, limits: self.limits }
+        Self { handles: Arc::clone(&self.handles), capabilities: self.capabilities, limits: self.limits }
     }
 }
 
@@ -30,34 +35,40 @@ impl Detachable<dyn LogStorage> {
         Self {
             capabilities: Some(store.capabilities()),
             limits: MetadataLimits::UNLIMITED,
-            store: Arc::new(Mutex::new(Some(Arc::new(store)))),
+            handles: Self::shard(Arc::new(store)),
         }
     }
 }
 
 impl Detachable<dyn MetadataStore> {
     pub(super) fn metadata(store: impl MetadataStore) -> Self {
-        Self {
-            capabilities: None,
-            limits: store.limits(),
-            store: Arc::new(Mutex::new(Some(Arc::new(store)))),
-        }
+        Self { capabilities: None, limits: store.limits(), handles: Self::shard(Arc::new(store)) }
     }
 }
 
 impl<S: ?Sized> Detachable<S> {
+    #[expect(clippy::needless_pass_by_value, reason = "callers coerce a new `Arc` to a trait object")]
+    fn shard(store: Arc<S>) -> Arc<Sharded<Mutex<Option<Handle<S>>>>> {
+        Arc::new(Sharded::new(|| Mutex::new(Some(Arc::new(Padded(Arc::clone(&store)))))))
+    }
+
     /// Waits for the calls in progress, then drops the store on this thread.
     pub(super) fn detach(&self) {
-        let Some(store) = self.store.lock().take() else { return };
+        // Lock all shards at once, so that no request is forwarded after another has been refused.
+        let mut shards: Vec<_> = self.handles.all().map(Mutex::lock).collect();
+        let handles = shards.iter_mut().filter_map(|shard| shard.take());
+        let store = handles.map(|handle| Arc::clone(&handle.0)).reduce(|first, _| first);
+        drop(shards);
+        let Some(store) = store else { return };
         while Arc::strong_count(&store) > 1 {
             thread::sleep(Duration::from_millis(1));
         }
     }
 
     fn call<T>(&self, done: Done<T>, call: impl FnOnce(&S, Done<T>)) {
-        let store = self.store.lock().clone();
-        match store {
-            Some(store) => call(&store, done),
+        let handle = self.handles.local().lock().clone();
+        match handle {
+            Some(handle) => call(&handle.0, done),
             None => done.complete(Err(StoreError::Shut)),
         }
     }
@@ -128,5 +139,46 @@ impl MetadataStore for Detachable<dyn MetadataStore> {
 
     fn limits(&self) -> MetadataLimits {
         self.limits
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+
+    use super::*;
+    use crate::storage::MemoryStorage;
+    use crate::{ask, wait};
+
+    #[test]
+    fn detach_refuses_all_threads_and_waits_for_the_call_in_progress() {
+        let store = Arc::new(MemoryStorage::new());
+        let log = Detachable::log(Arc::clone(&store));
+        let is_refused = |log: &Detachable<dyn LogStorage>| {
+            matches!(wait(ask(|done| log.list("group", done))), Err(StoreError::Shut))
+        };
+        let ((entered, has_entered), (finish, may_finish)) = (mpsc::channel(), mpsc::channel());
+        let (calling, detaching) = (log.clone(), log.clone());
+        let caller = thread::spawn(move || {
+            calling.call(Done::<()>::new(drop), |_, _| {
+                entered.send(()).unwrap();
+                may_finish.recv().unwrap()
+            });
+            is_refused(&calling)
+        });
+        has_entered.recv().unwrap();
+        let observed = Arc::clone(&store);
+        let detacher = thread::spawn(move || {
+            detaching.detach();
+            Arc::strong_count(&observed)
+        });
+        while !is_refused(&log) {
+            thread::yield_now();
+        }
+        assert!(!detacher.is_finished());
+        finish.send(()).unwrap();
+        assert_eq!(detacher.join().unwrap(), 2, "only the test's own references remain");
+        assert!(caller.join().unwrap());
+        log.detach();
     }
 }
