@@ -1,11 +1,19 @@
 //! The weight budget, counters and settings shared by all caches of an eviction queue.
+//!
+//! Inserters charge weight in advance, so that they rarely write to the shared total. Once there are so many
+//! that each gets little of this *credit*, threads charge in advance too, and inserters take their credit from
+//! the thread's. It returns to the budget when the last inserter is dropped, or the budget changes.
 
 use crossbeam_utils::CachePadded;
 use folio_sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
-use folio_sync::step;
+use folio_sync::shard::Credit;
+use folio_sync::{OnceLock, step};
 
 use crate::error::Reason;
 use crate::eviction::EvictionOptions;
+
+#[cfg(all(test, loom))]
+mod models;
 
 /// The maximum credit of an inserter, that is, the weight that it may charge in advance.
 const MOST_CREDIT: u64 = 64 << 10;
@@ -19,7 +27,7 @@ const ALL_CREDIT_SHARE: u64 = 16;
 /// Counters and settings shared by all caches of an eviction queue.
 ///
 /// None of them publishes other memory, so all accesses are `Relaxed`, except that `limit` publishes
-/// `closed`.
+/// `closed`, and `inserters` publishes `thread_credit`.
 pub(crate) struct Budget {
     /// The weight of cached entries, retired entries and unused credit.
     ///
@@ -37,7 +45,9 @@ pub(crate) struct Budget {
     /// The weight of removed entries that have not been moved out of their pages yet.
     retired: CachePadded<AtomicU64>,
     /// The cumulative weight of requeued entries.
-    retained: AtomicU64,
+    retained: CachePadded<AtomicU64>,
+    /// Created once inserters get less than the [full credit](Self::full_credit).
+    thread_credit: OnceLock<Credit>,
     /// The budget. This and the settings below are read often and rarely written.
     limit: AtomicU64,
     max_requeues: AtomicU32,
@@ -55,7 +65,8 @@ impl Budget {
             births: CachePadded::new(AtomicU64::new(0)),
             refused: CachePadded::new(AtomicU64::new(0)),
             retired: CachePadded::new(AtomicU64::new(0)),
-            retained: AtomicU64::new(0),
+            retained: CachePadded::new(AtomicU64::new(0)),
+            thread_credit: OnceLock::new(),
             limit: AtomicU64::new(options.budget),
             max_requeues: AtomicU32::new(options.max_requeues),
             extend_recently_accessed: AtomicBool::new(options.extend_recently_accessed),
@@ -68,7 +79,12 @@ impl Budget {
         // Relaxed: see `Budget`.
         let budget = self.limit.load(Ordering::Relaxed);
         let inserters = self.inserters.load(Ordering::Relaxed).max(1);
-        MOST_CREDIT.min(budget / CREDIT_SHARE).min(budget / ALL_CREDIT_SHARE / inserters)
+        Self::full_credit(budget).min(budget / ALL_CREDIT_SHARE / inserters)
+    }
+
+    /// Returns the credit of an inserter while there are few, which is also what a thread charges at a time.
+    fn full_credit(budget: u64) -> u64 {
+        MOST_CREDIT.min(budget / CREDIT_SHARE)
     }
 
     /// Returns how much an inserter of a self-trimming cache charges in order to cover `need`.
@@ -99,11 +115,35 @@ impl Budget {
     }
 
     pub(crate) fn inserter_went(&self) {
+        // AcqRel: the last inserter sees the credit that the others have left with their threads.
+        if self.inserters.fetch_sub(1, Ordering::AcqRel) == 1 {
+            self.discharge_thread_credit();
+        }
+    }
+
+    /// Takes `need`, rounded up to an inserter's credit, from the thread's credit, and returns that amount.
+    pub(crate) fn take_thread_credit(&self, need: u64) -> Option<u64> {
+        let thread_credit = self.thread_credit.get()?;
+        let amount = self.credit().max(need);
+        thread_credit.take(amount).then_some(amount)
+    }
+
+    /// Charges `chunk` as credit for the current thread, if it fits within the budget.
+    fn charge_thread_credit(&self, chunk: u64) {
+        let add = |charged: u64| charged.checked_add(chunk).filter(|sum| *sum <= self.limit());
         // Relaxed: see `Budget`.
-        self.inserters.fetch_sub(1, Ordering::Relaxed);
+        if self.charged.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok() {
+            self.discharge(self.thread_credit.get_or_init(Credit::default).put(chunk, chunk));
+        }
+    }
+
+    fn discharge_thread_credit(&self) {
+        self.discharge(self.thread_credit.get().map_or(0, Credit::take_all));
     }
 
     /// Charges `need`, rounded up to an inserter's full credit if that fits, and returns the amount charged.
+    ///
+    /// If that is less than an inserter gets while there are few, also charges credit for the thread.
     ///
     /// Returns `None` and counts a rejection if `need` would exceed the hard limit of 1.25 times the budget.
     pub(crate) fn charge(&self, need: u64) -> Option<u64> {
@@ -126,6 +166,9 @@ impl Budget {
         if charged.is_err() {
             self.refused.fetch_add(1, Ordering::Relaxed);
             return None;
+        }
+        if credit < Self::full_credit(budget) {
+            self.charge_thread_credit(Self::full_credit(budget));
         }
         Some(taken)
     }
@@ -205,6 +248,7 @@ impl Budget {
     pub(crate) fn set_budget(&self, budget: u64) {
         // Release: publishes `closed` to the Acquire in `rejection`.
         self.limit.store(budget, Ordering::Release);
+        self.discharge_thread_credit();
     }
 
     pub(crate) fn close(&self) {

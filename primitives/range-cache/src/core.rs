@@ -210,6 +210,11 @@ impl<V> Core<V> {
         Some(taken)
     }
 
+    /// Moves at least `need` from the thread's credit to this cache, and returns the amount, if there is enough.
+    pub(crate) fn take_thread_credit(&self, need: u64) -> Option<u64> {
+        self.budget.take_thread_credit(need).inspect(|taken| add(&self.weight, *taken))
+    }
+
     /// Charges `weight` even if that exceeds the budget. Returns `false` if the total would overflow.
     pub(crate) fn force_charge(&self, weight: u64) -> bool {
         let charged = self.budget.force_charge(weight);

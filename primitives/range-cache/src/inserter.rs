@@ -38,6 +38,10 @@ const RUN: u32 = PAGE_SLOTS;
 /// number of live inserters. The limit of 1/4096 does not apply to a cache made by
 /// [`with_budget`](crate::RangeCache::with_budget).
 ///
+/// If the number of inserters is what limits their credit, each thread that inserts into a cache of an
+/// [`EvictionQueue`](crate::EvictionQueue) also charges up to 1/2048 of the budget in advance, and all threads
+/// together up to 1/32. That credit is released when the last inserter is dropped or the budget is set.
+///
 /// # Examples
 /// ```
 /// use bytes::Bytes;
@@ -173,6 +177,10 @@ impl<V> Inserter<V> {
         if let Some((queue, _)) = queue {
             if lack == 0 {
                 return if sum == 0 { Err(core.budget.rejection()) } else { Ok(sum) };
+            }
+            if let Some(taken) = core.take_thread_credit(lack) {
+                self.credit += taken;
+                return Ok(sum);
             }
             let charged = core.charge(lack);
             self.credit += charged.unwrap_or(0);

@@ -360,7 +360,7 @@ impl<V> EvictionQueue<V> {
     /// Returns the weight charged to the budget across all caches.
     ///
     /// This includes cached entries, removed entries whose pages still have readers, and the credit that
-    /// inserters charge in advance. See [`Inserter`](crate::Inserter) for the limits on credit.
+    /// inserters and their threads charge in advance. See [`Inserter`](crate::Inserter) for the limits on credit.
     pub fn charged_weight(&self) -> u64 {
         self.0.budget.charged()
     }

@@ -3,7 +3,7 @@
 use folio_range_cache::page::{Fate, Owner, Page, Values};
 use folio_range_cache::{EvictionOptions, EvictionQueue, RangeCache, Reason, Weigh};
 use folio_sync::time::Instant;
-use folio_sync::unwind;
+use folio_sync::{Arc, Counter, unwind};
 
 /// Weighs what it says.
 #[derive(Clone, Debug)]
@@ -53,6 +53,46 @@ fn thousands_of_inserters_leave_most_of_the_budget_to_entries() {
     assert_eq!(queue.refused(), 0);
     drop(inserters);
     assert_eq!(queue.charged_weight(), 180_000);
+}
+
+#[test]
+fn thousands_of_inserters_charge_the_shared_total_once_per_chunk() {
+    const BUDGET: u64 = 256 << 20;
+    const INSERTERS: u64 = 8_192;
+    const WEIGHT: u64 = BUDGET / 16 / INSERTERS;
+    let charges = Arc::new(Counter::default());
+    let counted = Arc::clone(&charges);
+    let options = EvictionOptions { budget: BUDGET, ..EvictionOptions::default() };
+    let queue = EvictionQueue::with_pressure(options, move |_| counted.add(1));
+    let cache = RangeCache::new(&queue);
+    let mut inserters: Vec<_> = (0..INSERTERS).map(|_| cache.inserter()).collect();
+    let mut insert = |id: u16| inserters[usize::from(id)].insert((1, id.into()), Heavy(WEIGHT), 0, NOW);
+
+    // Each entry uses all the credit of its inserter.
+    (0..1_000).for_each(|id| insert(id).unwrap());
+    assert_eq!(charges.get(), 1_000_u64.div_ceil(CREDIT / WEIGHT + 1));
+    assert_eq!(cache.weight(), 1_000 * WEIGHT);
+    assert!((1..=CREDIT).contains(&(queue.charged_weight() - cache.weight())));
+
+    queue.set_budget(0);
+    assert_eq!(insert(1_000).unwrap_err().reason, Reason::OverBudget);
+    assert_eq!(queue.charged_weight(), cache.weight());
+
+    queue.set_budget(BUDGET);
+    insert(1_000).unwrap();
+    drop(inserters);
+    assert_eq!(queue.charged_weight(), 1_001 * WEIGHT);
+}
+
+#[test]
+fn thousands_of_inserters_fill_the_cache_exactly_to_its_hard_limit() {
+    let queue = EvictionQueue::new(EvictionOptions { budget: 4 << 20, ..EvictionOptions::default() });
+    let cache = RangeCache::new(&queue);
+    let mut inserters: Vec<_> = (0..1_024).map(|_| cache.inserter()).collect();
+    for (id, index) in (0..11_000).zip((0..inserters.len()).cycle()) {
+        let _rejected = inserters[index].insert((1, id), Heavy(512), 0, NOW);
+    }
+    assert_eq!((cache.weight(), queue.charged_weight()), (5 << 20, 5 << 20));
 }
 
 /// I20: however many requeues are allowed, memory pressure wins in the end.
