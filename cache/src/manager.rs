@@ -8,6 +8,7 @@
 //!
 //! *Expiry.* A timer tick schedules a pass every [`pass_interval`](CacheOptions::pass_interval). That pass
 //! evicts entries older than [`ttl`](CacheOptions::ttl) and drops the eviction queue's keys for freed pages.
+//! Ticks slow down while there is little to expire, so that a quiet cache rarely wakes a thread.
 //!
 //! *One pass at a time.* A request for a pass is merged into the pass that is already queued, if there is
 //! one. A request made during a pass causes another pass after it.

@@ -1,5 +1,7 @@
 //! Schedules and runs eviction passes.
 
+use std::time::Duration;
+
 use folio_sync::atomic::{AtomicU64, Ordering};
 use folio_sync::time::{Clock, Instant};
 use folio_sync::timers::{TimerId, Timers};
@@ -13,6 +15,15 @@ use crate::{EvictError, Evicted, EvictionQueue};
 /// The maximum number of passes that a job runs before it yields to other jobs on its executor.
 const PASSES_A_JOB: u32 = 16;
 
+/// The number of consecutive light passes after which ticks slow down, and the factor by which they do.
+const SLOWDOWN: u32 = 16;
+
+/// A pass is light if it expires fewer entries than this.
+const LIGHT_ENTRIES: u64 = 1024;
+
+/// A light pass also expires at most the high watermark divided by this value.
+const LIGHT_WEIGHT_SHARE: u64 = 64;
+
 /// The settings, scheduling state and statistics of eviction passes.
 ///
 /// It has no reference to the eviction queue, because the queue's pressure callback owns a reference to it.
@@ -24,6 +35,8 @@ pub(super) struct Evictor {
     to: AtomicU64,
     /// The time to live, in nanoseconds.
     ttl: AtomicU64,
+    /// The number of consecutive periodic passes that were light.
+    light_passes: AtomicU64,
     ticks: Ticks,
     executor: Arc<dyn Executor>,
     timers: Arc<dyn Timers>,
@@ -69,6 +82,7 @@ impl Evictor {
             above: AtomicU64::new(0),
             to: AtomicU64::new(0),
             ttl: AtomicU64::new(0),
+            light_passes: AtomicU64::new(0),
             ticks: Ticks::new(options.pass_interval),
             executor,
             timers,
@@ -87,6 +101,17 @@ impl Evictor {
         self.above.store(options.above(), Ordering::Relaxed);
         self.to.store(options.to(), Ordering::Relaxed);
         self.ttl.store(super::nanos(options.ttl), Ordering::Relaxed);
+        self.light_passes.store(0, Ordering::Relaxed);
+    }
+
+    /// Returns the delay of the next tick, which exceeds `interval` while passes find little to expire.
+    fn tick_delay(&self, interval: Duration) -> Duration {
+        // Relaxed (both): see `Evictor`.
+        if self.light_passes.load(Ordering::Relaxed) < SLOWDOWN.into() {
+            return interval;
+        }
+        let ttl = Duration::from_nanos(self.ttl.load(Ordering::Relaxed));
+        interval.saturating_mul(SLOWDOWN).min(ttl / 4).max(interval)
     }
 
     /// Returns the weight above which a pass is needed.
@@ -148,7 +173,14 @@ impl Evictor {
         if demanded & TICK != 0 {
             let ttl = self.ttl.load(Ordering::Relaxed);
             let before = Instant::from_nanos(now.as_nanos().saturating_sub(ttl));
-            self.expired.add(queue.evict_before(before, now));
+            let expired = queue.evict_before(before, now);
+            let Evicted { entries, weight } = expired.unwrap_or_default();
+            if entries < LIGHT_ENTRIES && weight <= self.above() / LIGHT_WEIGHT_SHARE {
+                self.light_passes.fetch_add(1, Ordering::Relaxed);
+            } else {
+                self.light_passes.store(0, Ordering::Relaxed);
+            }
+            self.expired.add(expired);
         }
         let charged = queue.charged_weight();
         if charged > self.above() {
@@ -169,7 +201,7 @@ pub(super) fn demand<V: Send + Sync + 'static>(evictor: &Arc<Evictor>, queue: &E
 pub(super) fn arm<V: Send + Sync + 'static>(evictor: &Arc<Evictor>, queue: &EvictionQueue<V>) {
     let Some((tick, interval)) = evictor.ticks.begin() else { return };
     let (own, queue) = (PendingTick { evictor: Arc::clone(evictor), id: tick }, queue.clone());
-    if let Ok(timer) = evictor.timers.once(interval, Job::new(move || own.fire(&queue))) {
+    if let Ok(timer) = evictor.timers.once(evictor.tick_delay(interval), Job::new(move || own.fire(&queue))) {
         evictor.cancel(evictor.ticks.set(tick, timer));
     }
 }
