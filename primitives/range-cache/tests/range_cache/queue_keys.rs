@@ -101,13 +101,14 @@ fn credit_is_shared_among_the_inserters_that_are_there() {
     options.budget = 64 << 20;
     let scene = Scene::with(options, 8_192);
     let credit = |entry| {
-        let (mut inserter, before) = (scene.cache.inserter(), scene.queue.charged_weight());
+        let (mut inserter, before) = (scene.cache.inserter(), scene.cache.weight());
         inserter.insert((1, entry), scene.value((1, entry), 1), 0, at(1)).unwrap();
-        scene.queue.charged_weight() - before
+        scene.cache.weight() - before
     };
     assert_eq!(credit(0), 16 << 10, "a 4096th of the budget");
     let others: Vec<_> = (1..4096).map(|_| scene.cache.inserter()).collect();
     assert_eq!(credit(1), 1 << 10, "a 4096th of its 16th");
+    assert_eq!(scene.queue.charged_weight(), 2 + (16 << 10), "two entries, and the thread's credit");
     drop(others);
     assert_eq!(credit(2), 16 << 10);
     scene.end();
