@@ -15,7 +15,10 @@ use crate::{EvictError, Evicted, EvictionQueue};
 /// The maximum number of passes that a job runs before it yields to other jobs on its executor.
 const PASSES_A_JOB: u32 = 16;
 
-/// The number of consecutive light passes after which ticks slow down, and the factor by which they do.
+/// The number of consecutive light passes after which ticks slow down.
+const LIGHT_PASSES: u64 = 128;
+
+/// The factor by which ticks slow down.
 const SLOWDOWN: u32 = 16;
 
 /// A pass is light if it expires fewer entries than this.
@@ -107,7 +110,7 @@ impl Evictor {
     /// Returns the delay of the next tick, which exceeds `interval` while passes find little to expire.
     fn tick_delay(&self, interval: Duration) -> Duration {
         // Relaxed (both): see `Evictor`.
-        if self.light_passes.load(Ordering::Relaxed) < SLOWDOWN.into() {
+        if self.light_passes.load(Ordering::Relaxed) < LIGHT_PASSES {
             return interval;
         }
         let ttl = Duration::from_nanos(self.ttl.load(Ordering::Relaxed));

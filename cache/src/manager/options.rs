@@ -34,7 +34,7 @@ pub struct CacheOptions {
     pub ttl: Duration,
     /// The interval between passes that evict entries older than `ttl`.
     ///
-    /// After 16 consecutive passes that each evict fewer than 1,024 entries and at most 1/64 of the high
+    /// After 128 consecutive passes that each evict fewer than 1,024 entries and at most 1/64 of the high
     /// watermark, passes are up to 16 times as far apart, but not more than a quarter of `ttl`, until one evicts
     /// more. Must be greater than 0. Defaults to 10 milliseconds.
     pub pass_interval: Duration,

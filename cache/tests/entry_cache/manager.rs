@@ -135,7 +135,7 @@ fn inserts_are_not_held_up_by_a_pass_that_does_not_run() {
 fn ticks_slow_down_while_little_expires() {
     // The entries and the weight of each, and whether expiring them restores the interval.
     for (entries, weight, is_heavy) in [(1_023, 1, false), (1_024, 1, true), (1, 1 << 15, true)] {
-        let scene = Scene::with(1 << 20);
+        let scene = Scene::new(CacheOptions { ttl: 2 * TTL, ..options(1 << 20) });
         let cache = scene.manager.cache();
         (0..entries).for_each(|entry| assert_eq!(scene.put(&cache, (1, entry), weight, 0), None));
         let intervals_to_next_pass = || {
@@ -144,14 +144,14 @@ fn ticks_slow_down_while_little_expires() {
             intervals
         };
         // Each tick is set before the pass of the previous one runs.
-        (0..17).for_each(|_| assert_eq!(intervals_to_next_pass(), 1));
-        (0..6).for_each(|_| assert_eq!(intervals_to_next_pass(), 16));
+        (0..129).for_each(|_| assert_eq!(intervals_to_next_pass(), 1));
+        (0..5).for_each(|_| assert_eq!(intervals_to_next_pass(), 16));
         assert!(cache.is_empty(), "expired within a quarter of the TTL");
         assert_eq!(intervals_to_next_pass(), 16);
         assert_eq!(intervals_to_next_pass(), if is_heavy { 1 } else { 16 });
 
         scene.manager.set_options(CacheOptions { ttl: 8 * TICK, ..options(1 << 20) }).unwrap();
-        (0..17).for_each(|_| assert_eq!(intervals_to_next_pass(), 1));
+        (0..129).for_each(|_| assert_eq!(intervals_to_next_pass(), 1));
         assert_eq!(intervals_to_next_pass(), 2);
         drop(cache);
         scene.end();

@@ -75,10 +75,10 @@ fn racing_acquisitions_do_not_exceed_the_limit_unreported() {
     Model::new("acquisitions racing at the limit").at_every_step().check(|| {
         let scene = Scene::new();
         assert!(!scene.acquire(MAX - 3));
-        let admit = |scene: &Scene| (0..2).filter(|_| !scene.acquire(1)).count();
+        let admit = |scene: &Scene| (0..3).filter(|_| !scene.acquire(1)).count();
         let other = Arc::clone(&scene);
         let thread = thread::spawn(move || admit(&other));
         let admitted = admit(&scene) + thread.join().unwrap();
-        assert!((2..=3).contains(&admitted), "{admitted} of the last 3 bytes were admitted");
+        assert_eq!(admitted, 3, "exactly the remaining bytes are admitted");
     });
 }
