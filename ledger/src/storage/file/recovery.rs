@@ -8,7 +8,7 @@ use super::files::SegmentFiles;
 use super::index::{self, SegmentIndex};
 use super::locations::LocationIndex;
 use super::options::{Cut, OpenError, OpenReport};
-use super::record::{HEADER_BYTES, MARKER_SHUTDOWN, Record, RecordKind, matches_generation};
+use super::record::{DecodeError, HEADER_BYTES, MARKER_SHUTDOWN, Record, RecordKind, matches_generation};
 use super::replay::{SegmentRole, apply_record, segment_damage, walk_records};
 use super::roll::ActiveSegment;
 use super::segment::{
@@ -151,16 +151,26 @@ pub(crate) fn peek_store_id(directory: impl Directory) -> Option<u64> {
     let files = SegmentFiles::new(directory, Mode::Read, 1);
     let UsedSegment { segment, generation, size } =
         scan_directory(&files, &mut Vec::new()).ok()?.used.into_iter().next()?;
-    let bytes = read_all(&*files.get_or_open(&segment).ok()?, size).ok()?;
-    let (mut offset, mut store_id) = (DATA_OFFSET as usize, None);
+    let file = files.get_or_open(&segment).ok()?;
+    // Reads one record at a time, because each new store is checked here, and its segment is nearly empty.
+    let (mut bytes, mut offset, mut store_id) = (Vec::new(), DATA_OFFSET as usize, None);
     while store_id.is_none() {
-        let (record, size) = Record::decode(bytes.get(offset..)?, generation).ok()?;
-        store_id = match record.kind {
-            RecordKind::Snapshot => snapshot::decode(record.payload)?.store_id,
-            RecordKind::Pair => Some(record.epoch),
-            _ => None,
-        };
-        offset += size;
+        match Record::decode(&bytes, generation) {
+            Ok((record, length)) => {
+                store_id = match record.kind {
+                    RecordKind::Snapshot => snapshot::decode(record.payload)?.store_id,
+                    RecordKind::Pair => Some(record.epoch),
+                    _ => None,
+                };
+                offset += length;
+                bytes.clear();
+            }
+            Err(DecodeError::Incomplete(needed)) if offset.saturating_add(needed) <= size as usize => {
+                bytes.resize(needed, 0);
+                file.read_at(offset as u64, &mut bytes).ok()?;
+            }
+            Err(_) => return None,
+        }
     }
     store_id
 }
