@@ -129,6 +129,10 @@ impl<V> Open<V> {
     /// If it failed, the other reads of its ledger are detached, because they may fail for the same reason.
     pub(super) fn take(&mut self, read: u64, failed: bool) -> Option<Vec<Reader<V>>> {
         let Read { extent, readers } = self.reads.remove(&read)?;
+        if self.reads.is_empty() {
+            // An emptied map retains its root node, which every idle cache would pay for.
+            self.reads.clear();
+        }
         if failed {
             self.detach(extent.0);
         }
@@ -152,9 +156,12 @@ impl<V> Open<V> {
     }
 
     /// Resets `longest` if no read is joinable, so that one long read does not slow down all later lookups.
+    ///
+    /// Also frees the root node of the emptied map.
     fn forget_longest(&mut self) {
         if self.joinable.is_empty() {
             self.longest = 0;
+            self.joinable.clear();
         }
     }
 }

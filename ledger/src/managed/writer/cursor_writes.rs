@@ -47,7 +47,7 @@ impl CursorWrite {
 /// The in-flight cursor writes by request ID, and the state of throttling and the final flush.
 #[derive(Default)]
 pub(super) struct CursorWrites {
-    in_flight: BTreeMap<u64, CursorWrite>,
+    in_flight: BTreeMap<u64, Box<CursorWrite>>,
     /// One timer per throttled cursor, by `throttle_id`. Each keeps the managed ledger and its stores alive.
     throttle_timers: BTreeMap<u64, TimerId>,
     /// The error of the last failed write. A close reports it if it occurred during the final flush.
@@ -189,12 +189,16 @@ impl<T: Send + 'static> LedgerWriter<T> {
             let error = StoreError::Failed(format!("a metadata request timed out after {timeout:?}"));
             on_timeout(writer, turn, request_id, Err(error));
         });
-        self.cursor_writes.in_flight.insert(request_id, write);
+        self.cursor_writes.in_flight.insert(request_id, Box::new(write));
     }
 
     /// Removes and returns the write for `request_id` and cancels its timeout. Returns `None` if it is stale.
     fn take_cursor_write(&mut self, request_id: u64) -> Option<CursorWrite> {
-        let mut write = self.cursor_writes.in_flight.remove(&request_id)?;
+        let mut write = *self.cursor_writes.in_flight.remove(&request_id)?;
+        if self.cursor_writes.in_flight.is_empty() {
+            // An emptied map retains its root node.
+            self.cursor_writes.in_flight.clear();
+        }
         self.cancel_timer(&mut write.timer);
         Some(write)
     }
