@@ -22,6 +22,10 @@ fn main() {
         count::an_allocation_per_message_exceeds_the_limit(kind);
     }
     count::idle_topics_take_little();
+    for kind in [folio_broker::SubscriptionType::Exclusive, support::KEY_SHARED] {
+        count::an_idle_subscription_frees_the_buffers_of_a_burst(kind);
+    }
+    count::a_new_store_does_not_load_its_empty_segment();
     println!("allocations: ok");
 }
 
@@ -37,7 +41,7 @@ mod count {
     use folio_sync::test_util::alloc::{Counting, Counts};
     use folio_sync::{Arc, Executor, Mutex, arc_dyn};
 
-    use super::support::house::{House, ask, kept, producer, publish};
+    use super::support::house::{House, ask, join, kept, producer, publish};
     use super::support::{Place, Scene, Subscribed};
 
     #[global_allocator]
@@ -173,5 +177,38 @@ mod count {
         let written = (Counts::now() - before).live_bytes() / TOPICS;
         println!("{unused} bytes for a topic, {written} once it was written to");
         assert!(unused <= 4 << 10 && written <= 8 << 10);
+    }
+
+    pub(super) fn an_idle_subscription_frees_the_buffers_of_a_burst(kind: SubscriptionType) {
+        const SUBSCRIPTIONS: i64 = 20;
+        let house = House::built(kept());
+        let (topic, mut producer) = house.topic_of(0);
+        let before = Counts::now();
+        let consumers: Vec<_> = (0..SUBSCRIPTIONS)
+            .map(|index| join(&house.subscribe_to(&topic, &index.to_string(), kind), "consumer", 1_000))
+            .collect();
+        let mut deliver = |sequences: std::ops::Range<u64>, idle: Duration| {
+            publish(&mut producer, sequences.clone());
+            house.run();
+            for (mail, handle) in &consumers {
+                assert_eq!(handle.acknowledge(mail.positions()), Ok(sequences.end - sequences.start));
+                handle.refresh_statistics(|| ());
+                mail.take();
+            }
+            house.wait(idle);
+            (Counts::now() - before).live_bytes() / SUBSCRIPTIONS
+        };
+        let first = deliver(0..1, Duration::from_secs(5));
+        let burst = deliver(1..700, Duration::from_secs(5));
+        let idle = deliver(700..701, Duration::from_secs(60));
+        println!("{first} bytes for a subscription, {burst} after a burst, {idle} a minute later");
+        assert!(first <= 14 << 10 && burst > first + (32 << 10) && idle <= first + (8 << 10));
+    }
+
+    pub(super) fn a_new_store_does_not_load_its_empty_segment() {
+        let (directory, before) = (folio_test_support::TempDir::new("allocations"), Counts::now());
+        let _broker = folio_broker::Broker::open(directory.path()).unwrap();
+        let allocated = (Counts::now() - before).allocated_bytes;
+        assert!(allocated < 32 << 20, "{allocated} bytes");
     }
 }

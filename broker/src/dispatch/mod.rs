@@ -97,6 +97,8 @@ pub(crate) const SKIPPED: Demand = Demand::soft(7);
 const DELAY_DUE: Demand = Demand::soft(8);
 /// The wait for the dispatch rate has elapsed.
 const RATE: Demand = Demand::soft(9);
+/// The buffers that past deliveries have grown can be freed.
+pub(crate) const SHRINK: Demand = Demand::soft(10);
 /// The read in flight has completed.
 const READ_DONE: Demand = Demand::urgent(0);
 /// The subscription is closed.
@@ -183,6 +185,13 @@ impl Work for Dispatcher {
             Mode::SingleActive(single) => single.step(&mut self.reader, turn, demand),
             Mode::Shared(shared) => shared.step(&mut self.reader, turn, demand),
         };
+        if demand.contains(SHRINK) {
+            self.reader.recycle(Vec::new());
+            self.reader.state.cursor.shrink_to_fit();
+            if let Mode::Shared(shared) = &mut self.mode {
+                shared.shrink(&self.reader.state);
+            }
+        }
         match next {
             Next::Again => {}
             _ if self.reader.is_reading() => self.reader.priority.start_wait(&self.reader.state),

@@ -23,6 +23,8 @@ use crate::options::{PayloadFormat, SubscriptionOptions};
 pub(crate) struct DispatchCounters {
     /// Entries delivered to consumers.
     pub(crate) delivered: Counter,
+    /// The value of `delivered` when the dispatcher was last asked to shrink its buffers.
+    pub(crate) delivered_at_shrink: Counter,
     /// Entries currently queued for delivery.
     pub(crate) held: Counter,
     /// Rewinds of the cursor to the first unacknowledged entry.
@@ -71,6 +73,15 @@ pub(crate) struct ConsumerEvents {
     pub(crate) redeliver: Vec<(Arc<ConsumerState>, Option<Vec<Position>>)>,
     /// Whether the next acknowledgement must wake the dispatcher.
     pub(crate) wake_on_ack: bool,
+}
+
+impl ConsumerEvents {
+    pub(super) fn shrink_to_fit(&mut self) {
+        self.ready.shrink_to_fit();
+        self.acked.shrink_to_fit();
+        self.partially_acked.shrink_to_fit();
+        self.redeliver.shrink_to_fit();
+    }
 }
 
 /// The state shared by a dispatcher, the subscription's handles and the cursor's listener.

@@ -16,7 +16,7 @@ use folio_turn::Turn;
 use crate::consumer::Consumer;
 use crate::dispatch::{
     CLOSE, ConsumerState, DeferredSeek, DispatchContext, DispatchState, Dispatcher, ENTRIES, MEMBERSHIP,
-    Notifier, SKIPPED, SubscriptionPhase, demand, subscription_event,
+    Notifier, SHRINK, SKIPPED, SubscriptionPhase, demand, subscription_event,
 };
 use crate::error::{CloseReason, SubscribeError};
 use crate::options::{ConsumerOptions, PayloadFormat, SubscriptionOptions};
@@ -275,6 +275,16 @@ impl Subscription {
     /// Wakes the dispatcher to check for deliverable entries.
     pub(crate) fn wake(&self) {
         self.0.demand(ENTRIES);
+    }
+
+    /// Makes the dispatcher free its spare buffers, if it has delivered anything since it last did.
+    pub(crate) fn shrink(&self) {
+        let counters = &self.0.state.counters;
+        let delivered = counters.delivered.get();
+        if delivered != counters.delivered_at_shrink.get() {
+            counters.delivered_at_shrink.set(delivered);
+            self.0.demand(SHRINK);
+        }
     }
 }
 

@@ -23,6 +23,8 @@ impl TopicState {
     }
 
     /// Expires messages, enforces the backlog quota, and prunes and snapshots the deduplication state.
+    ///
+    /// Also frees the buffers that a burst of deliveries has left behind.
     pub(crate) fn run_maintenance(this: &StdArc<Self>) {
         let now = this.context.clock.now();
         Publisher::delete_stale_dedup_cursors(&this.publisher);
@@ -34,6 +36,8 @@ impl TopicState {
             Publisher::enforce_quota(&this.publisher);
         }
         Self::maintain_sources(this);
+        let subscriptions = this.subscriptions.lock().all_open();
+        subscriptions.iter().for_each(Subscription::shrink);
         if !this.publisher.dedup().is_some_and(|dedup| dedup.maintain(now)) {
             return;
         }

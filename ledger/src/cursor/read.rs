@@ -79,6 +79,11 @@ impl ManagedCursor {
         let (max_entries, limits) = bounds.into().split();
         start_read(&self.ledger, &self.core, max_entries, limits, buffer, done);
     }
+
+    /// Frees the buffer that the cursor retains between reads. The next read allocates it again.
+    pub fn shrink_to_fit(&self) {
+        self.core.reader.lock().spare_buffer.shrink_to_fit();
+    }
 }
 
 /// Starts a read of up to `max_entries` entries, applying the ledger's read timeout if it has one.

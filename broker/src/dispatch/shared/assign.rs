@@ -84,6 +84,9 @@ impl SharedDispatcher {
         let mut parsed = std::mem::take(&mut self.parsed);
         parsed.clear();
         let had_delayed = self.delayed.len() > 0;
+        if let Some(selector) = &mut self.router.selector {
+            selector.expect_lookups(messages.len());
+        }
         // Parsing all payloads in one loop lets the CPU overlap their cache misses.
         parsed.extend(messages.iter().map(|message| self.parser.parse(&message.payload)));
         for (message, metadata) in messages.drain(..).zip(&parsed) {

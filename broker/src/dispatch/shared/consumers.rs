@@ -247,6 +247,14 @@ impl Consumers {
         }
     }
 
+    /// Frees the unused capacity of the batches.
+    pub(super) fn shrink(&mut self) {
+        for slot in self.slots.iter_mut().flatten() {
+            slot.batch.shrink_to_fit();
+            slot.redeliveries.shrink_to_fit();
+        }
+    }
+
     pub(super) fn has_batches(&self) -> bool {
         !self.outgoing.is_empty()
     }

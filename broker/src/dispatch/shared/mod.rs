@@ -149,6 +149,18 @@ impl SharedDispatcher {
         self.read_more(reader, turn)
     }
 
+    /// Frees the capacity that is not in use. A busy dispatcher allocates it again.
+    pub(super) fn shrink(&mut self, state: &DispatchState) {
+        (self.parsed, self.spare_events) = Default::default();
+        state.events.lock().shrink_to_fit();
+        self.consumers.shrink();
+        self.pending.shrink();
+        self.queue.shrink();
+        if let Some(selector) = &mut self.router.selector {
+            selector.shrink();
+        }
+    }
+
     #[inline]
     fn enqueue(&mut self, entry: QueuedEntry) {
         self.queue.push(entry, &self.router, &mut self.consumers);

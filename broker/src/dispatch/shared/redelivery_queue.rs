@@ -56,6 +56,16 @@ impl RedeliveryQueue {
         &self.size
     }
 
+    /// Frees the queues that are empty.
+    pub(super) fn shrink(&mut self) {
+        for queue in self.by_consumer.iter_mut().chain([&mut self.unassigned]) {
+            if queue.is_empty() {
+                *queue = DispatchQueue::default();
+            }
+        }
+        self.blocked.shrink_to_fit();
+    }
+
     pub(super) fn has_blocked(&self) -> bool {
         !self.blocked.is_empty()
     }

@@ -10,6 +10,9 @@ use super::{ConsumerIndex, HASH_RANGE};
 /// Number of points that each consumer has on the hash ring.
 const RING_POINTS: u32 = 100;
 
+/// Number of lookups after which building the table costs less than searching on.
+const LOOKUPS_BEFORE_TABLE: usize = 128;
+
 /// A point on the hash ring: the last hash that it covers, when its consumer joined, and that consumer.
 ///
 /// If points collide, the consumer that joined first has the hash. The order of two points does not depend on any other point, so adding or removing a consumer never moves a
@@ -31,7 +34,11 @@ enum Assignment {
 #[derive(Debug)]
 pub(crate) struct HashSelector {
     /// For each hash, the owner's index plus 1, or 0 if it has no owner.
+    ///
+    /// It takes 128 KiB, so a ring has it only while lookups are frequent. Otherwise it is empty.
     table: Vec<ConsumerIndex>,
+    /// The number of lookups that were expected since the table was last freed.
+    lookups: usize,
     ring: BTreeSet<RingPoint>,
     assignments: BTreeMap<ConsumerIndex, Assignment>,
     /// For each name, the numbers in use by the consumers with that name.
@@ -43,13 +50,49 @@ pub(crate) struct HashSelector {
 impl HashSelector {
     pub(crate) fn new() -> Self {
         let (ring, assignments, names) = (BTreeSet::new(), BTreeMap::new(), HashMap::new());
-        Self { table: vec![0; HASH_RANGE], ring, assignments, names, joins: 0 }
+        Self { table: Vec::new(), lookups: 0, ring, assignments, names, joins: 0 }
     }
 
     /// Returns the consumer that owns `hash`, if any.
     #[inline]
     pub(crate) fn owner(&self, hash: u16) -> Option<ConsumerIndex> {
-        self.table[usize::from(hash)].checked_sub(1)
+        match self.table.get(usize::from(hash)) {
+            Some(owner) => owner.checked_sub(1),
+            None => self.ring_owner(hash),
+        }
+    }
+
+    #[cold]
+    fn ring_owner(&self, hash: u16) -> Option<ConsumerIndex> {
+        let point = self.ring.range((hash, 0, 0)..).next().or_else(|| self.ring.first());
+        point.map(|(.., consumer)| *consumer)
+    }
+
+    /// Records that `count` hashes are about to be looked up, and builds the table once that pays.
+    #[inline]
+    pub(crate) fn expect_lookups(&mut self, count: usize) {
+        if self.table.is_empty() {
+            self.lookups += count;
+            if self.lookups >= LOOKUPS_BEFORE_TABLE {
+                self.build_table();
+            }
+        }
+    }
+
+    #[cold]
+    fn build_table(&mut self) {
+        self.table.reserve_exact(HASH_RANGE);
+        for &(hash, _, consumer) in &self.ring {
+            self.table.resize(usize::from(hash) + 1, consumer + 1);
+        }
+        self.table.resize(HASH_RANGE, self.ring.first().map_or(0, |(.., consumer)| consumer + 1));
+    }
+
+    /// Frees the table, unless sticky ranges need it.
+    pub(crate) fn shrink(&mut self) {
+        if !self.assignments.values().any(|assignment| matches!(assignment, Assignment::Sticky(_))) {
+            (self.table, self.lookups) = (Vec::new(), 0);
+        }
     }
 
     /// Adds a consumer to the ring. Returns the consumers that lose hashes to it.
@@ -72,10 +115,12 @@ impl HashSelector {
         let points: Vec<_> = points.collect();
         let mut previous_owners = BTreeSet::new();
         for point in &points {
+            let previous_owner = self.ring_owner(point.0);
             self.ring.insert(*point);
             if self.first_at(point.0) == Some(*point) {
+                previous_owners.extend(previous_owner);
                 for range in self.span(point.0) {
-                    previous_owners.extend(self.assign(&range, Some(consumer)));
+                    self.assign(&range, Some(consumer));
                 }
             }
         }
@@ -86,6 +131,7 @@ impl HashSelector {
 
     /// Assigns `hashes` to a consumer. They must not have an owner.
     pub(crate) fn add_sticky(&mut self, consumer: ConsumerIndex, hashes: &[RangeInclusive<u16>]) {
+        self.expect_lookups(LOOKUPS_BEFORE_TABLE);
         for range in hashes {
             self.assign(range, Some(consumer));
         }
@@ -111,8 +157,7 @@ impl HashSelector {
                     let spans = self.span(point.0);
                     let was_first = self.first_at(point.0) == Some(point);
                     self.ring.remove(&point);
-                    let successor = self.ring.range((point.0, 0, 0)..).next().or_else(|| self.ring.first());
-                    let successor = successor.map(|(.., consumer)| *consumer);
+                    let successor = self.ring_owner(point.0);
                     for range in spans.into_iter().filter(|_| was_first) {
                         self.assign(&range, successor);
                     }
@@ -142,15 +187,10 @@ impl HashSelector {
         }
     }
 
-    /// Assigns a range of hashes that all have the same owner, and returns that previous owner.
-    fn assign(
-        &mut self,
-        hashes: &RangeInclusive<u16>,
-        owner: Option<ConsumerIndex>,
-    ) -> Option<ConsumerIndex> {
-        let slots = self.table.get_mut(usize::from(*hashes.start())..=usize::from(*hashes.end()))?;
-        let previous = slots.first()?.checked_sub(1);
-        slots.fill(owner.map_or(0, |consumer| consumer + 1));
-        previous
+    /// Records the owner of a range of hashes in the table, if there is one.
+    fn assign(&mut self, hashes: &RangeInclusive<u16>, owner: Option<ConsumerIndex>) {
+        if let Some(slots) = self.table.get_mut(usize::from(*hashes.start())..=usize::from(*hashes.end())) {
+            slots.fill(owner.map_or(0, |consumer| consumer + 1));
+        }
     }
 }

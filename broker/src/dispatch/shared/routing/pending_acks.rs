@@ -139,9 +139,18 @@ impl PendingAcks {
     #[cold]
     fn remove_empty_page(&mut self, index: usize) {
         let page = self.pages.remove(index);
-        if self.spare_pages.len() < MAX_SPARE_PAGES {
+        // A subscription that has needed only one page at a time retains none.
+        let is_busy = !self.pages.is_empty() || self.spare_pages.capacity() > 0;
+        if is_busy && self.spare_pages.len() < MAX_SPARE_PAGES {
             self.spare_pages.push(page);
         }
+    }
+
+    /// Frees the spare pages and the unused capacity.
+    pub(crate) fn shrink(&mut self) {
+        self.spare_pages = Vec::new();
+        self.pages.shrink_to_fit();
+        self.overflow.shrink_to_fit();
     }
 
     /// Records that an entry is assigned to `consumer`. The entry must not already be pending.

@@ -167,7 +167,13 @@ fn who_comes_or_goes_moves_nothing_between_others() {
         let (mut random, mut selector, mut attached) =
             (Random::new(seed), HashSelector::new(), BTreeSet::new());
         let mut before = owners(&selector);
-        for _ in 0..30 {
+        for round in 0..30 {
+            // The owners come from the ring in some rounds, and from a new or updated table in the others.
+            if round % 10 == 0 {
+                selector.shrink();
+            } else {
+                selector.expect_lookups(1_000);
+            }
             let consumer = random.consumer(max);
             let joins = attached.insert(consumer);
             if joins {
@@ -235,6 +241,7 @@ fn chosen_hashes_are_their_consumers_own() {
     selector.add_sticky(1, &[10..=19]);
     assert_eq!([5, 15, 25, 30].map(|hash| selector.owner(hash)), [Some(0), Some(1), Some(0), None]);
     selector.remove(0);
+    selector.shrink();
     assert_eq!([5, 15, 25, 30].map(|hash| selector.owner(hash)), [None, Some(1), None, None]);
 }
 
