@@ -2,7 +2,7 @@
 
 mod report;
 
-use std::io::{self, Write};
+use std::io::Write;
 
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Path, Query, State};
@@ -143,8 +143,7 @@ async fn partitioned_internal_stats(
 }
 
 async fn metrics(admin: Admin, reports: Reports) -> Result<Response, Failure> {
-    let body = reports
-        .start(admin.service, |server, out| stats::write_metrics(server, out).map_err(io::Error::other));
+    let body = reports.start(admin.service, stats::write_metrics);
     let content_type = "text/plain; version=0.0.4; charset=utf-8";
     Ok(([(header::CONTENT_TYPE, content_type), (header::CACHE_CONTROL, "no-store")], body.await?)
         .into_response())

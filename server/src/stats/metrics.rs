@@ -3,12 +3,10 @@
 //! A metric has Pulsar's name and labels if it has the same meaning, and otherwise starts with `folio_`.
 
 use std::collections::BTreeMap;
-use std::io::Write;
+use std::io::{Result, Write};
 
 use folio_broker::ledger::{LedgerState, LedgerStatistics};
 use folio_broker::{RemoteState, RemoteStatus};
-use prometheus::proto::{Counter, Gauge, LabelPair, Metric, MetricFamily, MetricType};
-use prometheus::{Encoder, Result, TextEncoder};
 
 use super::snapshot::{Membership, ServerSnapshot, SubscriptionSnapshot, TopicSnapshot};
 use super::traffic::float;
@@ -130,47 +128,47 @@ fn backlog(topic: &TopicSnapshot) -> f64 {
     float(topic.backlog() + topic.remotes.iter().map(|remote| remote.backlog).sum::<u64>())
 }
 
-fn labelled(labels: &[(&str, &str)]) -> Metric {
-    let pair = |&(name, value): &(&str, &str)| {
-        let mut pair = LabelPair::default();
-        pair.set_name(name.to_owned());
-        pair.set_value(value.to_owned());
-        pair
-    };
-    let mut metric = Metric::default();
-    metric.set_label(labels.iter().map(pair).collect());
-    metric
+/// Renders a set of labels, with its braces and the space before the value.
+fn labelled(labels: &[(&str, &str)]) -> String {
+    let mut text =
+        String::with_capacity(labels.iter().map(|(name, value)| name.len() + value.len() + 6).sum());
+    for (name, value) in labels {
+        text.extend([if text.is_empty() { "{" } else { "," }, name, "=\""]);
+        for character in value.chars() {
+            match character {
+                '\\' | '"' => text.extend(['\\', character]),
+                '\n' => text.push_str("\\n"),
+                _ => text.push(character),
+            }
+        }
+        text.push('"');
+    }
+    text + "} "
 }
 
-/// Writes each of `definitions` for all `subjects`. Their labels are built once, and reused for each metric.
+/// Writes each of `definitions` for all `subjects`. Their labels are rendered once, and reused for each metric.
 fn write_all<'a, T: 'a>(
     out: &mut impl Write,
     definitions: &[Definition<T>],
-    subjects: impl IntoIterator<Item = (&'a T, Metric)>,
+    subjects: impl IntoIterator<Item = (&'a T, String)>,
 ) -> Result<()> {
-    let (subjects, metrics): (Vec<_>, Vec<_>) = subjects.into_iter().unzip();
-    if subjects.is_empty() {
+    // One pass over the subjects, whose data is scattered over more memory than the CPU caches hold.
+    let (mut labels, mut values) = (Vec::new(), Vec::new());
+    for (subject, text) in subjects {
+        labels.push(text);
+        values.extend(definitions.iter().map(|(.., value)| value(subject)));
+    }
+    if labels.is_empty() {
         return Ok(());
     }
-    let mut family = MetricFamily::default();
-    family.set_metric(metrics);
-    for &(name, help, value) in definitions {
-        let is_counter = name.ends_with("_total");
-        family.set_name(name.to_owned());
-        family.set_help(help.to_owned());
-        family.set_field_type(if is_counter { MetricType::COUNTER } else { MetricType::GAUGE });
-        for (metric, subject) in family.mut_metric().iter_mut().zip(&subjects) {
-            if is_counter {
-                let mut counter = Counter::default();
-                counter.set_value(value(subject));
-                metric.set_counter(counter);
-            } else {
-                let mut gauge = Gauge::default();
-                gauge.set_value(value(subject));
-                metric.set_gauge(gauge);
-            }
+    for (index, (name, help, _)) in definitions.iter().enumerate() {
+        let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
+        writeln!(out, "# HELP {name} {help}\n# TYPE {name} {kind}")?;
+        for (labels, value) in labels.iter().zip(values[index..].iter().step_by(definitions.len())) {
+            out.write_all(name.as_bytes())?;
+            out.write_all(labels.as_bytes())?;
+            if *value == 0.0 { out.write_all(b"0\n")? } else { writeln!(out, "{value}")? }
         }
-        TextEncoder.encode(std::slice::from_ref(&family), out)?;
     }
     Ok(())
 }
@@ -212,7 +210,9 @@ pub(crate) fn write_metrics(server: &ServerSnapshot, out: &mut impl Write) -> Re
         write_all(out, of_topics, topics(only_open).map(|topic| (topic, labels(topic, None))))?;
         let subscriptions = topics(only_open).flat_map(|topic| {
             let each = topic.subscriptions.iter();
-            each.map(move |(name, subscription)| (subscription, labels(topic, Some(("subscription", name)))))
+            each.map(move |(name, subscription)| {
+                (&**subscription, labels(topic, Some(("subscription", name))))
+            })
         });
         write_all(out, of_subscriptions, subscriptions)?;
     }
@@ -238,6 +238,24 @@ mod tests {
     use super::*;
     use crate::names::TopicName;
     use crate::stats::Stats;
+
+    #[test]
+    fn samples_are_grouped_by_metric_and_their_labels_are_escaped() {
+        let definitions: &[Definition<f64>] = &[("a", "First.", |n| *n), ("b_total", "Second.", |n| n * 2.0)];
+        let subjects = [(&0.0, labelled(&[("x", "é"), ("y", "")])), (&1.5, labelled(&[("x", "\\\"\n")]))];
+        let mut text = Vec::new();
+        write_all(&mut text, definitions, subjects).unwrap();
+        let expected = r#"# HELP a First.
+# TYPE a gauge
+a{x="é",y=""} 0
+a{x="\\\"\n"} 1.5
+# HELP b_total Second.
+# TYPE b_total counter
+b_total{x="é",y=""} 0
+b_total{x="\\\"\n"} 3
+"#;
+        assert_eq!(String::from_utf8(text).unwrap(), expected);
+    }
 
     #[test]
     fn storage_failures_are_reported_by_operation() {

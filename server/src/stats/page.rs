@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt::Display;
+use std::ops::Range;
 use std::time::SystemTime;
 
 use aws_lc_rs::digest::{SHA256, digest};
@@ -273,6 +274,19 @@ fn topic_rows(name: &str, topic: &TopicSnapshot, max: usize) -> Markup {
     }
 }
 
+/// Returns the items that would be in `range` if all were sorted by key, in that order. Takes linear time.
+fn sorted_range<K: Ord, V>(items: &mut [(K, V)], range: Range<usize>) -> &[(K, V)] {
+    let by_key = |one: &(K, V), other: &(K, V)| one.0.cmp(&other.0);
+    let (start, end) = (range.start.min(items.len()), range.end.min(items.len()));
+    for (length, rank) in [(items.len(), end), (end, start)] {
+        if rank < length {
+            items[..length].select_nth_unstable_by(rank, by_key);
+        }
+    }
+    items[start..end].sort_unstable_by(by_key);
+    &items[start..end]
+}
+
 fn topics(server: &ServerSnapshot, query: &PageQuery) -> Markup {
     let mut topics: Vec<_> = server.topics.iter().map(|topic| (topic.name.to_string(), topic)).collect();
     let (is_exact, filter) =
@@ -280,10 +294,13 @@ fn topics(server: &ServerSnapshot, query: &PageQuery) -> Markup {
     topics.retain(
         |(name, _)| if is_exact { *name == query.filter } else { name.to_lowercase().contains(&filter) },
     );
-    topics.sort_by_cached_key(|(name, topic)| (Reverse(query.sort.weight(topic)), name.clone()));
     let pages = topics.len().div_ceil(TOPICS_PER_PAGE).max(1);
     let (page, max) =
         (query.page.clamp(1, pages), if topics.len() == 1 { MAX_LISTED_ALONE } else { MAX_LISTED });
+    // Only the topics of this page are sorted.
+    let mut ranked: Vec<_> =
+        topics.iter().map(|(name, topic)| ((Reverse(query.sort.weight(topic)), name), *topic)).collect();
+    let shown = sorted_range(&mut ranked, (page - 1) * TOPICS_PER_PAGE..page * TOPICS_PER_PAGE);
     let heading = |title: &str, order: Order| {
         let direction = if order == Order::Name { "ascending" } else { "descending" };
         html! { th aria-sort=[(order == query.sort).then_some(direction)] { a href=(link(&query.filter, order, 1)) { (title) } } }
@@ -311,9 +328,7 @@ fn topics(server: &ServerSnapshot, query: &PageQuery) -> Markup {
                     (heading("In/s", Order::In)) (heading("Out/s", Order::Out)) (heading("Backlog", Order::Backlog))
                     th { "Backlog size" } (heading("Storage", Order::Storage)) th { "Producers" } th { "Consumers" }
                 } }
-                @for (name, topic) in topics.iter().skip((page - 1) * TOPICS_PER_PAGE).take(TOPICS_PER_PAGE) {
-                    (topic_rows(name, topic, max))
-                }
+                @for ((_, name), topic) in shown { (topic_rows(name, topic, max)) }
             } }
         }
         @if pages > 1 {
@@ -358,6 +373,15 @@ pub(crate) fn status_page(server: &ServerSnapshot, query: &PageQuery) -> String 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn sorted_range_equals_that_of_a_full_sort() {
+        for (start, end) in [(0, 0), (0, 50), (50, 100), (100, 150), (150, 200)] {
+            let mut items: Vec<_> = (0..127).map(|index| (index * 31 % 127, ())).collect();
+            let keys = sorted_range(&mut items, start..end).iter().map(|(key, ())| *key);
+            assert!(keys.eq(start..end.min(127)), "{start}..{end}");
+        }
+    }
 
     #[test]
     fn numbers_rates_and_sizes_are_formatted() {

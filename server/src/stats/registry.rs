@@ -25,15 +25,16 @@ pub(crate) struct Stats {
     pub(crate) connections: Total,
 }
 
+/// The values of its maps are boxed, because a map allocates space for eleven with the first.
 #[derive(Default)]
 pub(super) struct TopicEntry {
     last_id: u64,
-    pub(super) producers: BTreeMap<u64, ProducerEntry>,
+    pub(super) producers: BTreeMap<u64, Box<ProducerEntry>>,
     pub(super) inbound: Tally,
     /// The ledger epoch of the topic instance that `outbound` and `subscriptions` belong to.
     epoch: u64,
     pub(super) outbound: Tally,
-    pub(super) subscriptions: BTreeMap<String, SubscriptionEntry>,
+    pub(super) subscriptions: BTreeMap<String, Box<SubscriptionEntry>>,
 }
 
 pub(super) struct ProducerEntry {
@@ -51,7 +52,7 @@ pub(super) struct SubscriptionEntry {
     /// The type that the latest consumer asked for.
     pub(super) kind: Option<SubscriptionType>,
     pub(super) is_durable: bool,
-    pub(super) consumers: BTreeMap<u64, ConsumerEntry>,
+    pub(super) consumers: BTreeMap<u64, Box<ConsumerEntry>>,
     pub(super) tally: Tally,
 }
 
@@ -152,7 +153,7 @@ impl Stats {
         };
         let mut entry = topic.lock();
         let id = entry.next_id();
-        entry.producers.insert(id, producer);
+        entry.producers.insert(id, Box::new(producer));
         drop(entry);
         ProducerStats { topic, id, meter }
     }
@@ -181,7 +182,7 @@ impl Stats {
             meter: Arc::clone(&meter),
             tally: Tally::default(),
         };
-        subscription.consumers.insert(id, consumer);
+        subscription.consumers.insert(id, Box::new(consumer));
         drop(entry);
         ConsumerStats {
             topic: shared,

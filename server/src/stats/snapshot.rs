@@ -9,7 +9,7 @@ use folio_wire::protocol::command::{AccessMode, SubscriptionType};
 
 use super::Stats;
 use super::clients::Peer;
-use super::registry::{ConsumerEntry, ProducerEntry, TopicEntry};
+use super::registry::TopicEntry;
 use super::traffic::Traffic;
 use crate::names::TopicName;
 use crate::service::Service;
@@ -98,7 +98,8 @@ pub(crate) struct TopicSnapshot {
     pub(super) outbound: Traffic,
     pub(super) duplicates: u64,
     pub(super) producers: Vec<ProducerSnapshot>,
-    pub(super) subscriptions: BTreeMap<String, SubscriptionSnapshot>,
+    /// Boxed, because a map allocates space for eleven values with the first.
+    pub(super) subscriptions: BTreeMap<String, Box<SubscriptionSnapshot>>,
     pub(super) remotes: Vec<RemoteStatus>,
 }
 
@@ -124,7 +125,10 @@ impl TopicSnapshot {
     fn stored(name: TopicName, stored: StoredTopic) -> Self {
         let subscriptions = stored.subscriptions.into_iter().map(|(cursor, backlog_bytes)| {
             let (backlog, empty) = (cursor.backlog, SubscriptionSnapshot::default());
-            (cursor.name, SubscriptionSnapshot { is_durable: true, backlog, backlog_bytes, ..empty })
+            (
+                cursor.name,
+                Box::new(SubscriptionSnapshot { is_durable: true, backlog, backlog_bytes, ..empty }),
+            )
         });
         let (subscriptions, remotes) = (subscriptions.collect(), stored.remotes);
         Self { storage_bytes: stored.bytes, subscriptions, remotes, ..Self::empty(name) }.with_backlog_bytes()
@@ -158,7 +162,7 @@ impl TopicSnapshot {
                 if info.statistics.is_none_or(|statistics| statistics.delivered == 0) {
                     unused.insert(info.name.clone());
                 }
-                snapshot.subscriptions.insert(info.name, subscription);
+                snapshot.subscriptions.insert(info.name, Box::new(subscription));
             }
         }
         if let Some(entry) = stats.get(topic.name()) {
@@ -172,18 +176,18 @@ impl TopicSnapshot {
         entry.follow(topic);
         entry.collect();
         (self.inbound, self.outbound) = (entry.inbound.traffic, entry.outbound.traffic);
-        self.producers = entry.producers.values().map(ProducerEntry::snapshot).collect();
+        self.producers = entry.producers.values().map(|producer| producer.snapshot()).collect();
         for (name, listed) in &entry.subscriptions {
             if let Some(consumer) = listed.consumers.values().next_back().filter(|_| !listed.is_durable) {
                 let transient = consumer.handle.subscription();
                 let snapshot =
                     SubscriptionSnapshot::new(topic, transient.first_unacked(), &transient.statistics());
                 self.subscriptions
-                    .insert(name.clone(), SubscriptionSnapshot { is_durable: false, ..snapshot });
+                    .insert(name.clone(), Box::new(SubscriptionSnapshot { is_durable: false, ..snapshot }));
             }
             let Some(subscription) = self.subscriptions.get_mut(name) else { continue };
             subscription.kind = listed.kind;
-            subscription.consumers = listed.consumers.values().map(ConsumerEntry::snapshot).collect();
+            subscription.consumers = listed.consumers.values().map(|consumer| consumer.snapshot()).collect();
             // Otherwise any counts are those of a deleted subscription with the same name.
             if !listed.consumers.is_empty() || !unused.contains(name) {
                 subscription.traffic = listed.tally.traffic;
