@@ -7,6 +7,8 @@ use std::time::Duration;
 use folio_wire::protocol::{FRAME_PADDING, MAX_MESSAGE_BYTES};
 
 const MAX_UNANSWERED: usize = 50_000;
+/// A publish without a response counts once for each multiple of this size, and at least once.
+pub(crate) const BYTES_PER_UNANSWERED: usize = 512;
 
 /// Limits on what clients can make a [`Server`](crate::Server) hold. All must be greater than 0.
 ///
@@ -65,7 +67,11 @@ impl Limits {
     /// A cluster takes hundreds of milliseconds for a receipt. One connection must therefore be able to fill
     /// the publish buffer, at least with messages of 512 bytes.
     pub(crate) fn max_unanswered(&self, is_cluster: bool) -> usize {
-        if is_cluster { MAX_UNANSWERED.max(self.max_buffered_bytes / 512) } else { MAX_UNANSWERED }
+        if is_cluster {
+            MAX_UNANSWERED.max(self.max_buffered_bytes / BYTES_PER_UNANSWERED)
+        } else {
+            MAX_UNANSWERED
+        }
     }
 
     /// Returns a description of the first invalid limit.

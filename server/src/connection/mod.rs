@@ -128,7 +128,7 @@ pub(crate) struct Connection {
     requests: usize,
     /// An upper bound on how many of those list a namespace.
     listings: usize,
-    /// The number of publishes without a response.
+    /// The number of publishes without a response. A large one counts as several.
     unanswered: usize,
     /// The number of those at which reading pauses.
     max_unanswered: usize,

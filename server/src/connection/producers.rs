@@ -187,7 +187,7 @@ impl Connection {
             (ProducerEvent::Closed, _) => self.close_producer(key.id, None),
             (ProducerEvent::Drained, &ProducerState::Closing(request_id)) => {
                 // The client resends the remaining messages when it has reconnected.
-                self.unanswered -= slot.receipts.len();
+                self.unanswered -= slot.receipts.weight();
                 self.producers.remove(&key.id);
                 self.has_closed_producer = true;
                 match request_id {

@@ -23,6 +23,7 @@ use super::output::Output;
 use super::position::message_id;
 use super::producers::{Created, ProducerState};
 use super::{Connection, NO_TRANSACTIONS, Violation};
+use crate::limits::BYTES_PER_UNANSWERED;
 use crate::refusal::Refusal;
 
 /// The response to a message that is not appended.
@@ -35,6 +36,8 @@ enum Unstored {
 struct Pending {
     sequence_id: u64,
     highest_sequence_id: u64,
+    /// What it adds to the connection's unanswered publishes: 1, or more for a large message.
+    weight: usize,
     /// `None` while the message is in flight.
     unstored: Option<Box<Unstored>>,
 }
@@ -44,29 +47,29 @@ struct Pending {
 pub(super) struct Receipts(VecDeque<Pending>);
 
 impl Receipts {
-    pub(super) fn len(&self) -> usize {
-        self.0.len()
+    pub(super) fn weight(&self) -> usize {
+        self.0.iter().map(|pending| pending.weight).sum()
     }
 
     /// Responds to the oldest `count` messages in flight, and to those that waited for them.
     ///
-    /// Returns the number of responses.
+    /// Returns their total weight.
     pub(super) fn on_stored(&mut self, id: u64, first: Position, count: u32, output: &mut Output) -> usize {
-        let (before, mut position) = (self.len(), first);
+        let (mut weight, mut position) = (0, first);
         output.reserve(count as usize * 32);
         for _ in 0..count {
             let Some(pending) = self.0.pop_front() else { break };
             pending.write_receipt(id, position, output);
             position = position.next();
-            self.flush_unstored(id, output);
+            weight += pending.weight + self.flush_unstored(id, output);
         }
-        before - self.len()
+        weight
     }
 
-    /// Responds to the unstored messages at the front of the queue, and returns their number.
+    /// Responds to the unstored messages at the front of the queue, and returns their total weight.
     #[inline]
     fn flush_unstored(&mut self, producer_id: u64, output: &mut Output) -> usize {
-        let mut count = 0;
+        let mut weight = 0;
         while let Some(unstored) = self.0.front_mut().and_then(|pending| pending.unstored.take())
             && let Some(pending) = self.0.pop_front()
         {
@@ -81,9 +84,9 @@ impl Receipts {
                     })));
                 }
             }
-            count += 1;
+            weight += pending.weight;
         }
-        count
+        weight
     }
 }
 
@@ -150,6 +153,7 @@ impl Connection {
         let pending = Pending {
             sequence_id: send.sequence_id,
             highest_sequence_id: send.highest_sequence_id(),
+            weight: (entry.len() / BYTES_PER_UNANSWERED).max(1),
             unstored: None,
         };
         if !continues_run {
@@ -184,8 +188,8 @@ impl Connection {
         tracing::debug!(error = refusal.message, "message rejected");
         let Some(slot) = self.producers.get_mut(&producer_id) else { return };
         pending.unstored = Some(Box::new(Unstored::Rejected(refusal)));
+        self.unanswered += pending.weight;
         slot.receipts.0.push_back(pending);
-        self.unanswered += 1;
         self.unanswered -= slot.receipts.flush_unstored(producer_id, &mut self.output);
     }
 
@@ -218,7 +222,7 @@ impl Connection {
             slot.is_paused = true;
             self.paused_producers += 1;
         }
-        self.unanswered += run.frames.len();
+        self.unanswered += run.frames.iter().map(|(.., pending)| pending.weight).sum::<usize>();
         let mut unstored = std::mem::take(&mut *slot.listener.unstored.lock()).into_iter().peekable();
         slot.receipts.0.extend(run.frames.drain(..).map(|(_, sequence, pending)| Pending {
             unstored: unstored.next_if(|(id, _)| *id == sequence).map(|(_, unstored)| Box::new(unstored)),

@@ -28,6 +28,8 @@ use crate::transient::{Reader, Transient, Visitor};
 const MAX_CONSUMER_NAME_BYTES: usize = 1_024;
 /// The maximum size of one read for a subscription, which bounds what a slow consumer's connection holds.
 const MAX_READ_BYTES: u64 = 128 << 10;
+/// The maximum payload bytes that a subscription queues, outside the cache, for consumers that are not ready.
+const MAX_HELD_BYTES: usize = 32 << 20;
 /// The version prefixes of the clients that close their connection on `REACHED_END_OF_TOPIC`.
 ///
 /// The Python and Node.js clients are built on the one for C++.
@@ -273,6 +275,7 @@ fn subscription_options(service: &Service, request: &command::Subscribe) -> Subs
     };
     SubscriptionOptions {
         max_read_bytes: MAX_READ_BYTES,
+        max_held_bytes: MAX_HELD_BYTES,
         retry_first: Duration::from_secs(1),
         kind,
         ..service.settings.subscription

@@ -82,6 +82,16 @@ fn raise_file_limit() -> Option<usize> {
     None
 }
 
+/// Turns transparent huge pages off for this process, unless `MIMALLOC_ALLOW_THP` makes that choice.
+///
+/// The allocator has partly used pages for each thread and size class, which huge pages make wholly resident.
+fn disable_huge_pages() {
+    #[cfg(target_os = "linux")]
+    if std::env::var_os("MIMALLOC_ALLOW_THP").is_none() {
+        let _optional = rustix::thread::disable_transparent_huge_pages(true);
+    }
+}
+
 /// Returns a function that blocks until SIGINT or SIGTERM arrives. A second signal ends the process.
 fn stop_signal() -> std::io::Result<impl FnOnce()> {
     let is_stopping = Arc::new(AtomicBool::new(false));
@@ -178,6 +188,7 @@ impl Serve {
     }
 
     pub(crate) fn run(self) -> Result<(), Failure> {
+        disable_huge_pages();
         let wait_for_signal = stop_signal().map_err(Failure::begin)?;
         tracing_subscriber::fmt().with_writer(std::io::stderr).with_max_level(self.log).init();
         let builder = self.configure().map_err(Failure::begin)?;

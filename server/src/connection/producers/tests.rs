@@ -127,20 +127,30 @@ fn a_close_that_overtakes_the_creation_reaches_an_idle_producer() {
 #[test]
 fn reading_pauses_at_the_byte_limit_while_the_store_is_slow() {
     let limits = Limits { max_message_bytes: 100_000, max_buffered_bytes: 1_000_000, ..Limits::default() };
+    assert_eq!(messages_until_reading_pauses(limits, 90_000), 12, "the twelfth message exceeds the limit");
+}
+
+#[test]
+fn one_connection_cannot_fill_the_publish_buffer_with_large_messages() {
+    assert_eq!(messages_until_reading_pauses(Limits::default(), 4 << 20), 7);
+}
+
+/// Publishes to a store that does not answer until reading pauses, and checks that reading then resumes.
+fn messages_until_reading_pauses(limits: Limits, size: usize) -> usize {
     let log = Arc::new(SlowLog::default());
     let mut connection = connect(limits, &log);
     responses(&mut connection, 2);
     *log.held.lock() = Some(Vec::new());
     let mut sequence_id = 0;
     while connection.wants_input() && sequence_id < 100 {
-        let entry = Entry::new(Metadata::new("producer", sequence_id, 1), &vec![7; 90_000]).encode().unwrap();
+        let entry = Entry::new(Metadata::new("producer", sequence_id, 1), &vec![7; size]).encode().unwrap();
         let mut frame = Vec::new();
         Command::Send(message!(command::Send { sequence_id })).encode_frame(entry.len(), &mut frame);
         connection.receive(&[frame, entry].concat()).unwrap();
         connection.handle_events(Waker::noop());
         sequence_id += 1;
     }
-    assert_eq!(sequence_id, 12, "the twelfth message exceeds the limit");
+    let count = sequence_id.try_into().unwrap();
 
     {
         let mut held = log.held.lock();
@@ -148,11 +158,13 @@ fn reading_pauses_at_the_byte_limit_while_the_store_is_slow() {
             log.log.append(append, done);
         }
     }
-    let receipts = responses(&mut connection, 12);
+    let receipts = responses(&mut connection, count);
     assert!(receipts.iter().all(|receipt| matches!(receipt, Command::SendReceipt(_))), "{receipts:?}");
     wait_until("reading resumes", || {
         connection.handle_events(Waker::noop());
         connection.wants_input()
     });
+    assert_eq!(connection.unanswered, 0);
     wait(connection.service.close()).unwrap();
+    count
 }
