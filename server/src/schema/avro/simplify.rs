@@ -1,10 +1,12 @@
 //! Rewrites an Avro definition into a form that the `apache-avro` parser accepts and handles in bounded time.
 //!
-//! That parser refuses definitions that Pulsar accepts: namespaces with `$` or `-`, non-ASCII names, and
-//! defaults that do not match their type. It also copies a type once for each alias and enclosing record.
+//! That parser refuses definitions that Pulsar accepts: names with `$` or non-ASCII letters, repeated
+//! definitions, and defaults that do not match their type. It also copies a type once for each alias and
+//! enclosing record.
 
 use std::collections::HashMap;
 use std::fmt::Write;
+use std::hash::BuildHasher;
 
 use serde_json::{Map, Value, json};
 
@@ -49,6 +51,8 @@ type Forms = (Value, Value);
 struct Simplifier {
     /// The name in the plain form for each full name.
     plain_names: HashMap<String, String>,
+    /// A keyed hash of the definition of each full name.
+    definitions: HashMap<String, u64>,
     aliases: HashMap<String, String>,
     /// The number of enclosing records.
     depth: usize,
@@ -62,11 +66,11 @@ fn check_length(name: &str) -> Result<(), Error> {
     Err(Error::invalid(format!("a name must be 1 to {MAX_NAME_BYTES} bytes long: {name:?}")))
 }
 
-/// Replaces the non-ASCII letters and digits of `name`. The parser checks the other characters.
+/// Replaces `$` and the non-ASCII letters and digits of `name`. The parser checks the other characters.
 fn to_ascii(name: &str) -> Result<String, Error> {
     check_length(name)?;
     Ok(name.chars().fold(String::new(), |mut ascii, char| {
-        if char.is_alphanumeric() && !char.is_ascii() {
+        if char == '$' || (char.is_alphanumeric() && !char.is_ascii()) {
             let _infallible = write!(ascii, "_u{:04x}", u32::from(char));
         } else {
             ascii.push(char);
@@ -146,7 +150,16 @@ impl Simplifier {
         let kind = if kind == "error" { "record".to_owned() } else { kind };
         object.remove("doc");
         let plain = match kind.as_str() {
-            "record" | "enum" | "fixed" => self.named(&kind, &mut object, namespace)?,
+            "record" | "enum" | "fixed" => {
+                let hash = self.definitions.hasher().hash_one((&kind, &object));
+                let (name, own): (String, _) = (take_as(&mut object, "name")?, object.remove("namespace"));
+                let full_name = qualify(&name, own.as_ref().and_then(Value::as_str).unwrap_or(namespace))?;
+                // An exact repetition of a definition is a reference to it.
+                if self.definitions.insert(full_name.clone(), hash) == Some(hash) {
+                    return self.reference(&full_name, "");
+                }
+                self.named(&kind, &mut object, &full_name)?
+            }
             "array" | "map" => {
                 let key = if kind == "array" { "items" } else { "values" };
                 let (plain, canonical) = self.schema(take(&mut object, key)?, namespace)?;
@@ -161,13 +174,16 @@ impl Simplifier {
         Ok((plain, object.into()))
     }
 
-    fn named(&mut self, kind: &str, object: &mut Map<String, Value>, outer: &str) -> Result<Value, Error> {
-        let (name, own): (String, _) = (take_as(object, "name")?, object.remove("namespace"));
-        let full_name = qualify(&name, own.as_ref().and_then(Value::as_str).unwrap_or(outer))?;
-        let (namespace, short_name) = full_name.rsplit_once('.').unwrap_or(("", &full_name));
+    fn named(
+        &mut self,
+        kind: &str,
+        object: &mut Map<String, Value>,
+        full_name: &str,
+    ) -> Result<Value, Error> {
+        let (namespace, short_name) = full_name.rsplit_once('.').unwrap_or(("", full_name));
         let plain_name = format!("{}_{}", to_ascii(short_name)?, self.plain_names.len());
-        if PRIMITIVES.contains(&full_name.as_str())
-            || self.plain_names.insert(full_name.clone(), plain_name.clone()).is_some()
+        if PRIMITIVES.contains(&full_name)
+            || self.plain_names.insert(full_name.to_owned(), plain_name.clone()).is_some()
         {
             return Err(Error::invalid(format!("the type {full_name:?} is already defined")));
         }
@@ -175,9 +191,9 @@ impl Simplifier {
         // The type and each alias hold a copy of the full name, which can be much longer than their text.
         self.count((1 + aliases.len()) * (full_name.len() / 64))?;
         for alias in aliases {
-            self.aliases.insert(qualify(&alias, namespace)?, full_name.clone());
+            self.aliases.insert(qualify(&alias, namespace)?, full_name.to_owned());
         }
-        object.insert("name".to_owned(), full_name.as_str().into());
+        object.insert("name".to_owned(), full_name.into());
         let mut plain = json!({ "type": kind, "name": plain_name });
         if kind == "fixed" {
             plain["size"] = take_as::<u32>(object, "size")?.into();
