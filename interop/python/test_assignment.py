@@ -1,6 +1,6 @@
 """Which consumer receives which key, partition or topic.
 
-The expected values were observed on Apache Pulsar 4.0.7. Each letter is the initial of a consumer's name.
+The expected values were observed on Apache Pulsar 5.0.1. Each letter is the initial of a consumer's name.
 """
 
 from collections.abc import Sequence

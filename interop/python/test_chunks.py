@@ -1,10 +1,11 @@
 """Chunked messages together with deduplication and backlog quotas."""
 
 import json
+import os
 import random
 import signal
-import threading
 
+import pulsar
 import pytest
 
 from support.admin import Admin, topic_path
@@ -36,18 +37,23 @@ def test_message_larger_than_the_backlog_quota(server: Server, admin: Admin, top
         assert intact
 
 
+@pytest.mark.skipif(
+    "ci/pulsar" in os.environ.get("SERVER_COMMAND", ""),
+    reason="after a kill during a large write, Pulsar standalone can fail to recover the ledger: digest mismatch",
+)
 def test_chunks_that_are_resent_after_a_kill(server: Server, admin: Admin, topic: str) -> None:
     large = random.Random(2).randbytes(60 * MIB)
     with connect(server.url) as client:
         enable_deduplication(client, admin, topic)
         client.subscribe(topic, "s").close()
         producer = client.create_producer(topic, producer_name="p", chunking_enabled=True, send_timeout_millis=0)
-        before, sent = stored_entries(admin, topic), threading.Event()
-        producer.send_async(large, lambda _result, _id: sent.set())
+        before, results = stored_entries(admin, topic), list[pulsar.Result]()
+        producer.send_async(large, lambda result, _id: results.append(result))
         wait_until(lambda: stored_entries(admin, topic) > before, "a chunk is stored")
         server.stop(signal.SIGKILL)
         server.ensure_running()
-        wait_until(sent.is_set, "the message has a receipt")
+        wait_until(lambda: results, "the message has a receipt")
+        assert results == [pulsar.Result.Ok]
         consumer = client.subscribe(topic, "s")
         intact = receive(consumer, 1)[0].data() == large
         assert intact

@@ -362,7 +362,7 @@ fn scattered_pending_entries_survive_the_page_limit() {
     assert_eq!(pending.positions_of(&[1]), []);
 }
 
-/// The expected owners, by initial, were observed on Apache Pulsar 4.0.7.
+/// The expected owners, by initial, were observed on Apache Pulsar 5.0.1.
 #[test]
 fn ring_assigns_keys_like_pulsar() {
     let (names, mut selector) = (["alpha", "beta", "gamma"], HashSelector::new());
