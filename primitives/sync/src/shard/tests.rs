@@ -93,21 +93,21 @@ fn watermark_pauses_and_resumes_within_its_slack() {
 #[test]
 fn bytes_released_on_another_thread_resume_the_sender_each_time() {
     let bytes = Arc::new(Watermark::new(MAX));
-    let ((send, sent), (resume, resumed)) = (mpsc::channel(), mpsc::channel());
+    let ((sender, batches), (resume, resumed)) = (mpsc::channel(), mpsc::channel());
     let resume = move || resume.send(()).unwrap();
     let (releasing, resume_sender) = (Arc::clone(&bytes), resume.clone());
     let releaser = thread::spawn(move || {
-        for batch in sent {
+        for batch in batches {
             (0..batch).for_each(|_| releasing.release(500, &resume_sender));
         }
     });
     for _ in 0..20 {
         let batch = (1..MAX).find(|_| bytes.acquire(500, &resume)).unwrap();
-        send.send(batch).unwrap();
+        sender.send(batch).unwrap();
         bytes.wait(&resume);
         resumed.recv_timeout(std::time::Duration::from_secs(60)).unwrap();
     }
-    drop(send);
+    drop(sender);
     releaser.join().unwrap();
     assert!(bytes.reserved() <= Credit::max_total(CHUNK));
 }
