@@ -162,7 +162,7 @@ mod tests {
         let caller = thread::spawn(move || {
             calling.call(Done::<()>::new(drop), |_, _| {
                 entered.send(()).unwrap();
-                may_finish.recv().unwrap()
+                may_finish.recv().unwrap();
             });
             is_refused(&calling)
         });

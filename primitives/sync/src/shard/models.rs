@@ -64,7 +64,9 @@ fn waiter_is_resumed_although_threads_retain_credit() {
         ];
         scene.is_waiting.store(true, Ordering::Relaxed);
         scene.bytes.wait(|| scene.resume());
-        threads.into_iter().for_each(|thread| thread.join().unwrap());
+        for thread in threads {
+            thread.join().unwrap();
+        }
         assert!(scene.is_resumed.load(Ordering::Relaxed));
         assert!(scene.bytes.reserved() <= Credit::max_total(1));
     });
