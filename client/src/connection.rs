@@ -27,7 +27,7 @@ const MAX_READ_BYTES: usize = 256 << 10;
 const MAX_SPARE_BYTES: usize = 1 << 20;
 
 thread_local! {
-    /// The output buffer that was drained last, which is empty. Connections that send in turn share it, so that
+    /// An output buffer that has been drained. Connections that send in turn share it, so that
     /// they copy into memory that is in the CPU's cache.
     static SPARE_OUTPUT: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
 }
@@ -280,7 +280,11 @@ impl Connection {
         self.written = 0;
         if (1..=MAX_SPARE_BYTES).contains(&self.output.capacity()) {
             // This fails only while the thread exits, and the connection then retains its buffer.
-            let _shared = SPARE_OUTPUT.try_with(|spare| spare.set(std::mem::take(&mut self.output)));
+            let _shared = SPARE_OUTPUT.try_with(|spare| {
+                // If there is a spare already, the connections queue at the same time and each needs its own.
+                let held = spare.take();
+                spare.set(if held.capacity() == 0 { std::mem::take(&mut self.output) } else { held });
+            });
         }
         // TLS has a buffer of its own.
         Pin::new(&mut self.stream).poll_flush(cx).map_err(|cause| self.lost(cause))
