@@ -211,7 +211,8 @@ impl Server {
     ///
     /// It names a topic of `public/default` by its last part, and others as `tenant/namespace/topic`. In a
     /// cluster, it opens only the topics that this server owns. It [runs jobs inline](BrokerBuilder::allow_inline), so
-    /// a slow callback delays the server's other clients.
+    /// a slow callback delays the server's other clients. A callback may run within a tokio runtime, where calls
+    /// such as `block_on` panic.
     pub fn broker(&self) -> &Broker {
         &self.broker
     }

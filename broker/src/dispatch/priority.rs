@@ -27,7 +27,8 @@ const MAX_CALLBACK_DEBT: Duration = Duration::from_millis(100);
 folio_sync::thread_local! {
     /// Time that this thread has spent in callbacks, less four times the dispatch work that it did since.
     ///
-    /// The factor leaves room for preemption, which is likely when a callback wakes a thread.
+    /// The factor leaves room for preemption, which is likely when a callback wakes a thread. A thread that runs
+    /// dispatchers inline has a debt of its own.
     static CALLBACK_DEBT: Cell<Duration> = Cell::new(Duration::ZERO);
 }
 

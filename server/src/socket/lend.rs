@@ -242,9 +242,9 @@ mod tests {
             let end = |task: &Task| task.lender.lock().take().is_some();
             let (task, waker) = Task::lending(end);
             if is_flushing {
-                wake_in_scope(&waker)
+                wake_in_scope(&waker);
             } else {
-                assert!(end(&task))
+                assert!(end(&task));
             }
             assert_eq!(Arc::strong_count(&task), 1);
         }

@@ -55,6 +55,7 @@ pub enum StartError {
 #[must_use = "a builder does nothing until `open`, `in_memory` or `with_stores` is called"]
 pub struct FactoryBuilder {
     pool: OrderedBuilder,
+    allow_inline: bool,
     options: LedgerOptions,
     cache: CacheOptions,
     files: FileOptions,
@@ -71,9 +72,9 @@ impl FactoryBuilder {
     ///
     /// This saves CPU time and latency at low load. The file store's thread does so between commits, and other
     /// threads in an [`inline::scope`](folio_executor::inline::scope). A slow callback then delays the writes of all
-    /// managed ledgers. Defaults to `false`.
+    /// managed ledgers. Cache eviction, whose jobs are long, gets a thread of its own. Defaults to `false`.
     pub fn allow_inline(mut self, allow_inline: bool) -> Self {
-        self.pool = self.pool.allow_inline(allow_inline);
+        self.allow_inline = allow_inline;
         self
     }
 
@@ -148,8 +149,12 @@ impl FactoryBuilder {
         open_stores: impl FnOnce() -> Result<(L, M), OpenError>,
     ) -> Result<LedgerFactory, StartError> {
         self.options.validate()?;
-        let (pool, timers) = (self.pool.build().map_err(StartError::Threads)?, Arc::new(ThreadTimers::new()));
-        let eviction_worker = pool.worker("eviction").clone();
+        let pool = self.pool.allow_inline(self.allow_inline).build().map_err(StartError::Threads)?;
+        let evictor =
+            self.allow_inline.then(|| OrderedExecutor::builder().name("folio-evict").threads(1).build());
+        let (evictor, timers) =
+            (evictor.transpose().map_err(StartError::Threads)?, Arc::new(ThreadTimers::new()));
+        let eviction_worker = evictor.as_ref().unwrap_or(&pool).worker("eviction").clone();
         let cache =
             CacheManager::new(self.cache, eviction_worker, Arc::clone(&timers), SystemClock::uncached())?;
         let (log, metadata) = open_stores()?;
@@ -159,7 +164,7 @@ impl FactoryBuilder {
         let owned = OwnedResources {
             workers: pool.workers().to_vec(),
             memory_store_id,
-            resources: Mutex::new(Some(Resources { pool, timers, log, metadata })),
+            resources: Mutex::new(Some(Resources { pool, evictor, timers, log, metadata })),
         };
         Ok(LedgerFactory::with_owned(self.options, parts, owned))
     }
@@ -182,6 +187,8 @@ fn create_directory(path: &Path) -> io::Result<()> {
 
 struct Resources {
     pool: OrderedExecutor,
+    /// Runs cache eviction if other threads may run the jobs of `pool`.
+    evictor: Option<OrderedExecutor>,
     timers: Arc<ThreadTimers>,
     log: Detachable<dyn LogStorage>,
     metadata: Detachable<dyn MetadataStore>,
@@ -200,7 +207,7 @@ impl OwnedResources {
     /// Closes the stores and stops the threads. Blocks, and must not run on one of those threads.
     fn release(&self) {
         let mut resources = self.resources.lock();
-        let Some(Resources { pool, timers, log, metadata }) = resources.take() else { return };
+        let Some(Resources { pool, evictor, timers, log, metadata }) = resources.take() else { return };
         // The stores complete their last requests on the workers, so they go first.
         log.detach();
         metadata.detach();
@@ -209,6 +216,7 @@ impl OwnedResources {
             folio_sync::unwind::contained(|| job.run());
         }
         drop(pool.join());
+        drop(evictor.map(OrderedExecutor::join));
     }
 }
 
@@ -223,6 +231,7 @@ impl LedgerFactory {
     pub fn builder() -> FactoryBuilder {
         FactoryBuilder {
             pool: OrderedExecutor::builder(),
+            allow_inline: false,
             options: LedgerOptions::default(),
             cache: CacheOptions::default(),
             files: FileOptions::default(),
