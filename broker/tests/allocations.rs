@@ -180,7 +180,8 @@ mod count {
     }
 
     pub(super) fn an_idle_subscription_frees_the_buffers_of_a_burst(kind: SubscriptionType) {
-        const SUBSCRIPTIONS: i64 = 20;
+        // Enough that the share of each in the stored and cached messages is small.
+        const SUBSCRIPTIONS: i64 = 80;
         let house = House::built(kept());
         let (topic, mut producer) = house.topic_of(0);
         let before = Counts::now();
