@@ -23,7 +23,7 @@ use crate::options::{PayloadFormat, SubscriptionOptions};
 pub(crate) struct DispatchCounters {
     /// Entries delivered to consumers.
     pub(crate) delivered: Counter,
-    /// The value of `delivered` when the dispatcher was last asked to shrink its buffers.
+    /// The value of `delivered` when the dispatcher was last asked to shrink its buffers, or 0 to be asked again.
     pub(crate) delivered_at_shrink: Counter,
     /// Entries currently queued for delivery.
     pub(crate) held: Counter,

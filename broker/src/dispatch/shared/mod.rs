@@ -154,7 +154,10 @@ impl SharedDispatcher {
         (self.parsed, self.spare_events) = Default::default();
         state.events.lock().shrink_to_fit();
         self.consumers.shrink();
-        self.pending.shrink();
+        if self.pending.shrink() {
+            // Their acknowledgements will leave spare capacity again, so ask for another call.
+            state.counters.delivered_at_shrink.set(0);
+        }
         self.queue.shrink();
         if let Some(selector) = &mut self.router.selector {
             selector.shrink();

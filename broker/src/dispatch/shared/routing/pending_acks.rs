@@ -146,11 +146,12 @@ impl PendingAcks {
         }
     }
 
-    /// Frees the spare pages and the unused capacity.
-    pub(crate) fn shrink(&mut self) {
+    /// Frees the spare pages and the unused capacity. Returns `true` if entries are pending.
+    pub(crate) fn shrink(&mut self) -> bool {
         self.spare_pages = Vec::new();
         self.pages.shrink_to_fit();
         self.overflow.shrink_to_fit();
+        !(self.pages.is_empty() && self.overflow.is_empty())
     }
 
     /// Records that an entry is assigned to `consumer`. The entry must not already be pending.
