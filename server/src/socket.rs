@@ -2,7 +2,7 @@
 
 mod lend;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -25,6 +25,8 @@ use crate::transport::Stream;
 const READS_PER_TURN: usize = 2;
 /// The number of jobs that a connection's turn may run for idle workers and connections.
 const INLINE_JOBS_PER_TURN: usize = 4;
+/// A turn that reads more than this runs none. The workers then batch the messages of many connections.
+const INLINE_READ_BYTES: usize = 2 << 10;
 const MAX_SLICES: usize = 256;
 /// A connection that holds buffers is stalled if it transfers fewer than [`MIN_PROGRESS_BYTES`] in this time.
 const STALL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -127,12 +129,9 @@ pub(crate) async fn serve(stream: Stream, connection: Connection, buffers: Arc<B
 async fn run(driver: Box<Driver>, should_return: fn(&Connection) -> bool) -> Option<Box<Driver>> {
     let mut lender = Lender::new(driver);
     let ended = poll_fn(|context| {
-        // The first call precedes the turn itself.
-        let mut calls = 0;
-        let has_time = || {
-            calls += 1;
-            calls <= 1 + INLINE_JOBS_PER_TURN
-        };
+        // The turn itself counts as the first job, and decides how many may follow.
+        let jobs = Cell::new(1_usize);
+        let has_time = || jobs.replace(jobs.get().saturating_sub(1)) > 0;
         inline::scope(has_time, || {
             let (driver, mailbox_waker) = match lender.reclaim(context.waker()) {
                 Reclaimed::Here(driver, mailbox_waker) => (driver, mailbox_waker),
@@ -140,7 +139,9 @@ async fn run(driver: Box<Driver>, should_return: fn(&Connection) -> bool) -> Opt
                 Reclaimed::Lost => return Poll::Ready(None),
             };
             match driver.poll(context, mailbox_waker) {
-                Ok(()) if !should_return(&driver.connection) => {}
+                Ok(bytes) if !should_return(&driver.connection) => {
+                    jobs.set(if bytes <= INLINE_READ_BYTES { INLINE_JOBS_PER_TURN } else { 0 });
+                }
                 result => return Poll::Ready(result.err()),
             }
             if driver.waits_only_for_input() {
@@ -195,37 +196,40 @@ impl Driver {
     }
 
     /// Makes all possible progress, and arranges for the task or `mailbox_waker` to be woken for more.
-    fn poll(&mut self, context: &mut Context<'_>, mailbox_waker: &Waker) -> Result<(), End> {
-        let mut turns = 0;
+    ///
+    /// Returns the number of bytes read.
+    fn poll(&mut self, context: &mut Context<'_>, mailbox_waker: &Waker) -> Result<usize, End> {
+        let (mut turns, mut total) = (0, 0);
         loop {
-            let has_read = self.read(context)?;
+            let bytes = self.read(context)?;
+            total += bytes;
             let has_events = self.connection.handle_events(mailbox_waker);
             let has_written = self.write(context)?;
             if self.connection.is_drained() {
                 return Err(End::Drained);
             }
-            if !(self.poll_timers(context)? || has_read || has_events || has_written) {
-                return Ok(());
+            if !(self.poll_timers(context)? || bytes > 0 || has_events || has_written) {
+                return Ok(total);
             }
             turns += 1;
             if turns > READS_PER_TURN {
                 context.waker().wake_by_ref();
-                return Ok(());
+                return Ok(total);
             }
         }
     }
 
-    /// Reads once, unless input is paused. Returns `true` if there were bytes.
-    fn read(&mut self, context: &mut Context<'_>) -> Result<bool, End> {
+    /// Reads once, unless input is paused. Returns the number of bytes.
+    fn read(&mut self, context: &mut Context<'_>) -> Result<usize, End> {
         if !self.connection.is_waiting_for_broker() {
             self.storing = None;
         }
         if let Reservation::Waiting(waiting) = &mut self.reservation {
-            let Poll::Ready(permit) = waiting.as_mut().poll(context) else { return Ok(false) };
+            let Poll::Ready(permit) = waiting.as_mut().poll(context) else { return Ok(0) };
             self.reservation = Reservation::Held(permit);
         }
         if !self.connection.wants_input() {
-            return Ok(false);
+            return Ok(0);
         }
         let missing = self.connection.partial_frame().map_or(0, |(received, size)| size - received);
         let bytes = READ_BUFFER.with_borrow_mut(|buffer| {
@@ -242,7 +246,7 @@ impl Driver {
         if bytes > 0 && bytes >= missing {
             self.reserve_next_frame();
         }
-        Ok(bytes > 0)
+        Ok(bytes)
     }
 
     /// Retires the reservation of the previous frame, and requests one if the incomplete frame is large.
