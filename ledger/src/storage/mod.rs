@@ -13,7 +13,7 @@ mod error;
 #[cfg(all(feature = "test-util", not(any(loom, shuttle))))]
 mod faulty;
 #[cfg(not(any(loom, shuttle)))]
-mod file;
+pub(crate) mod file;
 #[cfg(all(feature = "test-util", not(any(loom, shuttle))))]
 #[doc(hidden)]
 pub mod fuzzing;

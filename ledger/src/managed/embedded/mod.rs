@@ -17,6 +17,7 @@ use super::{FactoryParts, LedgerFactory, LedgerOptions, Pairing, Workers};
 use crate::done::Done;
 use crate::error::{ConfigError, LedgerError};
 use crate::future::{Answer, ask};
+use crate::storage::file::pacer;
 use crate::storage::layer::RealDirectory;
 use crate::storage::{
     FileOptions, FileStorage, LogStorage, METADATA_FILE, MemoryMetadata, MemoryStorage, MetadataStore,
@@ -72,7 +73,8 @@ impl FactoryBuilder {
     ///
     /// This saves CPU time and latency at low load. The file store's thread does so between commits, and other
     /// threads in an [`inline::scope`](folio_executor::inline::scope). A slow callback then delays the writes of all
-    /// managed ledgers. Cache eviction, whose jobs are long, gets a thread of its own. Defaults to `false`.
+    /// managed ledgers. Cache eviction, whose jobs are long, gets a thread of its own, and a steady stream of small
+    /// appends is committed every 0.9 ms instead of every 0.4 ms. Defaults to `false`.
     pub fn allow_inline(mut self, allow_inline: bool) -> Self {
         self.allow_inline = allow_inline;
         self
@@ -105,6 +107,7 @@ impl FactoryBuilder {
     /// that has unrelated files and no store is refused.
     pub fn open(self, path: impl AsRef<Path>) -> Result<LedgerFactory, StartError> {
         let (path, files) = (path.as_ref(), self.files.clone());
+        let interval = if self.allow_inline { pacer::INLINE_INTERVAL } else { pacer::INTERVAL };
         self.start(None, || {
             let created = if path.as_os_str().is_empty() {
                 Err(io::Error::new(io::ErrorKind::InvalidInput, "the path must not be empty"))
@@ -112,7 +115,7 @@ impl FactoryBuilder {
                 create_directory(path)
             };
             created.map_err(|error| OpenError::from(error).with_path(path.display()))?;
-            let (log, report) = FileStorage::open(RealDirectory::new(path), files)?;
+            let (log, report) = FileStorage::open_paced(RealDirectory::new(path), files, interval)?;
             if let Some(cut) = report.cut {
                 tracing::warn!(path = %path.display(), ?cut, "truncated an interrupted write");
             }

@@ -65,7 +65,7 @@ mod inspect;
 mod locations;
 mod opening;
 mod options;
-mod pacer;
+pub(crate) mod pacer;
 mod pack;
 mod read;
 mod read_pool;
@@ -223,13 +223,23 @@ impl<D: Directory> FileStorage<D> {
     /// unrelated files or [`read_only`](FileOptions::read_only) is set. A damaged store can still be opened
     /// read-only.
     pub fn open(directory: D, options: FileOptions) -> Result<(Self, OpenReport), OpenError> {
+        Self::open_paced(directory, options, pacer::INTERVAL)
+    }
+
+    /// Opens a store whose paced commits start at least `interval` apart.
+    pub(crate) fn open_paced(
+        directory: D,
+        options: FileOptions,
+        interval: Duration,
+    ) -> Result<(Self, OpenReport), OpenError> {
         let (shared, writer, report) = opening::open(directory, options)?;
         let mut store =
             Self { read_pool: Some(ReadPool::new(Arc::clone(&shared))), shared, writer_thread: None };
         if let Some(writer) = writer {
             let mut writer = writer;
             writer.segment_pool.allocator = Some(SegmentAllocator::start(Arc::clone(&store.shared))?);
-            let thread = Builder::new().name("folio-store".to_owned()).spawn(move || run_writer(writer))?;
+            let thread =
+                Builder::new().name("folio-store".to_owned()).spawn(move || run_writer(writer, interval))?;
             let id = thread.thread().id();
             store.writer_thread = Some((thread, id));
         }
@@ -267,12 +277,12 @@ impl<D: Directory> FileStorage<D> {
 }
 
 /// Runs the writer thread until the inbox is closed.
-fn run_writer<D: Directory>(mut writer: LogWriter<D>) {
+fn run_writer<D: Directory>(mut writer: LogWriter<D>, interval: Duration) {
     let shared = Arc::clone(writer.shared());
     let result = unwind::catch(move || {
         let mut requests = Vec::new();
         let (clock, mut appended_bytes) = (SystemClock::new(), 0);
-        let mut pacer = pacer::CommitPacer::for_store(&writer.shared().options);
+        let mut pacer = pacer::CommitPacer::for_store(&writer.shared().options, interval);
         loop {
             let now = clock.now();
             let delays = [writer.compact_if_due(now, appended_bytes), writer.trim_free_segments(now)];

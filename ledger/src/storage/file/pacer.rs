@@ -15,7 +15,9 @@ use super::FileOptions;
 use crate::storage::log::Durability;
 
 /// The minimum time between the starts of two paced commits.
-const INTERVAL: Duration = Duration::from_micros(400);
+pub(crate) const INTERVAL: Duration = Duration::from_micros(400);
+/// The same for a writer that also runs the work after each commit, which makes a commit take twice as long.
+pub(crate) const INLINE_INTERVAL: Duration = Duration::from_micros(900);
 /// A commit of this many bytes is already efficient, and ends pacing.
 pub(super) const LARGE_COMMIT_BYTES: usize = 32 << 10;
 /// The number of commits over which throughput is measured without delays.
@@ -32,6 +34,7 @@ const MAX_BACKOFF: u32 = 64;
 /// Decides when the writer may start its next commit.
 #[derive(Debug, Default)]
 pub(super) struct CommitPacer {
+    interval: Duration,
     previous_start: Option<Instant>,
     period: Period,
     /// The baseline throughput in bytes per second, while commits are paced.
@@ -56,11 +59,12 @@ struct Period {
 
 impl CommitPacer {
     /// Returns a pacer if the store is synced, has no `linger`, and has room to queue requests meanwhile.
-    pub(super) fn for_store(options: &FileOptions) -> Option<Self> {
+    pub(super) fn for_store(options: &FileOptions, interval: Duration) -> Option<Self> {
         let defaults = FileOptions::default();
         let has_room = options.max_queued >= defaults.max_queued
             && options.max_queued_bytes >= defaults.max_queued_bytes;
-        (options.durability == Durability::Synced && options.linger.is_zero() && has_room).then(Self::default)
+        (options.durability == Durability::Synced && options.linger.is_zero() && has_room)
+            .then(|| Self { interval, ..Self::default() })
     }
 
     /// Records the start of a commit of `requests` that total `bytes`.
@@ -69,7 +73,7 @@ impl CommitPacer {
     pub(super) fn on_commit(&mut self, now: Instant, requests: usize, bytes: usize) -> Option<Instant> {
         let elapsed = now.since(self.previous_start.replace(now)?);
         // Disk stalls and idle times, and the bursts after them, say nothing about the effect of pacing.
-        if elapsed > 4 * INTERVAL {
+        if elapsed > 4 * self.interval {
             return None;
         }
         if bytes >= LARGE_COMMIT_BYTES {
@@ -95,14 +99,14 @@ impl CommitPacer {
                 self.finish_baseline();
             }
         }
-        self.baseline.map(|_| now + INTERVAL)
+        self.baseline.map(|_| now + self.interval)
     }
 
     fn finish_baseline(&mut self) {
         let Period { bytes, elapsed, has_groups, .. } = std::mem::take(&mut self.period);
         if self.skip > 0 {
             self.skip -= 1;
-        } else if has_groups && bytes > 0.0 && elapsed < BASELINE_COMMITS * INTERVAL {
+        } else if has_groups && bytes > 0.0 && elapsed < BASELINE_COMMITS * self.interval {
             self.baseline = Some(bytes / elapsed.as_secs_f64());
         }
     }
@@ -111,6 +115,10 @@ impl CommitPacer {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn pacer(interval: Duration) -> CommitPacer {
+        CommitPacer::for_store(&FileOptions::default(), interval).unwrap()
+    }
 
     /// Simulates ten seconds and returns the number of commits.
     ///
@@ -129,46 +137,56 @@ mod tests {
 
     #[test]
     fn steady_arrivals_share_fewer_syncs() {
-        let commits = commits(&mut CommitPacer::default(), 100, |micros| micros / 25);
+        let commits = commits(&mut pacer(INTERVAL), 100, |micros| micros / 25);
         assert!((25_000..27_000).contains(&commits), "{commits}");
     }
 
     #[test]
     fn waiting_writers_keep_their_throughput() {
         for (writers, min_commits) in [(1, 100_000), (2, 99_000), (40, 99_000), (1_000, 100_000)] {
-            let commits = commits(&mut CommitPacer::default(), 100, |_| writers);
+            let commits = commits(&mut pacer(INTERVAL), 100, |_| writers);
             assert!(commits >= min_commits, "{commits} commits with {writers} writers");
+        }
+    }
+
+    #[test]
+    fn the_longer_interval_paces_steady_arrivals_but_not_waiting_writers() {
+        let steady = commits(&mut pacer(INLINE_INTERVAL), 100, |micros| micros / 25);
+        assert!((11_000..12_000).contains(&steady), "{steady}");
+        for writers in [1, 2, 40] {
+            let commits = commits(&mut pacer(INLINE_INTERVAL), 100, |_| writers);
+            assert!(commits >= 99_000, "{commits} commits with {writers} writers");
         }
     }
 
     #[test]
     fn occasional_large_commits_prevent_pacing() {
         let mut sizes = [2, 2, 2, 400].into_iter().cycle();
-        assert_eq!(commits(&mut CommitPacer::default(), 100, |_| sizes.next().unwrap()), 100_000);
+        assert_eq!(commits(&mut pacer(INTERVAL), 100, |_| sizes.next().unwrap()), 100_000);
     }
 
     #[test]
     fn options_turn_pacing_off() {
         let defaults = FileOptions::default;
-        assert!(CommitPacer::for_store(&defaults()).is_some());
+        assert!(CommitPacer::for_store(&defaults(), INTERVAL).is_some());
         for options in [
             FileOptions { linger: Duration::from_nanos(1), ..defaults() },
             FileOptions { durability: Durability::Written, ..defaults() },
             FileOptions { max_queued: 100, ..defaults() },
             FileOptions { max_queued_bytes: 1 << 20, ..defaults() },
         ] {
-            assert!(CommitPacer::for_store(&options).is_none(), "{options:?}");
+            assert!(CommitPacer::for_store(&options, INTERVAL).is_none(), "{options:?}");
         }
     }
 
     #[test]
     fn slow_disks_are_not_paced() {
-        assert_eq!(commits(&mut CommitPacer::default(), 500, |micros| micros / 25), 20_000);
+        assert_eq!(commits(&mut pacer(INTERVAL), 500, |micros| micros / 25), 20_000);
     }
 
     #[test]
     fn pacing_follows_a_change_of_workload() {
-        let mut pacer = CommitPacer::default();
+        let mut pacer = pacer(INTERVAL);
         for _ in 0..2 {
             assert!(commits(&mut pacer, 100, |micros| micros / 25) < 34_000);
             assert!(commits(&mut pacer, 100, |_| 40) > 92_000);
