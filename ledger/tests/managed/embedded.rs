@@ -35,6 +35,29 @@ fn a_closed_store_reopens_while_old_handles_exist() {
 }
 
 #[test]
+fn appends_complete_on_the_store_thread_only_with_allow_inline() {
+    for allow_inline in [false, true] {
+        let directory = TempDir::new("embedded");
+        let factory = LedgerFactory::builder().allow_inline(allow_inline).open(directory.path()).unwrap();
+        let ledger = wait(factory.ledger("orders")).unwrap();
+        let completes_on_the_store_thread = || {
+            let (sender, receiver) = std::sync::mpsc::channel();
+            let appended = ledger.append_future("entry".into());
+            ledger.flush(move || sender.send(std::thread::current().name() == Some("folio-store")).unwrap());
+            wait(appended).unwrap();
+            receiver.recv().unwrap()
+        };
+        if allow_inline {
+            // A worker that is still awake runs its job itself.
+            wait_until("an append completes inline", completes_on_the_store_thread);
+        } else {
+            assert!((0..20).all(|_| !completes_on_the_store_thread()));
+        }
+        assert_eq!(wait(factory.close()), Ok(()));
+    }
+}
+
+#[test]
 fn invalid_options_create_no_directory() {
     let directory = TempDir::new("embedded");
     let (path, options) =
