@@ -13,6 +13,7 @@ from harness import RunError
 
 # The prefix of the figures that hold the CPU time of the threads with one name.
 THREAD = "thread:"
+BUSIEST_WORKER = THREAD + "folio, the busiest"
 POLL_SECONDS = 0.05
 
 
@@ -100,6 +101,9 @@ class Usage:
             nanos_before, switches_before = first.threads.get(thread, (0, 0))
             totals[THREAD + self.names[thread]] += (nanos - nanos_before) / 1e3
             totals["switches"] += switches - switches_before
+            if self.names[thread] == "folio":
+                # With one topic, this worker runs the dispatcher and the other the ledger writer.
+                totals[BUSIEST_WORKER] = max(totals[BUSIEST_WORKER], (nanos - nanos_before) / 1e3)
         return totals
 
 
