@@ -147,8 +147,9 @@ mod tests {
     use std::sync::mpsc;
 
     use super::*;
+    use crate::future::ask;
     use crate::storage::MemoryStorage;
-    use crate::{ask, wait};
+    use crate::wait::wait;
 
     #[test]
     fn detach_refuses_all_threads_and_waits_for_the_call_in_progress() {
