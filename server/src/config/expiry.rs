@@ -10,7 +10,7 @@ use crate::policy::table::expiry::{DeleteMode, INACTIVE_TOPICS, InactiveTopics};
 pub(crate) struct ExpirySettings {
     pub(crate) deletes_topics: bool,
     mode: DeleteMode,
-    /// Defaults to `topic_interval`.
+    /// Defaults to `topic_interval`. With -1, no topic becomes inactive.
     max_inactive_seconds: Option<i32>,
     /// Whether a partitioned topic is deleted once it has no stored partition.
     pub(crate) deletes_partitioned: bool,
@@ -64,7 +64,7 @@ pub(super) const SETTINGS: &[Setting] = &[
     field!("brokerDeleteInactiveTopicsFrequencySeconds", ZeroIsNone(SECONDS), topic_interval),
     field!(
         "brokerDeleteInactiveTopicsMaxInactiveDurationSeconds",
-        Optional(Range(0, i32::MAX)),
+        Optional(Range(-1, i32::MAX)),
         max_inactive_seconds
     ),
     field!("brokerDeleteInactivePartitionedTopicMetadataEnabled", Flag, deletes_partitioned),

@@ -60,7 +60,7 @@ impl Setting {
         let text = text.trim();
         let stored = if text.starts_with(['"', '\'', '`', '“', '”', '„', '‘', '’']) {
             Err("written without quotes".to_owned())
-        } else if self.reset.is_some_and(|reset| text.is_empty() || text == reset) {
+        } else if self.reset.is_some_and(|reset| text.is_empty() || text.eq_ignore_ascii_case(reset)) {
             self.store(settings, &self.show(&Settings::default()))
         } else {
             self.store(settings, text)

@@ -138,9 +138,17 @@ const GENERAL: &[Setting] = &[
     field!("keepAliveIntervalSeconds", SECONDS.min(1).max(DAY), limits.keep_alive),
     field!("autoNamespaceCreationEnabled", Flag, creates_namespaces),
     field!("allowAutoTopicCreation", Flag, topic_creation.is_allowed).default_if(""),
+    // Pulsar also reads the name of its constant.
     field!("allowAutoTopicCreationType", Choice(&TopicCreation::TYPES), topic_creation.is_partitioned)
-        .default_if(""),
-    field!("defaultNumPartitions", Range(1, MAX_PARTITIONS), topic_creation.partitions).default_if("0"),
+        .default_if("NON_PARTITIONED"),
+    setting!(
+        "defaultNumPartitions",
+        ZeroIsNone(COUNT.max(MAX_PARTITIONS as u64)),
+        |settings| Some(u64::from(settings.topic_creation.partitions)),
+        |count| settings.topic_creation.partitions =
+            count.and_then(|count: u64| count.try_into().ok()).unwrap_or(1)
+    )
+    .default_if(""),
     row!(
         "allowAutoSubscriptionCreation",
         Flag,

@@ -215,6 +215,17 @@ fn unsupported_security_settings_must_keep_their_defaults() {
 }
 
 #[test]
+fn values_that_pulsar_accepts_for_unused_features_are_accepted() {
+    for (key, value, shown) in [
+        ("defaultNumPartitions", "-1", "1"),
+        ("allowAutoTopicCreationType", "NON_PARTITIONED", "non-partitioned"),
+        ("brokerDeleteInactiveTopicsMaxInactiveDurationSeconds", "-1", "-1"),
+    ] {
+        assert_eq!(read(format!("{key}={value}")).unwrap().get(key).unwrap(), shown);
+    }
+}
+
+#[test]
 fn other_unknown_keys_are_ignored() {
     let keys = ["loadDataTTLSeconds", "metadataClassLoader", "numIOThreads", "subscriptionKeySharedEnable"];
     for separator in ["=", " ", "\t"] {
