@@ -7,7 +7,8 @@
 //!
 //! *Exactly once.* Each callback is called once, with an error or a possibly empty prefix of the requested
 //! entries. If any storage read that a request waits for fails, the request fails and its other entries are
-//! dropped.
+//! dropped. Storage may return fewer entries than it has, so a request starts again if the read that it has
+//! joined ends before its first entry.
 //!
 //! *User code.* Callbacks, and the clones and destructors of entries, never run under a lock. A storage read
 //! is removed before its result is delivered, so no request can join it during delivery and callbacks may
@@ -29,7 +30,8 @@
 //!
 //! # Limits
 //! - The number of reads in flight is unbounded. The caller must limit it.
-//! - If storage leaks a [`ReadDone`], the requests that wait for it never complete.
+//! - If storage leaks a [`ReadDone`], the requests that wait for it never complete. One that may have to start
+//!   again also keeps the storage alive.
 //! - Callbacks run on the thread that completes the storage read. If storage completes reads synchronously, a
 //!   callback that starts another read recurses.
 
@@ -131,8 +133,44 @@ impl<V: Clone + Send + 'static> PendingReads<V> {
     ) {
         let Some(more) = count.checked_sub(1) else { return tell(Box::new(done), Ok(Vec::new())) };
         let last = first.saturating_add(more.into());
-        let segments = step!("pending.attach", self.shared.attach(ledger, first, last, done));
+        let segments = step!("pending.attach", self.attach(ledger, first, last, done));
         segments.into_iter().filter(|segment| segment.is_new).for_each(|new| self.begin(ledger, new));
+    }
+
+    /// Joins the open reads that overlap `first..=last`, and opens reads for the gaps.
+    ///
+    /// Returns the subranges in order. The caller must start the storage reads for the new ones.
+    fn attach(
+        &self,
+        ledger: i64,
+        first: i64,
+        last: i64,
+        done: impl FnOnce(Result<Vec<V>, StorageFailure>) + Send + 'static,
+    ) -> Vec<Segment> {
+        let mut open = self.shared.open.lock();
+        let segments = open.cover(ledger, first, last);
+        let done: Done<V> = if open.skip(segments[0]) == 0 {
+            Box::new(done)
+        } else {
+            let (reads, count) = (self.clone(), u32::try_from(last - first + 1).unwrap_or(u32::MAX));
+            Box::new(move |result| match result {
+                Ok(entries) if entries.is_empty() => reads.read(ledger, first, count, done),
+                result => done(result),
+            })
+        };
+        if let [segment] = segments[..] {
+            open.join(segment, done);
+        } else {
+            let wanted: Vec<_> = segments.iter().map(Segment::count).collect();
+            let parts = gather(segments.len(), move |parts| done(concatenate(parts, &wanted)));
+            segments.iter().zip(parts).for_each(|(segment, part)| open.join(*segment, part));
+        }
+        drop(open);
+        if segments.iter().any(|segment| !segment.is_new) {
+            // Relaxed: the counter publishes no other data.
+            self.shared.coalesced.fetch_add(1, Ordering::Relaxed);
+        }
+        segments
     }
 
     /// Starts the storage read for a newly opened subrange.
@@ -176,33 +214,6 @@ impl<V: Clone + Send + 'static> PendingReads<V> {
 }
 
 impl<V: Clone + Send + 'static> Shared<V> {
-    /// Joins the open reads that overlap `first..=last`, and opens reads for the gaps.
-    ///
-    /// Returns the subranges in order. The caller must start the storage reads for the new ones.
-    fn attach(
-        &self,
-        ledger: i64,
-        first: i64,
-        last: i64,
-        done: impl FnOnce(Result<Vec<V>, StorageFailure>) + Send + 'static,
-    ) -> Vec<Segment> {
-        let mut open = self.open.lock();
-        let segments = open.cover(ledger, first, last);
-        if let [segment] = segments[..] {
-            open.join(segment, Box::new(done));
-        } else {
-            let wanted: Vec<_> = segments.iter().map(Segment::count).collect();
-            let parts = gather(segments.len(), move |parts| done(concatenate(parts, &wanted)));
-            segments.iter().zip(parts).for_each(|(segment, part)| open.join(*segment, part));
-        }
-        drop(open);
-        if segments.iter().any(|segment| !segment.is_new) {
-            // Relaxed: the counter publishes no other data.
-            self.coalesced.fetch_add(1, Ordering::Relaxed);
-        }
-        segments
-    }
-
     /// Delivers the result of a storage read to the requests that wait for it.
     fn complete(&self, read: u64, answer: Result<Stored<V>, StorageFailure>) {
         // Remove the read first, so that no request joins it during delivery.

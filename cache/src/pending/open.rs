@@ -116,11 +116,16 @@ impl<V> Open<V> {
         Segment { read, first, last, is_new: true }
     }
 
+    /// Returns the number of entries that the storage read of `segment` has before it.
+    pub(super) fn skip(&self, segment: Segment) -> usize {
+        let (_, first, _) = self.reads[&segment.read].extent;
+        usize::try_from(segment.first.abs_diff(first)).unwrap_or(usize::MAX)
+    }
+
     /// Registers `done` to wait for `segment`, which `cover` must have returned in the same critical section.
     pub(super) fn join(&mut self, segment: Segment, done: Done<V>) {
+        let skip = self.skip(segment);
         let read = self.reads.get_mut(&segment.read).expect("a joinable read should still be in flight");
-        let (_, first, _) = read.extent;
-        let skip = usize::try_from(segment.first.abs_diff(first)).unwrap_or(usize::MAX);
         read.readers.push(Reader { skip, count: segment.count(), done });
     }
 

@@ -277,14 +277,24 @@ fn short_or_long_storage_results_yield_a_prefix_of_each_request() {
         fixture.read("end", 6, 9);
         fixture.read("beyond", 8, 11);
         fixture.storage.next().complete_with(returned);
-        fixture.storage.next().complete();
+        while fixture.storage.waiting() > 0 {
+            fixture.storage.next().complete();
+        }
         let prefix = |range: std::ops::Range<i64>| -> Result<Vec<i64>, String> {
-            Ok(range.filter(|entry| *entry < i64::from(returned)).collect())
+            // A request starts again if the read that it has joined ends before its first entry.
+            let is_complete = returned >= 10 || range.start >= i64::from(returned).max(1);
+            Ok(range.filter(|entry| is_complete || *entry < i64::from(returned)).collect())
         };
-        let beyond: Vec<_> = if returned < 10 { prefix(8..10).unwrap() } else { (8..12).collect() };
+        let mut results = fixture.results.take();
+        results.sort();
         assert_eq!(
-            fixture.results.take(),
-            [("all", prefix(0..10)), ("begin", prefix(0..4)), ("end", prefix(6..10)), ("beyond", Ok(beyond))],
+            results,
+            [
+                ("all", prefix(0..10)),
+                ("begin", prefix(0..4)),
+                ("beyond", prefix(8..12)),
+                ("end", prefix(6..10))
+            ],
             "{returned} of 10: no entry may be skipped"
         );
         fixture.assert_no_leaks();
