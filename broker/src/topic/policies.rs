@@ -1,6 +1,6 @@
 //! Applies and stores the policies of an open topic.
 
-use folio_ledger::{Done, LedgerError, detach};
+use folio_ledger::{Done, HELD_PROPERTY, LedgerError, detach};
 use folio_sync::{Arc, Job};
 
 use super::{SharedOptions, Topic, TopicState};
@@ -9,9 +9,6 @@ use crate::options::{BacklogQuotaPolicy, DELIVERY_PROPERTY, POLICIES_PROPERTY, T
 use crate::publish::{EvictionGuard, Publisher, QuotaEnforcer};
 use crate::subscription::Subscription;
 use crate::util::StdArc;
-
-/// The property of a ledger that a repair [holds](folio_ledger::SalvagedLedger::must_hold).
-const HELD_PROPERTY: &str = "folio.held";
 
 impl Topic {
     /// Returns the stored [policies](crate::Broker::set_policies) that override the broker's options.

@@ -4,8 +4,8 @@
 //! and is persisted in the metadata store.
 //!
 //! # Protocol
-//! An acknowledgement takes effect in memory immediately. The ledger writer persists it later, writing the
-//! cursor's whole state each time. The phases are:
+//! An acknowledgement takes effect in memory immediately. The ledger writer persists it later, from a
+//! snapshot of the cursor's whole state. The phases are:
 //!
 //! - `Idle`: everything is persisted. A thread that changes the state sets `Queued`.
 //! - `Queued`: a write has been requested. The writer takes a snapshot and sets `Writing`.
@@ -26,6 +26,7 @@ use folio_sync::{Arc, Counter, Mutex, MutexGuard};
 
 use super::acks::Acks;
 use super::error::CursorError;
+use super::journal::Journaled;
 use super::record::cursor_key;
 use crate::done::Done;
 use crate::encoding::Properties;
@@ -106,6 +107,8 @@ pub(crate) struct PersistState {
     pub(crate) pieces: usize,
     /// The number of acknowledgements that did not fit into the last write.
     pub(crate) unpersisted_acks: u64,
+    /// The layout of the stored cursor, if it has a journal and the last write has succeeded.
+    pub(crate) journaled: Option<Box<Journaled>>,
     /// The ID of the throttle timer, or 0 if there is none.
     pub(crate) throttle_id: u64,
 }
@@ -140,6 +143,7 @@ impl PersistState {
             revision: 0,
             pieces: 0,
             unpersisted_acks: 0,
+            journaled: None,
             throttle_id: 0,
         }
     }

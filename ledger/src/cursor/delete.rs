@@ -20,7 +20,7 @@ fn report_persist_status(
     urgent: bool,
     done: Done<PersistStatus, CursorError>,
 ) {
-    let is_throttling_enabled = !ledger.cursor_interval.is_zero();
+    let is_throttling_enabled = ledger.throttles_cursors;
     let mut inner = ack_state.lock();
     let reply = match &mut inner.persist {
         Some(persist) => persist.request_status(urgent, is_throttling_enabled, done),

@@ -8,6 +8,7 @@ mod delete;
 mod entry_set;
 mod error;
 mod find;
+mod journal;
 mod pause;
 mod read;
 mod record;

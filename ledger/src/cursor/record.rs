@@ -35,7 +35,8 @@
 //! 4. For each such entry, three varints (ledger ID, entry ID, number of words), then its ack set as
 //!    little-endian 64-bit words. A set bit is an unacknowledged message.
 //!
-//! See [`crate::encoding`] for varints, strings and properties.
+//! A reader merges repeated bitmaps and ack sets, and ignores those before the first unacknowledged entry. The
+//! [journal](super::journal) relies on that. See [`crate::encoding`] for varints, strings and properties.
 
 use bytes::Bytes;
 use roaring::RoaringBitmap;
@@ -123,7 +124,7 @@ pub(crate) struct CursorHead {
 }
 
 impl CursorHead {
-    fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = vec![VERSION];
         let (ledger, entry) = self.first_unacked;
         for value in [self.epoch, self.revision, ledger.cast_unsigned(), entry.cast_unsigned()] {
@@ -232,14 +233,14 @@ pub(crate) fn encode_acks(acks: Acks, max_bytes: usize) -> (Bytes, u64) {
     (join_sections([(bitmaps, out), (count, batch_section)]), omitted)
 }
 
-fn put_bitmap(out: &mut Vec<u8>, ledger: i64, high_bits: u32, bitmap: &RoaringBitmap) {
+pub(super) fn put_bitmap(out: &mut Vec<u8>, ledger: i64, high_bits: u32, bitmap: &RoaringBitmap) {
     for value in [ledger.cast_unsigned(), high_bits.into(), bitmap.serialized_size() as u64] {
         put_varint(out, value);
     }
     bitmap.serialize_into(out).expect("writing to a vector cannot fail");
 }
 
-fn put_batch_ack(out: &mut Vec<u8>, position: Position, ack_set: &[u64]) {
+pub(super) fn put_batch_ack(out: &mut Vec<u8>, position: Position, ack_set: &[u64]) {
     for value in [position.ledger.cast_unsigned(), position.entry.cast_unsigned(), ack_set.len() as u64] {
         put_varint(out, value);
     }
@@ -285,7 +286,7 @@ pub(crate) fn renumber_acks(encoded: &[u8], renumber: impl Fn(Position) -> Optio
 }
 
 /// One decoded item of a cursor's individual acknowledgements.
-enum StoredAck {
+pub(super) enum StoredAck {
     /// A ledger ID, the upper 32 bits of the acknowledged entry IDs, and the set of their lower 32 bits.
     Entries(i64, u32, RoaringBitmap),
     /// A partially acknowledged entry and its ack set.
@@ -324,7 +325,7 @@ pub(crate) fn count_acks(encoded: &[u8]) -> Option<u64> {
     Some(count)
 }
 
-fn decode_acks(mut encoded: &[u8], mut visit: impl FnMut(StoredAck)) -> Option<()> {
+pub(super) fn decode_acks(mut encoded: &[u8], mut visit: impl FnMut(StoredAck)) -> Option<()> {
     if encoded.is_empty() {
         return Some(());
     }

@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::ack_state::{AckStateInner, PersistPhase};
 use super::acks::Acks;
+use super::journal::Journaled;
 use super::record::{CursorHead, encode_acks};
 use crate::position::Position;
 use crate::storage::{Change, Expected};
@@ -25,6 +26,7 @@ pub(crate) struct CursorSnapshot {
     pub(crate) first_unacked: i64,
     pub(crate) head: CursorHead,
     encoded_acks: Bytes,
+    pub(crate) journaled: Option<Box<Journaled>>,
     previous_pieces: usize,
     /// The number of acknowledgements omitted because of the size limit.
     pub(crate) unpersisted_acks: u64,
@@ -76,6 +78,7 @@ impl UnencodedSnapshot {
             first_unacked,
             head,
             encoded_acks,
+            journaled: None,
             previous_pieces,
             unpersisted_acks,
             is_reset,
@@ -84,8 +87,20 @@ impl UnencodedSnapshot {
 }
 
 impl CursorSnapshot {
+    /// Makes the write omit what `stored`, the layout of the previous write, already has.
+    pub(crate) fn use_journal(&mut self, stored: Option<Box<Journaled>>) {
+        // A reset has no individual acknowledgements, and so drops the base.
+        self.journaled = Journaled::next(stored, &self.encoded_acks);
+    }
+
     /// Returns the metadata changes that store the snapshot, starting with the head.
     pub(crate) fn build_changes(&mut self, id: u64, expected: Expected) -> Vec<Change> {
-        self.head.build_changes((id, &self.name), expected, &self.encoded_acks, self.previous_pieces)
+        let cursor = (id, &*self.name);
+        match &self.journaled {
+            Some(journaled) => {
+                journaled.build_changes(&mut self.head, cursor, expected, self.previous_pieces)
+            }
+            None => self.head.build_changes(cursor, expected, &self.encoded_acks, self.previous_pieces),
+        }
     }
 }

@@ -23,11 +23,17 @@ impl MetadataLimits {
         Self { max_changes: self.max_changes.min(MAX_BATCH_CHANGES), ..self }
     }
 
-    /// Returns the maximum number of pieces that a cursor can have besides its head.
+    /// Returns the number of changes that a commit of the record needs besides full pieces and page deletions.
+    fn reserved_changes(self) -> usize {
+        // A journal is a piece of its own, and splits another.
+        RESERVED_CHANGES + if self.cursor_budget.is_some() { 2 } else { 0 }
+    }
+
+    /// Returns the maximum number of full pieces that a cursor can have besides its head.
     fn max_cursor_pieces(self) -> usize {
         // A cursor write also has the head and the fence key.
         let by_size = (self.max_bytes - MAX_KEY_BYTES) / (MAX_KEY_BYTES + MAX_VALUE_BYTES) - 1;
-        by_size.min(self.max_changes - RESERVED_CHANGES)
+        by_size.min(self.max_changes - self.reserved_changes())
     }
 
     /// Returns `configured`, or the largest `max_cursor_bytes` that fits in one commit if that is less.
@@ -37,7 +43,7 @@ impl MetadataLimits {
 
     /// Returns the number of page deletions that fit in any commit of the record. It is at least 1.
     pub(super) fn max_page_deletions(self) -> usize {
-        (self.max_changes - RESERVED_CHANGES - self.max_cursor_pieces() + 1).min(MAX_BATCH_CHANGES)
+        (self.max_changes - self.reserved_changes() - self.max_cursor_pieces() + 1).min(MAX_BATCH_CHANGES)
     }
 }
 

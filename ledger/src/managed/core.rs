@@ -13,6 +13,7 @@ use folio_sync::unwind::{contained, for_each_contained};
 use folio_sync::{Arc, Mutex, OnceLock, SerialExecutor, step};
 
 use super::append_statistics::AppendStatistics;
+use super::budget::WriteBudget;
 use super::counters::Counters;
 use super::span::{LedgerSpan, LedgerSpans};
 use super::state::LedgerState;
@@ -59,8 +60,9 @@ pub(crate) struct LedgerCore {
     pub(crate) worker: Arc<dyn SerialExecutor>,
     pub(crate) completer: InlineCompleter,
     pub(crate) read_timeout: Option<Duration>,
-    /// The throttle interval between two writes of a durable cursor.
-    pub(crate) cursor_interval: Duration,
+    /// Whether there is a throttle interval between two writes of a durable cursor.
+    pub(crate) throttles_cursors: bool,
+    pub(crate) cursor_budget: Option<Arc<WriteBudget>>,
     /// The offset of the first unconfirmed entry. Only the writer updates it.
     pub(crate) confirmed: AtomicI64,
     /// The offset that cursors must acknowledge up to before the next ledger can be trimmed. Only the writer

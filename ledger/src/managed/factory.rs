@@ -12,6 +12,7 @@ use folio_sync::timers::Timers;
 use folio_sync::unwind::contained;
 use folio_sync::{Arc, Mutex, SerialExecutor, arc_dyn};
 
+use super::budget::WriteBudget;
 use super::core::{LedgerCore, WriterRequest};
 use super::ids::LedgerIdAllocator;
 use super::ledger::ManagedLedger;
@@ -168,6 +169,7 @@ struct Shared {
     parts: FactoryParts,
     capabilities: Capabilities,
     ids: LedgerIdAllocator,
+    cursor_budget: Option<Arc<WriteBudget>>,
     pairing: PairingCheck,
     defaults: Mutex<Arc<LedgerOptions>>,
     registry: Mutex<LedgerRegistry>,
@@ -183,6 +185,7 @@ impl Shared {
                 Arc::clone(&parts.timers),
                 Arc::clone(parts.cache.clock()),
             ),
+            cursor_budget: parts.metadata.limits().cursor_budget.map(WriteBudget::new).map(Arc::new),
             capabilities: parts.log.capabilities(),
             parts,
             pairing: PairingCheck::default(),
@@ -347,6 +350,7 @@ impl LedgerFactory {
             cache: cache.clone(),
             timers: Arc::clone(timers),
             ids: self.0.ids.clone(),
+            cursor_budget: self.0.cursor_budget.clone(),
             worker: workers.0(name),
         };
         let sink = arc_dyn!(sink => dyn AppendSink<T>);

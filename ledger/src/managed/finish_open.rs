@@ -118,7 +118,7 @@ fn build_core(
     record: &LedgerRecord,
     (spans, durable): (LedgerSpans, DurableCursors),
 ) -> LedgerCore {
-    let LedgerContext { log, metadata, cache, timers, worker, .. } = context;
+    let LedgerContext { log, metadata, cache, timers, worker, cursor_budget, .. } = context;
     let mut completer = InlineCompleter::builder(options.completion, Arc::clone(&worker));
     if let Some(overflow) = &options.overflow {
         completer = completer.overflow(Arc::clone(overflow));
@@ -146,7 +146,8 @@ fn build_core(
         worker,
         completer: completer.build(),
         read_timeout: options.read_timeout,
-        cursor_interval: options.cursor_interval,
+        throttles_cursors: !options.cursor_interval.is_zero(),
+        cursor_budget,
         confirmed: AtomicI64::new(confirmed),
         trim_at: AtomicI64::new(i64::MAX),
         state: AtomicU8::new(state as u8),

@@ -78,6 +78,13 @@ impl LedgerList {
         candidates.binary_search_by_key(&ledger, |listed| listed.ledger).ok().map(|index| &candidates[index])
     }
 
+    /// Replaces all ledgers. The present pages count as trimmed, so that a later commit deletes them.
+    #[cfg(not(any(loom, shuttle)))]
+    pub(crate) fn replace(&mut self, ledgers: Vec<ListedLedger>) {
+        let page_range = self.page_range.end..self.page_range.end;
+        *self = Self { page_range, first_stored_page: self.first_stored_page, ..Self::new(ledgers) };
+    }
+
     /// Removes the `count` oldest ledgers.
     pub(crate) fn trim(&mut self, count: usize) {
         let mut pages: VecDeque<_> = self.pages().cloned().collect();

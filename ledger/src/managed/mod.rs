@@ -2,6 +2,7 @@
 
 mod append_statistics;
 mod batching;
+mod budget;
 mod core;
 mod counters;
 mod cursors;
@@ -19,6 +20,8 @@ mod open;
 mod options;
 mod pairing;
 mod record;
+#[cfg(not(any(loom, shuttle)))]
+mod relist;
 mod sizes;
 mod span;
 mod state;
@@ -49,6 +52,9 @@ pub use factory::{FactoryParts, LedgerFactory, Workers};
 pub use ledger::ManagedLedger;
 pub use listing::StoredLedger;
 pub use options::LedgerOptions;
+pub use record::HELD_PROPERTY;
+#[cfg(not(any(loom, shuttle)))]
+pub use relist::relist;
 pub use state::LedgerState;
 pub use submit::Handover;
 pub use summary::LedgerSummary;

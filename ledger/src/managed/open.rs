@@ -22,6 +22,7 @@ use folio_sync::timers::{TimerId, Timers};
 use folio_sync::unwind::contained;
 use folio_sync::{Arc, Job, Mutex, SerialExecutor};
 
+use super::budget::WriteBudget;
 use super::ids::LedgerIdAllocator;
 use super::ledger::ManagedLedger;
 use super::list::ListedLedger;
@@ -44,6 +45,7 @@ pub(super) struct LedgerContext {
     pub(super) cache: CacheManager<Bytes>,
     pub(super) timers: Arc<dyn Timers>,
     pub(super) ids: LedgerIdAllocator,
+    pub(super) cursor_budget: Option<Arc<WriteBudget>>,
     pub(super) worker: Arc<dyn SerialExecutor>,
 }
 

@@ -80,8 +80,9 @@ pub struct LedgerOptions {
     /// The delay after each write of a durable cursor, during which acknowledgements are collected for the
     /// next write.
     ///
-    /// No acknowledgement is throttled for longer than this. A ledger is trimmed only once its
-    /// acknowledgements are persisted, so the delay ends early if nothing else blocks a trim. Use 0 to
+    /// No acknowledgement is throttled for longer than this, unless the store's
+    /// [budget](crate::storage::MetadataLimits::with_cursor_budget) is used up. A ledger is trimmed only once
+    /// its acknowledgements are persisted, so the delay ends early if nothing else blocks a trim. Use 0 to
     /// disable throttling. Defaults to 1 second.
     pub cursor_interval: Duration,
     /// The maximum encoded size, in bytes, of a durable cursor's acknowledgements after its first

@@ -37,8 +37,8 @@ use crate::storage::{Change, Expected, MAX_VALUE_BYTES, StoreError};
 /// The format version that this release writes.
 pub(crate) const VERSION: u8 = 2;
 
-/// The property that tells applications that a managed ledger is [held](LedgerRecord::is_held).
-const HELD_PROPERTY: &str = "folio.held";
+/// The property of a managed ledger that a repair holds, so that nothing is trimmed until it is released.
+pub const HELD_PROPERTY: &str = "folio.held";
 
 /// The stored property that holds [`LedgerRecord::created_at`].
 const CREATED_PROPERTY: &str = "folio.created";

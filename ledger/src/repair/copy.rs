@@ -82,6 +82,7 @@ impl<'a> Destination<'a> {
             copied.push(self.copy_ledger(name, ledger, epoch, ledger_plan)?);
         }
         let is_held = plan.record.is_held();
+        self.report.rebuilt.extend((plan.record.id == 0).then(|| name.to_owned()));
         let LedgerRecord { properties, created_at, terminated, rescued, .. } =
             std::mem::take(&mut plan.record);
         let last = copied.last().copied();

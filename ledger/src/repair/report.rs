@@ -27,6 +27,8 @@ pub struct RepairReport {
     pub rescued: Vec<String>,
     /// Those of them, in order, that are [held](crate::SalvagedLedger::must_hold) even if they are consumed.
     pub held: Vec<String>,
+    /// The managed ledgers that had no usable record, in order. They have no properties.
+    pub rebuilt: Vec<String>,
 }
 
 impl RepairReport {

@@ -93,14 +93,16 @@ pub struct MetadataLimits {
     pub max_changes: usize,
     /// The maximum total size of the keys and values, in bytes.
     pub max_bytes: usize,
+    /// The [bytes per second](Self::with_cursor_budget) that cursors may write, if that is limited.
+    pub cursor_budget: Option<u64>,
 }
 
 impl MetadataLimits {
     /// The limits of a store that accepts a commit of any size.
-    pub const UNLIMITED: Self = Self { max_changes: usize::MAX, max_bytes: usize::MAX };
+    pub const UNLIMITED: Self = Self { max_changes: usize::MAX, max_bytes: usize::MAX, cursor_budget: None };
 
     /// The smallest limits that managed ledgers can work with: 8 changes and 256 KiB.
-    pub const MIN: Self = Self { max_changes: 8, max_bytes: 256 << 10 };
+    pub const MIN: Self = Self { max_changes: 8, max_bytes: 256 << 10, cursor_budget: None };
 
     /// Creates limits, for implementations of [`MetadataStore`].
     ///
@@ -111,7 +113,17 @@ impl MetadataLimits {
             max_changes >= Self::MIN.max_changes && max_bytes >= Self::MIN.max_bytes,
             "a metadata store must accept commits of 8 changes and 256 KiB"
         );
-        Self { max_changes, max_bytes }
+        Self { max_changes, max_bytes, cursor_budget: None }
+    }
+
+    /// Limits the bytes that all cursors of a factory write, for a store that keeps a history of its values.
+    ///
+    /// Large cursors then write only what has changed, and are persisted less often than
+    /// [`cursor_interval`](crate::LedgerOptions::cursor_interval) while the budget is used up. Each cursor
+    /// can still write 256 bytes per interval and 128 more per second. A flush, a reset or a close never waits.
+    #[must_use]
+    pub const fn with_cursor_budget(self, bytes_per_second: u64) -> Self {
+        Self { cursor_budget: Some(bytes_per_second), ..self }
     }
 
     /// Checks a commit against these limits and against the rules that apply to every store.

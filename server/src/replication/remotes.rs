@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use folio_broker::ledger::{Properties, StoredLedger, ask};
+use folio_broker::ledger::{HELD_PROPERTY, Properties, StoredLedger, ask};
 use folio_broker::{InitialPosition, RemoteOptions, Topic};
 
 use super::Replication;
@@ -18,8 +18,6 @@ pub(crate) const MANAGED: &str = "folio.geo";
 /// Replaces [`MANAGED`] for a topic with its own list of clusters. Earlier releases do not know such lists, and
 /// would discard the backlog of a managed remote that the namespace does not have.
 pub(crate) const MANAGED_FOR_TOPIC: &str = "folio.geo.topic";
-/// The property of a ledger that a repair [holds](folio_ledger::SalvagedLedger::must_hold).
-const HELD: &str = "folio.held";
 
 /// The entries and bytes that one topic may have in flight to one cluster.
 const MAX_PENDING: (usize, u64) = (10_000, 4 << 20);
@@ -87,7 +85,7 @@ impl Replication {
             // by it. Starting at the earliest entry then misses nothing.
             let is_new_cluster = setting.as_ref().is_some_and(|(_, before)| !before.contains(&cluster));
             // A repair may have lost the remote of a topic that it holds, along with its backlog.
-            let is_held = topic.ledger().properties().contains_key(HELD);
+            let is_held = topic.ledger().properties().contains_key(HELD_PROPERTY);
             let start =
                 if is_new_cluster && !is_held { InitialPosition::Latest } else { InitialPosition::Earliest };
             options.start = existing.as_ref().map_or(start, |existing| existing.start);

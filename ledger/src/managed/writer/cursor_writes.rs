@@ -30,6 +30,8 @@ struct CursorWrite {
     ack_state: Arc<AckState>,
     snapshot: CursorSnapshot,
     attempts: u32,
+    /// The size of all attempts.
+    bytes: usize,
     /// The error that left the outcome of the last attempt unknown.
     ambiguous_error: Option<StoreError>,
     timer: Option<TimerId>,
@@ -94,17 +96,21 @@ impl<T: Send + 'static> LedgerWriter<T> {
     }
 
     fn persist_cursor_now(&mut self, turn: &Turn<Self>, ack_state: Arc<AckState>) {
-        let (version, throttle_id) = match ack_state.lock().persist.as_deref_mut() {
+        let (version, throttle_id, journaled) = match ack_state.lock().persist.as_deref_mut() {
             Some(persist) if persist.phase == PersistPhase::Queued && persist.close_reason.is_none() => {
-                (persist.version, std::mem::take(&mut persist.throttle_id))
+                (persist.version, std::mem::take(&mut persist.throttle_id), persist.journaled.take())
             }
             _ => return,
         };
         // An urgent write can start before the throttle timer fires.
         let mut timer = self.cursor_writes.throttle_timers.remove(&throttle_id);
         self.cancel_timer(&mut timer);
-        let Some(snapshot) = self.begin_cursor_write(&ack_state) else { return };
-        let write = CursorWrite { ack_state, snapshot, attempts: 0, ambiguous_error: None, timer: None };
+        let Some(mut snapshot) = self.begin_cursor_write(&ack_state) else { return };
+        if self.core.cursor_budget.is_some() {
+            snapshot.use_journal(journaled);
+        }
+        let write =
+            CursorWrite { ack_state, snapshot, attempts: 0, bytes: 0, ambiguous_error: None, timer: None };
         match version {
             Some(version) => self.write_cursor(turn, write, version),
             None => self.reread_cursor(turn, write),
@@ -160,6 +166,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
         let request_id = self.next_request_id();
         let mut changes =
             write.snapshot.build_changes(self.metadata_writer.record.id, Expected::Version(version));
+        write.bytes += changes.iter().map(storage::Change::size).sum::<usize>();
         // This change is only a condition: it fails the commit if a new owner has created the fence key.
         changes.push(storage::Change { key: self.fence_key(), expected: Expected::Absent, value: None });
         let pieces = write.snapshot.head.pieces;
@@ -273,6 +280,13 @@ impl<T: Send + 'static> LedgerWriter<T> {
         }
     }
 
+    /// Charges a write of `bytes` to the store's budget, and returns how long its cursor is throttled.
+    fn interval_after(&self, bytes: usize) -> Duration {
+        let paced =
+            self.core.cursor_budget.as_ref().map(|budget| budget.charge(bytes, self.core.clock.now()));
+        self.options.cursor_interval.max(paced.unwrap_or_default())
+    }
+
     /// Applies the result of a cursor write, completes its callbacks and schedules the next write.
     fn finish_cursor_write(
         &mut self,
@@ -280,7 +294,8 @@ impl<T: Send + 'static> LedgerWriter<T> {
         write: CursorWrite,
         result: Result<u64, StoreError>,
     ) {
-        let CursorWrite { ack_state, snapshot, .. } = write;
+        let CursorWrite { ack_state, snapshot, bytes, .. } = write;
+        let interval = self.interval_after(bytes);
         let throttle_id = self.next_request_id();
         let cursors = self.core.cursors.lock();
         let mut inner = ack_state.lock();
@@ -296,7 +311,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
         let trim_at = self.core.trim_at.load(Ordering::Relaxed);
         let mut unblocks_trim = false;
         if result.is_ok() {
-            persist.pieces = snapshot.head.pieces;
+            (persist.pieces, persist.journaled) = (snapshot.head.pieces, snapshot.journaled);
             persist.set_unpersisted_acks(snapshot.unpersisted_acks, &self.core.counters.left_out_entries);
             // Keep the target of a pending reset pinned.
             let first = persist
@@ -308,8 +323,8 @@ impl<T: Send + 'static> LedgerWriter<T> {
         }
         persist.is_dirty |= result.is_err();
         let delay = match &result {
-            Ok(_) => self.options.cursor_interval,
-            Err(_) => self.options.cursor_interval.max(RETRY_DELAY),
+            Ok(_) => interval,
+            Err(_) => interval.max(RETRY_DELAY),
         };
         // A failed reset may still be applied by the store, so overwrite it with the current state at once.
         let reset_failed = reset.is_some() && result.is_err();

@@ -3,15 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use folio_broker::ledger::CursorInfo;
+use folio_broker::ledger::{CursorInfo, HELD_PROPERTY};
 use folio_broker::{StoredTopic, Topic};
 use tokio::time::Instant;
 
 use crate::policy::table::expiry::DeleteMode;
 use crate::stats::Use;
 
-/// The property of a ledger that a repair [holds](folio_ledger::SalvagedLedger::must_hold).
-const HELD: &str = "folio.held";
 /// How long what is known of a closed topic is reused. It may have been opened briefly between two sweeps.
 const REUSE_TIME: Duration = Duration::from_secs(60 * 60);
 
@@ -77,7 +75,7 @@ impl Observed {
             subscriptions: subscriptions.collect(),
             own: Some(Own {
                 retention: topic.policies().retention.map(|(time, _)| time),
-                is_protected: ledger.properties().contains_key(HELD)
+                is_protected: ledger.properties().contains_key(HELD_PROPERTY)
                     || statistics.rescued_entries > 0
                     || statistics.unlisted_ledgers > 0,
             }),
